@@ -16,11 +16,9 @@ import (
 
 	"golang.org/x/sys/unix"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/keepalive"
-	"google.golang.org/grpc/resolver"
-	"google.golang.org/grpc/resolver/manual"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
@@ -30,8 +28,11 @@ import (
 const (
 	callTimeout = 2 * time.Second
 	retryPause  = 200 * time.Millisecond
-	// The time to come back after a lost connection, unless the lease is shorter. It is the default of the server.
-	graceMax = 10 * time.Second
+	// Proxies allow about 100 concurrent calls per connection. Further calls would wait until a lock ends.
+	callsMax = 90
+	// The minimum time between two probes of an address. With a probe before each retry, a round-robin balancer could send all
+	// probes to the active server, and all retries to the standby.
+	probePause = time.Second
 	// The time without any server after which a request fails: a new one, and one that already waits.
 	connectTimeout, outageTimeout = 5 * time.Second, 30 * time.Second
 )
@@ -54,37 +55,33 @@ type Lock struct {
 	heldUntil atomic.Int64
 	end       func(error)
 	err       error
+	// The stream has ended without an error or a last event. Either another program has released the lock, or a proxy has ended
+	// the stream. The next response of the server tells which.
+	mayBeUnlocked atomic.Bool
 }
 
 // Connect connects to servers such as "http://a:8476,http://b:8476", without encryption.
 func Connect(endpoints string) (pb.LockServiceClient, error) {
-	servers := manual.NewBuilderWithScheme("ticketlock")
-	servers.InitialState(addresses(endpoints))
-	connection, err := grpc.Dial("ticketlock:///servers", grpc.WithInsecure(), grpc.WithResolvers(servers),
-		// Only one of the servers is active. If another one refuses a call, the next attempt uses the next server.
-		grpc.WithDefaultServiceConfig(`{"loadBalancingConfig": [{"round_robin": {}}]}`),
-		grpc.WithConnectParams(grpc.ConnectParams{
-			Backoff: backoff.Config{BaseDelay: retryPause, Multiplier: 1, MaxDelay: retryPause}, MinConnectTimeout: callTimeout}),
-		// Without pings, a broken network would go unnoticed.
-		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: time.Second}))
-	if err != nil {
-		return nil, err
+	pool := &serverPool{next: map[string]string{}}
+	addresses := strings.Split(strings.ReplaceAll(endpoints, "http://", ""), ",")
+	pool.first, pool.route = addresses[0], newServerRoute(addresses[0])
+	last := pool.first
+	for _, address := range addresses {
+		if pool.next[address] == "" {
+			pool.next[last], pool.next[address], last = address, pool.first, address
+		}
 	}
-	server := pb.NewLockServiceClient(connection)
-	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
-	defer cancel()
-	// A standby names the active server. If no server responds yet, Acquire tries again.
-	if info, err := server.GetServerInfo(ctx, &pb.GetServerInfoRequest{}); err == nil && info.ActiveServer != "" {
-		servers.UpdateState(addresses(endpoints + "," + info.ActiveServer))
+	// Starts with the active server. If no server responds yet, Acquire tries again.
+	found := make(chan bool, len(addresses))
+	for _, address := range addresses {
+		go func(address string) { found <- pool.probe(address) }(address)
 	}
-	return server, nil
-}
-
-func addresses(endpoints string) (state resolver.State) {
-	for _, endpoint := range strings.Split(endpoints, ",") {
-		state.Addresses = append(state.Addresses, resolver.Address{Addr: strings.TrimPrefix(endpoint, "http://")})
+	for range addresses {
+		if <-found {
+			break
+		}
 	}
-	return state
+	return pb.NewLockServiceClient(pool), nil
 }
 
 // Acquire waits for a lock until the context ends. If onQueued is not nil, it is called with the number of requests ahead.
@@ -96,9 +93,7 @@ func Acquire(ctx context.Context, server pb.LockServiceClient, request *pb.LockR
 	}
 	request.Attach = &pb.Attach{}
 	request.OnDisconnect = pb.OnDisconnect_ON_DISCONNECT_GRACE
-	if request.Ttl != nil && request.Ttl.AsDuration() < graceMax {
-		request.Grace = request.Ttl
-	}
+	request.ClientRenews = true
 	request.Events = &pb.EventOptions{QueueUpdates: onQueued != nil}
 	lock := &Lock{server: server, request: request, granted: make(chan struct{})}
 	var cancel context.CancelFunc
@@ -149,20 +144,23 @@ func (l *Lock) Unlock() error {
 		request.FencingToken = l.Token
 	}
 	l.end(nil)
-	return retry(now()+outageTimeout, func(ctx context.Context) error {
-		response, err := l.server.Unlock(ctx, request)
-		if err != nil || response.Result == pb.UnlockResult_UNLOCK_RESULT_RELEASED {
-			return err
-		}
-		if response.EndedBy != pb.LostReason_LOST_REASON_UNSPECIFIED {
-			return ended(response.EndedBy.String())
-		}
-		// The result of a repeated unlock is ALREADY_RELEASED if the first response was lost.
-		if response.Result == pb.UnlockResult_UNLOCK_RESULT_ALREADY_RELEASED && wasHeld {
-			return nil
-		}
-		return Ended("EXPIRED")
+	var response *pb.UnlockResponse
+	err := retry(now()+outageTimeout, func(ctx context.Context) (again bool, err error) {
+		var trailer metadata.MD
+		response, err = l.server.Unlock(ctx, request, grpc.Trailer(&trailer))
+		return isTransient(err, trailer), err
 	})
+	if err != nil || response.Result == pb.UnlockResult_UNLOCK_RESULT_RELEASED {
+		return err
+	}
+	if response.EndedBy != pb.LostReason_LOST_REASON_UNSPECIFIED {
+		return ended(response.EndedBy.String())
+	}
+	// The result of a repeated unlock is ALREADY_RELEASED if the first response was lost.
+	if response.Result == pb.UnlockResult_UNLOCK_RESULT_ALREADY_RELEASED && wasHeld {
+		return nil
+	}
+	return Ended("EXPIRED")
 }
 
 // follow reads the events of the request until it ends. It calls setKnown when the server knows the request.
@@ -174,30 +172,30 @@ func (l *Lock) follow(onQueued func(uint64), setKnown func()) {
 	}
 	for l.Context.Err() == nil {
 		l.request.Attach.Number++
+		retryAt := now() + retryPause
+		var trailer metadata.MD
 		stream, err := l.server.Lock(l.Context, l.request)
 		for err == nil {
 			var response *pb.LockResponse
 			if response, err = stream.Recv(); err == nil {
 				setKnown()
 				l.onResponse(response, onQueued)
+				l.mayBeUnlocked.Store(false)
 				end = 0
+			} else {
+				trailer = stream.Trailer()
 			}
-		}
-		if err == io.EOF && l.Token != 0 {
-			// The stream ends without an event if another program releases the lock by its token.
-			l.end(Ended("UNLOCKED"))
 		}
 		if end == 0 {
+			l.mayBeUnlocked.Store(err == io.EOF)
 			end = now() + outageTimeout
 		}
-		if !isTransient(err) || l.Token == 0 && (now() > end || now() > giveUpAt) {
-			// A lock that is already held only depends on its renewals.
-			if l.Token == 0 {
-				l.end(err)
-			}
+		// A lock that is already held only depends on its renewals.
+		if l.Token == 0 && (!isTransient(err, trailer) || now() > end || now() > giveUpAt) {
+			l.end(err)
 			return
 		}
-		time.Sleep(retryPause)
+		time.Sleep(retryAt - now())
 	}
 }
 
@@ -221,28 +219,38 @@ func (l *Lock) onResponse(response *pb.LockResponse, onQueued func(uint64)) {
 			l.end(ended(event.Refused.Reason.String()))
 		} else {
 			// The lock has ended while the connection was lost.
-			l.end(Ended("EXPIRED"))
+			l.end(l.notHeld())
 		}
 	}
 }
 
-// renew extends the lease, and determines until when the lock is held.
+// notHeld returns the reason why the server does not know the lock any more.
+func (l *Lock) notHeld() error {
+	if l.mayBeUnlocked.Load() {
+		return Ended("UNLOCKED")
+	}
+	return Ended("EXPIRED")
+}
+
+// renew extends the lease, and determines until when the lock is held. It tries again after all errors.
 func (l *Lock) renew(end time.Duration) error {
 	sent := now()
 	request := &pb.RenewRequest{Items: []*pb.RenewItem{{Key: l.request.Key, FencingToken: l.Token}}}
-	return retry(end, func(ctx context.Context) error {
+	return retry(end, func(ctx context.Context) (again bool, err error) {
 		response, err := l.server.Renew(ctx, request)
 		if err != nil {
-			return err
+			return l.Context.Err() == nil, err
 		}
 		if response.Results[0].Status != pb.RenewStatus_RENEW_STATUS_RENEWED {
 			l.heldUntil.Store(0)
-			return Ended("EXPIRED")
+			err = l.notHeld()
+			l.end(err)
+			return false, err
 		}
 		// The clocks of client and server may differ by 1 %, so the client counts on a shorter lease.
 		ttl := response.Results[0].Ttl.AsDuration()
 		l.heldUntil.Store(int64(sent + ttl - ttl/50))
-		return nil
+		return false, nil
 	})
 }
 
@@ -268,24 +276,29 @@ func ended(reason string) error {
 	return Ended(name)
 }
 
-// retry repeats a call until a server answers, or the time is over.
-func retry(end time.Duration, call func(context.Context) error) error {
+// retry repeats a call as long as it asks for that, until the time is over.
+func retry(end time.Duration, call func(context.Context) (again bool, err error)) error {
 	for {
 		timeout := end - now()
 		if timeout > callTimeout {
 			timeout = callTimeout
 		}
 		ctx, cancel := context.WithTimeout(context.Background(), timeout)
-		err := call(ctx)
+		again, err := call(ctx)
 		cancel()
-		if !isTransient(err) || now()+retryPause > end {
+		if !again || now()+retryPause > end {
 			return err
 		}
 		time.Sleep(retryPause)
 	}
 }
 
-func isTransient(err error) bool {
+// isTransient returns true if the same request can succeed later, or at another server.
+func isTransient(err error, trailer metadata.MD) bool {
+	// An error without a reason comes from a proxy or the network, whatever its code.
+	if err != nil && len(trailer.Get("ticketlock-reason")) == 0 {
+		return true
+	}
 	code := status.Code(err)
 	return code == codes.Unavailable || code == codes.DeadlineExceeded || code == codes.Internal
 }
@@ -297,4 +310,208 @@ func now() time.Duration {
 		panic(err)
 	}
 	return time.Duration(spec.Nano())
+}
+
+// serverPool chooses the connection for each call of the stubs, and opens a new one after a failure. An address can be a load
+// balancer, so a new connection to the same address can reach another server.
+type serverPool struct {
+	// The configured addresses: the first one, and the successor of each.
+	first string
+	next  map[string]string
+	// Addresses that are being probed, or were probed a moment ago.
+	probed sync.Map
+
+	// Protects the following fields and all routes.
+	mutex sync.Mutex
+	route *serverRoute
+	// The active server according to a standby. It may be unreachable, so calls only go there after a successful probe.
+	advertised string
+}
+
+// serverRoute contains connections to one address, which are replaced together after a failure.
+type serverRoute struct {
+	address string
+	created time.Duration
+	// The number of calls in progress on each connection.
+	calls map[*grpc.ClientConn]int
+	// Set after a failure: the address of the route that replaces this one.
+	nextAddress string
+}
+
+func newServerRoute(address string) *serverRoute {
+	return &serverRoute{address: address, created: now(), calls: map[*grpc.ClientConn]int{}}
+}
+
+// Invoke implements grpc.ClientConnInterface.
+func (p *serverPool) Invoke(ctx context.Context, method string, request, response any, options ...grpc.CallOption) error {
+	route, connection, err := p.take()
+	if err != nil {
+		return err
+	}
+	defer p.release(route, connection)
+	var trailer metadata.MD
+	err = connection.Invoke(ctx, method, request, response, append([]grpc.CallOption{grpc.Trailer(&trailer)}, options...)...)
+	if err != nil && ctx.Err() != context.Canceled && (isTransient(err, trailer) || strings.HasSuffix(method, "/Renew")) {
+		p.failOver(route, trailer, false)
+	}
+	return err
+}
+
+// NewStream implements grpc.ClientConnInterface.
+func (p *serverPool) NewStream(ctx context.Context, desc *grpc.StreamDesc, method string, options ...grpc.CallOption) (grpc.ClientStream, error) {
+	route, connection, err := p.take()
+	if err != nil {
+		return nil, err
+	}
+	streamCtx, cancel := context.WithCancel(ctx)
+	go func() {
+		<-streamCtx.Done()
+		p.release(route, connection)
+	}()
+	// A server that works responds to a request for a lock at once.
+	timeout := time.AfterFunc(callTimeout, cancel)
+	stream := &pooledStream{}
+	stream.onEnd = func(err error, trailer metadata.MD) error {
+		defer cancel()
+		if ctx.Err() != nil || stream.hasEvents && err == io.EOF {
+			return err
+		}
+		if streamCtx.Err() != nil {
+			err = status.Error(codes.DeadlineExceeded, "the server does not respond")
+		}
+		if isTransient(err, trailer) {
+			// If a proxy resets a stream that has worked, the address is probably still the right one.
+			p.failOver(route, trailer, stream.hasEvents && status.Code(err) != codes.Unavailable)
+		}
+		return err
+	}
+	if desc.StreamName != "Lock" {
+		timeout.Stop()
+	}
+	if stream.ClientStream, err = connection.NewStream(streamCtx, desc, method, options...); err != nil {
+		return nil, stream.onEnd(err, nil)
+	}
+	go func() {
+		stream.Header()
+		timeout.Stop()
+	}()
+	return stream, nil
+}
+
+// pooledStream reports its end to the pool.
+type pooledStream struct {
+	grpc.ClientStream
+	hasEvents bool
+	onEnd     func(error, metadata.MD) error
+}
+
+func (s *pooledStream) RecvMsg(message any) error {
+	if err := s.ClientStream.RecvMsg(message); err != nil {
+		return s.onEnd(err, s.Trailer())
+	}
+	s.hasEvents = true
+	return nil
+}
+
+// take returns the connection for one call. It stays open until release is called, even if the route is replaced.
+func (p *serverPool) take() (*serverRoute, *grpc.ClientConn, error) {
+	p.mutex.Lock()
+	defer p.mutex.Unlock()
+	// Each route is used for a moment, so that many failing calls do not open a connection each.
+	if p.route.nextAddress != "" && now() >= p.route.created+retryPause/2 {
+		p.switchTo(newServerRoute(p.route.nextAddress))
+	}
+	connection, err := p.route.take()
+	return p.route, connection, err
+}
+
+func (r *serverRoute) take() (*grpc.ClientConn, error) {
+	for connection, calls := range r.calls {
+		if calls < callsMax {
+			r.calls[connection]++
+			return connection, nil
+		}
+	}
+	// Without pings, a broken network would go unnoticed.
+	pings := keepalive.ClientParameters{Time: 10 * time.Second, Timeout: time.Second}
+	connection, err := grpc.Dial(r.address, grpc.WithInsecure(), grpc.WithKeepaliveParams(pings))
+	if err == nil {
+		r.calls[connection] = 1
+	}
+	return connection, err
+}
+
+func (p *serverPool) release(route *serverRoute, connection *grpc.ClientConn) {
+	p.mutex.Lock()
+	defer p.mutex.Unlock()
+	route.calls[connection]--
+	if route != p.route {
+		route.closeUnused()
+	}
+}
+
+// switchTo replaces the route. The caller holds the mutex.
+func (p *serverPool) switchTo(route *serverRoute) {
+	p.route.closeUnused()
+	p.route = route
+}
+
+func (r *serverRoute) closeUnused() {
+	for connection, calls := range r.calls {
+		if calls == 0 {
+			delete(r.calls, connection)
+			go connection.Close()
+		}
+	}
+}
+
+// failOver makes further calls use a new connection, unless another call has already done so, and looks for the active server.
+func (p *serverPool) failOver(failed *serverRoute, trailer metadata.MD, keepAddress bool) {
+	p.mutex.Lock()
+	defer p.mutex.Unlock()
+	if failed != p.route || failed.nextAddress != "" {
+		return
+	}
+	if keepAddress {
+		failed.nextAddress = failed.address
+		return
+	}
+	if failed.nextAddress = p.next[failed.address]; failed.nextAddress == "" {
+		failed.nextAddress = p.first
+	}
+	if reason := trailer.Get("ticketlock-reason"); len(reason) > 0 && reason[0] == "NOT_ACTIVE" {
+		go p.probe(failed.address)
+	} else if p.advertised != "" {
+		go p.probe(p.advertised)
+	}
+}
+
+// probe switches to this address if the active server responds there. If a standby does, it probes the address that the standby
+// names. It returns true if it has found the active server.
+func (p *serverPool) probe(address string) bool {
+	if _, isRecent := p.probed.LoadOrStore(address, true); isRecent {
+		return false
+	}
+	defer time.AfterFunc(probePause, func() { p.probed.Delete(address) })
+	route := newServerRoute(address)
+	connection, err := route.take()
+	if err != nil {
+		return false
+	}
+	defer p.release(route, connection)
+	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
+	defer cancel()
+	info, err := pb.NewLockServiceClient(connection).GetServerInfo(ctx, &pb.GetServerInfoRequest{})
+	if err != nil {
+		return false
+	}
+	advertised := strings.TrimPrefix(info.ActiveServer, "http://")
+	p.mutex.Lock()
+	if info.Active {
+		p.switchTo(route)
+	} else if advertised != "" {
+		p.advertised = advertised
+	}
+	p.mutex.Unlock()
+	return info.Active || advertised != "" && p.probe(advertised)
 }

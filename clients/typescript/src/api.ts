@@ -29,7 +29,7 @@ export interface LockRequest {
   request_id: Buffer;
   attach: { number: number; mode: string };
   on_disconnect: string;
-  grace: Duration;
+  client_renews: boolean;
   ttl: Duration;
   wait_timeout?: Duration;
   /** The library does not support maps in descriptions, so this is a list of their entries. */

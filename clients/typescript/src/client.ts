@@ -1,4 +1,5 @@
-// The connections to one or more servers with the same store, of which one is active.
+// The connections to one or more servers with the same store, of which one is active. An address can be a load balancer, so a new
+// connection to the same address can reach another server.
 
 import { readFileSync } from "node:fs";
 import { hostname, uptime } from "node:os";
@@ -7,17 +8,27 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { credentials, Metadata, type Client as Channel, type ServiceError } from "@grpc/grpc-js";
 
 import { LockService, type LockStream } from "./api.js";
-import { closed, fromGrpc, isTransient, NotAcquired } from "./errors.js";
+import { openChannel } from "./channel.js";
+import { closed, fromGrpc, isTransient, NotAcquired, Unavailable } from "./errors.js";
 import { acquire, type Lock, type LockOptions } from "./lock.js";
 
-// Without pings, a server that hangs and a broken network would go unnoticed. After a failure, the next attempt to connect follows soon.
 const CHANNEL_OPTIONS = {
+  // Without pings, a server that hangs and a broken network would go unnoticed.
   "grpc.keepalive_time_ms": 3_000,
   "grpc.keepalive_timeout_ms": 2_000,
   "grpc.keepalive_permit_without_calls": 1,
-  "grpc.initial_reconnect_backoff_ms": 100,
-  "grpc.max_reconnect_backoff_ms": 1_000,
+  // Otherwise, a new channel would share the connection of an old one.
+  "grpc.use_local_subchannel_pool": 1,
 };
+/** Proxies allow about 100 concurrent calls per connection. Further calls would wait until a lock ends. */
+const CALLS_MAX = 90;
+/** A route is used for at least this time, so that many failing calls do not open a connection each. */
+const ROUTE_MS = 100;
+/**
+ * The minimum time between two probes of an address. With a probe before each retry, a round-robin balancer could send all probes to the
+ * active server, and all retries to the standby.
+ */
+const PROBE_MS = 1_000;
 /** The maximum time until a server responds to a call. */
 export const CALL_MS = 2_000;
 export const RETRY_MS = 200;
@@ -27,6 +38,16 @@ export const CONNECT_MS = 5_000;
 /** Leases also end while the machine sleeps, so this clock must not stop. Its resolution is 10 ms. */
 export function clock(): number {
   return uptime() * 1000;
+}
+
+/** Connections to one address, which are replaced together after a failure. */
+interface Route {
+  number: number;
+  endpoint: string;
+  created: number;
+  channels: Channel[];
+  /** Set after a failure: the address of the route that replaces this one. */
+  nextEndpoint?: string;
 }
 
 export interface ClientOptions {
@@ -49,10 +70,17 @@ export class Client {
   readonly locks = new Set<Lock>();
   /** Releases in progress, for which `close` waits. */
   readonly releases = new Set<Promise<void>>();
-  private readonly endpoints: URL[] = [];
+  private readonly endpoints: string[];
   private readonly ca: Buffer | null;
-  private readonly channels = new Map<number, Channel>();
-  private current = 0;
+  /** The number of calls in progress on each open channel. Channels of earlier routes stay open until their last call has ended. */
+  private readonly calls = new Map<Channel, number>();
+  private route: Route;
+  /** The active server according to a standby. It may be unreachable, so calls only go there after a successful probe. */
+  private advertised: string | undefined;
+  /** Addresses that are being probed, or were probed a moment ago. */
+  private readonly probed = new Set<string>();
+  /** True if `close` has finished its releases. */
+  private isDisconnected = false;
   private isClosed = false;
 
   constructor(endpoints?: string | string[], options: ClientOptions = {}) {
@@ -62,7 +90,8 @@ export class Client {
     if (token) {
       this.metadata.set("authorization", `Bearer ${token.trim()}`);
     }
-    list.forEach((url) => this.endpointIndex(url));
+    this.endpoints = [...new Set(list.map((url) => this.parse(url)))];
+    this.route = { number: 0, endpoint: this.endpoints[0]!, created: clock(), channels: [] };
     const ca = options.ca ?? process.env.TICKETLOCK_CA;
     this.ca = ca ? readFileSync(ca) : null;
     this.owner = options.owner ?? `${hostname()}/${process.pid}`;
@@ -91,46 +120,97 @@ export class Client {
     this.isClosed = true;
     this.locks.forEach((lock) => lock.leave());
     await Promise.all(this.releases);
-    this.channels.forEach((channel) => channel.close());
-    this.channels.clear();
+    this.isDisconnected = true;
+    this.calls.forEach((_, channel) => channel.close());
+    this.calls.clear();
   }
 
   [Symbol.asyncDispose](): Promise<void> {
     return this.close();
   }
 
-  /** Returns the connection to the current server, and the number of this server for `failOver`. */
+  /** Returns the connection for the next call, and the number of its route for `failOver`. */
   channel(): [number, Channel] {
-    let channel = this.channels.get(this.current);
+    if (this.route.nextEndpoint && clock() >= this.route.created + ROUTE_MS) {
+      this.switchTo(this.route.nextEndpoint, []);
+    }
+    let channel = this.route.channels.find((it) => this.calls.get(it)! < CALLS_MAX);
     if (!channel) {
-      const endpoint = this.endpoints[this.current] as URL;
-      const isEncrypted = endpoint.protocol === "https:";
-      const security = isEncrypted ? credentials.createSsl(this.ca) : credentials.createInsecure();
-      const port = endpoint.port || (isEncrypted ? "443" : "80");
-      channel = new LockService(`${endpoint.hostname}:${port}`, security, CHANNEL_OPTIONS);
-      this.channels.set(this.current, channel);
+      channel = this.connect(this.route.endpoint);
+      this.route.channels.push(channel);
     }
-    return [this.current, channel];
+    return [this.route.number, channel];
   }
 
-  /** Uses the active server if a standby names it, and otherwise the next one, unless another request has already done so. */
-  async failOver(failed: number, error: ServiceError): Promise<void> {
-    let next = (failed + 1) % this.endpoints.length;
-    if (error.metadata?.get("ticketlock-reason")[0] === "NOT_ACTIVE" && this.current === failed) {
-      try {
-        const info = await this.callOnce<{ active_server?: string }>("GetServerInfo", {}, CALL_MS);
-        next = info.active_server ? this.endpointIndex(info.active_server) : next;
-      } catch {
-        // The next server may know more.
+  /** Makes further calls use a new connection, unless another request has already done so, and looks for the active server. */
+  async failOver(failed: number, error: ServiceError, keepAddress = false): Promise<void> {
+    const { route, endpoints } = this;
+    if (route.number !== failed || route.nextEndpoint) {
+      return;
+    }
+    if (keepAddress) {
+      route.nextEndpoint = route.endpoint;
+      return;
+    }
+    route.nextEndpoint = endpoints[(endpoints.indexOf(route.endpoint) + 1) % endpoints.length];
+    void this.probe(error.metadata?.get("ticketlock-reason")[0] === "NOT_ACTIVE" ? route.endpoint : this.advertised);
+  }
+
+  /** Switches to this address if the active server responds there. If a standby does, probes the address that it names. */
+  private async probe(endpoint: string | undefined): Promise<void> {
+    if (!endpoint || this.probed.has(endpoint) || this.isDisconnected) {
+      return;
+    }
+    this.probed.add(endpoint);
+    const channel = this.connect(endpoint);
+    // Keeps the channel open after the call, because it may become the new route.
+    this.countCalls(channel, 1);
+    try {
+      const info = await this.callOnce<{ active?: boolean; active_server?: string }>(channel, "GetServerInfo", {}, CALL_MS);
+      if (info.active) {
+        this.switchTo(endpoint, [channel]);
+      } else if (info.active_server) {
+        this.advertised = this.parse(info.active_server);
+        void this.probe(this.advertised);
       }
+    } catch {
+      // The calls continue with the configured addresses.
     }
-    if (this.current === failed) {
-      this.current = next;
+    this.countCalls(channel, -1);
+    setTimeout(() => this.probed.delete(endpoint), PROBE_MS).unref();
+  }
+
+  private switchTo(endpoint: string, channels: Channel[]): void {
+    const old = this.route;
+    this.route = { number: old.number + 1, endpoint, created: clock(), channels };
+    old.channels.forEach((channel) => this.countCalls(channel, 0));
+  }
+
+  /** Changes the number of calls of a channel, and closes it if it is not needed any more. */
+  private countCalls(channel: Channel, change: number): void {
+    const calls = this.calls.get(channel);
+    if (calls === undefined) {
+      return;
+    }
+    this.calls.set(channel, calls + change);
+    if (calls + change === 0 && !this.route.channels.includes(channel)) {
+      this.calls.delete(channel);
+      channel.close();
     }
   }
 
-  /** Returns the number of a server, and adds it if it is new. */
-  private endpointIndex(url: string): number {
+  private connect(url: string): Channel {
+    const endpoint = new URL(url);
+    const isEncrypted = endpoint.protocol === "https:";
+    const security = isEncrypted ? credentials.createSsl(this.ca) : credentials.createInsecure();
+    const port = endpoint.port || (isEncrypted ? "443" : "80");
+    const channel = openChannel(`${endpoint.hostname}:${port}`, security, CHANNEL_OPTIONS);
+    this.calls.set(channel, 0);
+    return channel;
+  }
+
+  /** Checks an address, and returns its normal form. */
+  private parse(url: string): string {
     const text = url.includes("://") ? url : `http://${url}`;
     if (!URL.canParse(text) || !/^https?:\/\/[^/]+:\d+(\/|$)/.test(text)) {
       throw new TypeError(`endpoint "${url}": expected http://HOST:PORT or https://HOST:PORT`);
@@ -140,40 +220,45 @@ export class Client {
     if (this.metadata.get("authorization").length > 0 && endpoint.protocol === "http:" && !isLocal) {
       throw new TypeError(`endpoint "${url}": the token would be sent without encryption; use https`);
     }
-    const index = this.endpoints.findIndex(({ href }) => href === endpoint.href);
-    return index >= 0 ? index : this.endpoints.push(endpoint) - 1;
+    return endpoint.href;
   }
 
   /** Opens the stream of a lock. */
   stream(channel: Channel, request: object): LockStream {
     const { path, requestSerialize, responseDeserialize } = LockService.service.Lock!;
-    return channel.makeServerStreamRequest(path, requestSerialize, responseDeserialize, request, this.metadata) as LockStream;
+    const stream = channel.makeServerStreamRequest(path, requestSerialize, responseDeserialize, request, this.metadata) as LockStream;
+    this.countCalls(channel, 1);
+    return stream.once("status", () => this.countCalls(channel, -1));
   }
 
-  /** Repeats a call until a server answers, or the time is over. */
+  /** Repeats a call until a server answers, or the time is over. A renewal is also repeated after all errors of the server. */
   async call<T>(name: "Renew" | "Unlock", request: object, deadline: number): Promise<T> {
-    for (;;) {
-      const current = this.current;
+    while (!this.isDisconnected) {
+      const [current, channel] = this.channel();
       try {
-        return await this.callOnce<T>(name, request, Math.max(10, Math.min(CALL_MS, deadline - clock())));
+        return await this.callOnce<T>(channel, name, request, Math.max(10, Math.min(CALL_MS, deadline - clock())));
       } catch (cause) {
         const error = cause as ServiceError;
-        if (!isTransient(error) || clock() + RETRY_MS > deadline) {
+        if (!isTransient(error) && name !== "Renew") {
           throw fromGrpc(error);
         }
         await this.failOver(current, error);
+        if (clock() + RETRY_MS > deadline) {
+          throw fromGrpc(error);
+        }
       }
       await sleep(RETRY_MS);
     }
+    throw new Unavailable("UNAVAILABLE", "the client is closed");
   }
 
-  private callOnce<T>(name: string, request: object, milliseconds: number): Promise<T> {
+  private callOnce<T>(channel: Channel, name: string, request: object, milliseconds: number): Promise<T> {
     const { path, requestSerialize, responseDeserialize } = LockService.service[name]!;
-    const [, channel] = this.channel();
     const options = { deadline: Date.now() + milliseconds };
-    return new Promise((resolve, reject) => {
+    this.countCalls(channel, 1);
+    return new Promise<T>((resolve, reject) => {
       const finish = (error: ServiceError | null, response?: unknown) => (error ? reject(error) : resolve(response as T));
       channel.makeUnaryRequest(path, requestSerialize, responseDeserialize, request, this.metadata, options, finish);
-    });
+    }).finally(() => this.countCalls(channel, -1));
   }
 }

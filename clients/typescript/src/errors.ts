@@ -1,6 +1,6 @@
 // The errors of the client. `reason` is a name for programs: see docs/errors.md of the server.
 
-import { status, type ServiceError } from "@grpc/grpc-js";
+import { Metadata, status, type ServiceError } from "@grpc/grpc-js";
 
 /** A failed request. */
 export class TicketlockError extends Error {
@@ -26,10 +26,17 @@ export function closed(): TicketlockError {
   return new TicketlockError("CLOSED", "the client is closed");
 }
 
+/** The error for a stream that has ended without an error or a last event. */
+export function endedEarly(): ServiceError {
+  const details = "the stream has ended without a result";
+  return Object.assign(new Error(details), { code: status.UNKNOWN, details, metadata: new Metadata() });
+}
+
 /** Returns true if the same request can succeed later, or at another server. */
 export function isTransient(error: ServiceError): boolean {
-  // This client cancels a call if the server does not respond.
-  return [status.UNAVAILABLE, status.DEADLINE_EXCEEDED, status.INTERNAL, status.CANCELLED].includes(error.code);
+  // A status without a reason comes from a proxy or the network, whatever its code.
+  const isFromProxy = typeof error.code === "number" && error.metadata?.get("ticketlock-reason").length === 0;
+  return isFromProxy || [status.UNAVAILABLE, status.DEADLINE_EXCEEDED, status.INTERNAL, status.CANCELLED].includes(error.code);
 }
 
 /** Converts the error of a call. The server adds the reason to its trailers. Other errors stay the same. */

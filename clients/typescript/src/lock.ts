@@ -4,7 +4,7 @@ import { randomBytes } from "node:crypto";
 import { once } from "node:events";
 import { setTimeout as sleep } from "node:timers/promises";
 
-import type { ServiceError } from "@grpc/grpc-js";
+import { status, type ServiceError } from "@grpc/grpc-js";
 
 import {
   toDuration,
@@ -17,7 +17,7 @@ import {
   type UnlockResponse,
 } from "./api.js";
 import { CALL_MS, clock, CONNECT_MS, RETRY_MS, type Client } from "./client.js";
-import { closed, fromGrpc, isTransient, LockLost, NotAcquired, TicketlockError, Unavailable } from "./errors.js";
+import { closed, endedEarly, fromGrpc, isTransient, LockLost, NotAcquired, TicketlockError, Unavailable } from "./errors.js";
 
 /** The time in which the reason of a loss can still arrive after a refused renewal. */
 const REASON_MS = 1_000;
@@ -27,8 +27,6 @@ const RENEW_MS = 50;
 const LEASE_PART = 0.98;
 /** The maximum time for releases in the background, because `close` waits for them. */
 const LEAVE_MS = 5_000;
-/** The time to come back after a lost connection, unless the lease is shorter. */
-const GRACE_MS = 10_000;
 /** Without a server, a request with a wait timeout fails this long after its timeout. */
 const EXTRA_MS = 3_000;
 /** The resolution of the clock. */
@@ -37,10 +35,7 @@ const CLOCK_MS = 10;
 export interface LockOptions {
   /** Limits the time in the queue. 0 means that the request never waits. Default: no limit. */
   waitTimeoutMs?: number;
-  /**
-   * The length of the lease. If this process dies, the lock ends after at most this time. The server notices a failure of the machine or the
-   * network up to 15 s later. Default: 30 s.
-   */
+  /** The length of the lease. If this process dies or becomes unreachable, the lock ends after at most this time. Default: 30 s. */
   ttlMs?: number;
   /** Information for everybody who can see the lock. */
   metadata?: Record<string, string>;
@@ -58,6 +53,11 @@ export class Lock {
   private isReleased = false;
   /** True if the lock is not renewed any more, and its events are ignored. */
   private isStopped = false;
+  /**
+   * The stream has ended without an error or a last event. Either another program has released the lock, or a proxy has ended the stream.
+   * The next stream tells which.
+   */
+  private mayBeUnlocked = false;
   private deadline = 0;
   private storeId = "";
   private stream: LockStream | undefined;
@@ -145,35 +145,42 @@ export class Lock {
       const stream = this.client.stream(channel, this.request);
       // A server that works responds at once.
       const timer = setTimeout(() => stream.cancel(), CALL_MS);
-      this.responded = once(stream, "metadata").catch(() => undefined);
+      this.responded = Promise.race([once(stream, "metadata"), once(stream, "status")]).catch(() => undefined);
       void this.responded.then(() => clearTimeout(timer));
       this.stream = stream;
+      const retryAt = clock() + RETRY_MS;
+      let hasEvents = false;
       try {
         for await (const response of stream) {
           if (this.isStopped) {
             return;
           }
           unavailableAt = Infinity;
+          hasEvents = true;
           this.onResponse(response as LockResponse);
+          this.mayBeUnlocked = false;
         }
-        if (this.fencingToken && !this.isStopped) {
-          this.end(new LockLost("UNLOCKED", `another program has released the lock ${this.key}`));
-        }
-        return;
+        this.mayBeUnlocked ||= hasEvents;
+        throw endedEarly();
       } catch (cause) {
-        // This client has cancelled the stream, so the server is not the reason.
+        // The request has ended, so the end of its stream is not a failure.
         if (this.isStopped) {
           return;
         }
         const error = cause as ServiceError;
         unavailableAt = Math.min(unavailableAt, clock() + this.client.timeoutMs);
         // A lock that is already held only depends on its renewals.
-        if (!isTransient(error) || (clock() > Math.min(unavailableAt, giveUpAt) && !this.fencingToken)) {
+        if (!isTransient(error) && !this.fencingToken) {
           return this.grant(fromGrpc(error));
         }
-        await this.client.failOver(current, error);
+        // If a proxy ends a stream that has worked, the address is probably still the right one.
+        const isReset = hasEvents && [status.CANCELLED, status.INTERNAL, status.UNKNOWN].includes(error.code);
+        await this.client.failOver(current, error, isReset);
+        if (clock() > Math.min(unavailableAt, giveUpAt) && !this.fencingToken) {
+          return this.grant(fromGrpc(error));
+        }
       }
-      await sleep(RETRY_MS);
+      await sleep(Math.max(0, retryAt - clock()));
     }
   }
 
@@ -240,7 +247,12 @@ export class Lock {
       this.grant();
     } else if (lost) {
       const text = lost.by ? `${lost.by}: ${lost.message}` : `the lock ${this.key} was lost`;
-      this.end(new LockLost(withoutPrefix(lost.reason), text));
+      const error = new LockLost(withoutPrefix(lost.reason), text);
+      // The grant itself may have been lost with an earlier stream.
+      this.grant(error);
+      this.end(error);
+    } else if (refused && this.fencingToken && this.mayBeUnlocked) {
+      this.end(new LockLost("UNLOCKED", `another program has released the lock ${this.key}`));
     } else if (refused && this.fencingToken) {
       this.end(new LockLost("EXPIRED", `the lock ${this.key} has ended while the connection was lost`));
     } else if (refused) {
@@ -279,7 +291,7 @@ export async function acquire(client: Client, key: string, options: LockOptions)
     request_id: randomBytes(16),
     attach: { number: 0, mode: "ATTACH_MODE_OR_CREATE" },
     on_disconnect: "ON_DISCONNECT_GRACE",
-    grace: toDuration(Math.min(ttlMs, GRACE_MS)),
+    client_renews: true,
     ttl: toDuration(ttlMs),
     metadata: Object.entries(options.metadata ?? {}).map(([key, value]) => ({ key, value })),
     events: { queue_updates: options.onQueued !== undefined },

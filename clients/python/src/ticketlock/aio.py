@@ -18,25 +18,14 @@ from collections.abc import Awaitable, Callable, Coroutine, Generator, Mapping, 
 from pathlib import Path
 from types import TracebackType
 from typing import Any
-from urllib.parse import SplitResult, urlsplit
 
 import grpc
 
 from ticketlock import _api
+from ticketlock._servers import CALL_SECONDS, Route, Servers
 from ticketlock.errors import Error, LockLost, NotAcquired, Unavailable, from_grpc
 
 _log = logging.getLogger("ticketlock")
-# Without pings, a server that hangs and a broken network would go unnoticed. After a failure, the next attempt to connect follows soon.
-_CHANNEL_OPTIONS = [
-    ("grpc.keepalive_time_ms", 3_000),
-    ("grpc.keepalive_timeout_ms", 2_000),
-    ("grpc.http2.ping_timeout_ms", 2_000),
-    ("grpc.http2.max_pings_without_data", 0),
-    ("grpc.initial_reconnect_backoff_ms", 100),
-    ("grpc.min_reconnect_backoff_ms", 1_000),
-    ("grpc.max_reconnect_backoff_ms", 1_000),
-]
-_CALL_SECONDS = 2.0
 # The maximum time until the first server responds.
 _CONNECT_SECONDS = 5.0
 # Without a server, a request with a wait timeout fails this long after its timeout. This is enough to try a second server.
@@ -46,8 +35,6 @@ _RETRY_SECONDS = 0.2
 _LEASE_PART = 0.98
 # The minimum time between two renewals.
 _RENEW_SECONDS = 0.05
-# The time to come back after a lost connection, unless the lease is shorter.
-_GRACE_SECONDS = 10.0
 # The maximum time for releases in the background, because `close` waits for them.
 _LEAVE_SECONDS = 5.0
 # The time in which the reason of a loss can still arrive after a refused renewal.
@@ -80,17 +67,13 @@ class Client:
     ) -> None:
         endpoints = endpoints or os.environ.get("TICKETLOCK_ENDPOINT") or "http://127.0.0.1:8476"
         token = token or os.environ.get("TICKETLOCK_TOKEN")
-        self._endpoints: list[SplitResult] = []
         self._metadata = [("authorization", f"Bearer {token.strip()}")] if token else []
-        for url in endpoints.split(",") if isinstance(endpoints, str) else endpoints:
-            self._endpoint_index(url)
+        urls = endpoints.split(",") if isinstance(endpoints, str) else endpoints
         ca = ca or os.environ.get("TICKETLOCK_CA")
-        self._ca = Path(ca).read_bytes() if ca else None
+        self._servers = Servers(urls, self._metadata, Path(ca).read_bytes() if ca else None)
         self._owner = owner or f"{socket.gethostname()}/{os.getpid()}"
         self._timeout = timeout
-        self._current = 0
         self._is_closed = False
-        self._channels: dict[int, grpc.aio.Channel] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         # Locks that are held.
         self._locks: set[Lock] = set()
@@ -107,9 +90,8 @@ class Client:
     ) -> Request:
         """Requests a lock: `async with client.lock(key) as lock`, or `lock = await client.lock(key)`.
 
-        `wait_timeout` limits the time in the queue; 0 means that the request never waits. If this process dies, the lock ends
-        after at most `ttl` seconds. The server notices a failure of the machine or the network up to 15 s later. `on_queued` gets the
-        number of requests ahead.
+        `wait_timeout` limits the time in the queue; 0 means that the request never waits. If this process dies or becomes
+        unreachable, the lock ends after at most `ttl` seconds. `on_queued` gets the number of requests ahead.
         """
         if self._is_closed:
             raise _closed()
@@ -118,7 +100,7 @@ class Client:
             owner=self._owner,
             request_id=os.urandom(16),
             on_disconnect="ON_DISCONNECT_GRACE",
-            grace=_duration(min(ttl, _GRACE_SECONDS)),
+            client_renews=True,
             ttl=_duration(ttl),
             metadata=metadata,
             events={"queue_updates": on_queued is not None},
@@ -140,8 +122,7 @@ class Client:
         for lock in list(self._locks):
             lock._leave()
         await asyncio.gather(*self._tasks, return_exceptions=True)
-        await asyncio.gather(*(channel.close() for channel in self._channels.values()))
-        self._channels.clear()
+        await self._servers.close()
 
     async def __aenter__(self) -> Client:
         return self
@@ -149,52 +130,24 @@ class Client:
     async def __aexit__(self, *_: object) -> None:
         await self.close()
 
-    def _method(self, name: str) -> tuple[int, Any]:
-        """Returns a call of the current server, and the number of this server for `_fail_over`."""
-        current = self._current
-        if current not in self._channels:
-            endpoint = self._endpoints[current]
-            if endpoint.scheme == "https":
-                credentials = grpc.ssl_channel_credentials(self._ca)
-                self._channels[current] = grpc.aio.secure_channel(endpoint.netloc, credentials, _CHANNEL_OPTIONS)
-            else:
-                self._channels[current] = grpc.aio.insecure_channel(endpoint.netloc, _CHANNEL_OPTIONS)
-        return current, _api.method(self._channels[current], name)
-
-    def _endpoint_index(self, url: str) -> int:
-        """Returns the number of a server, and adds it if it is new."""
-        endpoint = urlsplit(url if "://" in url else f"http://{url}")
-        if endpoint.scheme not in ("http", "https") or not endpoint.hostname or not endpoint.port:
-            raise ValueError(f"endpoint {url!r}: expected http://HOST:PORT or https://HOST:PORT")
-        if self._metadata and endpoint.scheme == "http" and endpoint.hostname not in ("127.0.0.1", "::1", "localhost"):
-            raise ValueError(f"endpoint {url!r}: the token would be sent without encryption; use https")
-        if endpoint not in self._endpoints:
-            self._endpoints.append(endpoint)
-        return self._endpoints.index(endpoint)
-
-    async def _fail_over(self, failed: int, error: Unavailable) -> None:
-        """Uses the active server if a standby names it, and otherwise the next one, unless another request has already done so."""
-        next_index = (failed + 1) % len(self._endpoints)
-        if error.reason == "NOT_ACTIVE" and self._current == failed:
-            _, method = self._method("GetServerInfo")
-            with contextlib.suppress(grpc.aio.AioRpcError, ValueError):
-                info = await method(_api.GetServerInfoRequest(), timeout=_CALL_SECONDS, metadata=self._metadata)
-                next_index = self._endpoint_index(info.active_server) if info.active_server else next_index
-        if self._current == failed:
-            self._current = next_index
-
     async def _call(self, name: str, request: Any, deadline: float) -> Any:
-        """Repeats a call until a server answers, or the time is over."""
+        """Repeats a call until a server answers, or the time is over. A renewal is also repeated after all errors of the server."""
         while True:
-            current, method = self._method(name)
-            seconds = max(0.01, min(_CALL_SECONDS, deadline - _clock()))
+            route = self._servers.route()
+            seconds = max(0.01, min(CALL_SECONDS, deadline - _clock()))
             try:
-                return await method(request, timeout=seconds, metadata=self._metadata)
+                with self._servers.method(route, name) as method:
+                    response = await method(request, timeout=seconds, metadata=self._metadata)
+                if response is not None:
+                    return response
+                error: Error = Unavailable("UNKNOWN", "the call has ended without a response")
             except grpc.aio.AioRpcError as cause:
                 error = from_grpc(cause)
-                if not isinstance(error, Unavailable) or _clock() + _RETRY_SECONDS > deadline:
-                    raise error from None
-                await self._fail_over(current, error)
+            if not isinstance(error, Unavailable) and name != "Renew":
+                raise error
+            self._servers.fail_over(route, error.reason)
+            if _clock() + _RETRY_SECONDS > deadline:
+                raise error
             await asyncio.sleep(_RETRY_SECONDS)
 
     def _start(self, coroutine: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
@@ -243,6 +196,9 @@ class Lock:
         # Set when the server knows the latest request, or does not respond.
         self._responded = asyncio.Event()
         self._is_stopped = False
+        # The stream has ended without an error or a last event. Either another program has released the lock, or a proxy has ended the
+        # stream. The next stream tells which.
+        self._may_be_unlocked = False
         self._following: asyncio.Task[None] | None = None
         self._renewing: asyncio.Task[None] | None = None
 
@@ -337,7 +293,7 @@ class Lock:
         # Order: an unlock that overtakes its request has no effect.
         if not self._responded.is_set():
             with contextlib.suppress(asyncio.TimeoutError):
-                await asyncio.wait_for(self._responded.wait(), _CALL_SECONDS)
+                await asyncio.wait_for(self._responded.wait(), CALL_SECONDS)
         ticket = {"key": self.key, "owner": self._request.owner, "request_id": self._request.request_id}
         request = _api.UnlockRequest(**ticket, fencing_token=self.fencing_token, outcome=outcome)
         try:
@@ -352,32 +308,45 @@ class Lock:
         if self._request.HasField("wait_timeout"):
             give_up_at = _clock() + self._request.wait_timeout.ToTimedelta().total_seconds() + _EXTRA_SECONDS
         while not self._is_stopped:
-            self._responded.clear()
-            self._request.attach.number += 1
-            current, method = self._client._method("Lock")
+            route, retry_at = self._client._servers.route(), _clock() + _RETRY_SECONDS
+            has_events, error = await self._read_stream(route)
+            if self._is_stopped:
+                return
+            # A lock that is already held only depends on its renewals.
+            if not isinstance(error, Unavailable) and not self._granted.done():
+                raise error
+            # If a proxy ends a stream that has worked, the address is probably still the right one.
+            is_reset = has_events and error.reason in ("CANCELLED", "INTERNAL", "UNKNOWN")
+            self._client._servers.fail_over(route, error.reason, keep_address=is_reset)
+            unavailable_at = min(math.inf if has_events else unavailable_at, _clock() + self._client._timeout)
+            if _clock() > min(unavailable_at, give_up_at) and not self._granted.done():
+                raise error
+            await asyncio.sleep(max(0.0, retry_at - _clock()))
+
+    async def _read_stream(self, route: Route) -> tuple[bool, Error]:
+        """Sends the request on a new stream, and handles its events. Returns whether there were any, and why the stream has ended."""
+        self._responded.clear()
+        self._request.attach.number += 1
+        has_events = False
+        with self._client._servers.method(route, "Lock") as method:
+            call = method(self._request, metadata=self._client._metadata)
             try:
-                call = method(self._request, metadata=self._client._metadata)
                 # A server that works responds at once.
-                await asyncio.wait_for(call.initial_metadata(), _CALL_SECONDS)
+                await asyncio.wait_for(call.initial_metadata(), CALL_SECONDS)
                 self._responded.set()
                 async for response in call:
-                    unavailable_at = math.inf
+                    has_events = True
                     self._on_response(response)
-                if self.fencing_token and not self._is_stopped:
-                    self._end(LockLost("UNLOCKED", f"another program has released the lock {self.key}"))
-                return
+                    self._may_be_unlocked = False
+                self._may_be_unlocked |= has_events
+                return has_events, Unavailable("UNKNOWN", "the stream has ended without a result")
             except asyncio.TimeoutError:
-                call.cancel()
-                error: Error = Unavailable("DEADLINE_EXCEEDED", "the server does not respond")
+                return has_events, Unavailable("DEADLINE_EXCEEDED", "the server does not respond")
             except grpc.aio.AioRpcError as cause:
-                error = from_grpc(cause)
-            self._responded.set()
-            unavailable_at = min(unavailable_at, _clock() + self._client._timeout)
-            # A lock that is already held only depends on its renewals.
-            if not isinstance(error, Unavailable) or (_clock() > min(unavailable_at, give_up_at) and not self._granted.done()):
-                raise error
-            await self._client._fail_over(current, error)
-            await asyncio.sleep(_RETRY_SECONDS)
+                return has_events, from_grpc(cause)
+            finally:
+                call.cancel()
+                self._responded.set()
 
     def _on_followed(self, task: asyncio.Task[None]) -> None:
         self._responded.set()
@@ -402,10 +371,17 @@ class Lock:
         elif event == "lost":
             lost = response.lost
             text = f"{lost.by}: {lost.message}" if lost.by else f"the lock {self.key} was lost"
-            self._end(LockLost(_reason("LostReason", lost.reason), text))
+            error = LockLost(_reason("LostReason", lost.reason), text)
+            # The grant itself may have been lost with an earlier stream.
+            if not self._granted.done():
+                self._granted.set_exception(error)
+            self._end(error)
+        elif event == "refused" and self._granted.done() and self._may_be_unlocked:
+            self._end(LockLost("UNLOCKED", f"another program has released the lock {self.key}"))
         elif event == "refused" and self._granted.done():
             self._end(LockLost("EXPIRED", f"the lock {self.key} has ended while the connection was lost"))
         elif event == "refused":
+            self._stop()
             self._granted.set_exception(_not_acquired(self.key, response.refused))
 
     async def _renew(self) -> None:

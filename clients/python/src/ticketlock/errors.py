@@ -27,10 +27,10 @@ class LockLost(Error):
 
 def from_grpc(error: grpc.aio.AioRpcError) -> Error:
     """Converts the error of a call. The server adds the reason to its trailers. After `Unavailable`, the same request can succeed later,
-    or at another server.
+    or at another server. An error without a reason comes from a proxy or the network, whatever its code.
     """
     trailers = dict(error.trailing_metadata() or ())
     reason = trailers.get("ticketlock-reason", error.code().name)
     transient = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.INTERNAL)
-    kind = Unavailable if error.code() in transient else Error
+    kind = Unavailable if error.code() in transient or "ticketlock-reason" not in trailers else Error
     return kind(str(reason), error.details() or "")

@@ -4,6 +4,7 @@ import com.google.protobuf.ByteString;
 import com.google.protobuf.Duration;
 import io.grpc.CallOptions;
 import io.grpc.ClientCall;
+import io.grpc.Status;
 import io.ticketlock.v1.AttachMode;
 import io.ticketlock.v1.LockRequest;
 import io.ticketlock.v1.LockResponse;
@@ -23,6 +24,7 @@ import io.ticketlock.v1.UnlockRequest;
 import io.ticketlock.v1.UnlockResponse;
 import io.ticketlock.v1.UnlockResult;
 import java.security.SecureRandom;
+import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Future;
@@ -46,6 +48,8 @@ public final class Lock implements AutoCloseable {
     private static final long LEAVE_MS = 5_000;
     /** The shortest pause between renewals. */
     private static final long RENEW_MS = 50;
+    /** The codes of a stream that a proxy has ended. */
+    private static final Set<Status.Code> RESET = Set.of(Status.Code.CANCELLED, Status.Code.INTERNAL, Status.Code.UNKNOWN);
 
     private final Client client;
     private final LockOptions options;
@@ -59,6 +63,15 @@ public final class Lock implements AutoCloseable {
     private ClientCall<LockRequest, LockResponse> stream;
     /** Completed by the first response of the stream, or if there is none in time. */
     private CompletableFuture<Void> responded;
+    /** True if the current stream has received an event. */
+    private boolean hasEvents;
+    /**
+     * The stream has ended without an error or a last event. Either another program has released the lock, or a proxy
+     * has ended the stream. The next stream tells which.
+     */
+    private boolean mayBeUnlocked;
+    /** The earliest time for the next stream. */
+    private long retryAt;
     /** Without a connection, a request that waits fails at this time. */
     private long unavailableAt;
     /** The same for a request with a wait timeout, even if it was connected before. */
@@ -76,6 +89,7 @@ public final class Lock implements AutoCloseable {
         this.options = options;
         this.request = request.setOwner(client.owner)
                 .setRequestId(ByteString.copyFrom(id))
+                .setClientRenews(true)
                 .setOnDisconnect(OnDisconnect.ON_DISCONNECT_GRACE);
     }
 
@@ -212,10 +226,12 @@ public final class Lock implements AutoCloseable {
     /** Opens a stream with the events of the request. After a lost connection, the same request continues. */
     private void follow() {
         if (!isStopped) {
-            int server = client.servers.current();
+            Servers.Route route = client.servers.route();
+            hasEvents = false;
+            retryAt = Clock.millis() + Servers.RETRY_MS;
             request.getAttachBuilder().setNumber(request.getAttach().getNumber() + 1);
-            stream = client.servers.start(LockServiceGrpc.getLockMethod(), request.build(), CallOptions.DEFAULT,
-                    this::onResponse, error -> onDisconnect(server, error), this::onCompleted);
+            stream = client.servers.start(route, LockServiceGrpc.getLockMethod(), request.build(), CallOptions.DEFAULT,
+                    this::onResponse, error -> onDisconnect(route, error), () -> onCompleted(route));
             // A server that works responds at once.
             responded = new CompletableFuture<Void>().orTimeout(Servers.CALL_MS, TimeUnit.MILLISECONDS);
             responded.exceptionallyAsync(timeout -> {
@@ -225,27 +241,35 @@ public final class Lock implements AutoCloseable {
         }
     }
 
-    private void onDisconnect(int server, Throwable error) {
+    private void onDisconnect(Servers.Route route, Throwable error) {
         responded.complete(null);
-        long now = Clock.millis();
+        if (isStopped) {
+            return;
+        }
         // A lock that is already held only depends on its renewals.
-        if (!TicketlockException.isTransient(error) || (now > Math.min(unavailableAt, giveUpAt) && !granted.isDone())) {
+        if (!TicketlockException.isTransient(error) && !granted.isDone()) {
             granted.completeExceptionally(TicketlockException.fromGrpc(error));
-        } else if (!isStopped) {
+            return;
+        }
+        // If a proxy ends a stream that has worked, the address is probably still the right one.
+        client.servers.failOver(route, error, hasEvents && RESET.contains(Status.fromThrowable(error).getCode()));
+        long now = Clock.millis();
+        if (now > Math.min(unavailableAt, giveUpAt) && !granted.isDone()) {
+            granted.completeExceptionally(TicketlockException.fromGrpc(error));
+        } else {
             unavailableAt = Math.min(unavailableAt, now + client.timeoutMs);
-            client.servers.failOver(server, error).thenRunAsync(this::follow, client.servers.afterPause);
+            client.executor.schedule(this::follow, retryAt - now, TimeUnit.MILLISECONDS);
         }
     }
 
-    /** The stream ends without an event if another program releases the lock by its token. */
-    private void onCompleted() {
-        if (granted.isDone() && !isStopped) {
-            end(new LockLostException("UNLOCKED", "another program has released the lock " + key()));
-        }
+    private void onCompleted(Servers.Route route) {
+        mayBeUnlocked |= hasEvents;
+        onDisconnect(route, Servers.ENDED_EARLY.asRuntimeException());
     }
 
     private void onResponse(LockResponse response) {
         responded.complete(null);
+        hasEvents = true;
         unavailableAt = Long.MAX_VALUE;
         if (isStopped) {
             return;
@@ -263,6 +287,7 @@ public final class Lock implements AutoCloseable {
                 }
             });
             case GRANTED -> {
+                mayBeUnlocked = false;
                 fencingToken = response.getGranted().getFencingToken();
                 // From now on, a repeated request must not wait for another lock.
                 request.getAttachBuilder().setMode(AttachMode.ATTACH_MODE_ONLY);
@@ -271,10 +296,15 @@ public final class Lock implements AutoCloseable {
             case LOST -> {
                 Lost lost = response.getLost();
                 String details = lost.getBy().isEmpty() ? "" : ": " + lost.getBy() + ": " + lost.getMessage();
-                end(lost(lost.getReason(), "was lost" + details));
+                LockLostException error = lost(lost.getReason(), "was lost" + details);
+                end(error);
+                // The grant itself may have been lost with an earlier stream.
+                granted.completeExceptionally(error);
             }
             case REFUSED -> {
-                if (granted.isDone()) {
+                if (granted.isDone() && mayBeUnlocked) {
+                    end(new LockLostException("UNLOCKED", "another program has released the lock " + key()));
+                } else if (granted.isDone()) {
                     end(lost(LostReason.LOST_REASON_EXPIRED, "has ended while the connection was lost"));
                 } else {
                     granted.completeExceptionally(notAcquired(response.getRefused()));

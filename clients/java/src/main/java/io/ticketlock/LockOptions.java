@@ -9,9 +9,6 @@ import java.util.function.LongConsumer;
 
 /** The options of {@link Client#lock(String, LockOptions)}. Callbacks run in a thread of the client. */
 public final class LockOptions {
-    /** The time to come back after a lost connection, unless the lease is shorter. */
-    private static final Duration GRACE_MAX = Duration.ofSeconds(10);
-
     final LockRequest.Builder request = LockRequest.newBuilder();
     LongConsumer onQueued;
     Consumer<LockLostException> onLost;
@@ -23,12 +20,11 @@ public final class LockOptions {
     }
 
     /**
-     * The length of the lease. If this process dies, the lock ends after at most this time. The server notices a failure
-     * of the machine or the network up to 15 s later. Default: 30 s.
+     * The length of the lease. If this process dies or becomes unreachable, the lock ends after at most this time.
+     * Default: 30 s.
      */
     public LockOptions ttl(Duration ttl) {
         request.setTtl(toProto(ttl));
-        request.setGrace(toProto(ttl.compareTo(GRACE_MAX) < 0 ? ttl : GRACE_MAX));
         return this;
     }
 

@@ -8,6 +8,7 @@ import io.grpc.InsecureChannelCredentials;
 import io.grpc.ManagedChannel;
 import io.grpc.Metadata;
 import io.grpc.MethodDescriptor;
+import io.grpc.Status;
 import io.grpc.TlsChannelCredentials;
 import io.grpc.stub.ClientCalls;
 import io.grpc.stub.MetadataUtils;
@@ -18,7 +19,9 @@ import java.io.File;
 import java.io.IOException;
 import java.net.URI;
 import java.util.ArrayList;
+import java.util.HashMap;
 import java.util.List;
+import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Executor;
@@ -28,25 +31,53 @@ import java.util.function.Consumer;
 import java.util.stream.Stream;
 
 /**
- * The connections to one or more servers with the same store, of which one is active.
+ * The connections to one or more servers with the same store, of which one is active. An address can be a load
+ * balancer, so a new connection to the same address can reach another server.
  *
  * <p>Invariant: after the constructor, only the thread of the executor uses this object. All results arrive there, too.
  */
 final class Servers {
     static final long CALL_MS = 2_000;
-    private static final long RETRY_MS = 200;
+    static final long RETRY_MS = 200;
+    static final Status ENDED_EARLY = Status.UNKNOWN.withDescription("the call has ended without a result");
+    /** Proxies allow about 100 concurrent calls per connection. Further calls would wait until a lock ends. */
+    private static final int CALLS_MAX = 90;
+    /** A route is used for at least this time, so that many failing calls do not open a connection each. */
+    private static final long ROUTE_MS = 100;
+    /**
+     * The minimum time between two probes of an address. With a probe before each retry, a round-robin balancer could
+     * send all probes to the active server, and all retries to the standby.
+     */
+    private static final long PROBE_MS = 1_000;
     private static final Metadata.Key<String> AUTHORIZATION =
             Metadata.Key.of("authorization", Metadata.ASCII_STRING_MARSHALLER);
 
-    private record Server(URI endpoint, ManagedChannel channel) {}
+    /** Connections to one address, which are replaced together after a failure. */
+    static final class Route {
+        private final URI endpoint;
+        private final long created = Clock.millis();
+        private final List<ManagedChannel> channels = new ArrayList<>();
+        /** Set after a failure: the address of the route that replaces this one. */
+        private URI nextEndpoint;
 
-    private final List<Server> servers = new ArrayList<>();
+        private Route(URI endpoint) {
+            this.endpoint = endpoint;
+        }
+    }
+
+    private final List<URI> endpoints;
+    /** The number of calls in progress on each open channel. Those of earlier routes stay open until it is zero. */
+    private final Map<ManagedChannel, Integer> calls = new HashMap<>();
+    /** The times of recent probes. */
+    private final Map<URI, Long> probed = new HashMap<>();
     private final Executor executor;
     /** Runs retries, also those that are scheduled when the executor is shut down. */
-    final Executor afterPause;
+    private final Executor afterPause;
     private final Metadata headers = new Metadata();
     private final ChannelCredentials tls;
-    private int current;
+    private Route current;
+    /** The active server according to a standby. It may be unreachable, so calls only go there after a probe. */
+    private URI advertised;
     private boolean isClosed;
 
     Servers(String endpoints, ClientOptions options, ScheduledExecutorService executor) {
@@ -61,19 +92,28 @@ final class Servers {
         } catch (IOException error) {
             throw new IllegalArgumentException("cannot read the certificates in " + options.ca, error);
         }
-        // Checks all endpoints before it creates the first connection.
-        Stream.of(endpoints.split("\\s*,\\s*")).map(this::parse).toList().forEach(this::indexOf);
+        this.endpoints = Stream.of(endpoints.split("\\s*,\\s*")).map(this::parse).distinct().toList();
+        current = new Route(this.endpoints.get(0));
+        // The first channel loads the library, which must not count against the timeout of a request.
+        // This also throws if the library cannot use an endpoint. No connection is opened yet.
+        this.endpoints.forEach(endpoint -> countCalls(connect(new Route(endpoint)), 0));
     }
 
-    /** The number of the current server, for {@link #failOver}. */
-    int current() {
+    /** Returns the route for the next call. */
+    Route route() {
+        if (current.nextEndpoint != null && Clock.millis() >= current.created + ROUTE_MS) {
+            switchTo(new Route(current.nextEndpoint));
+        }
         return current;
     }
 
-    /** Starts a call on the current server. */
-    <Q, R> ClientCall<Q, R> start(MethodDescriptor<Q, R> method, Q request, CallOptions options,
+    /** Starts a call. Its connection stays open until it ends, even if the route is replaced. */
+    <Q, R> ClientCall<Q, R> start(Route route, MethodDescriptor<Q, R> method, Q request, CallOptions options,
             Consumer<R> onResponse, Consumer<Throwable> onError, Runnable onCompleted) {
-        ClientCall<Q, R> call = servers.get(current).channel.newCall(method, options);
+        ManagedChannel channel =
+                route.channels.stream().filter(it -> calls.get(it) < CALLS_MAX).findFirst().orElseGet(() -> connect(route));
+        countCalls(channel, 1);
+        ClientCall<Q, R> call = channel.newCall(method, options);
         ClientCalls.asyncServerStreamingCall(call, request, new StreamObserver<>() {
             @Override
             public void onNext(R response) {
@@ -82,68 +122,112 @@ final class Servers {
 
             @Override
             public void onError(Throwable error) {
+                countCalls(channel, -1);
                 onError.accept(error);
             }
 
             @Override
             public void onCompleted() {
+                countCalls(channel, -1);
                 onCompleted.run();
             }
         });
         return call;
     }
 
-    /** Repeats a call until a server answers, or the time is over. */
+    /** Repeats a call until a server answers, or the time is over. A renewal is repeated after all errors. */
     <Q, R> CompletableFuture<R> call(MethodDescriptor<Q, R> method, Q request, long deadline) {
         if (isClosed) {
             return CompletableFuture.failedFuture(new UnavailableException("UNAVAILABLE", "the client is closed"));
         }
-        int server = current;
+        Route route = route();
         long milliseconds = Math.max(10, Math.min(CALL_MS, deadline - Clock.millis()));
-        return callOnce(method, request, milliseconds).exceptionallyCompose(error -> {
-            if (isClosed || !TicketlockException.isTransient(error) || Clock.millis() + RETRY_MS > deadline) {
-                return CompletableFuture.failedFuture(TicketlockException.fromGrpc(error));
+        return callOnce(route, method, request, milliseconds).exceptionallyCompose(error -> {
+            if (!isClosed && (TicketlockException.isTransient(error) || method == LockServiceGrpc.getRenewMethod())) {
+                failOver(route, error, false);
+                if (Clock.millis() + RETRY_MS <= deadline) {
+                    return CompletableFuture.completedFuture(null)
+                            .thenComposeAsync(ignored -> call(method, request, deadline), afterPause);
+                }
             }
-            return failOver(server, error).thenComposeAsync(ignored -> call(method, request, deadline), afterPause);
+            return CompletableFuture.failedFuture(TicketlockException.fromGrpc(error));
         });
     }
 
-    private <Q, R> CompletableFuture<R> callOnce(MethodDescriptor<Q, R> method, Q request, long milliseconds) {
+    private <Q, R> CompletableFuture<R> callOnce(Route route, MethodDescriptor<Q, R> method, Q request, long milliseconds) {
         CompletableFuture<R> result = new CompletableFuture<>();
         CallOptions options = CallOptions.DEFAULT.withDeadlineAfter(milliseconds, TimeUnit.MILLISECONDS);
-        start(method, request, options, result::complete, result::completeExceptionally, () -> { });
+        start(route, method, request, options, result::complete, result::completeExceptionally, () -> {
+            if (!result.isDone()) {
+                result.completeExceptionally(ENDED_EARLY.asRuntimeException());
+            }
+        });
         return result;
     }
 
     /**
-     * Uses the active server if a standby names it, and otherwise the next one, unless another request has already done
-     * so.
+     * Makes further calls use a new connection, unless another request has already done so, and looks for the active
+     * server.
      */
-    CompletableFuture<Void> failOver(int failed, Throwable error) {
-        int next = (failed + 1) % servers.size();
-        CompletableFuture<Integer> found = CompletableFuture.completedFuture(next);
-        if (current == failed && TicketlockException.fromGrpc(error).reason().equals("NOT_ACTIVE")) {
-            GetServerInfoRequest request = GetServerInfoRequest.getDefaultInstance();
-            found = callOnce(LockServiceGrpc.getGetServerInfoMethod(), request, CALL_MS)
-                    .thenApply(info -> info.getActiveServer().isEmpty() ? next : indexOf(parse(info.getActiveServer())))
-                    // The next server may know more.
-                    .exceptionally(ignored -> next);
+    void failOver(Route failed, Throwable error, boolean keepAddress) {
+        if (failed != current || failed.nextEndpoint != null) {
+            return;
         }
-        return found.thenAccept(index -> {
-            current = current == failed ? index : current;
-            // Otherwise, the library would wait for up to 2 min before it connects again.
-            servers.get(current).channel.resetConnectBackoff();
+        if (keepAddress) {
+            failed.nextEndpoint = failed.endpoint;
+            return;
+        }
+        failed.nextEndpoint = endpoints.get((endpoints.indexOf(failed.endpoint) + 1) % endpoints.size());
+        probe(TicketlockException.fromGrpc(error).reason().equals("NOT_ACTIVE") ? failed.endpoint : advertised);
+    }
+
+    /**
+     * Switches to this address if the active server responds there. If a standby does, probes the address that it
+     * names. After an error, the calls continue with the configured addresses.
+     */
+    private void probe(URI endpoint) {
+        long now = Clock.millis();
+        probed.values().removeIf(time -> now >= time + PROBE_MS);
+        if (endpoint == null || isClosed || probed.putIfAbsent(endpoint, now) != null) {
+            return;
+        }
+        Route route = new Route(endpoint);
+        GetServerInfoRequest request = GetServerInfoRequest.getDefaultInstance();
+        // Order: this runs before the call ends, which would close the channel.
+        callOnce(route, LockServiceGrpc.getGetServerInfoMethod(), request, CALL_MS).thenAccept(info -> {
+            if (info.getActive()) {
+                switchTo(route);
+            } else if (!info.getActiveServer().isEmpty()) {
+                URI named = parse(info.getActiveServer());
+                // Order: an address that the library cannot use throws here, and is not remembered.
+                probe(named);
+                advertised = named;
+            }
         });
+    }
+
+    private void switchTo(Route route) {
+        Route old = current;
+        current = route;
+        old.channels.forEach(channel -> countCalls(channel, 0));
+    }
+
+    /** Changes the number of calls of a channel, and closes it if it is not needed any more. */
+    private void countCalls(ManagedChannel channel, int change) {
+        if (calls.merge(channel, change, Integer::sum) == 0 && !current.channels.contains(channel)) {
+            calls.remove(channel);
+            channel.shutdownNow();
+        }
     }
 
     /** Closes the connections. All calls fail. */
     CompletableFuture<Void> close() {
         isClosed = true;
-        servers.forEach(server -> server.channel.shutdownNow());
+        calls.keySet().forEach(ManagedChannel::shutdownNow);
         try {
             // Order: the executor must not be shut down before it has received the results of all calls.
-            for (Server server : servers) {
-                server.channel.awaitTermination(CALL_MS, TimeUnit.MILLISECONDS);
+            for (ManagedChannel channel : calls.keySet()) {
+                channel.awaitTermination(CALL_MS, TimeUnit.MILLISECONDS);
             }
         } catch (InterruptedException error) {
             throw new IllegalStateException("nobody interrupts the thread of the client", error);
@@ -166,13 +250,9 @@ final class Servers {
         return endpoint;
     }
 
-    /** Returns the number of a server, and adds it if it is new. */
-    private int indexOf(URI endpoint) {
-        for (int index = 0; index < servers.size(); index++) {
-            if (servers.get(index).endpoint.equals(endpoint)) {
-                return index;
-            }
-        }
+    /** Adds a channel to a route. */
+    private ManagedChannel connect(Route route) {
+        URI endpoint = route.endpoint;
         boolean isEncrypted = endpoint.getScheme().equals("https");
         ChannelCredentials credentials = isEncrypted ? tls : InsecureChannelCredentials.create();
         ManagedChannel channel = Grpc.newChannelBuilderForAddress(endpoint.getHost(), endpoint.getPort(), credentials)
@@ -183,7 +263,8 @@ final class Servers {
                 .keepAliveTimeout(1, TimeUnit.SECONDS)
                 .keepAliveWithoutCalls(true)
                 .build();
-        servers.add(new Server(endpoint, channel));
-        return servers.size() - 1;
+        route.channels.add(channel);
+        calls.put(channel, 0);
+        return channel;
     }
 }

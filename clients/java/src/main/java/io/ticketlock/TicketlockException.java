@@ -9,9 +9,8 @@ import java.util.Set;
 public class TicketlockException extends RuntimeException {
     private static final Metadata.Key<String> REASON =
             Metadata.Key.of("ticketlock-reason", Metadata.ASCII_STRING_MARSHALLER);
-    // UNKNOWN: the connection was closed. CANCELLED: the client cancels streams that do not respond.
-    private static final Set<Status.Code> TRANSIENT = EnumSet.of(Status.Code.UNAVAILABLE,
-            Status.Code.DEADLINE_EXCEEDED, Status.Code.INTERNAL, Status.Code.UNKNOWN, Status.Code.CANCELLED);
+    private static final Set<Status.Code> TRANSIENT =
+            EnumSet.of(Status.Code.UNAVAILABLE, Status.Code.DEADLINE_EXCEEDED, Status.Code.INTERNAL);
 
     private final String reason;
 
@@ -27,7 +26,10 @@ public class TicketlockException extends RuntimeException {
 
     /** Returns true if the same request can succeed later, or at another server. */
     static boolean isTransient(Throwable error) {
-        return TRANSIENT.contains(Status.fromThrowable(error).getCode());
+        Metadata trailers = Status.trailersFromThrowable(error);
+        // An error without a reason comes from a proxy or the network, whatever its code.
+        boolean isFromProxy = trailers == null || !trailers.containsKey(REASON);
+        return isFromProxy || TRANSIENT.contains(Status.fromThrowable(error).getCode());
     }
 
     /** Converts the error of a call. The server adds the reason to its trailers. */
