@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # Installs the dependencies of `make test`, `make verify`, `make image` or `make bench`. If they are installed, it does nothing.
 #
-# Only packages that must be installed in the system are installed with apt, which needs root. The packages of Prometheus and
-# of the databases would start services, so they are only unpacked in target/. Python packages are installed in a virtual
-# environment in the same folder.
+# Only packages that must be installed in the system are installed with apt, which needs root. The packages of Prometheus, the
+# databases and the proxies would start services, so they are only unpacked in target/. Python packages are installed in a
+# virtual environment in the same folder.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 goal=${1:?"usage: prepare.sh test|verify|image|bench"}
@@ -57,6 +57,23 @@ servers() {
   done
   rm -r "$new/archives"
   mv "$new" "$tools/servers"
+}
+
+# Unpacks the distribution's packages of nginx and HAProxy, with the libraries that are not installed yet.
+proxies() {
+  if [ -x "$tools/proxies/usr/sbin/haproxy" ]; then return; fi
+  apt_update
+  local new
+  new=$(realpath "$tools")/proxies.new
+  rm -rf "$tools/proxies" "$new"
+  mkdir -p "$new/archives/partial"
+  apt-get install -q -y --no-install-recommends --download-only --reinstall -o Debug::NoLocking=1 \
+    -o Dir::Cache::archives="$new/archives" nginx haproxy
+  for package in "$new"/archives/*.deb; do
+    dpkg-deb -x "$package" "$new"
+  done
+  rm -r "$new/archives"
+  mv "$new" "$tools/proxies"
 }
 
 # Installs the object store for the tests of the fencing package. All packages are pinned with hashes, and none runs a script.
@@ -123,6 +140,7 @@ case $goal in
     need jq jq
     need chromium chromium
     servers
+    proxies
     azurite
     clients
     prometheus

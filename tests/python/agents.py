@@ -1,0 +1,122 @@
+"""One interface for all our clients: the agent programs (see tests/client_scenarios/agent.rs) and `ticketlock lock`."""
+
+import contextlib
+import os
+import pathlib
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Callable
+from typing import TypeVar
+
+from processes import BOUND_SECONDS, binary
+
+ROOT = pathlib.Path(__file__).resolve().parents[2]
+TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
+COMMAND, HTTP = "command", "HTTP"
+PROGRAMS: dict[str, list] = {
+    "Rust": [TARGET / "debug/examples/rust_agent"],
+    "Rust plain": [TARGET / "debug/examples/rust_agent", "plain"],
+    "Python": [sys.executable, ROOT / "clients/python/tests/agent.py"],
+    "TypeScript": ["node", ROOT / "clients/typescript/test/agent.js"],
+    "Java": ["java", "-XX:+UseSerialGC", f"@{TARGET}/clients/java/options", "Agent"],
+    "Go": [TARGET / "clients/go/agent"],
+    HTTP: [sys.executable, ROOT / "tests/python/http_agent.py"],
+}
+CLIENTS = [COMMAND, *PROGRAMS]
+T = TypeVar("T")
+
+
+def wait_for(expected: str, probe: Callable[[], T | None], pause_seconds: float = 0.1) -> T:
+    """Returns the first result of `probe` that is true."""
+    deadline = time.monotonic() + BOUND_SECONDS
+    while not (result := probe()):
+        assert time.monotonic() < deadline, f"timeout while waiting for {expected}"
+        time.sleep(pause_seconds)
+    return result
+
+
+class Agent:
+    """A client library in its agent program, which starts with the first request. Each request needs a new name."""
+
+    def __init__(self, client: str, endpoint: str) -> None:
+        self.client = client
+        # All lines of standard output and standard error.
+        self.output: list[str] = []
+        self._environment = {**os.environ, "TICKETLOCK_ENDPOINT": endpoint, "PYTHONPATH": str(ROOT / "clients/python/src")}
+        self._processes: dict[str, subprocess.Popen] = {}
+
+    def lock(self, name: str, key: str, ttl_seconds: int) -> None:
+        if not self._processes:
+            self._start(self.client, PROGRAMS[self.client])
+        self._send(self.client, f"lock {name} {key} {ttl_seconds * 1000} -")
+
+    def unlock(self, name: str) -> None:
+        self._send(self.client, f"unlock {name}")
+        self.expect(name, "unlocked")
+
+    def is_held(self, name: str) -> bool:
+        answered = len(self.events(name, "held"))
+        self._send(self.client, f"held {name}")
+        return wait_for(f"{name} held", lambda: self.events(name, "held")[answered:]) == ["true"]
+
+    def events(self, name: str, *kinds: str) -> list[str]:
+        """Returns the values of all events of these kinds so far."""
+        prefixes = [f"{name} {kind}" for kind in kinds]
+        return [line.removeprefix(prefix).strip() for line in self.output for prefix in prefixes if line.startswith(prefix)]
+
+    def expect(self, name: str, kind: str) -> str:
+        wait_for(f"{name} {kind}", lambda: self.events(name, kind, "lost", "refused", "failed"))
+        assert self.events(name, kind), f"{name} has ended, and was not {kind}"
+        return self.events(name, kind)[0]
+
+    def signal(self, number: int) -> None:
+        for process in self._processes.values():
+            process.send_signal(number)
+
+    def close(self) -> None:
+        """Kills the client. The next request starts it again."""
+        while self._processes:
+            _, process = self._processes.popitem()
+            process.kill()
+            process.wait()
+            assert process.stdin
+            with contextlib.suppress(BrokenPipeError):
+                process.stdin.close()
+
+    def _start(self, name: str, command: list) -> None:
+        pipe = subprocess.PIPE
+        process = subprocess.Popen(command, env=self._environment, stdin=pipe, stdout=pipe, stderr=subprocess.STDOUT, text=True)
+        self._processes[name] = process
+        threading.Thread(target=self._read, args=(name, process), daemon=True).start()
+
+    def _read(self, name: str, process: subprocess.Popen) -> None:
+        assert process.stdout
+        with process.stdout:
+            for line in process.stdout:
+                self.output.append(line.rstrip())
+        self.output.append(f"{name} failed with status {process.returncode}" if process.wait() else f"{name} unlocked")
+
+    def _send(self, name: str, line: str) -> None:
+        print(line, file=self._processes[name].stdin, flush=True)
+
+
+class Commands(Agent):
+    """Runs `ticketlock lock` for each request. A lock counts as held while its command runs."""
+
+    def lock(self, name: str, key: str, ttl_seconds: int) -> None:
+        script = f"echo {name} pid $$; echo {name} granted $TICKETLOCK_FENCING_TOKEN; read line"
+        # The ratio of the defaults: 5 s of 30 s.
+        times = ["--ttl", f"{ttl_seconds}s", "--grace", f"{ttl_seconds * 1000 // 6}ms"]
+        self._start(name, [binary("TICKETLOCK_BIN"), "lock", key, *times, "--", "sh", "-c", script])
+
+    def unlock(self, name: str) -> None:
+        self._send(name, "")
+        self.expect(name, "unlocked")
+
+    def is_held(self, name: str) -> bool:
+        try:
+            return "zombie" not in pathlib.Path(f"/proc/{self.expect(name, 'pid')}/status").read_text(encoding="utf-8")
+        except (FileNotFoundError, ProcessLookupError):
+            return False
