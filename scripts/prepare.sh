@@ -138,6 +138,7 @@ case $goal in
     need faketime faketime
     need curl curl
     need jq jq
+    need pgrep procps
     need chromium chromium
     servers
     proxies

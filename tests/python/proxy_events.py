@@ -5,7 +5,7 @@ import time
 
 from agents import wait_for
 from proxy_site import Site, is_ready
-from reverse_proxies import UNIMPLEMENTED
+from reverse_proxies import REFUSAL_SECONDS
 
 LEASE_SECONDS = 12
 
@@ -103,13 +103,10 @@ class Refusal(Event):
     def happen(self, site: Site) -> None:
         site.proxy.stop()
         site.proxy.start(refusal=self.status)
-        time.sleep(LEASE_SECONDS / 3 + 0.3)
-        self.answers = {agent.client: dict(site.proxy.ended_requests(agent.client)) for agent in site.agents}
-        site.proxy.stop()
-        site.proxy.start()
+        time.sleep(REFUSAL_SECONDS)
 
     def confirm(self, site: Site, client: str) -> None:
-        assert (200 if self.status == UNIMPLEMENTED else self.status) in self.answers[client], "no request was refused"
+        assert site.proxy.has_refused(client, self.status), "no request was refused"
 
 
 class TakeOver(Event):

@@ -5,13 +5,13 @@ what has happened to each one.
 """
 
 import abc
-import contextlib
 import os
 import pathlib
 import re
 import signal
 import socket
 import subprocess
+import time
 
 from agents import CLIENTS, HTTP, ROOT, TARGET, wait_for
 from processes import BOUND_SECONDS
@@ -19,6 +19,8 @@ from processes import BOUND_SECONDS
 # Below the range from which the kernel chooses free ports.
 PORTS = {client: port for port, client in enumerate(CLIENTS, start=18_500)}
 UNIMPLEMENTED = 12
+# The proxy ends a refusal by its own clock, in whole seconds, so that a slow test cannot prolong it.
+REFUSAL_SECONDS = 5
 
 
 def tool_environment(tool: str) -> dict[str, str]:
@@ -38,7 +40,7 @@ class ReverseProxy(abc.ABC):
         self.start()
 
     def start(self, timeout_seconds: int = 60, refusal: int | None = None) -> None:
-        """With `refusal`, the proxy itself answers all requests with this status of HTTP, or with UNIMPLEMENTED of gRPC."""
+        """With `refusal`, the proxy first answers all requests with this status of HTTP, or with UNIMPLEMENTED of gRPC."""
         text = (ROOT / "docs/proxies.md").read_text(encoding="utf-8").split(f"```{self.name}\n")[1].split("```")[0]
         for old, new in {" 10s": " 1s", " 60s": f" {timeout_seconds}s", **self._replacements(refusal)}.items():
             assert old in text, f"the configuration of {self.name} does not contain {old!r}"
@@ -49,7 +51,8 @@ class ReverseProxy(abc.ABC):
         self.log.unlink(missing_ok=True)
         with self.log.open("a") as log:
             self.process = subprocess.Popen(command, stdout=log, stderr=log, env=tool_environment("proxies"))
-        wait_for(f"the start of {self.name}", lambda: self._workers() and self._is_listening())
+        wait_for(f"the start of {self.name}", lambda: self.process.poll() is not None or self._is_listening())
+        assert self.process.poll() is None, self.log.read_text(encoding="utf-8")
 
     def stop(self) -> None:
         self.process.terminate()
@@ -72,17 +75,17 @@ class ReverseProxy(abc.ABC):
 
     def ended_requests(self, client: str) -> list[tuple[int, str]]:
         """Returns the status and the path of each request that has ended since the start of the proxy."""
-        found = re.findall(rf"^request {PORTS[client]} (\S+) (\S+)$", self.log.read_text(encoding="utf-8"), re.MULTILINE)
+        found = re.findall(rf"^request {PORTS[client]} (\S+) (\S+) ", self.log.read_text(encoding="utf-8"), re.MULTILINE)
         return [(int(status), path) for status, path in found]
 
+    def has_refused(self, client: str, refusal: int) -> bool:
+        """Returns true if the client has received this answer for a request that no server has seen."""
+        status = 200 if refusal == UNIMPLEMENTED else refusal
+        return bool(re.search(rf"^request {PORTS[client]} {status} \S+ -$", self.log.read_text(encoding="utf-8"), re.MULTILINE))
+
     def _workers(self) -> set[int]:
-        assert self.process.poll() is None, self.log.read_text(encoding="utf-8")
-        workers = set()
-        for stat in pathlib.Path("/proc").iterdir():
-            with contextlib.suppress(OSError):
-                if stat.name.isdigit() and int((stat / "stat").read_bytes().rpartition(b")")[2].split()[1]) == self.process.pid:
-                    workers.add(int(stat.name))
-        return workers
+        children = subprocess.run(["pgrep", "-P", str(self.process.pid)], capture_output=True, check=False)
+        return set(map(int, children.stdout.split()))
 
     def _is_listening(self) -> bool:
         with socket.socket() as probe:
@@ -104,17 +107,19 @@ class Nginx(ReverseProxy):
 
     def _replacements(self, refusal: int | None) -> dict[str, str]:
         files = "".join(f"{kind}_temp_path {kind};" for kind in ("client_body", "proxy", "fastcgi", "scgi", "uwsgi"))
+        fields = "request $server_port $status $uri $upstream_addr"
         replacements = {
-            "http {": f"http {{ {files} log_format short 'request $server_port $status $uri'; access_log {self.log} short;",
+            "http {": f"http {{ {files} log_format short '{fields}'; access_log {self.log} short;",
             "listen 8476 http2;": "".join(f"listen {self.host}:{port} http2;" for client, port in PORTS.items() if client != HTTP),
             "listen 8080;": f"listen {self.host}:{PORTS[HTTP]};",
         }
         for number, (api, health) in enumerate(self.servers, start=1):
             replacements |= {f"10.0.0.{number}:8476": api, f"10.0.0.{number}:8477": health}
-        if refusal == UNIMPLEMENTED:
-            replacements["server {"] = "server { default_type application/grpc; add_header grpc-status 12; return 200 '';"
-        elif refusal:
-            replacements["server {"] = f"server {{ return {refusal};"
+        if refusal:
+            seconds = "|".join(str(round(time.time()) + offset) for offset in range(-1, REFUSAL_SECONDS))
+            answer = "add_header grpc-status 12; return 200 '';" if refusal == UNIMPLEMENTED else f"return {refusal};"
+            for location in ("location / {", "location /locks/ {"):
+                replacements[location] = f"{location} default_type application/grpc; if ($msec ~ '^({seconds})') {{ {answer} }}"
         return replacements
 
 
@@ -127,12 +132,13 @@ class HaProxy(ReverseProxy):
 
     def _replacements(self, refusal: int | None) -> dict[str, str]:
         lines = [f"bind {self.host}:{port}" for port in PORTS.values()]
-        lines += ["log stdout format raw daemon", "option dontlognull", "log-format 'request %fp %ST %HP'"]
-        if refusal == UNIMPLEMENTED:
-            lines += ["http-request return status 200", "http-after-response set-header content-type application/grpc"]
-            lines += ["http-after-response set-header grpc-status 12"]
-        elif refusal:
-            lines += [f"http-request deny deny_status {refusal}"]
+        lines += ["log stdout format raw daemon", "option dontlognull", "log-format 'request %fp %ST %HP %si'"]
+        if refusal:
+            lines += [f"http-request set-var(txn.refused) bool(true) if {{ date lt {round(time.time()) + REFUSAL_SECONDS} }}"]
+            rules = [f"http-request return status {200 if refusal == UNIMPLEMENTED else refusal}"]
+            if refusal == UNIMPLEMENTED:
+                rules += [f"http-after-response set-header {header}" for header in ("content-type application/grpc", "grpc-status 12")]
+            lines += [f"{rule} if {{ var(txn.refused) -m found }}" for rule in rules]
         replacements = {"bind :8476": "\n".join(lines)}
         for number, (api, health) in enumerate(self.servers, start=1):
             replacements[f"10.0.0.{number}:8476 port 8477"] = f"{api} port {health.split(':')[1]}"

@@ -173,7 +173,12 @@ class ProxiesTest(unittest.TestCase):
                 agent.unlock("start")
             sites.append((site, events))
         with ThreadPoolExecutor(len(sites)) as pool:
-            rows = [row for rows in pool.map(lambda pair: run_rows(*pair), sites) for row in rows]
+            runs = []
+            for site, events in sites:
+                runs.append(pool.submit(run_rows, site, events))
+                # Spreads the load: otherwise, all clients would reconnect at the same time.
+                time.sleep(1)
+        rows = [row for run in runs for row in run.result()]
         table, failures = ["", " " * 27 + "".join(f"{client:12}" for client in CLIENTS)], []
         for cells in rows:
             title = f"{cells[0].site.proxy.name}: {cells[0].event.name}"
