@@ -88,6 +88,19 @@ pub enum StreamKind {
     Session,
 }
 
+/// Determines what keeps a hold besides the renewals of its client (T6).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum KeptBy {
+    /// An open plain stream, and the grace period after a stream has ended.
+    #[default]
+    StreamAndGrace,
+    /// The grace period after the stream has ended.
+    Grace,
+    /// The hold never lasts longer than its lease.
+    Nothing,
+}
+
 /// An open stream that receives the events of a ticket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stream {

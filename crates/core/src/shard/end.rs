@@ -1,4 +1,4 @@
-//! All ways in which a hold or a wait ends: unlock, cancellation, disconnect, an operator, and time (rules Q2, G4, G5, T3, I1).
+//! The end of a hold or a wait by an unlock, a cancellation, an operator, or time (rules Q2, G4, G5, T7, I1).
 
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -9,10 +9,7 @@ use crate::output::{Event, KeyEventKind, Obstacle};
 use crate::record::{Change, EndReason, TicketEnd};
 use crate::shard::state::{Claim, KeyIndex, RequestIdentity, TicketIndex};
 use crate::shard::{Shard, Step};
-use crate::types::{
-    DetachCause, LockSpec, LostReason, OnDisconnect, Outcome, OutcomeStatus, RefusedReason, StreamId, StreamKind,
-    TicketId, Time, Token,
-};
+use crate::types::{LockSpec, LostReason, OnDisconnect, Outcome, OutcomeStatus, RefusedReason, TicketId, Time, Token};
 
 impl Shard {
     pub(super) fn unlock(&mut self, unlock: Unlock, step: &mut Step) -> Result<UnlockReply, Refusal> {
@@ -88,7 +85,11 @@ impl Shard {
             };
         };
         if self.tickets[index].hold.is_none() {
-            self.end_wait(index, RefusedReason::Cancelled, step);
+            let reason = match unlock.outcome.status {
+                OutcomeStatus::Lost => RefusedReason::Disconnected,
+                _ => RefusedReason::Cancelled,
+            };
+            self.end_wait(index, reason, step);
             return UnlockReply::Cancelled;
         }
         let reason = self.lost_reason(index, step.now);
@@ -125,21 +126,20 @@ impl Shard {
         outcome: Outcome,
         step: &mut Step,
     ) -> UnlockReply {
-        if self.tickets[index].claims.len() == 1 {
+        let claims = u32::try_from(self.tickets[index].claims.len() - 1).unwrap_or(u32::MAX);
+        if outcome.status == OutcomeStatus::Lost {
+            self.end_lost_claim(index, claim_index, step);
+        } else if claims == 0 {
             self.end_unlocked(index, outcome, step);
-            return UnlockReply::Released { claims: 0 };
-        }
-        let claim = self.remove_claim(index, claim_index, step.now);
-        if let Some(stream) = claim.stream {
+        } else if let Some(stream) = self.remove_claim(index, claim_index, step.now).stream {
             Self::push_event(step, stream.id, self.tickets[index].id, Event::Unlocked);
         }
-        let claims = u32::try_from(self.tickets[index].claims.len()).unwrap_or(u32::MAX);
         UnlockReply::Released { claims }
     }
 
     /// Removes one of several claims from a hold. The hold continues with the longest remaining TTL, but its current lease does
     /// not become shorter.
-    fn remove_claim(&mut self, index: TicketIndex, claim_index: usize, now: Time) -> Claim {
+    pub(super) fn remove_claim(&mut self, index: TicketIndex, claim_index: usize, now: Time) -> Claim {
         let ticket = &mut self.tickets[index];
         let claim = ticket.claims.remove(claim_index);
         let ttl = ticket.claims.iter().map(|claim| claim.ttl).max();
@@ -225,79 +225,6 @@ impl Shard {
         let key = &self.keys[*self.keys_by_name.get(key)?];
         let mut queue = key.queue.iter(&self.tickets);
         queue.find(|(_, ticket)| ticket.spec.newest).map(|(index, _)| index)
-    }
-
-    /// Handles the end of a stream (T3). If another stream has replaced it, it no longer belongs to a claim, and nothing changes
-    /// (I1).
-    pub(super) fn detach(&mut self, key: &str, id: TicketId, stream: StreamId, cause: DetachCause, step: &mut Step) {
-        let now = step.now;
-        let Some(&index) = self.tickets_by_number.get(&id.0) else {
-            return;
-        };
-        let ticket = &mut self.tickets[index];
-        if ticket.id != id || *self.keys[ticket.key].name != *key {
-            return;
-        }
-        let has_stream = |claim: &Claim| claim.stream.is_some_and(|it| it.id == stream);
-        let Some(claim_index) = ticket.claims.iter().position(has_stream) else {
-            return;
-        };
-        let promised_end = match &ticket.hold {
-            // Until the grant is acknowledged, the client may only rely on it for `ack_timeout` (G3).
-            Some(hold) => hold.ack_deadline.unwrap_or(hold.promised_end),
-            None => Time::default(),
-        };
-        let lease_end = ticket
-            .hold
-            .as_ref()
-            .filter(|hold| hold.ack_deadline.is_none())
-            .map(|hold| hold.lease_end);
-        let Some(claim) = ticket.claims.get_mut(claim_index) else {
-            return;
-        };
-        let kind = claim.stream.take().map(|stream| stream.kind);
-        // Every lease on a session is the answer to a message, so the client may rely on it. On a plain stream, this is only true
-        // for renewals by the client (T2).
-        let promised_end = match (kind, lease_end) {
-            (Some(StreamKind::Session), Some(lease_end)) => promised_end.max(lease_end),
-            _ => promised_end,
-        };
-        let is_held = ticket.hold.is_some();
-        claim.kept_until = match (claim.spec.on_disconnect, cause, is_held) {
-            (OnDisconnect::Grace(grace), _, true) => promised_end.max(now.after(grace)),
-            (OnDisconnect::Grace(grace), _, false) => now.after(grace),
-            (OnDisconnect::Lease, _, true) => Time::NEVER,
-            (OnDisconnect::Release, DetachCause::Unreachable, true) => promised_end,
-            (OnDisconnect::Release | OnDisconnect::Lease, _, _) => now,
-        };
-        let is_over = claim.kept_until <= now;
-        match (is_over, is_held) {
-            (true, true) => self.end_lost_claim(index, claim_index, step),
-            (true, false) => self.end_wait(index, RefusedReason::Disconnected, step),
-            (false, true) => self.arm_ticket_timer(index, now),
-            (false, false) => {
-                self.arm_ticket_timer(index, now);
-                // If earlier disconnects have used up the `away_wait` of this ticket, the next one can be granted immediately.
-                let key = self.tickets[index].key;
-                self.grant_waiters(key, false, step);
-            }
-        }
-    }
-
-    /// Ends a claim whose client is gone. The hold ends with its last claim.
-    pub(super) fn end_lost_claim(&mut self, index: TicketIndex, claim_index: usize, step: &mut Step) {
-        if self.tickets[index].claims.len() == 1 {
-            self.end_lost(index, LostReason::Disconnected, step);
-            return;
-        }
-        let claim = self.remove_claim(index, claim_index, step.now);
-        self.remember_end(
-            index,
-            claim.spec.request_id,
-            None,
-            EndReason::Lost(LostReason::Disconnected),
-            step,
-        );
     }
 
     fn end_unlocked(&mut self, index: TicketIndex, outcome: Outcome, step: &mut Step) {

@@ -5,9 +5,21 @@ use core::time::Duration;
 use crate::command::Renew;
 use crate::shard::state::Hold;
 use crate::shard::{Shard, Step};
-use crate::types::{TicketId, Time};
+use crate::types::{KeptBy, StreamId, TicketId, Time};
 
 impl Shard {
+    /// Limits what keeps the hold of a stream (T6). Call this directly after the command that has attached the stream to the ticket.
+    pub fn set_kept_by(&mut self, ticket: TicketId, stream: StreamId, kept_by: KeptBy) {
+        let Some(&index) = self.tickets_by_number.get(&ticket.0) else {
+            return;
+        };
+        let mut claims = self.tickets[index].claims.iter_mut();
+        if let Some(claim) = claims.find(|claim| claim.stream.is_some_and(|it| it.id == stream)) {
+            claim.kept_by = kept_by;
+            self.arm_ticket_timer(index, self.now);
+        }
+    }
+
     pub(super) fn max_hold_left(&self, ticket: TicketId, now: Time) -> Option<Duration> {
         let hold = self.tickets[*self.tickets_by_number.get(&ticket.0)?].hold.as_ref()?;
         (hold.max_hold_end != Time::NEVER).then(|| hold.max_hold_end.since(now))

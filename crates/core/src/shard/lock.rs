@@ -12,7 +12,7 @@ use crate::record::EndReason;
 use crate::shard::lock_delay::lock_delay_left;
 use crate::shard::state::{Claim, Key, KeyIndex, LiveRequest, Ticket, TicketIndex, Wait, identity_of};
 use crate::shard::{Shard, Step};
-use crate::types::{Mode, OnDisconnect, RefusedReason, SameOwner, StreamKind, TicketId, Time, Token};
+use crate::types::{KeptBy, Mode, OnDisconnect, RefusedReason, SameOwner, StreamKind, TicketId, Time, Token};
 
 impl Shard {
     /// Returns the ticket whose events the stream receives from now on, or `None` if the stream has already received its last
@@ -199,6 +199,7 @@ impl Shard {
             claim.wants_updates(),
         );
         claim.kept_until = Time::NEVER;
+        claim.kept_by = KeptBy::default();
         ticket.wait.reconnect(now);
         let is_lease = claim.spec.on_disconnect == OnDisconnect::Lease;
         if let Some(hold) = &mut ticket.hold {
@@ -441,6 +442,7 @@ fn new_claim(request: &LockRequest) -> Claim {
         ttl: request.ttl,
         events: request.events,
         kept_until: Time::NEVER,
+        kept_by: KeptBy::default(),
     }
 }
 

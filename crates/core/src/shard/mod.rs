@@ -36,6 +36,8 @@
 //!   depend on a stream. Complete active periods of the server in which a client was silent are deducted.
 //! - **T5** After a hold was lost, the key stays locked for incompatible requests for its `lock_delay`. After any hold, it stays
 //!   locked until `min_hold` has passed since the grant.
+//! - **T6** A client can ask that only its own messages keep its hold, because an open stream may only show that a proxy is alive.
+//! - **T7** An unlock on behalf of a dead client ends its request as a disconnect does, whatever its `on_disconnect` is.
 //!
 //! Identity
 //! - **I1** The key, the owner and the request id identify a request. A retry attaches to the existing ticket, and its stream
@@ -51,8 +53,8 @@
 //! - `state`: the data structures, and `ticket_list`: the queue
 //! - `lock`: new requests and retries (Q1, Q5, I1, I2)
 //! - `grant`: grants to waiters, and withdrawn grants (Q1, Q2, G2, G3, G5)
-//! - `lease`: start and extension of leases (T1, T2)
-//! - `end`: all ways in which a hold or a wait ends (Q2, G4, G5, T3)
+//! - `lease`: start and extension of leases (T1, T2, T6)
+//! - `end`: the end of a hold or a wait (Q2, G4, G5, T7), and `disconnect`: that of a stream (T3)
 //! - `lock_delay`: ended holds that keep a key locked (T5)
 //! - `ended_requests`: the memory of ended requests (I1)
 //! - `timers`: expired leases and other deadlines (T1 to T3)
@@ -77,6 +79,7 @@
     reason = "indexes come from the shard's own lists and maps, and `check_invariants` tests that they are valid"
 )]
 
+mod disconnect;
 mod end;
 mod ended_requests;
 mod grant;

@@ -20,7 +20,7 @@ use crate::record::{ActivePeriod, ClaimRecord, HoldRecord, OutcomeRecord, Record
 use crate::shard::state::{Claim, Claims, Hold, LiveRequest, Ticket, Wait};
 use crate::shard::ticket_list::Links;
 use crate::shard::{Shard, Step};
-use crate::types::{EventOptions, Mode, OnDisconnect, Time};
+use crate::types::{EventOptions, KeptBy, Mode, OnDisconnect, Time};
 
 impl Shard {
     /// Creates a shard from the records in a store. For a new store, only `mark` and `base` are set.
@@ -215,6 +215,7 @@ impl Shard {
             ttl: record.ttl,
             events: EventOptions::default(),
             kept_until,
+            kept_by: KeptBy::default(),
         }
     }
 

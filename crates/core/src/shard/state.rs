@@ -13,7 +13,7 @@ use smallvec::SmallVec;
 use crate::record::{ActivePeriod, ClaimRecord, HoldRecord, TicketRecord};
 use crate::shard::ticket_list::{Links, TicketList};
 use crate::types::{
-    EventOptions, LockSpec, Mode, OnDisconnect, Outcome, RequestId, Stream, StreamKind, TicketId, Time, Token,
+    EventOptions, KeptBy, LockSpec, Mode, OnDisconnect, Outcome, RequestId, Stream, StreamKind, TicketId, Time, Token,
 };
 
 /// The index of a ticket in [`Shard::tickets`](super::Shard).
@@ -343,10 +343,7 @@ impl Ticket {
 
     /// Returns true if the server itself renews the lease, because a plain stream is not known to be dead (T3).
     pub(crate) fn server_renews(&self) -> bool {
-        self.claims.iter().any(|claim| {
-            claim.spec.on_disconnect != OnDisconnect::Lease
-                && claim.stream.is_some_and(|stream| stream.kind == StreamKind::Plain)
-        })
+        self.claims.iter().any(Claim::is_kept_by_stream)
     }
 }
 
@@ -364,6 +361,8 @@ pub(crate) struct Claim {
     /// For a claim without a stream, the time until which it is kept. `NEVER` for a claim with a stream, and for a hold with the
     /// policy LEASE.
     pub kept_until: Time,
+    /// Set for each stream, and not stored.
+    pub kept_by: KeptBy,
 }
 
 impl Claim {
@@ -379,10 +378,16 @@ impl Claim {
     pub(crate) fn end(&self, hold: &Hold) -> Time {
         match (self.spec.on_disconnect, self.stream) {
             (OnDisconnect::Lease, _) => hold.lease_end,
-            (_, Some(stream)) if stream.kind == StreamKind::Plain => Time::NEVER,
+            _ if self.is_kept_by_stream() => Time::NEVER,
             (_, Some(_)) => hold.lease_end,
             (_, None) => self.kept_until.max(hold.promised_end),
         }
+    }
+
+    fn is_kept_by_stream(&self) -> bool {
+        self.kept_by == KeptBy::StreamAndGrace
+            && self.spec.on_disconnect != OnDisconnect::Lease
+            && self.stream.is_some_and(|stream| stream.kind == StreamKind::Plain)
     }
 
     pub(crate) fn wants_updates(&self) -> bool {

@@ -7,7 +7,8 @@
 //! Commands of clients, whose first argument is the name of the stream or owner:
 //! - `lock` and `try` request a lock: `shared` or `permits=1 of=3`, `ttl=`, `wait=` (wait timeout), `on=` (`release`, `lease` or
 //!   a grace period), `id=` (request id), `attach=` (attach number), `only`, `reenter` or `refuse`, `delay=` (lock delay), `max=`
-//!   and `min=` (duration of the hold), `newest`, `events` (all optional events), `session` (the kind of the stream).
+//!   and `min=` (duration of the hold), `newest`, `events` (all optional events), `session` (the kind of the stream), `kept=`
+//!   (`grace` or `nothing`: what keeps the hold besides renewals).
 //! - `unlock`, `renew`, `ack` (the same as `renew`) and `beat` (a heartbeat) refer to a hold by `token=` or `id=`.
 //! - `close` ends the stream, and `cut` makes the client unreachable.
 //!
@@ -27,8 +28,8 @@ use ticketlock_core::Config;
 use ticketlock_core::command::{Command, LockRequest, Reattach, Renew, Reply, TryReply, Unlock};
 use ticketlock_core::output::{Event, Obstacle};
 use ticketlock_core::types::{
-    DetachCause, EventOptions, LockSpec, Mode, OnDisconnect, Outcome, OutcomeStatus, RefusedReason, SameOwner, Stream,
-    StreamKind, TicketId, Token,
+    DetachCause, EventOptions, KeptBy, LockSpec, Mode, OnDisconnect, Outcome, OutcomeStatus, RefusedReason, SameOwner,
+    Stream, StreamKind, TicketId, Token,
 };
 
 use crate::harness::{SentEvent, ShardHarness, request, request_id};
@@ -68,7 +69,8 @@ fn every_rule_has_a_script() {
         .map(|path| path.file_stem().unwrap().to_string_lossy().into_owned())
         .collect();
     for rule in [
-        "q1", "q2", "q3", "q4", "q5", "g1", "g2", "g3", "g4", "g5", "t1", "t2", "t3", "t4", "t5", "i1", "i2",
+        "q1", "q2", "q3", "q4", "q5", "g1", "g2", "g3", "g4", "g5", "t1", "t2", "t3", "t4", "t5", "t6", "t7", "i1",
+        "i2",
     ] {
         assert!(names.iter().any(|name| name.starts_with(rule)), "no script for {rule}");
     }
@@ -212,6 +214,14 @@ impl ExampleRunner {
             _ => return self.run_test_command(command_name, name, &key),
         };
         let (reply, sent) = self.harness.apply(command);
+        if let Reply::Lock(Ok(Some(ticket))) = reply {
+            let kept_by = match options.text("kept", "") {
+                "grace" => KeptBy::Grace,
+                "nothing" => KeptBy::Nothing,
+                _ => KeptBy::StreamAndGrace,
+            };
+            self.harness.shard.set_kept_by(ticket, self.streams[name].id, kept_by);
+        }
         let mut lines: Vec<String> = reply_text(reply).into_iter().collect();
         lines.extend(self.event_lines(sent));
         lines
@@ -340,6 +350,7 @@ impl ExampleRunner {
 fn outcome(options: &Arguments<'_>) -> Outcome {
     let status = match options.text("outcome", "") {
         "success" => OutcomeStatus::Success,
+        "lost" => OutcomeStatus::Lost,
         "failure" => OutcomeStatus::Failure,
         _ => OutcomeStatus::Unspecified,
     };
