@@ -88,6 +88,13 @@ impl Default for ServerConfig {
     }
 }
 
+impl ServerConfig {
+    /// The longest time without a message on a stream. Proxies end quiet streams, and do not count pings.
+    pub(crate) fn quiet_max(&self) -> Duration {
+        self.keepalive_interval.min(Duration::from_secs(10)) * 3 / 2
+    }
+}
+
 fn default_shards() -> ShardCount {
     match ShardCount::new(32) {
         Some(count) => count,

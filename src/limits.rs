@@ -110,8 +110,8 @@ limits! {
     streams_per_connection_max: u32 = 256;
     /// Number of these streams that are reserved for short calls, so that an unlock is always possible.
     streams_reserved: u32 = 16;
-    /// Maximum number of sessions of a connection.
-    sessions_per_connection_max: u32 = 4;
+    /// Maximum number of sessions of a connection. By default, only its number of streams limits them.
+    sessions_per_connection_max: u32 = 100_000;
     /// Maximum number of unread events of a watch. Beyond it, the watch starts again with the current state.
     watch_events_max: usize = 4_096;
     /// Maximum number of requests that wait for the store, in each shard.

@@ -13,7 +13,7 @@ mod databases;
 #[path = "support/proxy.rs"]
 mod proxy;
 
-use std::io::{BufRead as _, BufReader};
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
@@ -359,4 +359,39 @@ async fn clients_leave_a_server_that_hangs() {
         left = valid_for;
         tokio::task::yield_now().await;
     }
+}
+
+/// A server closes its connections when it becomes a standby, and after each refusal, so that a load balancer chooses again. That is no
+/// disconnect of a client: a lock with the policy RELEASE stays.
+#[test]
+fn a_standby_closes_its_connections() {
+    let database = Database::start(DatabaseKind::Etcd, None);
+    let pair = ServerPair::start(&database);
+    pair.wait_until_served();
+    let old = pair.active();
+    let send = |request: &[u8]| {
+        let stream = std::net::TcpStream::connect(pair.endpoint(old).trim_start_matches("http://"));
+        let mut stream = stream.expect("connected");
+        stream.set_read_timeout(Some(Duration::from_secs(30))).expect("set");
+        stream.write_all(request).expect("sent");
+        stream.peek(&mut [0]).expect("answered");
+        stream
+    };
+    // The preface of HTTP/2, and an empty SETTINGS frame.
+    let mut idle = send(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0");
+    let holder = send(b"POST /v1/lock?key=k&owner=o HTTP/1.1\r\nHost: test\r\nAccept: text/event-stream\r\n\r\n");
+    kill_process(pair.pid(old), Signal::STOP).expect("the process runs");
+    pair.wait_until_served();
+    kill_process(pair.pid(old), Signal::CONT).expect("the process runs");
+    assert!(std::io::read_to_string(holder).expect("closed").contains("NOT_ACTIVE"));
+    // A GOAWAY frame that allows all open streams to continue.
+    let mut received = Vec::new();
+    while !received.ends_with(b"\x07\0\0\0\0\0\x7f\xff\xff\xff") {
+        let mut byte = [0];
+        idle.read_exact(&mut byte).expect("GOAWAY");
+        received.extend(byte);
+    }
+    let refused = std::io::read_to_string(send(b"GET /v1/locks/k HTTP/1.1\r\nHost: test\r\n\r\n")).expect("closed");
+    assert!(refused.contains("connection: close"), "{refused}");
+    assert_eq!(pair.run(&["lock", "k", "--no-wait", "true"]).status.code(), Some(75));
 }

@@ -35,7 +35,7 @@ impl Inner {
         Q: Clone + Send,
         F: Future<Output = Result<Response<A>, Status>> + Send,
     {
-        let mut is_retry = false;
+        let mut retries = 0;
         loop {
             let (channel, generation) = self.pool.unary_channel()?;
             let mut message = Request::new(request.clone());
@@ -47,7 +47,13 @@ impl Inner {
                 Ok(Err(status)) => Error::from(status),
                 Err(_) => Error::from(Status::deadline_exceeded("the server did not respond in time")),
             };
-            self.pool.prepare_retry(error, generation, &mut is_retry).await?;
+            // Not the error of a failed search, because the server may have processed the request.
+            if !matches!(
+                self.pool.prepare_retry(&error, generation, &mut retries).await,
+                Ok(true)
+            ) {
+                return Err(error);
+            }
         }
     }
 
@@ -124,10 +130,30 @@ impl Client {
     pub async fn unlock_token(&self, key: &str, token: u64, outcome: Outcome) -> Result<UnlockResult, Error> {
         let request = v1::UnlockRequest {
             key: key.to_owned(),
-            owner: String::new(),
             fencing_token: token,
-            request_id: Vec::new(),
             outcome: Some(convert::outcome_to_wire(outcome)),
+            ..Default::default()
+        };
+        self.run(|inner| async move { inner.send_unlock(request).await }).await
+    }
+
+    /// Ends the lock or the wait of a process that has died, and that had the same owner and this
+    /// [`request_id`](crate::LockBuilder::request_id). The lock counts as lost, so its lock delay applies.
+    ///
+    /// # Errors
+    /// An error if the server does not respond, or has version 0.2 or older.
+    pub async fn abandon(&self, key: &str, request_id: [u8; 16]) -> Result<UnlockResult, Error> {
+        let request = v1::UnlockRequest {
+            key: key.to_owned(),
+            owner: self.inner.owner.clone(),
+            fencing_token: 0,
+            request_id: request_id.to_vec(),
+            abandoned: true,
+            // A server that does not know `abandoned` refuses this outcome. Otherwise, it would skip the lock delay.
+            outcome: Some(v1::Outcome {
+                status: v1::OutcomeStatus::Lost.into(),
+                note: String::new(),
+            }),
         };
         self.run(|inner| async move { inner.send_unlock(request).await }).await
     }
@@ -242,10 +268,14 @@ impl Client {
     pub async fn watch(&self, prefix: &str) -> Result<Watch, Error> {
         let request = v1::WatchLocksRequest {
             prefix: prefix.to_owned(),
+            keepalive: true,
         };
         self.run(|inner| async move {
-            let (channel, _) = inner.pool.unary_channel()?;
-            let events = LockServiceClient::new(channel).watch_locks(request).await?.into_inner();
+            // Without the deadline of the call, which a proxy would apply to the whole stream.
+            let call = |channel, request: Request<v1::WatchLocksRequest>| async move {
+                LockServiceClient::new(channel).watch_locks(request.into_inner()).await
+            };
+            let events = inner.unary(request, call).await?;
             Ok(Watch { events })
         })
         .await

@@ -46,7 +46,7 @@ pub struct ConnectFailure {
     pub endpoint: String,
     /// Describes the problem to the user.
     pub message: String,
-    /// False if a retry cannot help, for example because the endpoint belongs to another service.
+    /// False if a retry cannot help, for example because the server refuses the token.
     pub is_retryable: bool,
 }
 
@@ -64,8 +64,7 @@ pub(crate) enum Recovery {
     RetryLater,
     /// Reports the loss of the lock and does not unlock, because another stream has taken over the request.
     GiveUp,
-    /// Reports the error. If the lock was held, it is lost, and the client unlocks it in case the server still holds
-    /// it.
+    /// Reports the error, unless the lock is held. Then the client tries again until the lease ends.
     Report,
 }
 
@@ -87,7 +86,7 @@ pub struct Failure {
 impl std::fmt::Display for Failure {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match (self.reason.is_empty(), self.message.is_empty()) {
-            (true, true) => write!(f, "{:?}", self.kind),
+            (true, true) => write!(f, "gRPC status {:?}", self.kind),
             (true, false) => f.write_str(&self.message),
             (false, true) => f.write_str(&self.reason),
             (false, false) => write!(f, "{}: {}", self.reason, self.message),
@@ -155,6 +154,7 @@ impl Error {
     pub fn has_no_side_effects(&self) -> bool {
         match self {
             Self::NotAcquired { .. } | Self::Connect(_) | Self::Argument(_) => true,
+            Self::Failed(failure) if failure.is_transport() => false,
             Self::Failed(failure) => match failure.kind {
                 FailureKind::InvalidArgument
                 | FailureKind::AlreadyExists
@@ -211,7 +211,9 @@ impl Error {
     /// The client's reaction if a request for a lock, or an attempt to resume one, fails with this error.
     pub(crate) fn recovery(&self) -> Recovery {
         match self {
-            Self::Failed(failure) if failure.kind == FailureKind::Aborted => Recovery::GiveUp,
+            Self::Failed(failure) if failure.kind == FailureKind::Aborted && !failure.is_transport() => {
+                Recovery::GiveUp
+            }
             error if error.is_leaving() => Recovery::RetryElsewhere,
             error if error.is_retryable() => Recovery::RetryLater,
             _ => Recovery::Report,
@@ -255,13 +257,9 @@ impl Error {
 }
 
 impl Failure {
-    /// Returns true if the error comes from the HTTP/2 stack, and not from the server. Such errors never have a reason.
+    /// Returns true if the error comes from the network or a proxy. Their codes mean nothing, and only the server sends a reason.
     fn is_transport(&self) -> bool {
         self.reason.is_empty()
-            && matches!(
-                self.kind,
-                FailureKind::Unavailable | FailureKind::Unknown | FailureKind::Internal | FailureKind::TimedOut
-            )
     }
 }
 

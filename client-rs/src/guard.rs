@@ -281,7 +281,7 @@ impl Guard {
     /// [`Error::Argument`] unless the policy is [`OnDisconnect::Lease`](crate::OnDisconnect::Lease), [`Error::Closed`]
     /// if the hold has already ended.
     pub async fn detach(mut self) -> Result<u64, Error> {
-        if self.handle.options.on_disconnect != crate::OnDisconnect::Lease {
+        if self.handle.options.on_disconnect != Some(crate::OnDisconnect::Lease) {
             return Err(Error::Argument(
                 "only a lock with the policy `OnDisconnect::Lease` can be detached".to_owned(),
             ));

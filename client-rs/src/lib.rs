@@ -54,6 +54,7 @@ mod lock_status;
 #[doc(hidden)]
 pub mod platform;
 mod pool;
+mod probe;
 mod refusal;
 mod runtime;
 mod session;

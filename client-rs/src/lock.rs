@@ -33,7 +33,8 @@ pub(crate) struct LockOptions {
     pub mode: Mode,
     pub ttl: Option<Duration>,
     pub wait: Option<Duration>,
-    pub on_disconnect: OnDisconnect,
+    /// `None` keeps a waiting ticket for the default grace period of the server, and a lock until its lease ends.
+    pub on_disconnect: Option<OnDisconnect>,
     pub same_owner: SameOwner,
     pub lock_delay: Duration,
     pub max_hold: Option<Duration>,
@@ -46,8 +47,6 @@ pub(crate) struct LockOptions {
     pub report_contention: bool,
 }
 
-/// The policy of locks that do not set [`LockBuilder::on_disconnect`].
-const DEFAULT_ON_DISCONNECT: OnDisconnect = OnDisconnect::Grace(Duration::from_secs(10));
 /// A working server responds to a request within this time after the wait timeout.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 /// Bound: the text bytes of a request, so that sixteen requests fit into a message. The server accepts up to 1,792
@@ -75,7 +74,7 @@ impl LockOptions {
             mode: Mode::default(),
             ttl: None,
             wait: None,
-            on_disconnect: DEFAULT_ON_DISCONNECT,
+            on_disconnect: None,
             same_owner: SameOwner::default(),
             lock_delay: Duration::ZERO,
             max_hold: None,
@@ -92,7 +91,9 @@ impl LockOptions {
     /// Returns the message that requests the lock, or resumes an earlier request.
     pub(crate) fn to_message(&self, attach: u64, mode: v1::AttachMode) -> v1::LockRequest {
         let (lock_mode, permits, capacity) = convert::mode_to_wire(self.mode);
-        let (on_disconnect, grace) = convert::on_disconnect_to_wire(self.on_disconnect);
+        let (on_disconnect, grace) = self
+            .on_disconnect
+            .map_or((v1::OnDisconnect::Grace.into(), None), convert::on_disconnect_to_wire);
         v1::LockRequest {
             key: self.key.clone(),
             owner: self.owner.clone(),
@@ -120,6 +121,7 @@ impl LockOptions {
             }),
             min_hold: non_zero(self.min_hold),
             newest: self.newest,
+            client_renews: true,
         }
     }
 }
@@ -255,10 +257,11 @@ impl LockBuilder {
         self
     }
 
-    /// Sets the policy for a ticket or a hold if this process ends or its connection is lost. Default: a grace period
-    /// of 10 s. If the server has removed the ticket, the client joins the queue again, at its end.
+    /// Sets the policy for a ticket or a hold if this process ends or its connection is lost. By default, a ticket
+    /// is kept for 10 s, and a hold until its lease ends. If the server has removed the ticket, the client joins the queue
+    /// again, at its end.
     pub fn on_disconnect(mut self, policy: OnDisconnect) -> Self {
-        self.options.on_disconnect = policy;
+        self.options.on_disconnect = Some(policy);
         self
     }
 
@@ -288,7 +291,7 @@ impl TryLockBuilder {
     pub(crate) fn new(inner: Arc<Inner>, key: String) -> Self {
         let mut options = LockOptions::new(&inner, key);
         // There is no stream that could end, so this is the only possible policy.
-        options.on_disconnect = OnDisconnect::Lease;
+        options.on_disconnect = Some(OnDisconnect::Lease);
         options.wait = Some(Duration::ZERO);
         Self { inner, options }
     }
@@ -363,6 +366,8 @@ async fn wait_for_grant(handle: LockHandle, granted: session::GrantReceiver) -> 
         Ok(answer) => answer.unwrap_or(Err(Error::Closed))?,
         Err(_) => {
             let error = match inner.pool.last_error() {
+                // The server has responded, for example with a limit.
+                Some(error) if !error.is_unavailable() => error,
                 Some(error) => Error::no_answer(error.to_string()),
                 None if handle.status.read().was_disconnected => Error::NotAcquired {
                     reason: RefusedReason::WaitTimeout,

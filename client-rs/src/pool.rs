@@ -1,8 +1,7 @@
 //! The connections to the server. The pool uses one endpoint of an ordered list at a time, and opens as many channels
 //! to it as the locks need.
 //!
-//! A server allows 240 long-lived streams per connection, so the pool opens another channel when one has 200 locks. It
-//! also fails over to the next endpoint itself, because tonic's balanced channel would treat a dead endpoint as ready.
+//! The pool fails over to the next endpoint itself, because tonic's balanced channel would treat a dead endpoint as ready.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -15,13 +14,14 @@ use ticketlock_proto::v1::lock_service_client::LockServiceClient;
 use tokio::time::{sleep, timeout};
 use tonic::transport::Endpoint;
 
-use crate::connector::{HTTPS, KnownServer, TransportOptions, root_cause, server, servers};
+use crate::connector::{KnownServer, TransportOptions, root_cause, server, servers};
 use crate::error::{ConnectFailure, Error};
 use crate::platform::Dial;
+use crate::probe::probe;
 use crate::token::Channel;
 
-/// Bound: locks on one connection. The server's limit is 240 streams.
-const LOCKS_PER_CHANNEL: usize = 200;
+/// Bound: locks on one connection. Proxies allow 100 streams, and renewals and unlocks need some of them.
+const LOCKS_PER_CHANNEL: usize = 80;
 /// The message for an endpoint at which a standby server responds.
 const STANDBY: &str = "this is a standby server";
 /// The same, if the standby knows no active server.
@@ -36,6 +36,8 @@ const CHECK_PAUSE: Duration = Duration::from_secs(2);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Bound: the number of times that a search follows the address that a standby server reports.
 const REDIRECTS_MAX: usize = 3;
+/// Bound: the number of times that a call is repeated at once because it has reached a standby.
+const STANDBY_RETRIES_MAX: usize = 8;
 
 /// The endpoints, and the channels to the current one.
 pub(crate) struct Pool {
@@ -200,19 +202,39 @@ impl Pool {
         search.await.unwrap_or(Err(Error::Closed))
     }
 
-    /// Fails over after `error` on a connection of `generation`. Returns `Ok` if the call should be sent once more.
-    /// Otherwise, it returns `error` itself and not the error of the search, because the server may have processed the
-    /// request.
+    /// Fails over after `error` on a connection of `generation`. Returns true if the call should be sent again, and an error if no
+    /// server was found.
     pub(crate) async fn prepare_retry(
         self: &Arc<Self>,
-        error: Error,
+        error: &Error,
         generation: u64,
-        is_retry: &mut bool,
-    ) -> Result<(), Error> {
-        if std::mem::replace(is_retry, true) || !error.is_transport() || self.fail_over(generation).await.is_err() {
-            return Err(error);
+        retries: &mut usize,
+    ) -> Result<bool, Error> {
+        *retries += 1;
+        if *retries == 1 && error.is_transport() {
+            return self.fail_over(generation).await.map(|()| true);
         }
-        Ok(())
+        // The active server has just responded on this connection, so a load balancer chooses a server for each request.
+        Ok(error.reason() == "NOT_ACTIVE" && *retries <= STANDBY_RETRIES_MAX)
+    }
+
+    /// Returns the number that identifies the current connections in [`fail_over`](Self::fail_over).
+    pub(crate) fn generation(&self) -> u64 {
+        self.state().generation
+    }
+
+    /// Uses a new connection to the current endpoint for further calls. Open streams continue.
+    pub(crate) fn renew_channels(&self) {
+        let mut state = self.state();
+        let server = state.servers.get(state.index);
+        state.channels = server.map(|server| self.lazy_channel(server)).into_iter().collect();
+    }
+
+    fn lazy_channel(&self, server: &KnownServer) -> PooledChannel {
+        PooledChannel {
+            channel: Channel::new(server.connect_lazily(), self.transport.token.clone()),
+            usage: Arc::new(()),
+        }
     }
 
     async fn find_server_after(&self, seen_generation: u64) -> Result<(), Error> {
@@ -270,7 +292,7 @@ impl Pool {
                 && let Some(server) = servers.get(index).cloned()
             {
                 unanswered.push((index, server.url.clone()));
-                probes.push(async move { (index, self.probe(&server).await, server.url) });
+                probes.push(async move { (index, probe(&server, &self.transport).await, server.url) });
             }
             if probes.is_empty() {
                 break;
@@ -366,7 +388,7 @@ impl Pool {
             return false;
         }
         let probes = servers.into_iter().enumerate().map(|(index, server)| async move {
-            let answer = self.probe(&server).await;
+            let answer = probe(&server, &self.transport).await;
             (index, server, answer)
         });
         let mut probes: FuturesUnordered<_> = probes.collect();
@@ -387,34 +409,6 @@ impl Pool {
             }
         }
         true
-    }
-
-    /// Connects, and requests information about the server. This proves that the port belongs to a Ticketlock server. An
-    /// error contains its message, and true if a retry can help.
-    async fn probe(&self, server: &KnownServer) -> Result<(Channel, v1::GetServerInfoResponse), (String, bool)> {
-        let channel = server.connect().await.map_err(|error| (root_cause(&error), true))?;
-        let channel = Channel::new(channel, self.transport.token.clone());
-        let mut service = LockServiceClient::new(channel.clone());
-        match service.get_server_info(v1::GetServerInfoRequest {}).await {
-            Ok(info) => Ok((channel, info.into_inner())),
-            Err(status) => {
-                let error = Error::from(status);
-                let is_encrypted = server.url.starts_with(HTTPS);
-                let hint = match error.is_transport() {
-                    true if !is_encrypted => {
-                        ". If the server uses TLS, try https. The default port for clients is 8476"
-                    }
-                    // Usually, the connection is closed without a reason.
-                    true if !self.transport.tls.has_certificate() => {
-                        ". The server may require a certificate of the client"
-                    }
-                    _ => "",
-                };
-                let is_refused = error.reason() == "UNAUTHENTICATED" || (is_encrypted && error.is_transport());
-                let start = if is_refused { "" } else { "not a Ticketlock server: " };
-                Err((format!("{start}{error}{hint}"), error.is_retryable()))
-            }
-        }
     }
 
     /// Connects as an operator: over the unix socket of the current server if it has one, and otherwise over the current connection,
@@ -446,9 +440,9 @@ impl Pool {
         server.map(|server| server.url.clone()).unwrap_or_default()
     }
 
-    /// Clears the last error, because the server can be reached again.
-    pub(crate) fn clear_error(&self) {
-        self.state().last_error = None;
+    /// Records why a stream could not be opened, or that this has succeeded.
+    pub(crate) fn set_error(&self, error: Option<Error>) {
+        self.state().last_error = error;
     }
 
     /// The error that currently prevents the client from reaching a server.
@@ -476,12 +470,11 @@ impl Pool {
             (_, before) => {
                 // The user has chosen other servers on purpose, so they may have another store.
                 state.store = None;
-                let first = servers.first().map(KnownServer::connect_lazily);
-                let first = first.map(|channel| PooledChannel {
-                    channel: Channel::new(channel, self.transport.token.clone()),
-                    usage: Arc::new(()),
-                });
-                state.channels = first.into_iter().collect();
+                state.channels = servers
+                    .first()
+                    .map(|server| self.lazy_channel(server))
+                    .into_iter()
+                    .collect();
                 before.iter().for_each(KnownServer::close_connections);
             }
         }

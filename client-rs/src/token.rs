@@ -5,11 +5,14 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use futures_util::TryFutureExt as _;
+use futures_util::future::MapOk;
 use tonic::body::Body;
 use tonic::codegen::Service;
-use tonic::codegen::http::header::{AUTHORIZATION, HeaderValue};
+use tonic::codegen::http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue};
 use tonic::codegen::http::{Request, Response};
-use tonic::transport;
+use tonic::transport::channel::ResponseFuture;
+use tonic::{Status, transport};
 
 use crate::clock::BootClock;
 use crate::error::Error;
@@ -90,7 +93,7 @@ impl Channel {
 impl Service<Request<Body>> for Channel {
     type Response = Response<Body>;
     type Error = transport::Error;
-    type Future = <transport::Channel as Service<Request<Body>>>::Future;
+    type Future = MapOk<ResponseFuture, fn(Response<Body>) -> Response<Body>>;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
         self.inner.poll_ready(context)
@@ -100,6 +103,15 @@ impl Service<Request<Body>> for Channel {
         if let Some(token) = &self.token {
             request.headers_mut().insert(AUTHORIZATION, token.header());
         }
-        self.inner.call(request)
+        self.inner.call(request).map_ok(require_grpc)
     }
+}
+
+/// Replaces the web page of a proxy by an error. The gRPC library would take it for the start of a stream, and try to decode it.
+fn require_grpc(response: Response<Body>) -> Response<Body> {
+    let content_type = response.headers().get(CONTENT_TYPE);
+    if response.status().is_success() && content_type.is_some_and(|it| it.as_bytes().starts_with(b"application/grpc")) {
+        return response;
+    }
+    Status::unavailable(format!("HTTP {} from a proxy or another service", response.status())).into_http()
 }

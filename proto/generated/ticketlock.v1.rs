@@ -35,7 +35,7 @@ pub struct Attach {
 }
 /// Requests a lock. The request is identified by `key`, `owner` and `request_id`, and can be sent again after a disconnect. Then
 /// `mode`, `permits`, `capacity` and `same_owner` must be the same, or the call fails with REQUEST_ID_REUSED. The server applies
-/// the new `attach` and `events`, and ignores all other fields.
+/// the new `attach`, `events` and `client_renews`, and ignores all other fields.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LockRequest {
     /// The name of the lock, 1 to 512 bytes. Required.
@@ -108,6 +108,11 @@ pub struct LockRequest {
     /// which only the latest matters.
     #[prost(bool, tag = "19")]
     pub newest: bool,
+    /// Only the client extends the lease: with `Renew` calls, heartbeats of its session, or by repeating this request. An open stream
+    /// does not, because a proxy can keep the stream of a dead client open. With GRACE and without an explicit `grace`, the lock also
+    /// ends with its lease after a disconnect. Default false: the server renews a RELEASE or GRACE lock while its `Lock` stream is open.
+    #[prost(bool, tag = "20")]
+    pub client_renews: bool,
 }
 /// An event of a waiting ticket or a lock.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -116,13 +121,15 @@ pub struct LockResponse {
     /// another store, and all earlier locks are lost.
     #[prost(bytes = "vec", tag = "1")]
     pub store_id: ::prost::alloc::vec::Vec<u8>,
-    /// The event itself. If it is not set, a newer server has sent an event that this client does not know.
+    /// The event itself. Ignore messages without it: after the first event, the server sends an empty message whenever the stream was
+    /// quiet for 30 s (15 s with `client_renews`), so that proxies keep it open. Newer servers can also send unknown events.
     #[prost(oneof = "lock_response::Event", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10")]
     pub event: ::core::option::Option<lock_response::Event>,
 }
 /// Nested message and enum types in `LockResponse`.
 pub mod lock_response {
-    /// The event itself. If it is not set, a newer server has sent an event that this client does not know.
+    /// The event itself. Ignore messages without it: after the first event, the server sends an empty message whenever the stream was
+    /// quiet for 30 s (15 s with `client_renews`), so that proxies keep it open. Newer servers can also send unknown events.
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Event {
         /// The request waits in the queue.
@@ -421,6 +428,10 @@ pub struct UnlockRequest {
     /// The result of the work, for the next holder. Default UNSPECIFIED.
     #[prost(message, optional, tag = "5")]
     pub outcome: ::core::option::Option<Outcome>,
+    /// The process that made the request has died, and another one cleans up after it. The lock or the wait ends as after a
+    /// disconnect: `lock_delay` applies, and the next holder receives LOST. `outcome` is ignored.
+    #[prost(bool, tag = "6")]
+    pub abandoned: bool,
 }
 /// The response to an unlock.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -745,6 +756,9 @@ pub struct WatchLocksRequest {
     /// Only keys that begin with this prefix. Empty: all keys.
     #[prost(string, tag = "1")]
     pub prefix: ::prost::alloc::string::String,
+    /// Sends an empty message whenever the stream was quiet for 15 s, so that proxies keep it open.
+    #[prost(bool, tag = "2")]
+    pub keepalive: bool,
 }
 /// An event of a watch. Events are only ordered within a shard.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -758,13 +772,13 @@ pub struct WatchLocksResponse {
     /// The revision of the shard, which increases with each of its events within an epoch.
     #[prost(uint64, tag = "3")]
     pub revision: u64,
-    /// The event itself. Always set.
+    /// The event itself. Always set, except in the messages that `keepalive` requests.
     #[prost(oneof = "watch_locks_response::Event", tags = "4, 5, 6, 7")]
     pub event: ::core::option::Option<watch_locks_response::Event>,
 }
 /// Nested message and enum types in `WatchLocksResponse`.
 pub mod watch_locks_response {
-    /// The event itself. Always set.
+    /// The event itself. Always set, except in the messages that `keepalive` requests.
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Event {
         /// The state of one key, as a part of the snapshot.

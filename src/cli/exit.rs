@@ -43,7 +43,7 @@ pub fn code_of_client_error(error: &Error) -> u8 {
         Error::Argument(_) => USAGE,
         Error::NotAcquired { .. } => NOT_ACQUIRED,
         Error::Lost(_) => LOST,
-        Error::Failed(failure) => match failure.kind {
+        Error::Failed(failure) if !error.is_unavailable() => match failure.kind {
             FailureKind::InvalidArgument
             | FailureKind::AlreadyExists
             | FailureKind::FailedPrecondition

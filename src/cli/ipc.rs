@@ -1,114 +1,107 @@
 //! Messages between `ticketlock lock` and its supervisor process, over a Unix socket. They can carry open file descriptors.
+//!
+//! None of this is passed in arguments: other users could read the request id, and `pkill -f` would end the supervisor together with the command.
 
-use std::io::{self, IoSlice, IoSliceMut};
+use std::ffi::OsString;
+use std::io::{self, IoSlice, IoSliceMut, Read as _, Write as _};
 use std::mem::MaybeUninit;
-use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::fd::{BorrowedFd, OwnedFd};
+use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
+use rustix::io::retry_on_intr;
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage, SendFlags,
     recvmsg, sendmsg,
 };
+use serde::{Deserialize, Serialize};
 
+use super::cleanup::OpenRequest;
+
+/// Makes this program a supervisor.
+pub const SUPERVISOR_ARGUMENT: &str = "__supervisor";
 /// Bound: file descriptors in one message.
 const FILES_MAX: usize = 2;
-/// A message consists of two 64-bit numbers: its kind and its value.
-const MESSAGE_BYTES: usize = 16;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Deserialize, Serialize)]
 pub enum Message {
+    /// To the supervisor: end this request on the server if `ticketlock lock` dies.
+    Request(Box<OpenRequest>),
     /// To the supervisor: start the command. The files are its standard input, and the connection to the server.
-    Start,
+    Start(Box<Job>),
     /// To the supervisor: the file is a new connection to the server.
     Connection,
     /// To the supervisor: the lease ends at this time on the boot clock, which includes the time that the machine was suspended.
     LeaseEnd(Duration),
     /// To the supervisor: the lock is lost.
     Lost,
-    /// To the supervisor: forward this signal to the command.
-    Signal(i32),
-    /// To the supervisor: the terminal sent this signal to the process group of `ticketlock lock`. Forward it to the command only
-    /// if the command has moved to another group, and has not received it yet.
-    TerminalSignal(i32),
+    /// To the supervisor: `ticketlock lock` has received this signal.
+    Signal(i32, SignalSource),
     /// To the supervisor: send this signal to the command, but not to the processes that it has started.
     CommandSignal(i32),
     /// From the supervisor: the lease is about to end, so the supervisor ends the command.
     Expiring,
+    /// From the supervisor: the command has ended with this exit code, and all processes that had to end with it.
+    Ended(u8),
 }
 
-impl Message {
-    fn encode(self) -> [u8; MESSAGE_BYTES] {
-        let (kind, value) = match self {
-            Self::Start => (0, 0),
-            Self::Connection => (1, 0),
-            Self::LeaseEnd(time) => (2, u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)),
-            Self::Lost => (3, 0),
-            Self::Signal(number) => (4, u64::from(number.unsigned_abs())),
-            Self::TerminalSignal(number) => (5, u64::from(number.unsigned_abs())),
-            Self::Expiring => (6, 0),
-            Self::CommandSignal(number) => (7, u64::from(number.unsigned_abs())),
-        };
-        let mut bytes = [0; MESSAGE_BYTES];
-        let (first, second) = bytes.split_at_mut(8);
-        first.copy_from_slice(&u64::to_le_bytes(kind));
-        second.copy_from_slice(&u64::to_le_bytes(value));
-        bytes
-    }
-
-    fn decode(bytes: [u8; MESSAGE_BYTES]) -> Option<Self> {
-        let [kind, _, _, _, _, _, _, _, value @ ..] = bytes;
-        let value = u64::from_le_bytes(value);
-        Some(match kind {
-            0 => Self::Start,
-            1 => Self::Connection,
-            2 => Self::LeaseEnd(Duration::from_nanos(value)),
-            3 => Self::Lost,
-            4 => Self::Signal(i32::try_from(value).ok()?),
-            5 => Self::TerminalSignal(i32::try_from(value).ok()?),
-            6 => Self::Expiring,
-            7 => Self::CommandSignal(i32::try_from(value).ok()?),
-            _ => return None,
-        })
-    }
+/// The sender of a signal to `ticketlock lock`.
+#[derive(Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
+pub enum SignalSource {
+    /// The terminal, which sends it to the whole process group.
+    Terminal,
+    /// A process of the command, which must not get its own signal back.
+    Command,
+    Other,
 }
 
-/// Sends a message. It is so small that the kernel does not split it.
-pub fn send(socket: impl AsFd, message: Message, files: &[BorrowedFd<'_>]) -> io::Result<()> {
+/// A command, and the way in which the supervisor ends it.
+#[derive(Deserialize, Serialize)]
+pub struct Job {
+    /// The program, followed by its arguments.
+    pub command: Vec<OsString>,
+    /// Added to the environment of the command.
+    pub variables: Vec<(String, String)>,
+    /// Signal that asks the command to end.
+    pub signal: i32,
+    /// Time between that signal and SIGKILL.
+    pub grace: Duration,
+    /// All processes must be dead this long before the lease ends.
+    pub margin: Duration,
+    /// True if the lock is needed until the last descendant has ended (`--tree`).
+    pub waits_for_descendants: bool,
+}
+
+/// Sends a message as its length and JSON. Fails if the socket is full, so that a stopped process does not block the other one.
+pub fn send(mut socket: &UnixStream, message: &Message, files: &[BorrowedFd<'_>]) -> io::Result<()> {
+    let json = serde_json::to_vec(message)?;
+    let bytes = [&json.len().to_ne_bytes(), json.as_slice()].concat();
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(FILES_MAX))];
     let mut ancillary = SendAncillaryBuffer::new(&mut space);
     if !files.is_empty() {
         ancillary.push(SendAncillaryMessage::ScmRights(files));
     }
-    sendmsg(
-        socket,
-        &[IoSlice::new(&message.encode())],
-        &mut ancillary,
-        SendFlags::NOSIGNAL,
-    )?;
-    Ok(())
+    let flags = SendFlags::NOSIGNAL | SendFlags::DONTWAIT;
+    let sent = sendmsg(socket, &[IoSlice::new(&bytes)], &mut ancillary, flags)?;
+    // Only a long command line is split.
+    socket.write_all(bytes.get(sent..).unwrap_or_default())
 }
 
 /// Waits for a message. Returns `None` if the other process has exited.
-pub fn receive(socket: impl AsFd) -> io::Result<Option<(Message, Vec<OwnedFd>)>> {
+pub fn receive(mut socket: &UnixStream) -> Option<(Message, Vec<OwnedFd>)> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(FILES_MAX))];
     let mut ancillary = RecvAncillaryBuffer::new(&mut space);
-    let mut bytes = [0; MESSAGE_BYTES];
-    let received = recvmsg(
-        socket,
-        &mut [IoSliceMut::new(&mut bytes)],
-        &mut ancillary,
-        RecvFlags::CMSG_CLOEXEC,
-    )?;
+    let mut length = [0; size_of::<usize>()];
+    let mut parts = [IoSliceMut::new(&mut length)];
+    let received = retry_on_intr(|| recvmsg(socket, &mut parts, &mut ancillary, RecvFlags::CMSG_CLOEXEC)).ok()?;
     let mut files = Vec::new();
     for message in ancillary.drain() {
         if let RecvAncillaryMessage::ScmRights(received) = message {
             files.extend(received);
         }
     }
-    let message = if received.bytes == MESSAGE_BYTES {
-        Message::decode(bytes)
-    } else {
-        None
-    };
-    Ok(message.map(|message| (message, files)))
+    socket.read_exact(length.get_mut(received.bytes..)?).ok()?;
+    let mut json = vec![0; usize::from_ne_bytes(length)];
+    socket.read_exact(&mut json).ok()?;
+    Some((serde_json::from_slice(&json).ok()?, files))
 }

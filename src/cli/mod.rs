@@ -2,8 +2,10 @@
 //!
 //! Results are written to standard output, and messages to standard error. [`exit`] defines the exit codes.
 
+mod acquire;
 mod args;
 mod bench;
+mod cleanup;
 mod completions;
 mod connections;
 mod drain;
@@ -29,6 +31,7 @@ mod verify;
 mod waiting;
 mod watch;
 mod why;
+mod witness;
 
 use std::future::Future;
 use std::io::Write as _;
@@ -43,6 +46,13 @@ use settings::{Settings, list_problems};
 
 /// Parses the arguments, and runs the subcommand.
 pub fn main() -> ExitCode {
+    // The supervisor has no settings, and must not fail because of them.
+    if std::env::args_os()
+        .nth(1)
+        .is_some_and(|it| it == ipc::SUPERVISOR_ARGUMENT)
+    {
+        return supervisor::main().unwrap_or_else(report_error);
+    }
     completions::handle_completion_request();
     let (args, settings) = match Settings::read(std::env::args_os().collect()) {
         Ok(read) => read,
@@ -59,7 +69,6 @@ pub fn main() -> ExitCode {
     let result = match args.command {
         Command::Serve(serve) => block_on(serve::run(*serve, settings)),
         Command::Lock(lock) => block_on(lock::run(lock)),
-        Command::Supervisor(supervisor) => supervisor::main(supervisor),
         Command::Renew(renew) => block_on(token::renew(renew)),
         Command::Unlock(unlock) => block_on(token::unlock(unlock)),
         Command::ForceUnlock(force) => block_on(token::force_unlock(force)),
@@ -83,14 +92,16 @@ pub fn main() -> ExitCode {
         Command::Completions { shell } => completions::print_script(shell),
         Command::Man { dir } => completions::write_manual_pages(&dir),
     };
-    result.unwrap_or_else(|error| {
-        // It is no failure if the reader has closed our output, for example `head`.
-        if output::is_broken_pipe(&error) {
-            return ExitCode::SUCCESS;
-        }
-        print_message(&format!("{error:#}{}", hint_for(&error)));
-        exit::code_of_error(&error)
-    })
+    result.unwrap_or_else(report_error)
+}
+
+fn report_error(error: anyhow::Error) -> ExitCode {
+    // It is no failure if the reader has closed our output, for example `head`.
+    if output::is_broken_pipe(&error) {
+        return ExitCode::SUCCESS;
+    }
+    print_message(&format!("{error:#}{}", hint_for(&error)));
+    exit::code_of_error(&error)
 }
 
 /// Tells new users how to start a server, if none runs at the default address.

@@ -3,13 +3,15 @@
 //! On Linux, orphaned descendants become children of this process, so all of them are found. Other systems do not support that:
 //! there, `ps` finds only descendants whose ancestors are alive.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, getpid, kill_process};
 
 /// Pause between two calls of [`kill_all`].
 pub const KILL_PAUSE: Duration = Duration::from_millis(2);
+/// Bound: attempts to follow the lists of children before all processes are read.
+const WALKS_MAX: usize = 4;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Process {
@@ -56,6 +58,35 @@ pub fn avoid_oom_killer() {
 
 /// Returns all living descendants of this process.
 pub fn descendants() -> Vec<Process> {
+    // A list of children is only reliable if nobody exits while it is read, and orphans move to the list of this process.
+    for _ in 0..WALKS_MAX {
+        let Some(own) = children_of(getpid()) else { break };
+        let (mut found, mut unread) = (Vec::new(), VecDeque::from(own.clone()));
+        while let Some(pid) = unread.pop_front() {
+            found.extend(read_process(pid).map(|(process, _)| process));
+            unread.extend(children_of(pid).unwrap_or_default());
+        }
+        if children_of(getpid()) == Some(own) {
+            return found;
+        }
+    }
+    search_descendants()
+}
+
+/// Returns the children of all threads of a process, or `None` if the system does not list them.
+fn children_of(pid: Pid) -> Option<Vec<Pid>> {
+    let threads = std::fs::read_dir(format!("/proc/{}/task", pid.as_raw_nonzero())).ok()?;
+    let lists = threads
+        .flatten()
+        .filter_map(|thread| std::fs::read_to_string(thread.path().join("children")).ok());
+    let list = lists.reduce(|all, next| all + " " + &next)?;
+    list.split_whitespace()
+        .map(|pid| Pid::from_raw(pid.parse().ok()?))
+        .collect()
+}
+
+/// Finds the descendants among all processes. If a thousand commands do this at once, the machine stalls.
+fn search_descendants() -> Vec<Process> {
     let mut children: HashMap<i32, Vec<Process>> = HashMap::new();
     for (process, parent) in list_processes() {
         children.entry(parent).or_default().push(process);
@@ -76,12 +107,9 @@ pub fn is_descendant(pid: i32) -> bool {
         .any(|process| process.pid.as_raw_nonzero().get() == pid)
 }
 
-/// Sends a signal to all descendants.
-pub fn signal_all(signal: Signal) {
-    for process in descendants() {
-        // The process may have ended in the meantime.
-        let _ = kill_process(process.pid, signal);
-    }
+/// Returns the process group of a living process. It is 0 if the group was created outside of this PID namespace.
+pub fn group_of(pid: Pid) -> Option<i32> {
+    read_process(pid).map(|(process, _)| process.group)
 }
 
 /// Kills all descendants. Returns true if there were none. Call it until then, because a process can start another one before it
@@ -98,22 +126,28 @@ pub fn kill_all() -> bool {
 #[cfg(target_os = "linux")]
 fn list_processes() -> Vec<(Process, i32)> {
     let processes = std::fs::read_dir("/proc").into_iter().flatten().flatten();
-    let stat = |entry: std::fs::DirEntry| {
-        let pid: i32 = entry.file_name().to_str()?.parse().ok()?;
-        let text = std::fs::read_to_string(entry.path().join("stat")).ok()?;
-        // Split after the program name, which can contain spaces and parentheses.
-        let (_, rest) = text.rsplit_once(") ")?;
-        let mut fields = rest.split(' ');
-        let (state, parent, group) = (
-            fields.next()?,
-            fields.next()?.parse().ok()?,
-            fields.next()?.parse().ok()?,
-        );
-        let is_alive = !["Z", "X"].contains(&state);
-        let pid = Pid::from_raw(pid).filter(|_| is_alive)?;
-        Some((Process { pid, group }, parent))
-    };
-    processes.filter_map(stat).collect()
+    let pids = processes.filter_map(|entry| Pid::from_raw(entry.file_name().to_str()?.parse().ok()?));
+    pids.filter_map(read_process).collect()
+}
+
+/// Returns a process and the id of its parent, if it is alive.
+#[cfg(target_os = "linux")]
+fn read_process(pid: Pid) -> Option<(Process, i32)> {
+    let text = std::fs::read(format!("/proc/{}/stat", pid.as_raw_nonzero())).ok()?;
+    let text = String::from_utf8_lossy(&text);
+    // Split after the program name, which can contain spaces and parentheses.
+    let mut fields = text.rsplit_once(") ")?.1.split(' ');
+    let (state, parent, group) = (
+        fields.next()?,
+        fields.next()?.parse().ok()?,
+        fields.next()?.parse().ok()?,
+    );
+    (!["Z", "X"].contains(&state)).then_some((Process { pid, group }, parent))
+}
+
+#[cfg(not(target_os = "linux"))]
+fn read_process(pid: Pid) -> Option<(Process, i32)> {
+    list_processes().into_iter().find(|(process, _)| process.pid == pid)
 }
 
 #[cfg(not(target_os = "linux"))]

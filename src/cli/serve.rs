@@ -194,11 +194,11 @@ async fn check(args: &ServeArgs, mut problems: Vec<String>) -> anyhow::Result<(S
 
 /// Returns the limits, with no more connections than this process can open files.
 fn limits(args: &ServeArgs) -> Limits {
-    let limits = args.limits.0.clone();
+    let (limits, files) = (args.limits.0.clone(), raise_file_limit());
     Limits {
         connections_max: limits
             .connections_max
-            .min(raise_file_limit().saturating_sub(RESERVED_FILES)),
+            .min(files.saturating_sub(RESERVED_FILES).max(files / 4)),
         ..limits
     }
 }

@@ -23,7 +23,7 @@ pub struct ServerArgs {
 }
 
 /// Settings for encrypted connections, and for servers that identify their clients.
-#[derive(Debug, clap::Args)]
+#[derive(Clone, Debug, clap::Args, serde::Deserialize, serde::Serialize)]
 pub struct CredentialArgs {
     /// File with the token of this client, if the server requires one. The variable TICKETLOCK_TOKEN can contain the token itself.
     #[arg(long, env = "TICKETLOCK_TOKEN_FILE", value_name = "FILE")]

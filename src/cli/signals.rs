@@ -106,7 +106,12 @@ pub fn handle_child_signals() -> io::Result<()> {
 
 /// Returns true if the program was started with this signal ignored.
 pub fn is_ignored(signal: Signal) -> bool {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    is_ignored_by("self", signal)
+}
+
+/// Returns true if the process with this name in `/proc` ignores the signal.
+pub fn is_ignored_by(process: impl std::fmt::Display, signal: Signal) -> bool {
+    let status = std::fs::read_to_string(format!("/proc/{process}/status")).unwrap_or_default();
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     let mask = mask
         .and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok())

@@ -2,26 +2,33 @@
 //!
 //! `ticketlock lock` tells the supervisor when the lease ends. Before that time, the supervisor ends the command and all its
 //! descendants, even if `ticketlock lock` is stopped or does not get any CPU time. If `ticketlock lock` is killed, the supervisor
-//! kills them immediately. Until they have exited, it keeps the connection to the server open, because the server releases the
-//! lock when the connection is closed.
+//! kills them immediately, and then releases the lock or cancels the wait. Until then, it keeps the connection to the server open,
+//! whose end would release a lock with `--on-disconnect release`.
 //!
 //! The supervisor runs in its own session, so that signals to the process group of the command do not reach it. A separate
 //! process group would not be enough: if the command ended, the kernel could send SIGHUP to stopped processes in the group of
 //! `ticketlock lock`.
 
+use std::collections::HashMap;
+use std::io;
 use std::os::fd::{AsFd as _, OwnedFd};
+use std::os::unix::net::UnixStream;
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::{Command, ExitCode, ExitStatus, Stdio};
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread;
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, getpgid, getpgrp, kill_process, setsid, wait};
+use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, getpid, kill_process, setpgid, setsid, wait};
 use ticketlock_client::platform::{BootClock, Clock as _};
 
-use super::ipc::{self, Message};
-use super::{args, exit, print_message, processes, signals};
+use super::ipc::{self, Job, Message, SignalSource};
+use super::processes::{self, Process};
+use super::server_args::TOKEN_VARIABLE;
+use super::witness::{SENDING_TIME, Witness};
+use super::{block_on, exit, print_message, signals};
 
 /// Bound: after the machine was suspended, the supervisor notices the end of a lease within this time.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
@@ -33,87 +40,170 @@ enum SupervisorEvent {
     /// A child process has ended: the command, or an orphaned descendant.
     ChildEnded(Pid, WaitStatus),
     Message(Message, Vec<OwnedFd>),
+    /// It is known now which processes have received a signal together with `ticketlock lock`.
+    Signal(Signal, SignalSource, Receivers),
     /// `ticketlock lock` has exited.
     ParentExited,
 }
 
-/// Runs the command, and returns its exit code.
-pub fn main(args: args::SupervisorArgs) -> anyhow::Result<ExitCode> {
-    catch_signals()?;
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Receivers {
+    OnlyParent,
+    /// The process group in which the command was started.
+    Group,
+    All,
+}
+
+/// For each signal by its number: true if this process has received it.
+type CaughtSignals = HashMap<i32, Arc<AtomicBool>>;
+
+/// Runs the command when `ticketlock lock` has the lock. Only returns if that process exits without having ended its request.
+pub fn main() -> anyhow::Result<ExitCode> {
+    let caught = catch_signals()?;
     signals::handle_child_signals()?;
     processes::adopt_orphans();
+    // Survive a SIGKILL for the process group during the wait. The session must stay the same until the command has inherited it.
+    let group = processes::group_of(getpid()).unwrap_or_default();
+    if group != 0 {
+        setpgid(None, None)?;
+    }
     // The standard input of this process is the socket to `ticketlock lock`, which sends the standard input of the command.
-    let socket = std::io::stdin().as_fd().try_clone_to_owned()?;
-    let Some((Message::Start, files)) = ipc::receive(&socket)? else {
-        return Ok(ExitCode::from(exit::USAGE));
-    };
+    let socket = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
+    let mut request = None;
+    while let Some((message, files)) = ipc::receive(&socket) {
+        match message {
+            Message::Request(latest) => request = Some(latest),
+            Message::Start(job) => supervise(*job, files, &socket, group, &caught)?,
+            _ => {}
+        }
+    }
+    // Whoever reads the output must not have to wait for a server.
+    if let Ok(null) = std::fs::File::options().write(true).open("/dev/null") {
+        rustix::stdio::dup2_stdout(&null)?;
+        rustix::stdio::dup2_stderr(&null)?;
+    }
+    block_on(async {
+        if let Some(request) = request {
+            request.abandon().await;
+        }
+        Ok(ExitCode::SUCCESS)
+    })
+}
+
+/// Runs the command in the process group `group`, and reports its exit code.
+fn supervise(job: Job, files: Vec<OwnedFd>, socket: &UnixStream, group: i32, caught: &CaughtSignals) -> io::Result<()> {
+    if group != 0 && setpgid(None, Pid::from_raw(group)).is_err() {
+        // The group does not exist any more, so `ticketlock lock` is dead.
+        return Ok(());
+    }
     let mut files = files.into_iter();
-    let input = files.next().map_or_else(Stdio::null, Stdio::from);
-    let Some((program, arguments)) = args.command.split_first() else {
-        return Ok(ExitCode::from(exit::USAGE));
-    };
-    let started = Command::new(program).args(arguments).stdin(input).spawn();
-    let command = match started {
-        Ok(child) => i32::try_from(child.id()).ok().and_then(Pid::from_raw),
-        Err(error) => {
-            let program = program.to_string_lossy();
-            let is_missing = error.kind() == std::io::ErrorKind::NotFound;
-            let hint = if is_missing && program.contains(' ') {
-                "; to run a text with a shell, use -c"
-            } else {
-                ""
-            };
-            print_message(&format!("cannot run {program}: {error}{hint}"));
-            return Ok(ExitCode::from(if is_missing {
-                exit::NOT_FOUND
-            } else {
-                exit::NOT_EXECUTABLE
-            }));
+    let command = match start_command(&job, files.next()) {
+        Ok(command) => command,
+        Err(code) => {
+            let _ = ipc::send(socket, &Message::Ended(code), &[]);
+            return Ok(());
         }
     };
-    let group = getpgrp();
-    // Order: after the command was started, because it would inherit the session and the OOM score.
+    let witness = Witness::start().ok();
+    // Order: after both were started, because they would inherit the session and the OOM score.
     setsid()?;
     processes::avoid_oom_killer();
     let (sender, events) = channel();
     start_message_thread(socket.try_clone()?, &sender)?;
-    start_child_thread(sender)?;
-    let supervisor = Supervisor {
+    let mut supervisor = Supervisor {
         events,
         socket,
+        job,
         command,
+        witness: witness.as_ref().map(|witness| witness.pid),
+        signals: start_signal_thread(witness, caught.clone(), sender.clone())?,
+        unresolved_signals: 0,
         group,
         _connection: files.next(),
-        signal: Signal::from_named_raw(args.signal).unwrap_or(Signal::TERM),
-        grace: Duration::from_millis(args.grace_ms),
-        margin: Duration::from_millis(args.margin_ms),
-        waits_for_descendants: args.tree,
         lease_end: None,
+        ask_at: None,
         kill_at: None,
+        asked: HashMap::new(),
         was_asked_to_end: false,
+        has_parent: true,
         exit_code: None,
     };
-    Ok(ExitCode::from(supervisor.run()))
+    start_child_thread(sender)?;
+    let code = supervisor.run();
+    supervisor.finish(code);
+    Ok(())
 }
 
-/// Installs handlers that do nothing, so that signals do not end this process. The command does not inherit them.
-fn catch_signals() -> std::io::Result<()> {
+/// Starts the command, or prints why that is not possible and returns an exit code.
+fn start_command(job: &Job, input: Option<OwnedFd>) -> Result<Pid, u8> {
+    let (program, arguments) = job.command.split_first().ok_or(exit::USAGE)?;
+    let started = Command::new(program)
+        .args(arguments)
+        .env_remove(TOKEN_VARIABLE)
+        .envs(job.variables.iter().cloned())
+        .stdin(input.map_or_else(Stdio::null, Stdio::from))
+        .spawn();
+    started.map(|child| Pid::from_child(&child)).map_err(|error| {
+        let program = program.to_string_lossy();
+        let is_missing = error.kind() == io::ErrorKind::NotFound;
+        let hint = if is_missing && program.contains(' ') {
+            "; to run a text with a shell, use -c"
+        } else {
+            ""
+        };
+        print_message(&format!("cannot run {program}: {error}{hint}"));
+        if is_missing {
+            exit::NOT_FOUND
+        } else {
+            exit::NOT_EXECUTABLE
+        }
+    })
+}
+
+/// Installs handlers, so that signals do not end this process. The command does not inherit them.
+fn catch_signals() -> io::Result<CaughtSignals> {
+    let mut caught = CaughtSignals::new();
     for signal in signals::FORWARDED
         .into_iter()
         .chain([Signal::TSTP, Signal::TTIN, Signal::TTOU, Signal::PIPE])
     {
         if !signals::is_ignored(signal) {
-            signal_hook::flag::register(signal.as_raw(), Arc::default())?;
+            signal_hook::flag::register(signal.as_raw(), Arc::clone(caught.entry(signal.as_raw()).or_default()))?;
         }
     }
-    Ok(())
+    Ok(caught)
+}
+
+/// Starts a thread that takes the signals of `ticketlock lock` with their times, and reports who else has received them.
+fn start_signal_thread(
+    mut witness: Option<Witness>,
+    caught: CaughtSignals,
+    events: Sender<SupervisorEvent>,
+) -> io::Result<Sender<(Signal, SignalSource, Duration)>> {
+    let (sender, signals) = channel();
+    thread::Builder::new().name("signals".to_owned()).spawn(move || {
+        for (signal, source, time) in signals {
+            let has_reached_group = witness.as_mut().is_some_and(|it| it.has_received(signal, time));
+            let has_reached_us = caught
+                .get(&signal.as_raw())
+                .is_some_and(|it| it.swap(false, Ordering::SeqCst));
+            let receivers = match (has_reached_group, has_reached_us) {
+                _ if source == SignalSource::Terminal => Receivers::Group,
+                (true, true) => Receivers::All,
+                (true, false) => Receivers::Group,
+                (false, _) => Receivers::OnlyParent,
+            };
+            let _ = events.send(SupervisorEvent::Signal(signal, source, receivers));
+        }
+    })?;
+    Ok(sender)
 }
 
 /// Starts a thread that reports messages from `ticketlock lock`, and its exit.
-fn start_message_thread(socket: OwnedFd, events: &Sender<SupervisorEvent>) -> std::io::Result<()> {
+fn start_message_thread(socket: UnixStream, events: &Sender<SupervisorEvent>) -> io::Result<()> {
     let events = events.clone();
     thread::Builder::new().name("messages".to_owned()).spawn(move || {
-        while let Ok(Some((message, files))) = ipc::receive(&socket) {
+        while let Some((message, files)) = ipc::receive(&socket) {
             if events.send(SupervisorEvent::Message(message, files)).is_err() {
                 return;
             }
@@ -124,7 +214,7 @@ fn start_message_thread(socket: OwnedFd, events: &Sender<SupervisorEvent>) -> st
 }
 
 /// Starts a thread that reports each child that ends. Orphaned descendants become children of this process, too.
-fn start_child_thread(events: Sender<SupervisorEvent>) -> std::io::Result<()> {
+fn start_child_thread(events: Sender<SupervisorEvent>) -> io::Result<()> {
     thread::Builder::new().name("children".to_owned()).spawn(move || {
         loop {
             match wait(WaitOptions::empty()) {
@@ -137,107 +227,155 @@ fn start_child_thread(events: Sender<SupervisorEvent>) -> std::io::Result<()> {
     Ok(())
 }
 
-struct Supervisor {
+struct Supervisor<'a> {
     events: Receiver<SupervisorEvent>,
     /// Socket to `ticketlock lock`.
-    socket: OwnedFd,
-    command: Option<Pid>,
+    socket: &'a UnixStream,
+    job: Job,
+    command: Pid,
+    /// A child that does not belong to the command, as long as it runs.
+    witness: Option<Pid>,
+    /// Each signal returns as an event.
+    signals: Sender<(Signal, SignalSource, Duration)>,
+    /// The number of signals that have not returned yet.
+    unresolved_signals: usize,
     /// Process group in which the command was started.
-    group: Pid,
-    /// Connection to the server, which releases the lock when the connection is closed. It is only kept open here.
+    group: i32,
+    /// Connection to the server. It is only kept open here.
     _connection: Option<OwnedFd>,
-    /// Signal that asks the command to end.
-    signal: Signal,
-    /// Time between that signal and SIGKILL.
-    grace: Duration,
-    /// All processes must be dead this long before the lease ends.
-    margin: Duration,
-    /// True if the lock is needed until the last descendant has ended (`--tree`).
-    waits_for_descendants: bool,
     /// End of the lease on the boot clock.
     lease_end: Option<Duration>,
+    /// Time at which the processes that the command has left behind are asked to end.
+    ask_at: Option<Duration>,
     /// Time at which all processes are killed. Set when the lock is lost or about to be lost.
     kill_at: Option<Duration>,
+    /// The processes that the latest request to end has reached, with its time.
+    asked: HashMap<Pid, Duration>,
     /// True if somebody sent a signal that asks the command to end.
     was_asked_to_end: bool,
+    has_parent: bool,
     exit_code: Option<u8>,
 }
 
-impl Supervisor {
-    fn run(mut self) -> u8 {
+impl Supervisor<'_> {
+    /// Returns the exit code of the command when no process is left that needs the lock.
+    fn run(&mut self) -> u8 {
         loop {
             let now = BootClock.now();
-            if self.kill_at.is_none()
-                && self
-                    .lease_end
-                    .is_some_and(|lease_end| lease_end <= now + self.grace.max(self.margin))
-            {
+            let reserve = self.job.grace.max(self.job.margin);
+            let expiring_at = self.lease_end.map(|lease_end| lease_end.saturating_sub(reserve));
+            if self.kill_at.is_none() && expiring_at.is_some_and(|time| time <= now) {
                 // If this process was stopped, later messages may still wait in the socket.
                 if let Ok(event) = self.events.recv_timeout(READ_TIME) {
                     self.handle_event(event);
                     continue;
                 }
-                let _ = ipc::send(&self.socket, Message::Expiring, &[]);
-                self.end_processes_by(self.lease_end.unwrap_or(now).saturating_sub(self.margin));
+                let _ = ipc::send(self.socket, &Message::Expiring, &[]);
+                self.end_processes_by(self.lease_end.unwrap_or(now).saturating_sub(self.job.margin));
+            }
+            if self.unresolved_signals == 0 && self.ask_at.take_if(|time| *time <= now).is_some() {
+                self.ask_to_end();
             }
             let is_killing = self.kill_at.is_some_and(|time| time <= now);
-            let has_to_wait = self.kill_at.is_some() || self.waits_for_descendants;
-            // True if no process is left that needs the lock.
+            let has_to_wait = self.kill_at.is_some() || self.job.waits_for_descendants;
             let is_finished = if is_killing {
                 processes::kill_all()
             } else {
-                !has_to_wait || processes::descendants().is_empty()
+                !has_to_wait || self.processes().next().is_none()
             };
             if let Some(code) = self.exit_code.filter(|_| is_finished) {
                 return code;
             }
-            let next = [
-                self.kill_at,
-                self.lease_end
-                    .map(|lease_end| lease_end.saturating_sub(self.grace.max(self.margin))),
-            ];
-            let next = next
-                .into_iter()
-                .flatten()
-                .min()
-                .map_or(CHECK_EVERY, |next| next.saturating_sub(now));
-            let pause = if is_killing || self.exit_code.is_some() {
-                processes::KILL_PAUSE
-            } else {
-                next.clamp(processes::KILL_PAUSE, CHECK_EVERY)
-            };
-            match self.events.recv_timeout(pause) {
-                Ok(event) => self.handle_event(event),
-                Err(RecvTimeoutError::Timeout) => {}
-                // Both threads have ended, because there is no child left and `ticketlock lock` has exited.
-                Err(RecvTimeoutError::Disconnected) => return self.exit_code.unwrap_or(exit::LOST),
+            // The end of the last descendant is an event, because it has become a child by then.
+            let next = self.kill_at.or(expiring_at).into_iter().chain(self.ask_at).min();
+            let pause = next.map_or(CHECK_EVERY, |next| {
+                next.saturating_sub(now).clamp(processes::KILL_PAUSE, CHECK_EVERY)
+            });
+            if let Ok(event) = self.events.recv_timeout(pause) {
+                self.handle_event(event);
+            }
+        }
+    }
+
+    /// Ends the witness and reports the exit code. Then waits, because `ticketlock lock` can still be killed before it has unlocked.
+    fn finish(mut self, code: u8) {
+        if let Some(witness) = self.witness {
+            let _ = kill_process(witness, Signal::KILL);
+        }
+        self.wait_while(|this| this.witness.is_some());
+        let _ = ipc::send(self.socket, &Message::Ended(code), &[]);
+        self.wait_while(|this| this.has_parent);
+    }
+
+    /// Waits for processes to exit, and sends no more signals.
+    fn wait_while(&mut self, condition: impl Fn(&Self) -> bool) {
+        while condition(self)
+            && let Ok(event) = self.events.recv()
+        {
+            if matches!(event, SupervisorEvent::ChildEnded(..) | SupervisorEvent::ParentExited) {
+                self.handle_event(event);
             }
         }
     }
 
     fn handle_event(&mut self, event: SupervisorEvent) {
         match event {
-            SupervisorEvent::ChildEnded(pid, status) if Some(pid) == self.command => {
+            SupervisorEvent::ChildEnded(pid, status) if pid == self.command => {
                 self.exit_code = Some(exit::code_of_status(ExitStatus::from_raw(status.as_raw())));
                 // The command did not end by itself, so the processes that it left behind are ended, too.
-                if self.was_asked_to_end || status.signaled() {
-                    self.end_processes_by(BootClock.now() + self.grace);
+                let signal = status.terminating_signal().and_then(Signal::from_named_raw);
+                if self.was_asked_to_end || signal.is_some_and(signals::is_termination) {
+                    self.end_remaining_processes();
+                } else if status.signaled() {
+                    self.end_processes_by(BootClock.now() + self.job.grace);
                 }
             }
-            SupervisorEvent::ChildEnded(..) => {}
+            SupervisorEvent::ChildEnded(pid, _) => self.witness = self.witness.filter(|witness| *witness != pid),
             SupervisorEvent::Message(Message::Connection, files) => self._connection = files.into_iter().next(),
             SupervisorEvent::Message(Message::LeaseEnd(time), _) => self.lease_end = Some(time),
-            SupervisorEvent::Message(Message::Lost, _) => self.end_processes_by(BootClock.now() + self.grace),
-            SupervisorEvent::Message(Message::Signal(signal), _) => self.forward_signal(signal),
-            SupervisorEvent::Message(Message::TerminalSignal(signal), _) => {
-                if getpgid(self.command) != Ok(self.group) {
-                    self.forward_signal(signal);
+            SupervisorEvent::Message(Message::Lost, _) => self.end_processes_by(BootClock.now() + self.job.grace),
+            SupervisorEvent::Message(Message::Signal(number, source), _) => {
+                let Some(signal) = Signal::from_named_raw(number) else {
+                    return;
+                };
+                self.unresolved_signals += usize::from(self.signals.send((signal, source, BootClock.now())).is_ok());
+                // A command in the foreground decides itself what Ctrl-C means for its processes.
+                let is_in_foreground = || processes::group_of(self.command) == Some(self.group);
+                if source == SignalSource::Other || (source == SignalSource::Terminal && !is_in_foreground()) {
+                    self.note_request(signal);
                 }
             }
-            SupervisorEvent::Message(Message::CommandSignal(signal), _) => self.signal_command(signal),
-            SupervisorEvent::Message(Message::Start | Message::Expiring, _) => {}
-            // Order: all processes must be dead before the connection to the server is closed.
-            SupervisorEvent::ParentExited => self.kill_at = Some(Duration::ZERO),
+            SupervisorEvent::Message(Message::CommandSignal(number), _) => {
+                let Some(signal) = Signal::from_named_raw(number) else {
+                    return;
+                };
+                self.note_request(signal);
+                if self.exit_code.is_none() {
+                    let _ = kill_process(self.command, signal);
+                }
+            }
+            SupervisorEvent::Message(..) => {}
+            SupervisorEvent::Signal(signal, source, receivers) => {
+                self.unresolved_signals -= 1;
+                self.forward_signal(signal, source, receivers);
+            }
+            // Order: all processes must be dead before the lock is released.
+            SupervisorEvent::ParentExited => (self.has_parent, self.kill_at) = (false, Some(Duration::ZERO)),
+        }
+    }
+
+    /// Returns the living processes of the command.
+    fn processes(&self) -> impl Iterator<Item = Process> {
+        processes::descendants()
+            .into_iter()
+            .filter(|process| Some(process.pid) != self.witness)
+    }
+
+    /// Remembers if a signal asks the command to end. If it has ended, and `--tree` waits for its descendants, ends them, too.
+    fn note_request(&mut self, signal: Signal) {
+        self.was_asked_to_end |= signals::is_termination(signal);
+        if self.was_asked_to_end && self.exit_code.is_some() {
+            self.end_remaining_processes();
         }
     }
 
@@ -245,44 +383,59 @@ impl Supervisor {
     fn end_processes_by(&mut self, time: Duration) {
         if self.kill_at.is_none() {
             self.kill_at = Some(time);
-            if !self.grace.is_zero() {
-                processes::signal_all(self.signal);
-                // A stopped process handles the signal only after it continues.
-                processes::signal_all(Signal::CONT);
-            }
+            self.asked.clear();
+            self.ask_to_end();
         }
     }
 
-    /// Sends a signal only to the command, so that a script can handle it after its current program has ended.
-    fn signal_command(&mut self, number: i32) {
-        match (self.command, Signal::from_named_raw(number)) {
-            (Some(command), Some(signal)) if self.exit_code.is_none() => {
-                self.was_asked_to_end |= signals::is_termination(signal);
-                let _ = kill_process(command, signal);
-            }
-            // `--tree` waits for the descendants of the command.
-            _ => self.forward_signal(number),
+    /// Ends the processes that the command has left behind, as soon as it is known which of them have received the same signal.
+    fn end_remaining_processes(&mut self) {
+        if self.kill_at.is_none() {
+            let now = BootClock.now();
+            (self.ask_at, self.kill_at) = (Some(now + SENDING_TIME), Some(now + self.job.grace));
         }
     }
 
-    /// Forwards a signal to the process group of the command, except to processes in that group that are not its descendants.
-    fn forward_signal(&mut self, number: i32) {
-        let (Some(command), Some(signal)) = (self.command, Signal::from_named_raw(number)) else {
-            return;
+    /// Sends the signal of `--signal` to all processes that have not just been asked to end.
+    fn ask_to_end(&self) {
+        let is_ending = |pid| {
+            self.asked
+                .get(&pid)
+                .is_some_and(|time| *time + self.job.grace > BootClock.now())
         };
-        self.was_asked_to_end |= signals::is_termination(signal);
-        if self.exit_code.is_some() && signals::is_termination(signal) {
-            // The command has ended, and `--tree` waits for its descendants. End them, too.
-            return self.end_processes_by(BootClock.now() + self.grace);
-        }
-        let group = getpgid(Some(command)).map(|group| group.as_raw_nonzero().get()).ok();
-        for process in processes::descendants() {
-            if process.pid == command || Some(process.group) == group {
-                let _ = kill_process(process.pid, signal);
-                if signals::is_termination(signal) {
-                    let _ = kill_process(process.pid, Signal::CONT);
-                }
+        for process in self.processes().filter(|_| !self.job.grace.is_zero()) {
+            if !is_ending(process.pid) {
+                let _ = kill_process(
+                    process.pid,
+                    Signal::from_named_raw(self.job.signal).unwrap_or(Signal::TERM),
+                );
             }
+            // A stopped process handles the signal only after it continues.
+            let _ = kill_process(process.pid, Signal::CONT);
+        }
+    }
+
+    /// Sends a signal to those processes in the group of the command that have not received it yet.
+    fn forward_signal(&mut self, signal: Signal, source: SignalSource, receivers: Receivers) {
+        let is_forwarded = source != SignalSource::Command && self.exit_code.is_none();
+        let group = processes::group_of(self.command).filter(|_| is_forwarded);
+        let mut asked = HashMap::new();
+        for process in self.processes() {
+            let is_target = Some(process.group) == group;
+            let has_received =
+                receivers == Receivers::All || (receivers == Receivers::Group && process.group == self.group);
+            if is_target && !has_received {
+                let _ = kill_process(process.pid, signal);
+            }
+            if is_target && signals::is_termination(signal) && source == SignalSource::Other {
+                let _ = kill_process(process.pid, Signal::CONT);
+            }
+            if (is_target || has_received) && !signals::is_ignored_by(process.pid.as_raw_nonzero(), signal) {
+                asked.insert(process.pid, BootClock.now());
+            }
+        }
+        if signals::is_termination(signal) {
+            self.asked = asked;
         }
     }
 }

@@ -4,9 +4,10 @@
 //! at once; if the client is unreachable, its lock is kept until the promised lease ends. So this module wraps the I/O of each
 //! connection, and a stream that is dropped calls [`Connection::detach_cause`].
 
-use std::fmt;
+mod listen;
+
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
@@ -16,96 +17,29 @@ use std::time::Duration;
 use ticketlock_core::command::LockRequest;
 use ticketlock_core::types::{DetachCause, SameOwner, Time};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpListener;
 use tonic::transport::server::Connected;
 
 use super::unread::ByteCount;
 use crate::service::Clock;
 use crate::status::{ErrorReason, Failure};
-use crate::store::BoxFuture;
 use crate::sync::{DashMap, Mutex, Notify};
 use crate::telemetry::Telemetry;
 
-/// The byte stream of a connection.
-pub trait ByteStream: AsyncRead + AsyncWrite + Unpin + Send + 'static {}
-impl<T: AsyncRead + AsyncWrite + Unpin + Send + 'static> ByteStream for T {}
-
-/// A new connection, and what is known about its client.
-pub type Accepted = (Box<dyn ByteStream>, Peer);
-
-/// Accepts connections. Implemented by TCP listeners, and by the network of the simulation.
-pub trait Listen: Send + 'static {
-    /// Waits for the next connection.
-    fn accept(&mut self) -> BoxFuture<'_, io::Result<Accepted>>;
-
-    /// Returns the address of this listener.
-    fn local_addr(&self) -> io::Result<SocketAddr>;
-}
-
-impl Listen for TcpListener {
-    fn accept(&mut self) -> BoxFuture<'_, io::Result<Accepted>> {
-        Box::pin(async {
-            let (stream, address) = TcpListener::accept(self).await?;
-            // Otherwise, small frames such as grants would be delayed.
-            stream.set_nodelay(true)?;
-            Ok((Box::new(stream) as _, Peer::Address(address)))
-        })
-    }
-
-    fn local_addr(&self) -> io::Result<SocketAddr> {
-        TcpListener::local_addr(self)
-    }
-}
-
-/// Accepts the connections of several listeners.
-impl Listen for Vec<TcpListener> {
-    fn accept(&mut self) -> BoxFuture<'_, io::Result<Accepted>> {
-        let accepting = self.iter_mut().map(Listen::accept);
-        Box::pin(async { futures_util::future::select_all(accepting).await.0 })
-    }
-
-    fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.first().ok_or(io::ErrorKind::NotConnected)?.local_addr()
-    }
-}
-
-/// The client of a connection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Peer {
-    Address(SocketAddr),
-    /// The id of a user of this machine, who has opened the socket for operators.
-    User(u32),
-    /// The client runs in this process.
-    Unknown,
-}
-
-impl Peer {
-    fn ip(self) -> Option<IpAddr> {
-        match self {
-            Self::Address(address) => Some(address.ip().to_canonical()),
-            Self::User(_) | Self::Unknown => None,
-        }
-    }
-}
-
-impl fmt::Display for Peer {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Address(address) => address.fmt(f),
-            Self::User(user) => write!(f, "user {user}"),
-            Self::Unknown => f.write_str("unknown"),
-        }
-    }
-}
+pub use listen::{Accepted, ByteStream, Listen, Peer};
 
 /// A connection must send this many bytes to begin HTTP/2: the preface and the header of its first frame.
 const HANDSHAKE_BYTES: usize = 24 + 9;
 /// The interval at which connections without a handshake are closed.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Bound: connections over the limit that are only open to tell their clients so.
+const REFUSED_MAX: usize = 32;
+
 /// The open connections of a server.
 pub struct Connections {
     open: DashMap<u64, Arc<Connection>>,
+    /// The connections over the limit. They do not count as open.
+    refused: DashMap<u64, Arc<Connection>>,
     /// The usage of each client address.
     clients: DashMap<IpAddr, Arc<ClientUsage>>,
     next_number: AtomicU64,
@@ -136,6 +70,8 @@ pub struct Connection {
     unread_responses: ByteCount,
     incomplete_requests: ByteCount,
     opened: Time,
+    /// The limit that this connection exceeds, and what it counts.
+    exceeded: Option<(usize, &'static str)>,
     /// The number of received bytes, at most `HANDSHAKE_BYTES`.
     handshake: AtomicUsize,
     /// Time of the last incoming data, in nanoseconds of the server's clock.
@@ -178,6 +114,7 @@ impl Connections {
         let open_max = usize::try_from(open_max).unwrap_or(usize::MAX);
         Arc::new(Self {
             open: DashMap::default(),
+            refused: DashMap::default(),
             clients: DashMap::default(),
             next_number: AtomicU64::new(0),
             open_max,
@@ -196,7 +133,13 @@ impl Connections {
 
     /// Wraps a new connection. Returns `None` and closes it if too many are open. The clients of one address can use half of them,
     /// so that others can still connect.
-    pub fn admit(self: &Arc<Self>, (inner, peer): Accepted) -> Option<TrackedIo> {
+    pub fn admit(self: &Arc<Self>, accepted: Accepted) -> Option<TrackedIo> {
+        self.admit_or_refuse(accepted)
+            .filter(|io| io.connection.exceeded.is_none())
+    }
+
+    /// As [`admit`](Self::admit), but keeps a few connections over the limit for a moment, to send them their [`Connection::refusal`].
+    pub(super) fn admit_or_refuse(self: &Arc<Self>, (inner, peer): Accepted) -> Option<TrackedIo> {
         let usage = peer
             .ip()
             .map(|address| Arc::clone(&self.clients.entry(address).or_default()));
@@ -204,18 +147,25 @@ impl Connections {
         let is_address_full = |usage| Arc::strong_count(usage) - 2 >= self.open_max.div_ceil(2);
         // Operators can always connect.
         let is_full = self.open.len() >= self.open_max && !matches!(peer, Peer::User(_));
-        if is_full || usage.as_ref().is_some_and(is_address_full) {
+        let exceeded = if usage.as_ref().is_some_and(is_address_full) {
+            Some((self.open_max.div_ceil(2), "connections from one address"))
+        } else {
+            is_full.then_some((self.open_max, "connections"))
+        };
+        if exceeded.is_some() {
             self.telemetry.count_refused_connection();
-            return None;
+            if self.refused.len() >= REFUSED_MAX {
+                return None;
+            }
         }
         let number = self.next_number.fetch_add(1, Ordering::Relaxed);
-        let connection = Arc::new(Connection::new(
-            peer,
-            usage.unwrap_or_default(),
-            self.keepalive_timeout / 2,
-            self.clock,
-        ));
-        self.open.insert(number, Arc::clone(&connection));
+        let usage = usage.filter(|_| exceeded.is_none()).unwrap_or_default();
+        let connection = Arc::new(Connection {
+            exceeded,
+            ..Connection::new(peer, usage, self.keepalive_timeout / 2, self.clock)
+        });
+        let set = if exceeded.is_some() { &self.refused } else { &self.open };
+        set.insert(number, Arc::clone(&connection));
         self.telemetry.set_connections(self.open.len());
         Some(TrackedIo {
             inner,
@@ -238,6 +188,11 @@ impl Connections {
                     connection.close();
                 }
             }
+            let is_old = |connection: &Connection| now.since(connection.opened) > CLEANUP_INTERVAL;
+            self.refused
+                .iter()
+                .filter(|it| is_old(it.value()))
+                .for_each(|it| it.value().close());
             self.clients
                 .retain(|_, usage| Arc::strong_count(usage) > 1 || Arc::strong_count(&usage.tickets) > 1);
         }
@@ -258,7 +213,7 @@ impl Connections {
 
     /// Closes all connections, without waiting for their clients.
     pub fn close_all(&self) {
-        for entry in self.open.iter() {
+        for entry in self.open.iter().chain(self.refused.iter()) {
             entry.value().close();
         }
     }
@@ -272,6 +227,7 @@ impl Connection {
             incomplete_requests: ByteCount::new(Arc::clone(&usage.incomplete_requests)),
             usage,
             opened: clock.now(),
+            exceeded: None,
             handshake: AtomicUsize::new(0),
             address: peer.to_string().into(),
             last_read_ns: AtomicU64::new(clock.now().0),
@@ -285,6 +241,15 @@ impl Connection {
             waiter_count: AtomicU32::new(0),
             holder_count: AtomicU32::new(0),
         }
+    }
+
+    /// Returns the response to all requests if this connection is over the limit.
+    pub(super) fn refusal(&self) -> Option<Failure> {
+        let (limit, counted) = self.exceeded?;
+        let text = format!(
+            "the limit of {limit} {counted} is reached (--connections-max, or the server's limit of open files)"
+        );
+        Some(Failure::new(ErrorReason::Overloaded, text).with("limit", limit))
     }
 
     /// True if the client runs on this machine or in this process.
@@ -400,6 +365,7 @@ impl Connection {
 impl Drop for TrackedIo {
     fn drop(&mut self) {
         self.connections.open.remove(&self.number);
+        self.connections.refused.remove(&self.number);
         self.connections.telemetry.set_connections(self.connections.open.len());
         self.connections.closed.notify_waiters();
     }

@@ -12,6 +12,9 @@ use ticketlock_proto::v1::lock_service_server::LockService;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::connection::{Connection, RequestConnection};
+use super::forwarded;
+use super::http_api::FromHttpApi;
+use super::quiet::QuietTimer;
 use super::requests::{self, ValidatedRenewal};
 use super::responses;
 use super::server_info::server_info;
@@ -93,20 +96,30 @@ impl LockApi {
     /// Requests a lock, and returns the stream of its events.
     async fn open_lock(&self, request: Request<v1::LockRequest>) -> Result<LockResponses, Failure> {
         let (connection, caller) = (connection_of(&request)?, caller_of(&request));
-        let mut request = requests::lock_request(request.into_inner(), &self.service.limits())?;
+        // Simple gRPC clients get as few empty messages as the usual timeout of 60 s allows, because they may not read them.
+        let is_reading = request.get_ref().client_renews || request.extensions().get::<FromHttpApi>().is_some();
+        let quiet_max = self.service.config().quiet_max() * if is_reading { 1 } else { 2 };
+        let (kept_by, limits) = (requests::kept_by(request.get_ref()), self.stream_limits(&request));
+        let mut request = requests::lock_request(request.into_inner(), &limits)?;
         self.identify(&connection, &caller, &mut request)?;
-        let stream = CountedStream::for_lock(&connection, &self.telemetry, &self.service.limits())?;
+        let stream = CountedStream::for_lock(&connection, &self.telemetry, &limits)?;
         let shard = self.service.shards().shard_of(&request.spec.key);
         let mode = request.spec.mode;
         let probe: DetachProbe = Arc::new(move || connection.detach_cause());
-        let events = self.service.lock(request, probe).await?;
-        Ok(LockResponses::new(
-            events,
-            self.service.store_id(),
-            (shard, mode),
-            stream,
-            caller,
-        ))
+        let events = self.service.lock_kept_by(request, kept_by, probe).await?;
+        let mut responses = LockResponses::new(events, self.service.store_id(), (shard, mode), stream, caller);
+        responses.quiet = QuietTimer::new(self.service.clock(), quiet_max);
+        Ok(responses)
+    }
+
+    /// Returns the limits for a long-lived stream. No streams of a proxy's connection are reserved for short calls: the proxy only opens
+    /// another connection when all are in use, so it would send every further client to the full one.
+    fn stream_limits<T>(&self, request: &Request<T>) -> Limits {
+        let mut limits = Limits::clone(&self.service.limits());
+        if forwarded::is_from_proxy(request.metadata().as_ref()) {
+            limits.streams_reserved = 0;
+        }
+        limits
     }
 
     /// Acquires a lock at once, or returns the reason why that is not possible.
@@ -324,12 +337,16 @@ impl LockApi {
     }
 
     fn open_watch(&self, request: &Request<v1::WatchLocksRequest>) -> Result<WatchResponses, Failure> {
-        let limits = &self.service.limits();
+        let limits = &self.stream_limits(request);
         let prefix = requests::prefix(&request.get_ref().prefix, limits)?;
         caller_of(request).check(Permission::Inspect, &prefix)?;
         let stream = CountedStream::for_watch(&connection_of(request)?, &self.telemetry, limits)?;
         let bytes_max = limits.reply_bytes_max.saturating_sub(REPLY_OVERHEAD_BYTES);
-        Ok(WatchResponses::new(self.service.watch(prefix)?, stream, bytes_max))
+        let mut responses = WatchResponses::new(self.service.watch(prefix)?, stream, bytes_max);
+        if request.get_ref().keepalive {
+            responses.quiet = QuietTimer::new(self.service.clock(), self.service.config().quiet_max());
+        }
+        Ok(responses)
     }
 }
 

@@ -14,7 +14,9 @@ use tonic::{Code, Status};
 use tower::{Layer, Service};
 
 use super::connection::RequestConnection;
+use super::forwarded::is_from_other_site;
 use super::http_api::{error_response, is_grpc, is_http_api, read_rest};
+use super::session_requests::limit_session;
 use super::unread::{LimitedBody, LimitedRequest};
 use crate::access::{Access, Caller};
 use crate::service::Service as LockService;
@@ -102,11 +104,11 @@ where
             }
         };
         request.extensions_mut().insert(caller.clone());
-        // The messages of a session are handled one by one. Its flow control window limits the others.
-        if let Some(RequestConnection(connection)) = &connection
-            && rpc != Rpc::Session
-        {
-            request = request.map(|body| Body::new(LimitedRequest::new(body, Arc::clone(connection), unread_max)));
+        if let Some(RequestConnection(connection)) = &connection {
+            request = request.map(|body| match rpc {
+                Rpc::Session => limit_session(body, connection, &self.locks.limits()),
+                _ => Body::new(LimitedRequest::new(body, Arc::clone(connection), unread_max)),
+            });
         }
         let responding = self.inner.call(request);
         Box::pin(async move {
@@ -148,8 +150,13 @@ where
 /// Identifies the sender of a request. Apart from the calls for locks, which check the permission for their key, only health checks are
 /// allowed.
 fn identify(access: Option<&Arc<Access>>, request: &http::Request<Body>, rpc: Rpc) -> Result<Caller, Failure> {
-    if is_from_other_site(request) {
-        let text = "requests of other web sites are not allowed";
+    let connection = request.extensions().get::<RequestConnection>();
+    if let Some(refusal) = connection.and_then(|connection| connection.0.refusal()) {
+        return Err(refusal);
+    }
+    // Pages of other servers must not use a server that only the machine of the browser can reach.
+    if is_from_other_site(request) && !is_grpc(request.headers()) {
+        let text = "requests of other web sites are not allowed; a proxy has to pass on the public name in Host or X-Forwarded-Host";
         return Err(Failure::new(ErrorReason::PermissionDenied, text));
     }
     let Some(access) = access else {
@@ -163,21 +170,6 @@ fn identify(access: Option<&Arc<Access>>, request: &http::Request<Body>, rpc: Rp
         return Err(Failure::new(ErrorReason::PermissionDenied, text));
     }
     Ok(caller)
-}
-
-/// Returns true if a browser has sent the request for a page of another server. Such pages must not use a server that only its own machine
-/// can reach. Browsers never send requests of gRPC clients without asking first, which this server does not allow.
-fn is_from_other_site(request: &http::Request<Body>) -> bool {
-    let headers = request.headers();
-    let Some(origin) = headers.get(header::ORIGIN) else {
-        return false;
-    };
-    let host = headers.get(header::HOST).and_then(|host| host.to_str().ok());
-    let host = host
-        .or(request.uri().authority().map(|it| it.as_str()))
-        .unwrap_or_default();
-    let origin = origin.to_str().ok().and_then(|origin| origin.split_once("://"));
-    !is_grpc(headers) && origin.is_none_or(|(_, origin)| origin != host)
 }
 
 /// Returns the reason for an error status without details. `None` if the status is complete, as those of the health and

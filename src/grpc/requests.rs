@@ -9,7 +9,7 @@ use std::time::Duration;
 use humantime::format_duration;
 use ticketlock_core::command::{self, Renew, Unlock};
 use ticketlock_core::types::{
-    EventOptions, LockSpec, Mode, OnDisconnect, Outcome, OutcomeStatus, RequestId, SameOwner, TicketId, Token,
+    EventOptions, KeptBy, LockSpec, Mode, OnDisconnect, Outcome, OutcomeStatus, RequestId, SameOwner, TicketId, Token,
 };
 use ticketlock_proto::v1;
 
@@ -64,6 +64,15 @@ pub fn lock_request_for(
     })
 }
 
+/// Returns what keeps the lock of a request besides the renewals of its client.
+pub(super) fn kept_by(request: &v1::LockRequest) -> KeptBy {
+    match (request.client_renews, request.grace) {
+        (false, _) => KeptBy::StreamAndGrace,
+        (true, Some(_)) => KeptBy::Grace,
+        (true, None) => KeptBy::Nothing,
+    }
+}
+
 /// Validates and converts a `TryLock` request. It always has `on_disconnect` LEASE, and never waits.
 pub fn try_lock_request(request: v1::TryLockRequest, limits: &Limits) -> Result<command::LockRequest, Failure> {
     let spec = LockSpec {
@@ -108,12 +117,20 @@ pub fn unlock_request_for(owner: Arc<str>, request: v1::UnlockRequest, limits: &
         (0, Some(_)) => None,
         (token, _) => Some(Token(number_in_range("fencing_token", token)?)),
     };
+    let outcome = if request.abandoned {
+        Outcome {
+            status: OutcomeStatus::Lost,
+            note: String::new(),
+        }
+    } else {
+        outcome(request.outcome.unwrap_or_default(), limits)?
+    };
     Ok(Unlock {
         key,
         owner,
         token,
         request_id,
-        outcome: outcome(request.outcome.unwrap_or_default(), limits)?,
+        outcome,
     })
 }
 

@@ -1,14 +1,10 @@
 //! Runs the server: listens for connections, serves the API, and shuts down within a time limit.
-//!
-//! All relevant HTTP/2 settings are explicit. With the defaults of the library, one client could harm others, or one unread
-//! stream could end a whole connection.
 
 use std::future::Future;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::{StreamExt as _, stream};
 use ticketlock_proto::v1::admin_service_server::AdminServiceServer;
 use ticketlock_proto::v1::lock_service_server::LockServiceServer;
 use tokio::net::TcpListener;
@@ -16,16 +12,18 @@ use tonic::server::NamedService;
 use tonic::service::Routes;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
+use tower::Layer as _;
 
 use super::admin::AdminApi;
 use super::admin_socket::AdminSocket;
 use super::audit::AuditLog;
-use super::connection::{Connections, Listen, TrackedIo};
+use super::connection::{Connections, Listen};
 use super::http_api;
 use super::lock::LockApi;
 use super::middleware::ObserveLayer;
 use super::reload::Reloader;
-use super::tls::{ClientIo, Tls, TlsError};
+use super::tls::{Tls, TlsError};
+use super::transport::Transport;
 use crate::access::{Access, AccessError};
 use crate::config::{AdminAccess, ServerConfig};
 use crate::http::HttpServer;
@@ -34,19 +32,8 @@ use crate::store::{BoxFuture, Role, Store};
 use crate::sync::watch;
 use crate::telemetry::Telemetry;
 
-/// The HTTP/2 flow control window of a connection. The number of small unread frames that the library accepts grows with it.
-const CONNECTION_WINDOW: u32 = 8 * 1024 * 1024;
-/// The HTTP/2 flow control window of a stream. A session whose client does not read its responses leaves this much unread.
-const STREAM_WINDOW: u32 = 64 * 1024;
-/// A connection is closed if the client has cancelled more streams than this that the server has not accepted yet.
-const PENDING_RESETS_MAX: usize = 200;
-/// A connection is closed after this many stream errors that the server has detected. The library counts them from the beginning
-/// of the connection, so the limit must be high enough for long-lived connections.
-const LOCAL_ERROR_RESETS_MAX: usize = 1_000_000;
 /// The interval at which the health service is updated.
 const HEALTH_INTERVAL: Duration = Duration::from_millis(500);
-/// The pause after a connection could not be accepted, for example because there are no free file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// The shutdown time divided by this number is reserved for closing connections.
 const CLOSING_DIVISOR: u32 = 5;
 
@@ -201,10 +188,10 @@ impl Server {
             routes = routes.add_service(admin.clone());
         }
         let serving_admins = async {
-            let Some(socket) = admin_socket else { return Ok(()) };
+            let Some(socket) = admin_socket else { return };
             let (socket, routes) = (Box::new(socket), Routes::new(admin));
             self.serve(socket, (None, None), routes, &connections, stopped.clone())
-                .await
+                .await;
         };
         let serving = self.serve(
             listener,
@@ -213,7 +200,7 @@ impl Server {
             &connections,
             stopped.clone(),
         );
-        let mut serving = std::pin::pin!(async { tokio::try_join!(serving, serving_admins) });
+        let mut serving = std::pin::pin!(async { tokio::join!(serving, serving_admins) });
         // It runs until the end, so that `/readyz` can respond with the reason of a shutdown.
         let _http = http
             .map(|listener| HttpServer::start(listener, self.service.clone(), Arc::clone(&self.telemetry), api))
@@ -224,7 +211,7 @@ impl Server {
             biased;
             () = &mut shutdown => {}
             () = self.service.drain_requested() => {}
-            result = &mut serving => return Ok(result.map(drop)?),
+            _ = &mut serving => return Ok(()),
             () = &mut background_tasks => {}
         }
         tracing::info!("stopping");
@@ -283,21 +270,16 @@ impl Server {
         (tls, access): (Option<Arc<Tls>>, Option<Arc<Access>>),
         routes: Routes,
         connections: &Arc<Connections>,
-        mut stopped: watch::Receiver<bool>,
-    ) -> Result<(), tonic::transport::Error> {
-        http2_server(self.service.config())
-            .layer(ObserveLayer::new(
-                self.service.clone(),
-                Arc::clone(&self.telemetry),
-                access,
-            ))
-            .add_routes(routes)
-            .serve_with_incoming_shutdown(
-                accept_connections(listener, tls, Arc::clone(connections), self.service.clock()),
-                // An error means that the sender was dropped with the server. Then it stops, too.
-                async move { drop(stopped.wait_for(|stopped| *stopped).await) },
-            )
-            .await
+        stopped: watch::Receiver<bool>,
+    ) {
+        let observe = ObserveLayer::new(self.service.clone(), Arc::clone(&self.telemetry), access);
+        let transport = Transport {
+            service: self.service.clone(),
+            routes: observe.layer(routes.prepare()),
+            tls,
+            stopped,
+        };
+        transport.accept(listener, connections).await;
     }
 
     /// Returns the gRPC services for all clients: locks, health and reflection.
@@ -408,69 +390,4 @@ async fn set_health(health: &HealthReporter, is_healthy: bool, accepts_locks: bo
         };
         health.set_service_status(name, status).await;
     }
-}
-
-/// Returns a gRPC server with explicit HTTP/2 settings.
-fn http2_server(config: &ServerConfig) -> tonic::transport::Server {
-    tonic::transport::Server::builder()
-        .accept_http1(true)
-        .http2_keepalive_interval(Some(config.keepalive_interval))
-        .http2_keepalive_timeout(Some(config.keepalive_timeout))
-        .http2_adaptive_window(Some(false))
-        .initial_connection_window_size(CONNECTION_WINDOW)
-        .initial_stream_window_size(STREAM_WINDOW)
-        .max_concurrent_streams(config.limits.streams_per_connection_max)
-        .http2_max_header_list_size(config.limits.header_list_bytes_max)
-        .http2_max_pending_accept_reset_streams(Some(PENDING_RESETS_MAX))
-        .http2_max_local_error_reset_streams(Some(LOCAL_ERROR_RESETS_MAX))
-}
-
-/// Accepts connections, encrypted if there is a certificate.
-fn accept_connections(
-    listener: Box<dyn Listen>,
-    tls: Option<Arc<Tls>>,
-    connections: Arc<Connections>,
-    clock: Clock,
-) -> impl futures_core::Stream<Item = io::Result<ClientIo>> {
-    let handshakes_max = connections.open_max();
-    let accepted = incoming(listener, connections, clock).map(move |io| {
-        let tls = tls.clone();
-        async move {
-            match (io, tls) {
-                // Each handshake has its own task, so that slow clients do not delay others.
-                (Ok(io), Some(tls)) => {
-                    let accepted = tokio::spawn(tls.accept(io, clock)).await.ok().flatten();
-                    accepted.map(|stream| Ok(ClientIo::Encrypted(Box::new(stream))))
-                }
-                (io, _) => Some(io.map(ClientIo::Plain)),
-            }
-        }
-    });
-    accepted.buffer_unordered(handshakes_max).filter_map(std::future::ready)
-}
-
-/// Accepts connections, and closes those over the limit.
-fn incoming(
-    listener: Box<dyn Listen>,
-    connections: Arc<Connections>,
-    clock: Clock,
-) -> impl futures_core::Stream<Item = io::Result<TrackedIo>> {
-    stream::unfold(listener, move |mut listener| {
-        let connections = Arc::clone(&connections);
-        async move {
-            loop {
-                match listener.accept().await {
-                    Ok(accepted) => {
-                        if let Some(io) = connections.admit(accepted) {
-                            return Some((Ok(io), listener));
-                        }
-                    }
-                    Err(error) => {
-                        tracing::warn!(%error, "a connection could not be accepted");
-                        clock.sleep(ACCEPT_PAUSE).await;
-                    }
-                }
-            }
-        }
-    })
 }

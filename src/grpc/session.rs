@@ -13,7 +13,7 @@ use std::vec;
 use futures_core::Stream;
 use ticketlock_core::command::Refusal;
 use ticketlock_core::output::Event;
-use ticketlock_core::types::{Mode, RefusedReason, TicketId, Time};
+use ticketlock_core::types::{Mode, RefusedReason, StreamKind, TicketId, Time};
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::session_call::Call;
 use ticketlock_proto::v1::session_event::Event as CallEvent;
@@ -133,6 +133,8 @@ impl SessionResponses {
                 Poll::Ready(Some(Ok(message))) => self.handle_message(message)?,
                 Poll::Ready(Some(Err(status))) => {
                     let reason = match status.code() {
+                        // Only `BufferedRequests` adds a reason.
+                        _ if !status.details().is_empty() => ErrorReason::Overloaded,
                         tonic::Code::ResourceExhausted | tonic::Code::OutOfRange => ErrorReason::MessageTooLarge,
                         _ => ErrorReason::MalformedRequest,
                     };
@@ -214,6 +216,7 @@ impl SessionResponses {
         };
         match call {
             Some(Call::Lock(request)) => {
+                let kept_by = requests::kept_by(&request);
                 let mut request =
                     requests::lock_request_for(session_owner(identity, &request.owner)?, request, limits)?;
                 self.caller.check(Permission::Acquire, &request.spec.key)?;
@@ -221,7 +224,7 @@ impl SessionResponses {
                 let trust_owners = self.service.config().trust_owners || self.caller.has_identity();
                 self.stream.connection().identify(&mut request, trust_owners)?;
                 check_limits(&self.session, limits)?;
-                self.session.lock(id, request);
+                self.session.lock_with_kind(StreamKind::Session, kept_by, id, request);
             }
             Some(Call::Unlock(request)) => {
                 let owner = session_owner(identity, &request.owner)?;

@@ -163,7 +163,7 @@ pub fn welcome(service: &Service, limits: &Limits) -> v1::Welcome {
     v1::Welcome {
         store_id: service.store_id().to_vec(),
         boot_id: service.boot_id().to_vec(),
-        heartbeat: responses::duration_field(HEARTBEAT_INTERVAL),
+        heartbeat: responses::duration_field(HEARTBEAT_INTERVAL.min(service.config().quiet_max())),
         ack_timeout: responses::duration_field(service.config().core.ack_timeout),
         locks_max: limits.locks_per_connection_max,
         waiters_max: limits.waiters_per_connection_max,

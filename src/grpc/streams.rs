@@ -12,6 +12,7 @@ use ticketlock_proto::v1;
 use tonic::Status;
 
 use super::connection::Connection;
+use super::quiet::QuietTimer;
 use super::responses;
 use crate::access::Caller;
 use crate::limits::Limits;
@@ -55,10 +56,10 @@ impl CountedStream {
         limits: &Limits,
     ) -> Result<Self, Failure> {
         let stream = Self::open(connection, telemetry, limits, Rpc::Session, TicketState::Session)?;
-        // Bound: the requests that a connection can leave unread.
         if connection.session_count().load(Ordering::SeqCst) > limits.sessions_per_connection_max {
             let limit = limits.sessions_per_connection_max;
-            let text = format!("the limit of {limit} sessions on one connection is reached");
+            let text =
+                format!("the limit of {limit} sessions on one connection is reached (--sessions-per-connection-max)");
             return Err(Failure::new(ErrorReason::TooManyStreams, text).with("limit", limit));
         }
         Ok(stream)
@@ -118,7 +119,8 @@ impl CountedStream {
         let limit = limits
             .streams_per_connection_max
             .saturating_sub(limits.streams_reserved);
-        if connection.stream_count().load(Ordering::SeqCst) > limit {
+        // A session carries its own unlocks.
+        if rpc != Rpc::Session && connection.stream_count().load(Ordering::SeqCst) > limit {
             let text = format!("the limit of {limit} long-lived streams on one connection is reached");
             return Err(Failure::new(ErrorReason::TooManyStreams, text).with("limit", limit));
         }
@@ -169,6 +171,7 @@ pub struct LockResponses {
     caller: Caller,
     /// The last message or an error was sent.
     has_ended: bool,
+    pub(super) quiet: QuietTimer,
 }
 
 impl LockResponses {
@@ -189,7 +192,39 @@ impl LockResponses {
             stream,
             caller,
             has_ended: false,
+            quiet: QuietTimer::default(),
         }
+    }
+
+    fn poll_event(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<v1::LockResponse, Status>>> {
+        if self.has_ended {
+            return Poll::Ready(None);
+        }
+        let item = match ready!(Pin::new(&mut self.events).poll_next(context)) {
+            None => return Poll::Ready(None),
+            Some(Err(error)) => return Poll::Ready(Some(Err(self.fail(error)))),
+            Some(Ok(item)) => item,
+        };
+        if matches!(
+            &item,
+            LockItem::Event {
+                event: Event::Superseded,
+                ..
+            }
+        ) {
+            let error = ServiceError::Refused(ticketlock_core::command::Refusal::Superseded);
+            return Poll::Ready(Some(Err(self.fail(error))));
+        }
+        self.record_event(&item);
+        let Some(event) = responses::lock_event(item, &self.caller) else {
+            self.has_ended = true;
+            return Poll::Ready(None);
+        };
+        let store_id = self.store_id.take().map(Vec::from).unwrap_or_default();
+        Poll::Ready(Some(Ok(v1::LockResponse {
+            store_id,
+            event: Some(event),
+        })))
     }
 
     /// Updates counters and metrics for an event that is sent now.
@@ -224,34 +259,9 @@ impl Stream for LockResponses {
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = self.get_mut();
-        if this.has_ended {
-            return Poll::Ready(None);
-        }
-        let item = match ready!(Pin::new(&mut this.events).poll_next(context)) {
-            None => return Poll::Ready(None),
-            Some(Err(error)) => return Poll::Ready(Some(Err(this.fail(error)))),
-            Some(Ok(item)) => item,
-        };
-        if matches!(
-            &item,
-            LockItem::Event {
-                event: Event::Superseded,
-                ..
-            }
-        ) {
-            let error = ServiceError::Refused(ticketlock_core::command::Refusal::Superseded);
-            return Poll::Ready(Some(Err(this.fail(error))));
-        }
-        this.record_event(&item);
-        let Some(event) = responses::lock_event(item, &this.caller) else {
-            this.has_ended = true;
-            return Poll::Ready(None);
-        };
-        let store_id = this.store_id.take().map(Vec::from).unwrap_or_default();
-        Poll::Ready(Some(Ok(v1::LockResponse {
-            store_id,
-            event: Some(event),
-        })))
+        let next = this.poll_event(context);
+        // The first message is never empty, because the stream only begins when its first event is available.
+        this.quiet.or_empty(next, context)
     }
 }
 
@@ -261,6 +271,7 @@ pub struct WatchResponses {
     stream: CountedStream,
     /// Bound: size of one message.
     bytes_max: usize,
+    pub(super) quiet: QuietTimer,
 }
 
 impl WatchResponses {
@@ -271,6 +282,7 @@ impl WatchResponses {
             events,
             stream,
             bytes_max,
+            quiet: QuietTimer::default(),
         }
     }
 }
@@ -280,10 +292,11 @@ impl Stream for WatchResponses {
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = self.get_mut();
-        Poll::Ready(match ready!(Pin::new(&mut this.events).poll_next(context)) {
+        let next = Pin::new(&mut this.events).poll_next(context).map(|event| match event {
             None => None,
             Some(Err(error)) => Some(Err(this.stream.telemetry.failure_status(Failure::from(error)))),
             Some(Ok(event)) => Some(Ok(responses::watch_response(event, this.bytes_max))),
-        })
+        });
+        this.quiet.or_empty(next, context)
     }
 }

@@ -24,6 +24,9 @@ use crate::telemetry::Telemetry;
 /// Bound: bytes of a connection, if the clients of its address have too many.
 const CONNECTION_SHARE: usize = 64 * 1024;
 
+/// Bound: bytes of a stream, if its connection has too many. So a client does not suffer from others behind the same proxy.
+const STREAM_SHARE: usize = 1024;
+
 /// The interval at which tokens of open streams are checked.
 const TOKEN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -52,34 +55,49 @@ impl ByteCount {
         self.has_ended_response.load(Ordering::Relaxed)
     }
 
-    /// Checks the limits before a part of a response is added. If they are exceeded, the response must end.
-    fn is_full(&self, address_max: usize) -> bool {
-        self.address.load(Ordering::Relaxed) > address_max && self.connection.load(Ordering::Relaxed) > CONNECTION_SHARE
+    /// Returns true if a stream that needs `stream_bytes` must end.
+    pub(super) fn is_full(&self, stream_bytes: usize, address_max: usize) -> bool {
+        stream_bytes > STREAM_SHARE
+            && self.address.load(Ordering::Relaxed) > address_max
+            && self.connection.load(Ordering::Relaxed) > CONNECTION_SHARE
     }
 
-    fn add(&self, bytes: usize) {
+    pub(super) fn add(&self, bytes: usize) {
         self.connection.fetch_add(bytes, Ordering::Relaxed);
         self.address.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    fn remove(&self, bytes: usize) {
+    pub(super) fn remove(&self, bytes: usize) {
         self.connection.fetch_sub(bytes, Ordering::Relaxed);
         self.address.fetch_sub(bytes, Ordering::Relaxed);
     }
 }
 
+/// Returns the error for a request that exceeds the limit of its address.
+pub(super) fn too_many_requests(limit: usize) -> Status {
+    let text = "the clients of this address have too many incomplete requests (--unread-bytes-per-address-max)";
+    Failure::new(ErrorReason::Overloaded, text).with("limit", limit).into()
+}
+
+/// The connection of a response, and the bytes of this response that the client has not read yet.
+struct UnreadResponse {
+    connection: Arc<Connection>,
+    bytes: AtomicUsize,
+}
+
 /// A part of a response that counts as unread until it is dropped.
 struct UnreadPart {
     bytes: Bytes,
-    connection: Arc<Connection>,
+    response: Arc<UnreadResponse>,
 }
 
 impl UnreadPart {
-    fn wrap(bytes: Bytes, connection: &Arc<Connection>) -> Bytes {
-        connection.unread_responses().add(bytes.len());
+    fn wrap(bytes: Bytes, response: &Arc<UnreadResponse>) -> Bytes {
+        response.bytes.fetch_add(bytes.len(), Ordering::Relaxed);
+        response.connection.unread_responses().add(bytes.len());
         Bytes::from_owner(Self {
             bytes,
-            connection: Arc::clone(connection),
+            response: Arc::clone(response),
         })
     }
 }
@@ -92,7 +110,8 @@ impl AsRef<[u8]> for UnreadPart {
 
 impl Drop for UnreadPart {
     fn drop(&mut self) {
-        self.connection.unread_responses().remove(self.bytes.len());
+        self.response.bytes.fetch_sub(self.bytes.len(), Ordering::Relaxed);
+        self.response.connection.unread_responses().remove(self.bytes.len());
     }
 }
 
@@ -132,10 +151,8 @@ impl http_body::Body for LimitedRequest {
             this.received += data.len();
             let incomplete = this.connection.incomplete_requests();
             incomplete.add(data.len());
-            if incomplete.is_full(this.incomplete_max) {
-                let text = "the clients of this address have too many incomplete requests";
-                let failure = Failure::new(ErrorReason::Overloaded, text).with("limit", this.incomplete_max);
-                return Poll::Ready(Some(Err(failure.into())));
+            if incomplete.is_full(this.received, this.incomplete_max) {
+                return Poll::Ready(Some(Err(too_many_requests(this.incomplete_max))));
             }
         }
         Poll::Ready(frame)
@@ -160,7 +177,7 @@ impl Drop for LimitedRequest {
 pub struct LimitedBody {
     /// `None` after the response has ended with an error.
     inner: Option<Body>,
-    connection: Arc<Connection>,
+    unread: Arc<UnreadResponse>,
     telemetry: Arc<Telemetry>,
     /// Bound: unread bytes of all connections with the same client address.
     unread_max: usize,
@@ -181,7 +198,10 @@ impl LimitedBody {
     ) -> Self {
         Self {
             inner: Some(inner),
-            connection,
+            unread: Arc::new(UnreadResponse {
+                connection,
+                bytes: AtomicUsize::new(0),
+            }),
             telemetry,
             unread_max,
             caller,
@@ -192,7 +212,8 @@ impl LimitedBody {
     /// Ends the response with an error.
     fn fail(&mut self, failure: Failure) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         // The client counts as unreachable from now on, because it may not know yet that the response has ended.
-        self.connection
+        self.unread
+            .connection
             .unread_responses()
             .has_ended_response
             .store(true, Ordering::Relaxed);
@@ -212,7 +233,7 @@ impl LimitedBody {
         if !self.caller.has_identity() {
             return false;
         }
-        let clock = self.connection.clock();
+        let clock = self.unread.connection.clock();
         loop {
             let next_check = self
                 .next_check
@@ -243,18 +264,24 @@ impl http_body::Body for LimitedBody {
             }
             return Poll::Pending;
         };
-        let is_data = frame
-            .as_ref()
-            .is_some_and(|frame| frame.as_ref().is_ok_and(Frame::is_data));
+        let Some(data) = frame.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref()) else {
+            return Poll::Ready(frame);
+        };
         // It may have expired while a request was waiting. Then the client does not receive the grant.
-        if is_data && this.caller.has_identity() && !this.caller.is_valid() {
+        if this.caller.has_identity() && !this.caller.is_valid() {
             return this.refuse_token();
         }
-        if is_data && this.connection.unread_responses().is_full(this.unread_max) {
+        let unread = this.unread.bytes.load(Ordering::Relaxed) + data.len();
+        if this
+            .unread
+            .connection
+            .unread_responses()
+            .is_full(unread, this.unread_max)
+        {
             let text = "the clients of this address do not read their responses";
             return this.fail(Failure::new(ErrorReason::OutboxFull, text).with("limit", this.unread_max));
         }
-        Poll::Ready(frame.map(|frame| Ok(frame?.map_data(|bytes| UnreadPart::wrap(bytes, &this.connection)))))
+        Poll::Ready(frame.map(|frame| Ok(frame?.map_data(|bytes| UnreadPart::wrap(bytes, &this.unread)))))
     }
 
     fn is_end_stream(&self) -> bool {

@@ -28,7 +28,7 @@ use ticketlock_core::command::{ForceReply, LockRequest, Renew, Reply, TryReply, 
 use ticketlock_core::output::{KeyView, Obstacle, TokenView};
 use ticketlock_core::shard::Totals;
 use ticketlock_core::sharding::ShardCount;
-use ticketlock_core::types::{RefusedReason, TicketId, Time, Token};
+use ticketlock_core::types::{KeptBy, RefusedReason, TicketId, Time, Token};
 use ticketlock_core::{Command, Shard as Rules};
 
 use crate::config::ServerConfig;
@@ -104,7 +104,16 @@ impl Service {
     /// Requests a lock, or attaches to an earlier request with the same id. If this future or its stream is dropped, the stream
     /// ends and the `on_disconnect` policy applies.
     pub async fn lock(&self, request: LockRequest, probe: DetachProbe) -> Result<LockStream, ServiceError> {
-        LockStream::open(&self.sessions, request, probe).await
+        self.lock_kept_by(request, KeptBy::default(), probe).await
+    }
+
+    pub(crate) async fn lock_kept_by(
+        &self,
+        request: LockRequest,
+        kept_by: KeptBy,
+        probe: DetachProbe,
+    ) -> Result<LockStream, ServiceError> {
+        LockStream::open(&self.sessions, request, kept_by, probe).await
     }
 
     /// Opens a session, which has no locks at first.

@@ -144,7 +144,7 @@ async fn call(locks: &mut LockClient, method: &str, identity: Option<&str>, key:
             locks.list_locks(with_token(identity, list)).await.map(drop)
         }
         "WatchLocks" => {
-            let watch = v1::WatchLocksRequest { prefix: key.into() };
+            let watch = watch_request(key);
             locks.watch_locks(with_token(identity, watch)).await.map(drop)
         }
         "GetServerInfo" => locks
@@ -405,4 +405,11 @@ async fn the_token_is_checked_at_the_grant() {
 
 fn named_unlock(token: u64) -> Request<v1::UnlockRequest> {
     with_token(Some("other"), unlock("deploy/k", "a", token))
+}
+
+fn watch_request(prefix: &str) -> v1::WatchLocksRequest {
+    v1::WatchLocksRequest {
+        prefix: prefix.into(),
+        keepalive: false,
+    }
 }

@@ -169,11 +169,17 @@ async fn each_limit_of_a_connection_has_its_own_reason() {
     let status = expect_error(lock(&mut waiter, request("k", "w")).await, ErrorReason::TooManyWaiters);
     assert!(status.message().contains('3'), "{status:?}");
     let watch = waiter
-        .watch_locks(v1::WatchLocksRequest { prefix: "none/".into() })
+        .watch_locks(v1::WatchLocksRequest {
+            prefix: "none/".into(),
+            keepalive: false,
+        })
         .await
         .expect("the fourth stream");
     let second = waiter
-        .watch_locks(v1::WatchLocksRequest { prefix: "none/".into() })
+        .watch_locks(v1::WatchLocksRequest {
+            prefix: "none/".into(),
+            keepalive: false,
+        })
         .await;
     expect_error(second, ErrorReason::TooManyStreams);
     expect_error(

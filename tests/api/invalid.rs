@@ -169,6 +169,7 @@ async fn invalid_other_requests() {
     expect_error(locks.list_locks(page).await, ErrorReason::InvalidPage);
     let watch = v1::WatchLocksRequest {
         prefix: "p".repeat(513),
+        keepalive: false,
     };
     expect_error(locks.watch_locks(watch).await, ErrorReason::InvalidPrefix);
     expect_error(

@@ -38,7 +38,10 @@ async fn list_and_watch() {
     }
     assert_eq!(keys, (0..25).map(|number| format!("p/{number:02}")).collect::<Vec<_>>());
 
-    let watch = v1::WatchLocksRequest { prefix: "p/1".into() };
+    let watch = v1::WatchLocksRequest {
+        prefix: "p/1".into(),
+        keepalive: false,
+    };
     let mut watch = locks.watch_locks(watch).await.expect("open").into_inner();
     let (mut shown, mut complete) = (0, 0);
     while complete < server.service.shards().get() {

@@ -4,6 +4,7 @@
 
 mod configuration;
 mod counter;
+mod interruptions;
 mod lock;
 mod logs;
 mod options;
@@ -14,3 +15,5 @@ mod store;
 #[expect(dead_code, reason = "other test programs use more of it")]
 #[path = "../cli_server/mod.rs"]
 mod cli_server;
+#[path = "../support/proxy.rs"]
+mod proxy;

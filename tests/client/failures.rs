@@ -50,7 +50,11 @@ async fn connect_rejects_invalid_arguments_and_other_services() {
             .serve_with_incoming(incoming),
     );
     let error = Client::connect(&url).await.expect_err("no lock service");
-    assert!(!error.is_retryable() && error.to_string().contains(&url), "{error}");
+    // It may be a proxy that has no routes yet.
+    assert!(
+        error.is_retryable() && error.to_string().contains(&url) && error.to_string().contains("HTTP 404"),
+        "{error}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,4 +1,4 @@
-//! The agent program of the Rust client: see `agent.rs`.
+//! The agent program of the Rust client: see `agent.rs`. With the argument `plain`, each lock has its own stream.
 
 #![expect(clippy::print_stdout, reason = "it reports events")]
 
@@ -32,7 +32,12 @@ fn take(states: &States, name: &str) -> Option<State> {
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let endpoints = std::env::var("TICKETLOCK_ENDPOINT")?;
-    let client = Client::builder().endpoints(endpoints.split(',')).connect().await?;
+    let is_plain = std::env::args().any(|argument| argument == "plain");
+    let client = Client::builder()
+        .endpoints(endpoints.split(','))
+        .plain_streams(is_plain)
+        .connect()
+        .await?;
     let states = States::default();
     let mut commands = BufReader::new(stdin()).lines();
     while let Some(command) = commands.next_line().await? {

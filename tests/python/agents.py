@@ -10,6 +10,7 @@ import time
 from collections.abc import Callable
 from typing import TypeVar
 
+from pauses import pause
 from processes import BOUND_SECONDS, binary
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
@@ -33,7 +34,7 @@ def wait_for(expected: str, probe: Callable[[], T | None], pause_seconds: float 
     deadline = time.monotonic() + BOUND_SECONDS
     while not (result := probe()):
         assert time.monotonic() < deadline, f"timeout while waiting for {expected}"
-        time.sleep(pause_seconds)
+        pause(pause_seconds)
     return result
 
 

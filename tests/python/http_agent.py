@@ -14,6 +14,8 @@ import threading
 import time
 import urllib.request
 
+from pauses import pause
+
 OWNER = f"http/{os.getpid()}"
 RETRY_SECONDS = 0.3
 CALL_SECONDS = 2.0
@@ -47,7 +49,7 @@ class Lock:
         while True:
             with contextlib.suppress(*ERRORS), post("/v1/unlock", {"key": self.key, "fencing_token": self.token}):
                 return self.report("unlocked")
-            time.sleep(RETRY_SECONDS)
+            pause(RETRY_SECONDS)
 
     def _attach(self) -> None:
         request = {"key": self.key, "ttl": f"{self.ttl_seconds}s", "request_id": base64.b64encode(os.urandom(16)).decode()}

@@ -4,6 +4,7 @@ import signal
 import time
 
 from agents import wait_for
+from pauses import pause
 from proxy_site import Site, is_ready
 from reverse_proxies import REFUSAL_SECONDS
 
@@ -43,7 +44,7 @@ class Kill(Event):
 
     def happen(self, site: Site) -> None:
         site.proxy.kill()
-        time.sleep(self.OUTAGE_SECONDS)
+        pause(self.OUTAGE_SECONDS)
         site.proxy.start()
 
 
@@ -103,7 +104,7 @@ class Refusal(Event):
     def happen(self, site: Site) -> None:
         site.proxy.stop()
         site.proxy.start(refusal=self.status)
-        time.sleep(REFUSAL_SECONDS)
+        pause(REFUSAL_SECONDS)
 
     def confirm(self, site: Site, client: str) -> None:
         assert site.proxy.has_refused(client, self.status), "no request was refused"

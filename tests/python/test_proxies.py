@@ -18,6 +18,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 
 from agents import CLIENTS, COMMAND, HTTP, Agent, wait_for
+from pauses import pause
 from processes import BOUND_SECONDS
 from proxy_events import LEASE_SECONDS, Cut, Event, Kill, Refusal, Reload, Reset, Restart, Silence, TakeOver, Timeout
 from proxy_site import Site, call
@@ -65,7 +66,7 @@ class Cell:
         """Observes for longer than a lease, so that only renewals after the event can keep the lock."""
         end, is_over = time.monotonic() + LEASE_SECONDS + 0.5, False
         while not is_over:
-            time.sleep(max(0, min(2, end - time.monotonic())))
+            pause(max(0, min(2, end - time.monotonic())))
             is_over = time.monotonic() >= end
             assert [holder["fencing_token"] for holder in self._list(self.held_key, "holders")] == [self.token], "the lock is lost"
             assert self.agent.is_held(self.holder) and not self.agent.events(self.holder, "lost"), "the client has given up its lock"
@@ -177,7 +178,7 @@ class ProxiesTest(unittest.TestCase):
             for site, events in sites:
                 runs.append(pool.submit(run_rows, site, events))
                 # Spreads the load: otherwise, all clients would reconnect at the same time.
-                time.sleep(1)
+                pause(1)
         rows = [row for run in runs for row in run.result()]
         table, failures = ["", " " * 27 + "".join(f"{client:12}" for client in CLIENTS)], []
         for cells in rows:
@@ -197,8 +198,9 @@ class ProxiesTest(unittest.TestCase):
                 self.assertEqual(call(f"{url}/v1/try-lock", request, {"Host": host, "Origin": "http://other.test"})[0], 403)
                 self.assertEqual(call(f"{url}/v1/try-lock", request, {"Host": host, "Origin": f"http://{host}"})[0], 200)
                 self.assertTrue(json.loads(call(f"{url}/v1/locks/jobs//a%20b%3F")[1])["held"])
-                browser = ["chromium", "--headless", "--no-sandbox", "--disable-gpu", "--no-proxy-server", f"--user-data-dir={profile}"]
+                browser = ["chromium", "--headless", "--disable-gpu", "--no-proxy-server", f"--user-data-dir={profile}"]
                 browser += [f"--host-resolver-rules=MAP tools.test {site.host}, MAP * ~NOTFOUND", "--virtual-time-budget=2000"]
+                browser += ["--no-sandbox"] if os.geteuid() == 0 else []
                 browser += ["--dump-dom", f"http://{host}/locks"]
                 page = subprocess.run(browser, capture_output=True, text=True, timeout=BOUND_SECONDS, check=True)
                 self.assertIn("ann (./deploy.sh)", page.stdout)

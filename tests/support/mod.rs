@@ -165,12 +165,14 @@ pub async fn message(stream: &mut Streaming<v1::LockResponse>) -> Result<Option<
 
 /// Returns the next event. Panics if the stream has ended.
 pub async fn event(stream: &mut Streaming<v1::LockResponse>) -> Event {
-    message(stream)
-        .await
-        .expect("no error")
-        .expect("not the end")
-        .event
-        .expect("a known event")
+    let next = async {
+        loop {
+            if let Some(event) = message(stream).await.expect("no error").expect("not the end").event {
+                return event;
+            }
+        }
+    };
+    tokio::time::timeout(PATIENCE, next).await.expect("an event in time")
 }
 
 /// Returns the next event, which must be a grant.

@@ -150,7 +150,7 @@ const ANYWHERE: &[BannedWords] = &[
 
 const IN_TESTS: &[BannedWords] = &[BannedWords {
     within: "",
-    except: &[],
+    except: &["tests/python/pauses.py"],
     words: &[
         concat!("time::", "sleep("),
         concat!("time::", "sleep_until("),

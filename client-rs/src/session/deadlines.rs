@@ -7,12 +7,14 @@ use ticketlock_proto::v1;
 
 use super::state::{LockEntry, LockObserver, PendingCall, Phase, SessionState};
 use crate::Error;
-use crate::types::LostReason;
+use crate::types::{LostReason, OnDisconnect};
 
 /// An unlock fails if there is no response within this time.
 const UNLOCK_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time between two checks of all deadlines while there is no stream.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// A stream is silent if nothing has arrived for this time after a heartbeat.
+const SILENT_AFTER: Duration = Duration::from_secs(2);
 /// The maximum time between two checks.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Bound: the number of calls in one message.
@@ -135,6 +137,19 @@ impl<C: LockObserver> SessionState<C> {
         let pause = pause.max(CHECK_INTERVAL).mul_f64(jitter);
         self.next_heartbeat = Some(now + pause);
         self.is_heartbeat_due = self.is_welcomed;
+        self.unanswered_since.get_or_insert(now);
+    }
+
+    /// Returns true if the stream is silent, and all requests would survive its end. A proxy answers pings even if its own connection
+    /// to the server is dead.
+    pub(super) fn should_replace_stream(&self, now: Duration) -> bool {
+        let survives = |entry: &LockEntry<C>| match entry.options.on_disconnect {
+            None | Some(OnDisconnect::Grace(_)) => true,
+            Some(OnDisconnect::Lease) => matches!(entry.phase, Phase::Held { .. }),
+            Some(OnDisconnect::Release) => false,
+        };
+        let is_silent = self.unanswered_since.is_some_and(|since| since + SILENT_AFTER <= now);
+        is_silent && !self.is_plain && self.locks.values().all(survives)
     }
 
     /// Fails requests because no server can be reached, or because the server will never accept this session. If a

@@ -28,6 +28,7 @@ impl<C: LockObserver> SessionState<C> {
     pub(super) fn on_message(&mut self, message: v1::SessionResponse, now: Duration) -> QueuedCallbacks {
         let mut callbacks = QueuedCallbacks::new();
         self.last_received = message.number;
+        self.unanswered_since = None;
         if let Some(welcome) = message.welcome {
             self.on_welcome(welcome);
         }
@@ -366,18 +367,14 @@ impl<C: LockObserver> SessionState<C> {
             Recovery::RetryElsewhere => return self.schedule_retry(id, &error, now),
             Recovery::GiveUp => return self.report_refusal_or_loss(id, error, LostReason::Superseded),
             // The current lease continues, and the request keeps its position in the queue.
+            _ if is_held && !entry.is_unanswered => return self.schedule_retry(id, &error, now),
             Recovery::RetryLater if is_held || entry.is_resumed => return self.schedule_retry(id, &error, now),
             Recovery::RetryLater | Recovery::Report => {}
         }
-        let may_be_held = is_held || !error.has_no_side_effects();
-        if may_be_held {
+        if is_held || !error.has_no_side_effects() {
             self.abandon(id, now);
         }
-        if is_held {
-            self.report_loss(id, LostReason::Unconfirmed);
-        } else {
-            self.report_refusal(id, error);
-        }
+        self.report_refusal(id, error);
     }
 
     /// Schedules a call to be sent again after a pause.

@@ -256,28 +256,38 @@ async fn open(inner: Arc<Inner>, mut request: v1::LockRequest) -> Result<LockRep
     if does_not_wait && request.on_disconnect() == v1::OnDisconnect::Lease && mode != Some(v1::AttachMode::Only) {
         return Ok(LockReply::Answer(try_lock(&inner, request).await));
     }
-    let mut is_retry = false;
+    let mut retries = 0;
     loop {
         let reserved = inner.pool.reserve_channel()?;
         if let Some(attach) = &mut request.attach {
             attach.number = inner.next_attach_number();
         }
         let mut service = LockServiceClient::new(reserved.channel.clone());
-        let error = match service.lock(request.clone()).await {
-            Ok(response) => {
-                inner.pool.clear_error();
-                return Ok(LockReply::Stream(LockStream {
-                    events: response.into_inner(),
-                    _channel: reserved,
-                }));
-            }
-            Err(status) => Error::from(status),
+        // A holder sends no renewals until this call is answered. A gRPC deadline would let a proxy end the whole stream.
+        let limit = if mode == Some(v1::AttachMode::Only) {
+            inner.call_timeout
+        } else {
+            Duration::MAX
         };
-        if is_retry || !error.is_transport() {
+        let response = timeout(limit, service.lock(request.clone())).await;
+        let error =
+            match response.unwrap_or_else(|_| Err(Status::deadline_exceeded("the server did not respond in time"))) {
+                Ok(response) => {
+                    inner.pool.set_error(None);
+                    return Ok(LockReply::Stream(LockStream {
+                        events: response.into_inner(),
+                        _channel: reserved,
+                    }));
+                }
+                Err(status) => Error::from(status),
+            };
+        if !inner
+            .pool
+            .prepare_retry(&error, reserved.generation, &mut retries)
+            .await?
+        {
             return Err(error);
         }
-        is_retry = true;
-        inner.pool.fail_over(reserved.generation).await?;
     }
 }
 

@@ -51,6 +51,8 @@ pub(super) struct SessionState<C: LockObserver> {
     pub unsent_calls: Vec<v1::SessionCall>,
     /// The next message must contain a heartbeat.
     pub is_heartbeat_due: bool,
+    /// The time of the first heartbeat since the last message of the server.
+    pub unanswered_since: Option<Duration>,
     /// The first message of a new stream must contain this.
     pub hello: Option<v1::Hello>,
     /// The number of the last message that was sent on this stream.
@@ -167,6 +169,7 @@ impl<C: LockObserver> SessionState<C> {
             pending_calls: BTreeMap::new(),
             unsent_calls: Vec::new(),
             is_heartbeat_due: false,
+            unanswered_since: None,
             hello: None,
             last_sent: 0,
             last_received: 0,
@@ -321,6 +324,7 @@ impl<C: LockObserver> SessionState<C> {
         self.hello = Some(hello);
         self.last_sent = 0;
         self.last_received = 0;
+        self.unanswered_since = None;
         self.sent_times.clear();
         self.first_sent = 1;
         self.unsent_calls.clear();
@@ -346,7 +350,7 @@ impl<C: LockObserver> SessionState<C> {
             if is_waiting && !entry.is_unlocking && !entry.status.is_disconnected {
                 callbacks.extend(entry.options.on_suspended.clone());
             }
-            let lacks_required_stream = !is_waiting && entry.options.on_disconnect == OnDisconnect::Release;
+            let lacks_required_stream = !is_waiting && entry.options.on_disconnect == Some(OnDisconnect::Release);
             entry.update_status(|status| {
                 status.is_disconnected = true;
                 status.was_disconnected |= is_waiting;
@@ -410,7 +414,7 @@ impl<C: LockObserver> SessionState<C> {
 impl<C: LockObserver> LockEntry<C> {
     pub(super) fn new(options: Arc<LockOptions>, observer: C, is_plain: bool) -> Self {
         Self {
-            needs_renew_calls: is_plain || options.on_disconnect == OnDisconnect::Lease,
+            needs_renew_calls: is_plain || options.on_disconnect == Some(OnDisconnect::Lease),
             give_up_at: None,
             options,
             status: LockStatus::default(),
@@ -473,5 +477,6 @@ pub(super) fn unlock_request<C>(entry: &LockEntry<C>, outcome: Outcome) -> v1::U
         fencing_token,
         request_id: entry.options.request_id.to_vec(),
         outcome: (outcome != Outcome::default()).then(|| convert::outcome_to_wire(outcome)),
+        abandoned: false,
     }
 }

@@ -5,6 +5,7 @@ use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use futures_util::future::{Fuse, FusedFuture as _, FutureExt as _};
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::lock_service_client::LockServiceClient;
 use tokio::time::{sleep, timeout};
@@ -20,7 +21,7 @@ use crate::{Error, runtime};
 
 /// The minimum and maximum pause between two attempts to connect.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+const PAUSE_MAX: Duration = Duration::from_millis(500);
 
 /// Starts the background task of a session.
 pub(super) fn start(inner: &Arc<Inner>, session: &Arc<Session>) {
@@ -73,13 +74,18 @@ impl SessionTask {
                     let (has_received, error) = self.read_responses(responses).await;
                     if has_received {
                         pause = PAUSE_MIN;
+                    } else if let Some(inner) = self.inner.upgrade().filter(|inner| !inner.plain_streams) {
+                        // A proxy may have answered. The next connection can lead to another one.
+                        inner.pool.renew_channels();
                     }
                     self.session.on_stream_lost();
-                    // If the token was replaced, the next stream uses the new one.
-                    let had_old_token = |error: &Error| has_received && error.reason() == "UNAUTHENTICATED";
+                    // The token was replaced, or a proxy has cut off a message. Neither affects the next stream.
+                    let is_temporary = |error: &Error| {
+                        has_received && ["UNAUTHENTICATED", "MALFORMED_REQUEST"].contains(&error.reason())
+                    };
                     // Otherwise, the same request would fail in the same way forever.
                     let is_final = |error: &Error| {
-                        matches!(error, Error::Connect(_)) || !(error.is_retryable() || had_old_token(error))
+                        matches!(error, Error::Connect(_)) || !(error.is_retryable() || is_temporary(error))
                     };
                     if let Some(error) = error.filter(is_final) {
                         self.give_up_waiting(&error);
@@ -148,10 +154,16 @@ impl SessionTask {
     /// Reads a stream to its end. Returns true if the server has sent anything, and the error that ended the stream.
     async fn read_responses(&self, mut responses: ResponseStream) -> (bool, Option<Error>) {
         let mut has_received = false;
+        let mut search = std::pin::pin!(Fuse::terminated());
         loop {
             let now = self.session.clock.now();
             let next = self.session.tick(now);
             let left = next.saturating_sub(now);
+            if !self.session.shared().state.should_replace_stream(now) {
+                search.set(Fuse::terminated());
+            } else if search.is_terminated() {
+                search.set(self.find_responding_server().fuse());
+            }
             tokio::select! {
                 biased;
                 message = responses.next() => match message {
@@ -174,11 +186,23 @@ impl SessionTask {
                     Err(error) => return (has_received, Some(error)),
                 },
                 () = self.session.reconnect_requested.notified() => return (has_received, None),
+                is_found = &mut search => if is_found { return (true, None) },
                 () = self.session.deadline_changed.notified() => {}
                 // Bound: check the clock at least this often, to notice soon that the machine was suspended.
                 () = sleep(left.min(PAUSE_MAX)) => {}
             }
         }
+    }
+
+    /// Returns true if the active server responds on a new connection. If it was only paused, the old stream has time to continue.
+    async fn find_responding_server(&self) -> bool {
+        let pool = self.inner.upgrade().map(|inner| Arc::clone(&inner.pool));
+        let is_found = match pool {
+            Some(pool) => pool.fail_over(pool.generation()).await.is_ok(),
+            None => false,
+        };
+        sleep(PAUSE_MAX).await;
+        is_found
     }
 }
 
@@ -218,7 +242,7 @@ impl Drop for SessionTask {
 
 /// Opens a stream. If the connection fails, it tries once more, on the next endpoint if there is one.
 async fn open(inner: &Arc<Inner>, session: &Arc<Session>) -> Result<Streaming<v1::SessionResponse>, Error> {
-    let mut is_retry = false;
+    let mut retries = 0;
     loop {
         let reserved = inner.pool.reserve_channel()?;
         let hello = v1::Hello {
@@ -234,18 +258,21 @@ async fn open(inner: &Arc<Inner>, session: &Arc<Session>) -> Result<Streaming<v1
         let mut service = LockServiceClient::new(reserved.channel.clone());
         let error = match timeout(inner.transport.connect_timeout, service.session(requests)).await {
             Ok(Ok(responses)) => {
-                inner.pool.clear_error();
+                inner.pool.set_error(None);
                 return Ok(responses.into_inner());
             }
             Ok(Err(status)) => Error::from(status),
             Err(_) => Error::stream_ended(),
         };
-        if is_retry || !error.is_transport() {
+        // The failed stream has not sent any request, so the error of a search is more useful.
+        if !inner
+            .pool
+            .prepare_retry(&error, reserved.generation, &mut retries)
+            .await?
+        {
+            inner.pool.set_error(Some(error.clone()));
             return Err(error);
         }
-        is_retry = true;
-        // The failed stream has not sent any request, so the error of the search is more useful.
-        inner.pool.fail_over(reserved.generation).await?;
     }
 }
 

@@ -40,7 +40,7 @@ pub(super) fn lock_options() -> LockOptions {
         mode: Mode::default(),
         ttl: Some(TTL),
         wait: None,
-        on_disconnect: OnDisconnect::Grace(TTL),
+        on_disconnect: Some(OnDisconnect::Grace(TTL)),
         same_owner: SameOwner::default(),
         lock_delay: Duration::ZERO,
         max_hold: None,

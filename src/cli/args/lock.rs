@@ -1,4 +1,4 @@
-//! Arguments of `ticketlock lock`, and of the supervisor process that it starts.
+//! Arguments of `ticketlock lock`.
 
 use std::ffi::OsString;
 use std::time::Duration;
@@ -104,12 +104,16 @@ pub struct LockArgs {
     pub lock_delay: Option<Duration>,
     /// Keep or release the lock if `ticketlock` is killed or disconnected: release, grace=DURATION or lease.
     ///
-    /// `release` releases the lock as soon as the client closes its connection. `grace=DURATION` keeps it for this time, or
-    /// until its lease ends if that is later, so that the client can reconnect. `lease` keeps it until its lease ends, and is the default with `--detach`. If the network fails
+    /// By default, a broken connection changes nothing while the lease lasts, and if `ticketlock` is killed, the lock is released as
+    /// soon as the command is dead.
+    ///
+    /// `release` releases the lock as soon as the connection is closed, even if a proxy closes it and the command still runs.
+    /// `grace=DURATION` keeps it for this time, or until its lease ends if that is later, so that the client can reconnect.
+    /// `lease` keeps it until its lease ends, and is the default with `--detach`. If the network fails
     /// without closing the connection, the lock is always kept until its lease ends.
-    #[arg(long, default_value = "release", default_value_if("detach", ArgPredicate::Equals("true".into()), "lease"))]
+    #[arg(long, default_value_if("detach", ArgPredicate::Equals("true".into()), "lease"))]
     #[arg(value_parser = parse_on_disconnect, value_name = "POLICY")]
-    pub on_disconnect: OnDisconnect,
+    pub on_disconnect: Option<OnDisconnect>,
     /// Action if the lock is lost while the command runs.
     #[arg(long, value_name = "ACTION", default_value = "term")]
     pub on_lost: OnLost,
@@ -196,23 +200,4 @@ impl From<EndSignal> for Signal {
             EndSignal::Usr2 => Self::USR2,
         }
     }
-}
-
-#[derive(Debug, clap::Args)]
-pub struct SupervisorArgs {
-    /// Number of the signal that asks the command to end.
-    #[arg(long)]
-    pub signal: i32,
-    /// Time between that signal and SIGKILL.
-    #[arg(long)]
-    pub grace_ms: u64,
-    /// All processes must be dead this long before the lease ends.
-    #[arg(long)]
-    pub margin_ms: u64,
-    /// Keep running until all descendants of the command have ended.
-    #[arg(long)]
-    pub tree: bool,
-    /// Command to run, with its arguments.
-    #[arg(last = true, required = true)]
-    pub command: Vec<OsString>,
 }

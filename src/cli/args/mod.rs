@@ -15,7 +15,7 @@ use super::key_completion::{self, complete_keys};
 use super::output::Format;
 use super::server_args::{ConnectionArgs, ServerArgs};
 use super::values::{StoreUrl, parse_duration, parse_positive, parse_store_or_directory};
-pub use lock::{LockArgs, OnLost, SupervisorArgs};
+pub use lock::{LockArgs, OnLost};
 pub use serve::{HttpAddress, ListenAddress, ServeArgs};
 
 /// Distributed locks with a fair queue: run a command under a lock, or run the lock server.
@@ -93,9 +93,6 @@ pub enum Command {
         /// Directory for the pages. It is created if necessary.
         dir: PathBuf,
     },
-    /// Internal: the process between `ticketlock lock` and its command.
-    #[command(name = "__supervisor", hide = true)]
-    Supervisor(SupervisorArgs),
 }
 
 #[derive(Debug, clap::Args)]

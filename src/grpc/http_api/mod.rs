@@ -14,7 +14,7 @@ use axum::Router;
 use axum::body::Body;
 use axum::extract::{FromRequestParts as _, Query, RawPathParams, Request, State};
 use axum::http::{HeaderMap, StatusCode, header};
-use axum::response::sse::{Event, KeepAlive, Sse};
+use axum::response::sse::{Event, Sse};
 use axum::response::{Html, IntoResponse, Response};
 use axum::routing::{MethodFilter, get, on};
 use futures_util::StreamExt as _;
@@ -25,6 +25,7 @@ use serde_json::{Map, Value, json};
 use tonic::Status;
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
+use tonic::metadata::MetadataMap;
 use tonic::service::Routes;
 
 use crate::status::{ErrorReason, Failure};
@@ -67,6 +68,10 @@ impl Route {
         Self { method, path, call }
     }
 }
+
+/// Request extension: the request was converted from JSON.
+#[derive(Clone)]
+pub(crate) struct FromHttpApi;
 
 /// The gRPC services, and the descriptors of their messages.
 #[derive(Clone)]
@@ -158,7 +163,7 @@ async fn original_lock(State(api): State<HttpApi>, request: Request) -> Response
         }
         Err(problem) => {
             let answer = json!({ "acquired": false, "skip": false, "error": problem.detail, "fencing_token": null });
-            return (problem.status, axum::Json(answer)).into_response();
+            return problem.with_body(axum::Json(answer));
         }
     };
     axum::Json(answer).into_response()
@@ -172,7 +177,7 @@ async fn original_unlock(State(api): State<HttpApi>, request: Request) -> Respon
         }
         Err(problem) => {
             let answer = json!({ "released": false, "error": problem.detail });
-            return (problem.status, axum::Json(answer)).into_response();
+            return problem.with_body(axum::Json(answer));
         }
     };
     axum::Json(answer).into_response()
@@ -202,6 +207,8 @@ impl HttpApi {
         let responses = self.start(&method, message).await?;
         let events = responses.map(|message| {
             let event = match message {
+                // The stream was quiet, and proxies would end it.
+                Ok(message) if message.fields().next().is_none() => Event::DEFAULT_KEEP_ALIVE,
                 Ok(message) => Event::default().data(to_json(&message).to_string()),
                 Err(status) => Event::default()
                     .event("error")
@@ -209,7 +216,8 @@ impl HttpApi {
             };
             Ok::<_, Infallible>(event)
         });
-        Ok(Sse::new(events).keep_alive(KeepAlive::default()).into_response())
+        // Without this header, nginx holds the events back until its buffer is full.
+        Ok(([("x-accel-buffering", "no")], Sse::new(events)).into_response())
     }
 
     /// Returns the response, or with `Lock` the first message that contains the result.
@@ -264,6 +272,9 @@ impl HttpApi {
                 .entry("on_disconnect")
                 .or_insert_with(|| "ON_DISCONNECT_LEASE".into());
         }
+        if call == "WatchLocks" {
+            fields.entry("keepalive").or_insert(true.into());
+        }
         let fields = Value::Object(fields);
         let message = DynamicMessage::deserialize(method.input(), &fields).map_err(|error| {
             let invalid = fields
@@ -277,17 +288,11 @@ impl HttpApi {
                 .with("field", field)
                 .into()
         });
-        let mut request = tonic::Request::new(message?);
-        if let Some(authorization) = parts
-            .headers
-            .get(header::AUTHORIZATION)
-            .and_then(|it| it.to_str().ok()?.parse().ok())
-        {
-            request.metadata_mut().insert("authorization", authorization);
-        }
-        // They contain the connection and the identity of the client.
-        *request.extensions_mut() = parts.extensions;
-        Ok((method, request))
+        parts.extensions.insert(FromHttpApi);
+        parts.headers.remove(header::CONTENT_LENGTH);
+        // The extensions contain the connection and the identity of the client.
+        let metadata = MetadataMap::from_headers(parts.headers);
+        Ok((method, tonic::Request::from_parts(metadata, parts.extensions, message?)))
     }
 
     async fn start(

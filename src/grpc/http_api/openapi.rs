@@ -37,6 +37,8 @@ pub(super) fn describe(types: &DescriptorPool) -> Value {
             "version": env!("CARGO_PKG_VERSION"),
             "description": "The calls of the gRPC service with JSON.",
         },
+        // Relative to this description, because a proxy can add a prefix to all paths.
+        "servers": [{ "url": "." }],
         "paths": paths,
         "components": {
             "schemas": schemas,

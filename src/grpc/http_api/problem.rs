@@ -8,11 +8,11 @@ use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
 
 use super::ROUTES;
-use crate::status::ErrorReason;
+use crate::status::{ErrorReason, REASON_TRAILER};
 
 /// An error of the HTTP API.
 pub(super) struct Problem {
-    pub status: StatusCode,
+    status: StatusCode,
     reason: String,
     /// The message for people.
     pub detail: String,
@@ -57,6 +57,11 @@ impl Problem {
         }
     }
 
+    /// Returns a response with the status and the reason of this error. The reason distinguishes it from the errors of a proxy.
+    pub(super) fn with_body(&self, body: impl IntoResponse) -> Response {
+        (self.status, [(REASON_TRAILER, self.reason.as_str())], body).into_response()
+    }
+
     pub(super) fn to_json(&self) -> Value {
         json!({
             "status": self.status.as_u16(), "title": self.reason, "detail": self.detail, "metadata": self.metadata,
@@ -82,7 +87,7 @@ impl From<Status> for Problem {
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
         let content_type = [(header::CONTENT_TYPE, "application/problem+json")];
-        (self.status, content_type, self.to_json().to_string()).into_response()
+        self.with_body((content_type, self.to_json().to_string()))
     }
 }
 

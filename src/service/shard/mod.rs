@@ -32,7 +32,7 @@ use ticketlock_core::command::{Command, LockRequest, Renew, Reply};
 use ticketlock_core::output::Step;
 use ticketlock_core::shard::Totals;
 use ticketlock_core::sharding::ShardCount;
-use ticketlock_core::types::{DetachCause, StreamId, Time};
+use ticketlock_core::types::{DetachCause, KeptBy, StreamId, Time};
 
 use crate::service::context::Context;
 use crate::service::context::error::ServiceError;
@@ -121,10 +121,16 @@ impl Shard {
 
     /// Requests a lock, or attaches to an earlier request with the same id. All events are added to `queue` as items of `call`.
     /// The shard keeps the stream as a subscriber until its last event, or until [`detach`](Self::detach).
-    pub(super) fn request_lock(self: &Arc<Self>, request: LockRequest, queue: &Arc<EventQueue>, call: u64) {
+    pub(super) fn request_lock(
+        self: &Arc<Self>,
+        request: LockRequest,
+        kept_by: KeptBy,
+        queue: &Arc<EventQueue>,
+        call: u64,
+    ) {
         let Some(stream) = request.stream else { return };
         let detect_deadlock = request.detect_deadlock;
-        let mut subscriber = Subscriber::new(stream, &request, queue, call);
+        let mut subscriber = Subscriber::new(stream, &request, kept_by, queue, call);
         let mut state = self.state.lock();
         let command = Command::Lock(Box::new(request));
         let step = self
@@ -136,6 +142,9 @@ impl Shard {
         };
         if let Reply::Lock(Ok(ticket)) = &step.reply {
             subscriber.ticket = *ticket;
+            if let (Some(ticket), Ok(open)) = (*ticket, state.open()) {
+                open.rules.set_kept_by(ticket, stream.id, kept_by);
+            }
             if detect_deadlock && let Some(ticket) = *ticket {
                 subscriber.latest_request = Some(self.context.latest_requests.add(subscriber.spec(), ticket));
             }

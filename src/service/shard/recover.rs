@@ -152,8 +152,11 @@ impl Shard {
                 continue;
             };
             let detach = detached.map(|cause| subscriber.detach(ticket, cause));
-            let command = subscriber.reattach(ticket);
+            let (command, kept_by) = (subscriber.reattach(ticket), subscriber.kept_by);
             let Ok(step) = self.apply(state, command) else { return };
+            if let Ok(open) = state.open() {
+                open.rules.set_kept_by(ticket, stream, kept_by);
+            }
             let has_ticket = step.reply == Reply::Reattach(true);
             self.queue_step(state, step, AfterCommit::Nothing);
             match detach {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ticketlock_core::command::{Command, LockRequest, Reattach};
 use ticketlock_core::output::Event;
-use ticketlock_core::types::{DetachCause, EventOptions, LockSpec, OnDisconnect, Stream, TicketId, Token};
+use ticketlock_core::types::{DetachCause, EventOptions, KeptBy, LockSpec, OnDisconnect, Stream, TicketId, Token};
 
 use super::event_queue::{CallReply, EventQueue, LatestEvents, SessionItem};
 use crate::service::context::error::ServiceError;
@@ -16,6 +16,7 @@ pub(super) struct Subscriber {
     stream: Stream,
     spec: Arc<LockSpec>,
     events: EventOptions,
+    pub(super) kept_by: KeptBy,
     queue: Arc<EventQueue>,
     /// The call of the client that requested the lock. All items in the queue have this number.
     pub(super) call: u64,
@@ -35,11 +36,18 @@ pub(super) struct Subscriber {
 }
 
 impl Subscriber {
-    pub(super) fn new(stream: Stream, request: &LockRequest, queue: &Arc<EventQueue>, call: u64) -> Self {
+    pub(super) fn new(
+        stream: Stream,
+        request: &LockRequest,
+        kept_by: KeptBy,
+        queue: &Arc<EventQueue>,
+        call: u64,
+    ) -> Self {
         Self {
             stream,
             spec: Arc::clone(&request.spec),
             events: request.events,
+            kept_by,
             queue: Arc::clone(queue),
             call,
             latest: LatestEvents::default(),

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use ticketlock_core::command::LockRequest;
 use ticketlock_core::output::Event;
-use ticketlock_core::types::{StreamKind, TicketId};
+use ticketlock_core::types::{KeptBy, StreamKind, TicketId};
 
 use super::{DetachProbe, Session, Sessions};
 use crate::service::context::error::ServiceError;
@@ -44,10 +44,11 @@ impl LockStream {
     pub(in crate::service) async fn open(
         sessions: &Arc<Sessions>,
         request: LockRequest,
+        kept_by: KeptBy,
         probe: DetachProbe,
     ) -> Result<Self, ServiceError> {
         let mut session = Session::open(sessions, probe);
-        session.lock_with_kind(StreamKind::Plain, 1, request);
+        session.lock_with_kind(StreamKind::Plain, kept_by, 1, request);
         let mut stream = Self {
             session,
             unread: VecDeque::new(),

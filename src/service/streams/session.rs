@@ -10,7 +10,7 @@ use std::task::{Context, Poll};
 use ticketlock_core::Shard as Rules;
 use ticketlock_core::command::{Command, LockRequest, Renew, Reply, Unlock};
 use ticketlock_core::output::Event;
-use ticketlock_core::types::{Stream, StreamId, StreamKind};
+use ticketlock_core::types::{KeptBy, Stream, StreamId, StreamKind};
 
 use super::{DetachProbe, Sessions};
 use crate::service::context::error::ServiceError;
@@ -109,10 +109,10 @@ impl Session {
     /// Requests a lock, or attaches to an earlier request with the same id. All events of the lock contain the number of this
     /// call.
     pub fn lock(&mut self, call: u64, request: LockRequest) {
-        self.lock_with_kind(StreamKind::Session, call, request);
+        self.lock_with_kind(StreamKind::Session, KeptBy::default(), call, request);
     }
 
-    pub(super) fn lock_with_kind(&mut self, kind: StreamKind, call: u64, mut request: LockRequest) {
+    pub(crate) fn lock_with_kind(&mut self, kind: StreamKind, kept_by: KeptBy, call: u64, mut request: LockRequest) {
         let shards = &self.sessions.shards;
         let stream = StreamId(shards.context.next_id());
         request.stream = Some(Stream { id: stream, kind });
@@ -127,7 +127,7 @@ impl Session {
         self.unanswered += 1;
         self.locks.insert(call, lock);
         let owner = request.detect_deadlock.then(|| Arc::clone(&request.spec.owner));
-        shard.request_lock(request, &self.queue, call);
+        shard.request_lock(request, kept_by, &self.queue, call);
         if let Some(owner) = owner {
             shards.refuse_deadlock(&owner);
         }

@@ -193,11 +193,11 @@ impl SimulatedClient {
         let options = LockOptions {
             request_id,
             ttl: Some(Duration::from_millis(300 + random.below(3_000))),
-            on_disconnect: if needs_renew_calls {
+            on_disconnect: Some(if needs_renew_calls {
                 OnDisconnect::Lease
             } else {
                 OnDisconnect::Grace(Duration::ZERO)
-            },
+            }),
             ..lock_options()
         };
         let observed = Rc::<RefCell<ObservedLock>>::default();

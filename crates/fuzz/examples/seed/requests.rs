@@ -168,7 +168,10 @@ fn others() -> Vec<Seed> {
         waiters_limit: 10,
         most_contended: true,
     };
-    let watch = WatchLocksRequest { prefix: "jobs/".into() };
+    let watch = WatchLocksRequest {
+        prefix: "jobs/".into(),
+        keepalive: false,
+    };
     let force = ForceUnlockRequest {
         key: "jobs/nightly".into(),
         fencing_token: 7,
@@ -256,6 +259,7 @@ fn lock() -> LockRequest {
 
 fn unlock() -> UnlockRequest {
     UnlockRequest {
+        abandoned: false,
         key: "jobs/nightly".into(),
         owner: "x".into(),
         fencing_token: (1 << 53) - 1,

@@ -1,0 +1,180 @@
+//! Accepts connections, serves them with HTTP/2 or HTTP/1.1, and asks their clients to leave if this server cannot help them.
+//!
+//! All relevant settings are explicit. With the defaults of the library, one client could harm others, or one unread stream could end a
+//! whole connection. The server of tonic is not used, because it can neither close a single connection gracefully nor keep an idle
+//! HTTP/1.1 connection for more than 30 s.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::header::{CONNECTION, HeaderValue};
+use http::{HeaderMap, Request, Response, Version};
+use hyper::body::Incoming;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::server::conn::auto::Builder;
+use tonic::Status;
+use tonic::body::Body;
+use tonic::service::Routes;
+use tonic::transport::server::Connected as _;
+use tower::ServiceExt as _;
+
+use super::connection::{Connections, Listen, RequestConnection, TrackedIo};
+use super::middleware::ObservedService;
+use super::tls::{ClientIo, Tls};
+use crate::config::ServerConfig;
+use crate::service::Service;
+use crate::status::{ErrorReason, REASON_TRAILER};
+use crate::store::Role;
+use crate::sync::{Notify, watch};
+
+/// The HTTP/2 flow control window of a connection. The number of small unread frames that the library accepts grows with it.
+const CONNECTION_WINDOW: u32 = 8 * 1024 * 1024;
+/// The HTTP/2 flow control window of a stream. A session whose client does not read its responses leaves this much unread.
+const STREAM_WINDOW: u32 = 64 * 1024;
+/// A connection is closed if the client has cancelled more streams than this that the server has not accepted yet.
+const PENDING_RESETS_MAX: usize = 200;
+/// A connection is closed after this many stream errors that the server has detected. The library counts them from the beginning
+/// of the connection, so the limit must be high enough for long-lived connections.
+const LOCAL_ERROR_RESETS_MAX: usize = 1_000_000;
+/// The pause after a connection could not be accepted, for example because there are no free file descriptors.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// An HTTP/1.1 connection without a request is closed after this time. Load balancers keep theirs for 60 to 600 s, and a request fails
+/// if the server closes the connection at the same moment.
+const HTTP1_IDLE_MAX: Duration = Duration::from_secs(620);
+
+/// The parts that the connections of one listener share.
+pub(super) struct Transport {
+    pub service: Service,
+    pub routes: ObservedService<Routes>,
+    pub tls: Option<Arc<Tls>>,
+    /// Becomes true when all connections have to be closed.
+    pub stopped: watch::Receiver<bool>,
+}
+
+impl Transport {
+    /// Starts a task for each connection until the server stops.
+    pub(super) async fn accept(self, mut listener: Box<dyn Listen>, connections: &Arc<Connections>) {
+        let this = Arc::new(self);
+        loop {
+            let accepted = tokio::select! {
+                biased;
+                () = this.until_stopped() => return,
+                accepted = listener.accept() => accepted,
+            };
+            match accepted.map(|accepted| connections.admit_or_refuse(accepted)) {
+                Ok(Some(io)) => drop(tokio::spawn(Arc::clone(&this).serve(io))),
+                Ok(None) => {}
+                Err(error) => {
+                    tracing::warn!(%error, "a connection could not be accepted");
+                    this.service.clock().sleep(ACCEPT_PAUSE).await;
+                }
+            }
+        }
+    }
+
+    async fn serve(self: Arc<Self>, io: TrackedIo) {
+        let connection = io.connect_info();
+        let io = match self.tls.clone() {
+            // Boxed, because the task would keep the memory for the handshake as long as it runs.
+            Some(tls) => match Box::pin(tls.accept(io, self.service.clock())).await {
+                Some(stream) => ClientIo::Encrypted(Box::new(stream)),
+                None => return,
+            },
+            None => ClientIo::Plain(io),
+        };
+        let refused = Arc::new(Notify::new());
+        let respond = |request| Box::pin(Arc::clone(&self).respond(request, connection.clone(), Arc::clone(&refused)));
+        let http = http_settings(self.service.config());
+        let mut serving = std::pin::pin!(http.serve_connection(TokioIo::new(io), hyper::service::service_fn(respond)));
+        // Errors only concern this client.
+        tokio::select! {
+            biased;
+            _ = &mut serving => return,
+            () = refused.notified() => {}
+            () = self.until_replaced() => {}
+            () = self.until_stopped() => {}
+        }
+        // Open streams continue, so this is no disconnect. A load balancer chooses a server again for the client's next connection.
+        serving.as_mut().graceful_shutdown();
+        let _ = serving.await;
+    }
+
+    /// Answers a request. Notifies `refused` if the client needs another connection.
+    async fn respond(
+        self: Arc<Self>,
+        mut request: Request<Incoming>,
+        connection: RequestConnection,
+        refused: Arc<Notify>,
+    ) -> Result<Response<Body>, Infallible> {
+        let (version, timeout) = (request.version(), grpc_timeout(request.headers()));
+        let is_over_limit = connection.0.refusal().is_some();
+        request.extensions_mut().insert(connection);
+        let clock = self.service.clock();
+        let mut response = tokio::select! {
+            biased;
+            response = self.routes.clone().oneshot(request.map(Body::new)) => response?,
+            () = clock.sleep(timeout.unwrap_or_default()), if timeout.is_some() => Status::cancelled("Timeout expired").into_http(),
+        };
+        let reason = response.headers().get(REASON_TRAILER);
+        if is_over_limit || reason.is_some_and(|reason| reason == ErrorReason::NotActive.name()) {
+            if version < Version::HTTP_2 {
+                response
+                    .headers_mut()
+                    .insert(CONNECTION, HeaderValue::from_static("close"));
+            }
+            refused.notify_one();
+        }
+        Ok(response)
+    }
+
+    async fn until_stopped(&self) {
+        // An error means that the sender was dropped with the server.
+        let _ = self.stopped.clone().wait_for(|stopped| *stopped).await;
+    }
+
+    /// Waits until this server has been active, and has become a standby.
+    async fn until_replaced(&self) {
+        if let Some(mut role) = self.service.store().role() {
+            let was_active = role.wait_for(|role| *role == Role::Active).await.is_ok();
+            if was_active && role.wait_for(|role| *role != Role::Active).await.is_ok() {
+                return;
+            }
+        }
+        std::future::pending().await
+    }
+}
+
+fn http_settings(config: &ServerConfig) -> Builder<TokioExecutor> {
+    let mut http = Builder::new(TokioExecutor::new());
+    http.http1()
+        .timer(TokioTimer::new())
+        .header_read_timeout(HTTP1_IDLE_MAX);
+    http.http2()
+        .timer(TokioTimer::new())
+        .keep_alive_interval(config.keepalive_interval)
+        .keep_alive_timeout(config.keepalive_timeout)
+        .initial_connection_window_size(CONNECTION_WINDOW)
+        .initial_stream_window_size(STREAM_WINDOW)
+        .max_concurrent_streams(config.limits.streams_per_connection_max)
+        .max_header_list_size(config.limits.header_list_bytes_max)
+        .max_pending_accept_reset_streams(PENDING_RESETS_MAX)
+        .max_local_error_reset_streams(LOCAL_ERROR_RESETS_MAX);
+    http
+}
+
+/// Returns the time for which a gRPC client waits for the response. An invalid value is ignored.
+fn grpc_timeout(headers: &HeaderMap) -> Option<Duration> {
+    let text = headers.get("grpc-timeout")?.to_str().ok()?;
+    let (count, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
+    let unit = match unit {
+        "H" => Duration::from_secs(3600),
+        "M" => Duration::from_secs(60),
+        "S" => Duration::from_secs(1),
+        "m" => Duration::from_millis(1),
+        "u" => Duration::from_micros(1),
+        "n" => Duration::from_nanos(1),
+        _ => return None,
+    };
+    unit.checked_mul(count.parse().ok()?)
+}

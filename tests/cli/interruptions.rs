@@ -1,0 +1,209 @@
+//! Tests of `ticketlock lock` with kills, signals to several processes, and proxies that are not ready.
+
+use std::io::{BufRead as _, BufReader, Lines, PipeReader};
+use std::os::unix::process::CommandExt as _;
+use std::process::{Child, Command, Stdio};
+
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use rustix::process::{Pid, Signal, kill_process, kill_process_group};
+
+use crate::cli_server::ServerProcess;
+use crate::proxy::{Link, start_proxy};
+
+/// Prints the names of the signals that it receives, and `end` a second after the first one.
+const SIGNAL_PRINTER: &str = "
+import signal
+caught = {signal.SIGTERM, signal.SIGUSR1}
+signal.pthread_sigmask(signal.SIG_BLOCK, caught)
+print('ready', flush=True)
+received = signal.sigwaitinfo(caught)
+while received:
+    print(signal.Signals(received.si_signo).name, flush=True)
+    received = signal.sigtimedwait(caught, 1)
+print('end')";
+
+/// A `ticketlock lock k` in its own process group, with the lines of both outputs.
+struct LockJob {
+    child: Child,
+    lines: Lines<BufReader<PipeReader>>,
+}
+
+impl LockJob {
+    /// Starts the job, and waits for a line with this text.
+    fn start(server: &ServerProcess, args: &[&str], first: &str) -> Self {
+        let (reader, writer) = std::io::pipe().expect("a pipe");
+        let mut command = server.command(&[&["lock", "k"], args].concat());
+        command
+            .stdin(Stdio::piped())
+            .stdout(writer.try_clone().expect("a copy"))
+            .stderr(writer);
+        let child = command.process_group(0).spawn().expect("it starts");
+        drop(command);
+        let lines = BufReader::new(reader).lines();
+        let mut job = Self { child, lines };
+        job.expect(first);
+        job
+    }
+
+    fn expect(&mut self, text: &str) {
+        let found = self.lines.any(|line| line.expect("text").contains(text));
+        assert!(found, "no line with {text:?}");
+    }
+
+    fn pid(&self) -> Pid {
+        Pid::from_child(&self.child)
+    }
+
+    /// Sends a signal to some processes of the job.
+    fn signal(&self, target: &str, signal: Signal) {
+        let all = with_descendants(self.pid());
+        let (skipped, count) = match target {
+            "group" => return kill_process_group(self.pid(), signal).expect("the group exists"),
+            "wrapper" => (0, 1),
+            "supervisor" => (1, 1),
+            "both" => (0, 2),
+            _ => (0, all.len()),
+        };
+        for pid in all.into_iter().skip(skipped).take(count) {
+            kill_process(pid, signal).expect("the process runs");
+        }
+    }
+}
+
+impl Drop for LockJob {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+fn with_descendants(pid: Pid) -> Vec<Pid> {
+    let children = Command::new("pgrep")
+        .args(["-P", &pid.as_raw_nonzero().to_string()])
+        .output();
+    let children = String::from_utf8(children.expect("it runs").stdout).expect("numbers");
+    let children = children.lines().filter_map(|line| Pid::from_raw(line.parse().ok()?));
+    std::iter::once(pid)
+        .chain(children.flat_map(with_descendants))
+        .collect()
+}
+
+/// Goal: after a kill, waiters leave the queue, and locks end as lost and with their delay, long before the server would end them.
+#[test]
+fn a_kill_counts_as_a_loss() {
+    for target in ["wrapper", "supervisor", "group"] {
+        let server = ServerProcess::start();
+        let holder = LockJob::start(
+            &server,
+            &["--ttl=1h", "--lock-delay=60s", "-c", "echo ready; cat"],
+            "ready",
+        );
+        let waiter = LockJob::start(&server, &["true"], "waiting for");
+        let mut next = LockJob::start(&server, &["printenv", "TICKETLOCK_PREVIOUS_STATUS"], "waiting for");
+        // It is replaced when the command starts.
+        next.signal("supervisor", Signal::KILL);
+        waiter.signal("group", Signal::KILL);
+        holder.signal(target, Signal::KILL);
+        let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+        let ended = async {
+            let client = ticketlock_client::Client::connect(&server.endpoint).await?;
+            loop {
+                let info = client.get("k").await?;
+                if info.lock_delay_left.is_some() && info.waiters_total == 1 {
+                    return client
+                        .force_unlock("k", info.lock_delay_token.unwrap_or_default(), "test", "test")
+                        .await;
+                }
+            }
+        };
+        // Shorter than the grace period of the waiter.
+        let ended = runtime.block_on(async { tokio::time::timeout(std::time::Duration::from_secs(9), ended).await });
+        ended.expect(target).expect("answered");
+        next.expect("LOST");
+    }
+}
+
+/// Goal: a policy that the user has chosen also applies after a kill.
+#[test]
+fn an_explicit_policy_keeps_the_lock_after_a_kill() {
+    for policy in ["--on-disconnect=lease", "--on-disconnect=grace=1m"] {
+        let server = ServerProcess::start();
+        drop(LockJob::start(&server, &[policy, "-c", "echo ready; cat"], "ready"));
+        LockJob::start(&server, &["--wait=1s", "true"], "not acquired");
+    }
+}
+
+/// Goal: a program receives each signal once, whoever else receives it, also in its own group, and below a shell that the signal ends.
+#[test]
+fn a_signal_arrives_once() {
+    let server = &ServerProcess::start();
+    std::thread::scope(|scope| {
+        for target in ["wrapper", "both", "group", "all"] {
+            for (script, signal, name) in [
+                ("exec python3 -c \"$0\"", Signal::USR1, "SIGUSR1"),
+                ("exec setsid python3 -c \"$0\"", Signal::TERM, "SIGTERM"),
+                ("python3 -c \"$0\"; true", Signal::TERM, "SIGTERM"),
+            ] {
+                scope.spawn(move || {
+                    let args = ["--shared", "--", "sh", "-c", script, SIGNAL_PRINTER];
+                    let mut job = LockJob::start(server, &args, "ready");
+                    job.signal(target, signal);
+                    let printed: Vec<String> = job.lines.by_ref().map_while(Result::ok).collect();
+                    assert_eq!(printed, [name, "end"], "{target}: {script}");
+                });
+            }
+        }
+    });
+}
+
+/// Goal: if the connection is silent although it stays open, the command continues on another one before its lease ends.
+#[test]
+fn a_silent_connection_is_replaced() {
+    let server = ServerProcess::start();
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let address = server.endpoint.trim_start_matches("http://").parse();
+    let (proxy, link) = runtime.block_on(start_proxy(address.expect("an address")));
+    let args = [
+        &format!("--endpoint={proxy}"),
+        "--ttl=12s",
+        "--grace=1s",
+        "-c",
+        "echo ready; cat",
+    ];
+    let mut holder = LockJob::start(&server, &args, "ready");
+    link.send_replace(Link::Forgotten);
+    LockJob::start(&server, &["--wait=13s", "true"], "not acquired");
+    assert!(holder.child.wait().expect("it ends").success());
+}
+
+/// Goal: with `--wait`, a job says what its sidecar answers, and runs as soon as the sidecar is ready.
+#[test]
+fn a_job_waits_for_its_sidecar() {
+    let server = ServerProcess::start();
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let listener = runtime
+        .block_on(tokio::net::TcpListener::bind("127.0.0.1:0"))
+        .expect("a port");
+    let endpoint = format!("--endpoint={}", listener.local_addr().expect("bound"));
+    let address = server.endpoint.trim_start_matches("http://").to_owned();
+    runtime.spawn(async move {
+        for status in [404, 503, 200] {
+            let respond = move |_| async move {
+                let response = http::Response::builder().status(status).header("grpc-status", 12);
+                response.header("content-type", "application/grpc").body(String::new())
+            };
+            let io = TokioIo::new(listener.accept().await?.0);
+            let http2 = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
+            tokio::spawn(http2.serve_connection(io, hyper::service::service_fn(respond)));
+        }
+        let (mut near, mut far) = (
+            listener.accept().await?.0,
+            tokio::net::TcpStream::connect(address).await?,
+        );
+        tokio::io::copy_bidirectional(&mut near, &mut far).await
+    });
+    let mut job = LockJob::start(&server, &[&endpoint, "--wait=60s", "echo", "done"], "HTTP 404");
+    for text in ["HTTP 503", "Unimplemented", "done"] {
+        job.expect(text);
+    }
+}
