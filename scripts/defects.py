@@ -92,7 +92,7 @@ DEFECTS = [
     ("unconfirmed-kept", "a lock that is given up ends on the server", SESSION + "events.rs",
      "self.start_unlock(PendingUnlock {", "drop::<PendingUnlock<C>>(PendingUnlock {", MODEL),
     ("unread-responses", "clients that do not read cannot fill the memory", "src/grpc/unread.rs",
-     "is_data && this.connection", "false && this.connection", API),
+     ".is_full(unread,", ".is_full(unread.min(1),", API),
     ("incomplete-requests", "clients that do not finish their requests cannot fill the memory", "src/grpc/unread.rs",
      "incomplete.add(data.len());", "", API),
     ("deadlock-unnoticed", "a deadlock is refused if its requests arrive at the same time", SHARD + "deadlock.rs",
