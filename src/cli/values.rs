@@ -1,4 +1,4 @@
-//! Parsers for the values of command-line options. This file uses no other module of the program, because `crates/fuzz/` compiles
+//! Parsers for the values of command-line options. This file uses no other module of the program, because `tools/fuzz/` compiles
 //! it, too.
 
 use std::path::PathBuf;

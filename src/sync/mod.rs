@@ -2,7 +2,7 @@
 //!
 //! These modules must not use `parking_lot`, `dashmap`, `tokio::sync` or `std::thread` directly. With the feature `shuttle`, the
 //! types of the shuttle checker replace them. At each use, the checker chooses the thread or task that continues, so that tests
-//! can try many interleavings (`crates/fuzz/tests/interleavings`).
+//! can try many interleavings (`tools/fuzz/tests/interleavings`).
 
 #[cfg(feature = "shuttle")]
 mod checked;

@@ -219,7 +219,7 @@ fn problems_of_the_page_are_detected() {
     assert!(
         found(&with_evidence(
             "S0-2",
-            "`crates/sim/tests/seeds.rs::guarantees_are_kept_under_faults`"
+            "`tools/sim/tests/seeds.rs::guarantees_are_kept_under_faults`"
         ))
         .is_empty()
     );

@@ -312,7 +312,7 @@ pub(super) fn period_from_wire(milliseconds: u64) -> ActivePeriod {
     ActivePeriod(Duration::from_millis(milliseconds))
 }
 
-/// For `crates/fuzz/`: if the bytes can be decoded, the result must be the same after it was encoded and decoded again.
+/// For `tools/fuzz/`: if the bytes can be decoded, the result must be the same after it was encoded and decoded again.
 ///
 /// # Panics
 /// Panics if the result differs.

@@ -4,9 +4,9 @@
 //! fuzzer writes its findings to a separate folder. To keep one of them, add it as a seed:
 //!
 //! ```sh
-//! cargo test                       # in crates/fuzz/: replays the seeds
-//! cargo run --example seed         # in crates/fuzz/: writes the seeds to corpus/, for the fuzzer
-//! cargo +nightly fuzz run --features libfuzzer requests target/found crates/fuzz/corpus/requests
+//! cargo test                       # in tools/fuzz/: replays the seeds
+//! cargo run --example seed         # in tools/fuzz/: writes the seeds to corpus/, for the fuzzer
+//! cargo +nightly fuzz run --features libfuzzer requests target/found tools/fuzz/corpus/requests
 //! ```
 
 mod configuration;
