@@ -1,6 +1,7 @@
 //! The Ticketlock server as a library. The rules of locks are in `ticketlock-core`; this crate adds network, storage and time.
 //!
-//! [`grpc`] converts a request to a command. [`service`] applies the command to the shard of its key. A [`store`] commits the
+//! [`grpc`] converts a request to a command, and [`http_api`] offers the same calls with JSON.
+//! [`service`] applies the command to the shard of its key. A [`store`] commits the
 //! changes, and only then are replies and events sent. [`http`] and [`telemetry`] provide metrics, health checks and logs. Start
 //! reading at [`service`]. The settings are in [`config`] and [`limits`].
 
@@ -10,6 +11,7 @@ pub mod config;
 pub mod embedded;
 pub mod grpc;
 pub mod http;
+pub mod http_api;
 pub mod limits;
 pub mod process;
 pub mod random;

@@ -13,7 +13,6 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::connection::{Connection, RequestConnection};
 use super::forwarded;
-use super::http_api::FromHttpApi;
 use super::quiet::QuietTimer;
 use super::requests::{self, ValidatedRenewal};
 use super::responses;
@@ -21,6 +20,7 @@ use super::server_info::server_info;
 use super::session::SessionResponses;
 use super::streams::{CountedStream, LockResponses, WatchResponses};
 use crate::access::{Caller, Permission};
+use crate::http_api::FromHttpApi;
 use crate::limits::Limits;
 use crate::service::{DetachProbe, Service};
 use crate::status::{ErrorReason, Failure};

@@ -15,10 +15,10 @@ use tower::{Layer, Service};
 
 use super::connection::RequestConnection;
 use super::forwarded::is_from_other_site;
-use super::http_api::{error_response, is_grpc, is_http_api, read_rest};
 use super::session_requests::limit_session;
 use super::unread::{LimitedBody, LimitedRequest};
 use crate::access::{Access, Caller};
+use crate::http_api::{error_response, is_grpc, is_http_api, read_rest};
 use crate::service::Service as LockService;
 use crate::status::{ErrorReason, Failure, REASON_TRAILER};
 use crate::telemetry::{Rpc, Telemetry};

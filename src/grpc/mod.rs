@@ -10,7 +10,6 @@ pub mod admin_socket;
 pub mod audit;
 pub mod connection;
 mod forwarded;
-pub mod http_api;
 pub mod lock;
 pub mod middleware;
 mod quiet;
@@ -27,6 +26,7 @@ pub mod tls;
 mod transport;
 pub mod unread;
 
+pub use crate::http_api;
 pub use crate::status::ErrorReason;
 pub use reload::Reloader;
 pub use server::{ServeError, Server};

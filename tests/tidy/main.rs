@@ -70,9 +70,9 @@ const LAYERS: &[BannedWords] = &[
     },
     BannedWords {
         within: "src/",
-        except: &["src/grpc/"],
+        except: &["src/grpc/", "src/http_api/"],
         words: &["ticketlock_proto"],
-        why: "only src/grpc may use the generated types",
+        why: "only the two APIs may use the generated types",
     },
     BannedWords {
         within: "src/cli/",
