@@ -249,7 +249,7 @@ struct Supervisor<'a> {
     ask_at: Option<Duration>,
     /// Time at which all processes are killed. Set when the lock is lost or about to be lost.
     kill_at: Option<Duration>,
-    /// The processes that the latest request to end has reached, with its time.
+    /// The processes that a request to end has reached, with the time of the latest one.
     asked: HashMap<Pid, Duration>,
     /// True if somebody sent a signal that asks the command to end.
     was_asked_to_end: bool,
@@ -324,7 +324,11 @@ impl Supervisor<'_> {
                 self.exit_code = Some(exit::code_of_status(ExitStatus::from_raw(status.as_raw())));
                 // The command did not end by itself, so the processes that it left behind are ended, too.
                 let signal = status.terminating_signal().and_then(Signal::from_named_raw);
-                if self.was_asked_to_end || signal.is_some_and(signals::is_termination) {
+                if let Some(signal) = signal.filter(|signal| signals::is_termination(*signal)) {
+                    // `ticketlock lock` may report it much later, or not at all.
+                    self.resolve_signal(signal, SignalSource::Command);
+                    self.end_remaining_processes();
+                } else if self.was_asked_to_end {
                     self.end_remaining_processes();
                 } else if status.signaled() {
                     self.end_processes_by(BootClock.now() + self.job.grace);
@@ -338,7 +342,7 @@ impl Supervisor<'_> {
                 let Some(signal) = Signal::from_named_raw(number) else {
                     return;
                 };
-                self.unresolved_signals += usize::from(self.signals.send((signal, source, BootClock.now())).is_ok());
+                self.resolve_signal(signal, source);
                 // A command in the foreground decides itself what Ctrl-C means for its processes.
                 let is_in_foreground = || processes::group_of(self.command) == Some(self.group);
                 if source == SignalSource::Other || (source == SignalSource::Terminal && !is_in_foreground()) {
@@ -362,6 +366,11 @@ impl Supervisor<'_> {
             // Order: all processes must be dead before the lock is released.
             SupervisorEvent::ParentExited => (self.has_parent, self.kill_at) = (false, Some(Duration::ZERO)),
         }
+    }
+
+    /// Finds out in the background which processes have just received a signal.
+    fn resolve_signal(&mut self, signal: Signal, source: SignalSource) {
+        self.unresolved_signals += usize::from(self.signals.send((signal, source, BootClock.now())).is_ok());
     }
 
     /// Returns the living processes of the command.
@@ -435,7 +444,7 @@ impl Supervisor<'_> {
             }
         }
         if signals::is_termination(signal) {
-            self.asked = asked;
+            self.asked.extend(asked);
         }
     }
 }

@@ -13,7 +13,7 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 use tower::{Layer, Service};
 
-use super::connection::RequestConnection;
+use super::connection::{Connection, RequestConnection};
 use super::forwarded::is_from_other_site;
 use super::session_requests::limit_session;
 use super::unread::{LimitedBody, LimitedRequest};
@@ -21,6 +21,7 @@ use crate::access::{Access, Caller};
 use crate::http_api::{error_response, is_grpc, is_http_api, read_rest};
 use crate::service::Service as LockService;
 use crate::status::{ErrorReason, Failure, REASON_TRAILER};
+use crate::store::BoxFuture;
 use crate::telemetry::{Rpc, Telemetry};
 
 /// Wraps services in an [`ObservedService`].
@@ -85,22 +86,16 @@ where
         let started = self.telemetry.now();
         let telemetry = Arc::clone(&self.telemetry);
         let unread_max = self.locks.limits().unread_bytes_per_address_max;
+        let client = connection.as_ref().map(|connection| &*connection.0);
+        if let Some(failure) = client.and_then(Connection::refusal) {
+            // Clients only try another connection after this code.
+            return self.refuse(request, client, failure, Code::Unavailable);
+        }
         let caller = match identify(self.access.as_ref(), &request, rpc) {
             Ok(caller) => caller,
             Err(failure) => {
-                let client = connection
-                    .as_ref()
-                    .map_or("unknown", |connection| connection.0.address());
-                telemetry.log_refusal(client, failure.reason.name(), &failure.message);
-                telemetry.record_request(rpc, failure.reason.code(), started);
-                let status = telemetry.failure_status(failure);
-                if is_grpc(request.headers()) {
-                    return Box::pin(std::future::ready(Ok(status.into_http())));
-                }
-                return Box::pin(async {
-                    read_rest(axum::body::Body::new(request.into_body())).await;
-                    Ok(error_response(status))
-                });
+                let code = failure.reason.code();
+                return self.refuse(request, client, failure, code);
             }
         };
         request.extensions_mut().insert(caller.clone());
@@ -147,13 +142,34 @@ where
     }
 }
 
+impl<S> ObservedService<S> {
+    /// Answers a request with an error, without passing it on.
+    fn refuse(
+        &self,
+        request: http::Request<Body>,
+        client: Option<&Connection>,
+        failure: Failure,
+        code: Code,
+    ) -> BoxFuture<'static, Result<http::Response<Body>, Infallible>> {
+        let (telemetry, client) = (&self.telemetry, client.map_or("unknown", |client| client.address()));
+        telemetry.log_refusal(client, failure.reason.name(), &failure.message);
+        telemetry.record_request(Rpc::of_path(request.uri().path()), code, telemetry.now());
+        let status = telemetry.failure_status(failure);
+        let (details, metadata) = (status.details().to_vec().into(), status.metadata().clone());
+        let status = Status::with_details_and_metadata(code, status.message(), details, metadata);
+        Box::pin(async {
+            if is_grpc(request.headers()) {
+                return Ok(status.into_http());
+            }
+            read_rest(axum::body::Body::new(request.into_body())).await;
+            Ok(error_response(status))
+        })
+    }
+}
+
 /// Identifies the sender of a request. Apart from the calls for locks, which check the permission for their key, only health checks are
 /// allowed.
 fn identify(access: Option<&Arc<Access>>, request: &http::Request<Body>, rpc: Rpc) -> Result<Caller, Failure> {
-    let connection = request.extensions().get::<RequestConnection>();
-    if let Some(refusal) = connection.and_then(|connection| connection.0.refusal()) {
-        return Err(refusal);
-    }
     // Pages of other servers must not use a server that only the machine of the browser can reach.
     if is_from_other_site(request) && !is_grpc(request.headers()) {
         let text = "requests of other web sites are not allowed; a proxy has to pass on the public name in Host or X-Forwarded-Host";

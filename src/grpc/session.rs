@@ -125,6 +125,8 @@ impl SessionResponses {
                 self.handle_call(call)?;
                 continue;
             }
+            // Frees the memory of the calls, because the next message may take a long time.
+            self.calls = vec::IntoIter::default();
             if self.state != SessionState::Open {
                 break;
             }

@@ -11,7 +11,9 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
 use tokio::net::TcpStream;
 
 use crate::support::test_session::{TestSession, lock_call};
-use crate::support::{TestServer, config, event, granted, hold, lock, message, proto_duration, request, start_server};
+use crate::support::{
+    TestServer, code_and_reason, config, event, granted, hold, lock, message, proto_duration, request, start_server,
+};
 
 /// Sends a request over HTTP/1.1, and returns the lines of the response.
 async fn send_http(server: &TestServer, request_line: &str) -> Lines<BufReader<TcpStream>> {
@@ -136,6 +138,13 @@ async fn clients_are_told_the_limit() {
         .await
         .expect_err("no session");
     assert_eq!(refused.reason(), "TOO_MANY_STREAMS", "{refused}");
+    let status = lock(&mut server.locks().await, request("k", "o"))
+        .await
+        .expect_err("no connection");
+    assert_eq!(
+        code_and_reason(&status),
+        (tonic::Code::Unavailable, "OVERLOADED".to_owned())
+    );
     let refused = Client::connect(&server.endpoint).await.expect_err("no connection");
     assert!(
         refused.to_string().contains("1 connections from one address"),

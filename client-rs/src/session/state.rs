@@ -341,8 +341,14 @@ impl<C: LockObserver> SessionState<C> {
     pub(super) fn on_stream_lost(&mut self) -> Vec<OnSuspended> {
         self.is_welcomed = false;
         self.stream_number += 1;
-        self.pending_calls
-            .retain(|_, pending| matches!(pending, PendingCall::Unlock(_)));
+        for (id, pending) in std::mem::take(&mut self.pending_calls) {
+            match pending {
+                PendingCall::Unlock(_) => drop(self.pending_calls.insert(id, pending)),
+                // Renewals go on even if the server refuses the next stream.
+                PendingCall::Renew(lock_id) if self.is_plain => self.schedule_renewal(lock_id, Duration::ZERO),
+                PendingCall::Renew(_) => {}
+            }
+        }
         let mut callbacks = Vec::new();
         for entry in self.locks.values_mut() {
             entry.granted_as_of = None;
