@@ -34,14 +34,14 @@ async fn all_streams_of_a_client_share_one_connection() {
                 .expect("the lock is free"),
         );
     }
-    for number in 0..100 {
+    for number in 0..80 {
         let other = client.on_behalf_of(format!("owner-{number}"));
         guards.push(other.lock(format!("plain/{number}")).await.expect("the lock is free"));
         assert!(other.try_lock("session/0").await.is_err());
     }
     let _watch = client.watch("session/").await.expect("the watch starts");
-    assert_eq!(client.list("plain/").await.expect("the server responds").len(), 100);
-    assert_eq!(read_gauge(&server, "ticketlock_live_streams{rpc=\"Lock\"}").await, 100);
+    assert_eq!(client.list("plain/").await.expect("the server responds").len(), 80);
+    assert_eq!(read_gauge(&server, "ticketlock_live_streams{rpc=\"Lock\"}").await, 80);
     assert_eq!(read_gauge(&server, "ticketlock_live_streams{rpc=\"Session\"}").await, 1);
     assert_eq!(
         read_gauge(&server, "ticketlock_live_streams{rpc=\"WatchLocks\"}").await,
@@ -54,4 +54,14 @@ async fn all_streams_of_a_client_share_one_connection() {
     drop(second);
     let closed = async { while read_gauge(&server, "ticketlock_connections").await != 1 {} };
     complete_in_time("the end of the second connection", closed).await;
+
+    // Behind a proxy that allows 100 streams, more locks on this connection would leave none for renewals.
+    guards.push(
+        client
+            .on_behalf_of("last")
+            .lock("last")
+            .await
+            .expect("the lock is free"),
+    );
+    assert_eq!(read_gauge(&server, "ticketlock_connections").await, 2);
 }
