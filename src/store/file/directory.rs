@@ -23,8 +23,15 @@ const NUMBER_BYTES: usize = 12;
 /// A directory that is locked until this is dropped or the process ends.
 pub(super) struct Directory {
     path: PathBuf,
-    _lock: File,
+    lock: File,
     progress: File,
+}
+
+impl Drop for Directory {
+    /// Closing the file is not enough: if another thread is starting a program, that has a copy of it for a moment.
+    fn drop(&mut self) {
+        let _ = rustix::fs::flock(&self.lock, FlockOperation::Unlock);
+    }
 }
 
 impl Directory {
@@ -53,7 +60,7 @@ impl Directory {
         lock.write_all_at(pid.as_bytes(), 0).map_err(failed)?;
         Ok(Self {
             path: path.to_owned(),
-            _lock: lock,
+            lock,
             progress: open("progress")?,
         })
     }
