@@ -26,7 +26,7 @@ const SCRIPTS: [(&str, &str); 8] = [
     ),
     ("stopped", "SLEEP & kill -STOP $!; READY; kill -STOP $$"),
     ("pipeline", "READY; SLEEP | cat"),
-    ("own pid namespace", "READY; unshare --pid --fork SLEEP"),
+    ("own pid namespace", "READY; unshare --user --pid --fork SLEEP"),
 ];
 
 #[derive(Clone, Copy, Debug)]

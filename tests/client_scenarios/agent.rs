@@ -48,7 +48,7 @@ impl Language {
             Self::Python => python(&clients().join("python/tests/agent.py")),
             Self::TypeScript => node(&clients().join("typescript/test/agent.js")),
             Self::Java => java(Path::new("Agent")),
-            Self::Go => Command::new(target().join("clients/go/agent")),
+            Self::Go => Command::new(prepared("clients/go/agent")),
         }
     }
 }
@@ -58,19 +58,31 @@ pub fn clients() -> PathBuf {
 }
 
 /// The folder in which cargo and `scripts/prepare.sh` build programs.
-pub fn target() -> PathBuf {
+fn target() -> PathBuf {
     Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("")
+}
+
+/// Returns the path of something that `scripts/prepare.sh` builds. A relative path begins in the target folder.
+pub fn prepared(path: impl AsRef<Path>) -> PathBuf {
+    let path = target().join(path);
+    assert!(
+        path.exists(),
+        "{} is missing: run `scripts/prepare.sh test`",
+        path.display()
+    );
+    path
 }
 
 /// Returns a command that runs a program with the Python client.
 pub fn python(program: &Path) -> Command {
-    let mut command = Command::new(target().join("venv/bin/python"));
+    let mut command = Command::new(prepared("venv/bin/python"));
     command.env("PYTHONPATH", clients().join("python/src"));
     command.env("PYTHONDONTWRITEBYTECODE", "1").arg(program);
     command
 }
 
 pub fn node(program: &Path) -> Command {
+    prepared(clients().join("typescript/dist"));
     let mut command = Command::new("node");
     command.arg(program);
     command
@@ -79,7 +91,7 @@ pub fn node(program: &Path) -> Command {
 /// Returns a command that runs a class or a source file with the Java client.
 pub fn java(program: &Path) -> Command {
     let mut command = Command::new("java");
-    let options = target().join("clients/java/options");
+    let options = prepared("clients/java/options");
     command.arg(format!("@{}", options.display())).arg(program);
     command
 }

@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 
 use tempfile::TempDir;
 
-use super::agent::{clients, java, node, python, target};
+use super::agent::{clients, java, node, prepared, python};
 use super::cli_server::BINARY;
 
 /// Starts a server in a network of its own, in which the usual port is free, and runs a command there.
@@ -82,5 +82,5 @@ fn the_first_program_in_java_works() {
 /// `build.sh` compiles the program in the documentation.
 #[test]
 fn the_first_program_in_go_works() {
-    check(&Command::new(target().join("clients/go/example")));
+    check(&Command::new(prepared("clients/go/example")));
 }

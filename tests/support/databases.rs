@@ -45,7 +45,12 @@ fn programs() -> PathBuf {
     let target = Path::new(env!("CARGO_TARGET_TMPDIR"))
         .parent()
         .expect("the target folder");
-    target.join("tools/servers/usr")
+    let programs = target.join("tools/servers/usr");
+    assert!(
+        programs.exists(),
+        "this test needs a database server: run `scripts/prepare.sh servers`"
+    );
+    programs
 }
 
 /// Returns a command for one of the unpacked programs, such as `bin/redis-cli`.
@@ -80,9 +85,7 @@ fn postgres(name: &str) -> Command {
 }
 
 fn run(command: &mut Command) {
-    let output = command
-        .output()
-        .expect("the servers are unpacked by scripts/prepare.sh");
+    let output = command.output().expect("it runs");
     assert!(
         output.status.success(),
         "{command:?}: {}",
@@ -190,7 +193,7 @@ fn launch(kind: DatabaseKind, command: &mut Command) -> Child {
     for _ in 0..1_000 {
         let (output, writer) = std::io::pipe().expect("a pipe");
         command.stdout(writer.try_clone().expect("a pipe")).stderr(writer);
-        let mut child = command.spawn().expect("the servers are unpacked by scripts/prepare.sh");
+        let mut child = command.spawn().expect("it starts");
         // Otherwise, the pipe would not end with the server.
         command.stdout(Stdio::null()).stderr(Stdio::null());
         let mut output = BufReader::new(output);

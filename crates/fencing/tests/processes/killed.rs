@@ -70,7 +70,7 @@ fn killed_before(call: &str, nth: usize, path: &Path) -> bool {
         .arg("write")
         .arg(path)
         .status()
-        .expect("strace is not installed: run scripts/prepare.sh");
+        .expect("strace is not installed: run `scripts/prepare.sh test`");
     // strace ends with the status of the traced program.
     let killed = status.signal() == Some(Signal::KILL.as_raw());
     assert!(killed || status.success(), "{call} {nth}: {status}");

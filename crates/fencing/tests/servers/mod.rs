@@ -68,7 +68,7 @@ impl Azurite {
     /// Starts the server without any containers.
     pub fn start() -> Self {
         let main = tools_directory().join("azurite/node_modules/azurite/dist/src/blob/main.js");
-        assert!(main.exists(), "Azurite is not installed: run scripts/prepare.sh");
+        assert!(main.exists(), "Azurite is not installed: run `scripts/prepare.sh test`");
         let mut child = Command::new("node")
             .arg(main)
             .args(["--blobHost", "127.0.0.1", "--blobPort", "0", "--inMemoryPersistence"])

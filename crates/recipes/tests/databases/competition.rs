@@ -27,7 +27,7 @@ impl Competitor {
             .stdout(Stdio::piped())
             .kill_on_drop(true)
             .spawn()
-            .expect("the process starts");
+            .expect("this test needs faketime and Python packages: run `scripts/prepare.sh test`");
         let commands = child.stdin.take().expect("piped");
         let responses = BufReader::new(child.stdout.take().expect("piped")).lines();
         Self {
