@@ -1,6 +1,8 @@
 # run:      starts a server (release build).
-# test:     runs all tests, and installs what they need.
-# verify:   checks formatting, lints, documentation, API style and dependencies. It changes no source files.
+# test:     runs all tests except the long ones, and installs what they need.
+# test-long: runs the others: load, series of faults, the simulation and the checker of interleavings.
+# lint:     runs the formatter, linters and type checkers. It changes no source files.
+# verify:   as lint, and checks documentation, API style and dependencies.
 # fix:      formats the code, and applies automatic fixes.
 # generate: generates the Rust code of the .proto files.
 # package:  builds and tests a Debian package, and an archive with the program.
@@ -15,7 +17,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help run test verify generate fix image package bench sim soak torture abuse defects
+.PHONY: help run test test-long test-programs lint verify generate fix image package bench sim soak torture abuse defects
 
 help:
 	@sed -n '/^#/!q; s/^# //p' Makefile
@@ -23,15 +25,24 @@ help:
 run:
 	cargo run --release --locked -- serve
 
-# All test commands use the same set of packages. Another set would enable other features, and rebuild most dependencies.
-TESTED := --workspace --exclude ticketlock-benches --features ticketlock-proto/generate --locked
-test:
-	scripts/prepare.sh test & cargo test $(TESTED) --features ticketlock-fuzz/shuttle --test interleavings; wait $$!
-	cargo test $(TESTED)
-	scripts/test-python.sh
+test: test-programs
+	scripts/run_tests.py
 	@echo "make test: passed"
 
-verify:
+test-long: test-programs
+	scripts/run_tests.py --long
+	@echo "make test-long: passed"
+
+test-programs:
+	command -v python3 >/dev/null || scripts/prepare.sh test
+	scripts/prepare.sh test & scripts/run_tests.py --build; wait $$!
+
+lint:
+	scripts/prepare.sh lint
+	scripts/lint.sh
+	@echo "make lint: passed"
+
+verify: lint
 	scripts/prepare.sh verify
 	scripts/verify.sh
 	@echo "make verify: passed"

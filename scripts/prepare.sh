@@ -1,12 +1,13 @@
 #!/usr/bin/env bash
-# Installs the dependencies of `make test`, `make verify`, `make image` or `make bench`. If they are installed, it does nothing.
+# Installs the dependencies of `make test`, `lint`, `verify`, `image` or `bench`, or only the database servers. If they are installed, it
+# does nothing.
 #
 # Only packages that must be installed in the system are installed with apt, which needs root. The packages of Prometheus, the
 # databases and the proxies would start services, so they are only unpacked in target/. Python packages are installed in a
 # virtual environment in the same folder.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-goal=${1:?"usage: prepare.sh test|verify|image|bench"}
+goal=${1:?"usage: prepare.sh test|servers|lint|verify|image|bench"}
 target=${CARGO_TARGET_DIR:-target}
 tools=$target/tools
 venv=$target/venv
@@ -89,6 +90,16 @@ azurite() {
   cp "$folder/package-lock.json" "$folder/installed.json"
 }
 
+typescript() {
+  need node nodejs
+  need npm npm
+  if [ clients/typescript/node_modules -nt clients/typescript/package-lock.json ]; then
+    npm run build --prefix clients/typescript --silent
+  else
+    npm ci --prefix clients/typescript --silent
+  fi
+}
+
 # Builds the clients that cargo does not build.
 clients() {
   local packages=(default-jdk-headless protobuf-compiler protobuf-compiler-grpc-java-plugin libprotobuf-dev libgrpc-java
@@ -102,11 +113,7 @@ clients() {
     apt_update
     DEBIAN_FRONTEND=noninteractive apt-get install -q -y --no-install-recommends "${packages[@]}"
   fi
-  if [ clients/typescript/node_modules -nt clients/typescript/package-lock.json ]; then
-    npm run build --prefix clients/typescript --silent
-  else
-    npm ci --prefix clients/typescript --silent
-  fi
+  typescript
   clients/java/build.sh "$target/clients/java"
   clients/go/build.sh "$target/clients/go"
 }
@@ -147,6 +154,14 @@ case $goal in
     prometheus
     python tests/python/requirements.txt
     ;;
+  servers)
+    servers
+    ;;
+  lint)
+    typescript
+    if ! [ tools/lint/node_modules -nt tools/lint/package-lock.json ]; then npm ci --prefix tools/lint --silent --ignore-scripts; fi
+    venv=$target/lint python tools/lint/requirements.txt
+    ;;
   verify)
     prometheus
     python tests/python/requirements.txt
@@ -169,7 +184,7 @@ case $goal in
     servers
     ;;
   *)
-    echo "prepare: unknown goal '$goal': expected test, verify, image or bench" >&2
+    echo "prepare: unknown goal '$goal': expected test, servers, lint, verify, image or bench" >&2
     exit 2
     ;;
 esac

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Checks the formatting, lints, documentation, API style, Dockerfile, alert rules and dependencies. It changes no source files.
+# Checks the documentation, API style, Dockerfile, alert rules and dependencies. It changes no source files.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 target=${CARGO_TARGET_DIR:-target}
@@ -8,12 +8,6 @@ venv=$(realpath "$target")/venv/bin
 
 step() { printf '\n== %s\n' "$*"; }
 
-step formatting
-cargo fmt --all --check
-cargo fmt --manifest-path tests/outside/Cargo.toml --check
-step lints
-cargo clippy --workspace --all-targets --locked -- -D warnings
-cargo clippy -p ticketlock-fuzz --all-targets --features shuttle --locked -- -D warnings
 step documentation
 RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --locked
 step API style

@@ -386,7 +386,12 @@ async fn ten_thousand_cancelled_requests_affect_nobody_else() {
 async fn ten_thousand_waiters_are_granted_in_order() {
     const WAITERS: usize = 10_000;
     const PER_CONNECTION: usize = 200;
-    let server = start_server(ServerConfig::default()).await;
+    // The clients share their threads with the server, so they can be late with their handshakes and pings.
+    let server = start_server(ServerConfig {
+        keepalive_timeout: PATIENCE * 4,
+        ..ServerConfig::default()
+    })
+    .await;
     let mut first = server.locks().await;
     let (_held, token) = hold(&mut first, "k", "first").await;
 
@@ -402,11 +407,10 @@ async fn ten_thousand_waiters_are_granted_in_order() {
                 let mut stream = locks.lock(request("k", "w")).await.expect("in the queue").into_inner();
                 let queued_event = queued(&mut stream).await;
                 queued_tickets.send(queued_event.ticket).expect("the test goes on");
-                let event = stream
-                    .message()
-                    .await
-                    .expect("no error")
-                    .and_then(|message| message.event);
+                let mut event = None;
+                while event.is_none() {
+                    event = stream.message().await.expect("no error").expect("still open").event;
+                }
                 let Some(Event::Granted(grant)) = event else {
                     panic!("a grant was expected, not {event:?}")
                 };
@@ -423,11 +427,12 @@ async fn ten_thousand_waiters_are_granted_in_order() {
         }
     }
     while tickets.len() < WAITERS {
-        tickets.insert(waiting_tickets.recv().await.expect("a position in the queue"));
+        let ticket = tokio::time::timeout(PATIENCE * 4, waiting_tickets.recv()).await;
+        tickets.insert(ticket.ok().flatten().expect("a position in the queue"));
     }
     first.unlock(unlock("k", "first", token)).await.expect("answered");
     for task in tasks {
-        tokio::time::timeout(PATIENCE, task)
+        tokio::time::timeout(PATIENCE * 4, task)
             .await
             .expect("drained in time")
             .expect("no panic");

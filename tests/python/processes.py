@@ -11,7 +11,7 @@ BOUND_SECONDS = 30.0
 
 
 def binary(variable):
-    """Returns the path in an environment variable. scripts/test-python.sh sets these variables."""
+    """Returns the path in an environment variable. scripts/run_tests.py sets these variables."""
     path = os.environ.get(variable, "")
     if not os.path.isfile(path):
         raise RuntimeError(f"{variable} must contain the path of a program. Run `make test`, which sets it.")
