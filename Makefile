@@ -54,6 +54,7 @@ sim:
 soak:
 	cargo build --release --locked --features jemalloc --bin ticketlock
 	scripts/soak.py --ticketlock $${CARGO_TARGET_DIR:-target}/release/ticketlock
+	cargo test --release --locked --test recovery
 	TICKETLOCK_SOAK=400 cargo test --release --locked --test sessions ten_thousand -- --nocapture
 
 torture:

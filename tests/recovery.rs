@@ -19,7 +19,8 @@ use tokio::task::JoinSet;
 const LOCKS: usize = 100_000;
 /// Tasks that acquire the locks concurrently, so that many changes share a commit.
 const TASKS: usize = 500;
-const READY_WITHIN: Duration = Duration::from_secs(2);
+/// A server without optimisations is several times slower. `make soak` runs this test with a release build.
+const READY_WITHIN: Duration = Duration::from_secs(if cfg!(debug_assertions) { 10 } else { 2 });
 
 /// Requests a lock that only ends with its lease, so that it needs no connection.
 fn request(key: String) -> LockRequest {
