@@ -3,15 +3,17 @@
 use std::fs::{self, DirBuilder};
 use std::io;
 use std::net::SocketAddr;
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::Mode;
-use rustix::process::{geteuid, umask};
-use tokio::net::UnixListener;
+use rustix::process::geteuid;
+use tokio::net::{UnixListener, UnixSocket};
 
 use super::connection::{Accepted, Listen, Peer};
 use crate::store::BoxFuture;
+
+/// Bound: connections that are not accepted yet.
+const BACKLOG: u32 = 1024;
 
 /// Accepts connections of operators. Removes the socket when it is dropped.
 pub struct AdminSocket {
@@ -27,12 +29,12 @@ impl AdminSocket {
         {
             return Err(error);
         }
-        // The mode of a socket cannot be set when it is created.
-        let earlier_mask = umask(Mode::XUSR | Mode::RWXG | Mode::RWXO);
-        let bound = UnixListener::bind(path);
-        umask(earlier_mask);
+        // Order: nobody can connect before `listen`. A umask would also apply to the files that other threads create.
+        let socket = UnixSocket::new_stream()?;
+        socket.bind(path)?;
+        fs::set_permissions(path, fs::Permissions::from_mode(0o600))?;
         Ok(Self {
-            listener: bound?,
+            listener: socket.listen(BACKLOG)?,
             path: fs::canonicalize(path)?,
         })
     }
