@@ -42,39 +42,26 @@ prometheus() {
   mv "$tools/prometheus.new" "$tools/prometheus"
 }
 
-# Unpacks the distribution's packages of Redis, MariaDB, PostgreSQL and etcd, with the libraries that are not installed yet.
-servers() {
-  if [ -x "$tools/servers/usr/bin/etcd" ]; then return; fi
+# unpack FOLDER PATTERN PACKAGES…: downloads packages with the dependencies that are not installed yet, and unpacks those that match.
+unpack() {
+  if [ -d "$tools/$1" ]; then return; fi
   apt_update
   local new
-  new=$(realpath "$tools")/servers.new
-  rm -rf "$tools/servers" "$new"
+  new=$(realpath "$tools")/$1.new
+  rm -rf "$new"
   mkdir -p "$new/archives/partial"
   apt-get install -q -y --no-install-recommends --download-only --reinstall -o Debug::NoLocking=1 \
-    -o Dir::Cache::archives="$new/archives" redis-server redis-tools mariadb-server mariadb-server-core \
-    postgresql-15 postgresql-client-15 etcd-server etcd-client
-  for package in "$new"/archives/{redis,mariadb,galera,postgresql,etcd,lib}*.deb; do
-    dpkg-deb -x "$package" "$new"
+    -o Dir::Cache::archives="$new/archives" "${@:3}"
+  for package in "$new"/archives/*.deb; do
+    if [[ ${package##*/} =~ ^($2) ]]; then dpkg-deb -x "$package" "$new"; fi
   done
   rm -r "$new/archives"
-  mv "$new" "$tools/servers"
+  mv "$new" "$tools/$1"
 }
 
-# Unpacks the distribution's packages of nginx and HAProxy, with the libraries that are not installed yet.
-proxies() {
-  if [ -x "$tools/proxies/usr/sbin/haproxy" ]; then return; fi
-  apt_update
-  local new
-  new=$(realpath "$tools")/proxies.new
-  rm -rf "$tools/proxies" "$new"
-  mkdir -p "$new/archives/partial"
-  apt-get install -q -y --no-install-recommends --download-only --reinstall -o Debug::NoLocking=1 \
-    -o Dir::Cache::archives="$new/archives" nginx haproxy
-  for package in "$new"/archives/*.deb; do
-    dpkg-deb -x "$package" "$new"
-  done
-  rm -r "$new/archives"
-  mv "$new" "$tools/proxies"
+servers() {
+  unpack servers 'redis|mariadb|galera|postgresql|etcd|lib' redis-server redis-tools mariadb-server mariadb-server-core \
+    postgresql-15 postgresql-client-15 etcd-server etcd-client
 }
 
 # Installs the object store for the tests of the fencing package. All packages are pinned with hashes, and none runs a script.
@@ -148,7 +135,7 @@ case $goal in
     need pgrep procps
     need chromium chromium
     servers
-    proxies
+    unpack proxies . nginx haproxy
     azurite
     clients
     prometheus
