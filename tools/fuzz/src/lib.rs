@@ -12,12 +12,26 @@
 mod configuration;
 mod requests;
 
-/// Invariant: if the file store can decode a record, then encoding and decoding it again returns the same record.
+use ticketlock::random::IdSource;
+use ticketlock::store::journal::{StoreIdentity, first_entry, fuzz_record, restored_entry};
+
+/// Invariant: no change makes a store panic, and one that can be decoded is the same after it was encoded and decoded again.
 ///
 /// # Panics
 /// Panics if the invariant is violated.
 pub fn records(bytes: &[u8]) {
-    ticketlock::store::journal::fuzz_record(bytes);
+    fuzz_record(bytes);
+    is_loadable(bytes);
+}
+
+/// Returns true if a store can load an entry with these changes.
+pub fn is_loadable(changes: &[u8]) -> bool {
+    let store = StoreIdentity {
+        store_id: [1; 16],
+        shards: ticketlock::ServerConfig::default().shards,
+        base: 0,
+    };
+    restored_entry(&first_entry(store, changes), &IdSource::seeded(1)).is_ok()
 }
 
 /// Invariant: every request that can be decoded is either refused with an error that names the invalid field, or converted to a

@@ -23,6 +23,18 @@ fn records() {
     replay("records", ticketlock_fuzz::records);
 }
 
+/// Goal: the seeds have the present format. Otherwise, their mutations would never reach the decoders of the fields.
+#[test]
+fn the_seeds_of_records_are_valid() {
+    for (path, bytes) in seeds::files()
+        .iter()
+        .filter(|(path, _)| path.starts_with("corpus/records"))
+    {
+        let name = path.to_string_lossy();
+        assert_eq!(ticketlock_fuzz::is_loadable(bytes), !name.contains("/bad-"), "{name}");
+    }
+}
+
 /// Goal: no input violates the invariants of the request validation.
 #[test]
 fn requests() {

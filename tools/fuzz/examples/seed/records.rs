@@ -1,4 +1,4 @@
-//! Seeds for the fuzz target `records`: records in the format of `src/store/file/format.rs`, and some that it must refuse. They
+//! Seeds for the fuzz target `records`: changes in journal format 1. Those whose names start with `bad-` must be refused. They
 //! are encoded field by field, so that a change to the format does not change its seeds.
 
 use super::Seed;
@@ -38,11 +38,40 @@ const SECOND: u64 = 1_000_000_000;
 const TOKEN: u64 = 1 << 50;
 
 pub(super) fn seeds() -> Vec<Seed> {
-    let mut seeds = tickets();
-    seeds.extend(ends());
-    seeds.extend(outcomes());
-    seeds.extend(unreadable());
-    seeds
+    let records = [(3, tickets()), (3, unusual_tickets()), (5, ends()), (7, outcomes())];
+    let records = records.into_iter().flat_map(|(tag, seeds)| {
+        seeds
+            .into_iter()
+            .map(move |(name, record)| (name, Wire::default().bytes(tag, record)))
+    });
+    let with_length = |(name, change): (_, Wire)| {
+        let (mut length, change) = (Wire::default(), change.number(1, 3).0);
+        length.varint(change.len() as u64);
+        (name, [length.0, change].concat())
+    };
+    records.chain(other_changes()).map(with_length).collect()
+}
+
+fn other_changes() -> Vec<(&'static str, Wire)> {
+    let new = Wire::default;
+    let revoked = new()
+        .number(1, 1500)
+        .number(2, 3)
+        .bytes(3, "operator")
+        .message(5, outcome(3, "stuck"));
+    let delay = named("jobs/nightly", "x")
+        .number(3, TOKEN)
+        .number(8, 60 * SECOND)
+        .number(9, 1500);
+    vec![
+        ("mark", new().number(2, TOKEN)),
+        ("delete-ticket", new().number(4, TOKEN).message(11, revoked)),
+        ("delete-end", new().number(6, 1)),
+        ("delete-outcome", new().bytes(8, "jobs/nightly")),
+        ("delay", new().message(9, delay)),
+        ("delete-delay", new().number(10, TOKEN)),
+        ("bad-kind", new().number(99, 1)),
+    ]
 }
 
 fn tickets() -> Vec<Seed> {
@@ -63,6 +92,10 @@ fn tickets() -> Vec<Seed> {
         ),
         ("ticket-grace", ticket(spec().number(8, 1).number(9, 10 * SECOND)).0),
         ("ticket-lease", ticket(spec().number(8, 2)).message(5, held()).0),
+        (
+            "ticket-newest",
+            ticket(spec().number(14, SECOND).number(15, 1).bytes(16, "client")).0,
+        ),
         ("ticket-try", ticket(spec().number(7, 0)).0),
         (
             "ticket-all-times",
@@ -103,29 +136,30 @@ fn ends() -> Vec<Seed> {
         ("end-cancelled", end(13).0),
         ("end-not-held", end(14).0),
         ("end-wait-disconnected", end(15).0),
+        ("end-deadlock", end(18).0),
+        ("bad-reason", end(6).0),
     ]
 }
 
 fn outcomes() -> Vec<Seed> {
-    let pending = |outcome: Wire| Wire::default().message(1, outcome).number(2, TOKEN).0;
+    let pending = |outcome: Wire| Wire::default().message(1, outcome).number(2, TOKEN).bytes(3, "k").0;
     vec![
         ("pending-success", pending(outcome(1, "42 rows"))),
         ("pending-failure", pending(outcome(2, ""))),
         ("pending-lost", pending(outcome(3, ""))),
         ("pending-nothing", Vec::new()),
+        ("bad-outcome", pending(outcome(4, ""))),
     ]
 }
 
 /// Records that are damaged, or that a later version may write.
-fn unreadable() -> Vec<Seed> {
+fn unusual_tickets() -> Vec<Seed> {
     let mut cut = ticket(spec()).message(5, hold(TOKEN)).0;
     cut.truncate(cut.len() / 2);
     vec![
         ("bad-cut", cut),
         ("bad-mode", ticket(spec().number(4, 3)).0),
         ("bad-permits", ticket(spec().number(4, 2).number(5, 4).number(6, 3)).0),
-        ("bad-reason", end(6).0),
-        ("bad-outcome", Wire::default().message(1, outcome(4, "")).0),
         ("bad-request-id", ticket(spec().bytes(3, [7; 15])).0),
         (
             "bad-key",
@@ -146,7 +180,11 @@ fn spec() -> Wire {
 /// Returns a ticket with one claim, like all tickets without a re-entry.
 fn ticket(spec: Wire) -> Wire {
     let ticket = Wire::default().number(1, TOKEN).message(2, spec);
-    ticket.number(3, 30 * SECOND).message(4, claim(1))
+    ticket
+        .number(3, 30 * SECOND)
+        .message(4, claim(1))
+        .number(6, TOKEN)
+        .number(7, 1500)
 }
 
 fn claim(attach_number: u64) -> Wire {
@@ -158,7 +196,7 @@ fn hold(token: u64) -> Wire {
 }
 
 fn end(reason: u64) -> Wire {
-    spec().number(5, reason)
+    spec().number(5, reason).number(8, 1)
 }
 
 fn outcome(status: u64, note: &str) -> Wire {
