@@ -101,6 +101,12 @@ impl Embedded {
         Self::start(store, config, IdSource::system(), std::future::pending()).await
     }
 
+    /// The name of [`with_store`](Self::with_store) in version 0.1.
+    #[deprecated(note = "use `with_store`")]
+    pub async fn on_store(store: Arc<dyn Store>, shards: ShardCount) -> Result<Self, EmbeddedError> {
+        Self::with_store(store, shards).await
+    }
+
     /// Starts the server. When `failed` returns, the store has failed permanently, and the server stops.
     async fn start(
         store: Arc<dyn Store>,
@@ -151,6 +157,13 @@ impl Embedded {
     pub fn has_stopped(&self) -> bool {
         let stopped = &self.control.stopped;
         *stopped.borrow() || stopped.has_changed().is_err()
+    }
+
+    /// The name of [`has_stopped`](Self::has_stopped) in version 0.1.
+    #[deprecated(note = "use `has_stopped`")]
+    #[must_use]
+    pub fn is_over(&self) -> bool {
+        self.has_stopped()
     }
 
     /// Shuts the server down, and waits until this is complete. Calls in progress are completed, and clients are notified.

@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use tokio::runtime::{Builder, Runtime};
 
-use crate::{ClientBuilder, Error, LockBuilder, Outcome, TryLockBuilder, Unlocked};
+use crate::{ClientBuilder, Error, LockBuilder, LostReason, Outcome, TryLockBuilder, Unlocked};
 
 /// A connection to a lock server. It is cheap to clone, and all clones share the connection. Do not use it within an
 /// async runtime, because blocking calls panic there.
@@ -105,6 +105,12 @@ impl Deref for Guard {
 }
 
 impl Guard {
+    /// Waits until the lock is lost, and returns the reason.
+    #[must_use]
+    pub fn wait_lost(&self) -> LostReason {
+        self.runtime.block_on(self.guard.lost())
+    }
+
     /// Unlocks, and passes `outcome` to the next holder.
     ///
     /// # Errors

@@ -6,12 +6,9 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ticketlock_proto::codec::Codec;
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::admin_service_client::AdminServiceClient;
 use ticketlock_proto::v1::lock_service_client::LockServiceClient;
-use tonic::client::Grpc;
-use tonic::codegen::http::uri::PathAndQuery;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::client::{Client, Inner};
@@ -21,7 +18,7 @@ use crate::types::{
     Drained, ForceUnlockResult, Holder, LockInfo, Outcome, RenewResult, ServerInfo, TokenCheck, UnlockResult,
 };
 use crate::watch_events::{PastEvent, WatchEvent};
-use crate::{Error, convert};
+use crate::{Error, convert, first_release};
 
 impl Inner {
     /// Sends `request` with `call`, limited by the call timeout of the client. If the connection fails, it sends the
@@ -58,8 +55,8 @@ impl Inner {
     }
 
     async fn get_server_info(&self) -> Result<v1::GetServerInfoResponse, Error> {
-        let call = |channel, request| async move { LockServiceClient::new(channel).get_server_info(request).await };
-        self.unary(v1::GetServerInfoRequest {}, call).await
+        self.unary(v1::GetServerInfoRequest {}, first_release::server_info)
+            .await
     }
 
     /// Connects to the current server as an operator.
@@ -119,7 +116,7 @@ impl Client {
     /// An error if the server does not respond. It is not an error if the lock is not held.
     pub async fn renew(&self, key: &str, token: u64, ttl: Option<Duration>) -> Result<RenewResult, Error> {
         let key = key.to_owned();
-        self.run(|inner| async move { inner.send_renew(String::new(), key, token, ttl).await })
+        self.run(|inner| async move { inner.send_renew(inner.owner_for_tokens(), key, token, ttl).await })
             .await
     }
 
@@ -130,6 +127,7 @@ impl Client {
     pub async fn unlock_token(&self, key: &str, token: u64, outcome: Outcome) -> Result<UnlockResult, Error> {
         let request = v1::UnlockRequest {
             key: key.to_owned(),
+            owner: self.inner.owner_for_tokens(),
             fencing_token: token,
             outcome: Some(convert::outcome_to_wire(outcome)),
             ..Default::default()
@@ -180,7 +178,7 @@ impl Client {
     /// # Errors
     /// An error if the key is malformed or the server does not respond.
     pub async fn get(&self, key: &str) -> Result<LockInfo, Error> {
-        self.get_with_limit(key, 1_000).await
+        with_largest_page(|size| self.get_with_limit(key, size)).await
     }
 
     /// Returns the holders of a key. This is cheaper than [`get`](Self::get) if many clients wait.
@@ -241,9 +239,13 @@ impl Client {
     /// # Errors
     /// An error if the server does not respond to the request for one of the pages.
     pub async fn list(&self, prefix: &str) -> Result<Vec<LockInfo>, Error> {
+        with_largest_page(|size| self.list_pages(prefix, size)).await
+    }
+
+    async fn list_pages(&self, prefix: &str, page_size: u32) -> Result<Vec<LockInfo>, Error> {
         let mut request = v1::ListLocksRequest {
             prefix: prefix.to_owned(),
-            page_size: 1_000,
+            page_size,
             ..v1::ListLocksRequest::default()
         };
         self.run(|inner| async move {
@@ -338,6 +340,9 @@ impl Client {
         };
         self.run(|inner| async move {
             let mut admin = AdminServiceClient::new(inner.admin_channel().await?);
+            if !within.is_zero() {
+                inner.check_server_knows("revoke")?;
+            }
             convert::force_unlock(admin.force_unlock(inner.with_timeout(request)).await?.into_inner())
         })
         .await
@@ -403,11 +408,21 @@ impl Client {
     /// An error if the server does not respond.
     pub async fn health(&self) -> Result<bool, Error> {
         self.run(|inner| async move {
-            let answer = inner.unary(HealthCheckRequest::default(), check_health).await?;
+            let call = |channel: Channel, request| channel.unary("/grpc.health.v1.Health/Check", request);
+            let answer: HealthCheckResponse = inner.unary(HealthCheckRequest::default(), call).await?;
             Ok(answer.status == HEALTH_SERVING)
         })
         .await
     }
+}
+
+/// Reads with the default limit of servers. If this server has a lower one, its error contains it.
+async fn with_largest_page<T, F: Future<Output = Result<T, Error>>>(read: impl Fn(u32) -> F) -> Result<T, Error> {
+    let limit = match read(1_000).await {
+        Err(Error::Failed(failure)) if failure.reason == "INVALID_PAGE" => failure.metadata.get("limit").cloned(),
+        result => return result,
+    };
+    read(limit.and_then(|limit| limit.parse().ok()).unwrap_or_default()).await
 }
 
 /// A copy of the server's store, which is read in parts.
@@ -470,20 +485,3 @@ struct HealthCheckResponse {
 
 /// The value of grpc.health.v1.HealthCheckResponse.ServingStatus.SERVING.
 const HEALTH_SERVING: i32 = 1;
-
-async fn check_health(
-    channel: Channel,
-    request: Request<HealthCheckRequest>,
-) -> Result<Response<HealthCheckResponse>, Status> {
-    let mut grpc = Grpc::new(channel);
-    grpc.ready()
-        .await
-        .map_err(|error| Status::unavailable(error.to_string()))?;
-    let codec = Codec::<HealthCheckRequest, HealthCheckResponse>::default();
-    grpc.unary(
-        request,
-        PathAndQuery::from_static("/grpc.health.v1.Health/Check"),
-        codec,
-    )
-    .await
-}

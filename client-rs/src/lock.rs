@@ -54,6 +54,14 @@ const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 const TEXT_BYTES_MAX: usize = 2_800;
 
 impl LockOptions {
+    fn check(&self, inner: &Inner) -> Result<(), Error> {
+        if self.newest || !self.min_hold.is_zero() {
+            let option = if self.newest { "newest" } else { "min_hold" };
+            inner.check_server_knows(option)?;
+        }
+        self.check_size()
+    }
+
     /// Rejects a request that does not fit into a message, because it would end the stream that all locks share.
     fn check_size(&self) -> Result<(), Error> {
         let metadata: usize = self.metadata.iter().map(|(name, value)| name.len() + value.len()).sum();
@@ -306,7 +314,7 @@ impl IntoFuture for LockBuilder {
 
     fn into_future(self) -> LockFuture {
         Box::pin(async move {
-            self.options.check_size()?;
+            self.options.check(&self.inner)?;
             let (started, wait) = (self.inner.clock.now(), self.options.wait);
             let (mut inner, mut options) = (self.inner, self.options);
             loop {
@@ -339,7 +347,7 @@ impl IntoFuture for TryLockBuilder {
 
     fn into_future(self) -> LockFuture {
         Box::pin(async move {
-            self.options.check_size()?;
+            self.options.check(&self.inner)?;
             let (handle, granted) = session::request_lock(self.inner, self.options);
             wait_for_grant(handle, granted).await
         })

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use ticketlock_proto::v1;
 use ticketlock_proto::v1::lock_service_client::LockServiceClient;
+use ticketlock_proto::v1::{self, GetServerInfoResponse as Info};
 use tokio::time::{sleep, timeout};
 use tonic::transport::Endpoint;
 
@@ -65,6 +65,7 @@ struct PoolState {
     is_pausing: bool,
     /// The id of the store, and the URL of the endpoint at which it was last seen.
     store: Option<(Vec<u8>, String)>,
+    is_first_release: bool,
 }
 
 struct PooledChannel {
@@ -87,14 +88,14 @@ fn is_standby(failure: &ConnectFailure) -> bool {
 impl PoolState {
     /// Makes an endpoint the current one. Returns an error if the endpoint leads to a second store, because both stores
     /// could grant the same lock. If another store appears at the same endpoint, it has replaced the earlier one.
-    fn switch_to(&mut self, generation: u64, index: usize, channel: Channel, store_id: Vec<u8>) -> Result<(), String> {
+    fn switch_to(&mut self, generation: u64, index: usize, channel: Channel, info: Info) -> Result<(), String> {
         let Some(server) = self.servers.get(index).filter(|_| generation == self.generation) else {
             // The endpoints were replaced during the search, so its result does not matter.
             return Ok(());
         };
         let url = server.url.clone();
         if let Some((known, known_url)) = &self.store
-            && *known != store_id
+            && *known != info.store_id
             && *known_url != url
         {
             tracing::warn!(
@@ -103,7 +104,8 @@ impl PoolState {
             );
             return Err(format!("ignored, because it uses a different store than {known_url}"));
         }
-        self.store = Some((store_id, url));
+        self.store = Some((info.store_id, url));
+        self.is_first_release = info.version.starts_with("0.1.");
         if let Some(before) = self.servers.get(self.index).filter(|_| self.index != index) {
             before.close_connections();
         }
@@ -135,6 +137,7 @@ impl Pool {
             last_error: None,
             is_pausing: false,
             store: None,
+            is_first_release: false,
         };
         let pool = Self {
             dial,
@@ -319,7 +322,7 @@ impl Pool {
                     let is_leaderless = info.active_server.is_empty();
                     (if is_leaderless { NO_ACTIVE_SERVER } else { STANDBY }.to_owned(), true)
                 }
-                Ok((channel, info)) => match self.state().switch_to(generation, index, channel, info.store_id) {
+                Ok((channel, info)) => match self.state().switch_to(generation, index, channel, info) {
                     Ok(()) => return Ok(()),
                     Err(message) => (message, true),
                 },
@@ -403,7 +406,7 @@ impl Pool {
                 }
                 // Fails if the other server has another store. Then it cannot replace this one.
                 Ok((channel, info)) if info.active => {
-                    let _ = self.state().switch_to(generation, index, channel, info.store_id);
+                    let _ = self.state().switch_to(generation, index, channel, info);
                 }
                 _ => {}
             }
@@ -438,6 +441,10 @@ impl Pool {
         let state = self.state();
         let server = state.servers.get(state.index);
         server.map(|server| server.url.clone()).unwrap_or_default()
+    }
+
+    pub(crate) fn is_first_release(&self) -> bool {
+        self.state().is_first_release
     }
 
     /// Records why a stream could not be opened, or that this has succeeded.

@@ -1,10 +1,11 @@
 //! Asks an endpoint for information about its server, and explains why that has failed.
 
 use ticketlock_proto::v1;
-use ticketlock_proto::v1::lock_service_client::LockServiceClient;
+use tonic::Request;
 
 use crate::connector::{HTTPS, KnownServer, TransportOptions, root_cause};
 use crate::error::Error;
+use crate::first_release::server_info;
 use crate::token::Channel;
 
 /// Opens a new connection, and proves that it leads to a Ticketlock server. An error contains its message, and true if a retry can help.
@@ -14,8 +15,7 @@ pub(crate) async fn probe(
 ) -> Result<(Channel, v1::GetServerInfoResponse), (String, bool)> {
     let channel = server.connect().await.map_err(|error| (root_cause(&error), true))?;
     let channel = Channel::new(channel, transport.token.clone());
-    let mut service = LockServiceClient::new(channel.clone());
-    let status = match service.get_server_info(v1::GetServerInfoRequest {}).await {
+    let status = match server_info(channel.clone(), Request::new(v1::GetServerInfoRequest {})).await {
         Ok(info) => return Ok((channel, info.into_inner())),
         Err(status) => status,
     };

@@ -7,9 +7,12 @@ use std::time::Duration;
 
 use futures_util::TryFutureExt as _;
 use futures_util::future::MapOk;
+use ticketlock_proto::codec::Codec;
 use tonic::body::Body;
+use tonic::client::Grpc;
 use tonic::codegen::Service;
 use tonic::codegen::http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue};
+use tonic::codegen::http::uri::PathAndQuery;
 use tonic::codegen::http::{Request, Response};
 use tonic::transport::channel::ResponseFuture;
 use tonic::{Status, transport};
@@ -87,6 +90,20 @@ pub(crate) struct Channel {
 impl Channel {
     pub(crate) fn new(inner: transport::Channel, token: Option<Arc<ClientToken>>) -> Self {
         Self { inner, token }
+    }
+
+    /// Calls a method for which there is no generated stub.
+    pub(crate) async fn unary<Q: prost::Message + 'static, A: prost::Message + Default + 'static>(
+        self,
+        path: &'static str,
+        request: tonic::Request<Q>,
+    ) -> Result<tonic::Response<A>, Status> {
+        let mut grpc = Grpc::new(self);
+        grpc.ready()
+            .await
+            .map_err(|error| Status::unavailable(error.to_string()))?;
+        grpc.unary(request, PathAndQuery::from_static(path), Codec::default())
+            .await
     }
 }
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::header::{CONNECTION, HeaderValue};
-use http::{HeaderMap, Request, Response, Version};
+use http::{HeaderMap, Request, Response, Uri, Version};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
@@ -110,6 +110,10 @@ impl Transport {
         let (version, timeout) = (request.version(), grpc_timeout(request.headers()));
         let is_over_limit = connection.0.refusal().is_some();
         request.extensions_mut().insert(connection);
+        // The name of this call in version 0.1. A method in the .proto file would break implementations of the service.
+        if request.uri().path() == "/ticketlock.v1.AdminService/GetServerInfo" {
+            *request.uri_mut() = Uri::from_static("/ticketlock.v1.LockService/GetServerInfo");
+        }
         let clock = self.service.clock();
         let mut response = tokio::select! {
             biased;

@@ -5,12 +5,12 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Read as _};
-use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{Access, access};
 
 use crate::digest::ContentHasher;
+use crate::kind::Kind;
 use crate::partial::{PartialFile, sync_parent_directory};
 use crate::{Digest, Error, names, permissions, random_id};
 
@@ -31,6 +31,10 @@ impl Directory {
         if !root.is_dir() {
             fs::create_dir_all(root).map_err(Error::io("creating", root))?;
             sync_parent_directory(root)?;
+        }
+        // Order: a directory with `blobs` and without an id counts as one of version 0.1.
+        if !root.join("blobs").exists() {
+            Kind::create_id(root);
         }
         let directory = Self {
             blobs: root.join("blobs"),
@@ -212,20 +216,6 @@ fn file_names(directory: &Path) -> Result<Vec<String>, Error> {
     let entries = entries.map_err(Error::io("reading", directory))?;
     let names = entries.into_iter().map(|entry| entry.file_name().into_string());
     Ok(names.filter_map(Result::ok).collect())
-}
-
-/// Returns the random id of a content directory, which the first node creates.
-pub(crate) fn directory_id(root: &Path) -> Result<String, Error> {
-    let path = root.join("id");
-    let new = Digest::of(&random_id()).hex().chars().take(16).collect::<String>();
-    // The target of a symbolic link contains the id, because a link is created atomically together with its target.
-    match symlink(new, &path) {
-        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(Error::io("creating", &path)(error)),
-        _ => {
-            let id = fs::read_link(&path).map_err(Error::io("reading", &path))?;
-            Ok(id.to_string_lossy().into_owned())
-        }
-    }
 }
 
 #[cfg(test)]

@@ -62,6 +62,7 @@ mod counts;
 mod digest;
 mod directory;
 mod error;
+mod kind;
 mod maintenance;
 mod names;
 mod node;
@@ -83,6 +84,10 @@ pub use node::{LockResult, Node, NodeBuilder, Skipped};
 pub use ticketlock_client as client;
 pub use ticketlock_refcount as refcount;
 pub use writer::{Committed, Progress, Writer};
+
+/// The name of [`WriterBuilder`] in version 0.1.
+#[deprecated(note = "use `WriterBuilder`")]
+pub type Opening = WriterBuilder;
 
 /// Returns an id that no other call in any process returns.
 fn random_id() -> [u8; 16] {

@@ -8,7 +8,8 @@ use std::sync::Arc;
 use crate::acquire::{self, ContentRequest};
 use crate::client::{Guard, Outcome};
 use crate::cluster::Cluster;
-use crate::directory::{Directory, directory_id};
+use crate::directory::Directory;
+use crate::kind::Kind;
 use crate::refcount::{
     NODE_ID_BYTES_MAX, Operation, OperationResult, RefCountManager, RefCountStorage, ReferenceCount, SkipReason,
 };
@@ -34,7 +35,7 @@ pub(crate) struct Shared {
     /// The storage of `counts`, for maintenance.
     pub storage: Arc<dyn RefCountStorage>,
     /// The resource kind, which is the first part of the lock keys.
-    pub kind: String,
+    pub kind: Kind,
     /// True if another process used the same node id when this node was opened.
     is_id_shared: bool,
 }
@@ -116,7 +117,8 @@ impl NodeBuilder {
 
     /// Sets the kind of the resources, which is the first part of the lock keys: 1 to 64 bytes. All nodes that share a
     /// directory must use the same kind. Nodes with the same kind wait for each other, even if they have separate
-    /// directories. Default: `layer.` and a random id that is stored in the directory, so only nodes that share it wait.
+    /// directories. Default: `layer.` and a random id that is stored in the directory, so only nodes that share it wait;
+    /// `layer` for a directory of version 0.1.
     #[must_use]
     pub fn kind(mut self, kind: impl Into<String>) -> Self {
         self.kind = Some(kind.into());
@@ -144,8 +146,8 @@ impl NodeBuilder {
         let root = std::path::absolute(&self.directory).map_err(Error::io("finding", &self.directory))?;
         let directory = Directory::open(&root)?;
         let kind = match self.kind {
-            Some(kind) => kind,
-            None => format!("layer.{}", directory_id(&root)?),
+            Some(kind) => Kind::Fixed(kind),
+            None => Kind::of_directory(&root)?,
         };
         let storage = match self.counts {
             Some(storage) => storage,
@@ -256,7 +258,7 @@ impl Node {
     /// # Errors
     /// [`Error::Argument`] unless the resource id has 1 to 4096 bytes.
     pub fn lock_key(&self, resource_id: &str) -> Result<String, Error> {
-        lock_key(&self.shared.kind, resource_id)
+        self.shared.kind.lock_key(resource_id)
     }
 
     /// Returns the path of a resource's content. The file only exists if the content does.

@@ -26,6 +26,8 @@
 mod attempts;
 mod clock;
 #[cfg(feature = "serde")]
+mod config_files;
+#[cfg(feature = "serde")]
 pub mod format;
 mod guard;
 pub mod leased;
@@ -47,3 +49,7 @@ pub use request::{AcquireRequest, Mode, OnPosition};
 pub use store::{Acquired, Grant, Hold, Holder, LockStore, StoreError};
 pub use stores::*;
 pub use stores_config::{EtcdConfig, RedisConfig, Secret, SqlConfig, StoresConfig, TlsConfig};
+
+/// The name of [`Stores`] in version 0.1.
+#[deprecated(note = "use `Stores`")]
+pub type Backends = Stores;

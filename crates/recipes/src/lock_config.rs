@@ -12,22 +12,18 @@ use crate::workflow::WorkflowLockProvider;
 /// The configuration of a [`LockProvider`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Deserialize, serde::Serialize))]
-#[cfg_attr(feature = "serde", serde(default, deny_unknown_fields))]
+#[cfg_attr(feature = "serde", serde(from = "crate::config_files::ProviderFile"))]
 pub struct LockConfig {
-    /// The type of the store. Default: `mysql`.
-    #[cfg_attr(feature = "serde", serde(with = "crate::format::name", alias = "Provider"))]
+    /// The type of the store. Default: `mysql`; `remote` for a file that has `endpoints` and no section of a database.
+    #[cfg_attr(feature = "serde", serde(with = "crate::format::name"))]
     pub provider: BackendType,
     /// The duration of a lease, unless a request sets its own. Default: 5 minutes.
-    #[cfg_attr(feature = "serde", serde(with = "crate::format::duration", alias = "DefaultTTL"))]
+    #[cfg_attr(feature = "serde", serde(with = "crate::format::duration"))]
     pub default_ttl: Duration,
     /// The number of retries in the options that [`LockConfig::options`] returns. Default: 3.
-    #[cfg_attr(feature = "serde", serde(alias = "DefaultRetryCount"))]
     pub default_retry_count: u32,
     /// The pause between these attempts. Default: 1 s.
-    #[cfg_attr(
-        feature = "serde",
-        serde(with = "crate::format::duration", alias = "DefaultRetryDelay")
-    )]
+    #[cfg_attr(feature = "serde", serde(with = "crate::format::duration"))]
     pub default_retry_delay: Duration,
     /// The connections to the stores.
     #[cfg_attr(feature = "serde", serde(flatten))]

@@ -19,7 +19,7 @@ use crate::stores_config::StoresConfig;
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Deserialize, serde::Serialize))]
-#[cfg_attr(feature = "serde", serde(default, deny_unknown_fields))]
+#[cfg_attr(feature = "serde", serde(from = "crate::config_files::LockerFile"))]
 pub struct LockerConfig {
     /// The type of the store. Default: `remote`.
     #[cfg_attr(feature = "serde", serde(with = "crate::format::name"))]

@@ -1,0 +1,42 @@
+//! The first part of the lock keys, on which all nodes that share a directory have to agree.
+
+use std::path::Path;
+use std::{fs, io};
+
+use crate::{Digest, Error, lock_key, random_id};
+
+/// The symbolic link whose target is the random id of a directory. A link is created atomically together with its target.
+const ID: &str = "id";
+
+pub(crate) enum Kind {
+    Fixed(String),
+    /// Version 0.1 has created this directory. Its nodes use `layer`, until a node of version 0.2 adds an id.
+    WithoutId(Box<Path>),
+}
+
+impl Kind {
+    /// Gives a new directory an id. After an error, another node was faster, or all nodes use the directory without an id.
+    pub(crate) fn create_id(root: &Path) {
+        let id: String = Digest::of(&random_id()).hex().chars().take(16).collect();
+        let _ = std::os::unix::fs::symlink(id, root.join(ID));
+    }
+
+    pub(crate) fn of_directory(root: &Path) -> Result<Self, Error> {
+        let path = root.join(ID);
+        match fs::read_link(&path) {
+            Ok(id) => Ok(Self::Fixed(format!("layer.{}", id.display()))),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Self::WithoutId(root.into())),
+            Err(error) => Err(Error::io("reading", &path)(error)),
+        }
+    }
+
+    pub(crate) fn lock_key(&self, resource_id: &str) -> Result<String, Error> {
+        match self {
+            Self::Fixed(kind) => lock_key(kind, resource_id),
+            Self::WithoutId(root) => match Self::of_directory(root)? {
+                Self::Fixed(kind) => lock_key(&kind, resource_id),
+                Self::WithoutId(_) => lock_key("layer", resource_id),
+            },
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! The fields of configuration files.
+//!
+//! The connection settings are fields of the same struct as the others. With `serde(flatten)`, errors would lose their position.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use serde::Deserialize;
+
+use crate::format::{duration, name};
+use crate::lock_config::LockConfig;
+use crate::locker_config::LockerConfig;
+use crate::{BackendType, EtcdConfig, RedisConfig, SqlConfig, StoresConfig};
+
+#[derive(Deserialize)]
+#[serde(transparent)]
+struct WrittenDuration(#[serde(with = "duration")] Duration);
+
+#[derive(Deserialize)]
+#[serde(transparent)]
+struct WrittenBackend(#[serde(with = "name")] BackendType);
+
+/// Defines a struct with these fields and those of [`StoresConfig`].
+macro_rules! with_stores {
+    ($file:ident { $($fields:tt)* }) => {
+        #[derive(Default, Deserialize)]
+        #[serde(default, deny_unknown_fields, expecting = "a table of settings")]
+        pub(crate) struct $file {
+            $($fields)*
+            owner: Option<String>,
+            endpoints: Vec<String>,
+            dir: Option<PathBuf>,
+            #[serde(alias = "Redis")]
+            redis: Option<RedisConfig>,
+            #[serde(alias = "MySQL")]
+            mysql: Option<SqlConfig>,
+            postgres: Option<SqlConfig>,
+            #[serde(alias = "Etcd")]
+            etcd: Option<EtcdConfig>,
+        }
+
+        impl $file {
+            fn stores(&self) -> StoresConfig {
+                StoresConfig {
+                    owner: self.owner.clone(),
+                    endpoints: self.endpoints.clone(),
+                    dir: self.dir.clone(),
+                    redis: self.redis.clone().unwrap_or_default(),
+                    mysql: self.mysql.clone().unwrap_or_default(),
+                    postgres: self.postgres.clone().unwrap_or_default(),
+                    etcd: self.etcd.clone().unwrap_or_default(),
+                }
+            }
+        }
+    };
+}
+
+/// Reads a field that may be missing, but not null: an empty `backend:` must not select the default store.
+fn present<'de, D: serde::Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<Option<T>, D::Error> {
+    T::deserialize(deserializer).map(Some)
+}
+
+with_stores!(LockerFile {
+    #[serde(deserialize_with = "present")]
+    backend: Option<WrittenBackend>,
+    #[serde(deserialize_with = "present")]
+    prefix: Option<String>,
+    default_ttl: Option<WrittenDuration>,
+    retry_interval: Option<WrittenDuration>,
+    namespace: String,
+});
+
+impl From<LockerFile> for LockerConfig {
+    fn from(file: LockerFile) -> Self {
+        let default = Self::default();
+        Self {
+            stores: file.stores(),
+            backend: file.backend.map_or(default.backend, |it| it.0),
+            prefix: file.prefix.unwrap_or(default.prefix),
+            default_ttl: file.default_ttl.map_or(default.default_ttl, |it| it.0),
+            retry_interval: file.retry_interval.map_or(default.retry_interval, |it| it.0),
+            namespace: file.namespace,
+        }
+    }
+}
+
+with_stores!(ProviderFile {
+    #[serde(alias = "Provider", deserialize_with = "present")]
+    provider: Option<WrittenBackend>,
+    #[serde(alias = "DefaultTTL")]
+    default_ttl: Option<WrittenDuration>,
+    #[serde(alias = "DefaultRetryCount")]
+    default_retry_count: Option<u32>,
+    #[serde(alias = "DefaultRetryDelay")]
+    default_retry_delay: Option<WrittenDuration>,
+    /// Version 0.1 has this field outside of the sections of the databases.
+    table_name: Option<String>,
+});
+
+impl From<ProviderFile> for LockConfig {
+    fn from(file: ProviderFile) -> Self {
+        let (default, mut stores) = (Self::default(), file.stores());
+        for database in [&mut stores.mysql, &mut stores.postgres] {
+            if let Some(name) = &file.table_name
+                && database.table_name == default.stores.mysql.table_name
+            {
+                database.table_name.clone_from(name);
+            }
+        }
+        let has_database =
+            file.mysql.is_some() || file.postgres.is_some() || file.redis.is_some() || file.etcd.is_some();
+        Self {
+            provider: match file.provider {
+                Some(provider) => provider.0,
+                None if !has_database && !file.endpoints.is_empty() => BackendType::Remote,
+                None => default.provider,
+            },
+            default_ttl: file.default_ttl.map_or(default.default_ttl, |it| it.0),
+            default_retry_count: file.default_retry_count.unwrap_or(default.default_retry_count),
+            default_retry_delay: file.default_retry_delay.map_or(default.default_retry_delay, |it| it.0),
+            stores,
+        }
+    }
+}
