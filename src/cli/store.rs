@@ -43,6 +43,10 @@ pub async fn backup(args: BackupArgs) -> anyhow::Result<ExitCode> {
 pub async fn restore(args: RestoreArgs) -> anyhow::Result<ExitCode> {
     let file = args.file.display();
     let backup = std::fs::read(&args.file).with_context(|| format!("cannot read {file}"))?;
+    anyhow::ensure!(
+        !backup.starts_with(b"redb"),
+        "{file} is a backup of version 0.1. Convert it with `ticketlock-migrate {file} NEW-BACKUP`: see docs/updates.md"
+    );
     let restored = restored_entry(&backup, &IdSource::system());
     let (identity, entry) = restored.with_context(|| format!("{file} is not a valid backup"))?;
     let store = match &args.store {
@@ -107,7 +111,7 @@ pub async fn inspect(args: InspectArgs) -> anyhow::Result<ExitCode> {
     let mut stdout = std::io::stdout().lock();
     if args.output == Format::Json {
         let all = json!({
-            "store_id": id, "shards": shards, "entries": entries, "highest_number": highest_number,
+            "store_id": id, "shards": shards, "entries": entries, "commits": entries, "highest_number": highest_number,
             "holders": holders, "waiters": waiters, "remembered_ends": ends, "pending_outcomes": outcomes,
         });
         print_json(&all)?;

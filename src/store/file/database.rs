@@ -63,7 +63,7 @@ impl FileDriver {
         Ok(driver)
     }
 
-    fn newest_entry(&self) -> Result<EntryHeader, DriverError> {
+    pub(super) fn newest_entry(&self) -> Result<EntryHeader, DriverError> {
         let connection = self.connection.lock();
         let newest = connection
             .query_row("select data from journal order by number desc limit 1", [], |row| {

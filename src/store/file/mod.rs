@@ -1,5 +1,6 @@
 //! The file store: a journal in an SQLite database. Every confirmed change survives a crash of the process and a power loss.
 
+mod conversion;
 mod database;
 mod directory;
 
@@ -11,8 +12,11 @@ use ticketlock_core::sharding::ShardCount;
 use super::journal::{DriverError, JournalContent, JournalOptions, JournalStore, StoreIdentity, first_entry};
 use crate::clock::{Clock, unix_seconds};
 use crate::random::IdSource;
+use conversion::check_version;
 use database::{DATABASE, FileDriver};
 use directory::Directory;
+
+pub use conversion::Conversion;
 
 /// The error if a directory cannot be used. Nothing in it was changed.
 #[derive(Debug, thiserror::Error)]
@@ -41,6 +45,7 @@ pub enum OpenError {
 
 /// Opens the store in a directory, or creates it there.
 pub async fn open(dir: &Path, shards: ShardCount, clock: Clock, ids: &IdSource) -> Result<JournalStore, OpenError> {
+    check_version(dir)?;
     let driver = FileDriver::open(Directory::lock(dir)?, || {
         first_entry(StoreIdentity::new(shards, ids), &[])
     });
@@ -67,6 +72,7 @@ pub async fn open(dir: &Path, shards: ShardCount, clock: Clock, ids: &IdSource) 
 
 /// Creates a store with this first entry, in a directory without a store.
 pub fn create(dir: &Path, first_entry: &[u8]) -> Result<(), OpenError> {
+    check_version(dir)?;
     let directory = Directory::lock(dir)?;
     if dir.join(DATABASE).try_exists().map_err(|error| io_error(dir, error))? {
         let error = io::Error::new(
@@ -82,6 +88,7 @@ pub fn create(dir: &Path, first_entry: &[u8]) -> Result<(), OpenError> {
 
 /// Reads the store in a directory that no server uses.
 pub async fn inspect(dir: &Path) -> Result<JournalContent, OpenError> {
+    check_version(dir)?;
     if !dir.join(DATABASE).try_exists().map_err(|error| io_error(dir, error))? {
         let error = io::Error::new(io::ErrorKind::NotFound, "it does not contain a store");
         return Err(io_error(dir, error));

@@ -1,0 +1,88 @@
+//! Recognises a directory of version 0.1, and replaces its database by a journal. `ticketlock-migrate` reads that database.
+//!
+//! Invariant: whenever a conversion is interrupted, the server either refuses the directory or finds all of its locks.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use super::database::{DATABASE, FileDriver};
+use super::directory::{Directory, private_file};
+use super::{OpenError, io_error, open_error};
+use crate::store::journal::EntryHeader;
+
+/// The database of version 0.1. After a conversion it is empty, so that version 0.1 refuses to start instead of creating a new store.
+pub(super) const OLD_DATABASE: &str = "locks.redb";
+/// The name of that database after a conversion.
+const CONVERTED_DATABASE: &str = "locks.redb.converted";
+
+/// Refuses a directory that only contains a store of version 0.1. Writes nothing.
+pub(super) fn check_version(dir: &Path) -> Result<(), OpenError> {
+    let old = dir.join(OLD_DATABASE);
+    if !has_content(&old) {
+        return Ok(());
+    }
+    if dir.join(DATABASE).exists() {
+        tracing::warn!(
+            "{} of version 0.1 is not used, because the directory also has a newer store. Unless it was converted, its locks are \
+             not held any more. Move the file away to end this warning",
+            old.display()
+        );
+        return Ok(());
+    }
+    let problem = format!(
+        "it contains a store of version 0.1. Convert it with `ticketlock-migrate {}`: see docs/updates.md",
+        dir.display()
+    );
+    Err(io_error(dir, io::Error::other(problem)))
+}
+
+fn has_content(path: &Path) -> bool {
+    path.metadata().is_ok_and(|file| file.len() > 0)
+}
+
+/// A directory of version 0.1 that no server can use until this is dropped.
+#[non_exhaustive]
+pub struct Conversion {
+    directory: Directory,
+    old_database: PathBuf,
+}
+
+impl Conversion {
+    /// Locks the directory. It may already be converted, completely or in part.
+    pub fn begin(dir: &Path) -> Result<Self, OpenError> {
+        let converted = dir.join(DATABASE).exists().then_some(CONVERTED_DATABASE);
+        let mut files = [OLD_DATABASE].into_iter().chain(converted).map(|name| dir.join(name));
+        let missing = || io_error(dir, io::Error::other("it contains no store of version 0.1"));
+        Ok(Self {
+            old_database: files.find(|path| has_content(path)).ok_or_else(missing)?,
+            directory: Directory::lock(dir)?,
+        })
+    }
+
+    #[must_use]
+    pub fn old_database(&self) -> &Path {
+        &self.old_database
+    }
+
+    /// Creates the journal with this entry unless an earlier attempt has done so, and renames the old database.
+    pub fn finish(self, first_entry: &[u8]) -> Result<(), OpenError> {
+        let dir = self.directory.path().to_owned();
+        let failed = |error| open_error(&dir, error);
+        let (header, _) = EntryHeader::decode(first_entry).map_err(|error| failed(error.into()))?;
+        let driver = FileDriver::open(self.directory, || first_entry.to_vec()).map_err(failed)?;
+        if driver.newest_entry().map_err(failed)?.store != header.store {
+            let problem = format!(
+                "a later version has created another store in it, and the server uses that one. To get the old locks as a backup, \
+                 run `ticketlock-migrate {} NEW-BACKUP`",
+                self.old_database.display()
+            );
+            return Err(io_error(&dir, io::Error::other(problem)));
+        }
+        // The space that version 0.1 has reserved.
+        let _ = std::fs::remove_file(dir.join("ballast"));
+        std::fs::rename(&self.old_database, dir.join(CONVERTED_DATABASE))
+            .and_then(|()| private_file().open(dir.join(OLD_DATABASE)))
+            .and_then(|_| std::fs::File::open(&dir)?.sync_all())
+            .map_err(|error| io_error(&dir, error))
+    }
+}
