@@ -1,6 +1,7 @@
 # run:      starts a server (release build).
 # test:     runs all tests except the long ones, and installs what they need.
 # test-long: runs the others: load, series of faults, the simulation and the checker of interleavings.
+# compatibility: builds the releases from the history, and tests their crates, clients and servers with this version.
 # lint:     runs the formatter, linters and type checkers. It changes no source files.
 # verify:   as lint, and checks documentation, API style and dependencies.
 # fix:      formats the code, and applies automatic fixes.
@@ -16,6 +17,7 @@
 
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
+TARGET := $(abspath $(or $(CARGO_TARGET_DIR),target))
 .DEFAULT_GOAL := help
 .PHONY: help run test test-long test-programs lint verify generate fix image package bench sim soak torture abuse defects
 
@@ -36,6 +38,16 @@ test-long: test-programs
 test-programs:
 	command -v python3 >/dev/null || scripts/prepare.sh test
 	scripts/prepare.sh test & scripts/run_tests.py --build; wait $$!
+
+RELEASED = cd tests/released && TICKETLOCK_BIN=$(TARGET)/debug/ticketlock PYTHONPATH=../python $(TARGET)/venv/bin/python -B
+.PHONY: compatibility samples
+compatibility: test-programs
+	scripts/prepare.sh compatibility
+	$(RELEASED) -m unittest --verbose mixed_versions
+	@echo "make compatibility: passed"
+
+samples: test-programs
+	$(RELEASED) record.py $(VERSION)
 
 lint:
 	scripts/prepare.sh lint
@@ -60,8 +72,8 @@ soak:
 torture:
 	TICKETLOCK_CUTS=1000 cargo test --locked --test sessions cuts -- --nocapture
 	TICKETLOCK_KILLS=500 cargo test --locked --test cli_verify killed -- --nocapture
-	cd tests/python && TICKETLOCK_BIN=$(abspath $(or $(CARGO_TARGET_DIR),target))/debug/ticketlock \
-	  $(abspath $(or $(CARGO_TARGET_DIR),target))/venv/bin/python -m unittest etcd_failures
+	cd tests/python && TICKETLOCK_BIN=$(TARGET)/debug/ticketlock \
+	  $(TARGET)/venv/bin/python -m unittest etcd_failures
 
 abuse:
 	scripts/prepare.sh test

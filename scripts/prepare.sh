@@ -7,7 +7,7 @@
 # virtual environment in the same folder.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-goal=${1:?"usage: prepare.sh test|servers|lint|verify|image|bench"}
+goal=${1:?"usage: prepare.sh test|servers|lint|verify|compatibility|image|bench"}
 target=${CARGO_TARGET_DIR:-target}
 tools=$target/tools
 venv=$target/venv
@@ -124,6 +124,13 @@ python() {
   cp "$1" "$stamp"
 }
 
+# crate NAME VERSION: builds a program in a separate target folder, which is deleted because nothing else needs its content.
+crate() {
+  if [ "$("$tools/bin/$1" --version 2>/dev/null)" = "$1 $2" ]; then return; fi
+  CARGO_PROFILE_DEV_DEBUG=false cargo install "$1" --locked --debug --version "$2" --root "$tools" --target-dir "$tools/build"
+  rm -rf "$tools/build"
+}
+
 case $goal in
   test)
     need ip iproute2
@@ -153,11 +160,10 @@ case $goal in
     prometheus
     python tests/python/requirements.txt
     python scripts/requirements.txt
-    if ! "$tools/bin/cargo-deny" --version 2>/dev/null | grep -q ' 0\.20\.2$'; then
-      # Uses a separate target folder, which is deleted because nothing else needs its content.
-      cargo install cargo-deny --locked --version 0.20.2 --root "$tools" --target-dir "$tools/build"
-      rm -rf "$tools/build"
-    fi
+    crate cargo-deny 0.20.2
+    ;;
+  compatibility)
+    crate cargo-semver-checks 0.51.0
     ;;
   image)
     need buildah buildah
@@ -171,7 +177,7 @@ case $goal in
     servers
     ;;
   *)
-    echo "prepare: unknown goal '$goal': expected test, servers, lint, verify, image or bench" >&2
+    echo "prepare: unknown goal '$goal': expected test, servers, lint, verify, compatibility, image or bench" >&2
     exit 2
     ;;
 esac

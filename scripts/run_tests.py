@@ -36,7 +36,7 @@ LOAD_TESTS, WITH_LOAD_TESTS = "ten_thousand", ["api", "sessions"]
 # No result of these programs depends on time, so they get the processor when the others wait. All that run cargo are among them.
 COMPUTING = "core/* history/* fuzz/* sim/* proto/* recipes/lib client/lib tidy outside doc".split()
 # These programs mostly wait.
-WAITING = "test_alerts test_api test_client test_clock test_cluster test_partition test_pause test_terminal */examples".split()
+WAITING = "test_alerts test_client test_clock test_cluster test_partition test_pause test_terminal */examples".split()
 
 
 @dataclass
@@ -81,7 +81,7 @@ def build() -> list[Program]:
 
 
 def other_programs() -> Iterator[Program]:
-    for module in sorted(ROOT.glob("tests/python/test_*.py")):
+    for module in sorted(ROOT.glob("tests/*/test_*.py")):
         yield Program(module.stem, [str(TARGET / "venv/bin/python"), "-m", "unittest", "--verbose", module.stem], module.parent)
     yield Program("doc", [*CARGO_TEST, "--doc"])
     yield Program("fuzz/interleavings", [*CARGO_TEST, "--features", "ticketlock-fuzz/shuttle", "--test", "interleavings"])
@@ -117,6 +117,7 @@ def main() -> int:
         TICKETLOCK_BIN=str(TARGET / "debug/ticketlock"),
         PROMETHEUS_BIN=str(TARGET / "tools/prometheus/usr/bin/prometheus"),
         PROMTOOL_BIN=str(TARGET / "tools/prometheus/usr/bin/promtool"),
+        PYTHONPATH=str(ROOT / "tests/python"),
         PYTHONDONTWRITEBYTECODE="1",
     )
     lanes = {program.lane(): ThreadPoolExecutor(1) for program in programs}

@@ -1,0 +1,72 @@
+//! Converts a store or a backup of version 0.1. It is a separate program, so that the server does not depend on redb.
+
+mod old_store;
+
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, bail};
+use clap::Parser;
+use ticketlock::store::file::Conversion;
+
+use old_store::OldStore;
+
+/// Convert a store or a backup of Ticketlock 0.1. Stop the server first. If this program is interrupted, run it again.
+#[derive(Parser)]
+#[command(version)]
+struct Args {
+    /// The directory of a store, which is converted in place, or a backup.
+    source: PathBuf,
+    /// For a backup: the new file for `ticketlock restore`.
+    new_backup: Option<PathBuf>,
+}
+
+fn main() -> anyhow::Result<()> {
+    let Args { source, new_backup } = Args::parse();
+    let source = match source.to_str().and_then(|text| text.strip_prefix("file:")) {
+        Some(dir) if !source.exists() => Path::new(dir),
+        _ => &source,
+    };
+    let name = source.display();
+    let metadata = source.metadata().with_context(|| format!("cannot read {name}"))?;
+    let (store, next) = match (metadata.is_dir(), new_backup) {
+        (true, None) => (convert_directory(source)?, format!("serve --store file:{name}")),
+        (false, Some(new)) => (
+            convert_backup(source, &new)?,
+            format!("restore {} NEW-DIR", new.display()),
+        ),
+        (true, Some(_)) => bail!("{name} is a directory, which is converted in place: leave out the second argument"),
+        (false, None) => bail!("{name} is a file. To convert a backup, run: ticketlock-migrate {name} NEW-BACKUP"),
+    };
+    let (tickets, shards) = (store.tickets, store.shards);
+    Ok(writeln!(
+        std::io::stdout(),
+        "{name} is converted: {tickets} holders and waiters, {shards} shards. Continue with: ticketlock {next}"
+    )?)
+}
+
+fn convert_directory(dir: &Path) -> anyhow::Result<OldStore> {
+    let conversion = Conversion::begin(dir)?;
+    let store = OldStore::read(conversion.old_database())?;
+    store.check_progress(&dir.join("progress"))?;
+    conversion.finish(&store.entry)?;
+    Ok(store)
+}
+
+/// The new file gets its name when it is complete.
+fn convert_backup(old: &Path, new: &Path) -> anyhow::Result<OldStore> {
+    let store = OldStore::read(old)?;
+    if std::fs::read(new).is_ok_and(|content| content == store.entry) {
+        return Ok(store);
+    }
+    let write = || -> std::io::Result<()> {
+        let folder = new.parent().filter(|it| !it.as_os_str().is_empty());
+        let mut file = tempfile::NamedTempFile::new_in(folder.unwrap_or(Path::new(".")))?;
+        file.write_all(&store.entry)?;
+        file.as_file().sync_all()?;
+        file.persist_noclobber(new)?;
+        Ok(())
+    };
+    write().with_context(|| format!("cannot create {}; nothing was changed", new.display()))?;
+    Ok(store)
+}

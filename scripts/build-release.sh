@@ -1,0 +1,24 @@
+#!/usr/bin/env bash
+# Unpacks a release from the history into target/releases/VERSION, and builds its program there as `ticketlock`.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+case ${1:-} in
+  0.1) commit=0484994 ;;
+  0.2) commit=a7d3427 ;;
+  *) echo "usage: build-release.sh 0.1|0.2" >&2; exit 2 ;;
+esac
+releases=$(realpath -m "${CARGO_TARGET_DIR:-target}/releases")
+folder=$releases/$1
+if [ -x "$folder/ticketlock" ]; then exit; fi
+if ! git cat-file -e "$commit^{commit}"; then
+  echo "build-release: the commit $commit is missing. Get the whole history with: git fetch --unshallow" >&2
+  exit 1
+fi
+rm -rf "$folder"
+mkdir -p "$folder"
+git archive "$commit" | tar -x -C "$folder"
+# The profiles of this tree build several times as fast.
+sed -i '/^\[profile/,$d' "$folder/Cargo.toml"
+sed -n '/^\[profile/,$p' Cargo.toml >>"$folder/Cargo.toml"
+cargo build --locked --manifest-path "$folder/Cargo.toml" --target-dir "$releases/build" --bin ticketlock
+cp "$releases/build/debug/ticketlock" "$folder"

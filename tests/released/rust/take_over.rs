@@ -1,0 +1,77 @@
+//! Goal: servers of version 0.2 and of this version take over from each other, and keep holders, tokens and queues.
+
+#![expect(clippy::expect_used, dead_code, reason = "tests, whose modules are shared")]
+
+mod setup;
+
+use std::time::Duration;
+
+use rustix::process::{Pid, Signal, kill_process};
+use ticketlock_client::{Client, Guard, Outcome, Unlocked};
+use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
+
+use setup::databases::{Database, DatabaseKind};
+use setup::{Result, RunningServer, built, store_url, ticketlock};
+
+async fn join_queue(client: &Client) -> JoinHandle<std::result::Result<Guard, ticketlock_client::Error>> {
+    let (sender, mut queued) = mpsc::unbounded_channel();
+    let lock = client.lock("k").wait(Duration::from_secs(60));
+    let waiter = tokio::spawn(lock.on_queued(move |_| _ = sender.send(())).into_future());
+    queued.recv().await.expect("it waits");
+    waiter
+}
+
+async fn check(kind: DatabaseKind) -> Result {
+    let database = Database::start(kind, None);
+    let url = store_url(&database).expect("a URL");
+    let (old, new) = (built("releases/0.2/ticketlock"), ticketlock());
+    let (mut active, mut highest) = (RunningServer::start(&old, &url), 0);
+    for (next, signal) in [
+        (&new, Signal::TERM),
+        (&old, Signal::TERM),
+        (&new, Signal::KILL),
+        (&old, Signal::KILL),
+    ] {
+        assert!(Client::connect(&active.endpoint).await?.list("").await?.is_empty());
+        let standby = RunningServer::start(next, &url);
+        let client = Client::builder()
+            .endpoints([&active.endpoint, &standby.endpoint])
+            .connect()
+            .await?;
+        let mut holder = client.lock("k").await?;
+        let waiters = [join_queue(&client).await, join_queue(&client).await];
+        kill_process(Pid::from_child(&active.process), signal)?;
+        active.process.wait()?;
+        active = standby;
+        let observer = Client::builder()
+            .endpoint(&active.endpoint)
+            .connect_timeout(Duration::from_secs(30));
+        let lock = observer.connect().await?.get("k").await?;
+        let token = lock.holders.first().map(|it| it.fencing_token);
+        assert_eq!(
+            (token, lock.waiters_total),
+            (Some(holder.fencing_token()), 2),
+            "{next:?} after {signal:?}"
+        );
+        assert!(holder.fencing_token() > highest);
+        for waiter in waiters {
+            highest = holder.fencing_token();
+            assert_eq!(holder.unlock(Outcome::success()).await?, Unlocked::Unlocked);
+            holder = waiter.await??;
+            assert!(holder.fencing_token() > highest);
+        }
+        holder.unlock(Outcome::success()).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn with_postgres() -> Result {
+    check(DatabaseKind::Postgres).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn with_etcd() -> Result {
+    check(DatabaseKind::Etcd).await
+}

@@ -1,0 +1,60 @@
+"""The programs of this tree and of the releases, and their servers."""
+
+import os
+import re
+import shutil
+import subprocess
+from pathlib import Path
+
+import grpc
+from processes import BOUND_SECONDS, Child, binary
+from stubs import service_pb2_grpc
+
+HERE = Path(__file__).resolve().parent
+ROOT = HERE.parents[1]
+TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
+PRESENT = Path(binary("TICKETLOCK_BIN"))
+
+
+def run(*command: object, **options: object) -> subprocess.CompletedProcess[str]:
+    options = {"stdin": subprocess.DEVNULL, "timeout": 2 * BOUND_SECONDS} | options
+    return subprocess.run(list(map(str, command)), capture_output=True, text=True, **options)
+
+
+def output_of(*command: object, **options: object) -> str:
+    done = run(*command, **options)
+    assert done.returncode == 0, f"{command}: {done.stdout}{done.stderr}"
+    return done.stdout
+
+
+def release(version: str) -> Path:
+    """Builds a release from the history, and returns its program, which is at the top of its source tree."""
+    subprocess.run([ROOT / "scripts/build-release.sh", version], check=True)
+    return TARGET / "releases" / version / "ticketlock"
+
+
+def cargo_test_in_release(version: str, name: str, **variables: object) -> None:
+    """Builds a test program of this package with the crates of a release, and runs it."""
+    tree, target = release(version).parent, TARGET / "releases/build"
+    shutil.copytree(HERE, tree / "crates/released", dirs_exist_ok=True)
+    if not (target / "tools").exists():
+        (target / "tools").symlink_to(TARGET / "tools")
+    command = ["cargo", "test", "--target-dir", target, "-p", "ticketlock-released", "--test", name]
+    subprocess.run(command, cwd=tree, env=os.environ | variables, check=True)
+
+
+class Server(Child):
+    """A server of any version on free ports."""
+
+    def __init__(self, program: Path, store: str, *options: str) -> None:
+        super().__init__(program, "serve", "--listen=127.0.0.1:0", "--http=127.0.0.1:0", "--store", store, *options)
+        try:
+            line = self.expect(r"listening grpc=").string
+        except AssertionError:
+            self.stop()
+            raise
+        address, monitoring = re.findall(r"127\.0\.0\.1:\d+", line)
+        self.url, self.monitoring = f"http://{address}", f"http://{monitoring}"
+        self.environment = {"PATH": os.environ["PATH"], "TICKETLOCK_ENDPOINT": self.url}
+        self.channel = grpc.insecure_channel(address)
+        self.locks = service_pb2_grpc.LockServiceStub(self.channel)
