@@ -139,6 +139,7 @@ case $goal in
     need faketime faketime
     need curl curl
     need jq jq
+    need openssl openssl
     need pgrep procps
     need chromium chromium
     servers

@@ -6,6 +6,24 @@ pub fn printable(text: &str) -> String {
     replace_unless(text, is_printable)
 }
 
+/// Returns a key as it is, or in quotes and with escapes if it could be taken for another one.
+#[must_use]
+pub fn shown_key(key: &str) -> String {
+    let is_greek_or_cyrillic = |it| ('\u{370}'..='\u{52f}').contains(&it);
+    let is_mixed = |word: &str| word.contains(is_greek_or_cyrillic) && word.contains(|it: char| it.is_ascii());
+    let is_hidden = |it| !is_printable(it) || matches!(it, '\u{200c}'..='\u{2015}' | '\u{fe00}'..='\u{fe0f}');
+    let is_ambiguous = key.split(' ').any(str::is_empty)
+        || key.starts_with('"')
+        || key.contains(is_hidden)
+        || !unicode_normalization::is_nfkc(key)
+        || key.split(|it: char| !it.is_alphabetic()).any(is_mixed);
+    if is_ambiguous {
+        format!("\"{}\"", key.escape_default())
+    } else {
+        key.to_owned()
+    }
+}
+
 /// Escapes the same characters in a line of JSON. Its strings keep their content.
 #[must_use]
 pub fn printable_json(json: &str) -> String {

@@ -26,7 +26,10 @@ impl WatchedFiles {
     }
 
     fn read(&self) -> Vec<Option<Vec<u8>>> {
-        self.paths.iter().map(|path| std::fs::read(path).ok()).collect()
+        self.paths
+            .iter()
+            .map(|path| ticketlock_input::read(path).ok())
+            .collect()
     }
 
     /// Waits until a file has changed.

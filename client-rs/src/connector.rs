@@ -83,6 +83,11 @@ pub(crate) fn servers(
     transport: &TransportOptions,
     dial: Option<&Dial>,
 ) -> Result<Vec<KnownServer>, Error> {
+    let urls: Vec<&str> = urls
+        .iter()
+        .map(|url| url.trim())
+        .filter(|url| !url.is_empty())
+        .collect();
     if urls.is_empty() {
         return Err(Error::Argument(
             "no endpoint is configured, expected at least one http://HOST:PORT".to_owned(),
@@ -95,6 +100,7 @@ const EXPECTED_URL: &str = "expected http://HOST:PORT or https://HOST:PORT";
 
 /// Checks the URL of an endpoint, and applies the settings.
 pub(crate) fn server(url: &str, transport: &TransportOptions, dial: Option<&Dial>) -> Result<KnownServer, Error> {
+    let shown = ticketlock_input::without_secrets(url);
     // The connector encrypts the connection, so the endpoint itself never uses TLS.
     let with_scheme = match url.strip_prefix(HTTPS) {
         Some(address) => format!("http://{address}"),
@@ -102,15 +108,15 @@ pub(crate) fn server(url: &str, transport: &TransportOptions, dial: Option<&Dial
         None => format!("http://{url}"),
     };
     let endpoint = Endpoint::from_shared(with_scheme)
-        .map_err(|error| Error::Argument(format!("endpoint {url:?}: {error}; {EXPECTED_URL}")))?;
+        .map_err(|error| Error::Argument(format!("endpoint {shown:?}: {error}; {EXPECTED_URL}")))?;
     let uri = endpoint.uri();
     if uri.scheme_str() != Some("http") || uri.host().is_none() || uri.port().is_none() {
-        return Err(Error::Argument(format!("endpoint {url:?}: {EXPECTED_URL}")));
+        return Err(Error::Argument(format!("endpoint {shown:?}: {EXPECTED_URL}")));
     }
     let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
     let is_local = host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
     if transport.token.is_some() && !url.starts_with(HTTPS) && !is_local {
-        let text = format!("endpoint {url:?}: the token would be sent without encryption; use https");
+        let text = format!("endpoint {shown:?}: the token would be sent without encryption; use https");
         return Err(Error::Argument(text));
     }
     let endpoint = endpoint
@@ -121,7 +127,11 @@ pub(crate) fn server(url: &str, transport: &TransportOptions, dial: Option<&Dial
         .initial_connection_window_size(WINDOW_BYTES)
         .initial_stream_window_size(1024 * 1024);
     Ok(KnownServer {
-        url: url.to_owned(),
+        url: if url.contains(['@', '?']) {
+            shown
+        } else {
+            url.to_owned()
+        },
         endpoint,
         connector: transport.connector(url, dial),
     })

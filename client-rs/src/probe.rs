@@ -29,6 +29,8 @@ pub(crate) async fn probe(
         format!(
             "not a Ticketlock server: {error}. If the server uses TLS, try https. The default port for clients is 8476"
         )
+    } else if let Some(problem) = transport.tls.find_expired() {
+        format!("{error}. {problem}")
     } else if transport.tls.has_certificate() {
         error.to_string()
     } else {

@@ -1,12 +1,12 @@
 //! TLS for endpoints that start with `https`.
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::pki_types::ServerName;
 use rustls::{CertificateError, ClientConfig, RootCertStore};
+use ticketlock_input::{pem, shown_path};
 use tokio_rustls::TlsConnector;
 
 use crate::Error;
@@ -24,10 +24,23 @@ use crate::platform::Io;
 ///     .await?;
 /// # Ok(()) }
 /// ```
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Default)]
 pub struct ClientTls {
     ca_file: Option<PathBuf>,
     identity: Option<(PathBuf, PathBuf)>,
+}
+
+impl std::fmt::Debug for ClientTls {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let identity = self
+            .identity
+            .as_ref()
+            .map(|(chain, key)| (shown_path(chain), shown_path(key)));
+        f.debug_struct("ClientTls")
+            .field("ca_file", &self.ca_file.as_deref().map(shown_path))
+            .field("identity", &identity)
+            .finish()
+    }
 }
 
 impl ClientTls {
@@ -53,6 +66,12 @@ impl ClientTls {
 
     pub(crate) fn has_certificate(&self) -> bool {
         self.identity.is_some()
+    }
+
+    /// A server that refuses an expired certificate often closes the connection without a reason.
+    pub(crate) fn find_expired(&self) -> Option<String> {
+        let (path, _) = self.identity.as_ref()?;
+        pem::find_expired(path, &pem::certificates(path).ok()?)
     }
 
     /// Reads the files, to report problems before the first connection.
@@ -90,34 +109,21 @@ impl ClientTls {
     fn config(&self) -> io::Result<ClientConfig> {
         let mut roots = RootCertStore::empty();
         match &self.ca_file {
-            Some(path) => roots.add_parsable_certificates(read_certificates(path)?),
+            Some(path) => roots.add_parsable_certificates(pem::certificates(path)?),
             None => roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs),
         };
         // Explicit, because the process may have no default, or another one.
         let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+        let config = ClientConfig::builder_with_provider(Arc::clone(&provider)).with_safe_default_protocol_versions();
         let config = config.map_err(io::Error::other)?.with_root_certificates(roots);
         let mut config = match &self.identity {
             None => config.with_no_client_auth(),
             Some((certificate, key)) => {
-                let private_key = PrivateKeyDer::from_pem_file(key).map_err(|error| file_error(key, &error))?;
-                let config = config.with_client_auth_cert(read_certificates(certificate)?, private_key);
-                config.map_err(|error| io::Error::other(format!("{}: {error}", certificate.display())))?
+                let (chain, key) = pem::identity(certificate, key, &provider)?;
+                config.with_client_auth_cert(chain, key).map_err(io::Error::other)?
             }
         };
         config.alpn_protocols = vec![b"h2".to_vec()];
         Ok(config)
     }
-}
-
-fn read_certificates(path: &Path) -> io::Result<Vec<CertificateDer<'static>>> {
-    let certificates = CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-    match certificates.map_err(|error| file_error(path, &error))? {
-        none if none.is_empty() => Err(io::Error::other(format!("{}: contains no certificate", path.display()))),
-        certificates => Ok(certificates),
-    }
-}
-
-fn file_error(path: &Path, error: &rustls::pki_types::pem::Error) -> io::Error {
-    io::Error::other(format!("{}: {error}", path.display()))
 }

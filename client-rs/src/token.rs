@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::TryFutureExt as _;
 use futures_util::future::MapOk;
+use ticketlock_input::{read_text, shown_path};
 use ticketlock_proto::codec::Codec;
 use tonic::body::Body;
 use tonic::client::Grpc;
@@ -48,10 +49,10 @@ impl ClientToken {
     }
 
     pub(crate) fn from_file(path: PathBuf) -> Result<Arc<Self>, Error> {
-        let token = std::fs::read_to_string(&path);
-        let token = token.map_err(|error| Error::Argument(format!("token file {}: {error}", path.display())))?;
-        let header =
-            header(&token).map_err(|error| Error::Argument(format!("token file {}: {error}", path.display())))?;
+        let token = read_text(&path).map_err(|error| Error::Argument(error.to_string()));
+        let header = token
+            .and_then(|token| header(&token))
+            .map_err(|error| Error::Argument(format!("token file {}: {error}", shown_path(&path))))?;
         Ok(Arc::new(Self {
             file: Some(path),
             header: Mutex::new((header, BootClock.now())),
@@ -65,7 +66,9 @@ impl ClientToken {
             && BootClock.now() - current.1 > FILE_READ_INTERVAL
         {
             current.1 = BootClock.now();
-            if let Some(changed) = std::fs::read_to_string(path).ok().and_then(|token| header(&token).ok()) {
+            // A file is empty for a moment while it is overwritten.
+            let token = read_text(path).ok().filter(|token| !token.trim().is_empty());
+            if let Some(changed) = token.and_then(|token| header(&token).ok()) {
                 current.0 = changed;
             }
         }
@@ -74,8 +77,9 @@ impl ClientToken {
 }
 
 fn header(token: &str) -> Result<HeaderValue, Error> {
-    let value = HeaderValue::from_str(&format!("Bearer {}", token.trim()));
-    let mut value = value.map_err(|_| Error::Argument("the token contains invalid characters".to_owned()))?;
+    let value = HeaderValue::from_str(&format!("Bearer {}", token.trim_start_matches('\u{feff}').trim()));
+    let mut value = value
+        .map_err(|_| Error::Argument("the token contains invalid characters: it must be a single line".to_owned()))?;
     value.set_sensitive(true);
     Ok(value)
 }

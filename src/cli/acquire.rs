@@ -11,6 +11,7 @@ use super::args::{LockArgs, OnLost};
 use super::cleanup::OpenRequest;
 use super::connections::ConnectionTracker;
 use super::output::{printable, short_duration};
+use super::shown_command::without_values;
 use super::supervised_command::SupervisedCommand;
 use super::waiting::WaitReporter;
 use super::{client_builder, host_name, print_message};
@@ -164,8 +165,14 @@ fn metadata(args: &LockArgs) -> Vec<(String, String)> {
         known.push(("pid", std::process::id().to_string()));
     }
     if !args.detach && !args.hide_command {
-        let command = command_line(args).join(&OsString::from(" "));
-        let command = printable(&command.to_string_lossy());
+        let words = command_line(args);
+        let words: Vec<_> = words.iter().map(|word| word.to_string_lossy()).collect();
+        let words: Vec<&str> = words.iter().map(AsRef::as_ref).collect();
+        let command = printable(&if args.show_command {
+            words.join(" ")
+        } else {
+            without_values(&words)
+        });
         let ends = command.char_indices().map(|(at, it)| at + it.len_utf8());
         let end = ends.take_while(|end| *end <= SHOWN_BYTES_MAX).last().unwrap_or(0);
         known.push(("command", command.get(..end).unwrap_or_default().to_owned()));

@@ -21,6 +21,7 @@ mod query;
 mod serve;
 mod server_args;
 mod settings;
+mod shown_command;
 mod signals;
 mod store;
 mod supervised_command;
@@ -62,9 +63,15 @@ pub fn main() -> ExitCode {
             return error.print().map_or(ExitCode::FAILURE, |()| ExitCode::from(code));
         }
     };
-    if !matches!(args.command, Command::Serve(_)) && !settings.problems.is_empty() {
-        print_message(&list_problems(&settings.problems));
-        return ExitCode::from(exit::USAGE);
+    if !matches!(args.command, Command::Serve(_)) {
+        settings
+            .warnings
+            .iter()
+            .for_each(|warning| print_message(&format!("warning: {warning}")));
+        if !settings.problems.is_empty() {
+            print_message(&list_problems(&settings.problems));
+            return ExitCode::from(exit::USAGE);
+        }
     }
     let result = match args.command {
         Command::Serve(serve) => block_on(serve::run(*serve, settings)),

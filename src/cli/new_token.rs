@@ -1,7 +1,7 @@
 //! The subcommand `ticketlock new-token`, which creates a token for a client.
 
 use std::fs::OpenOptions;
-use std::io::{Read as _, Write as _};
+use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -45,10 +45,10 @@ pub fn run(args: &NewTokenArgs) -> anyhow::Result<ExitCode> {
     let name = args.access.display();
     let failed = || format!("cannot change {name}");
     let mut file = OpenOptions::new();
-    let file = file.create(true).read(true).append(true).mode(0o600).open(&args.access);
+    let file = file.create(true).append(true).mode(0o600).open(&args.access);
     let mut file = file.with_context(failed)?;
-    let mut earlier = String::new();
-    file.read_to_string(&mut earlier).with_context(failed)?;
+    let earlier = String::from_utf8(ticketlock_input::read(&args.access).with_context(failed)?);
+    let earlier = earlier.ok().context("save it as UTF-8").with_context(failed)?;
     let separator = if earlier.is_empty() || earlier.ends_with('\n') {
         ""
     } else {

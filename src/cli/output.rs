@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use serde_json::{Value, json};
-pub use ticketlock::text::{printable, printable_json};
+pub use ticketlock::text::{printable, printable_json, shown_key};
 use ticketlock_client::{Holder, LockInfo, Mode, Outcome, Waiter};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

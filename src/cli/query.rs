@@ -1,14 +1,16 @@
 //! The subcommands `ls`, `show` and `health`, which only read.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::io::Write as _;
 use std::process::ExitCode;
 
 use serde_json::json;
 use ticketlock_client::{Error, Holder, LockInfo};
+use unicode_normalization::UnicodeNormalization as _;
 
 use super::args::{HealthArgs, LsArgs, ShowArgs, Sort};
-use super::output::{Format, info_json, mode_text, pairs, print_json, printable, short_duration, table};
+use super::output::{Format, info_json, mode_text, pairs, print_json, printable, short_duration, shown_key, table};
 use super::{connect, connect_without_owner, exit};
 
 pub async fn ls(args: LsArgs) -> anyhow::Result<ExitCode> {
@@ -58,12 +60,12 @@ fn ls_rows(info: &LockInfo) -> Vec<Vec<String>> {
             Some(left) => ("blocked".to_owned(), short_duration(left)),
             None => (dash(), dash()),
         };
-        let key = printable(&info.key);
+        let key = shown_key(&info.key);
         return vec![vec![key, mode, dash(), dash(), dash(), left, waiting, dash()]];
     }
     let row = |it: &Holder| {
         vec![
-            printable(&info.key),
+            shown_key(&info.key),
             mode_text(it.mode),
             printable(&it.owner),
             it.fencing_token.to_string(),
@@ -79,14 +81,17 @@ fn ls_rows(info: &LockInfo) -> Vec<Vec<String>> {
 }
 
 pub async fn show(args: ShowArgs) -> anyhow::Result<ExitCode> {
-    let info = connect(&args.connection).await?.get(&args.key).await?;
-    let mut stdout = std::io::stdout().lock();
+    let client = connect(&args.connection).await?;
+    let info = client.get(&args.key).await?;
+    let mut stdout = std::io::stdout();
     if args.output == Format::Json {
         print_json(&info_json(&info))?;
         return Ok(ExitCode::SUCCESS);
     }
     if info.holders.is_empty() && info.waiters_total == 0 && info.lock_delay_left.is_none() {
-        writeln!(stdout, "{}: free", printable(&args.key))?;
+        writeln!(stdout, "{}: free", shown_key(&args.key))?;
+    } else if shown_key(&args.key) != args.key {
+        writeln!(stdout, "key: {}", shown_key(&args.key))?;
     }
     if let Some(outcome) = &info.pending_outcome {
         let status = outcome.status.as_str().to_lowercase();
@@ -114,6 +119,16 @@ pub async fn show(args: ShowArgs) -> anyhow::Result<ExitCode> {
         let hidden = total.saturating_sub(u64::try_from(shown)?);
         if hidden > 0 {
             writeln!(stdout, "and {hidden} more {verb}")?;
+        }
+    }
+    let key = args.key.trim();
+    for other in BTreeSet::from([format!("{key} "), key.nfkc().collect(), key.nfd().collect()]) {
+        if other != args.key && client.holders(&other).await.is_ok_and(|holders| !holders.is_empty()) {
+            writeln!(
+                stdout,
+                "{} is held. It looks the same, but is another lock",
+                shown_key(&other)
+            )?;
         }
     }
     Ok(ExitCode::SUCCESS)

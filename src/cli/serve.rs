@@ -42,15 +42,20 @@ pub async fn run(args: ServeArgs, settings: Settings) -> anyhow::Result<ExitCode
     if args.print_config {
         output::print_line(settings.to_toml().trim_end())?;
     }
-    let (config, listen) = check(&args, settings.problems.clone()).await?;
-    if args.print_config || args.check_config {
-        return Ok(ExitCode::SUCCESS);
-    }
-    let log = logging::init(args.log.clone(), args.log_format)?;
-    let config = ServerConfig {
-        limits: limits(&args),
-        ..config
+    let start_log = || {
+        let log = logging::init(args.log.clone(), args.log_format);
+        settings.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+        log
     };
+    if args.print_config || args.check_config {
+        let _log = start_log()?;
+        return check(&args, settings.problems.clone()).await.map(|_| ExitCode::SUCCESS);
+    }
+    // Order: the server reads its files again, and logs their warnings then.
+    let checked = check(&args, settings.problems.clone()).await;
+    let log = start_log()?;
+    let (mut config, listen) = checked?;
+    config.limits = limits(&args);
     let mut signals = ServerSignals::listen(EXIT_TIMEOUT)?;
     let grpc = bind("--listen", &listen).await?;
     let http = match &args.http {
@@ -62,6 +67,7 @@ pub async fn run(args: ServeArgs, settings: Settings) -> anyhow::Result<ExitCode
         .advertise
         .clone()
         .unwrap_or_else(|| default_address(&grpc, config.tls.is_some()));
+    let is_new = matches!(&args.store, StoreUrl::File(dir) if !file::exists(dir));
     let opened = open_store(&args.store, address, &ids, config.shards).await;
     let (store, store_failure) = opened.map_err(|error| match error.downcast_ref() {
         // A database that does not respond may be started later.
@@ -70,6 +76,7 @@ pub async fn run(args: ServeArgs, settings: Settings) -> anyhow::Result<ExitCode
     })?;
     let addresses = ready_line(&grpc, http.as_ref())?;
     let server = Server::start(store, config, ids).await?;
+    log_store(&args.store, is_new, &server);
     print_ready(&addresses);
     let (reloader, log_filter) = (server.reloader(), log.filter_handle());
     let has_terminal = std::io::stderr().is_terminal();
@@ -100,10 +107,23 @@ pub async fn run(args: ServeArgs, settings: Settings) -> anyhow::Result<ExitCode
     Ok(ExitCode::SUCCESS)
 }
 
+/// Tells the operator which directory is used, and what it contains.
+fn log_store(store: &StoreUrl, is_new: bool, server: &Server) {
+    let StoreUrl::File(dir) = store else { return };
+    let path = dir.canonicalize().unwrap_or_else(|_| dir.clone());
+    if is_new {
+        tracing::info!(path = path.to_str(), "new store");
+    } else {
+        let locks: u64 = server.service().totals().iter().map(|it| it.holders).sum();
+        tracing::info!(path = path.to_str(), locks, "existing store");
+    }
+}
+
 /// Reads the settings again. Applies all that can change while the server runs, or none if one is invalid.
 async fn reload(earlier: &Settings, reloader: &Reloader, log_filter: &FilterHandle) {
     let reloaded = async {
         let (args, settings) = Settings::read(std::env::args_os().collect())?;
+        settings.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
         let changed = settings.differences(earlier);
         let Command::Serve(args) = args.command else {
             return Ok(changed);
@@ -169,6 +189,9 @@ async fn check(args: &ServeArgs, mut problems: Vec<String>) -> anyhow::Result<(S
     }
     let access = args.access.as_deref().map(Access::load);
     problems.extend(access.and_then(Result::err).map(|error| format!("access file {error}")));
+    if let StoreUrl::File(dir) = &args.store {
+        problems.extend(file::check(dir).err().map(|error| error.to_string()));
+    }
     let audit_log = args.audit_log.as_deref();
     if let Some((path, Err(error))) = audit_log.map(|path| (path.display(), AuditLog::open(Some(path)))) {
         problems.push(format!("--audit-log {path}: {error}"));

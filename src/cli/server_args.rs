@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use clap::builder::{StringValueParser, TypedValueParser as _};
 use ticketlock_client::{ClientBuilder, ClientTls, Error};
 
 /// The default address of `ticketlock serve`.
@@ -43,9 +44,11 @@ impl CredentialArgs {
     /// Adds the settings to those of a client.
     pub fn apply(&self, builder: ClientBuilder) -> Result<ClientBuilder, Error> {
         let builder = self.apply_tls(builder);
-        match (&self.token_file, std::env::var(TOKEN_VARIABLE)) {
+        match (&self.token_file, std::env::var_os(TOKEN_VARIABLE)) {
             (Some(path), _) => builder.token_file(path),
-            (None, Ok(token)) if !token.is_empty() => builder.token(&token),
+            (None, Some(token)) if !token.is_empty() => builder
+                .token(&token.to_string_lossy())
+                .map_err(|error| Error::Argument(format!("{TOKEN_VARIABLE}: {error}"))),
             (None, _) => Ok(builder),
         }
     }
@@ -68,5 +71,6 @@ pub struct ConnectionArgs {
     pub server: ServerArgs,
     /// Name of this client, shown to other users and in the server's log. Default: USER@HOST.
     #[arg(long, env = "TICKETLOCK_OWNER")]
+    #[arg(value_parser = StringValueParser::new().map(|it| it.trim_end_matches(['\r', '\n']).to_owned()))]
     pub owner: Option<String>,
 }

@@ -4,14 +4,22 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use ticketlock::store::file;
+use ticketlock_input::{MONTHS, has_months, without_secrets};
+
 pub type OnDisconnect = ticketlock_client::OnDisconnect;
 
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
+    let text = text.trim();
     // A number without a unit means seconds.
     if let Some(seconds) = text.parse().ok().and_then(|it| Duration::try_from_secs_f64(it).ok()) {
         return Ok(seconds);
     }
-    humantime::parse_duration(text).map_err(|_| "not a valid duration; examples: 500ms, 30s, 10m".to_owned())
+    if has_months(text) {
+        return humantime::parse_duration(text).map_err(|_| format!("not a valid duration: {MONTHS}"));
+    }
+    humantime::parse_duration(&text.to_lowercase())
+        .map_err(|_| "not a valid duration; examples: 500ms, 30s, 10m".to_owned())
 }
 
 pub fn parse_positive(text: &str) -> Result<Duration, String> {
@@ -61,18 +69,27 @@ pub enum StoreUrl {
 
 /// Parses the store of `inspect` and `restore`, which also accept the name of a directory.
 pub fn parse_store_or_directory(text: &str) -> Result<StoreUrl, String> {
-    if text.contains("://") || text.starts_with("file:") || text == "memory:" {
+    if text.contains("://") || text.starts_with("file:") || text.trim() == "memory:" {
+        parse_store(text)
+    } else if text.contains([':', '=']) && without_secrets(text) != text && !file::exists(text.as_ref()) {
+        // A mistyped URL with a password must not become the name of a directory.
         parse_store(text)
     } else {
-        Ok(StoreUrl::File(PathBuf::from(text)))
+        Ok(StoreUrl::File(file::resolve(text.as_ref())?))
     }
 }
 
 pub fn parse_store(url: &str) -> Result<StoreUrl, String> {
+    // Spaces at the end can be a part of the name of an existing store.
+    let url = if url.starts_with("file:") || url.contains("prefix=") {
+        url
+    } else {
+        url.trim()
+    };
     match url.split_once(':').unwrap_or((url, "")) {
         ("memory", "") => Ok(StoreUrl::Memory),
         ("file", "") => Err("the directory is missing: expected file:DIR".to_owned()),
-        ("file", dir) => Ok(StoreUrl::File(PathBuf::from(dir))),
+        ("file", dir) => Ok(StoreUrl::File(file::resolve(dir.as_ref())?)),
         ("postgres" | "postgresql", address) if address.starts_with("//") => Ok(StoreUrl::Postgres(url.to_owned())),
         ("postgres" | "postgresql", _) => Err("expected postgres://USER@HOST/DATABASE".to_owned()),
         ("etcd", address) if address.starts_with("//") => Ok(StoreUrl::Etcd(url.to_owned())),

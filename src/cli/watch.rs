@@ -11,7 +11,7 @@ use tokio::time::sleep;
 
 use super::args::WatchArgs;
 use super::output::{
-    Format, info_json, mode_json, mode_text, outcome_json, pair, pairs, print_json, print_line, printable,
+    Format, info_json, mode_json, mode_text, outcome_json, pair, pairs, print_json, print_line, printable, shown_key,
 };
 use super::waiting::RETRY_PAUSE;
 use super::{connect, print_message};
@@ -73,7 +73,7 @@ fn text_line(event: &WatchEvent) -> Option<String> {
 
 fn snapshot_line(info: &LockInfo) -> String {
     let owners: Vec<String> = info.holders.iter().map(|it| printable(&it.owner)).collect();
-    let key = printable(&info.key);
+    let key = shown_key(&info.key);
     format!(
         "{:<12} {key} holders={} waiting={}",
         "present",
@@ -98,7 +98,7 @@ fn change_line(event: &LockEvent) -> String {
     let line = format!(
         "{:<12} {} {}",
         event.kind.as_str(),
-        printable(&event.key),
+        shown_key(&event.key),
         fields.join(" ")
     );
     line.trim_end().to_owned()

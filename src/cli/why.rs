@@ -8,7 +8,7 @@ use ticketlock_client::WaitStep;
 
 use super::args::WhyArgs;
 use super::connect_without_owner;
-use super::output::{Format, info_json, print_json, printable, short_duration};
+use super::output::{Format, info_json, print_json, printable, short_duration, shown_key};
 use super::waiting::describe_holders;
 
 /// Prints the holders of a key, and the keys for which they wait themselves.
@@ -28,7 +28,7 @@ pub async fn run(args: WhyArgs) -> anyhow::Result<ExitCode> {
         writeln!(stdout, "{:indent$}{}", "", describe(step), indent = 2 * step.depth)?;
     }
     if !explanation.cycle.is_empty() {
-        let keys: Vec<_> = explanation.cycle.iter().map(|key| printable(key)).collect();
+        let keys: Vec<_> = explanation.cycle.iter().map(|key| shown_key(key)).collect();
         writeln!(
             stdout,
             "deadlock: the holders of {} wait for each other, so none of them can continue. Stop one of them",
@@ -64,6 +64,6 @@ fn describe(step: &WaitStep) -> String {
     format!(
         "{}{}: {state}{waiting}",
         waits.unwrap_or_default(),
-        printable(&lock.key)
+        shown_key(&lock.key)
     )
 }

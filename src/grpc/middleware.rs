@@ -179,7 +179,8 @@ fn identify(access: Option<&Arc<Access>>, request: &http::Request<Body>, rpc: Rp
         return Ok(Caller::default());
     };
     let authorization = request.headers().get(header::AUTHORIZATION);
-    let caller = access.authenticate(authorization.map(|value| value.to_str().unwrap_or_default()))?;
+    let caller =
+        access.authenticate(authorization.map(|value| str::from_utf8(value.as_bytes()).unwrap_or_default()))?;
     let path = request.uri().path();
     if rpc == Rpc::Other && path != "/grpc.health.v1.Health/Check" && !is_http_api(path) {
         let text = "this call is not allowed if the server has an access file";

@@ -268,7 +268,12 @@ fn request_id(value: &[u8]) -> Result<Option<RequestId>, Failure> {
     if value.is_empty() {
         return Ok(None);
     }
-    let problem = || format!("{} bytes, must have 0 or 16 bytes", value.len());
+    let problem = || {
+        format!(
+            "{} bytes, must have 0 or 16 bytes (in JSON: a UUID, or Base64)",
+            value.len()
+        )
+    };
     let bytes = <[u8; 16]>::try_from(value)
         .map_err(|_| Failure::field(ErrorReason::InvalidRequestId, "request_id", problem()).with("limit", 16))?;
     Ok(Some(RequestId(bytes)))

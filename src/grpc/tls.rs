@@ -10,10 +10,10 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use rustls::pki_types::pem::{Error, PemObject as _};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::pem::Error;
 use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig};
+use ticketlock_input::{pem, shown_path};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
@@ -31,7 +31,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The reason why the files cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
-    #[error("{0}: {1}")]
+    #[error("{}", describe(.0, .1))]
     File(String, Error),
     /// For example, the key does not belong to the certificate.
     #[error("the certificate cannot be used: {0}")]
@@ -106,16 +106,22 @@ impl Tls {
     reason = "the alternative, aws-lc, cannot be built without additional programs"
 )]
 fn server_config(files: &TlsFiles) -> Result<Arc<ServerConfig>, TlsError> {
-    let certificates = read_certificates(&files.certificate)?;
-    let key = PrivateKeyDer::from_pem_file(&files.key).map_err(|error| file_error(&files.key, error))?;
     // Explicit, because the process of an embedding program may have no default, or another one.
     let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let identity = pem::identity(&files.certificate, &files.key, &provider);
+    let (certificates, key) = identity.map_err(|error| file_error(&files.certificate, error))?;
+    if let Some(problem) = pem::find_expired(&files.certificate, &certificates) {
+        tracing::warn!("clients may refuse this server: {problem}");
+    }
     let config = ServerConfig::builder_with_provider(Arc::clone(&provider)).with_safe_default_protocol_versions()?;
     let config = match &files.client_ca {
         None => config.with_no_client_auth(),
         Some(path) => {
             let mut roots = RootCertStore::empty();
-            roots.add_parsable_certificates(read_certificates(path)?);
+            let authorities = pem::certificates(path).map_err(|error| file_error(path, error))?;
+            if let (_, damaged @ 1..) = roots.add_parsable_certificates(authorities) {
+                tracing::warn!(damaged, "{}: damaged certificates are ignored", path.display());
+            }
             let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build()?;
             config.with_client_cert_verifier(verifier)
         }
@@ -125,20 +131,16 @@ fn server_config(files: &TlsFiles) -> Result<Arc<ServerConfig>, TlsError> {
     Ok(Arc::new(config))
 }
 
-fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let certificates = CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-    let certificates = certificates.and_then(|found| {
-        if found.is_empty() {
-            Err(Error::NoItemsFound)
-        } else {
-            Ok(found)
-        }
-    });
-    certificates.map_err(|error| file_error(path, error))
+fn file_error(path: &Path, error: io::Error) -> TlsError {
+    TlsError::File(shown_path(path), Error::Io(error))
 }
 
-fn file_error(path: &Path, error: Error) -> TlsError {
-    TlsError::File(path.display().to_string(), error)
+/// Our own errors name their file. Those of the library quote its content.
+fn describe(path: &str, error: &Error) -> String {
+    match error {
+        Error::Io(error) => error.to_string(),
+        _ => format!("{path}: not valid PEM"),
+    }
 }
 
 /// The I/O of a client, with or without encryption.

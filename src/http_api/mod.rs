@@ -4,6 +4,7 @@
 //! field works without changes here. The JSON format is that of Protocol Buffers, with the names of the `.proto` files.
 
 mod codec;
+mod json;
 mod openapi;
 mod problem;
 
@@ -18,9 +19,7 @@ use axum::response::sse::{Event, Sse};
 use axum::response::{Html, IntoResponse, Response};
 use axum::routing::{MethodFilter, get, on};
 use futures_util::StreamExt as _;
-use prost_reflect::{
-    DescriptorError, DescriptorPool, DynamicMessage, Kind, MessageDescriptor, MethodDescriptor, SerializeOptions,
-};
+use prost_reflect::{DescriptorError, DescriptorPool, DynamicMessage, Kind, MethodDescriptor, SerializeOptions};
 use serde_json::{Map, Value, json};
 use tonic::Status;
 use tonic::client::Grpc;
@@ -30,6 +29,7 @@ use tonic::service::Routes;
 
 use crate::status::{ErrorReason, Failure};
 use codec::DynamicCodec;
+use json::{convert_uuid, find_invalid, parse_body};
 use problem::Problem;
 
 const SERVICE: &str = "ticketlock.v1.LockService";
@@ -262,12 +262,9 @@ impl HttpApi {
         }));
         let body = axum::body::to_bytes(body, BODY_BYTES_MAX).await;
         let body = body.map_err(|_| Problem::too_large(BODY_BYTES_MAX))?;
-        if !body.is_empty() {
-            let body: Map<String, Value> =
-                serde_json::from_slice(&body).map_err(|error| malformed(error.to_string()))?;
-            fields.extend(body);
-        }
-        if call == "Lock" && keeps_lock {
+        fields.extend(parse_body(&body).map_err(malformed)?);
+        convert_uuid(&mut fields);
+        if call == "Lock" && keeps_lock && !fields.contains_key("onDisconnect") {
             fields
                 .entry("on_disconnect")
                 .or_insert_with(|| "ON_DISCONNECT_LEASE".into());
@@ -308,39 +305,6 @@ impl HttpApi {
             .await?;
         Ok(responses.into_inner())
     }
-}
-
-/// Finds the field that cannot be converted, and returns its name and the problem. The error of the conversion does not name it.
-fn find_invalid(message: &MessageDescriptor, fields: &Map<String, Value>) -> Option<(String, String)> {
-    fields.iter().find_map(|(name, value)| {
-        let only = Value::Object(Map::from_iter([(name.clone(), value.clone())]));
-        let error = DynamicMessage::deserialize(message.clone(), &only).err()?;
-        let field = message.get_field_by_name(name);
-        let field = field.or_else(|| message.get_field_by_json_name(name));
-        let number = |maximum: u64| Some((name.clone(), format!("must be a whole number from 0 to {maximum}")));
-        let inner = match field.map(|field| field.kind()) {
-            Some(Kind::Uint32) => return number(u32::MAX.into()),
-            Some(Kind::Uint64) => return number(u64::MAX),
-            Some(Kind::Message(kind)) if kind.full_name() == "google.protobuf.Duration" => {
-                let problem = "must be a duration in seconds, such as \"30s\" or \"0.5s\"";
-                return Some((name.clone(), problem.to_owned()));
-            }
-            Some(Kind::Enum(kind)) => {
-                let names: Vec<String> = kind.values().map(|value| value.name().to_owned()).collect();
-                return Some((name.clone(), format!("must be {}", names.join(" or "))));
-            }
-            Some(Kind::Message(kind)) if !kind.is_map_entry() => {
-                let values = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
-                let mut objects = values.iter().filter_map(Value::as_object);
-                objects.find_map(|fields| find_invalid(&kind, fields))
-            }
-            _ => None,
-        };
-        Some(match inner {
-            Some((inner, problem)) => (format!("{name}.{inner}"), problem),
-            None => (name.clone(), error.to_string()),
-        })
-    })
 }
 
 /// Converts a message into JSON, with all its fields.

@@ -77,8 +77,10 @@ class HttpTest(unittest.TestCase):
 
     def test_the_page_shows_the_holder_and_the_queue(self):
         self.post("/v1/lock", key="page/<b>", owner="ann", ttl="60s", metadata={"command": "./deploy.sh"})
+        self.post("/v1/lock", key="page/e\u0301 ", owner="ann", ttl="60s")
         browser = [shutil.which("chromium"), "--headless", "--no-sandbox", "--disable-gpu", "--virtual-time-budget=2000"]
         done = subprocess.run([*browser, "--dump-dom", self.url], capture_output=True, text=True, timeout=BOUND_SECONDS)
         self.assertIn("page/&lt;b&gt;", done.stdout, done.stderr)
+        self.assertIn(r'"page/e\u{301} "', done.stdout)
         self.assertIn("ann (./deploy.sh)", done.stdout)
         self.assertIn("ticketlock force-unlock", done.stdout)

@@ -84,6 +84,7 @@ const LAYERS: &[BannedWords] = &[
             "src/cli/output.rs",
             "src/cli/serve.rs",
             "src/cli/store.rs",
+            "src/cli/values.rs",
         ],
         words: &[
             "tonic",

@@ -1,59 +1,10 @@
 //! Reads configurations from JSON, YAML and TOML. Each format is a cargo feature with the same name.
 
 #[cfg(any(feature = "json", feature = "yaml", feature = "toml"))]
-use serde::de::DeserializeOwned;
+mod parsers;
 
 #[cfg(any(feature = "json", feature = "yaml", feature = "toml"))]
-use crate::stores::ConfigError;
-
-/// Reads a configuration from JSON.
-///
-/// # Errors
-/// If the text is invalid, with the position and the problem.
-#[cfg(feature = "json")]
-pub fn from_json<T: DeserializeOwned>(text: &str) -> Result<T, ConfigError> {
-    serde_json::from_str(text).map_err(|error| failed("JSON", &error.to_string()))
-}
-
-/// Reads a configuration from YAML.
-///
-/// # Errors
-/// If the text is invalid, with the position and the problem.
-#[cfg(feature = "yaml")]
-pub fn from_yaml<T: DeserializeOwned>(text: &str) -> Result<T, ConfigError> {
-    serde_saphyr::from_str(text).map_err(|error| failed("YAML", &error.without_snippet().to_string()))
-}
-
-/// Reads a configuration from TOML.
-///
-/// # Errors
-/// If the text is invalid, with the position and the problem.
-#[cfg(feature = "toml")]
-pub fn from_toml<T: DeserializeOwned>(text: &str) -> Result<T, ConfigError> {
-    toml::from_str(text).map_err(|error| {
-        let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
-        failed(
-            "TOML",
-            &format!("line {}: {}", before.lines().count().max(1), error.message()),
-        )
-    })
-}
-
-#[cfg(any(feature = "json", feature = "yaml", feature = "toml"))]
-fn failed(format: &'static str, problem: &str) -> ConfigError {
-    // An error must not contain a password. It has no excerpt of the configuration, but may quote single values. A value with `@`
-    // is omitted, because it could be a URL with a password.
-    let parts = problem.trim_end().split('"').enumerate();
-    let shown = parts.map(|(number, part)| {
-        if number % 2 == 1 && part.contains('@') {
-            "…"
-        } else {
-            part
-        }
-    });
-    let problem = shown.collect::<Vec<_>>().join("\"");
-    ConfigError::Format { format, problem }
-}
+pub use parsers::*;
 
 /// Reads and writes durations such as `10s`. A number is in nanoseconds, as in configurations of Go programs.
 pub(crate) mod duration {
@@ -61,6 +12,7 @@ pub(crate) mod duration {
     use std::time::Duration;
 
     use serde::{Deserializer, Serializer, de};
+    use ticketlock_input::{MONTHS, has_months, without_secrets};
 
     pub(crate) fn serialize<S: Serializer>(duration: &Duration, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_str(&humantime::format_duration(*duration))
@@ -80,8 +32,14 @@ pub(crate) mod duration {
         }
 
         fn visit_str<E: de::Error>(self, text: &str) -> Result<Duration, E> {
-            let parsed = humantime::parse_duration(text);
-            parsed.map_err(|error| E::custom(format!("{text:?} is not a duration such as \"10s\": {error}")))
+            if !has_months(text) {
+                let parsed = humantime::parse_duration(&text.to_lowercase());
+                return parsed
+                    .map_err(|_| E::custom(format!("{:?} is not a duration such as \"10s\"", without_secrets(text))));
+            }
+            let duration = humantime::parse_duration(text).map_err(|_| E::custom(MONTHS))?;
+            tracing::warn!("the duration {text:?} in the configuration: {MONTHS}");
+            Ok(duration)
         }
 
         fn visit_u64<E: de::Error>(self, nanoseconds: u64) -> Result<Duration, E> {

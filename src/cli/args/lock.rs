@@ -142,8 +142,11 @@ pub struct LockArgs {
     /// Information for other users, which `ticketlock show` prints. Can be repeated.
     #[arg(long, value_name = "NAME=VALUE", value_parser = parse_pair)]
     pub metadata: Vec<(String, String)>,
-    /// Do not show the command line to other users. By default, they see its first 200 bytes. The host and the process id are
-    /// always visible.
+    /// Show the first 200 bytes of the command line to other users as they are. By default, they see *** instead of values that can be
+    /// secrets.
+    #[arg(long, conflicts_with = "hide_command")]
+    pub show_command: bool,
+    /// Do not show the command line to other users. The host and the process id are always visible.
     #[arg(long)]
     pub hide_command: bool,
     /// Print a line when waiting starts, every minute, and when the lock is acquired. By default, a terminal shows a single line

@@ -153,6 +153,7 @@ impl FromStr for ListenAddress {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let parts = text
+            .trim()
             .rsplit_once(':')
             .and_then(|(host, port)| Some((host, port.parse().ok()?)));
         let (host, port) = parts.ok_or("expected HOST:PORT or :PORT")?;

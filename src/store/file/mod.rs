@@ -3,6 +3,7 @@
 mod conversion;
 mod database;
 mod directory;
+mod location;
 
 use std::io;
 use std::path::Path;
@@ -17,6 +18,7 @@ use database::{DATABASE, FileDriver};
 use directory::Directory;
 
 pub use conversion::Conversion;
+pub use location::{exists, resolve};
 
 /// The error if a directory cannot be used. Nothing in it was changed.
 #[derive(Debug, thiserror::Error)]
@@ -43,9 +45,19 @@ pub enum OpenError {
     Io { dir: String, error: io::Error },
 }
 
+/// Refuses a store of version 0.1, and warns about a path that looks mistyped. Writes nothing.
+pub fn check(dir: &Path) -> Result<(), OpenError> {
+    if let Some(mistake) = location::find_mistake(dir) {
+        tracing::warn!(
+            "the store in {dir:?} is used, but this looks like a mistake. Move it before you correct that: {mistake}"
+        );
+    }
+    check_version(dir)
+}
+
 /// Opens the store in a directory, or creates it there.
 pub async fn open(dir: &Path, shards: ShardCount, clock: Clock, ids: &IdSource) -> Result<JournalStore, OpenError> {
-    check_version(dir)?;
+    check(dir)?;
     let driver = FileDriver::open(Directory::lock(dir)?, || {
         first_entry(StoreIdentity::new(shards, ids), &[])
     });

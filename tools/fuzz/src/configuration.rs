@@ -107,20 +107,22 @@ fn check_other_values(text: &str) {
         Err(_) => {}
     }
     if let Ok(store) = values::parse_store(text)
+        && text.trim() == text
         && text != "memory"
     {
         assert_eq!(values::parse_store_or_directory(text), Ok(store));
     }
     match values::parse_store(text) {
-        Ok(StoreUrl::Memory) => assert!(["memory", "memory:"].contains(&text), "{text:?}"),
+        Ok(StoreUrl::Memory) => assert!(["memory", "memory:"].contains(&text.trim()), "{text:?}"),
         Ok(StoreUrl::File(dir)) => {
             let formatted = format!("file:{}", dir.display());
             assert!(
-                formatted == text && !dir.as_os_str().is_empty(),
+                formatted.split_whitespace().collect::<String>() == text.split_whitespace().collect::<String>()
+                    && !dir.as_os_str().is_empty(),
                 "{text:?} is {formatted}"
             );
         }
-        Ok(StoreUrl::Postgres(url) | StoreUrl::Etcd(url)) => assert_eq!(url, text),
+        Ok(StoreUrl::Postgres(url) | StoreUrl::Etcd(url)) => assert_eq!(url.trim(), text.trim()),
         Err(_) => {}
     }
 }

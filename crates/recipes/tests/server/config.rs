@@ -88,21 +88,61 @@ fn errors_name_the_invalid_value() {
     }
 }
 
+type Parser = fn(&str) -> Result<LockerConfig, ticketlock_recipes::ConfigError>;
+
+/// Each parser, with a text whose fourth line sets FIELD of the section `redis` to VALUE.
+const FORMATS: [(Parser, &str); 4] = [
+    (
+        format::from_json,
+        "{\n\"default_ttl\": \"30S\",\n\"redis\": {\n\"FIELD\": VALUE,\n\"addr\": \"a\"},\n\"owner\": \"o\"\n}",
+    ),
+    (
+        format::from_yaml,
+        "# locks\ndefault_ttl: 30S\nredis:\n  FIELD: VALUE\n  addr: a\nowner: o\n",
+    ),
+    (
+        format::from_yaml,
+        "# locks\ndefault_ttl: 30S\n\nredis: {FIELD: VALUE, addr: a}\nowner: o\n",
+    ),
+    (
+        format::from_toml,
+        "default_ttl = '30S'\nowner = 'o'\n[redis]\nFIELD = VALUE\naddr = 'a'\n",
+    ),
+];
+
+#[test]
+fn errors_name_the_line_and_the_field() {
+    for (parse, clean) in FORMATS {
+        for text in [clean.to_owned(), format!("\u{feff}{}", clean.replace('\n', "\r\n"))] {
+            let parse = |field, value: &str| parse(&text.replace("FIELD", field).replace("VALUE", value));
+            let config = parse("db", "2").expect(&text);
+            assert_eq!((config.stores.redis.db, config.default_ttl.as_secs()), (2, 30));
+            for (field, value) in [("db", "\"many\""), ("db", "-1"), ("adress", "1"), ("password", "7")] {
+                let error = parse(field, value).expect_err(&text).to_string();
+                assert!(error.contains(&format!("line 4: redis.{field}: ")), "{text}: {error}");
+            }
+            parse("password", &"[".repeat(100_000)).expect_err("too deep");
+            assert!(parse("db", &" ".repeat(17 << 20)).is_err_and(|error| error.to_string().contains("16 MiB")));
+        }
+    }
+}
+
 /// Errors do not contain excerpts of the configuration, which could contain a password.
 #[test]
 fn errors_contain_no_password() {
-    let json = r#"{"redis": "redis://:s3cret@cache:6379"}"#;
-    let errors = [
-        format::from_json::<LockerConfig>(json).expect_err(json).to_string(),
-        format::from_yaml::<LockerConfig>("redis:\n  password: s3cret\n  db: many\n")
-            .expect_err("db")
-            .to_string(),
-        format::from_toml::<LockerConfig>("[redis]\npassword = s3cret\n")
-            .expect_err("no quotes")
-            .to_string(),
-    ];
-    for error in errors {
-        assert!(!error.contains("s3cret") && error.contains("line "), "{error}");
+    let values = "tiger \"tiger *tiger !tiger &tiger @tiger %tiger {tiger} [tiger] a,tiger 90210 \"a\\\"tiger\" \"\\xtiger\" \"r://:tiger@a\"";
+    for (parse, text) in FORMATS {
+        let texts = values
+            .split(' ')
+            .map(|value| text.replace("FIELD", "password").replace("VALUE", value));
+        let misplaced = ["tls", "db"].map(|field| text.replace("FIELD", field).replace("VALUE", "\"a\\\"tiger\""));
+        for text in texts
+            .chain(misplaced)
+            .chain([text.replace("FIELD: VALUE", "password:tiger"), "\"tiger\"".to_owned()])
+        {
+            let shown = format!("{:?}", parse(&text));
+            assert!(!shown.contains("tiger") && !shown.contains("90210"), "{text}: {shown}");
+        }
     }
 }
 

@@ -3,6 +3,9 @@
 //! A file contains hashes of tokens and rules. It is loaded again when it changes, and every call checks the current rules. Without the
 //! file, all clients may do everything.
 
+mod file;
+mod header;
+
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -40,25 +43,6 @@ pub enum AccessError {
     /// The message contains the line.
     #[error("{path}: {problem}")]
     Invalid { path: String, problem: String },
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct AccessFile {
-    #[serde(default)]
-    token: Vec<TokenEntry>,
-    #[serde(default)]
-    rule: Vec<Rule>,
-}
-
-#[derive(Clone, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct TokenEntry {
-    /// The hash of the token, in hexadecimal digits.
-    sha256: String,
-    identity: String,
-    /// A date, or a date with a time, in UTC.
-    expires: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -132,7 +116,7 @@ impl Access {
 
     /// Identifies a client by the value of its header `authorization`.
     pub fn authenticate(self: &Arc<Self>, authorization: Option<&str>) -> Result<Caller, Failure> {
-        let token = authorization.map(|value| hash(value.strip_prefix("Bearer ").unwrap_or_default()));
+        let token = authorization.map(|value| self.current().find(value)).transpose()?;
         let identity = match &token {
             None => ANONYMOUS.into(),
             Some(token) => self.current().identity(token)?,
@@ -147,44 +131,26 @@ impl Access {
 
 impl AccessRules {
     fn load(path: &Path) -> Result<Self, AccessError> {
-        let name = path.display().to_string();
-        let text = std::fs::read_to_string(path).map_err(|error| AccessError::Read {
+        let name = ticketlock_input::shown_path(path);
+        let text = ticketlock_input::read_text(path).map_err(|error| AccessError::Read {
             path: name.clone(),
             error,
         })?;
-        let parsed = toml::from_str(&text).map_err(|error| error.to_string());
-        let rules = parsed.and_then(Self::check);
+        let rules = file::parse(&text, |problem| tracing::warn!("access file {name}: {problem}"));
         rules.map_err(|problem| AccessError::Invalid { path: name, problem })
     }
 
-    fn check(file: AccessFile) -> Result<Self, String> {
-        let mut tokens = HashMap::new();
-        for entry in file.token {
-            let TokenEntry {
-                sha256,
-                identity,
-                expires,
-            } = entry;
-            if identity.is_empty()
-                || identity.contains(['/', '*'])
-                || identity.contains(char::is_control)
-                || identity == ANONYMOUS
-            {
-                return Err(format!(
-                    "identity {identity:?}: must be a name without / and *, and not {ANONYMOUS}"
-                ));
-            }
-            if sha256.len() != 64 || !sha256.bytes().all(|it| it.is_ascii_hexdigit()) {
-                return Err(format!("identity {identity:?}: sha256 must have 64 hexadecimal digits"));
-            }
-            let expires = expires.map(|text| parse_time(&text)).transpose()?;
-            let identity = identity.into();
-            tokens.insert(sha256.to_ascii_lowercase(), Token { identity, expires });
-        }
-        Ok(Self {
-            tokens,
-            rules: file.rule,
-        })
+    /// Returns the hash under which the token of a header is known.
+    fn find(&self, authorization: &str) -> Result<String, Failure> {
+        let refused = |text| Failure::new(ErrorReason::Unauthenticated, text);
+        let token = header::after_scheme(authorization);
+        let token = token.ok_or_else(|| refused("the header authorization must have the form `Bearer TOKEN`"))?;
+        let unwrapped = header::unwrapped(token);
+        let known = [token, unwrapped]
+            .into_iter()
+            .map(hash)
+            .find(|hash| self.tokens.contains_key(hash));
+        known.ok_or_else(|| refused(header::explain_unknown(unwrapped)))
     }
 
     /// Returns the identity of a valid token.
@@ -194,18 +160,6 @@ impl AccessRules {
         let identity = valid.map(|token| Arc::clone(&token.identity));
         identity.ok_or_else(|| Failure::new(ErrorReason::Unauthenticated, "the token is unknown or has expired"))
     }
-}
-
-fn parse_time(text: &str) -> Result<u64, String> {
-    let with_time = if text.len() == 10 {
-        format!("{text}T00:00:00Z")
-    } else {
-        text.to_owned()
-    };
-    let time = humantime::parse_rfc3339_weak(&with_time).ok();
-    let since_1970 = time.and_then(|time| time.duration_since(std::time::UNIX_EPOCH).ok());
-    let seconds = since_1970.map(|since| since.as_secs());
-    seconds.ok_or_else(|| format!("expires {text:?}: must be a date such as 2027-01-31"))
 }
 
 /// Returns the hash of a token, in hexadecimal digits. Tokens are random, so a slow hash would not make them safer.

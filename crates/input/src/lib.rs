@@ -1,0 +1,23 @@
+//! Reads files and values as people and their editors write them, for the server, the client and the recipes.
+//!
+//! Invariant: no error contains a part of a file. Texts of other libraries quote their input, so they are replaced, or pass through
+//! [`without_values`].
+
+#![warn(missing_docs)]
+
+#[cfg(feature = "pem")]
+pub mod pem;
+mod secrets;
+mod text;
+
+pub use secrets::{is_name, shown_path, without_secrets, without_values};
+pub use text::{BYTES_MAX, decode, line_at, read, read_text};
+
+/// The explanation for a duration for which [`has_months`] is true.
+pub const MONTHS: &str = "M means months; write m for minutes";
+
+/// True if a duration has the unit `M`, which people take for minutes.
+#[must_use]
+pub fn has_months(duration: &str) -> bool {
+    duration.split(|it: char| !it.is_alphabetic()).any(|unit| unit == "M")
+}

@@ -1,0 +1,52 @@
+//! Reads text files of a limited size. Errors do not name the file: add [`shown_path`](crate::shown_path).
+
+use std::io::{self, Read as _};
+use std::path::Path;
+
+/// Bound: the size of a file with settings, tokens or certificates.
+pub const BYTES_MAX: usize = 16 << 20;
+
+/// Reads a file, unless it is larger than [`BYTES_MAX`].
+pub fn read(path: &Path) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    std::fs::File::open(path)?
+        .take(BYTES_MAX as u64 + 1)
+        .read_to_end(&mut bytes)?;
+    if bytes.len() > BYTES_MAX {
+        return Err(io::Error::other(format!(
+            "larger than the limit of {} MiB",
+            BYTES_MAX >> 20
+        )));
+    }
+    Ok(bytes)
+}
+
+/// Reads a file, and [decodes](decode) it.
+pub fn read_text(path: &Path) -> io::Result<String> {
+    decode(&read(path)?)
+}
+
+/// Decodes UTF-8, or UTF-16 as Windows PowerShell writes it, and removes the byte order mark.
+pub fn decode(bytes: &[u8]) -> io::Result<String> {
+    let utf16 = |unit: fn([u8; 2]) -> u16| {
+        let (pairs, rest) = bytes.as_chunks();
+        let text: Result<String, _> = char::decode_utf16(pairs.iter().copied().map(unit)).collect();
+        text.ok()
+            .filter(|_| rest.is_empty())
+            .ok_or_else(|| "not valid UTF-16".to_owned())
+    };
+    let text = match bytes {
+        [0xff, 0xfe, ..] | [1..=0x7f, 0, ..] => utf16(u16::from_le_bytes),
+        [0xfe, 0xff, ..] | [0, 1..=0x7f, ..] => utf16(u16::from_be_bytes),
+        _ => str::from_utf8(bytes)
+            .map(str::to_owned)
+            .map_err(|error| format!("line {} is not UTF-8", line_at(bytes, error.valid_up_to()))),
+    };
+    let text = text.map_err(|problem| io::Error::other(format!("{problem}: save the text as UTF-8")))?;
+    Ok(text.trim_start_matches('\u{feff}').to_owned())
+}
+
+/// Returns the number of the line that contains the byte at `offset`, counted from 1.
+pub fn line_at(text: impl AsRef<[u8]>, offset: usize) -> usize {
+    text.as_ref().iter().take(offset).filter(|byte| **byte == b'\n').count() + 1
+}

@@ -1,0 +1,102 @@
+//! Parses the access file, and warns about entries that probably do not mean what their author wants.
+
+use std::collections::HashMap;
+
+use serde::Deserialize;
+use ticketlock_input::{line_at, without_values};
+use toml::{Spanned, Value};
+
+use super::{ANONYMOUS, AccessRules, Rule, Token};
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct AccessFile {
+    #[serde(default)]
+    token: Vec<TokenEntry>,
+    #[serde(default)]
+    rule: Vec<Spanned<Rule>>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct TokenEntry {
+    /// The hash of the token, in hexadecimal digits.
+    sha256: Spanned<String>,
+    identity: Spanned<String>,
+    /// A date, or a date with a time, in UTC.
+    expires: Option<Spanned<Value>>,
+}
+
+/// Messages name lines and never quote them, because people paste tokens into this file.
+pub(super) fn parse(text: &str, warn: impl Fn(String)) -> Result<AccessRules, String> {
+    let at = |span: std::ops::Range<usize>, problem: &str| format!("line {}: {problem}", line_at(text, span.start));
+    let file: AccessFile =
+        toml::from_str(text).map_err(|error| at(error.span().unwrap_or_default(), &without_values(error.message())))?;
+    let mut tokens = HashMap::new();
+    for TokenEntry {
+        sha256,
+        identity,
+        expires,
+    } in file.token
+    {
+        let (name, digits) = (
+            identity.get_ref().as_str(),
+            sha256.get_ref().trim().to_ascii_lowercase(),
+        );
+        if name.is_empty() || name.contains(['/', '*']) || name.contains(char::is_control) || name == ANONYMOUS {
+            return Err(at(
+                identity.span(),
+                "identity must be a name without / and *, and not anonymous",
+            ));
+        }
+        if digits.len() != 64 || !digits.bytes().all(|it| it.is_ascii_hexdigit()) {
+            let problem = "sha256 must have 64 hexadecimal digits: the hash that `ticketlock new-token` adds, not the token itself";
+            return Err(at(sha256.span(), problem));
+        }
+        let problem = "expires must be a date such as 2027-01-31, or a time in UTC such as 2027-01-31T12:00:00Z";
+        let expires = expires.map(|it| parse_time(it.get_ref()).ok_or_else(|| at(it.span(), problem)));
+        let token = Token {
+            identity: name.into(),
+            expires: expires.transpose()?,
+        };
+        if tokens.insert(digits, token).is_some() {
+            warn(at(
+                sha256.span(),
+                "an earlier entry has the same hash, and is ignored. Give each identity its own token",
+            ));
+        }
+    }
+    for rule in &file.rule {
+        let Rule { identity, prefix, .. } = rule.get_ref();
+        if prefix.contains('*') {
+            warn(at(
+                rule.span(),
+                "the * in the prefix of this rule only matches a *. For all keys below deploy/, write \"deploy/\"",
+            ));
+        }
+        if [identity, prefix].iter().any(|it| it.trim() != *it) {
+            warn(at(
+                rule.span(),
+                "the spaces around the identity or the prefix of this rule are a part of it",
+            ));
+        }
+    }
+    if file.rule.is_empty() {
+        warn("there is no [[rule]], so all requests for locks are refused".to_owned());
+    }
+    let rules = file.rule.into_iter().map(Spanned::into_inner).collect();
+    Ok(AccessRules { tokens, rules })
+}
+
+/// Returns seconds since 1970.
+fn parse_time(value: &Value) -> Option<u64> {
+    let mut text = match value {
+        Value::Datetime(time) => time.to_string(),
+        other => other.as_str()?.trim().to_owned(),
+    };
+    if text.len() == 10 {
+        text += "T00:00:00Z";
+    }
+    let time = humantime::parse_rfc3339_weak(&text).ok()?;
+    Some(time.duration_since(std::time::UNIX_EPOCH).ok()?.as_secs())
+}

@@ -1,0 +1,31 @@
+//! Finds the token in the header `authorization`, and explains a refusal by the form of the token, without quoting it.
+
+/// The length of a token of `ticketlock new-token`.
+const TOKEN_BYTES: usize = 68;
+
+/// Returns what follows `Bearer`, in any case.
+pub(super) fn after_scheme(value: &str) -> Option<&str> {
+    let (scheme, token) = value.split_once(' ').unwrap_or((value, ""));
+    scheme.eq_ignore_ascii_case("bearer").then_some(token)
+}
+
+/// Removes what files and variables add to a token: spaces, a byte order mark, quotes, and a second `Bearer`.
+pub(super) fn unwrapped(token: &str) -> &str {
+    let is_wrapping = |it: char| it.is_whitespace() || "\u{feff}\"'“”‘’".contains(it);
+    let token = token.trim_matches(is_wrapping);
+    after_scheme(token).unwrap_or(token).trim_matches(is_wrapping)
+}
+
+pub(super) fn explain_unknown(token: &str) -> &'static str {
+    match token.find("tl1_") {
+        None if token.is_empty() => "the token is empty: check its file or variable",
+        None if token.starts_with(['$', '%']) => "the token looks like a variable that was not replaced by its value",
+        None if token.starts_with(['/', '.', '~']) => {
+            "the token looks like the name of a file: use TICKETLOCK_TOKEN_FILE"
+        }
+        None if token.len() == 64 => "the token looks like a hash from the access file: tokens start with tl1_",
+        Some(0) if token.len() < TOKEN_BYTES => "the token looks cut off: it must have 68 characters",
+        Some(start) if start > 0 || token.len() > TOKEN_BYTES => "the token has other text before or after it",
+        _ => "the token is unknown or has expired",
+    }
+}

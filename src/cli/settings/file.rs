@@ -1,0 +1,91 @@
+//! Reads the configuration file. Its values become defaults of the command line parser, so that they are checked and used in the same way.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use clap::{Arg, Command};
+use ticketlock_input::{is_name, line_at, read_text, shown_path, without_values};
+use toml::de::{DeTable, DeValue};
+
+use super::value::{accept, is_setting};
+
+/// Bound: the problems that are reported for one file.
+const PROBLEMS_MAX: usize = 20;
+
+/// Applies the file to a subcommand. `known` are the settings of all subcommands. Returns the file and line of each applied setting.
+pub fn apply(
+    command: &mut Command,
+    known: &[Arg],
+    path: &Path,
+    problems: &mut Vec<String>,
+) -> BTreeMap<String, String> {
+    let (name, mut sources) = (shown_path(path), BTreeMap::new());
+    let text = read_text(path).unwrap_or_else(|error| {
+        problems.push(format!("{name}: {error}"));
+        String::new()
+    });
+    let place = |start: usize| format!("{name}, line {}", line_at(&text, start));
+    let (table, errors) = DeTable::parse_recoverable(&text);
+    for error in errors.iter().take(PROBLEMS_MAX) {
+        problems.push(format!(
+            "{}: {}",
+            place(error.span().unwrap_or_default().start),
+            without_values(error.message())
+        ));
+    }
+    let mut entries: Vec<_> = table.into_inner().into_iter().collect();
+    entries.sort_by_key(|(key, _)| key.span().start);
+    for (key, value) in entries {
+        let option = key.get_ref().replace('_', "-");
+        let is_known = known.iter().any(|it| it.get_long() == Some(&option));
+        // A file that is not TOML can be a key or a password.
+        if problems.len() >= PROBLEMS_MAX || !(is_known || errors.is_empty()) {
+            continue;
+        }
+        let source = format!(
+            "{}: {}",
+            place(key.span().start),
+            if is_name(&option) { &option } else { "***" }
+        );
+        let result = match text_of(value.get_ref()) {
+            _ if !is_known => Err(
+                "there is no such setting; settings are the options that --help shows with an environment variable, \
+                                   without a [section]"
+                    .to_owned(),
+            ),
+            Some(value) => set_default(command, &option, &value),
+            None => Err("must be text, a number, true, false, or a list of these".to_owned()),
+        };
+        match result {
+            Ok(()) => drop(sources.insert(option, source)),
+            Err(problem) => problems.push(format!("{source}: {problem}")),
+        }
+    }
+    sources
+}
+
+/// Returns a value as it would be written on the command line.
+fn text_of(value: &DeValue<'_>) -> Option<String> {
+    match value {
+        DeValue::String(text) => Some(text.to_string()),
+        DeValue::Integer(number) => Some(number.to_string()),
+        DeValue::Float(number) => Some(number.to_string()),
+        DeValue::Boolean(value) => Some(value.to_string()),
+        DeValue::Array(values) => {
+            let values: Option<Vec<_>> = values.iter().map(|value| text_of(value.get_ref())).collect();
+            Some(values?.join(","))
+        }
+        DeValue::Datetime(_) | DeValue::Table(_) => None,
+    }
+}
+
+fn set_default(command: &mut Command, name: &str, value: &str) -> Result<(), String> {
+    let option = command
+        .get_arguments()
+        .find(|it| it.get_long() == Some(name) && is_setting(it));
+    if let Some(option) = option.cloned() {
+        let value = accept(&option, value.as_ref())?;
+        *command = std::mem::take(command).mut_arg(option.get_id(), |it| it.required(false).default_value(value));
+    }
+    Ok(())
+}

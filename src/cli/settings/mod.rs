@@ -1,0 +1,160 @@
+//! Reads the options of all commands. They override environment variables, which override the configuration file, which overrides the
+//! defaults.
+
+mod environment;
+mod file;
+mod value;
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::fmt::Write as _;
+use std::path::PathBuf;
+
+use clap::parser::ValueSource;
+use clap::{Arg, ArgMatches, Command, CommandFactory as _, FromArgMatches as _};
+use ticketlock_input::{MONTHS, has_months, without_secrets};
+
+use super::args::Args;
+use value::{FILE_VARIABLE, change_all, has_type, hide_secrets, is_setting, remove_invalid};
+
+/// The settings of a subcommand, and where they come from.
+#[derive(Default)]
+pub struct Settings {
+    /// Values that cannot be used, as messages for people. The arguments contain defaults instead.
+    pub problems: Vec<String>,
+    /// Messages about what is allowed, but probably a mistake.
+    pub warnings: Vec<String>,
+    /// The options of the subcommand, with their values.
+    values: Vec<(Arg, Option<String>)>,
+    /// For the name of an option, the option, variable, or file and line that has set it.
+    sources: BTreeMap<String, String>,
+}
+
+impl Settings {
+    /// Reads the file and the environment, and parses `arguments`. Returns an error for problems that other values cannot replace.
+    pub fn read(arguments: Vec<OsString>) -> Result<(Args, Self), clap::Error> {
+        let (mut command, mut settings) = (change_all(Args::command(), value::prepare), Self::default());
+        let known = command.get_subcommands().flat_map(Command::get_arguments);
+        let known: Vec<Arg> = known.filter(|it| is_setting(it)).cloned().collect();
+        settings.warnings = environment::find_misspelt(&known);
+        // Only the parser knows which words belong to the command of `ticketlock lock`. Errors are reported below.
+        let first = change_all(command.clone(), |it| it.env(None::<&str>)).ignore_errors(true);
+        let first = first.try_get_matches_from(&arguments).unwrap_or_default();
+        if let Some((name, given)) = first.subcommand() {
+            let file = given.get_one::<PathBuf>("config").or(first.get_one("config")).cloned();
+            let file = file.or_else(|| Some(value::trim_path(std::env::var_os(FILE_VARIABLE)?.into())));
+            command = command
+                .mut_arg("config", |it| it.env(None::<&str>))
+                .mut_subcommand(name, |mut command| {
+                    let Self { problems, sources, .. } = &mut settings;
+                    match file {
+                        Some(path) if path.as_os_str().is_empty() => {
+                            problems.push(format!("{FILE_VARIABLE}: {}", environment::EMPTY))
+                        }
+                        Some(path) => *sources = file::apply(&mut command, &known, &path, problems),
+                        None => {}
+                    }
+                    sources.extend(environment::apply(&mut command, given, problems));
+                    command
+                });
+        }
+        let matches = settings.parse(&mut command, arguments).map_err(hide_secrets)?;
+        if let Some((name, matches)) = matches.subcommand() {
+            for option in command
+                .find_subcommand(name)
+                .into_iter()
+                .flat_map(Command::get_arguments)
+            {
+                settings.add_value(option, matches);
+            }
+        }
+        let position = |option: &Arg| known.iter().position(|it| it.get_id() == option.get_id());
+        settings.values.retain(|(option, _)| position(option).is_some());
+        settings.values.sort_by_key(|(option, _)| position(option));
+        Ok((Args::from_arg_matches(&matches)?, settings))
+    }
+
+    fn parse(&mut self, command: &mut Command, mut arguments: Vec<OsString>) -> Result<ArgMatches, clap::Error> {
+        let mut first_error = None;
+        loop {
+            match command.try_get_matches_from_mut(&arguments) {
+                Ok(matches) => return Ok(matches),
+                Err(error) => match remove_invalid(&mut arguments, &error) {
+                    Some(problem) => {
+                        // An option that can be repeated may have lost one of its valid values, and still has the invalid one.
+                        if !self.problems.contains(&problem) {
+                            self.problems.push(problem);
+                        }
+                        first_error.get_or_insert(error);
+                    }
+                    // A required option with an invalid value was removed, and is missing now.
+                    None => return Err(first_error.unwrap_or(error)),
+                },
+            }
+        }
+    }
+
+    fn add_value(&mut self, option: &Arg, matches: &ArgMatches) {
+        let (id, Some(name)) = (option.get_id().as_str(), option.get_long()) else {
+            return;
+        };
+        let Ok(Some(values)) = matches.try_get_raw(id) else {
+            return self.values.push((option.clone(), None));
+        };
+        let value = values.map(|it| it.to_string_lossy()).collect::<Vec<_>>().join(",");
+        if matches.value_source(id) == Some(ValueSource::CommandLine) {
+            self.sources.insert(name.to_owned(), format!("--{name}"));
+        }
+        let source = self.sources.get(name).map_or(name, String::as_str);
+        if (has_type(option, "DURATION") || has_type(option, "POLICY")) && has_months(&value) {
+            self.warnings.push(format!("{source}: {value:?}: {MONTHS}"));
+        }
+        if name == "store" && value.contains("prefix=") && value.trim_end() != value {
+            self.warnings.push(format!(
+                "{source}: the space or line end is a part of the last parameter"
+            ));
+        }
+        self.values.push((option.clone(), Some(value)));
+    }
+
+    /// Returns the settings in the format of the configuration file, with their sources.
+    pub fn to_toml(&self) -> String {
+        let mut text = String::new();
+        for (option, value) in &self.values {
+            let name = option.get_long().unwrap_or_default();
+            let Some(value) = value.as_deref().map(without_secrets) else {
+                let _ = writeln!(text, "# {name} is not set");
+                continue;
+            };
+            let is_literal = value.parse::<u64>().is_ok() || value.parse::<bool>().is_ok();
+            let value = if is_literal {
+                value
+            } else {
+                toml::Value::String(value).to_string()
+            };
+            let source = match self.sources.get(name) {
+                Some(source) if source.contains(", line ") => "  # configuration file".to_owned(),
+                Some(source) => format!("  # {source}"),
+                None => String::new(),
+            };
+            let _ = writeln!(text, "{name} = {value}{source}");
+        }
+        text
+    }
+
+    /// Returns the names of the settings that have another value than in `earlier`.
+    pub fn differences(&self, earlier: &Self) -> Vec<String> {
+        let changed = self.values.iter().filter(|it| !earlier.values.contains(it));
+        changed
+            .filter_map(|(option, _)| Some(option.get_long()?.to_owned()))
+            .collect()
+    }
+}
+
+/// Returns the problems as one message.
+pub fn list_problems(problems: &[String]) -> String {
+    match problems {
+        [problem] => problem.clone(),
+        _ => format!("there are {} problems:\n  {}", problems.len(), problems.join("\n  ")),
+    }
+}

@@ -1,0 +1,45 @@
+//! Keeps a mistyped path from becoming a new, empty store, which would grant locks that are still held.
+
+use std::path::{Path, PathBuf};
+
+use super::conversion::OLD_DATABASE;
+use super::database::DATABASE;
+
+/// True if a server of any version has created a store in this directory.
+#[must_use]
+pub fn exists(dir: &Path) -> bool {
+    [DATABASE, OLD_DATABASE, "progress"]
+        .iter()
+        .any(|name| dir.join(name).metadata().is_ok_and(|it| it.len() > 0))
+}
+
+/// Returns the directory that a setting means: the literal one if it contains a store, and otherwise the one without spaces around it.
+/// The error explains why no store is created there.
+pub fn resolve(dir: &Path) -> Result<PathBuf, &'static str> {
+    let trimmed = dir.to_str().map_or(dir, |text| Path::new(text.trim()));
+    if trimmed.as_os_str().is_empty() && !exists(dir) {
+        return Err("the directory is missing: expected file:DIR");
+    }
+    match [dir, trimmed].into_iter().find(|dir| exists(dir)) {
+        Some(dir) => Ok(dir.to_owned()),
+        None => find_mistake(trimmed).map_or(Ok(trimmed.to_owned()), Err),
+    }
+}
+
+pub(super) fn find_mistake(dir: &Path) -> Option<&'static str> {
+    let text = dir.to_str()?;
+    let starts_name = |rest: &str| rest.starts_with(|it: char| it.is_alphabetic() || "_{(".contains(it));
+    if text.trim() != text {
+        Some("the path starts or ends with a space or a line end")
+    } else if text.starts_with('~') {
+        Some("no shell has replaced the ~: write the whole path")
+    } else if text.split('$').skip(1).any(starts_name) {
+        Some("no shell has replaced the variable after the $: write the whole path")
+    } else if text.starts_with(['"', '\'']) {
+        Some("the quotes are a part of the path: remove them")
+    } else if text.starts_with("//") && !text.starts_with("///") {
+        Some("file://data means /data: write file:data for a relative path, or file:/data for an absolute one")
+    } else {
+        None
+    }
+}

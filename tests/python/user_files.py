@@ -1,0 +1,60 @@
+"""A temporary folder with certificates and a token, in which tests run `ticketlock` as a user does."""
+
+import os
+import subprocess
+import tempfile
+import unittest
+from collections.abc import Callable
+from pathlib import Path
+
+from processes import BOUND_SECONDS, Server, binary
+
+# The ways in which editors and shells save the same text.
+SAVED: dict[str, Callable[[str], bytes]] = {
+    "CRLF": lambda text: text.replace("\n", "\r\n").encode(),
+    "byte order mark": lambda text: text.encode("utf-8-sig"),
+    "UTF-16": lambda text: text.encode("utf-16"),
+    "no last line end": lambda text: text.rstrip().encode(),
+    "spaces": lambda text: text.replace("\n", " \n  ").encode(),
+}
+
+
+class UserFilesTest(unittest.TestCase):
+    def setUp(self) -> None:
+        self.folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        self.variables: dict[str, str] = {}
+        self.certificate, self.key = self.new_certificate("server")
+        self.token = self.check(0, "", "new-token", "ann", "--access=access").strip()
+        self.access = (self.folder / "access").read_text() + '[[rule]]\nidentity = "ann"\nallow = ["acquire", "inspect"]\n'
+
+    def new_certificate(self, name: str, *prefix: str) -> tuple[str, str]:
+        line = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 2 -addext subjectAltName=IP:127.0.0.1"
+        line += f" -addext basicConstraints=CA:FALSE -subj /CN={name} -keyout {name}.key -out {name}.pem"
+        subprocess.run([*prefix, *line.split()], cwd=self.folder, check=True, capture_output=True)
+        return (self.folder / f"{name}.pem").read_text(), (self.folder / f"{name}.key").read_text()
+
+    def openssl(self, line: str) -> bytes:
+        return subprocess.run(["openssl", *line.split()], cwd=self.folder, check=True, capture_output=True).stdout
+
+    def file(self, content: str | bytes, name: str = "file") -> str:
+        (self.folder / name).write_bytes(content.encode() if isinstance(content, str) else content)
+        return str(self.folder / name)
+
+    def serve(self, *options: str, store: str = "memory:") -> Server:
+        server = self.enterContext(Server(*options, store=store, prefix=("env", "-C", self.folder)))
+        self.addCleanup(server.process.kill)
+        self.variables["ENDPOINT"] = f"{'https' if '--tls' in str(options) else 'http'}://{server.grpc}"
+        return server
+
+    def run_command(self, *arguments: str, **variables: str) -> tuple[int, str]:
+        """Returns the exit code and all output. The names of the variables lack `TICKETLOCK_`."""
+        named = {f"TICKETLOCK_{name}": value for name, value in (self.variables | variables).items()}
+        options = {"cwd": self.folder, "env": {"PATH": os.environ["PATH"], **named}, "timeout": BOUND_SECONDS, "errors": "replace"}
+        done = subprocess.run([binary("TICKETLOCK_BIN"), *arguments], stdin=subprocess.DEVNULL, capture_output=True, **options)
+        return done.returncode, done.stdout + done.stderr
+
+    def check(self, code: int, text: str, *arguments: str, **variables: str) -> str:
+        found, output = self.run_command(*arguments, **variables)
+        with self.subTest(arguments=arguments, variables=variables):
+            self.assertTrue(found == code and text in output, f"expected {code} and {text!r}, found {found}: {output}")
+        return output
