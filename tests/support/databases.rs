@@ -1,4 +1,9 @@
 //! Starts real database servers for tests. Each one has its own data folder and ports, and is killed when its value is dropped.
+//!
+//! The servers are those of Debian, except for those in `$TICKETLOCK_TEST_SERVERS/bin`.
+
+#[path = "database_setups.rs"]
+pub mod setups;
 
 use std::fs;
 use std::io::{BufRead as _, BufReader};
@@ -53,6 +58,13 @@ fn programs() -> PathBuf {
     programs
 }
 
+/// Returns the path of a program that replaces the one of Debian.
+pub fn replacement(name: &str) -> Option<PathBuf> {
+    let folder = PathBuf::from(std::env::var_os("TICKETLOCK_TEST_SERVERS")?).join("bin");
+    assert!(folder.exists(), "TICKETLOCK_TEST_SERVERS: there is no {folder:?}");
+    Some(folder.join(name)).filter(|path| path.exists())
+}
+
 /// Returns a command for one of the unpacked programs, such as `bin/redis-cli`.
 pub fn program(path: &str) -> Command {
     let mut command = Command::new(programs().join(path));
@@ -70,27 +82,27 @@ fn with_libraries(command: &mut Command) {
 /// Returns a command for a program of PostgreSQL. It refuses to run as root, so root runs it in a user namespace with another
 /// user id.
 fn postgres(name: &str) -> Command {
-    let path = programs().join("lib/postgresql/15/bin").join(name);
-    if !rustix::process::geteuid().is_root() {
-        let mut command = Command::new(path);
-        with_libraries(&mut command);
-        return command;
-    }
     let mut command = Command::new("unshare");
-    command
-        .args(["--user", "--map-user=1000", "--map-group=1000"])
-        .arg(path);
-    with_libraries(&mut command);
+    if rustix::process::geteuid().is_root() {
+        command.args(["--user", "--map-user=1000", "--map-group=1000"]);
+    }
+    if let Some(path) = replacement(name) {
+        command.arg(path);
+    } else {
+        with_libraries(command.arg(programs().join("lib/postgresql/15/bin").join(name)));
+    }
     command
 }
 
-fn run(command: &mut Command) {
+/// Runs a command that must succeed, and returns its output.
+fn run(command: &mut Command) -> String {
     let output = command.output().expect("it runs");
     assert!(
         output.status.success(),
         "{command:?}: {}",
         String::from_utf8_lossy(&output.stderr)
     );
+    String::from_utf8_lossy(&output.stdout).trim().to_owned()
 }
 
 pub fn free_port() -> u16 {
@@ -186,7 +198,7 @@ fn launch(kind: DatabaseKind, command: &mut Command) -> Child {
     let ready = match kind {
         DatabaseKind::Redis => "Ready to accept connections",
         DatabaseKind::MySql => "ready for connections",
-        DatabaseKind::Postgres => "database system is ready to accept connections",
+        DatabaseKind::Postgres => "database system is ready to accept",
         DatabaseKind::Etcd => "ready to serve client requests",
     };
     // PostgreSQL refuses to start until all processes of the killed server have ended.
@@ -219,7 +231,7 @@ fn launch(kind: DatabaseKind, command: &mut Command) -> Child {
 }
 
 fn redis(data: &Path, port: u16, tls_port: u16, tls: Option<Certificate<'_>>) -> Command {
-    let mut command = program("bin/redis-server");
+    let mut command = replacement("redis-server").map_or_else(|| program("bin/redis-server"), Command::new);
     command.args([
         "--bind",
         "127.0.0.1",
@@ -245,20 +257,25 @@ fn redis(data: &Path, port: u16, tls_port: u16, tls: Option<Certificate<'_>>) ->
 }
 
 fn mariadb(folder: &Path, data: &Path, port: u16, tls: Option<Certificate<'_>>) -> Command {
+    let mysql = replacement("mysqld");
     let with_folders = |path| {
-        let mut command = program(path);
-        command
-            .arg("--no-defaults")
-            .arg(format!("--basedir={}", programs().display()));
+        let mut command = mysql.as_ref().map_or_else(|| program(path), Command::new);
+        command.arg("--no-defaults").arg(match mysql {
+            Some(_) => "--loose-mysqlx=OFF".to_owned(),
+            None => format!("--basedir={}", programs().display()),
+        });
         command.arg(format!("--datadir={}", data.display())).arg("--user=root");
         // Two installations use the same names of temporary files.
         command.arg(format!("--tmpdir={}", folder.display()));
         command
     };
-    run(with_folders("bin/mariadb-install-db").args(["--auth-root-authentication-method=normal", "--skip-test-db"]));
+    let install: &[&str] = match mysql {
+        Some(_) => &["--initialize-insecure"],
+        None => &["--auth-root-authentication-method=normal", "--skip-test-db"],
+    };
+    run(with_folders("bin/mariadb-install-db").args(install));
     let setup = folder.join("setup.sql");
-    let sql =
-        format!("create database if not exists locks;\nset password for root@localhost = password('{PASSWORD}');\n");
+    let sql = format!("create database if not exists locks;\nalter user root@localhost identified by '{PASSWORD}';\n");
     fs::write(&setup, sql).expect("written");
     let mut command = with_folders("sbin/mariadbd");
     command
@@ -286,7 +303,13 @@ fn postgresql(folder: &Path, data: &Path, port: u16, tls: Option<Certificate<'_>
         "--encoding=UTF8",
     ]);
     run(create.arg(format!("--pwfile={}", password.display())).arg(data));
+    postgres_server(folder, data, port, tls)
+}
+
+fn postgres_server(folder: &Path, data: &Path, port: u16, tls: Option<Certificate<'_>>) -> Command {
     let mut command = postgres("postgres");
+    // Sessions with `lc_messages = 'C.UTF-8'` get German messages, without a locale that would have to be installed.
+    command.env("LANGUAGE", "de");
     command
         .arg("-D")
         .arg(data)

@@ -74,6 +74,11 @@ impl Database {
                 let rows = connection.execute(sql, params_from_iter(values)).expect(sql);
                 u64::try_from(rows).expect("few")
             }
+            // MySQL cannot prepare statements such as START TRANSACTION.
+            Self::MariaDb(connection) if values.is_empty() => {
+                connection.query_drop(sql).await.expect(sql);
+                connection.affected_rows()
+            }
             Self::MariaDb(connection) => {
                 connection.exec_drop(sql, positional(values)).await.expect(sql);
                 connection.affected_rows()
@@ -287,7 +292,7 @@ async fn null_is_not_a_missing_row() {
 /// Goal: guarded statements reject older tokens in MariaDB, although it has different rules for counting changed rows
 /// and for comparing keys.
 #[tokio::test]
-async fn mariadb_rejects_older_tokens() {
+async fn mysql_rejects_older_tokens() {
     let server = Server::start(DatabaseKind::MySql, None);
     let mut database = Database::MariaDb(connect(&server.socket(), true).await);
     check_application_table(&mut database).await;
@@ -358,9 +363,14 @@ async fn check_claim_blocks_until_commit(server: &Server) {
     };
     let earlier = async {
         // Do not query the table of lock waits: InnoDB only updates it if nobody has read it for 0.1 s.
-        let waiting = "SELECT CAST(variable_value AS SIGNED) FROM information_schema.global_status \
-                       WHERE variable_name = 'INNODB_ROW_LOCK_CURRENT_WAITS'";
-        while observer.query_number(waiting, vec![]).await == Some(0) {
+        let waiting = "SHOW GLOBAL STATUS WHERE variable_name = 'Innodb_row_lock_current_waits' AND value > 0";
+        let mut status = connect(&server.socket(), true).await;
+        while status
+            .query::<(String, u64), _>(waiting)
+            .await
+            .expect(waiting)
+            .is_empty()
+        {
             tokio::task::yield_now().await;
         }
         first
