@@ -319,7 +319,8 @@ impl Service {
             reasons.push(ServiceError::StoreFull.to_string());
         }
         if let Some(Role::Standby { active_address }) = self.role() {
-            return Err(vec![ServiceError::NotActive(active_address).to_string()]);
+            let standby = ServiceError::NotActive(active_address).to_string();
+            return Err(std::iter::once(standby).chain(self.store().problem()).collect());
         }
         for shard in self.shards.iter() {
             let problem = shard.problem();

@@ -72,6 +72,11 @@ pub trait Store: Send + Sync + 'static {
         None
     }
 
+    /// Returns the present reason why a standby server cannot use the store, if there is one.
+    fn problem(&self) -> Option<String> {
+        None
+    }
+
     /// Shows other servers that this one is working, and records the time in which it was active. Call this in regular intervals.
     fn heartbeat(&self) {}
 

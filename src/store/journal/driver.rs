@@ -9,6 +9,11 @@ pub trait JournalDriver: Send + Sync + 'static {
     /// Returns the header of the newest entry. It may be outdated, because it only decides how long a standby server waits.
     fn newest(&self) -> impl Future<Output = Result<EntryHeader, DriverError>> + Send;
 
+    /// The time for which a standby server waits for [`newest`](Self::newest). It must suffice to try all hosts of the database.
+    fn newest_timeout(&self) -> Duration {
+        Duration::from_secs(1)
+    }
+
     /// Appends an entry if `after` is the newest one. `Ok` means that the entry is as durable as the store promises.
     fn append(&self, id: EntryId, entry: &[u8], after: EntryId)
     -> impl Future<Output = Result<(), DriverError>> + Send;

@@ -3,6 +3,7 @@
 use ticketlock_core::record::Change;
 use ticketlock_core::types::Time;
 
+use super::driver::DriverError;
 use crate::clock::Clock;
 use crate::store::{AcquiredShard, CommitCallback, HistoryQuery, PastTicket, Role, StoreError};
 use crate::sync::{AtomicBool, AtomicU64, Mutex, Notify, Ordering, oneshot, watch};
@@ -31,6 +32,8 @@ pub(super) struct Inbox {
     /// The reason why the store has failed, if it has.
     pub(super) failure: watch::Sender<Option<String>>,
     pub(super) role: watch::Sender<Role>,
+    /// The error of the latest attempt of a standby server to use the journal.
+    pub(super) problem: Mutex<Option<String>>,
     /// True after the writer has ended.
     pub(super) ended: watch::Sender<bool>,
     /// True if there is no space for new locks.
@@ -57,6 +60,7 @@ impl Inbox {
                 active_address: "".into(),
             })
             .0,
+            problem: Mutex::default(),
             ended: watch::channel(false).0,
             is_full: AtomicBool::new(false),
             used_bytes: AtomicU64::new(0),
@@ -118,6 +122,17 @@ impl Inbox {
     pub(super) fn set_role(&self, role: Role) {
         self.role
             .send_if_modified(|current| std::mem::replace(current, role.clone()) != role);
+    }
+
+    /// Records the result of a standby server's attempt to use the journal, and logs it if it has changed.
+    pub(super) fn set_problem(&self, error: Option<&DriverError>) {
+        let problem = error.map(ToString::to_string);
+        let earlier = std::mem::replace(&mut *self.problem.lock(), problem.clone());
+        match error {
+            _ if earlier == problem => {}
+            Some(error) => tracing::warn!(%error, "a standby server cannot read the journal"),
+            None => tracing::info!("the store responds again"),
+        }
     }
 
     pub(super) fn is_full(&self) -> bool {

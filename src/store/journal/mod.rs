@@ -269,6 +269,10 @@ impl Store for JournalStore {
         self.is_shared.then(|| self.inbox.role.subscribe())
     }
 
+    fn problem(&self) -> Option<String> {
+        self.inbox.problem.lock().clone()
+    }
+
     fn heartbeat(&self) {
         self.inbox.push(WriterRequest::Heartbeat);
     }

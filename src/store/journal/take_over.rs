@@ -16,8 +16,8 @@ use crate::store::{Role, StoreError};
 
 /// The interval at which a standby server looks for new entries, and at which the active server appends them.
 const CHECK_INTERVAL: Duration = Duration::from_millis(400);
-/// A standby server ignores a database that does not respond within this time, and starts to wait again.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
+/// The first entries of a server are repeated after this time, which includes a new connection.
+const APPEND_TIMEOUT: Duration = Duration::from_secs(3);
 /// A server that was replaced within this time waits longer before it takes over again, so that two servers do not alternate.
 const SHORT_PERIOD: Duration = Duration::from_secs(10);
 /// The pause after the journal could not be loaded, so that another server can try.
@@ -59,12 +59,13 @@ impl<D: JournalDriver> JournalWriter<D> {
             SILENCE_MAX
         };
         let mut unchanged: Option<(EntryId, Time)> = None;
-        let mut is_reachable = true;
+        let timeout = self.driver.newest_timeout();
         loop {
-            let mut newest = Err(DriverError::Unknown(format!("no response within {CHECK_TIMEOUT:?}")));
+            let mut newest = Err(DriverError::Unknown(format!("no response within {timeout:?}")));
             let check = async { newest = self.driver.newest().await };
-            self.clock.run_until(self.clock.now().after(CHECK_TIMEOUT), check).await;
+            self.clock.run_until(self.clock.now().after(timeout), check).await;
             let now = self.clock.now();
+            self.inbox.set_problem(newest.as_ref().err());
             match newest {
                 Ok(newest) => {
                     let active_address = newest.address.as_str().into();
@@ -74,19 +75,15 @@ impl<D: JournalDriver> JournalWriter<D> {
                         .map_or(now, |(_, since)| since);
                     unchanged = Some((newest.id, since));
                     // If the newest entry is its own, this server has only lost its connection to the database.
-                    let is_own = self.has_given_up && newest.id == self.newest.id;
+                    let is_own = self.has_given_up && newest.id.writer == self.newest.id.writer;
                     if newest.is_shutdown || is_own || now.since(since) >= silence {
                         return Ok(newest);
                     }
-                    is_reachable = true;
                 }
-                Err(error) => {
+                Err(_) => {
                     unchanged = None;
                     let active_address = "".into();
                     self.inbox.set_role(Role::Standby { active_address });
-                    if std::mem::replace(&mut is_reachable, false) {
-                        tracing::warn!(%error, "a standby server cannot read the journal");
-                    }
                 }
             }
             self.refuse_commits(now.after(CHECK_INTERVAL)).await?;
@@ -166,7 +163,21 @@ impl<D: JournalDriver> JournalWriter<D> {
         let mut entry = Vec::new();
         self.newest.encode(&[], &mut entry);
         loop {
-            match self.driver.append(self.newest.id, &entry, after).await {
+            let mut appended = Err(DriverError::Unknown(format!("no response within {APPEND_TIMEOUT:?}")));
+            let deadline = if self.driver.is_shared() {
+                self.clock.now().after(APPEND_TIMEOUT)
+            } else {
+                Time::NEVER
+            };
+            let append = async { appended = self.driver.append(self.newest.id, &entry, after).await };
+            self.clock.run_until(deadline, append).await;
+            self.inbox.set_problem(
+                appended
+                    .as_ref()
+                    .err()
+                    .filter(|it| matches!(it, DriverError::Unknown(_))),
+            );
+            match appended {
                 Ok(()) => return Ok(entry.len()),
                 // The same entry can be repeated until the result is known.
                 Err(DriverError::Unknown(_)) => self.clock.sleep(Duration::from_millis(50)).await,
