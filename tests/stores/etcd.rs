@@ -121,3 +121,26 @@ async fn a_wrong_password_is_reported() {
         "{error:?}"
     );
 }
+
+/// A user who only has the prefix can run a server, although the first member is silent. If none responds, the error names each.
+#[tokio::test]
+async fn an_ordinary_user_finds_a_member() {
+    let silent = Database::start(DatabaseKind::Etcd, None);
+    silent.signal(rustix::process::Signal::STOP);
+    let mut database = Database::start_etcd_with_user("ticketlock/", "a?b@c");
+    let [one, two] = [&silent, &database].map(|it| format!("127.0.0.1:{}", it.port));
+    let store = format!("etcd://app:a?b@c@{one},{two}?compact=off");
+    let server = ServerProcess::start_with(&store, "127.0.0.1:0");
+    assert!(server.run(&["lock", "k", "--wait", "30s", "true"]).status.success());
+    database.kill();
+    let error = EtcdDriver::new(&store)
+        .expect("a valid URL")
+        .newest()
+        .await
+        .expect_err("no member")
+        .to_string();
+    assert!(
+        error.contains(&format!("{one}: no response")) && error.contains(&format!("{two}: tcp connect")),
+        "{error}"
+    );
+}

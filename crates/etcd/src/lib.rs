@@ -6,6 +6,7 @@
 mod maintenance;
 mod messages;
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -72,6 +73,8 @@ pub struct Client {
 
 struct ClientInner {
     members: Vec<Channel>,
+    /// The addresses of the members, for errors.
+    endpoints: Vec<String>,
     timeout: Duration,
     /// The number of the member that is used. The numbers start again after the last member.
     current_member: AtomicUsize,
@@ -90,9 +93,9 @@ impl Client {
         let connect = |address: &String| {
             let scheme = if config.tls.is_some() { "https" } else { "http" };
             if address.starts_with("https://") && config.tls.is_none() {
-                return Err(Error::Refused(format!(
-                    "the endpoint {address:?} needs the setting `tls`"
-                )));
+                return Err(Error::Refused(
+                    "an endpoint with https:// needs the setting `tls`".to_owned(),
+                ));
             }
             let address = address.trim_start_matches("http://").trim_start_matches("https://");
             // The error does not contain the endpoint, because that could contain a password.
@@ -106,6 +109,7 @@ impl Client {
                 ""
             };
             let mut endpoint = Endpoint::from_shared(format!("{scheme}://{address}{port}")).map_err(|_| invalid())?;
+            endpoint.uri().port().ok_or_else(invalid)?;
             if let Some(tls) = &config.tls {
                 let roots = match &tls.ca_certificates {
                     Some(pem) => ClientTlsConfig::new().ca_certificate(Certificate::from_pem(pem)),
@@ -130,6 +134,7 @@ impl Client {
         }
         let shared = ClientInner {
             members,
+            endpoints: config.endpoints,
             timeout,
             current_member: AtomicUsize::new(0),
             user: config.user,
@@ -137,6 +142,35 @@ impl Client {
         };
         Ok(Self {
             shared: Arc::new(shared),
+        })
+    }
+
+    /// Repeats a request until a member responds, at most once per member. The request must be safe to repeat.
+    ///
+    /// # Errors
+    /// If etcd refused the request, or if no member responded. The error then describes each member.
+    pub async fn try_members<T, F>(&self, request: impl Fn() -> F) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
+        let (mut problems, mut is_unknown) = (BTreeSet::new(), false);
+        for _ in &self.shared.members {
+            match request().await {
+                // A full cluster has responded.
+                Err(error @ (Error::Unavailable(_) | Error::Unknown(_)))
+                    if !error.to_string().contains("space exceeded") =>
+                {
+                    is_unknown |= matches!(error, Error::Unknown(_));
+                    problems.insert(error.to_string());
+                }
+                result => return result,
+            }
+        }
+        let problems = Vec::from_iter(problems).join("; ");
+        Err(if is_unknown {
+            Error::Unknown(problems)
+        } else {
+            Error::Unavailable(problems)
         })
     }
 
@@ -191,12 +225,13 @@ impl Client {
     /// If etcd did not respond, or refused the request.
     pub async fn keep_alive(&self, id: i64) -> Result<Option<i64>, Error> {
         let path = "/etcdserverpb.Lease/LeaseKeepAlive";
+        let number = self.shared.current_member.load(Ordering::Relaxed);
         let mut responses = self
             .stream::<_, Lease, _>(path, || tokio_stream::once(LeaseId { id }))
             .await?;
         let lease = with_timeout(self.shared.timeout, responses.message())
             .await
-            .map_err(to_error)?;
+            .map_err(|status| self.member_error(number, status))?;
         // Read the end of the stream. Otherwise, it would be reset, and the number of resets per connection is limited.
         let _ = with_timeout(self.shared.timeout, responses.message()).await;
         let Some(lease) = lease else {
@@ -300,7 +335,7 @@ impl Client {
     }
 
     /// Converts the response to the result of a request. Returns `None` if the request has to be repeated with a new
-    /// authentication token. If the member did not respond, the next request goes to another member.
+    /// authentication token.
     fn check_response<T>(
         &self,
         number: usize,
@@ -310,13 +345,6 @@ impl Client {
         let Err(status) = &response else {
             return Some(response.map_err(to_error));
         };
-        if matches!(
-            status.code(),
-            Code::Unavailable | Code::DeadlineExceeded | Code::Unknown | Code::Internal
-        ) {
-            let current = &self.shared.current_member;
-            let _ = current.compare_exchange(number, number + 1, Ordering::Relaxed, Ordering::Relaxed);
-        }
         // These are the error texts for an expired token, and for a token that is older than the last change of users or roles.
         let texts = [
             "user name is empty",
@@ -329,7 +357,28 @@ impl Client {
             self.set_token(None);
             return None;
         }
-        Some(response.map_err(to_error))
+        Some(response.map_err(|status| self.member_error(number, status)))
+    }
+
+    /// Converts the error of a member. If the member did not respond, the error names it, and the next request goes to another one.
+    fn member_error(&self, number: usize, status: Status) -> Error {
+        let failures = [
+            Code::Unavailable,
+            Code::DeadlineExceeded,
+            Code::Cancelled,
+            Code::Unknown,
+            Code::Internal,
+        ];
+        if !failures.contains(&status.code()) {
+            return to_error(status);
+        }
+        let (current, endpoints) = (&self.shared.current_member, &self.shared.endpoints);
+        let _ = current.compare_exchange(number, number + 1, Ordering::Relaxed, Ordering::Relaxed);
+        let endpoint = endpoints.get(number % endpoints.len()).map_or("", String::as_str);
+        match to_error(status) {
+            Error::Unavailable(problem) => Error::Unavailable(format!("{endpoint}: {problem}")),
+            error => Error::Unknown(format!("{endpoint}: {error}")),
+        }
     }
 
     /// Returns the authentication token, and requests a new one if necessary.
@@ -345,11 +394,14 @@ impl Client {
         let path = PathAndQuery::from_static("/etcdserverpb.Auth/Authenticate");
         let codec = ProstCodec::<AuthenticateRequest, AuthenticateResponse>::default();
         let number = self.shared.current_member.load(Ordering::Relaxed);
-        let mut member = self.member(number).await.map_err(to_error)?;
+        let mut member = self
+            .member(number)
+            .await
+            .map_err(|status| self.member_error(number, status))?;
         let token = match with_timeout(self.shared.timeout, member.unary(Request::new(request), path, codec)).await {
             Ok(response) => response.into_inner().token.parse().ok(),
             Err(status) if status.message().contains("authentication is not enabled") => None,
-            Err(status) => return Err(to_error(status)),
+            Err(status) => return Err(self.member_error(number, status)),
         };
         self.set_token(token.clone());
         Ok(token)

@@ -4,13 +4,14 @@
 //! other entry has the same number, so two servers can never both write.
 
 mod reserve;
+mod url;
 
 use std::time::Duration;
 
 use ticketlock_core::sharding::ShardCount;
 use ticketlock_etcd::{
-    COMPARE_CREATE, COMPARE_GREATER, Client, Compare, Config, DeleteRangeRequest, Error, Operation, PutRequest,
-    RangeRequest, RequestOp, Tls, TxnRequest,
+    COMPARE_CREATE, COMPARE_GREATER, Client, Compare, Config, DeleteRangeRequest, Error, MemberStatus, Operation,
+    PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 
 use crate::clock::Clock;
@@ -20,6 +21,7 @@ use crate::store::journal::{
 };
 use crate::sync::{AtomicU64, Handle, Mutex, Ordering};
 use reserve::Reserve;
+use url::ClusterUrl;
 
 /// The next member of the cluster is used if one does not respond within this time.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(700);
@@ -96,41 +98,12 @@ pub struct EtcdDriver {
 impl EtcdDriver {
     /// Prepares the use of the cluster at this URL. Connections are opened when they are needed.
     pub fn new(url: &str) -> Result<Self, DriverError> {
-        let invalid = |problem: String| DriverError::Failed(format!("the URL of the etcd store is invalid: {problem}"));
-        let url = url.strip_prefix("etcd://").unwrap_or(url);
-        let (address, parameters) = url.split_once('?').unwrap_or((url, ""));
-        let address = address.trim_end_matches('/');
-        let (user, endpoints) = address.rsplit_once('@').unwrap_or(("", address));
-        let (name, mut password) = match user.split_once(':') {
-            Some((name, password)) => (name, password.to_owned()),
-            None => (user, String::new()),
-        };
-        let (mut prefix, mut compacts, mut tls) = ("ticketlock/".to_owned(), true, None);
-        for parameter in parameters.split('&').filter(|it| !it.is_empty()) {
-            let read = |path: &str| std::fs::read(path).map_err(|error| invalid(format!("{parameter}: {error}")));
-            match parameter.split_once('=').unwrap_or((parameter, "")) {
-                ("prefix", name) if !name.is_empty() => name.clone_into(&mut prefix),
-                ("password_file", path) => {
-                    let text =
-                        String::from_utf8(read(path)?).map_err(|_| invalid(format!("{parameter}: not a text")))?;
-                    text.trim_end().clone_into(&mut password);
-                }
-                ("tls", "on") => tls = tls.or(Some(Tls::default())),
-                ("ca_file", path) => {
-                    tls = Some(Tls {
-                        ca_certificates: Some(read(path)?),
-                    })
-                }
-                ("compact", "off") => compacts = false,
-                _ => return Err(invalid(format!("unknown parameter {parameter:?}"))),
-            }
-        }
-        let config = Config {
-            endpoints: endpoints.split(',').map(str::to_owned).collect(),
-            user: (!name.is_empty()).then(|| (name.to_owned(), password)),
-            tls,
-            response_timeout: Some(RESPONSE_TIMEOUT),
-        };
+        let invalid = |problem| DriverError::Failed(format!("the URL of the etcd store is invalid: {problem}"));
+        let ClusterUrl {
+            config,
+            prefix,
+            compacts,
+        } = ClusterUrl::parse(url).map_err(invalid)?;
         Ok(Self {
             reserve: Reserve::new(&config, &prefix, compacts),
             config,
@@ -155,23 +128,31 @@ impl EtcdDriver {
 
     /// Sends a request when the server starts. If a member of the cluster does not respond, it tries the next one.
     async fn try_members<T>(&self, request: impl AsyncFn(&Client) -> Result<T, Error>) -> Result<T, DriverError> {
-        let (client, endpoints) = (self.client()?, &self.config.endpoints);
-        let result = try_members(endpoints.len(), || request(&client)).await;
-        result.map_err(|error| match driver_error(&error) {
-            DriverError::Unknown(problem) => DriverError::Unknown(format!("{problem}; tried {}", endpoints.join(", "))),
-            other => other,
-        })
+        let client = self.client()?;
+        let result = client.try_members(|| request(&client)).await;
+        result.map_err(|error| driver_error(&error))
     }
 
     /// Checks the version of etcd. Returns which failures a confirmed entry survives.
     async fn check_cluster(&self) -> Result<&'static str, DriverError> {
-        let version = self.try_members(Client::status).await?.version;
-        let members = self.try_members(Client::member_count).await?;
-        check_version(&version).map_err(|problem| DriverError::Failed(format!("etcd {version}: {problem}")))?;
-        Ok(match members {
-            0..=2 => "survives a restart of etcd, but not the loss of a node",
-            3 | 4 => "survives the loss of one node of etcd",
-            _ => "survives the loss of two nodes of etcd",
+        match self
+            .try_members(async |client| if_permitted(client.status().await))
+            .await?
+        {
+            Some(MemberStatus { version, .. }) => {
+                check_version(&version).map_err(|problem| DriverError::Failed(format!("etcd {version}: {problem}")))?;
+            }
+            None => tracing::warn!(
+                "etcd shows its status only to the role root, so its version is not checked, \
+                 and an operator has to free its space if it is full"
+            ),
+        }
+        let members = self.try_members(async |client| if_permitted(client.member_count().await));
+        Ok(match members.await? {
+            None => "survives a restart of etcd, whose number of nodes is unknown",
+            Some(0..=2) => "survives a restart of etcd, but not the loss of a node",
+            Some(3 | 4) => "survives the loss of one node of etcd",
+            Some(_) => "survives the loss of two nodes of etcd",
         })
     }
 
@@ -198,7 +179,7 @@ impl EtcdDriver {
             ..RangeRequest::default()
         };
         let client = self.client()?;
-        let found = try_members(self.config.endpoints.len(), || client.range(request.clone())).await;
+        let found = client.try_members(|| client.range(request.clone())).await;
         let newest = found.map_err(|error| driver_error(&error))?.kvs.pop();
         Ok(newest.map(|newest| newest.value))
     }
@@ -283,11 +264,9 @@ impl EtcdDriver {
             limit,
             ..RangeRequest::default()
         };
-        let found = self
-            .client()?
-            .range(request)
-            .await
-            .map_err(|error| driver_error(&error))?;
+        let client = self.client()?;
+        let found = client.try_members(|| client.range(request.clone())).await;
+        let found = found.map_err(|error| driver_error(&error))?;
         Ok(found.kvs.into_iter().map(|kv| (kv.key, kv.value)).collect())
     }
 
@@ -367,6 +346,10 @@ impl JournalDriver for EtcdDriver {
         self.reserve.exists()
     }
 
+    fn newest_timeout(&self) -> Duration {
+        RESPONSE_TIMEOUT * u32::try_from(self.config.endpoints.len() + 1).unwrap_or(u32::MAX)
+    }
+
     async fn newest(&self) -> Result<EntryHeader, DriverError> {
         let missing = || DriverError::Failed(format!("there is no store with the prefix {}", self.prefix));
         let header = self.read_newest().await?.ok_or_else(missing)?;
@@ -415,17 +398,11 @@ impl JournalDriver for EtcdDriver {
     }
 }
 
-/// Sends a request until a member of the cluster responds. The client uses another member after each failure.
-async fn try_members<T, F>(mut members: usize, request: impl Fn() -> F) -> Result<T, Error>
-where
-    F: Future<Output = Result<T, Error>>,
-{
-    loop {
-        members = members.saturating_sub(1);
-        match request().await {
-            Err(Error::Unavailable(_) | Error::Unknown(_)) if members > 0 => {}
-            result => return result,
-        }
+/// Returns `None` if the user lacks the permission for a request. The status code for this depends on the version of etcd.
+fn if_permitted<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
+    match result {
+        Err(error) if error.to_string().contains("permission denied") => Ok(None),
+        result => result.map(Some),
     }
 }
 

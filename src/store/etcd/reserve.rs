@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ticketlock_etcd::{Client, Config, DeleteRangeRequest, Error, Operation, PutRequest, TxnRequest};
 
-use super::{driver_error, exists, try_members};
+use super::{driver_error, exists, if_permitted};
 use crate::store::journal::DriverError;
 use crate::sync::{AtomicBool, AtomicU64, Handle, Ordering};
 
@@ -103,8 +103,11 @@ impl Reserve {
     pub(super) fn release(&self) {
         self.state.exists.store(false, Ordering::Relaxed);
         self.change(|reserve, client| async move {
-            let full_bytes = to_bytes(client.status().await?.size);
-            reserve.state.full_bytes.store(full_bytes, Ordering::Relaxed);
+            // Without this permission, the user cannot end the alarm either.
+            let Some(status) = if_permitted(client.status().await)? else {
+                return Ok(());
+            };
+            reserve.state.full_bytes.store(to_bytes(status.size), Ordering::Relaxed);
             if !reserve.frees_space {
                 return Ok(());
             }
@@ -125,7 +128,7 @@ impl Reserve {
     /// Creates the reserve again if there is space.
     pub(super) fn restore(&self) {
         self.change(|reserve, client| async move {
-            if reserve.frees_space {
+            if reserve.frees_space && if_permitted(client.status().await)?.is_some() {
                 // Deleted keys need space until their history is compacted.
                 client.compact_all().await?;
                 let full_bytes = reserve.state.full_bytes.load(Ordering::Relaxed);
@@ -161,8 +164,7 @@ impl Reserve {
                         reserve.state.client.get_or_init(|| client).clone()
                     }
                 };
-                let members = reserve.config.endpoints.len();
-                try_members(members, || change(reserve.clone(), client.clone())).await
+                client.try_members(|| change(reserve.clone(), client.clone())).await
             };
             if let Err(error) = changed.await {
                 tracing::error!(%error, "the space of etcd could not be managed");

@@ -80,7 +80,15 @@ impl EtcdStore {
             prefix: prefix.to_owned(),
             client,
         };
-        match store.inspect("connection test").await {
+        let test = async {
+            let request = RangeRequest {
+                key: store.directory("connection test")?,
+                ..RangeRequest::default()
+            };
+            let read = store.client.try_members(|| store.client.range(request.clone())).await;
+            read.map_err(|error| store.error(error))
+        };
+        match test.await {
             Ok(_) => Ok(store),
             Err(error) => Err(ConfigError::Connect {
                 name: "etcd".to_owned(),
