@@ -5,12 +5,16 @@
 use std::fs;
 use std::future::Future;
 
+use rustix::process::Signal;
+use ticketlock::service::{Clock, IdSource};
 use ticketlock::store::journal::{DriverError, EntryId, JournalDriver as _, StoreIdentity, check_driver, first_entry};
-use ticketlock::store::postgres::PostgresDriver;
+use ticketlock::store::postgres::{self, PostgresDriver};
+use ticketlock::store::{Role, Store as _};
 use ticketlock_core::sharding::ShardCount;
 use tokio_postgres::{Client, NoTls};
 
-use crate::databases::{Certificate, Database, DatabaseKind, PASSWORD, SmallDisk};
+use crate::databases::setups::wait_for;
+use crate::databases::{Certificate, Database, DatabaseKind, PASSWORD, SmallDisk, replacement};
 
 fn url(database: &Database) -> String {
     format!("postgres://postgres:{PASSWORD}@127.0.0.1:{}/postgres", database.port)
@@ -89,9 +93,19 @@ async fn a_blocked_or_interrupted_append_is_repeatable() {
 }
 
 /// If the wait for a replica is cancelled, the database reports a success with a warning. The entry may be lost with this database.
+/// The database speaks German if it has translations, and hides warnings by default.
 #[tokio::test]
 async fn an_entry_without_its_replica_is_not_confirmed() {
     let database = Database::start(DatabaseKind::Postgres, None);
+    database
+        .psql("alter role postgres set lc_messages = 'C.UTF-8'; alter role postgres set client_min_messages = error");
+    let error = connect(&database)
+        .await
+        .batch_execute("wrong")
+        .await
+        .expect_err("no SQL");
+    let is_german = error.as_db_error().is_some_and(|error| error.severity() == "FEHLER");
+    assert!(is_german || replacement("postgres").is_some(), "{error:?}");
     let (driver, zero) = new_journal(&url(&database)).await;
     let control = connect(&database).await;
     let set = |replicas: &str| format!("alter system set synchronous_standby_names = '{replicas}'");
@@ -114,6 +128,46 @@ async fn a_read_only_server_is_skipped() {
     let hosts = format!("127.0.0.1:{},127.0.0.1:{}", replica.port, primary.port);
     let (driver, zero) = new_journal(&format!("postgres://postgres:{PASSWORD}@{hosts}/postgres")).await;
     assert_eq!(driver.append(next(zero, 1), b"one", zero).await, Ok(()));
+}
+
+/// A warning at the login says nothing about an entry. The table is in the schema that the URL names.
+#[tokio::test]
+async fn a_warning_at_the_login_is_ignored() {
+    let database = Database::start(DatabaseKind::Postgres, None);
+    database.psql("create schema locks; alter role postgres set default_text_search_config = 'public.missing'");
+    let (driver, zero) = new_journal(&format!("{}?prefix=locks.", url(&database))).await;
+    assert_eq!(driver.append(next(zero, 1), b"one", zero).await, Ok(()));
+    assert_eq!(database.psql("select count(*) from locks.journal"), "2");
+}
+
+/// A silent host does not hide the next one. Without a primary, the store describes the present state of each host.
+#[tokio::test]
+async fn each_host_is_tried_and_described() {
+    let [mut first, second] = [(); 2].map(|()| Database::start(DatabaseKind::Postgres, None));
+    let [one, two] = [&first, &second].map(|it| format!("127.0.0.1:{}", it.port));
+    first.signal(Signal::STOP);
+    let url = format!("postgres://postgres:{PASSWORD}@{one},{two}/postgres");
+    let (shards, ids) = (ShardCount::new(1).expect("a power of two"), IdSource::system());
+    let store = postgres::open(&url, String::new(), shards, Clock::new(), &ids)
+        .await
+        .expect("opened");
+    let wait_for_problem = |expected: &str| {
+        wait_for(expected, || {
+            store.heartbeat();
+            second.psql("show transaction_read_only") == "on"
+                && store.problem().is_some_and(|problem| problem.contains(expected))
+        })
+    };
+    second.set_in_postgres("default_transaction_read_only", "on");
+    wait_for_problem(&format!(
+        "{one}: no response in time; {two}: database does not allow writes"
+    ));
+    first.kill();
+    wait_for_problem(&format!("{one}: Connection refused"));
+    second.set_in_postgres("default_transaction_read_only", "off");
+    let mut role = store.role().expect("shared");
+    role.wait_for(|role| *role == Role::Active).await.expect("open");
+    assert_eq!(store.problem(), None);
 }
 
 /// If the disk of the database is full, the journal is not damaged, and continues when there is space.
@@ -159,7 +213,7 @@ async fn settings_are_checked() {
     );
     for (parameter, problem) in [
         ("prefix=A", "prefix may only contain"),
-        ("sslmode=prefer", "sslmode must be disable or verify-full"),
+        ("sslmode=always", "sslmode must be one of"),
         ("password_file=/missing", "password_file=/missing: No such file"),
         ("colour=red", "colour"),
     ] {
@@ -184,38 +238,61 @@ async fn encryption_is_not_skipped() {
     );
 }
 
-/// Connections are encrypted with `sslmode=verify-full`, and a certificate that is not trusted is refused.
-#[tokio::test]
-async fn connections_can_be_encrypted() {
+/// The start of a URL, its parameters, a variable of the environment, and a part of the expected error.
+const TLS_CASES: &str = "\
+    app:a?b@localhost |                                         |                       | connected
+    app:a?b@localhost | sslmode=disable                         |                       | no encryption
+    app:a?b@localhost | sslmode=require                         |                       | sslrootcert=FILE
+    app:a?b@localhost |                                         | PGSSLMODE=verify-full | sslrootcert=FILE
+    app:a?b@localhost | sslmode=require                         | PGSSLMODE=prefer      | sslrootcert=FILE
+    app:a?b@localhost | sslrootcert=system                      | SSL_CERT_FILE=own     | connected
+    app:a?b@localhost | sslrootcert=own&channel_binding=require |                       | connected
+    app:a?b@localhost | sslmode=verify-ca&sslrootcert=other     |                       | invalid peer
+    app:a?b@127.0.0.1 | sslmode=verify-ca&sslrootcert=own       |                       | connected
+    app:a?b@127.0.0.1 | sslmode=require&sslrootcert=own         |                       | connected
+    app:a?b@127.0.0.1 | sslmode=verify-full&sslrootcert=own     |                       | for name
+    app:a?b@127.0.0.1 | sslmode=require                         | SSL_CERT_FILE=own     | for name
+    app:a?b@127.0.0.1 | sslmode=require                         | PGSSLROOTCERT=own     | for name
+    app@localhost     | target_session_attrs=primary            | PGPASSWORD=a?b        | connected
+    app@localhost     | password_file=password                  | PGPASSWORD=wrong      | connected
+    plain@localhost   | sslmode=prefer                          |                       | connected
+    signed@localhost  |                                         |                       | client certificate
+    signed@localhost  | sslcert=own&sslkey=key                  |                       | connected";
+
+/// Each setting for TLS gives the protection that the manual describes.
+#[test]
+fn connections_can_be_encrypted() {
     let folder = tempfile::tempdir().expect("a folder");
-    let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).expect("a certificate");
     let path = |name: &str| folder.path().join(name);
-    let (certificate, key, password) = (path("certificate.pem"), path("key.pem"), path("password"));
-    fs::write(&certificate, made.cert.pem()).expect("written");
-    fs::write(&key, made.signing_key.serialize_pem()).expect("written");
-    fs::write(&password, format!("{PASSWORD}\n")).expect("written");
-    let private = std::os::unix::fs::PermissionsExt::from_mode(0o600);
-    fs::set_permissions(&key, private).expect("private");
-    let tls = Certificate {
-        certificate: &certificate,
-        key: &key,
-    };
-    let database = Database::start(DatabaseKind::Postgres, Some(tls));
-    let port = database.port;
-    let url = format!(
-        "postgres://postgres@localhost:{port}/postgres?sslmode=verify-full&password_file={}",
-        password.display()
-    );
-    let refused = PostgresDriver::new(&url).expect("a valid URL").newest().await;
-    assert!(
-        matches!(&refused, Err(DriverError::Unknown(text)) if text.contains("certificate")),
-        "{refused:?}"
-    );
-    let inspect = std::process::Command::new(env!("CARGO_BIN_EXE_ticketlock"))
-        .args(["inspect", &url])
-        .env("SSL_CERT_FILE", &certificate)
-        .output()
-        .expect("the process runs");
-    let stderr = String::from_utf8_lossy(&inspect.stderr);
-    assert!(stderr.contains("does not contain a store"), "{stderr}");
+    let (certificate, key) = (&path("own"), &path("key"));
+    for name in ["other", "own"] {
+        let pair = rcgen::KeyPair::generate().expect("a key");
+        let mut request = rcgen::CertificateParams::new(["localhost".to_owned()]).expect("a name");
+        request.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        fs::write(path(name), request.self_signed(&pair).expect("signed").pem()).expect("written");
+        fs::write(key, pair.serialize_pem()).expect("written");
+    }
+    fs::set_permissions(key, std::os::unix::fs::PermissionsExt::from_mode(0o600)).expect("private");
+    fs::write(path("password"), "\u{feff}a?b\r\n").expect("written");
+    let database = Database::start(DatabaseKind::Postgres, Some(Certificate { certificate, key }));
+    database.psql("create user app password 'a?b'; create user plain; create user signed");
+    let rules = "hostssl all app,postgres all scram-sha-256\nhostnossl all plain all trust\n\
+                 hostssl all signed all trust clientcert=verify-ca";
+    fs::write(database.data.join("pg_hba.conf"), rules).expect("written");
+    database.set_in_postgres("ssl_ca_file", &certificate.display().to_string());
+    for case in TLS_CASES.replace("connected", "does not contain a store").lines() {
+        let columns: Vec<_> = case.split('|').map(str::trim).collect();
+        let [start, parameters, variable, expected] = columns.try_into().expect("four columns");
+        let url = format!("postgres://{start}:{}/postgres?{parameters}", database.port);
+        let mut inspect = std::process::Command::new(env!("CARGO_BIN_EXE_ticketlock"));
+        inspect
+            .args(["inspect", &url])
+            .current_dir(&folder)
+            .envs(variable.split_once('='));
+        let stderr = String::from_utf8(inspect.output().expect("it runs").stderr).expect("text");
+        assert!(
+            stderr.contains(expected) && !stderr.contains("a?b"),
+            "{variable} {url}: {stderr}"
+        );
+    }
 }

@@ -6,8 +6,10 @@
 mod connection;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use ticketlock_core::sharding::ShardCount;
+use ticketlock_postgres::{Connection, describe, warn_about_second_table};
 use tokio_postgres::Statement;
 use tokio_postgres::error::SqlState;
 
@@ -16,8 +18,8 @@ use crate::random::IdSource;
 use crate::store::journal::{
     DriverError, EntryHeader, EntryId, JournalContent, JournalDriver, JournalStore, StoreIdentity, first_entry,
 };
-use crate::sync::{Handle, Mutex, Ordering};
-use connection::{DatabaseConnection, DatabaseUrl};
+use crate::sync::{AtomicBool, Handle, Mutex, Ordering};
+use connection::{DatabaseUrl, has_warning};
 
 /// The part of an entry that is read to get its header.
 const HEADER_BYTES_MAX: i32 = 1024;
@@ -25,6 +27,14 @@ const HEADER_BYTES_MAX: i32 = 1024;
 const READ_COUNT: i64 = 128;
 /// Serialises the creation of the table, because concurrent `create table if not exists` statements can fail.
 const CREATE_LOCK: i64 = 7_310_580;
+/// The timeout for connecting when the server starts. A rented database may have to wake up first.
+const START_TIMEOUT: Duration = Duration::from_secs(10);
+/// The timeout for later connections. It is short, because the address may lead to another machine after a failover.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(2_500);
+/// The timeout for reading the header of the newest entry.
+const HEADER_TIMEOUT: Duration = Duration::from_secs(1);
+/// The timeout for reading [`READ_COUNT`] entries.
+const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Opens the journal in a PostgreSQL database, or creates it there. `address` is the address at which clients reach this server.
 pub async fn open(
@@ -57,7 +67,7 @@ pub async fn create(url: &str, first_entry: &[u8]) -> Result<(), DriverError> {
 /// Reads the store in a database. A server may use it at the same time.
 pub async fn inspect(url: &str) -> Result<JournalContent, DriverError> {
     let driver = PostgresDriver::new(url)?;
-    let connection = driver.database.connect().await?;
+    let connection = driver.database.connect(START_TIMEOUT).await?;
     let snapshot = connection
         .client
         .batch_execute("begin isolation level repeatable read read only");
@@ -73,9 +83,11 @@ pub struct PostgresDriver {
     table: String,
     /// The connection for appends, with their statement. It is only used again after a success, because a statement may still be running
     /// after an error.
-    writes: Mutex<Option<(DatabaseConnection, Statement)>>,
+    writes: Mutex<Option<(Connection, Statement)>>,
     /// The connection for everything else, which is treated in the same way.
-    reads: Mutex<Option<Arc<DatabaseConnection>>>,
+    reads: Mutex<Option<Arc<Connection>>>,
+    /// True from the start of an append until its success, so also after the caller has stopped waiting for it.
+    is_unconfirmed: AtomicBool,
 }
 
 impl PostgresDriver {
@@ -87,12 +99,13 @@ impl PostgresDriver {
             database,
             writes: Mutex::default(),
             reads: Mutex::default(),
+            is_unconfirmed: AtomicBool::new(false),
         })
     }
 
     /// Creates the table with its first entry. Returns false if it exists already.
     pub async fn create(&self, first_entry: &[u8]) -> Result<bool, DriverError> {
-        let mut connection = self.database.connect().await?;
+        let mut connection = self.database.connect(START_TIMEOUT).await?;
         let create = async {
             let transaction = connection.client.transaction().await?;
             transaction
@@ -117,12 +130,13 @@ impl PostgresDriver {
             Ok(true)
         };
         let created: Result<bool, tokio_postgres::Error> = create.await;
+        warn_about_second_table(&connection.client, &self.table, "writer", "prefix=SCHEMA. in the URL").await;
         created.map_err(|error| driver_error(&error))
     }
 
     /// Derives from the settings of the database which failures a confirmed entry survives.
     pub async fn durability(&self) -> Result<&'static str, DriverError> {
-        let connection = self.database.connect().await?;
+        let connection = self.database.connect(START_TIMEOUT).await?;
         let query = "select current_setting('fsync') = 'on', current_setting('synchronous_standby_names') = '' \
                      and exists (select from pg_stat_replication)";
         let row = connection.client.query_one(query, &[]).await;
@@ -135,27 +149,46 @@ impl PostgresDriver {
     }
 
     /// Returns the connection for reads. The caller has to put it back after a success.
-    async fn reader(&self) -> Result<Arc<DatabaseConnection>, DriverError> {
+    async fn reader(&self) -> Result<Arc<Connection>, DriverError> {
         let open = self.reads.lock().take().filter(|it| !it.client.is_closed());
-        match open {
-            Some(connection) => Ok(connection),
-            None => Ok(Arc::new(self.database.connect().await?)),
+        if let Some(connection) = open {
+            return Ok(connection);
         }
+        let mut connection = self.database.connect(CONNECT_TIMEOUT).await?;
+        connection.messages.close();
+        Ok(Arc::new(connection))
     }
 
-    /// Runs a query for entries, and returns one of their columns.
-    async fn query(&self, query: &str, number: u64) -> Result<Vec<Vec<u8>>, DriverError> {
+    /// Reads a column of the entries from this number on. `order` is the end of the query.
+    async fn query(
+        &self,
+        column: &str,
+        from: u64,
+        order: &str,
+        timeout: Duration,
+    ) -> Result<Vec<Vec<u8>>, DriverError> {
         let connection = self.reader().await?;
-        let number = i64::try_from(number).unwrap_or(i64::MAX);
-        let rows = connection.client.query(query, &[&number]).await;
+        let unknown = |problem| DriverError::Unknown(format!("PostgreSQL at {}: {problem}", connection.host));
+        let query = format!(
+            "select {column}, pg_is_in_recovery() or current_setting('default_transaction_read_only')::bool \
+             from {} where number >= $1 order by {order}",
+            self.table
+        );
+        let from = i64::try_from(from).unwrap_or(i64::MAX);
+        let rows = tokio::time::timeout(timeout, connection.client.query(&query, &[&from])).await;
+        let rows = rows.map_err(|_| unknown("no response in time"))?;
         let rows = rows.map_err(|error| driver_error(&error))?;
+        // A former primary can keep its connections, and would show old entries forever.
+        if rows.iter().any(|row| row.get(1)) {
+            return Err(unknown("database does not allow writes"));
+        }
         *self.reads.lock() = Some(connection);
         Ok(rows.iter().map(|row| row.get(0)).collect())
     }
 
     /// Returns a new connection with the statement that appends an entry after its predecessor.
-    async fn writer(&self) -> Result<(DatabaseConnection, Statement), DriverError> {
-        let connection = self.database.connect().await?;
+    async fn writer(&self) -> Result<(Connection, Statement), DriverError> {
+        let connection = self.database.connect(CONNECT_TIMEOUT).await?;
         let table = &self.table;
         // The lock keeps the predecessor from being deleted at the same time, so its number is never used again.
         let insert = format!(
@@ -172,12 +205,16 @@ impl JournalDriver for PostgresDriver {
         true
     }
 
+    fn newest_timeout(&self) -> Duration {
+        CONNECT_TIMEOUT + HEADER_TIMEOUT
+    }
+
     async fn newest(&self) -> Result<EntryHeader, DriverError> {
-        let table = &self.table;
-        let query = format!(
-            "select substring(data for {HEADER_BYTES_MAX}) from {table} where number >= $1 order by number desc limit 1"
-        );
-        let newest = self.query(&query, 0).await?;
+        if self.is_unconfirmed.swap(false, Ordering::Relaxed) {
+            *self.reads.lock() = None;
+        }
+        let (table, header) = (&self.table, format!("substring(data for {HEADER_BYTES_MAX})"));
+        let newest = self.query(&header, 0, "number desc limit 1", HEADER_TIMEOUT).await?;
         let newest = newest
             .first()
             .ok_or_else(|| DriverError::Damaged(format!("the table {table} is empty")))?;
@@ -185,8 +222,13 @@ impl JournalDriver for PostgresDriver {
     }
 
     async fn append(&self, id: EntryId, entry: &[u8], after: EntryId) -> Result<(), DriverError> {
-        let open = self.writes.lock().take().filter(|(it, _)| !it.client.is_closed());
-        let (connection, statement) = match open {
+        let mut open = self.writes.lock().take();
+        let was_closed = open.take_if(|(it, _)| it.client.is_closed()).is_some();
+        if self.is_unconfirmed.swap(true, Ordering::Relaxed) || was_closed {
+            // Another host may be the primary now.
+            *self.reads.lock() = None;
+        }
+        let (mut connection, statement) = match open {
             Some(open) => open,
             None => self.writer().await?,
         };
@@ -198,30 +240,29 @@ impl JournalDriver for PostgresDriver {
             .await;
         match inserted {
             // The database reports a cancelled wait for a replica as a success with a warning.
-            Ok(1) if connection.has_warning.load(Ordering::SeqCst) => Err(DriverError::Unknown(
+            Ok(1) if has_warning(&mut connection) => Err(DriverError::Unknown(
                 "the database has confirmed the entry with a warning".to_owned(),
             )),
             Ok(1) => {
+                self.is_unconfirmed.store(false, Ordering::Relaxed);
                 *self.writes.lock() = Some((connection, statement));
                 Ok(())
             }
             Err(error) if error.code() != Some(&SqlState::UNIQUE_VIOLATION) => Err(driver_error(&error)),
-            // The entry may exist because this is a repeated attempt.
+            // The entry may exist because this is a repeated attempt. Only the host that has refused it can tell.
             _ => {
                 let query = format!("select writer from {} where number = $1", self.table);
-                let writer = self.query(&query, id.number).await?;
-                let is_own = writer.first().is_some_and(|writer| *writer == id.writer);
+                let row = connection.client.query_opt(&query, &[&number]).await;
+                let row = row.map_err(|error| driver_error(&error))?;
+                let is_own = row.is_some_and(|row| row.get::<_, &[u8]>(0) == writer);
                 if is_own { Ok(()) } else { Err(DriverError::Taken) }
             }
         }
     }
 
     async fn read(&self, from: u64) -> Result<Vec<Vec<u8>>, DriverError> {
-        let query = format!(
-            "select data from {} where number >= $1 order by number limit {READ_COUNT}",
-            self.table
-        );
-        self.query(&query, from).await
+        self.query("data", from, &format!("number limit {READ_COUNT}"), READ_TIMEOUT)
+            .await
     }
 
     async fn trim(&self, low: u64, because: EntryId) {
@@ -245,18 +286,6 @@ impl JournalDriver for PostgresDriver {
             }
         });
     }
-}
-
-/// Returns the message of the database, or the innermost cause.
-fn describe(error: &tokio_postgres::Error) -> String {
-    if let Some(error) = error.as_db_error() {
-        return format!("{} ({})", error.message(), error.code().code());
-    }
-    let mut cause: &dyn std::error::Error = error;
-    while let Some(inner) = cause.source() {
-        cause = inner;
-    }
-    cause.to_string()
 }
 
 fn driver_error(error: &tokio_postgres::Error) -> DriverError {

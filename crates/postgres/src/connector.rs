@@ -1,0 +1,203 @@
+//! Opens connections to the host that accepts writes.
+
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+use tokio_postgres::config::{ChannelBinding, SslMode, SslNegotiation, TargetSessionAttrs};
+use tokio_postgres::error::SqlState;
+use tokio_postgres::{AsyncMessage, Client, Config};
+use tokio_postgres_rustls::MakeRustlsConnect;
+
+use crate::error::{ConnectError, InvalidSetting, invalid};
+use crate::race::first_success;
+use crate::settings::{Host, Settings};
+
+/// Opens connections to a database with one or more hosts.
+#[non_exhaustive]
+pub struct Connector {
+    /// The settings that all hosts have in common.
+    config: Config,
+    tls: MakeRustlsConnect,
+    hosts: Vec<Host>,
+    /// The number of the host of the latest connection. It is tried first, also if a former primary has returned.
+    latest: AtomicUsize,
+}
+
+/// An open connection. It belongs to the runtime in which it was opened.
+#[non_exhaustive]
+pub struct Connection {
+    /// Sends statements. Dropping it closes the connection.
+    pub client: Client,
+    /// Describes the host in messages.
+    pub host: String,
+    /// Notices and notifications, except those of the login. A notice arrives before the result of its statement. Read them, or close
+    /// the receiver.
+    pub messages: mpsc::UnboundedReceiver<AsyncMessage>,
+}
+
+impl Connector {
+    /// Checks the settings, and reads the files that they name.
+    ///
+    /// # Errors
+    /// If a value is not supported, or a file cannot be used.
+    pub fn new(settings: &Settings) -> Result<Self, InvalidSetting> {
+        let hosts = settings.hosts()?;
+        let (mode, tls) = crate::tls::configure(settings)?;
+        let mut config = Config::new();
+        for name in ["user", "dbname", "options", "application_name"] {
+            let Some(value) = settings.text(name) else { continue };
+            match name {
+                "user" => config.user(value),
+                "dbname" => config.dbname(value),
+                "options" => config.options(value),
+                _ => config.application_name(value),
+            };
+        }
+        if let Some(password) = settings.read("password_file")? {
+            config.password(password.trim_ascii_end());
+        } else if let Some(password) = settings.get("password") {
+            config.password(password.as_encoded_bytes());
+        }
+        settings.choice("gssencmode", &["disable", "prefer"])?;
+        // Locks need the primary, whichever of these the URL asks for.
+        settings.choice(
+            "target_session_attrs",
+            &["read-write", "primary", "any", "prefer-standby", "read-only"],
+        )?;
+        if settings.choice("sslnegotiation", &["postgres", "direct"])? == "direct" {
+            if mode == SslMode::Prefer {
+                return Err(invalid(
+                    "sslnegotiation=direct needs sslmode=verify-full, verify-ca or require",
+                ));
+            }
+            config.ssl_negotiation(SslNegotiation::Direct);
+        }
+        let binding = match settings.choice("channel_binding", &["prefer", "disable", "require"])? {
+            "prefer" => ChannelBinding::Prefer,
+            "disable" => ChannelBinding::Disable,
+            _ => ChannelBinding::Require,
+        };
+        config
+            .ssl_mode(mode)
+            .channel_binding(binding)
+            .target_session_attrs(TargetSessionAttrs::ReadWrite)
+            .tcp_user_timeout(Duration::from_secs(4))
+            .keepalives_idle(Duration::from_secs(2))
+            .keepalives_interval(Duration::from_secs(1))
+            .keepalives_retries(3);
+        let latest = AtomicUsize::new(0);
+        Ok(Self {
+            config,
+            tls,
+            hosts,
+            latest,
+        })
+    }
+
+    /// Also connects to a host that only allows reads.
+    pub fn accept_replicas(&mut self) {
+        self.config.target_session_attrs(TargetSessionAttrs::Any);
+    }
+
+    /// Returns true if connections over the network are always encrypted, and the certificate is checked.
+    #[must_use]
+    pub fn requires_tls(&self) -> bool {
+        self.config.get_ssl_mode() == SslMode::Require
+    }
+
+    /// Returns the hosts and ports, for messages.
+    #[must_use]
+    pub fn hosts(&self) -> String {
+        let labels: Vec<_> = self.hosts.iter().map(|host| host.label.as_str()).collect();
+        labels.join(", ")
+    }
+
+    /// Opens a connection, and runs the statements `setup` on it.
+    ///
+    /// # Errors
+    /// If each host has failed, or has not responded within `timeout`.
+    pub fn connect<'a>(&'a self, setup: &'a str, timeout: Duration) -> BoxFuture<'a, Result<Connection, ConnectError>> {
+        Box::pin(async move {
+            let (first, deadline) = (self.latest.load(Ordering::Relaxed), Instant::now() + timeout);
+            let attempt = |host| self.connect_to_host(host, setup, deadline);
+            match first_success(&self.hosts, first, deadline, attempt).await {
+                Ok((number, connection)) => {
+                    self.latest.store(number, Ordering::Relaxed);
+                    Ok(connection)
+                }
+                Err(mut errors) => {
+                    for (error, host) in errors.iter_mut().zip(&self.hosts) {
+                        error.problem = format!("{}: {}", host.label, error.problem);
+                    }
+                    Err(ConnectError::join(errors))
+                }
+            }
+        })
+    }
+
+    async fn connect_to_host(&self, host: &Host, setup: &str, deadline: Instant) -> Result<Connection, ConnectError> {
+        let addresses: Vec<_> = if host.address.is_some() || host.name.starts_with('/') {
+            vec![host.address]
+        } else {
+            let found = tokio::net::lookup_host((host.name.as_str(), host.port)).await;
+            found
+                .map_err(ConnectError::unavailable)?
+                .map(|it| Some(it.ip()))
+                .collect()
+        };
+        let attempt = |address| self.connect_to_address(host, address, setup);
+        let connected = first_success(&addresses, 0, deadline, attempt).await;
+        Ok(connected.map_err(ConnectError::join)?.1)
+    }
+
+    /// Connects to an address of the host, or without one to its socket.
+    async fn connect_to_address(
+        &self,
+        host: &Host,
+        address: &Option<IpAddr>,
+        setup: &str,
+    ) -> Result<Connection, ConnectError> {
+        let mut config = self.config.clone();
+        config.host(&host.name).port(host.port);
+        match address {
+            Some(address) => config.hostaddr(*address),
+            None => config.ssl_mode(SslMode::Disable),
+        };
+        let (client, mut connection) = match config.connect(self.tls.clone()).await {
+            // As in psql: the handshake can fail, and `pg_hba.conf` can refuse TLS.
+            Err(error) if config.get_ssl_mode() == SslMode::Prefer && may_work_without_tls(&error) => {
+                let plain = config.ssl_mode(SslMode::Disable).connect(self.tls.clone()).await;
+                plain.map_err(|second| ConnectError::join(vec![error.into(), second.into()]))?
+            }
+            connected => connected?,
+        };
+        let (sender, mut messages) = mpsc::unbounded_channel();
+        tokio::spawn(async move {
+            while let Some(Ok(message)) = std::future::poll_fn(|context| connection.poll_message(context)).await {
+                // An error means that the caller does not need the messages.
+                let _ = sender.send(message);
+            }
+        });
+        client.batch_execute(setup).await?;
+        while messages.try_recv().is_ok() {}
+        let host = host.label.clone();
+        Ok(Connection { client, host, messages })
+    }
+}
+
+fn may_work_without_tls(error: &tokio_postgres::Error) -> bool {
+    let io = std::error::Error::source(error).and_then(|cause| cause.downcast_ref::<std::io::Error>());
+    match error.code() {
+        Some(code) => [
+            SqlState::INVALID_AUTHORIZATION_SPECIFICATION,
+            SqlState::PROTOCOL_VIOLATION,
+        ]
+        .contains(code),
+        // The library reports a replica in this way.
+        None => io.is_none_or(|io| io.kind() != std::io::ErrorKind::PermissionDenied),
+    }
+}

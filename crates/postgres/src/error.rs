@@ -1,0 +1,104 @@
+//! The errors of settings and of connection attempts.
+
+use std::error::Error;
+use std::io;
+
+use rustls::CertificateError;
+use tokio_postgres::error::SqlState;
+
+/// A setting that cannot be used. The text names the setting and the alternative.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{0}")]
+#[non_exhaustive]
+pub struct InvalidSetting(String);
+
+pub(crate) fn invalid(problem: impl Into<String>) -> InvalidSetting {
+    InvalidSetting(problem.into())
+}
+
+/// The error if no host has accepted a connection. The text describes each host.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{problem}")]
+#[non_exhaustive]
+pub struct ConnectError {
+    /// The least permanent of the problems of all hosts.
+    pub kind: ConnectErrorKind,
+    pub(crate) problem: String,
+}
+
+/// The causes of a [`ConnectError`], from the least to the most permanent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum ConnectErrorKind {
+    /// The host does not respond, is starting or overloaded, or is a replica.
+    Unavailable,
+    /// The host responds, but does not match the settings. For example, its certificate is not trusted.
+    Incompatible,
+    /// The host refuses the user, the password or the name of the database.
+    Denied,
+}
+
+impl ConnectError {
+    pub(crate) fn unavailable(problem: impl ToString) -> Self {
+        Self {
+            kind: ConnectErrorKind::Unavailable,
+            problem: problem.to_string(),
+        }
+    }
+
+    /// Combines the errors of several hosts or addresses.
+    pub(crate) fn join(mut errors: Vec<Self>) -> Self {
+        errors.dedup_by(|one, other| one.problem == other.problem);
+        let kind = errors.iter().map(|error| error.kind).min();
+        let problems: Vec<_> = errors.into_iter().map(|error| error.problem).collect();
+        Self {
+            kind: kind.unwrap_or(ConnectErrorKind::Unavailable),
+            problem: problems.join("; "),
+        }
+    }
+}
+
+impl From<tokio_postgres::Error> for ConnectError {
+    fn from(error: tokio_postgres::Error) -> Self {
+        let io = error.source().and_then(|cause| cause.downcast_ref::<io::Error>());
+        let is_in = |classes: &[&str]| {
+            let code = error.code().map_or("", SqlState::code);
+            classes.iter().any(|class| code.starts_with(class))
+        };
+        let is_broken = error.is_closed() || io.is_some_and(|io| io.kind() != io::ErrorKind::InvalidData);
+        let kind = if is_in(&["28", "3D", "42501"]) {
+            ConnectErrorKind::Denied
+        } else if is_broken || is_in(&["08", "53", "57", "58"]) {
+            ConnectErrorKind::Unavailable
+        } else {
+            ConnectErrorKind::Incompatible
+        };
+        let advice = match io.and_then(|io| io.get_ref()?.downcast_ref()) {
+            Some(rustls::Error::InvalidCertificate(cause)) => match cause {
+                CertificateError::UnknownIssuer | CertificateError::BadSignature | CertificateError::Other(_) => {
+                    " (name the authority of the database in the URL: sslrootcert=FILE)"
+                }
+                CertificateError::NotValidForNameContext { .. } => {
+                    " (use a name of the certificate, or a URL with sslmode=verify-ca&sslrootcert=FILE)"
+                }
+                _ => "",
+            },
+            _ => "",
+        };
+        let problem = describe(&error) + advice;
+        Self { kind, problem }
+    }
+}
+
+/// Returns the message of the database, or the innermost cause.
+#[must_use]
+pub fn describe(error: &tokio_postgres::Error) -> String {
+    if let Some(error) = error.as_db_error() {
+        return format!("{} ({})", error.message(), error.code().code());
+    }
+    let mut cause: &dyn Error = error;
+    while let Some(inner) = cause.source() {
+        cause = inner;
+    }
+    cause.to_string()
+}

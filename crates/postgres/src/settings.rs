@@ -1,0 +1,325 @@
+//! Parses the URLs of psql.
+//!
+//! General URL parsers accept only one host, and end the password at `?` or `#`. The parser of tokio-postgres refuses parameters that
+//! it does not implement, and quotes them in its errors.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::net::IpAddr;
+use std::os::unix::ffi::OsStringExt as _;
+
+use percent_encoding::percent_decode_str;
+
+use crate::error::{InvalidSetting, invalid};
+
+const DEFAULT_PORT: u16 = 5432;
+const ENCODING: &str = "in a user or password, write @ as %40, / as %2F, ? as %3F, & as %26 and % as %25";
+
+/// The parameters that a connector reads.
+const USED: &str = "host hostaddr port user password password_file dbname options application_name target_session_attrs \
+    channel_binding gssencmode sslmode sslrootcert sslcert sslkey sslnegotiation sslsni ssl_min_protocol_version";
+/// Parameters without an effect on protection or on the choice of the database. Failovers need our own timeouts.
+const IGNORED: &str = "connect_timeout tcp_user_timeout keepalives keepalives_idle keepalives_interval keepalives_count \
+    keepalives_retries load_balance_hosts client_encoding fallback_application_name sslcompression krbsrvname gsslib gssdelegation";
+/// Parameters of psql that are not supported, with their alternatives.
+const REFUSED: [(&str, &str); 6] = [
+    (
+        "passfile",
+        "use password_file=FILE with only the password, or PGPASSWORD",
+    ),
+    ("service", "write the settings of the service into the URL"),
+    ("sslpassword", "use an sslkey that is not encrypted"),
+    ("ssl", "use sslmode=verify-full"),
+    ("requiressl", "use sslmode=verify-full"),
+    ("require_auth", "use channel_binding=require, which requires SCRAM"),
+];
+/// These parameters can also come from `PG` and their name. `PGHOST`, `PGDATABASE` and the like are not read: the same URL must mean
+/// the same locks in every environment.
+const FROM_ENVIRONMENT: &str = "password channel_binding sslmode sslrootcert sslcert sslkey sslnegotiation";
+
+/// The parameters of a connection, with the names that psql uses.
+#[derive(Default)]
+#[non_exhaustive]
+pub struct Settings {
+    values: BTreeMap<String, OsString>,
+    /// The hosts before the path of the URL, with their ports, which can be empty.
+    authority: Vec<(String, String)>,
+    /// True if a second `@` follows the host. The host may then be a part of a password, so messages do not name it.
+    is_ambiguous: bool,
+}
+
+/// One of the hosts of a URL.
+pub(crate) struct Host {
+    /// A name, an address, or the directory of a socket.
+    pub name: String,
+    /// The value of `hostaddr`, which replaces the lookup of the name.
+    pub address: Option<IpAddr>,
+    pub port: u16,
+    /// Describes the host in messages.
+    pub label: String,
+}
+
+impl Settings {
+    /// Parses a URL. `own` names further parameters, which the caller reads with [`text`](Self::text).
+    ///
+    /// # Errors
+    /// If the URL is malformed, or has a parameter that is not supported.
+    pub fn parse(url: &str, own: &[&str]) -> Result<Self, InvalidSetting> {
+        let Some(("postgres" | "postgresql", rest)) = url.split_once("://") else {
+            return Err(invalid("expected postgres://USER@HOST:PORT/DATABASE?NAME=VALUE"));
+        };
+        let is_known =
+            |name: &str| own.contains(&name) || USED.split(' ').chain(IGNORED.split(' ')).any(|it| it == name);
+        // A password can contain `/` and `?`, and the value of a parameter can contain `@`.
+        let ends_in_query = |text: &str| {
+            let first = text.split_once('?').and_then(|(_, query)| query.split_once('='));
+            text.contains('/') && first.is_some_and(|(name, _)| is_known(name))
+        };
+        let credentials = rest.split_once('@').filter(|(before, _)| !ends_in_query(before));
+        let (credentials, rest) = credentials.unwrap_or(("", rest));
+        let mut settings = Self {
+            is_ambiguous: rest.contains('@') || credentials.contains("password="),
+            ..Self::default()
+        };
+        let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
+        let (hosts, database) = rest.split_once('/').unwrap_or((rest, ""));
+        let (user, password) = credentials.split_once(':').unwrap_or((credentials, ""));
+        for host in hosts.split_terminator(',') {
+            settings.authority.push(split_port(host)?);
+        }
+        settings.parse_query(query, is_known)?;
+        for (name, value) in [("user", user), ("password", password), ("dbname", database)] {
+            settings.set_default(name, decode(value));
+        }
+        Ok(settings)
+    }
+
+    fn parse_query(&mut self, query: &str, is_known: impl Fn(&str) -> bool) -> Result<(), InvalidSetting> {
+        for (parameter, number) in query.split('&').filter(|it| !it.is_empty()).zip(1..) {
+            let Some((name, value)) = parameter.split_once('=') else {
+                return Err(invalid(format!("parameter {number} is not NAME=VALUE; {ENCODING}")));
+            };
+            if !is_known(name) {
+                return Err(invalid(match REFUSED.iter().find(|(refused, _)| *refused == name) {
+                    Some((_, alternative)) => format!("{name} is not supported: {alternative}"),
+                    None if self.is_ambiguous || self.values.contains_key("password") => {
+                        format!("parameter {number} is not supported: remove it; {ENCODING}")
+                    }
+                    None => format!("the parameter {name:?} is not supported: remove it"),
+                }));
+            }
+            let entry = self.values.entry(name.to_owned()).or_default();
+            match name {
+                "host" | "hostaddr" | "port" if !entry.is_empty() => entry.extend([",".into(), decode(value)]),
+                "password_file" => *entry = value.into(),
+                _ => *entry = decode(value),
+            }
+        }
+        // As in psql, `require` with an authority of its own does not check the name.
+        if self.text("sslmode").as_deref() == Some("require") && self.authority_file().is_some() {
+            self.values.insert("sslmode".to_owned(), "verify-ca".into());
+        }
+        Ok(())
+    }
+
+    /// Sets a parameter, unless it has a value already, or the new one is empty.
+    pub fn set_default(&mut self, name: &str, value: impl Into<OsString>) {
+        let value = value.into();
+        if !value.is_empty() {
+            self.values.entry(name.to_owned()).or_insert(value);
+        }
+    }
+
+    /// Completes the password and the settings for TLS from `PGPASSWORD`, `PGSSLMODE` and the like.
+    pub fn read_environment(&mut self) {
+        let names_authority = self.get("sslrootcert").is_some();
+        for name in FROM_ENVIRONMENT.split(' ') {
+            let variable = format!("PG{}", name.replace('_', "").to_uppercase());
+            self.set_default(name, std::env::var_os(variable).unwrap_or_default());
+        }
+        if names_authority {
+            self.set_default("sslmode", "verify-full");
+        }
+    }
+
+    /// Returns the value of a parameter.
+    #[must_use]
+    pub fn text(&self, name: &str) -> Option<String> {
+        self.values.get(name).map(|value| value.to_string_lossy().into_owned())
+    }
+
+    pub(crate) fn get(&self, name: &str) -> Option<&OsString> {
+        self.values.get(name).filter(|value| !value.is_empty())
+    }
+
+    /// Returns `sslrootcert`, or `None` for the authorities of the operating system.
+    pub(crate) fn authority_file(&self) -> Option<&OsString> {
+        self.get("sslrootcert").filter(|file| *file != "system")
+    }
+
+    /// Returns the value of a parameter that must be one of `allowed`. The first one is the default.
+    pub(crate) fn choice<'a>(&self, name: &str, allowed: &[&'a str]) -> Result<&'a str, InvalidSetting> {
+        let value = self.values.get(name);
+        let found = allowed.iter().find(|it| value.is_none_or(|value| value == **it));
+        found
+            .copied()
+            .ok_or_else(|| invalid(format!("{name} must be one of: {}", allowed.join(", "))))
+    }
+
+    /// Reads the file that a parameter names.
+    pub(crate) fn read(&self, name: &str) -> Result<Option<Vec<u8>>, InvalidSetting> {
+        let Some(path) = self.get(name) else { return Ok(None) };
+        let content = std::fs::read(path).map_err(|error| match path.to_string_lossy() {
+            path if path.contains("-----") => invalid(format!("{name} must be the name of a file, not its content")),
+            path => invalid(format!("{name}={path}: {error}")),
+        })?;
+        Ok(Some(
+            content.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&content).to_vec(),
+        ))
+    }
+
+    pub(crate) fn hosts(&self) -> Result<Vec<Host>, InvalidSetting> {
+        let list = |name| -> Vec<String> {
+            let text = self.text(name).unwrap_or_default();
+            text.split_terminator(',').map(str::to_owned).collect()
+        };
+        let (mut names, mut ports): (Vec<_>, Vec<_>) = self.authority.iter().cloned().unzip();
+        names.extend(list("host"));
+        names.retain(|name| !name.is_empty());
+        let addresses = list("hostaddr");
+        if names.is_empty() {
+            names.clone_from(&addresses);
+        }
+        // The parameter `port` belongs to the parameter `host`, or else replaces the other ports.
+        if self.get("port").is_some() && ports.len() + list("port").len() != names.len() {
+            ports.clear();
+        }
+        ports.extend(list("port"));
+        if names.is_empty() {
+            return Err(invalid(
+                "the host is missing: write postgres://USER@HOST/DATABASE, or add host=DIRECTORY for a socket",
+            ));
+        }
+        if ![0, 1, names.len()].contains(&ports.len()) || ![0, names.len()].contains(&addresses.len()) {
+            return Err(invalid("port and hostaddr must have one value for each host"));
+        }
+        let host = |(index, name): (usize, String)| {
+            let port = ports.get(index).or(ports.first()).filter(|port| !port.is_empty());
+            let port = port.map_or(Ok(DEFAULT_PORT), |port| port.parse());
+            let port = port.map_err(|_| invalid(format!("a port is not a number up to 65535; {ENCODING}")))?;
+            let address = addresses.get(index).map(|address| address.parse()).transpose();
+            let address = address.map_err(|_| invalid("hostaddr must be an IP address; use host for a name"))?;
+            let label = match &name {
+                _ if self.is_ambiguous => format!("host {} (not shown: write each further @ as %40)", index + 1),
+                name if name.contains(':') => format!("[{name}]:{port}"),
+                name => format!("{name}:{port}"),
+            };
+            Ok(Host {
+                name,
+                address,
+                port,
+                label,
+            })
+        };
+        names.into_iter().enumerate().map(host).collect()
+    }
+}
+
+fn decode(text: &str) -> OsString {
+    OsString::from_vec(percent_decode_str(text).collect())
+}
+
+/// Splits `HOST:PORT` or `[ADDRESS]:PORT`. The port can be missing.
+fn split_port(text: &str) -> Result<(String, String), InvalidSetting> {
+    let parts = match text.strip_prefix('[') {
+        _ if text.contains(['@', '&', '=', ' ']) => None,
+        Some(rest) => rest.split_once("]:").or(rest.strip_suffix(']').zip(Some(""))),
+        None => text.split_once(':').or(Some((text, ""))),
+    };
+    // If the `@` is missing, the port is the start of the password, and nothing after it may be quoted.
+    let parts = parts.filter(|(_, port)| port.bytes().all(|it| it.is_ascii_digit()));
+    let (host, port) = parts.ok_or_else(|| invalid(format!("a host is not HOST:PORT; {ENCODING}")))?;
+    Ok((decode(host).to_string_lossy().into_owned(), port.to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Settings;
+    use crate::Connector;
+
+    /// Returns the hosts of a URL as messages show them, or its error.
+    fn describe(rest: &str) -> String {
+        let connector = Settings::parse(&format!("postgres://{rest}"), &[]).and_then(|it| Connector::new(&it));
+        connector.map_or_else(|error| error.to_string(), |connector| connector.hosts())
+    }
+
+    /// Goal: no character of a password changes the other settings.
+    #[test]
+    fn passwords_do_not_hide_parameters() {
+        for password in [
+            "a?b",
+            "a/b",
+            "a/b?c=d",
+            "a#b",
+            "a:b",
+            "a&b",
+            "a?sslmode=disable&",
+            "100%",
+            "a%40b",
+        ] {
+            let url = format!("postgres://me:{password}@db/locks?sslmode=require");
+            let settings = Settings::parse(&url, &[]).expect(password);
+            let values = ["user", "password", "dbname", "sslmode"].map(|name| settings.text(name).expect(name));
+            assert_eq!(values, ["me", &password.replace("%40", "@"), "locks", "require"]);
+        }
+        let settings = Settings::parse("postgres://db:1/locks?user=me@server", &[]).expect("valid");
+        assert_eq!(settings.text("user").as_deref(), Some("me@server"));
+    }
+
+    /// Goal: hosts have all forms of psql, and an error names the alternative.
+    #[test]
+    fn urls_work_or_name_the_alternative() {
+        for (url, expected) in [
+            ("a,b:2,[::1]:3,[::2]/db", "a:5432, b:2, [::1]:3, [::2]:5432"),
+            ("/db?host=a,b&port=1", "a:1, b:1"),
+            ("a/db?port=7", "a:7"),
+            ("a:1?host=b&port=2&host=c&port=3", "a:1, b:2, c:3"),
+            ("%2Frun/db?connect_timeout=10", "/run:5432"),
+            (":7/db?host=/run", "/run:7"),
+            ("?hostaddr=127.0.0.1", "127.0.0.1:5432"),
+            ("/db", "host=DIRECTORY"),
+            ("a?passfile=x", "password_file"),
+            ("a?sslmode=", "verify-full"),
+            ("a?sslmode=verify-ca", "sslrootcert=FILE"),
+            ("a?sslnegotiation=direct", "sslmode=verify-full"),
+            ("a?target_session_attrs=standby", "primary"),
+            ("a?gssencmode=require", "disable"),
+        ] {
+            assert!(describe(url).contains(expected), "{url}: {}", describe(url));
+        }
+    }
+
+    /// Goal: however a password breaks a URL, no message contains a part of it.
+    #[test]
+    fn messages_contain_no_passwords() {
+        let separators = ["", "@", "/", "?", "&", "=", ":", ",", "[", "%", "#", " "];
+        for (one, other) in separators.iter().flat_map(|one| separators.map(|other| (one, other))) {
+            for form in [
+                "me:*@db/locks",
+                "me:*=@db?sslmode=no",
+                "me:*/locks",
+                "me@db/locks?password=*",
+                "db?password=*",
+            ] {
+                let url = form.replace('*', &format!("SECRET{one}SECRET{other}SECRET"));
+                // Without the host, a password with `@` is a valid URL of another host.
+                let is_other_url = form == "me:*/locks" && url.contains('@');
+                assert!(
+                    is_other_url || !describe(&url).contains("SECRET"),
+                    "{url}: {}",
+                    describe(&url)
+                );
+            }
+        }
+    }
+}
