@@ -141,8 +141,7 @@ pub enum StoreError {
         /// True if the request may have been executed although no response arrived.
         outcome_unknown: bool,
     },
-    /// The store refused the request, and a retry would fail, too. Examples: a wrong password, missing privileges, a read-only
-    /// replica.
+    /// The store refused the request, and a retry would fail, too. Examples: a wrong password, missing privileges.
     #[error("{store} refused the request: {problem}")]
     Refused {
         /// The name of the store.

@@ -6,12 +6,16 @@ mod embedded;
 mod etcd;
 #[cfg(feature = "mysql")]
 mod mysql;
+#[cfg(feature = "mysql")]
+mod mysql_pool;
 #[cfg(any(feature = "redis", feature = "postgres"))]
 mod notifications;
 #[cfg(feature = "postgres")]
 mod postgres;
 #[cfg(feature = "redis")]
 mod redis;
+#[cfg(feature = "redis")]
+mod redis_nodes;
 #[cfg(feature = "server")]
 mod server;
 #[cfg(any(feature = "mysql", feature = "postgres"))]
@@ -281,15 +285,22 @@ const DEFAULT_PREFIX: &str = "dlock:";
 #[cfg(feature = "database")]
 const RESPONSE_TIMEOUT: std::time::Duration = std::time::Duration::from_millis(2_500);
 
-/// Returns the provider of cryptographic algorithms for TLS. This is `ring`, unless the application has selected another one.
-#[cfg(any(feature = "redis", feature = "mysql", feature = "postgres"))]
+/// Prepares a library for TLS, and returns the content of `ca_file`. The algorithms are those of `ring`, unless the application has
+/// selected another provider.
+#[cfg(any(feature = "redis", feature = "mysql"))]
 #[expect(deprecated, reason = "the alternative, aws-lc-rs, needs more build tools")]
-fn tls_crypto_provider() -> Arc<rustls::crypto::CryptoProvider> {
-    let ring = rustls::crypto::ring::default_provider();
-    let _ = ring.clone().install_default();
-    rustls::crypto::CryptoProvider::get_default()
-        .cloned()
-        .unwrap_or_else(|| Arc::new(ring))
+fn prepare_tls(section: &str, tls: &crate::TlsConfig) -> Result<Option<Vec<u8>>, ConfigError> {
+    use rustls::pki_types::CertificateDer;
+    use rustls::pki_types::pem::PemObject as _;
+
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    let content = tls.ca_certificates(section)?;
+    // The errors of the libraries would quote the file, which can contain a key.
+    if CertificateDer::pem_slice_iter(content.as_deref().unwrap_or_default()).any(|it| it.is_err()) {
+        let problem = "the file is damaged; it must contain certificates in PEM format";
+        return Err(ConfigError::field(format!("{section}.tls.ca_file"), problem));
+    }
+    Ok(content)
 }
 
 #[cfg(all(test, feature = "mysql", feature = "postgres", feature = "redis"))]
@@ -319,6 +330,7 @@ mod tests {
             mysql::INSPECT,
             mysql::EXPIRED,
             mysql::CLEAN_UP,
+            mysql::MIGRATE,
         ] {
             let statement = statement.replace("{table}", "distributed_locks");
             assert!(

@@ -1,6 +1,7 @@
 //! The connection settings of each store: one section of the configuration per backend.
 
 use std::fmt;
+use std::net::Ipv6Addr;
 use std::path::PathBuf;
 
 #[cfg(feature = "database")]
@@ -32,11 +33,12 @@ pub struct StoresConfig {
 }
 
 /// The connection settings for Redis.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Deserialize, serde::Serialize))]
 #[cfg_attr(feature = "serde", serde(default, deny_unknown_fields))]
 pub struct RedisConfig {
-    /// The address as `HOST:PORT`. Default: `127.0.0.1:6379`.
+    /// The address as `HOST:PORT`. Default: `127.0.0.1:6379`. With `HOST:PORT?eviction=refuse`, a server that may evict locks
+    /// is refused.
     #[cfg_attr(feature = "serde", serde(alias = "Addr"))]
     pub addr: String,
     /// The user name, if Redis has an access control list. Default: the default user.
@@ -49,6 +51,18 @@ pub struct RedisConfig {
     pub db: u32,
     /// Encrypts the connection if this is set.
     pub tls: Option<TlsConfig>,
+}
+
+impl fmt::Debug for RedisConfig {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RedisConfig")
+            .field("addr", &printable(&self.addr))
+            .field("username", &self.username)
+            .field("password", &self.password)
+            .field("db", &self.db)
+            .field("tls", &self.tls)
+            .finish()
+    }
 }
 
 impl Default for RedisConfig {
@@ -64,12 +78,16 @@ impl Default for RedisConfig {
 }
 
 /// The connection settings for MySQL, MariaDB or PostgreSQL.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Deserialize, serde::Serialize))]
 #[cfg_attr(feature = "serde", serde(default, deny_unknown_fields))]
 pub struct SqlConfig {
     /// The address as `HOST:PORT`, or a Unix socket: its path for MySQL, its directory for PostgreSQL. Default: the standard port
     /// on `127.0.0.1`.
+    ///
+    /// PostgreSQL also accepts several hosts with commas, or a URL as for psql, whose values replace those of the other fields. An
+    /// address with a password is printed and serialized as `***`. MySQL accepts `HOST:PORT?ssl-mode=VERIFY_CA&pool_max=8`.
+    #[cfg_attr(feature = "serde", serde(serialize_with = "serialize_address"))]
     pub addr: Option<String>,
     /// The user name. Default: `root` for MySQL, `postgres` for PostgreSQL.
     #[cfg_attr(feature = "serde", serde(alias = "username"))]
@@ -79,13 +97,27 @@ pub struct SqlConfig {
     /// The name of the database. Default: `locks`.
     pub database: String,
     /// The name of the table, which is created if it does not exist: up to 63 letters, digits and `_`, not beginning with a
-    /// digit. Default: `distributed_locks`.
+    /// digit. `SCHEMA.TABLE` also names its schema. Default: `distributed_locks`.
     #[cfg_attr(feature = "serde", serde(alias = "TableName", alias = "tablename"))]
     pub table_name: String,
     /// Encrypts the connection if this is set.
     pub tls: Option<TlsConfig>,
     /// PostgreSQL only: each release notifies the waiting clients. They get the lock faster, but a release is more expensive.
     pub notify: bool,
+}
+
+impl fmt::Debug for SqlConfig {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SqlConfig")
+            .field("addr", &self.addr.as_deref().map(printable))
+            .field("user", &self.user)
+            .field("password", &self.password)
+            .field("database", &self.database)
+            .field("table_name", &self.table_name)
+            .field("tls", &self.tls)
+            .field("notify", &self.notify)
+            .finish()
+    }
 }
 
 impl Default for SqlConfig {
@@ -103,7 +135,7 @@ impl Default for SqlConfig {
 }
 
 /// The connection settings for etcd.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Deserialize, serde::Serialize))]
 #[cfg_attr(feature = "serde", serde(default, deny_unknown_fields))]
 pub struct EtcdConfig {
@@ -118,6 +150,20 @@ pub struct EtcdConfig {
     pub password: Secret,
     /// Encrypts the connection if this is set.
     pub tls: Option<TlsConfig>,
+}
+
+impl fmt::Debug for EtcdConfig {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("EtcdConfig")
+            .field(
+                "endpoints",
+                &Vec::from_iter(self.endpoints.iter().map(|it| printable(it))),
+            )
+            .field("username", &self.username)
+            .field("password", &self.password)
+            .field("tls", &self.tls)
+            .finish()
+    }
 }
 
 impl Default for EtcdConfig {
@@ -143,9 +189,12 @@ pub struct TlsConfig {
 
 impl TlsConfig {
     /// Reads the content of `ca_file`.
-    #[cfg(feature = "database")]
+    #[cfg(any(feature = "redis", feature = "mysql", feature = "etcd"))]
     pub(crate) fn ca_certificates(&self, section: &str) -> Result<Option<Vec<u8>>, ConfigError> {
-        let read = |file| std::fs::read(file).map_err(|error| (file, error));
+        let read = |file| match std::fs::read(file) {
+            Ok(content) => Ok(content.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&content).to_vec()),
+            Err(error) => Err((file, error)),
+        };
         let read = self.ca_file.as_ref().map(read).transpose();
         read.map_err(|(file, error)| {
             ConfigError::field(format!("{section}.tls.ca_file"), format!("{}: {error}", file.display()))
@@ -225,23 +274,58 @@ impl Secret {
             Self::File(file) => {
                 let text = std::fs::read_to_string(file);
                 let text = text.map_err(|error| invalid(format!("{}: {error}", file.display())))?;
-                Ok(text.lines().next().map(str::to_owned))
+                Ok(text.trim_start_matches('\u{feff}').lines().next().map(str::to_owned))
             }
             Self::Env(name) => match std::env::var(name) {
                 Ok(text) => Ok(Some(text)),
+                // The text of this error contains the value.
+                Err(std::env::VarError::NotUnicode(_)) => Err(invalid(format!("{name}: the value is not UTF-8"))),
                 Err(error) => Err(invalid(format!("{name}: {error}"))),
             },
         }
     }
 }
 
+/// Returns an address, or `***` if it may contain a password.
+fn printable(addr: &str) -> &str {
+    let rest = addr
+        .split_once("://")
+        .filter(|(scheme, _)| !scheme.contains(':'))
+        .map_or(addr, |(_, rest)| rest);
+    let is_bad_port = |host: &str| {
+        let port = host
+            .split_once(':')
+            .filter(|_| !host.starts_with('[') && host.parse::<Ipv6Addr>().is_err());
+        port.is_some_and(|(_, port)| port.parse::<u16>().is_err())
+    };
+    let has_password = match rest.rsplit_once('@') {
+        Some((user, _)) => user.contains(':'),
+        None => rest
+            .split(['/', '?'])
+            .take(1)
+            .flat_map(|hosts| hosts.split(','))
+            .any(is_bad_port),
+    };
+    let text = addr.to_lowercase().replace(' ', "");
+    if has_password || text.contains("password=") || text.contains("pwd=") {
+        "***"
+    } else {
+        addr
+    }
+}
+
+#[cfg(feature = "serde")]
+fn serialize_address<S: serde::Serializer>(addr: &Option<String>, serializer: S) -> Result<S::Ok, S::Error> {
+    serde::Serialize::serialize(&addr.as_deref().map(printable), serializer)
+}
+
 /// Splits `HOST:PORT`. If the port is missing, it is `default_port`.
 #[cfg(any(feature = "redis", feature = "mysql", feature = "postgres"))]
 pub(crate) fn host_and_port(section: &str, addr: &str, default_port: u16) -> Result<(String, u16), ConfigError> {
-    // A URL is not printed, because it could contain a password.
-    let shown = if addr.contains('@') { "the value" } else { addr };
-    let invalid = || ConfigError::field(format!("{section}.addr"), format!("{shown} is not HOST:PORT"));
-    if addr.is_empty() || addr.starts_with(':') || addr.contains(['/', '@', ' ']) {
+    // The value is not printed, because it could contain a password.
+    let problem = "the value is not HOST:PORT; the user, the password and TLS have their own fields";
+    let invalid = || ConfigError::field(format!("{section}.addr"), problem);
+    if addr.is_empty() || addr.starts_with(':') || addr.contains(['/', '@', ' ', '=']) {
         return Err(invalid());
     }
     // An IPv6 address is written in brackets if it has a port.
@@ -257,10 +341,16 @@ pub(crate) fn host_and_port(section: &str, addr: &str, default_port: u16) -> Res
 /// Accepts only table names that need no quotes in SQL statements.
 #[cfg(any(feature = "mysql", feature = "postgres"))]
 pub(crate) fn check_table_name(section: &str, name: &str) -> Result<(), ConfigError> {
-    let is_plain = name.chars().all(|it| it.is_ascii_alphanumeric() || it == '_');
-    if is_plain && !name.is_empty() && name.len() <= 63 && !name.starts_with(|first: char| first.is_ascii_digit()) {
+    let is_plain = |part: &str| {
+        part.chars().all(|it| it.is_ascii_alphanumeric() || it == '_')
+            && (1..=63).contains(&part.len())
+            && !part.starts_with(|first: char| first.is_ascii_digit())
+    };
+    if name.splitn(2, '.').all(is_plain) {
         return Ok(());
     }
-    let problem = format!("{name:?} must be 1 to 63 letters, digits and '_', not beginning with a digit");
+    let problem = format!(
+        "{name:?} must be TABLE or SCHEMA.TABLE, each 1 to 63 letters, digits and '_', not beginning with a digit"
+    );
     Err(ConfigError::field(format!("{section}.table_name"), problem))
 }

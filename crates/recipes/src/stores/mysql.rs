@@ -1,19 +1,21 @@
 //! A store that keeps its locks in MySQL or MariaDB. `docs/databases.md` describes the format.
 
 use std::fmt;
-use std::future::Future;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use mysql_async::prelude::Queryable as _;
-use mysql_async::{Conn, DriverError, Error, IoError, OptsBuilder, Params, Pool, PoolOpts, SslOpts, params};
+use mysql_async::{Conn, DriverError, Error, IoError, Params, Pool, params};
+use tokio::time::timeout;
 
+use super::mysql_pool::{self, ReplaceablePool};
 use super::table::{EXPIRED_ROW_RETENTION, Table, milliseconds};
 use super::{ConfigError, RESPONSE_TIMEOUT};
 use crate::request::AcquireRequest;
 use crate::store::{Acquired, Grant, Hold, Holder, LockStore, StoreError};
-use crate::stores_config::{SqlConfig, host_and_port};
+use crate::stores_config::SqlConfig;
 
 pub(super) const CREATE: &str =
     "create table if not exists {table} (id bigint unsigned not null auto_increment primary key,
@@ -53,6 +55,17 @@ pub(super) const EXPIRED: &str =
 pub(super) const CLEAN_UP: &str =
     "delete from {table} where id = :id and expires_at < utc_timestamp(6) - interval :age_ms * 1000 microsecond";
 
+/// Converts the table of an older program. Without the time zone, a `timestamp` would become a local time, and leases would move.
+pub(super) const MIGRATE: &str = "set time_zone = '+00:00';
+alter table {table} convert to character set utf8mb4 collate utf8mb4_bin,
+  modify expires_at datetime(6) not null, add column token bigint not null default 0";
+
+/// The errors of a server that does not accept writes any more: a replica, or a node that has left its Galera cluster.
+const NOT_PRIMARY: [u16; 4] = [1290, 1792, 1836, 1047];
+
+/// The statements of one call, while they run on a connection.
+type Statements<'a, T> = Pin<Box<dyn Future<Output = Result<T, Error>> + Send + 'a>>;
+
 /// Stores locks in MySQL or MariaDB.
 #[derive(Clone)]
 pub struct MySqlStore {
@@ -62,7 +75,7 @@ pub struct MySqlStore {
 struct MySqlStoreInner {
     name: String,
     table: Table,
-    pool: Pool,
+    pool: ReplaceablePool,
 }
 
 impl fmt::Debug for MySqlStore {
@@ -76,12 +89,14 @@ impl fmt::Debug for MySqlStore {
 
 impl MySqlStore {
     /// Creates a store that uses an existing pool, which it does not close. The sessions of the pool need autocommit, the
-    /// isolation level READ COMMITTED and a short `innodb_lock_wait_timeout`.
+    /// isolation level READ COMMITTED and a short `innodb_lock_wait_timeout`, and in a Galera cluster `wsrep_sync_wait = 7`.
     ///
     /// # Errors
     /// If the name of the table is invalid, or the database is unavailable or does not allow the store to use the table.
     pub async fn new(pool: Pool, table: &str, prefix: &str) -> Result<Self, ConfigError> {
-        Self::build("mysql".to_owned(), pool, table, prefix).await
+        Self::build("mysql".to_owned(), ReplaceablePool::of_application(pool), table, prefix)?
+            .prepare_table()
+            .await
     }
 
     /// Connects to the configured server, and creates the table if it does not exist.
@@ -89,129 +104,110 @@ impl MySqlStore {
     /// # Errors
     /// If a field is invalid, or the database is unavailable or refuses the connection.
     pub async fn connect(config: &SqlConfig, prefix: &str) -> Result<Self, ConfigError> {
-        let address = config.addr.as_deref().unwrap_or("127.0.0.1");
-        let settings = vec![
-            "set autocommit = 1, innodb_lock_wait_timeout = 1",
-            "set session transaction isolation level read committed",
-        ];
-        let options = OptsBuilder::default()
-            .user(Some(config.user.as_deref().unwrap_or("root")))
-            .pass(config.password.read("mysql")?)
-            .db_name(Some(&config.database))
-            .tcp_keepalive(Some(RESPONSE_TIMEOUT * 4))
-            // Resetting a session costs two round trips, and is not necessary because this store does not change its settings.
-            .pool_opts(PoolOpts::default().with_reset_connection(false))
-            .setup(settings);
-        let options = match address.strip_prefix('/') {
-            Some(_) => options.socket(Some(address)),
-            None => {
-                let (host, port) = host_and_port("mysql", address, 3306)?;
-                options.ip_or_hostname(host).tcp_port(port).prefer_socket(false)
-            }
+        let (address, options) = mysql_pool::options(config)?;
+        let build = |has_galera| {
+            let pool = ReplaceablePool::new(options.clone(), has_galera);
+            Self::build(format!("mysql at {address}"), pool, &config.table_name, prefix)
         };
-        let options = match &config.tls {
-            None => options,
-            Some(tls) => {
-                super::tls_crypto_provider();
-                let mut ssl = SslOpts::default();
-                if let Some(certificates) = tls.ca_certificates("mysql")? {
-                    ssl = ssl
-                        .with_root_certs(vec![certificates.into()])
-                        .with_disable_built_in_roots(true);
-                }
-                options.ssl_opts(ssl)
-            }
-        };
-        let name = format!("mysql at {address}");
-        Self::build(name, Pool::new(options), &config.table_name, prefix).await
+        let mut store = build(false)?;
+        let variable = store.call(|connection| connection.query_first("show variables like 'wsrep_sync_wait'"));
+        let variable: Option<mysql_async::Row> = variable.await.map_err(connect_error)?;
+        if variable.is_some() {
+            store = build(true)?;
+        }
+        store.prepare_table().await
     }
 
-    async fn build(name: String, pool: Pool, table: &str, prefix: &str) -> Result<Self, ConfigError> {
+    fn build(name: String, pool: ReplaceablePool, table: &str, prefix: &str) -> Result<Self, ConfigError> {
         let table = Table::new("mysql", table, prefix)?;
-        let shared = MySqlStoreInner { name, table, pool };
-        let store = Self {
-            shared: Arc::new(shared),
-        };
-        match store.prepare_table().await {
-            Ok(()) => Ok(store),
-            Err(error) => Err(ConfigError::Connect {
-                name: "mysql".to_owned(),
-                error,
-            }),
-        }
+        let shared = Arc::new(MySqlStoreInner { name, table, pool });
+        Ok(Self { shared })
     }
 
     /// Creates the table if it does not exist.
-    async fn prepare_table(&self) -> Result<(), StoreError> {
-        let (inspect, create) = (
-            self.shared.table.statement(INSPECT),
-            self.shared.table.statement(CREATE),
-        );
-        let prepare = |mut connection: Conn| async move {
-            match connection.exec_drop(inspect, params! { "key" => "" }).await {
-                // There is no such table, or no privilege to read it.
-                Err(Error::Server(error)) if [1146, 1142].contains(&error.code) => connection.query_drop(create).await,
-                inspected => inspected,
-            }
-        };
-        self.call(prepare).await
+    async fn prepare_table(self) -> Result<Self, ConfigError> {
+        let [inspect, create] = [INSPECT, CREATE].map(|template| self.shared.table.statement(template));
+        let prepare = self.call(|connection| {
+            Box::pin(async move {
+                match connection.exec_drop(inspect, params! { "key" => "" }).await {
+                    // There is no such table, or no privilege to read it.
+                    Err(Error::Server(error)) if [1146, 1142].contains(&error.code) => {
+                        connection.query_drop(create).await
+                    }
+                    inspected => inspected,
+                }
+            })
+        });
+        prepare.await.map_err(connect_error)?;
+        Ok(self)
     }
 
-    /// Runs statements on a connection of the pool. They run to completion even after a timeout or if the caller stops waiting,
-    /// because a cancelled statement would leave the connection in an invalid state.
-    async fn call<T, F>(&self, statements: impl FnOnce(Conn) -> F + Send + 'static) -> Result<T, StoreError>
-    where
-        T: Send + 'static,
-        F: Future<Output = Result<T, Error>> + Send,
-    {
-        let connecting = tokio::time::timeout(RESPONSE_TIMEOUT, self.shared.pool.get_conn()).await;
-        let late = |what| format!("no {what} within {RESPONSE_TIMEOUT:?}");
-        let connection =
-            connecting.map_err(|_| StoreError::unavailable(&self.shared.name, late("connection"), false))?;
-        let connection = connection.map_err(|error| self.error(error, false))?;
-        let running = tokio::spawn(async move { statements(connection).await });
-        match tokio::time::timeout(RESPONSE_TIMEOUT, running).await {
+    /// Runs statements on a connection of the pool. A cancelled statement leaves its connection in an invalid state, so they continue
+    /// if the caller stops waiting, and a timeout closes the connection.
+    async fn call<T: Send + 'static>(
+        &self,
+        statements: impl FnOnce(&mut Conn) -> Statements<'_, T> + Send + 'static,
+    ) -> Result<T, StoreError> {
+        let (name, pool) = (&self.shared.name, self.shared.pool.current());
+        let late =
+            |what, was_sent| StoreError::unavailable(name, format!("no {what} within {RESPONSE_TIMEOUT:?}"), was_sent);
+        let connection = timeout(RESPONSE_TIMEOUT, pool.get_conn()).await;
+        let connection = connection.map_err(|_| late("connection", false))?;
+        let mut connection = connection.map_err(|error| self.error(error, false))?;
+        let shared = Arc::clone(&self.shared);
+        let running = tokio::spawn(async move {
+            let response = timeout(RESPONSE_TIMEOUT, statements(&mut connection)).await;
+            let is_usable = match &response {
+                Ok(Err(Error::Server(error))) => !NOT_PRIMARY.contains(&error.code),
+                response => matches!(response, Ok(Ok(_))),
+            };
+            if !is_usable {
+                // New connections may reach the new primary at the same address.
+                shared.pool.replace(&pool);
+                tokio::spawn(timeout(RESPONSE_TIMEOUT, connection.disconnect()));
+            }
+            response
+        });
+        match running.await {
             Ok(Ok(response)) => response.map_err(|error| self.error(error, true)),
-            Ok(Err(_)) => Err(StoreError::unavailable(
-                &self.shared.name,
-                "the runtime has stopped".to_owned(),
-                true,
-            )),
-            Err(_) => Err(StoreError::unavailable(&self.shared.name, late("response"), true)),
+            Ok(Err(_)) => Err(late("response", true)),
+            Err(_) => Err(StoreError::unavailable(name, "the runtime has stopped", true)),
         }
     }
 
     /// Runs a statement, and returns true if it changed a row.
     async fn update(&self, template: &str, params: Params) -> Result<bool, StoreError> {
         let statement = self.shared.table.statement(template);
-        let update = |mut connection: Conn| async move {
-            connection.exec_drop(statement, params).await?;
-            Ok(connection.affected_rows() > 0)
-        };
-        self.call(update).await
+        let update = self.call(|connection| {
+            Box::pin(async move {
+                connection.exec_drop(statement, params).await?;
+                Ok(connection.affected_rows() > 0)
+            })
+        });
+        update.await
     }
 
     /// Deletes expired rows. Each row has its own statement, because a larger one causes deadlocks with other clients.
-    async fn clean_up(&self) {
-        let (expired, delete, age) = (
+    async fn clean_up(&self) -> Result<(), StoreError> {
+        let (expired, age) = (
             self.shared.table.statement(EXPIRED),
-            self.shared.table.statement(CLEAN_UP),
             milliseconds(EXPIRED_ROW_RETENTION),
         );
-        let clean_up = move |mut connection: Conn| async move {
-            let ids: Vec<u64> = connection.exec(expired, params! { "age_ms" => age }).await?;
-            connection
-                .exec_batch(delete, ids.iter().map(|id| params! { "id" => id, "age_ms" => age }))
-                .await
-        };
-        if let Err(error) = self.call(clean_up).await {
-            tracing::warn!(%error, "expired locks not deleted");
+        let ids = self.call::<Vec<u64>>(move |connection| connection.exec(expired, params! { "age_ms" => age }));
+        for id in ids.await? {
+            self.update(CLEAN_UP, params! { "id" => id, "age_ms" => age }).await?;
         }
+        Ok(())
     }
 
     fn error(&self, error: Error, was_sent: bool) -> StoreError {
         let error = match error {
             Error::Server(error) => error,
+            error if error.to_string().contains("certificate not valid for name") => {
+                let advice =
+                    "for a certificate that the server has generated, append ?ssl-mode=VERIFY_CA to mysql.addr";
+                return StoreError::refused(&self.shared.name, format!("{error}; {advice}"));
+            }
             Error::Io(IoError::Io(_)) | Error::Driver(DriverError::ConnectionClosed) => {
                 return StoreError::unavailable(&self.shared.name, error.to_string(), was_sent);
             }
@@ -223,13 +219,21 @@ impl MySqlStore {
             1054 if error.message.contains("token") => StoreError::refused(
                 &self.shared.name,
                 format!(
-                    "the table belongs to an older program. To use it, run: alter table {} modify expires_at datetime(6) not null, \
-                 add column token bigint not null default 0",
-                    self.shared.table.name
+                    "the table belongs to an older program. To use it, stop that program, and run: {}",
+                    self.shared
+                        .table
+                        .statement(MIGRATE)
+                        .replace("\n  ", " ")
+                        .replace('\n', " ")
                 ),
             ),
-            // Access denied, unknown database, table or column, too long, replica, expired password.
-            1044 | 1045 | 1049 | 1054 | 1064 | 1130 | 1142 | 1143 | 1146 | 1290 | 1406 | 1698 | 1836 | 1862 => {
+            3159 => StoreError::refused(&self.shared.name, format!("{problem}; set mysql.tls")),
+            1665 => StoreError::refused(
+                &self.shared.name,
+                format!("{problem}; set binlog_format to ROW or MIXED"),
+            ),
+            // Access denied, unknown database, table or column, too long, expired password, locked account.
+            1044 | 1045 | 1049 | 1054 | 1064 | 1130 | 1142 | 1143 | 1146 | 1406 | 1698 | 1820 | 1862 | 3118 | 4151 => {
                 StoreError::refused(&self.shared.name, problem)
             }
             // After a shutdown or an interrupted query, the outcome is unknown. Other errors, for example a full disk or a
@@ -237,6 +241,11 @@ impl MySqlStore {
             code => StoreError::unavailable(&self.shared.name, problem, [1047, 1053, 1317].contains(&code)),
         }
     }
+}
+
+fn connect_error(error: StoreError) -> ConfigError {
+    let name = "mysql".to_owned();
+    ConfigError::Connect { name, error }
 }
 
 /// The columns of a row that `INSPECT` returns: token, owner, left_ms.
@@ -256,7 +265,11 @@ impl LockStore for MySqlStore {
     async fn acquire(&self, request: &AcquireRequest) -> Result<Acquired, StoreError> {
         if self.shared.table.has_to_clean_up() {
             let store = self.clone();
-            tokio::spawn(async move { store.clean_up().await });
+            tokio::spawn(async move {
+                if let Err(error) = store.clean_up().await {
+                    tracing::warn!(%error, "expired locks not deleted");
+                }
+            });
         }
         let (acquire, inspect) = (
             self.shared.table.statement(ACQUIRE),
@@ -269,23 +282,27 @@ impl LockStore for MySqlStore {
         );
         let is_retry = request.is_retry;
         let sent = self.now();
-        let statements = move |mut connection: Conn| async move {
-            if is_retry {
-                // Read first, so that waiting clients write only if the lock is free.
-                let holder: Option<Row> = connection.exec_first(&inspect, params! { "key" => &key }).await?;
-                if holder.as_ref().is_some_and(|(_, holder, _)| *holder != owner) {
-                    return Ok(holder);
+        let statements = self.call(move |connection| {
+            Box::pin(async move {
+                if is_retry {
+                    // Read first, so that waiting clients write only if the lock is free. A former primary can have old
+                    // rows: there, the write follows and fails.
+                    let on_primary = format!("{inspect} and concat(@@read_only) in ('0', 'OFF')");
+                    let holder: Option<Row> = connection.exec_first(on_primary, params! { "key" => &key }).await?;
+                    if holder.as_ref().is_some_and(|(_, holder, _)| *holder != owner) {
+                        return Ok(holder);
+                    }
                 }
-            }
-            let params = params! { "key" => &key, "owner" => &owner, "ttl_ms" => ttl };
-            match connection.exec_drop(acquire, params).await {
-                // Another client is changing the same row.
-                Err(Error::Server(error)) if [1205, 1213].contains(&error.code) => {}
-                acquired => acquired?,
-            }
-            connection.exec_first(&inspect, params! { "key" => &key }).await
-        };
-        let Some(holder) = self.call(statements).await?.map(holder) else {
+                let params = params! { "key" => &key, "owner" => &owner, "ttl_ms" => ttl };
+                match connection.exec_drop(acquire, params).await {
+                    // Another client is changing the same row.
+                    Err(Error::Server(error)) if [1205, 1213].contains(&error.code) => {}
+                    acquired => acquired?,
+                }
+                connection.exec_first(&inspect, params! { "key" => &key }).await
+            })
+        });
+        let Some(holder) = statements.await?.map(holder) else {
             return Ok(Acquired::Held(None));
         };
         if holder.owner == request.owner() {
@@ -311,8 +328,7 @@ impl LockStore for MySqlStore {
 
     async fn inspect(&self, key: &str) -> Result<Option<Holder>, StoreError> {
         let (statement, key) = (self.shared.table.statement(INSPECT), self.shared.table.key(key)?);
-        let inspect =
-            |mut connection: Conn| async move { connection.exec_first(statement, params! { "key" => key }).await };
-        Ok(self.call(inspect).await?.map(holder))
+        let row = self.call(|connection| connection.exec_first(statement, params! { "key" => key }));
+        Ok(row.await?.map(holder))
     }
 }

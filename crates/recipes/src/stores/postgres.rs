@@ -6,27 +6,24 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject as _;
-use rustls::{ClientConfig, RootCertStore};
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::sync::{Mutex, watch};
-use tokio_postgres::config::SslMode;
+use ticketlock_postgres::{ConnectErrorKind, Connection, Connector, InvalidSetting, Settings, warn_about_second_table};
+use tokio::sync::{Mutex, mpsc, watch};
 use tokio_postgres::error::SqlState;
 use tokio_postgres::types::{ToSql, Type};
-use tokio_postgres::{AsyncMessage, Client, Config, Connection, NoTls, Row};
-use tokio_postgres_rustls::MakeRustlsConnect;
+use tokio_postgres::{AsyncMessage, Client, Row};
 
 use super::notifications::Notifications;
 use super::table::{EXPIRED_ROW_RETENTION, Table, milliseconds};
 use super::{ConfigError, RESPONSE_TIMEOUT};
 use crate::request::AcquireRequest;
 use crate::store::{Acquired, Grant, Hold, Holder, LockStore, StoreError};
-use crate::stores_config::{SqlConfig, TlsConfig, host_and_port};
+use crate::stores_config::{SqlConfig, host_and_port};
 
 /// The number of connections of a store. There are several, because a statement that waits for another client blocks its
 /// connection.
 const CONNECTIONS: usize = 4;
+/// The settings of each connection for statements.
+const SESSION: &str = "set lock_timeout = 1000; set default_transaction_isolation = 'read committed'";
 
 pub(super) const CREATE: &str = "create table if not exists {table} (id bigint generated always as identity primary key,
   lock_key varchar(255) not null unique, owner varchar(255) not null, token bigint not null,
@@ -84,17 +81,12 @@ struct PostgresStoreInner {
     /// Opens new connections. `None` if the store uses a connection of the application.
     connector: Option<Connector>,
     connections: [Mutex<Option<Arc<Client>>>; CONNECTIONS],
-    /// The number of statements so far. It selects the connection of the next statement.
+    /// The number of statements that found no idle connection. It selects the connection of the next one.
     statements: AtomicUsize,
     /// `None` if the configuration disables notifications.
     notifications: Option<Arc<Notifications>>,
     /// A separate connection, which receives the notifications.
     listener: Mutex<Option<Client>>,
-}
-
-struct Connector {
-    config: Config,
-    tls: Option<MakeRustlsConnect>,
 }
 
 impl fmt::Debug for PostgresStore {
@@ -127,34 +119,8 @@ impl PostgresStore {
     /// If a field is invalid, or PostgreSQL is unavailable or refuses the connection.
     pub async fn connect(config: &SqlConfig, prefix: &str) -> Result<Self, ConfigError> {
         let table = Table::new("postgres", &config.table_name, prefix)?;
-        let address = config.addr.as_deref().unwrap_or("127.0.0.1");
-        let mut options = Config::new();
-        match address.strip_prefix('/') {
-            Some(_) => options.host_path(address),
-            None => {
-                let (host, port) = host_and_port("postgres", address, 5432)?;
-                options.host(host).port(port)
-            }
-        };
-        options
-            .user(config.user.as_deref().unwrap_or("postgres"))
-            .dbname(&config.database);
-        if let Some(password) = config.password.read("postgres")? {
-            options.password(password);
-        }
-        options
-            .connect_timeout(RESPONSE_TIMEOUT)
-            .tcp_user_timeout(RESPONSE_TIMEOUT)
-            .keepalives_idle(RESPONSE_TIMEOUT * 4);
-        let tls = match &config.tls {
-            Some(tls) => {
-                options.ssl_mode(SslMode::Require);
-                Some(tls_connector(tls)?)
-            }
-            None => None,
-        };
-        let connector = Connector { config: options, tls };
-        let name = format!("postgres at {address}");
+        let connector = connector(config)?;
+        let name = format!("postgres at {}", connector.hosts());
         Self::build(name, table, Some(connector), config.notify)
             .prepare_table()
             .await
@@ -187,9 +153,14 @@ impl PostgresStore {
                     .shared
                     .table
                     .statement(&format!("select pg_advisory_xact_lock(7310579); {CREATE}"));
-                let created = self.client(0).await?.batch_execute(&create).await;
+                let created = self.client().await?.batch_execute(&create).await;
                 created.map_err(|error| self.error(&error))?;
             }
+            let (client, table) = (self.client().await?, &self.shared.table.name);
+            let check = warn_about_second_table(&client, table, "lock_key", "table_name: SCHEMA.TABLE");
+            // If the server does not respond, the next statement reports it.
+            let _ = tokio::time::timeout(RESPONSE_TIMEOUT, check).await;
+            drop(client);
             self.inspect("connection test").await
         };
         match prepare.await {
@@ -201,26 +172,35 @@ impl PostgresStore {
         }
     }
 
-    /// Returns a connection, and opens it if necessary. The numbers start again after the last connection.
-    async fn client(&self, number: usize) -> Result<Arc<Client>, StoreError> {
-        let Some(connection) = self.shared.connections.get(number % CONNECTIONS) else {
-            return Err(StoreError::unavailable(
+    /// Returns an idle connection, because opening one takes a large part of a short lease. If there is none, it returns the next one
+    /// in turn, and opens it if necessary.
+    async fn client(&self) -> Result<Arc<Client>, StoreError> {
+        let is_idle = |client: &&Arc<Client>| Arc::strong_count(client) == 1 && !client.is_closed();
+        let idle = |slot: &Mutex<Option<Arc<Client>>>| slot.try_lock().ok()?.as_ref().filter(is_idle).cloned();
+        if let Some(client) = self.shared.connections.iter().find_map(idle) {
+            return Ok(client);
+        }
+        let number = self.shared.statements.fetch_add(1, Ordering::Relaxed);
+        let late = || {
+            StoreError::unavailable(
                 &self.shared.name,
-                "no connection".to_owned(),
+                format!("no connection within {RESPONSE_TIMEOUT:?}"),
                 false,
-            ));
+            )
         };
-        let mut connection = connection.lock().await;
+        let connection = self.shared.connections.get(number % CONNECTIONS).ok_or_else(late)?;
+        let connection = tokio::time::timeout(RESPONSE_TIMEOUT, connection.lock()).await;
+        let mut connection = connection.map_err(|_| late())?;
         match &*connection {
             Some(client) if !client.is_closed() => return Ok(Arc::clone(client)),
             _ => {}
         }
-        let client = Arc::new(self.open(None).await?);
+        let client = Arc::new(self.open(SESSION).await?.client);
         Ok(Arc::clone(connection.insert(client)))
     }
 
-    /// Opens a connection. With `notifications`, it receives notifications and forwards them.
-    async fn open(&self, notifications: Option<Arc<Notifications>>) -> Result<Client, StoreError> {
+    /// Opens a connection, and runs the statements `setup` on it.
+    async fn open(&self, setup: &str) -> Result<Connection, StoreError> {
         let Some(connector) = &self.shared.connector else {
             return Err(StoreError::unavailable(
                 &self.shared.name,
@@ -228,43 +208,16 @@ impl PostgresStore {
                 false,
             ));
         };
-        let setup = match notifications {
-            Some(_) => "listen distributed_locks",
-            None => "set lock_timeout = 1000; set default_transaction_isolation = 'read committed'",
-        };
-        let opening = async {
-            let client = match connector.tls.clone() {
-                Some(tls) => {
-                    let (client, connection) = connector.config.connect(tls).await?;
-                    tokio::spawn(process_messages(connection, notifications));
-                    client
-                }
-                None => {
-                    let (client, connection) = connector.config.connect(NoTls).await?;
-                    tokio::spawn(process_messages(connection, notifications));
-                    client
-                }
-            };
-            client.batch_execute(setup).await?;
-            Ok(client)
-        };
-        match tokio::time::timeout(RESPONSE_TIMEOUT, opening).await {
-            Ok(opened) => opened.map_err(|error| match self.error(&error) {
-                StoreError::Unavailable { problem, .. } => StoreError::unavailable(&self.shared.name, problem, false),
-                error => error,
-            }),
-            Err(_) => Err(StoreError::unavailable(
-                &self.shared.name,
-                format!("no connection within {RESPONSE_TIMEOUT:?}"),
-                false,
-            )),
-        }
+        let connected = connector.connect(setup, RESPONSE_TIMEOUT).await;
+        connected.map_err(|error| match error.kind {
+            ConnectErrorKind::Unavailable => StoreError::unavailable(&self.shared.name, error.to_string(), false),
+            _ => StoreError::refused(&self.shared.name, error.to_string()),
+        })
     }
 
     /// Runs a statement. It is unnamed, so that it also works with PgBouncer.
     async fn query(&self, template: &str, params: &[(&(dyn ToSql + Sync), Type)]) -> Result<Vec<Row>, StoreError> {
-        let number = self.shared.statements.fetch_add(1, Ordering::Relaxed);
-        let client = self.client(number).await?;
+        let client = self.client().await?;
         let statement = self.shared.table.statement(template);
         let late = || {
             StoreError::unavailable(
@@ -278,10 +231,14 @@ impl PostgresStore {
             Ok(response) => return response.map_err(|error| self.error(&error)),
             Err(_) => Err(late()),
         };
-        // The server does not respond, or is a replica now. New connections may reach the new primary at the same address.
+        // The server does not respond, or is a replica now. New connections may reach the new primary.
         if self.shared.connector.is_some() {
-            for connection in &self.shared.connections {
-                *connection.lock().await = None;
+            // A connection whose mutex is locked is being opened, which must not delay this caller.
+            for mut connection in self.shared.connections.iter().flat_map(Mutex::try_lock) {
+                *connection = None;
+            }
+            if let Ok(mut listener) = self.shared.listener.try_lock() {
+                *listener = None;
             }
         }
         response
@@ -320,6 +277,9 @@ impl PostgresStore {
         {
             return StoreError::unavailable(&self.shared.name, ROW_CONFLICT.to_owned(), false);
         }
+        if *code == SqlState::READ_ONLY_SQL_TRANSACTION && self.shared.connector.is_some() {
+            return StoreError::unavailable(&self.shared.name, problem, false);
+        }
         // Shutdown, restart, full disk, out of memory, too many connections, or a failed connection behind PgBouncer.
         let is_temporary = ["08", "53", "57P", "58"]
             .iter()
@@ -343,44 +303,62 @@ impl PostgresStore {
 /// The error text if a statement changed nothing, because another client uses the same row.
 const ROW_CONFLICT: &str = "another client is changing the same lock";
 
-fn tls_connector(config: &TlsConfig) -> Result<MakeRustlsConnect, ConfigError> {
-    let crypto_provider = super::tls_crypto_provider();
-    let invalid = |problem: String| ConfigError::field("postgres.tls.ca_file", problem);
-    let Some(pem) = config.ca_certificates("postgres")? else {
-        let connector = MakeRustlsConnect::with_native_certs();
-        return connector
-            .map(|(connector, _)| connector)
-            .map_err(|errors| invalid(format!("{errors:?}")));
+/// Combines the address with the other fields. Only a URL is completed from the environment, as in psql.
+fn connector(config: &SqlConfig) -> Result<Connector, ConfigError> {
+    let address = config.addr.as_deref().unwrap_or("127.0.0.1");
+    let is_url = address.contains("://");
+    // Without a URL, only the certificates can be invalid.
+    let field = if is_url {
+        "postgres.addr"
+    } else {
+        "postgres.tls.ca_file"
     };
-    let mut roots = RootCertStore::empty();
-    for certificate in CertificateDer::pem_slice_iter(&pem) {
-        let certificate = certificate.map_err(|error| invalid(error.to_string()))?;
-        roots.add(certificate).map_err(|error| invalid(error.to_string()))?;
+    let invalid = |error: InvalidSetting| ConfigError::field(field, error.to_string());
+    let mut settings = Settings::default();
+    if is_url {
+        settings = Settings::parse(address, &[]).map_err(invalid)?;
+    } else if address.starts_with('/') {
+        settings.set_default("host", address);
+    } else {
+        let split = |host| host_and_port("postgres", host, 5432).map(|(host, port)| (host, port.to_string()));
+        let (hosts, ports): (Vec<_>, Vec<_>) = address.split(',').map(split).collect::<Result<_, _>>()?;
+        settings.set_default("host", hosts.join(","));
+        settings.set_default("port", ports.join(","));
     }
-    if roots.is_empty() {
-        return Err(invalid("contains no certificate".to_owned()));
+    settings.set_default("user", config.user.as_deref().unwrap_or("postgres"));
+    settings.set_default("dbname", &config.database);
+    settings.set_default("password", config.password.read("postgres")?.unwrap_or_default());
+    if let Some(tls) = &config.tls {
+        settings.set_default("sslmode", "verify-full");
+        settings.set_default("sslrootcert", tls.ca_file.clone().unwrap_or_default());
     }
-    let options = ClientConfig::builder_with_provider(crypto_provider).with_safe_default_protocol_versions();
-    let options = options.map_err(|error| invalid(error.to_string()))?;
-    Ok(MakeRustlsConnect::new(
-        options.with_root_certificates(roots).with_no_client_auth(),
-    ))
+    if is_url {
+        settings.read_environment();
+    } else {
+        settings.set_default("sslmode", "disable");
+    }
+    let mut connector = Connector::new(&settings).map_err(invalid)?;
+    if config.tls.is_some() && !connector.requires_tls() {
+        return Err(ConfigError::field(
+            field,
+            "its sslmode does not require TLS: remove sslmode or the field tls",
+        ));
+    }
+    if !is_url && !address.contains(',') {
+        // There is no other host, and a replica can still show who holds a lock.
+        connector.accept_replicas();
+    }
+    Ok(connector)
 }
 
-/// Processes the messages of a connection until it is closed, and forwards notifications.
-async fn process_messages<S, T>(mut connection: Connection<S, T>, notifications: Option<Arc<Notifications>>)
-where
-    S: AsyncRead + AsyncWrite + Unpin,
-    T: AsyncRead + AsyncWrite + Unpin,
-{
-    while let Some(Ok(message)) = std::future::poll_fn(|context| connection.poll_message(context)).await {
-        if let (AsyncMessage::Notification(message), Some(notifications)) = (message, &notifications) {
+/// Forwards the notifications of a connection until it is closed.
+async fn forward(mut messages: mpsc::UnboundedReceiver<AsyncMessage>, notifications: Arc<Notifications>) {
+    while let Some(message) = messages.recv().await {
+        if let AsyncMessage::Notification(message) = message {
             notifications.notify(message.payload());
         }
     }
-    if let Some(notifications) = notifications {
-        notifications.clear();
-    }
+    notifications.clear();
 }
 
 /// Reads the columns token, owner and left_ms. `first` is the index of the token.
@@ -460,7 +438,9 @@ impl LockStore for PostgresStore {
         let key = self.shared.table.key(key).ok()?;
         let mut listener = self.shared.listener.lock().await;
         if listener.as_ref().is_none_or(Client::is_closed) {
-            *listener = Some(self.open(Some(Arc::clone(notifications))).await.ok()?);
+            let connection = self.open("listen distributed_locks").await.ok()?;
+            tokio::spawn(forward(connection.messages, Arc::clone(notifications)));
+            *listener = Some(connection.client);
         }
         notifications.remove_unused();
         Some(notifications.subscribe(&key).0)

@@ -1,23 +1,22 @@
 //! A store that keeps its locks in Redis. `docs/databases.md` describes the format.
 
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use redis::aio::{MultiplexedConnection, PubSubSink};
-use redis::{
-    AsyncConnectionConfig, Client, ConnectionAddr, IntoConnectionInfo as _, RedisConnectionInfo, RedisError, Script,
-};
-use redis::{TlsCertificates, io::tcp::TcpSettings};
-use tokio::sync::{Mutex, watch};
+use redis::{RedisError, Script};
+use tokio::sync::{Mutex, MutexGuard, watch};
 use tokio::task::AbortHandle;
 use tokio_stream::StreamExt as _;
 
 use super::notifications::Notifications;
+use super::redis_nodes::RedisNodes;
 use super::{ConfigError, RESPONSE_TIMEOUT};
 use crate::request::{AcquireRequest, database_key};
 use crate::store::{Acquired, Grant, Hold, Holder, LockStore, StoreError};
-use crate::stores_config::{RedisConfig, host_and_port};
+use crate::stores_config::RedisConfig;
 
 /// Acquires or extends a lock. KEYS: lock, counter. ARGV: owner, ttl_ms. Returns granted (1 or 0), token, owner, left_ms.
 pub(super) const ACQUIRE: &str = r"local value, ttl = redis.call('GET', KEYS[1]), tonumber(ARGV[2])
@@ -46,17 +45,34 @@ return redis.call('DEL', KEYS[1])";
 /// Reads a lock. KEYS: lock. Returns its value (nil if it is free) and left_ms.
 pub(super) const INSPECT: &str = "return {redis.call('GET', KEYS[1]), redis.call('PTTL', KEYS[1])}";
 
+/// Bound: the `MOVED` errors that one call follows. During a failover, nodes can name each other.
+const REDIRECTS_MAX: u32 = 3;
+
 /// Stores locks in Redis.
-#[derive(Debug)]
 pub struct RedisStore {
     name: String,
     prefix: String,
-    /// Opens new connections. `None` if the store uses a connection of the application.
-    client: Option<Client>,
-    /// The connection for the commands of all callers. `None` before the first command and after a failure.
-    connection: Mutex<Option<MultiplexedConnection>>,
+    /// False if the store uses a connection of the application.
+    reconnects: bool,
+    link: Mutex<RedisLink>,
     notifications: Arc<Notifications>,
     subscriber: Mutex<Option<Subscriber>>,
+}
+
+struct RedisLink {
+    /// Opens new connections. `None` if the store uses a connection of the application.
+    nodes: Option<RedisNodes>,
+    /// The connection for the commands of all callers. `None` before the first command and after a failure.
+    connection: Option<Arc<MultiplexedConnection>>,
+}
+
+impl fmt::Debug for RedisStore {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RedisStore")
+            .field("name", &self.name)
+            .field("prefix", &self.prefix)
+            .finish_non_exhaustive()
+    }
 }
 
 /// A second connection, which receives the notifications about released locks.
@@ -74,7 +90,7 @@ impl Drop for Subscriber {
 
 impl RedisStore {
     /// Creates a store that uses an existing connection, which it does not close. If the connection fails, all later calls fail.
-    /// Waiting clients receive no notifications.
+    /// Waiting clients receive no notifications, and the `maxmemory-policy` is not checked.
     ///
     /// # Errors
     /// If the prefix is empty.
@@ -87,46 +103,9 @@ impl RedisStore {
     /// # Errors
     /// If a field is invalid, or Redis is unavailable or refuses the connection.
     pub async fn connect(config: &RedisConfig, prefix: &str) -> Result<Self, ConfigError> {
-        let (host, port) = host_and_port("redis", &config.addr, 6379)?;
-        let mut settings = RedisConnectionInfo::default().set_db(i64::from(config.db));
-        if let Some(username) = &config.username {
-            settings = settings.set_username(username);
-        }
-        if let Some(password) = config.password.read("redis")? {
-            settings = settings.set_password(password);
-        }
-        let address = match &config.tls {
-            None => ConnectionAddr::Tcp(host, port),
-            Some(_) => ConnectionAddr::TcpTls {
-                host,
-                port,
-                insecure: false,
-                tls_params: None,
-            },
-        };
-        let invalid = |error: RedisError| ConfigError::field("redis", error.to_string());
-        let info = address.into_connection_info().map_err(invalid)?;
-        let info = info.set_redis_settings(settings).set_tcp_settings(
-            TcpSettings::default()
-                .set_nodelay(true)
-                .set_user_timeout(RESPONSE_TIMEOUT),
-        );
-        let client = match &config.tls {
-            None => Client::open(info),
-            Some(tls) => {
-                super::tls_crypto_provider();
-                let root_cert = tls.ca_certificates("redis")?;
-                Client::build_with_tls(
-                    info,
-                    TlsCertificates {
-                        client_tls: None,
-                        root_cert,
-                    },
-                )
-            }
-        };
+        let nodes = RedisNodes::new(config)?;
         let name = format!("redis at {}", config.addr);
-        let store = Self::build(name, prefix.to_owned(), Some(client.map_err(invalid)?), None)?;
+        let store = Self::build(name, prefix.to_owned(), Some(nodes), None)?;
         match store.inspect("").await {
             Ok(_) => Ok(store),
             Err(error) => Err(ConfigError::Connect {
@@ -139,7 +118,7 @@ impl RedisStore {
     fn build(
         name: String,
         prefix: String,
-        client: Option<Client>,
+        nodes: Option<RedisNodes>,
         connection: Option<MultiplexedConnection>,
     ) -> Result<Self, ConfigError> {
         if prefix.is_empty() {
@@ -151,41 +130,62 @@ impl RedisStore {
         Ok(Self {
             name,
             prefix,
-            client,
-            connection: Mutex::new(connection),
+            reconnects: nodes.is_some(),
+            link: Mutex::new(RedisLink {
+                nodes,
+                connection: connection.map(Arc::new),
+            }),
             notifications: Arc::default(),
             subscriber: Mutex::default(),
         })
     }
 
-    async fn connection(&self) -> Result<MultiplexedConnection, StoreError> {
-        let mut connection = self.connection.lock().await;
-        if let Some(connection) = &*connection {
-            return Ok(connection.clone());
+    /// Returns `None` if the attempts of other callers to connect take too long.
+    async fn link(&self) -> Option<MutexGuard<'_, RedisLink>> {
+        tokio::time::timeout(RESPONSE_TIMEOUT, self.link.lock()).await.ok()
+    }
+
+    async fn connection(&self) -> Result<Arc<MultiplexedConnection>, StoreError> {
+        let late = || StoreError::unavailable(&self.name, format!("no connection within {RESPONSE_TIMEOUT:?}"), false);
+        let mut link = self.link().await.ok_or_else(late)?;
+        if let RedisLink {
+            nodes: Some(nodes),
+            connection: None,
+        } = &mut *link
+        {
+            let connected = nodes.connect().await;
+            let connected = connected.map_err(|error| self.error(&error, false))?;
+            if let Some(problem) = nodes.refusal() {
+                return Err(StoreError::refused(&self.name, problem));
+            }
+            link.connection = Some(Arc::new(connected));
         }
-        let Some(client) = &self.client else {
-            return Err(StoreError::unavailable(
-                &self.name,
-                "the connection of the application has failed".to_owned(),
-                false,
-            ));
-        };
-        let limits = AsyncConnectionConfig::new()
-            .set_connection_timeout(Some(RESPONSE_TIMEOUT))
-            .set_response_timeout(Some(RESPONSE_TIMEOUT));
-        let connected = client.get_multiplexed_async_connection_with_config(&limits).await;
-        let connected = connected.map_err(|error| match self.error(error) {
-            StoreError::Unavailable { problem, .. } => StoreError::unavailable(&self.name, problem, false),
-            error => error,
-        })?;
-        Ok(connection.insert(connected).clone())
+        link.connection.clone().ok_or_else(late)
+    }
+
+    /// Gives up a connection, unless another caller has done that already.
+    async fn disconnect(&self, failed: &Arc<MultiplexedConnection>, error: &RedisError) {
+        if let Some(mut link) = self.link().await
+            && link
+                .connection
+                .take_if(|current| Arc::ptr_eq(current, failed))
+                .is_some()
+            && let Some(nodes) = &mut link.nodes
+        {
+            nodes.follow(error);
+            if let Ok(mut subscriber) = self.subscriber.try_lock() {
+                *subscriber = None;
+                self.notifications.clear();
+            }
+        }
     }
 
     async fn run<T: redis::FromRedisValue>(&self, script: &str, keys: &[&str], args: &[&str]) -> Result<T, StoreError> {
         let mut is_retry = script == RELEASE;
         let script = Script::new(script);
+        let mut redirects = 0..REDIRECTS_MAX;
         loop {
-            let mut connection = self.connection().await?;
+            let connection = self.connection().await?;
             let mut call = script.prepare_invoke();
             for key in keys {
                 call.key(*key);
@@ -193,21 +193,27 @@ impl RedisStore {
             for arg in args {
                 call.arg(*arg);
             }
-            let error = match call.invoke_async(&mut connection).await {
+            let error = match call.invoke_async(&mut MultiplexedConnection::clone(&connection)).await {
                 Ok(response) => return Ok(response),
                 Err(error) => error,
             };
-            // READONLY means that the server is a replica now. A new connection may reach the new primary at the same address.
-            let is_unusable = error.is_io_error() || error.is_timeout() || error.code() == Some("READONLY");
-            if is_unusable && self.client.is_some() {
-                *self.connection.lock().await = None;
+            // These codes mean that the server is not the primary any more. A new connection may reach the new one.
+            let code = error_code(&error);
+            let is_unusable = error.is_io_error()
+                || error.is_timeout()
+                || matches!(code, Some("READONLY" | "MOVED" | "MASTERDOWN" | "CLUSTERDOWN"));
+            if is_unusable && self.reconnects {
+                self.disconnect(&connection, &error).await;
+                if code == Some("MOVED") && redirects.next().is_some() {
+                    continue;
+                }
                 // Redis closes idle connections, and only the next command detects that. Repeat the script once. Every script
                 // except RELEASE returns the same result again.
                 if error.is_connection_dropped() && !std::mem::replace(&mut is_retry, true) {
                     continue;
                 }
             }
-            return Err(self.error(error));
+            return Err(self.error(&error, true));
         }
     }
 
@@ -215,22 +221,42 @@ impl RedisStore {
         database_key(&self.prefix, key)
     }
 
-    fn error(&self, error: RedisError) -> StoreError {
+    fn error(&self, error: &RedisError, was_sent: bool) -> StoreError {
         let problem = match error.detail() {
             Some(detail) => format!("{} {detail}", error.code().unwrap_or_default())
                 .trim()
                 .to_owned(),
             None => error.to_string(),
         };
-        match error.code() {
-            Some("READONLY" | "CROSSSLOT" | "MOVED" | "NOPERM" | "WRONGPASS" | "NOAUTH" | "WRONGTYPE" | "ERR") => {
+        // Redis repeats the arguments of a command that it does not know, even those of AUTH.
+        let problem = problem.split(", with args").next().unwrap_or_default();
+        match error_code(error) {
+            Some("READONLY" | "MOVED") if self.reconnects => StoreError::unavailable(&self.name, problem, false),
+            Some("CROSSSLOT") => StoreError::refused(
+                &self.name,
+                format!("{problem}; in a cluster, use a prefix such as {{dlock}}:"),
+            ),
+            Some("READONLY" | "MOVED" | "NOPERM" | "WRONGPASS" | "NOAUTH" | "WRONGTYPE" | "ERR") => {
                 StoreError::refused(&self.name, problem)
             }
             // For example OOM, MISCONF, NOREPLICAS and LOADING.
             Some(_) => StoreError::unavailable(&self.name, problem, false),
-            None => StoreError::unavailable(&self.name, problem, true),
+            None => StoreError::unavailable(&self.name, problem, was_sent),
         }
     }
+}
+
+/// Returns the code of an error. Redis 6 reports the errors of scripts as `ERR Error running script … -CODE …`.
+fn error_code(error: &RedisError) -> Option<&str> {
+    let detail = error
+        .detail()
+        .filter(|detail| detail.starts_with("Error running script"));
+    let mut words = detail
+        .unwrap_or_default()
+        .split(' ')
+        .filter_map(|word| word.strip_prefix('-'));
+    let inner = words.find(|word| !word.is_empty() && word.bytes().all(|it| it.is_ascii_uppercase()));
+    inner.or(error.code())
 }
 
 fn milliseconds(left: i64) -> Duration {
@@ -294,7 +320,8 @@ impl LockStore for RedisStore {
             .as_ref()
             .is_none_or(|subscriber| subscriber.reader.is_finished())
         {
-            let connecting = self.client.as_ref()?.get_async_pubsub();
+            let client = self.link().await?.nodes.as_ref()?.client().ok()?;
+            let connecting = client.get_async_pubsub();
             let (sink, mut messages) = tokio::time::timeout(RESPONSE_TIMEOUT, connecting)
                 .await
                 .ok()?

@@ -3,11 +3,13 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
+use mysql_async::prelude::Queryable as _;
 use rustix::process::Signal;
 use ticketlock_recipes::locker::{LockOptions, LockerError};
 use ticketlock_recipes::{ConfigError, Released, StoreError, Stores};
 
 use crate::databases::{self, Certificate, Database, DatabaseKind, PASSWORD, SmallDisk};
+use crate::settings::mysql_root;
 use crate::store_fixture::{connect_locker, database_config, parse_config};
 
 fn is_unavailable<T: std::fmt::Debug>(result: &Result<T, LockerError>) -> bool {
@@ -201,11 +203,8 @@ pub async fn a_full_store_refuses_only_new_locks(kind: DatabaseKind) {
             let path = server.data.with_file_name("small");
             fs::create_dir(&path).expect("a folder");
             let disk = SmallDisk::mount(&path);
-            psql(
-                &server,
-                &format!("create tablespace small location '{}'", path.display()),
-            );
-            psql(&server, "alter database postgres set default_tablespace = small");
+            server.psql(&format!("create tablespace small location '{}'", path.display()));
+            server.psql("alter database postgres set default_tablespace = small");
             Some(disk)
         }
     };
@@ -219,10 +218,12 @@ pub async fn a_full_store_refuses_only_new_locks(kind: DatabaseKind) {
         .guard("before", LockOptions::default().with_ttl(ttl))
         .await
         .expect("space");
-    fill(&server);
+    fill(&server).await;
     let mut number = 0;
     let error = loop {
-        match other.try_lock(&format!("after/{number}"), LockOptions::default()).await {
+        // Renewals of thousands of locks would overload a slow machine.
+        let options = LockOptions::default().with_ttl(Duration::from_secs(3600));
+        match other.try_lock(&format!("after/{number}"), options).await {
             Ok(acquired) => assert!(acquired && number < 5_000, "lock {number} does not exist yet"),
             Err(error) => break error.to_string(),
         }
@@ -244,13 +245,8 @@ pub async fn a_full_store_refuses_only_new_locks(kind: DatabaseKind) {
     assert_eq!(guard.unlock().await.expect("available"), Released::Released);
 }
 
-fn psql(server: &Database, command: &str) {
-    let address = format!("postgresql://postgres:{PASSWORD}@127.0.0.1:{}/postgres", server.port);
-    client("lib/postgresql/15/bin/psql", &[&address, "-c", command]);
-}
-
 /// Uses all free space of the store.
-fn fill(server: &Database) {
+async fn fill(server: &Database) {
     let port = server.port.to_string();
     match server.kind {
         DatabaseKind::Redis => client(
@@ -258,34 +254,20 @@ fn fill(server: &Database) {
             &["-p", &port, "-a", PASSWORD, "config", "set", "maxmemory", "1"],
         ),
         DatabaseKind::MySql => {
-            let fill = "create table filler (data longblob);
-                create procedure fill(size int) begin
-                    declare exit handler for 1114 begin end;
-                    loop insert into filler values (repeat('x', size)); end loop;
-                end;
-                call fill(100000); call fill(5000); call fill(100);";
-            let login = format!("-p{PASSWORD}");
-            let connection = [
-                "-h127.0.0.1",
-                "-P",
-                &port,
-                "-uroot",
-                &login,
-                "--delimiter=//",
-                "locks",
-                "-e",
-                fill,
-            ];
-            client("bin/mariadb", &connection);
+            let mut root = mysql_root(server).await;
+            root.query_drop("create table filler (data longblob)")
+                .await
+                .expect("created");
+            for size in [100_000, 5_000, 100] {
+                let insert = format!("insert into filler values (repeat('x', {size}))");
+                while root.query_drop(&insert).await.is_ok() {}
+            }
         }
         DatabaseKind::Postgres => {
-            psql(server, "create table filler (data text)");
+            server.psql("create table filler (data text)");
             // Rows that are rolled back still use their space.
             let insert = "loop insert into filler values (repeat('x', 1000)); end loop";
-            psql(
-                server,
-                &format!("do $$ begin {insert}; exception when disk_full then end $$"),
-            );
+            server.psql(&format!("do $$ begin {insert}; exception when disk_full then end $$"));
         }
         DatabaseKind::Etcd => {
             let value = "x".repeat(100_000);

@@ -12,6 +12,7 @@ mod connections;
 mod databases;
 mod faults;
 mod guarantees;
+mod settings;
 mod store_fixture;
 
 use std::process::ExitCode;
@@ -68,6 +69,23 @@ const CASES_WITH_OWN_SERVER: &[(&str, OwnServerCase)] = &cases![
     faults::connections_are_encrypted,
 ];
 
+/// Returns the test cases with their own server that only concern one database.
+fn cases_of(kind: DatabaseKind) -> &'static [(&'static str, OwnServerCase)] {
+    match kind {
+        DatabaseKind::Redis => &cases![
+            settings::eviction_is_reported,
+            settings::the_documented_permissions_suffice
+        ],
+        DatabaseKind::MySql => &cases![
+            settings::a_migration_keeps_the_locks,
+            settings::connections_are_limited,
+            settings::a_certificate_without_names_can_be_used
+        ],
+        DatabaseKind::Postgres => &cases![settings::users_can_share_a_schema],
+        DatabaseKind::Etcd => &cases![settings::an_ordinary_user_finds_a_member],
+    }
+}
+
 fn runtime() -> Runtime {
     Runtime::new().expect("a runtime")
 }
@@ -103,7 +121,7 @@ fn main() -> ExitCode {
             }));
         }
         let Some(kind) = kind else { continue };
-        for (name, case) in CASES_WITH_OWN_SERVER {
+        for (name, case) in CASES_WITH_OWN_SERVER.iter().chain(cases_of(kind)) {
             tests.push(Trial::test(format!("{store}::{name}"), move || {
                 runtime().block_on(case(kind));
                 Ok(())

@@ -1,0 +1,220 @@
+//! Chooses the Redis server to connect to: the configured one, or in a cluster the node that has the locks now.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use redis::aio::MultiplexedConnection;
+use redis::io::tcp::TcpSettings;
+use redis::{
+    AsyncConnectionConfig, Client, ConnectionAddr, InfoDict, IntoConnectionInfo as _, RedisConnectionInfo, RedisError,
+    RedisResult, TlsCertificates, Value,
+};
+use tokio::task::JoinSet;
+
+use super::{ConfigError, RESPONSE_TIMEOUT};
+use crate::stores_config::{RedisConfig, host_and_port};
+
+/// Bound: the nodes of a cluster that are remembered. Each of them can name the right one.
+const NODES_MAX: usize = 16;
+/// The time after which the next node is tried, too.
+const HEAD_START: Duration = Duration::from_millis(150);
+
+/// The host and the port of a server.
+type NodeAddress = (String, u16);
+
+pub(super) struct RedisNodes {
+    login: RedisConnectionInfo,
+    tls: Option<TlsCertificates>,
+    configured: NodeAddress,
+    /// The server of the current or next connection.
+    current: NodeAddress,
+    /// The other nodes of a cluster, in the order in which they are tried.
+    others: VecDeque<NodeAddress>,
+    refuses_eviction: bool,
+    /// The `maxmemory-policy` of the latest connection, if the user may read it.
+    policy: Option<String>,
+}
+
+impl RedisNodes {
+    pub fn new(config: &RedisConfig) -> Result<Self, ConfigError> {
+        let (address, parameter) = config.addr.split_once('?').unwrap_or((&config.addr, ""));
+        let configured = host_and_port("redis", address, 6379)?;
+        if !["", "eviction=refuse"].contains(&parameter) {
+            return Err(ConfigError::field(
+                "redis.addr",
+                "the only parameter is eviction=refuse",
+            ));
+        }
+        let mut login = RedisConnectionInfo::default().set_db(i64::from(config.db));
+        if let Some(username) = &config.username {
+            login = login.set_username(username);
+        }
+        if let Some(password) = config.password.read("redis")? {
+            login = login.set_password(password);
+        }
+        let tls = config.tls.as_ref().map(|tls| super::prepare_tls("redis", tls));
+        let nodes = Self {
+            login,
+            tls: tls.transpose()?.map(|root_cert| TlsCertificates {
+                client_tls: None,
+                root_cert,
+            }),
+            current: configured.clone(),
+            configured,
+            others: VecDeque::new(),
+            refuses_eviction: !parameter.is_empty(),
+            policy: None,
+        };
+        nodes
+            .client()
+            .map_err(|error| ConfigError::field("redis", error.to_string()))?;
+        Ok(nodes)
+    }
+
+    /// Returns a client for the current server.
+    pub fn client(&self) -> RedisResult<Client> {
+        self.client_for(self.current.clone())
+    }
+
+    fn client_for(&self, (host, port): NodeAddress) -> RedisResult<Client> {
+        let address = match self.tls {
+            None => ConnectionAddr::Tcp(host, port),
+            Some(_) => ConnectionAddr::TcpTls {
+                host,
+                port,
+                insecure: false,
+                tls_params: None,
+            },
+        };
+        let tcp = TcpSettings::default()
+            .set_nodelay(true)
+            .set_user_timeout(RESPONSE_TIMEOUT);
+        let info = address.into_connection_info()?;
+        let info = info.set_redis_settings(self.login.clone()).set_tcp_settings(tcp);
+        match self.tls.clone() {
+            None => Client::open(info),
+            Some(tls) => Client::build_with_tls(info, tls),
+        }
+    }
+
+    /// Connects to a server, and asks it for its policy and for the other nodes.
+    pub async fn connect(&mut self) -> RedisResult<MultiplexedConnection> {
+        let mut connection = self.connect_to_any().await?;
+        match self.examine(&mut connection).await {
+            // Some proxies close the connection after a command that they do not support.
+            Err(error) if error.is_connection_dropped() => self.connect_to_any().await,
+            examined => examined.map(|()| connection),
+        }
+    }
+
+    /// Connects to the first node that responds, which becomes the current one. An error is that of the current server.
+    async fn connect_to_any(&mut self) -> RedisResult<MultiplexedConnection> {
+        let mut attempts = JoinSet::new();
+        for (node, number) in std::iter::once(&self.current).chain(&self.others).cloned().zip(0..) {
+            let client = self.client_for(node.clone())?;
+            attempts.spawn(async move {
+                tokio::time::sleep(HEAD_START * number).await;
+                let limits = AsyncConnectionConfig::new()
+                    .set_connection_timeout(Some(RESPONSE_TIMEOUT))
+                    .set_response_timeout(Some(RESPONSE_TIMEOUT));
+                (node, client.get_multiplexed_async_connection_with_config(&limits).await)
+            });
+        }
+        let mut failure = std::io::Error::other("the runtime has stopped").into();
+        while let Some(Ok((node, connected))) = attempts.join_next().await {
+            match connected {
+                Ok(connection) => {
+                    self.select(node);
+                    return Ok(connection);
+                }
+                Err(error) if node == self.current => failure = error,
+                Err(_) => {}
+            }
+        }
+        Err(failure)
+    }
+
+    async fn examine(&mut self, connection: &mut MultiplexedConnection) -> RedisResult<()> {
+        let earlier = self.policy.take();
+        let memory: Option<InfoDict> = ask(connection, "INFO", "memory").await?;
+        self.policy = memory.and_then(|memory| memory.get("maxmemory_policy"));
+        if let Some(problem) = self
+            .eviction()
+            .filter(|_| self.policy != earlier && !self.refuses_eviction)
+        {
+            tracing::warn!("redis at {}:{}: {problem}", self.current.0, self.current.1);
+        }
+        // Each range consists of two slot numbers and its nodes, which begin with host and port.
+        let ranges: Option<Vec<Vec<Value>>> = ask(connection, "CLUSTER", "SLOTS").await?;
+        let nodes = ranges
+            .iter()
+            .flatten()
+            .flatten()
+            .filter_map(|node| match node.as_sequence()? {
+                [host, Value::Int(port), ..] => {
+                    let host: String = redis::from_redis_value_ref(host).unwrap_or_default();
+                    Some(self.announced(&host, u16::try_from(*port).ok()?))
+                }
+                _ => None,
+            });
+        let mut nodes: Vec<_> = nodes.take(NODES_MAX).chain([self.configured.clone()]).collect();
+        // The nodes after the current one come first, so that repeated errors lead through all of them.
+        nodes.sort_by_key(|node| (*node < self.current, node.clone()));
+        nodes.dedup();
+        self.others = nodes.into_iter().filter(|node| *node != self.current).collect();
+        Ok(())
+    }
+
+    /// Describes the problem if the server may delete locks that are held.
+    fn eviction(&self) -> Option<String> {
+        let policy = self.policy.as_ref().filter(|policy| *policy != "noeviction")?;
+        Some(format!(
+            "with maxmemory-policy {policy}, a full server deletes locks that are held; set it to noeviction"
+        ))
+    }
+
+    /// Returns the reason if the configuration does not allow the server of the latest connection.
+    pub fn refusal(&self) -> Option<String> {
+        match self.policy {
+            _ if !self.refuses_eviction => None,
+            None => Some("eviction=refuse cannot read the maxmemory-policy; allow the command INFO".to_owned()),
+            Some(_) => self.eviction(),
+        }
+    }
+
+    /// Chooses the server that is tried first after an error: the one that `MOVED` names, or the next one if the current one is cut off
+    /// from its cluster.
+    pub fn follow(&mut self, error: &RedisError) {
+        let moved_to = error
+            .redirect_node()
+            .and_then(|(address, _slot)| address.rsplit_once(':'));
+        let moved_to = moved_to.and_then(|(host, port)| Some(self.announced(host, port.parse().ok()?)));
+        let next = self.others.front().filter(|_| error.code() == Some("CLUSTERDOWN"));
+        if let Some(node) = moved_to.or(next.cloned()) {
+            self.select(node);
+        }
+    }
+
+    fn select(&mut self, node: NodeAddress) {
+        self.others.push_back(std::mem::replace(&mut self.current, node));
+        self.others.retain(|node| *node != self.current);
+    }
+
+    /// Returns the address of a node that the current one has named. An empty host means the same one.
+    fn announced(&self, host: &str, port: u16) -> NodeAddress {
+        let host = if host.is_empty() { &self.current.0 } else { host };
+        (host.trim_matches(['[', ']']).to_owned(), port)
+    }
+}
+
+/// Sends a command that locks do not need. Returns `None` if the server does not support or allow it.
+async fn ask<T: redis::FromRedisValue>(
+    connection: &mut MultiplexedConnection,
+    command: &str,
+    argument: &str,
+) -> RedisResult<Option<T>> {
+    match redis::cmd(command).arg(argument).query_async(connection).await {
+        Err(error) if error.is_io_error() => Err(error),
+        response => Ok(response.ok()),
+    }
+}
