@@ -2,6 +2,7 @@
 # test:     runs all tests except the long ones, and installs what they need.
 # test-long: runs the others: load, series of faults, the simulation and the checker of interleavings.
 # compatibility: builds the releases from the history, and tests their crates, clients and servers with this version.
+# test-databases: runs the tests of databases on MySQL, Valkey, Redis and PostgreSQL from conda-forge. Needs micromamba.
 # lint:     runs the formatter, linters and type checkers. It changes no source files.
 # verify:   as lint, and checks documentation, API style and dependencies.
 # fix:      formats the code, and applies automatic fixes.
@@ -19,7 +20,7 @@ SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 TARGET := $(abspath $(or $(CARGO_TARGET_DIR),target))
 .DEFAULT_GOAL := help
-.PHONY: help run test test-long test-programs lint verify generate fix image package bench sim soak torture abuse defects
+.PHONY: help run test test-long test-databases test-programs lint verify generate fix image package bench sim soak torture abuse defects
 
 help:
 	@sed -n '/^#/!q; s/^# //p' Makefile
@@ -34,6 +35,10 @@ test: test-programs
 test-long: test-programs
 	scripts/run_tests.py --long
 	@echo "make test-long: passed"
+
+test-databases: test-programs
+	scripts/test-databases.sh
+	@echo "make test-databases: passed"
 
 test-programs:
 	command -v python3 >/dev/null || scripts/prepare.sh test
