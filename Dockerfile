@@ -1,5 +1,5 @@
-# An image with the `ticketlock` program, which is both the server and the command-line client. It only contains the program and
-# its shared libraries, has no shell, and does not run as root.
+# An image with the `ticketlock` program, which is both the server and the command-line client. It only contains the program,
+# its shared libraries and the public certificate authorities, has no shell, and does not run as root.
 
 FROM rust:1.95-bookworm AS build
 WORKDIR /build
@@ -14,7 +14,7 @@ SHELL ["/bin/bash", "-o", "pipefail", "-c"]
 RUN ldd /image/usr/local/bin/ticketlock | grep -o '/[^ ]*' | sort -u \
     | while read -r library; do install -D "$(realpath "$library")" "/image$library"; done \
     && install -d -m 0700 -o 65532 -g 65532 /image/data \
-    && install -d /image/etc \
+    && install -D -m 0644 /etc/ssl/certs/ca-certificates.crt /image/etc/ssl/certs/ca-certificates.crt \
     && echo 'ticketlock:x:65532:65532::/nonexistent:/nonexistent' > /image/etc/passwd \
     && echo 'ticketlock:x:65532:' > /image/etc/group
 
@@ -25,6 +25,8 @@ LABEL org.opencontainers.image.title="ticketlock" \
 COPY --from=build /image/ /
 USER 65532:65532
 ENV TICKETLOCK_STORE=file:/data
+# For the socket for operators, if the store is a database.
+ENV RUNTIME_DIRECTORY=/data
 VOLUME /data
 EXPOSE 8476 8477
 STOPSIGNAL SIGTERM

@@ -94,6 +94,7 @@ def check(image, config):
     inside = ["chroot", f"--userspec={user}:{group}", image]
     environment = dict(entry.split("=", 1) for entry in config["Env"])
     server = subprocess.Popen([*inside, *config["Entrypoint"], *config["Cmd"]], env=environment)
+    run("grep", "-q", "BEGIN CERTIFICATE", f"{image}/etc/ssl/certs/ca-certificates.crt")
     health = config["Healthcheck"]["Test"][1:]
     wait_for("health", lambda: run(*inside, *health, env=environment), server)
     command = [*inside, *config["Entrypoint"]]

@@ -5,6 +5,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use rustix::process::geteuid;
 use tokio::net::{UnixListener, UnixSocket};
@@ -14,11 +15,15 @@ use crate::store::BoxFuture;
 
 /// Bound: connections that are not accepted yet.
 const BACKLOG: u32 = 1024;
+/// The interval at which a socket that was removed, for example by a cleanup of `/tmp`, is created again.
+const RESTORE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Accepts connections of operators. Removes the socket when it is dropped.
 pub struct AdminSocket {
     listener: UnixListener,
     path: PathBuf,
+    /// The owner of the directory of the socket.
+    directory_owner: u32,
 }
 
 impl AdminSocket {
@@ -29,28 +34,46 @@ impl AdminSocket {
         {
             return Err(error);
         }
-        // Order: nobody can connect before `listen`. A umask would also apply to the files that other threads create.
-        let socket = UnixSocket::new_stream()?;
-        socket.bind(path)?;
-        fs::set_permissions(path, fs::Permissions::from_mode(0o600))?;
+        let listener = listen(path)?;
+        let path = fs::canonicalize(path)?;
+        let directory_owner = fs::metadata(path.with_file_name(""))?.uid();
         Ok(Self {
-            listener: socket.listen(BACKLOG)?,
-            path: fs::canonicalize(path)?,
+            listener,
+            path,
+            directory_owner,
         })
     }
 
-    /// Returns the path for a server with this port, in a directory that only its user can open.
+    /// Returns the path for a server with this port, in a directory that only its user can open. The temporary directory is the last
+    /// choice, because a service can have a private one.
     pub fn default_path(port: u16) -> io::Result<PathBuf> {
-        let user = geteuid().as_raw();
-        let runtime = std::env::var_os("XDG_RUNTIME_DIR").map(|it| PathBuf::from(it).join("ticketlock"));
-        let dir = runtime.unwrap_or_else(|| std::env::temp_dir().join(format!("ticketlock-{user}")));
-        DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
-        let found = fs::symlink_metadata(&dir)?;
-        if !found.is_dir() || found.uid() != user || found.mode() & 0o077 != 0 {
-            let problem = format!("{} must be a directory that only user {user} can open", dir.display());
-            return Err(io::Error::new(io::ErrorKind::PermissionDenied, problem));
-        }
+        let name = format!("ticketlock-{}", geteuid().as_raw());
+        // systemd separates several directories with colons.
+        let within = |variable, name| {
+            let first = std::env::split_paths(&std::env::var_os(variable)?).find(|path| path.is_absolute());
+            Some(first?.join(name))
+        };
+        let preferred = [
+            within("RUNTIME_DIRECTORY", "admin"),
+            within("XDG_RUNTIME_DIR", "ticketlock"),
+            Some(Path::new("/run").join(&name)),
+        ];
+        let dir = preferred.into_iter().flatten().find(|dir| create_private(dir).is_ok());
+        let dir = dir.unwrap_or_else(|| std::env::temp_dir().join(name));
+        create_private(&dir)?;
         Ok(dir.join(format!("{port}.sock")))
+    }
+
+    /// Creates the socket again if it was removed, but not in a directory that another user has created in the meantime.
+    fn restore(&mut self) -> io::Result<()> {
+        let Some(dir) = self.path.parent().filter(|_| !self.path.exists()) else {
+            return Ok(());
+        };
+        if !fs::symlink_metadata(dir).is_ok_and(|found| found.uid() == self.directory_owner) {
+            create_private(dir)?;
+        }
+        self.listener = listen(&self.path)?;
+        Ok(())
     }
 
     /// Returns the absolute path.
@@ -70,7 +93,14 @@ impl Drop for AdminSocket {
 impl Listen for AdminSocket {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Accepted>> {
         Box::pin(async {
-            let (stream, _) = self.listener.accept().await?;
+            let (stream, _) = loop {
+                if let Ok(accepted) = tokio::time::timeout(RESTORE_INTERVAL, self.listener.accept()).await {
+                    break accepted?;
+                }
+                if let Err(error) = self.restore() {
+                    tracing::debug!(%error, "the socket for operators was not created again yet");
+                }
+            };
             let peer = stream.peer_cred().map_or(Peer::Unknown, |user| Peer::User(user.uid()));
             Ok((Box::new(stream) as _, peer))
         })
@@ -79,4 +109,23 @@ impl Listen for AdminSocket {
     fn local_addr(&self) -> io::Result<SocketAddr> {
         Err(io::ErrorKind::Unsupported.into())
     }
+}
+
+fn listen(path: &Path) -> io::Result<UnixListener> {
+    // Order: nobody can connect before `listen`. A umask would also apply to the files that other threads create.
+    let socket = UnixSocket::new_stream()?;
+    socket.bind(path)?;
+    fs::set_permissions(path, fs::Permissions::from_mode(0o600))?;
+    socket.listen(BACKLOG)
+}
+
+/// Creates a directory if it is missing, and checks that this user, and no other, can create files in it.
+fn create_private(dir: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+    let (found, user) = (fs::symlink_metadata(dir)?, geteuid().as_raw());
+    if !found.is_dir() || found.uid() != user || found.mode() & 0o077 != 0 {
+        let problem = format!("{} must be a directory that only user {user} can open", dir.display());
+        return Err(io::Error::new(io::ErrorKind::PermissionDenied, problem));
+    }
+    Ok(rustix::fs::access(dir, rustix::fs::Access::WRITE_OK)?)
 }

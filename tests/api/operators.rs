@@ -19,7 +19,8 @@ fn force(key: &str, token: u64) -> v1::ForceUnlockRequest {
     }
 }
 
-/// Goal: no call for operators is possible over the port for clients, and only the user of the server can open the socket.
+/// Goal: no call for operators is possible over the port for clients, and only the user of the server can open the socket. It
+/// returns if it is removed.
 #[tokio::test]
 async fn clients_cannot_act_as_operators() {
     let server = start_server(config(|_| {})).await;
@@ -39,6 +40,10 @@ async fn clients_cannot_act_as_operators() {
 
     let info = server.locks().await.get_server_info(v1::GetServerInfoRequest {}).await;
     let socket = info.expect("answered").into_inner().admin_socket;
+    fs::remove_file(&socket).expect("it exists");
+    while tokio::net::UnixStream::connect(&socket).await.is_err() {
+        tokio::task::yield_now().await;
+    }
     assert_eq!(fs::metadata(&socket).expect("it exists").mode() & 0o777, 0o600);
     drop((stream, client));
     server.stop().ended().await;
