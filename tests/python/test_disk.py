@@ -103,6 +103,17 @@ class DiskTest(unittest.TestCase):
         self.assertTrue(renew("kept"), "the token is not valid after a restart")
         self.assertEqual(server.stop(), 0)
 
+    def test_a_reached_quota_is_a_full_disk(self) -> None:
+        """The server continues after a write has failed with EDQUOT, and keeps all acknowledged locks."""
+        store = self.directory() / "store"
+        strace = ["strace", "-D", "-f", "-qq", "-o", self.directory() / "trace", "-e", "inject=pwrite64:error=EDQUOT:when=200..203"]
+        server = self.serve(store, prefix=[*strace, "-e", "trace=pwrite64", "--"])
+        acquired = {key for key in map(str, range(80)) if lock(server, key)[0] == 0}
+        server.expect("the store is full")
+        self.wait_until(lambda: lock(server, "later")[0] == 0, "there is space again, but new locks are still refused")
+        self.assertEqual(server.stop(), 0)
+        self.assertLessEqual(acquired, keys(self.serve(store)))
+
     def check_failed_call(self, call, when, message, error="EIO"):
         """Makes one system call of the server fail. The server must exit with a message, and keep all acknowledged locks."""
         store = self.directory() / "store"

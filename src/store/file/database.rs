@@ -135,17 +135,20 @@ impl JournalDriver for FileDriver {
 
     /// Only one process can use the directory, so the newest entry is always the expected one.
     async fn append(&self, id: EntryId, entry: &[u8], _after: EntryId) -> Result<(), DriverError> {
-        let mut inserted = self.insert(id.number, entry);
-        if inserted.as_ref().is_err_and(is_full) {
+        let insert = || self.insert(id.number, entry).map_err(|error| driver_error(&error));
+        let mut inserted = insert();
+        if inserted == Err(DriverError::Full) {
             self.set_has_reserve(false);
             if self.directory.give_reserve_to(LOG).map_err(failed)? {
-                inserted = self.insert(id.number, entry);
+                inserted = insert();
             }
         }
-        inserted.map_err(|error| driver_error(&error))?;
+        inserted?;
         match self.directory.set_progress(id.number) {
             // An earlier number is harmless.
-            Err(error) if error.kind() != io::ErrorKind::StorageFull => return Err(failed(error)),
+            Err(error) if !matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => {
+                return Err(failed(error));
+            }
             _ => {}
         }
         self.checkpoint(entry.len())
@@ -227,13 +230,17 @@ fn open_connection(path: &std::path::Path) -> rusqlite::Result<Connection> {
     Ok(connection)
 }
 
+/// Order: call this directly after the failed statement. SQLite reports a reached quota like any failed write, so only `errno` tells.
 fn is_full(error: &rusqlite::Error) -> bool {
-    error.sqlite_error_code() == Some(ErrorCode::DiskFull)
+    let is_quota = io::Error::last_os_error().kind() == io::ErrorKind::QuotaExceeded;
+    error.sqlite_error().is_some_and(|it| {
+        it.code == ErrorCode::DiskFull || is_quota && it.extended_code == rusqlite::ffi::SQLITE_IOERR_WRITE
+    })
 }
 
 fn driver_error(error: &rusqlite::Error) -> DriverError {
     match error.sqlite_error_code() {
-        Some(ErrorCode::DiskFull) => DriverError::Full,
+        _ if is_full(error) => DriverError::Full,
         // `Unknown` means that the table is missing, and `None` that a value has the wrong type.
         Some(ErrorCode::DatabaseCorrupt | ErrorCode::NotADatabase | ErrorCode::Unknown) | None => {
             DriverError::Damaged(error.to_string())
