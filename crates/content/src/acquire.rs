@@ -8,12 +8,16 @@
 use std::future::Future;
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 use crate::client::{Guard, Outcome, OutcomeStatus};
 use crate::node::{LockResult, Node, Skipped};
 use crate::refcount::{self, Operation, OperationResult};
 use crate::writer::Writer;
 use crate::{Digest, Error};
+
+/// The interval at which a holder without a connection checks if its lock was confirmed again.
+const RECONNECT_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// An operation on a resource, with the expected properties of the content.
 #[derive(Clone, Debug)]
@@ -250,9 +254,19 @@ pub(crate) fn success_outcome(digest: Digest) -> Outcome {
     }
 }
 
-/// Returns an error unless the client can guarantee at this moment that it holds the lock.
-pub(crate) fn ensure_held(guard: &Guard) -> Result<(), Error> {
-    if guard.is_held() {
+/// Waits until the client can guarantee that it holds the lock. Without a connection, this takes until the server is back, but at most
+/// until the lease ends.
+pub(crate) async fn ensure_held(guard: &Guard) -> Result<(), Error> {
+    while !guard.is_held() {
+        ensure_not_lost(guard)?;
+        tokio::time::sleep(RECONNECT_CHECK_INTERVAL).await;
+    }
+    Ok(())
+}
+
+/// Returns an error if the lock was lost, or its lease has ended. This suffices for changes that other nodes do not see.
+pub(crate) fn ensure_not_lost(guard: &Guard) -> Result<(), Error> {
+    if !guard.promised_for().is_zero() {
         return Ok(());
     }
     // Polls the reason once, without waiting for it.

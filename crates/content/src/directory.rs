@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use rustix::fs::{Access, access};
 
@@ -16,6 +17,8 @@ use crate::{Digest, Error, names, permissions, random_id};
 
 /// The number of bytes that are read at a time to verify content.
 const CHUNK_BYTES: usize = 64 * 1024;
+/// A partial file that was not written for this time, by the wall clock, is removed whatever its token is.
+const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
 
 /// The paths of the subdirectories for content.
 #[derive(Clone, Debug)]
@@ -123,7 +126,12 @@ impl Directory {
         for (path, owner_token) in self.partial_files(&name)? {
             // Keep the files of later holders: if there is one, this holder has lost its lock, or the tokens come from
             // a different lock server store. In the latter case, a file can also have the token of this holder.
-            if owner_token <= token {
+            let age = path
+                .metadata()
+                .and_then(|it| it.modified())
+                .ok()
+                .and_then(|it| it.elapsed().ok());
+            if owner_token <= token || age > Some(ABANDONED_AFTER) {
                 match fs::remove_file(&path) {
                     Err(error) if error.kind() != io::ErrorKind::NotFound => {
                         return Err(Error::io("removing", &path)(error));

@@ -309,14 +309,14 @@ impl Node {
 
     /// Removes the count and the content of a resource whose lock is held.
     pub(crate) async fn remove_locked(&self, guard: &Guard, resource_id: String) -> Result<(), Error> {
-        acquire::ensure_held(guard)?;
+        acquire::ensure_held(guard).await?;
         let id = resource_id.clone();
         self.run_blocking(move |node| {
             let counts = &node.shared.counts;
             Ok(counts.update_ref_count(Operation::Delete, &id, node.reference_id(), OperationResult::Success)?)
         })
         .await?;
-        acquire::ensure_held(guard)?;
+        acquire::ensure_held(guard).await?;
         let token = guard.fencing_token();
         let is_removed = self.run_blocking(move |node| {
             let is_unused = || Ok(node.shared.counts.get_ref_count(&resource_id)?.is_empty());

@@ -28,6 +28,7 @@ use crate::{ClientConfig, Digest, Error};
 ///
 /// If the process is paused for longer than the lease, or if the connection to the lock server breaks, the lock is lost:
 /// [`write`](Self::write) and [`commit`](Self::commit) return [`Error::Lost`]. Close the writer, and start the pull again.
+/// A restart of the server within the lease keeps the lock: writes continue, and the commit waits for the server.
 #[must_use = "dropping it releases the lock"]
 pub struct Writer {
     node: Node,
@@ -199,7 +200,7 @@ impl Writer {
     /// should not be larger than about 1 MiB. A failed write can be repeated.
     ///
     /// # Errors
-    /// [`Error::Lost`] if the client cannot guarantee that it holds the lock; nothing was written. [`Error::Size`] if
+    /// [`Error::Lost`] if the lock was lost, or its lease has ended; nothing was written. [`Error::Size`] if
     /// the content would become too long; [`Error::Skipped`], [`Error::Closed`] or [`Error::Io`].
     pub fn write(&mut self, chunk: &[u8]) -> Result<usize, Error> {
         let work = match &mut self.state {
@@ -210,7 +211,7 @@ impl Writer {
         if work.is_sealed {
             return Err(Error::Closed);
         }
-        acquire::ensure_held(&work.guard)?;
+        acquire::ensure_not_lost(&work.guard)?;
         let actual = work.hasher.length + chunk.len() as u64;
         if let Some(expected) = self.request.size.filter(|size| actual > *size) {
             return Err(Error::Size { expected, actual });
@@ -318,16 +319,16 @@ impl io::Write for Writer {
 impl ActiveWrite {
     /// Publishes the content if the lock is held until the last step.
     async fn publish(&mut self, node: &Node) -> Result<(), Error> {
-        acquire::ensure_held(&self.guard)?;
+        acquire::ensure_held(&self.guard).await?;
         // From here on, a background task may access the file even after the caller has dropped the future.
         self.is_sealed = true;
         let (partial, length) = (Arc::clone(&self.partial), self.hasher.length);
         node.run_blocking(move |_| partial.sync(length)).await?;
-        acquire::ensure_held(&self.guard)?;
+        acquire::ensure_held(&self.guard).await?;
         let partial = Arc::clone(&self.partial);
         if !node.run_blocking(move |_| partial.publish()).await? {
             // The next holder has removed the partial file: the lock had ended before this process noticed.
-            return Err(acquire::ensure_held(&self.guard)
+            return Err(acquire::ensure_not_lost(&self.guard)
                 .err()
                 .unwrap_or(Error::Lost { reason: None }));
         }

@@ -13,6 +13,7 @@ mod file_storage;
 mod maintenance;
 mod oci_image;
 mod repeated_requests;
+mod restart;
 mod retries;
 mod runtimes;
 mod service;

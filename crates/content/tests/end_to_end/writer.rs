@@ -210,7 +210,7 @@ async fn next_holder_prevents_earlier_commit() {
 }
 
 /// Goal: a new holder removes the partial files of earlier holders of the same resource, but not those of other
-/// resources or later holders.
+/// resources or later holders. An old file with a higher token comes from another store, and is removed.
 #[tokio::test(flavor = "multi_thread")]
 async fn partial_files_of_dead_holders_are_removed() {
     let env = TestEnvironment::new().await;
@@ -220,6 +220,8 @@ async fn partial_files_of_dead_holders_are_removed() {
     for name in names {
         fs::write(partial.join(name), "left").expect("written");
     }
+    let old = fs::File::create(partial.join(format!("n-r.{}", u64::MAX - 1))).expect("created");
+    old.set_modified(std::time::UNIX_EPOCH).expect("set");
     let writer = node.pull("r").open().await.expect("opened");
     let own = format!("n-r.{}", writer.fencing_token().expect("a token"));
     let mut left = entries(&partial);
