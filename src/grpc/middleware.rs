@@ -24,6 +24,9 @@ use crate::status::{ErrorReason, Failure, REASON_TRAILER};
 use crate::store::BoxFuture;
 use crate::telemetry::{Rpc, Telemetry};
 
+/// The second call does not exist, and the load balancers of AWS expect to be told so.
+const HEALTH_CHECKS: [&str; 2] = ["/grpc.health.v1.Health/Check", "/AWS.ALB/healthcheck"];
+
 /// Wraps services in an [`ObservedService`].
 #[derive(Clone)]
 pub struct ObserveLayer {
@@ -182,7 +185,7 @@ fn identify(access: Option<&Arc<Access>>, request: &http::Request<Body>, rpc: Rp
     let caller =
         access.authenticate(authorization.map(|value| str::from_utf8(value.as_bytes()).unwrap_or_default()))?;
     let path = request.uri().path();
-    if rpc == Rpc::Other && path != "/grpc.health.v1.Health/Check" && !is_http_api(path) {
+    if rpc == Rpc::Other && !HEALTH_CHECKS.contains(&path) && !is_http_api(path) {
         let text = "this call is not allowed if the server has an access file";
         return Err(Failure::new(ErrorReason::PermissionDenied, text));
     }

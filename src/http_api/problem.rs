@@ -59,7 +59,9 @@ impl Problem {
 
     /// Returns a response with the status and the reason of this error. The reason distinguishes it from the errors of a proxy.
     pub(super) fn with_body(&self, body: impl IntoResponse) -> Response {
-        (self.status, [(REASON_TRAILER, self.reason.as_str())], body).into_response()
+        let challenge = (self.status == StatusCode::UNAUTHORIZED)
+            .then_some([(header::WWW_AUTHENTICATE, "Bearer realm=\"ticketlock\"")]);
+        (self.status, [(REASON_TRAILER, self.reason.as_str())], challenge, body).into_response()
     }
 
     pub(super) fn to_json(&self) -> Value {

@@ -226,8 +226,26 @@ async fn refused_requests_are_read_completely() {
             drop(sender);
         };
         let (response, ()) = tokio::join!(server.channel().await.oneshot(request.expect("valid")), sending);
-        assert_eq!(response.expect("a response").status(), expected, "{path}");
+        let response = response.expect("a response");
+        assert_eq!(response.status(), expected, "{path}");
+        assert_eq!(response.headers().contains_key("www-authenticate"), expected == 401);
     }
+}
+
+/// Goal: the default health check of AWS load balancers gets the status that it expects.
+#[tokio::test]
+async fn the_health_check_of_aws_needs_no_token() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let path = dir.path().join("access.toml");
+    write_access(&path, &[]);
+    let server = start_server(config(|config| config.access = Some(path))).await;
+    let request = http::Request::post(format!("{}/AWS.ALB/healthcheck", server.endpoint));
+    let request = request
+        .header("content-type", "application/grpc")
+        .body(tonic::body::Body::empty());
+    let response = server.channel().await.oneshot(request.expect("valid")).await;
+    let status = Status::from_header_map(response.expect("a response").headers());
+    assert_eq!(status.expect("a status").code(), Code::Unimplemented);
 }
 
 async fn connect(server: &TestServer, identity: &str) -> Client {
