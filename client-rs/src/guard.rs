@@ -254,8 +254,8 @@ impl Guard {
     /// this lock may have overlapped with the work of another holder.
     ///
     /// # Errors
-    /// An error if the server did not respond in time. The state of the lock is then unknown, and the lock ends with
-    /// its lease.
+    /// An error if the server did not respond in time. The client then keeps trying in the background until it is
+    /// dropped. At the latest, the lock ends with its lease.
     pub async fn unlock(mut self, outcome: Outcome) -> Result<Unlocked, Error> {
         if let Some(reason) = self.lost_reason() {
             return Ok(Unlocked::AlreadyLost(reason));

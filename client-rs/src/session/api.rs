@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::state::{LockEntry, LockObserver, PendingUnlock, SessionState};
+use super::state::{LockEntry, LockObserver, SessionState};
+use super::unlocks::PendingUnlock;
 use crate::Error;
 use crate::lock::LockOptions;
 use crate::types::{LostReason, Outcome};
@@ -32,6 +33,7 @@ impl<C: LockObserver> SessionState<C> {
             outcome,
             observer: Some(observer),
             started: now,
+            is_overdue: false,
         });
     }
 

@@ -9,8 +9,6 @@ use super::state::{LockEntry, LockObserver, PendingCall, Phase, SessionState};
 use crate::Error;
 use crate::types::{LostReason, OnDisconnect};
 
-/// An unlock fails if there is no response within this time.
-const UNLOCK_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time between two checks of all deadlines while there is no stream.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// A stream is silent if nothing has arrived for this time after a heartbeat.
@@ -98,7 +96,7 @@ impl<C: LockObserver> SessionState<C> {
         let mut shortest_ttl = None;
         let mut expired_ids = Vec::new();
         self.next_expiry = None;
-        for (id, entry) in &self.locks {
+        for (id, entry) in &mut self.locks {
             let Phase::Held { ttl, .. } = entry.phase else {
                 continue;
             };
@@ -108,7 +106,10 @@ impl<C: LockObserver> SessionState<C> {
             // A grant that is not reported yet cannot be lost. It is reported once it is confirmed.
             let is_reported = !entry.is_unanswered && !entry.is_unlocking;
             match entry.give_up_at.filter(|_| is_reported) {
-                Some(until) if until <= now => expired_ids.push(*id),
+                Some(until) if until <= now => {
+                    entry.has_expired = true;
+                    expired_ids.push(*id);
+                }
                 Some(until) => self.next_expiry = Some(self.next_expiry.map_or(until, |next| next.min(until))),
                 None => {}
             }
@@ -118,21 +119,7 @@ impl<C: LockObserver> SessionState<C> {
             self.abandon(id, now);
             self.report_loss(id, LostReason::Unconfirmed);
         }
-        let is_late = |started: Duration| started <= now && now - started >= UNLOCK_TIMEOUT;
-        let late_ids: Vec<u64> = self
-            .pending_calls
-            .iter()
-            .filter(|(_, pending)| matches!(pending, PendingCall::Unlock(unlock) if is_late(unlock.started)))
-            .map(|(id, _)| *id)
-            .collect();
-        for id in late_ids {
-            if let Some(PendingCall::Unlock(unlock)) = self.pending_calls.remove(&id) {
-                self.unlock_failed(
-                    unlock,
-                    Error::no_answer("the server did not respond in time".to_owned()),
-                );
-            }
-        }
+        self.report_late_unlocks(now);
         let pause = shortest_ttl.map_or(self.heartbeat_interval, |ttl| (ttl / 3).min(self.heartbeat_interval));
         let pause = pause.max(CHECK_INTERVAL).mul_f64(jitter);
         self.next_heartbeat = Some(now + pause);

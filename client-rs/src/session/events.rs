@@ -6,7 +6,8 @@ use std::time::Duration;
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::session_event::Event;
 
-use super::state::{LockEntry, LockObserver, PendingCall, PendingUnlock, Phase, SessionState, UnlockObserver as _};
+use super::state::{LockEntry, LockObserver, PendingCall, Phase, SessionState, UnlockObserver as _};
+use super::unlocks::PendingUnlock;
 use crate::error::Recovery;
 use crate::guard::Grant;
 use crate::lock::OnQueued;
@@ -167,6 +168,7 @@ impl<C: LockObserver> SessionState<C> {
                 outcome: Outcome::default(),
                 observer: None,
                 started: now,
+                is_overdue: false,
             });
         }
     }
@@ -330,7 +332,7 @@ impl<C: LockObserver> SessionState<C> {
                     unlock.outcome = Outcome::default();
                 }
                 if error.is_retryable() || without_outcome {
-                    // Retries end when the unlock times out.
+                    // Retries for a waiting ticket end when the unlock times out.
                     self.schedule_retry(id, &error, now);
                     self.pending_calls.insert(id, PendingCall::Unlock(unlock));
                 } else {

@@ -1,7 +1,7 @@
 //! A session contains the locks of a client.
 //!
 //! [`state`] is the state machine. It uses no clock, tasks or sockets. [`api`] contains the operations of callers,
-//! [`events`] handles the messages of the server, and [`deadlines`] contains everything that depends on time. A
+//! [`events`] handles the messages of the server, [`unlocks`] repeats unlocks, and [`deadlines`] does what is due. A
 //! [`Session`] connects the state machine to the callers. [`task`] connects it to the server, over one bidirectional
 //! stream, or over one stream for each lock ([`plain_streams`]).
 
@@ -15,6 +15,7 @@ mod state;
 mod task;
 #[cfg(test)]
 mod tests;
+mod unlocks;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::task::Waker;

@@ -11,12 +11,13 @@ use std::time::Duration;
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::session_call::Call;
 
+use super::unlocks::PendingUnlock;
+use crate::Error;
 use crate::guard::Grant;
 use crate::lock::{LockOptions, OnSuspended};
 use crate::lock_status::LockStatus;
 use crate::refusal::RefusedReason;
-use crate::types::{LostReason, OnDisconnect, Outcome, Unlocked};
-use crate::{Error, convert};
+use crate::types::{LostReason, OnDisconnect, Unlocked};
 
 /// The number of sending times that are stored. A lease that counts from an older message is ignored.
 const SENT_TIMES_MAX: usize = 65_536;
@@ -112,6 +113,8 @@ pub(super) struct LockEntry<C> {
     pub phase: Phase,
     /// The lock is being unlocked.
     pub is_unlocking: bool,
+    /// The lease has ended without a renewal, so the unlock counts as a loss.
+    pub has_expired: bool,
     /// The request was sent, so the server may know it.
     pub was_sent: bool,
     /// The request was sent again on a later stream.
@@ -150,16 +153,6 @@ pub(super) enum PendingCall<C: LockObserver> {
     Unlock(PendingUnlock<C>),
     /// The renewal of the lock with this id. It also acknowledges the grant.
     Renew(u64),
-}
-
-/// An unlock that has no response yet.
-pub(super) struct PendingUnlock<C: LockObserver> {
-    /// The id of the lock.
-    pub lock_id: u64,
-    pub outcome: Outcome,
-    pub observer: Option<C::Unlock>,
-    /// The time of the first attempt, on the client's clock.
-    pub started: Duration,
 }
 
 impl<C: LockObserver> SessionState<C> {
@@ -255,26 +248,6 @@ impl<C: LockObserver> SessionState<C> {
             id,
             call: Some(Call::Lock(request)),
         });
-    }
-
-    /// Sends an unlock, and waits for the response.
-    pub(super) fn start_unlock(&mut self, unlock: PendingUnlock<C>) {
-        let id = self.next_id();
-        self.send_unlock(id, &unlock);
-        self.pending_calls.insert(id, PendingCall::Unlock(unlock));
-    }
-
-    /// Sends an unlock with the request id, which identifies both a waiting ticket and a hold, and with the token if it
-    /// is known.
-    pub(super) fn send_unlock(&mut self, id: u64, unlock: &PendingUnlock<C>) {
-        let Some(entry) = self.locks.get(&unlock.lock_id) else {
-            return;
-        };
-        if !self.is_welcomed {
-            return;
-        }
-        let call = Call::Unlock(unlock_request(entry, unlock.outcome.clone()));
-        self.unsent_calls.push(v1::SessionCall { id, call: Some(call) });
     }
 
     /// Sends a `renew` call for a lock, which also acknowledges its grant.
@@ -429,6 +402,7 @@ impl<C: LockObserver> LockEntry<C> {
             grant: None,
             phase: Phase::Waiting { is_queued: false },
             is_unlocking: false,
+            has_expired: false,
             was_sent: false,
             is_resumed: false,
             granted_as_of: None,
@@ -468,21 +442,5 @@ impl<C: LockObserver> LockEntry<C> {
         {
             self.observer.on_granted(grant);
         }
-    }
-}
-
-/// Returns the message that unlocks a lock.
-pub(super) fn unlock_request<C>(entry: &LockEntry<C>, outcome: Outcome) -> v1::UnlockRequest {
-    let fencing_token = match entry.phase {
-        Phase::Held { token, .. } => token,
-        Phase::Waiting { .. } => 0,
-    };
-    v1::UnlockRequest {
-        key: entry.options.key.clone(),
-        owner: String::new(),
-        fencing_token,
-        request_id: entry.options.request_id.to_vec(),
-        outcome: (outcome != Outcome::default()).then(|| convert::outcome_to_wire(outcome)),
-        abandoned: false,
     }
 }

@@ -14,7 +14,8 @@ use tonic::Streaming;
 
 use super::Session;
 use super::plain_streams::PlainTransport;
-use super::state::{SessionState, unlock_request};
+use super::state::SessionState;
+use super::unlocks::unlock_request;
 use crate::client::Inner;
 use crate::types::{LostReason, Outcome};
 use crate::{Error, runtime};

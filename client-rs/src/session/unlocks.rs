@@ -1,0 +1,110 @@
+//! Sends unlocks, and repeats them until a server responds.
+
+use std::time::Duration;
+
+use ticketlock_proto::v1;
+use ticketlock_proto::v1::session_call::Call;
+
+use super::state::{LockEntry, LockObserver, PendingCall, Phase, SessionState, UnlockObserver as _};
+use crate::types::{LostReason, Outcome};
+use crate::{Error, convert};
+
+/// The caller of an unlock gets an error if there is no response within this time.
+const UNLOCK_TIMEOUT: Duration = Duration::from_secs(10);
+/// Bound: a lock with its own stream keeps its client alive, so its unlock does not continue for longer than this.
+const PLAIN_UNLOCK_MAX: Duration = Duration::from_secs(3_600);
+
+/// An unlock that has no response yet.
+pub(super) struct PendingUnlock<C: LockObserver> {
+    /// The id of the lock.
+    pub lock_id: u64,
+    pub outcome: Outcome,
+    pub observer: Option<C::Unlock>,
+    /// The time of the first attempt, on the client's clock.
+    pub started: Duration,
+    /// The caller has received an error, and the unlock continues in the background.
+    pub is_overdue: bool,
+}
+
+impl<C: LockObserver> SessionState<C> {
+    /// Sends an unlock, and waits for the response.
+    pub(super) fn start_unlock(&mut self, unlock: PendingUnlock<C>) {
+        let id = self.next_id();
+        self.send_unlock(id, &unlock);
+        self.pending_calls.insert(id, PendingCall::Unlock(unlock));
+    }
+
+    /// Sends an unlock with the request id, which identifies both a waiting ticket and a hold, and with the token if it
+    /// is known.
+    pub(super) fn send_unlock(&mut self, id: u64, unlock: &PendingUnlock<C>) {
+        let Some(entry) = self.locks.get(&unlock.lock_id) else {
+            return;
+        };
+        if !self.is_welcomed {
+            return;
+        }
+        let call = Call::Unlock(unlock_request(entry, unlock.outcome.clone()));
+        self.unsent_calls.push(v1::SessionCall { id, call: Some(call) });
+    }
+
+    /// Reports an error for each unlock that has had no response for too long. That of a hold continues, because a server that
+    /// restarts would start the lease again.
+    pub(super) fn report_late_unlocks(&mut self, now: Duration) {
+        let overdue_max = if self.is_plain { PLAIN_UNLOCK_MAX } else { Duration::MAX };
+        let is_late = |unlock: &PendingUnlock<C>| {
+            now.saturating_sub(unlock.started) >= if unlock.is_overdue { overdue_max } else { UNLOCK_TIMEOUT }
+        };
+        let late_ids: Vec<u64> = self
+            .pending_calls
+            .iter()
+            .filter(|(_, pending)| matches!(pending, PendingCall::Unlock(unlock) if is_late(unlock)))
+            .map(|(id, _)| *id)
+            .collect();
+        for id in late_ids {
+            let Some(PendingCall::Unlock(mut unlock)) = self.pending_calls.remove(&id) else {
+                continue;
+            };
+            let error = Error::no_answer("the server did not respond in time".to_owned());
+            let entry = self.locks.get_mut(&unlock.lock_id);
+            let Some(entry) = entry.filter(|entry| !unlock.is_overdue && matches!(entry.phase, Phase::Held { .. }))
+            else {
+                self.unlock_failed(unlock, error);
+                continue;
+            };
+            entry.update_status(|status| status.lost_reason = Some(LostReason::Unconfirmed));
+            if let Some(mut observer) = unlock.observer.take() {
+                observer.on_unlocked(Err(error));
+                self.finished_unlocks.push(observer);
+            }
+            unlock.is_overdue = true;
+            self.pending_calls.insert(id, PendingCall::Unlock(unlock));
+            // Heartbeats on this stream would keep renewing the lock.
+            self.has_to_reconnect |= self.is_welcomed;
+        }
+    }
+}
+
+/// Returns the message that unlocks a lock.
+pub(super) fn unlock_request<C>(entry: &LockEntry<C>, outcome: Outcome) -> v1::UnlockRequest {
+    let fencing_token = match entry.phase {
+        Phase::Held { token, .. } => token,
+        Phase::Waiting { .. } => 0,
+    };
+    let outcome = if entry.has_expired && !entry.options.lock_delay.is_zero() {
+        // Servers up to version 0.2 ignore `abandoned`, and would skip the lock delay. They refuse this outcome.
+        Some(v1::Outcome {
+            status: v1::OutcomeStatus::Lost.into(),
+            note: String::new(),
+        })
+    } else {
+        (outcome != Outcome::default()).then(|| convert::outcome_to_wire(outcome))
+    };
+    v1::UnlockRequest {
+        key: entry.options.key.clone(),
+        owner: String::new(),
+        fencing_token,
+        request_id: entry.options.request_id.to_vec(),
+        outcome,
+        abandoned: entry.has_expired,
+    }
+}
