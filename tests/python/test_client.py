@@ -1,6 +1,7 @@
 """Tests the blocking client for Python. tests/client_scenarios contains the tests of the asyncio client that it uses."""
 
 import asyncio
+import inspect
 import pathlib
 import queue
 import subprocess
@@ -21,7 +22,7 @@ class ClientTest(unittest.TestCase):
             with one.lock("k") as lock:
                 self.assertTrue(lock.is_held)
                 # If the clocks differ by 1 %, the client must still be the first one that considers the lease of 30 s as ended.
-                self.assertLess(lock._lock._deadline - ticketlock.aio._clock(), 29.5)
+                self.assertLess(lock.valid_for, 29.5)
                 self.assertIsNone(two.try_lock("k"))
                 with self.assertRaises(ticketlock.NotAcquired) as refused:
                     two.lock("k", wait_timeout=0.1)
@@ -49,6 +50,25 @@ class ClientTest(unittest.TestCase):
                 unlocking.cancel()
                 await asyncio.wait([unlocking])
                 self.assertTrue(unlocking.cancelled())
-                self.assertFalse(client._locks)
+                self.assertFalse(client._calls().locks)
+                self.assertFalse((await client.get("k")).holders)
 
         asyncio.run(cancel_unlock())
+
+    def test_close_ends_the_waits_of_other_threads(self) -> None:
+        server = self.enterContext(Server())
+        client = ticketlock.Client(server.grpc)
+        self.enterContext(ticketlock.Client(server.grpc)).lock("k")
+        with self.assertRaisesRegex(RuntimeError, "the client is closed"):
+            client.lock("k", on_queued=lambda _: client.close())
+        client.close()
+        self.assertRaisesRegex(RuntimeError, "the client is closed", client.lock, "k")
+
+    def test_both_clients_show_the_same_parameters(self) -> None:
+        def parameters(function: object, *ignored: str) -> list[inspect.Parameter]:
+            return [it for it in inspect.signature(function).parameters.values() if it.name not in ignored]
+
+        self.assertEqual(parameters(ticketlock.Client), parameters(ticketlock.aio.Client))
+        self.assertEqual(parameters(ticketlock.Client.lock, "cancel"), parameters(ticketlock.aio.Client.lock))
+        for client in (ticketlock.Client, ticketlock.aio.Client):
+            self.assertEqual(parameters(client.try_lock), parameters(client.lock, "wait_timeout", "newest", "cancel"))

@@ -1,6 +1,8 @@
 """The agent program of the Python client: tests/client_scenarios/agent.rs of the repository describes it."""
 
 import asyncio
+import logging
+import os
 import sys
 
 import ticketlock
@@ -17,8 +19,20 @@ class Agent:
         # Tasks of requests, and locks.
         self.requests, self.locks = {}, {}
 
-    async def lock(self, name, key, ttl, wait):
+    async def lock(self, name, key, ttl, wait, *extras):
         options = {"ttl": int(ttl) / 1000, "on_queued": lambda ahead: report(name, "queued", ahead)}
+        for option, _, value in (extra.partition("=") for extra in extras):
+            if option == "notify":
+                options["on_contended"] = lambda waiters: report(name, "contended", waiters)
+                options["on_release_requested"] = lambda it: report(name, "asked", it.message, round(it.within / 60))
+            elif option == "manual":
+                options["auto_renew"] = False
+            elif option == "permits":
+                options["permits"], options["capacity"] = map(int, value.split("/"))
+            elif option == "label":
+                options["metadata"] = {"label": value}
+            else:
+                options[option] = int(value) / 1000 if value else True
         if wait == "0":
             lock = await self.client.try_lock(key, **options)
             if lock is None:
@@ -30,9 +44,44 @@ class Agent:
         if error := await lock.lost():
             report(name, "lost", error.reason)
 
-    async def unlock(self, name):
-        await self.locks[name].unlock()
+    async def unlock(self, name, note=""):
+        await self.locks[name].unlock(note=note)
         report(name, "unlocked")
+
+    async def release(self, name):
+        report(name, "released", str(await self.locks[name].release()).lower())
+
+    async def extend(self, name, ttl):
+        await self.locks[name].extend(int(ttl) / 1000)
+        report(name, "valid", int(self.locks[name].valid_for))
+
+    async def detach(self, name):
+        report(name, "detached", await self.locks[name].detach())
+
+    async def renew(self, name, key, token, ttl):
+        report(name, "valid", int(await self.client.renew(key, int(token), int(ttl) / 1000)))
+
+    async def unlock_token(self, name, key, token):
+        report(name, "released", str(await self.client.unlock_token(key, int(token))).lower())
+
+    async def get(self, name, key):
+        info = await self.client.get(key)
+        holders, waiters = (",".join(it.metadata.get("label", "?") for it in tickets) for tickets in (info.holders, info.waiters))
+        report(name, "state", f"{holders}/{waiters}")
+
+    async def slot(self, name):
+        report(name, "slot", self.locks[name].slot)
+
+    async def probe(self, name, endpoints, *settings):
+        logging.basicConfig(level=logging.DEBUG)
+        try:
+            options = {setting: bytes.fromhex(value).decode() for setting, value in (it.split("=") for it in settings)}
+            async with ticketlock.aio.Client(endpoints, **options) as client, client.lock(name) as lock:
+                logging.info("%r %r", vars(client), vars(lock))
+            report(name, "unlocked")
+        except (OSError, ValueError, ticketlock.Error) as error:
+            logging.exception("%r", error)
+            report(name, "failed", error)
 
     async def held(self, name):
         report(name, "held", str(self.locks[name].is_held).lower())
@@ -51,19 +100,19 @@ class Agent:
 
 
 async def main():
-    async with ticketlock.aio.Client() as client:
-        agent, tasks = Agent(client), set()
-        while command := (await asyncio.to_thread(sys.stdin.readline)).split():
-            if command == ["close"]:
-                await client.close()
-                report("closed")
-            elif command[0] == "cancel":
-                agent.requests[command[1]].cancel()
-            else:
-                task = asyncio.create_task(agent.run(*command))
-                tasks.add(task)
-                if command[0] == "lock":
-                    agent.requests[command[1]] = task
+    client = ticketlock.aio.Client(timeout=int(os.environ.get("AGENT_TIMEOUT_MS", "30000")) / 1000)
+    agent, tasks = Agent(client), set()
+    while (command := (await asyncio.to_thread(sys.stdin.readline)).split()) not in ([], ["end"]):
+        if command == ["close"]:
+            await client.close()
+            report("closed")
+        elif command[0] == "cancel":
+            agent.requests[command[1]].cancel()
+        else:
+            task = asyncio.create_task(agent.run(*command))
+            tasks.add(task)
+            if command[0] == "lock":
+                agent.requests[command[1]] = task
 
 
 asyncio.run(main())

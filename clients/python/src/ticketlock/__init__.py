@@ -6,5 +6,6 @@
 
 from ticketlock.blocking import Client, Lock
 from ticketlock.errors import Error, LockLost, NotAcquired, Unavailable
+from ticketlock.info import Holder, LockInfo, ReleaseRequest, Waiter
 
-__all__ = ["Client", "Error", "Lock", "LockLost", "NotAcquired", "Unavailable"]
+__all__ = ["Client", "Error", "Holder", "Lock", "LockInfo", "LockLost", "NotAcquired", "ReleaseRequest", "Unavailable", "Waiter"]

@@ -1,15 +1,16 @@
 """The messages and calls of the server. They are created from a description of its API, because generated code would require certain
-versions of protobuf and grpcio."""
+versions of protobuf."""
 
 from __future__ import annotations
 
 from importlib import resources
 from typing import Any
 
-import grpc
 from google.protobuf.descriptor_pb2 import FileDescriptorSet
 from google.protobuf.descriptor_pool import DescriptorPool
+from google.protobuf.empty_pb2 import Empty
 from google.protobuf.message_factory import GetMessageClass
+from google.protobuf.unknown_fields import UnknownFieldSet
 
 PACKAGE = "ticketlock.v1"
 _description = resources.files("ticketlock").joinpath("descriptors.bin").read_bytes()
@@ -27,6 +28,7 @@ Duration = _message("google.protobuf.Duration")
 LockRequest = _message(f"{PACKAGE}.LockRequest")
 UnlockRequest = _message(f"{PACKAGE}.UnlockRequest")
 GetServerInfoRequest = _message(f"{PACKAGE}.GetServerInfoRequest")
+GetLockRequest = _message(f"{PACKAGE}.GetLockRequest")
 RenewRequest = _message(f"{PACKAGE}.RenewRequest")
 
 
@@ -41,13 +43,30 @@ def enum_name(enum: str, number: int) -> str:
     return value.name if value else f"{enum}_{number}"
 
 
-def method(channel: grpc.aio.Channel, name: str) -> Any:
-    """Returns a call of the lock service. Only `Lock` has a stream of responses."""
+def duration(seconds: float | None) -> Any:
+    return None if seconds is None else Duration(seconds=int(seconds), nanos=int(seconds % 1 * 1e9))
+
+
+def seconds(duration: Any) -> float:
+    return float(duration.seconds + duration.nanos / 1e9)
+
+
+def outcome(success: bool, note: str) -> dict[str, str]:
+    return {"status": "OUTCOME_STATUS_SUCCESS" if success else "OUTCOME_STATUS_FAILURE", "note": note}
+
+
+def method(name: str) -> tuple[str, Any]:
+    """Returns the path of a call of the lock service, and the type of its responses."""
     service = _pool.FindServiceByName(f"{PACKAGE}.LockService")
-    description = service.methods_by_name[name]
-    create = channel.unary_stream if name == "Lock" else channel.unary_unary
-    return create(
-        f"/{service.full_name}/{name}",
-        request_serializer=GetMessageClass(description.input_type).SerializeToString,
-        response_deserializer=GetMessageClass(description.output_type).FromString,
-    )
+    return f"/{service.full_name}/{name}", GetMessageClass(service.methods_by_name[name].output_type)
+
+
+def error_reason(status: bytes) -> str | None:
+    """Returns the reason in a `google.rpc.Status` if it comes from a Ticketlock server."""
+
+    def fields(message: bytes, number: int) -> list[bytes]:
+        return [field.data for field in UnknownFieldSet(Empty.FromString(message)) if field.field_number == number]
+
+    # The numbers are those of `Status.details`, `Any.value`, `ErrorInfo.domain` and `ErrorInfo.reason`.
+    details = (value for detail in fields(status, 3) for value in fields(detail, 2))
+    return next((reason.decode() for it in details if fields(it, 2) == [b"ticketlock"] for reason in fields(it, 1)), None)

@@ -8,52 +8,28 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import logging
-import math
-import os
-import socket
-import time
-from collections.abc import Awaitable, Callable, Coroutine, Generator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Generator, Mapping, Sequence
 from pathlib import Path
 from types import TracebackType
 from typing import Any
 
-import grpc
+from ticketlock import _api, _process
+from ticketlock._calls import CLOSE_SECONDS, LEASE_PART, Calls, clock
+from ticketlock._lock import Lock, closed
+from ticketlock._options import Options, arguments
+from ticketlock._settings import Settings
+from ticketlock.errors import Error, LockLost, NotAcquired, Unavailable
+from ticketlock.info import Holder, LockInfo, ReleaseRequest, Waiter
 
-from ticketlock import _api
-from ticketlock._servers import CALL_SECONDS, Route, Servers
-from ticketlock.errors import Error, LockLost, NotAcquired, Unavailable, from_grpc
-
-_log = logging.getLogger("ticketlock")
-# The maximum time until the first server responds.
-_CONNECT_SECONDS = 5.0
-# Without a server, a request with a wait timeout fails this long after its timeout. This is enough to try a second server.
-_EXTRA_SECONDS = 3.0
-_RETRY_SECONDS = 0.2
-# The clocks of client and server may differ by 1 %, so the client counts on a shorter lease.
-_LEASE_PART = 0.98
-# The minimum time between two renewals.
-_RENEW_SECONDS = 0.05
-# The maximum time for releases in the background, because `close` waits for them.
-_LEAVE_SECONDS = 5.0
-# The time in which the reason of a loss can still arrive after a refused renewal.
-_REASON_SECONDS = 1.0
-
-
-def _clock() -> float:
-    """Leases also end while the machine sleeps, so this clock must not stop."""
-    return time.clock_gettime(time.CLOCK_BOOTTIME) if hasattr(time, "CLOCK_BOOTTIME") else time.monotonic()
-
-
-def _duration(seconds: float) -> Any:
-    return _api.Duration(seconds=int(seconds), nanos=int(seconds % 1 * 1e9))
+__all__ = ["Client", "Error", "Lock", "LockLost", "NotAcquired", "Request", "Unavailable"]
 
 
 class Client:
     """Connects to the active one of several servers with the same store, by default to those in TICKETLOCK_ENDPOINT.
 
     `timeout` is the time without any server after which a waiting request fails with `Unavailable`. A new request fails after at most 5 s.
+    `ca` is a PEM file with the authorities to trust; `cert` and `cert_key` are PEM files for servers that require a certificate.
+    Each event loop and each forked process that uses the client has its own connections and locks.
     """
 
     def __init__(
@@ -62,67 +38,112 @@ class Client:
         *,
         owner: str | None = None,
         token: str | None = None,
+        token_file: str | Path | None = None,
         ca: str | Path | None = None,
+        cert: str | Path | None = None,
+        cert_key: str | Path | None = None,
         timeout: float = 30.0,
     ) -> None:
-        endpoints = endpoints or os.environ.get("TICKETLOCK_ENDPOINT") or "http://127.0.0.1:8476"
-        token = token or os.environ.get("TICKETLOCK_TOKEN")
-        self._metadata = [("authorization", f"Bearer {token.strip()}")] if token else []
-        urls = endpoints.split(",") if isinstance(endpoints, str) else endpoints
-        ca = ca or os.environ.get("TICKETLOCK_CA")
-        self._servers = Servers(urls, self._metadata, Path(ca).read_bytes() if ca else None)
-        self._owner = owner or f"{socket.gethostname()}/{os.getpid()}"
-        self._timeout = timeout
+        self._settings = Settings(endpoints, token, token_file, ca, cert, cert_key)
+        self._owner, self._timeout = owner, timeout
         self._is_closed = False
-        self._tasks: set[asyncio.Task[None]] = set()
-        # Locks that are held.
-        self._locks: set[Lock] = set()
+        # Entries of the parent process stay, because their finalizers would write to its connections.
+        self._loops: dict[tuple[_process.Process, asyncio.AbstractEventLoop], Calls] = {}
 
     def lock(
         self,
         key: str,
         *,
         wait_timeout: float | None = None,
+        newest: bool = False,
         ttl: float = 30.0,
+        auto_renew: bool = True,
+        shared: bool = False,
+        permits: int | None = None,
+        capacity: int | None = None,
+        min_hold: float = 0.0,
+        max_hold: float | None = None,
+        lock_delay: float = 0.0,
         metadata: Mapping[str, str] | None = None,
-        on_queued: Callable[[int], None] | None = None,
-        on_lost: Callable[[LockLost], None] | None = None,
+        on_queued: Callable[[int], object] | None = None,
+        on_lost: Callable[[LockLost], object] | None = None,
+        on_contended: Callable[[int], object] | None = None,
+        on_release_requested: Callable[[ReleaseRequest], object] | None = None,
     ) -> Request:
-        """Requests a lock: `async with client.lock(key) as lock`, or `lock = await client.lock(key)`.
+        """Requests a lock: `async with client.lock(key) as lock`, or `lock = await client.lock(key)`. Times are in seconds.
 
-        `wait_timeout` limits the time in the queue; 0 means that the request never waits. If this process dies or becomes
-        unreachable, the lock ends after at most `ttl` seconds. `on_queued` gets the number of requests ahead.
+        Args:
+            wait_timeout: Limits the time in the queue; 0 means that the request never waits. Then `NotAcquired` is raised.
+            newest: A newer request with this option replaces this one while it waits.
+            ttl: The length of the lease. If this process dies or becomes unreachable, the lock ends after at most this time.
+            auto_renew: If False, the lock ends with its lease unless the application calls `extend`.
+            shared: Other shared requests can hold the key at the same time.
+            permits: The part of `capacity` to take. Default: 1.
+            capacity: Makes the key a semaphore with this number of permits.
+            min_hold: The lock blocks others for at least this time, even if it is released earlier.
+            max_hold: The lock is lost after this time, even if it is renewed.
+            lock_delay: If the lock is lost, it still blocks others for this time.
+            metadata: Information for everybody who can see the lock.
+            on_queued: Called with the number of requests ahead.
+            on_lost: Called if the lock is lost.
+            on_contended: Called with the number of waiters while the lock is held.
+            on_release_requested: Called if an operator asks for the lock.
         """
-        if self._is_closed:
-            raise _closed()
-        request = _api.LockRequest(
-            key=key,
-            owner=self._owner,
-            request_id=os.urandom(16),
-            on_disconnect="ON_DISCONNECT_GRACE",
-            client_renews=True,
-            ttl=_duration(ttl),
-            metadata=metadata,
-            events={"queue_updates": on_queued is not None},
-        )
-        if wait_timeout is not None:
-            request.wait_timeout.CopyFrom(_duration(wait_timeout))
-        return Request(Lock(self, request, on_queued, on_lost))
+        return Request(Lock(self._calls(), Options(**arguments(locals()))))
 
-    async def try_lock(self, key: str, **options: Any) -> Lock | None:
+    async def try_lock(
+        self,
+        key: str,
+        *,
+        ttl: float = 30.0,
+        auto_renew: bool = True,
+        shared: bool = False,
+        permits: int | None = None,
+        capacity: int | None = None,
+        min_hold: float = 0.0,
+        max_hold: float | None = None,
+        lock_delay: float = 0.0,
+        metadata: Mapping[str, str] | None = None,
+        on_queued: Callable[[int], object] | None = None,
+        on_lost: Callable[[LockLost], object] | None = None,
+        on_contended: Callable[[int], object] | None = None,
+        on_release_requested: Callable[[ReleaseRequest], object] | None = None,
+    ) -> Lock | None:
         """Returns the lock if it is free, and `None` otherwise. The options are those of `lock`."""
         try:
-            return await self.lock(key, wait_timeout=0, **options)
+            return await self.lock(wait_timeout=0, **arguments(locals()))
         except NotAcquired:
             return None
 
+    async def get(self, key: str) -> LockInfo:
+        """Returns who holds the key, and who waits for it."""
+        lock = (await self._calls().call("GetLock", _api.GetLockRequest(key=key))).lock
+        holders = [Holder(it.owner, _mode(it), dict(it.metadata), it.fencing_token, _api.seconds(it.lease_left)) for it in lock.holders]
+        waiters = [Waiter(it.owner, _mode(it), dict(it.metadata), _api.seconds(it.waited)) for it in lock.waiters]
+        return LockInfo(holders, waiters, lock.waiters_total)
+
+    async def renew(self, key: str, fencing_token: int, ttl: float | None = None) -> float:
+        """Extends the lease of a detached lock. Returns the seconds for which it is certainly held, or 0 if it has ended."""
+        sent = clock()
+        lease = await self._calls().renew(key, fencing_token, ttl)
+        return max(0.0, sent + lease * LEASE_PART - clock())
+
+    async def unlock_token(self, key: str, fencing_token: int, *, success: bool = True, note: str = "") -> bool:
+        """Releases a detached lock. Returns False if it had already ended."""
+        request = _api.UnlockRequest(key=key, fencing_token=fencing_token, outcome=_api.outcome(success, note))
+        response = await self._calls().call("Unlock", request)
+        return _api.enum_name("UnlockResult", response.result) == "UNLOCK_RESULT_RELEASED"
+
     async def close(self) -> None:
-        """Releases all locks, and closes the connections."""
+        """Releases all locks of this process, and closes the connections. Waits at most 5 s for a server."""
         self._is_closed = True
-        for lock in list(self._locks):
-            lock._leave()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
-        await self._servers.close()
+        for calls in self._own_calls():
+            if calls.loop is asyncio.get_running_loop():
+                await calls.close()
+            elif calls.loop.is_running():
+                closing = asyncio.run_coroutine_threadsafe(calls.close(), calls.loop)
+                # The other loop can end before it has finished.
+                await asyncio.wait([asyncio.wrap_future(closing)], timeout=CLOSE_SECONDS)
 
     async def __aenter__(self) -> Client:
         return self
@@ -130,32 +151,19 @@ class Client:
     async def __aexit__(self, *_: object) -> None:
         await self.close()
 
-    async def _call(self, name: str, request: Any, deadline: float) -> Any:
-        """Repeats a call until a server answers, or the time is over. A renewal is also repeated after all errors of the server."""
-        while True:
-            route = self._servers.route()
-            seconds = max(0.01, min(CALL_SECONDS, deadline - _clock()))
-            try:
-                with self._servers.method(route, name) as method:
-                    response = await method(request, timeout=seconds, metadata=self._metadata)
-                if response is not None:
-                    return response
-                error: Error = Unavailable("UNKNOWN", "the call has ended without a response")
-            except grpc.aio.AioRpcError as cause:
-                error = from_grpc(cause)
-            if not isinstance(error, Unavailable) and name != "Renew":
-                raise error
-            self._servers.fail_over(route, error.reason)
-            if _clock() + _RETRY_SECONDS > deadline:
-                raise error
-            await asyncio.sleep(_RETRY_SECONDS)
+    def _calls(self) -> Calls:
+        if self._is_closed:
+            raise closed()
+        place = _process.current(), asyncio.get_running_loop()
+        if place not in self._loops:
+            for calls in self._own_calls():
+                if calls.loop.is_closed():
+                    self._loops.pop((calls.process, calls.loop), None)
+            self._loops[place] = Calls(self._settings, self._owner, self._timeout)
+        return self._loops[place]
 
-    def _start(self, coroutine: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        """Runs a task, for which `close` waits."""
-        task = asyncio.create_task(coroutine)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
-        return task
+    def _own_calls(self) -> list[Calls]:
+        return [calls for calls in self._loops.copy().values() if calls.process == _process.current()]
 
 
 class Request(Awaitable["Lock"]):
@@ -174,275 +182,5 @@ class Request(Awaitable["Lock"]):
         await self._lock.__aexit__(kind, error, trace)
 
 
-class Lock:
-    """A lock that this client holds. It is renewed until it is released or lost."""
-
-    def __init__(
-        self,
-        client: Client,
-        request: Any,
-        on_queued: Callable[[int], None] | None,
-        on_lost: Callable[[LockLost], None] | None,
-    ) -> None:
-        self.key: str = request.key
-        # Higher than all earlier tokens of this key. Resources should refuse writes with a token that is smaller than the highest one.
-        self.fencing_token = 0
-        self._client, self._request, self._on_queued, self._on_lost = client, request, on_queued, on_lost
-        self._store_id = b""
-        self._deadline = 0.0
-        self._granted: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        # The result is `None` if the lock was released.
-        self._ended: asyncio.Future[LockLost | None] = asyncio.get_running_loop().create_future()
-        # Set when the server knows the latest request, or does not respond.
-        self._responded = asyncio.Event()
-        self._is_stopped = False
-        # The stream has ended without an error or a last event. Either another program has released the lock, or a proxy has ended the
-        # stream. The next stream tells which.
-        self._may_be_unlocked = False
-        self._following: asyncio.Task[None] | None = None
-        self._renewing: asyncio.Task[None] | None = None
-
-    @property
-    def is_held(self) -> bool:
-        """True if nobody else can hold the lock at this moment."""
-        return not self._is_stopped and _clock() < self._deadline
-
-    async def lost(self) -> LockLost | None:
-        """Waits until the lock has ended. Returns the reason, or `None` if it was released."""
-        return await asyncio.shield(self._ended)
-
-    async def unlock(self, *, success: bool = True, note: str = "") -> None:
-        """Releases the lock, and tells the next holder whether the work was successful. Raises `LockLost` if it was lost before."""
-        if not self._ended.done():
-            status = "OUTCOME_STATUS_SUCCESS" if success else "OUTCOME_STATUS_FAILURE"
-            was_held = _clock() < self._deadline
-            try:
-                response = await self._release({"status": status, "note": note}, self._client._timeout)
-            except asyncio.CancelledError:
-                self._leave()
-                raise
-            result = _api.enum_name("UnlockResult", response.result)
-            # The result of a repeated unlock is ALREADY_RELEASED if the first response was lost.
-            is_repeated = result == "UNLOCK_RESULT_ALREADY_RELEASED" and was_held and not response.ended_by
-            is_released = result == "UNLOCK_RESULT_RELEASED" or is_repeated
-            reason = _reason("LostReason", response.ended_by) if response.ended_by else "EXPIRED"
-            self._end(None if is_released else LockLost(reason, f"the lock {self.key} was lost"))
-        if error := self._ended.result():
-            raise error
-
-    async def __aenter__(self) -> Lock:
-        return self
-
-    async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, _: TracebackType | None) -> None:
-        """Releases the lock. Raises `LockLost` if it was lost before, unless there is another error."""
-        try:
-            await self.unlock(success=error is None)
-        except Unavailable as problem:
-            _log.warning("the lock %s was not released, so it ends with its lease: %s", self.key, problem)
-        except LockLost:
-            if error is None:
-                raise
-
-    async def _acquire(self) -> Lock:
-        if self._following:
-            raise RuntimeError("each request can only be used once")
-        self._following = self._client._start(self._follow())
-        self._following.add_done_callback(self._on_followed)
-        self._client._locks.add(self)
-        try:
-            await self._granted
-            # Only the response to a renewal tells for how long the lock is held.
-            await self._renew()
-            if self._ended.done():
-                raise self._ended.result() or _closed()
-        except BaseException as error:
-            if isinstance(error, NotAcquired):
-                self._end(None)
-            self._leave()
-            raise
-        self._renewing = self._client._start(self._keep_renewing())
-        return self
-
-    def _leave(self) -> None:
-        """Releases the lock or leaves the queue in the background, also if the current task is cancelled."""
-
-        async def release() -> None:
-            # If no server has ever responded, it is unlikely that one knows the request.
-            seconds = _LEAVE_SECONDS if self._store_id else _REASON_SECONDS
-            try:
-                await self._release(None, seconds)
-            except Error as error:
-                if not self.fencing_token:
-                    return
-                _log.warning("the lock %s was not released, so it ends with its lease: %s", self.key, error)
-
-        if self._ended.done():
-            return
-        self._stop()
-        self._ended.set_result(None)
-        if not self._granted.done():
-            self._granted.set_exception(_closed())
-        self._client._locks.discard(self)
-        self._client._start(release())
-
-    async def _release(self, outcome: Mapping[str, str] | None, seconds: float) -> Any:
-        """Releases the lock or leaves the queue. From now on, only the response tells whether the lock was lost. Without one, it ends
-        with its lease.
-        """
-        self._stop()
-        # Order: an unlock that overtakes its request has no effect.
-        if not self._responded.is_set():
-            with contextlib.suppress(asyncio.TimeoutError):
-                await asyncio.wait_for(self._responded.wait(), CALL_SECONDS)
-        ticket = {"key": self.key, "owner": self._request.owner, "request_id": self._request.request_id}
-        request = _api.UnlockRequest(**ticket, fencing_token=self.fencing_token, outcome=outcome)
-        try:
-            return await self._client._call("Unlock", request, _clock() + seconds)
-        finally:
-            self._cancel(self._following)
-
-    async def _follow(self) -> None:
-        """Reads the events of the request until it has ended. After a lost connection, the same request continues."""
-        unavailable_at = _clock() + min(_CONNECT_SECONDS, self._client._timeout)
-        give_up_at = math.inf
-        if self._request.HasField("wait_timeout"):
-            give_up_at = _clock() + self._request.wait_timeout.ToTimedelta().total_seconds() + _EXTRA_SECONDS
-        while not self._is_stopped:
-            route, retry_at = self._client._servers.route(), _clock() + _RETRY_SECONDS
-            has_events, error = await self._read_stream(route)
-            if self._is_stopped:
-                return
-            # A lock that is already held only depends on its renewals.
-            if not isinstance(error, Unavailable) and not self._granted.done():
-                raise error
-            # If a proxy ends a stream that has worked, the address is probably still the right one.
-            is_reset = has_events and error.reason in ("CANCELLED", "INTERNAL", "UNKNOWN")
-            self._client._servers.fail_over(route, error.reason, keep_address=is_reset)
-            unavailable_at = min(math.inf if has_events else unavailable_at, _clock() + self._client._timeout)
-            if _clock() > min(unavailable_at, give_up_at) and not self._granted.done():
-                raise error
-            await asyncio.sleep(max(0.0, retry_at - _clock()))
-
-    async def _read_stream(self, route: Route) -> tuple[bool, Error]:
-        """Sends the request on a new stream, and handles its events. Returns whether there were any, and why the stream has ended."""
-        self._responded.clear()
-        self._request.attach.number += 1
-        has_events = False
-        with self._client._servers.method(route, "Lock") as method:
-            call = method(self._request, metadata=self._client._metadata)
-            try:
-                # A server that works responds at once.
-                await asyncio.wait_for(call.initial_metadata(), CALL_SECONDS)
-                self._responded.set()
-                async for response in call:
-                    has_events = True
-                    self._on_response(response)
-                    self._may_be_unlocked = False
-                self._may_be_unlocked |= has_events
-                return has_events, Unavailable("UNKNOWN", "the stream has ended without a result")
-            except asyncio.TimeoutError:
-                return has_events, Unavailable("DEADLINE_EXCEEDED", "the server does not respond")
-            except grpc.aio.AioRpcError as cause:
-                return has_events, from_grpc(cause)
-            finally:
-                call.cancel()
-                self._responded.set()
-
-    def _on_followed(self, task: asyncio.Task[None]) -> None:
-        self._responded.set()
-        error = None if task.cancelled() else task.exception()
-        if error and not self._granted.done():
-            self._granted.set_exception(error)
-
-    def _on_response(self, response: Any) -> None:
-        if self._is_stopped:
-            return
-        if response.store_id and self._store_id not in (b"", response.store_id) and self._granted.done():
-            self._end(LockLost("STORE_CHANGED", f"the server does not know the lock {self.key} any more"))
-        self._store_id = response.store_id or self._store_id
-        event = response.WhichOneof("event")
-        if event == "queued" and self._on_queued:
-            self._on_queued(response.queued.position)
-        elif event == "granted" and not self._granted.done():
-            self.fencing_token = response.granted.fencing_token
-            # From now on, a repeated request must not wait for another lock.
-            self._request.attach.mode = _api.enum_number("AttachMode", "ATTACH_MODE_ONLY")
-            self._granted.set_result(None)
-        elif event == "lost":
-            lost = response.lost
-            text = f"{lost.by}: {lost.message}" if lost.by else f"the lock {self.key} was lost"
-            error = LockLost(_reason("LostReason", lost.reason), text)
-            # The grant itself may have been lost with an earlier stream.
-            if not self._granted.done():
-                self._granted.set_exception(error)
-            self._end(error)
-        elif event == "refused" and self._granted.done() and self._may_be_unlocked:
-            self._end(LockLost("UNLOCKED", f"another program has released the lock {self.key}"))
-        elif event == "refused" and self._granted.done():
-            self._end(LockLost("EXPIRED", f"the lock {self.key} has ended while the connection was lost"))
-        elif event == "refused":
-            self._stop()
-            self._granted.set_exception(_not_acquired(self.key, response.refused))
-
-    async def _renew(self) -> None:
-        """Extends the lease, and determines until when the lock is held."""
-        sent = _clock()
-        request = _api.RenewRequest(items=[{"key": self.key, "fencing_token": self.fencing_token}])
-        response = await self._client._call("Renew", request, self._deadline or sent + self._client._timeout)
-        result = response.results[0]
-        if _api.enum_name("RenewStatus", result.status) != "RENEW_STATUS_RENEWED":
-            raise LockLost("EXPIRED", f"the lock {self.key} has ended")
-        self._deadline = sent + (result.ttl.seconds + result.ttl.nanos / 1e9) * _LEASE_PART
-
-    async def _keep_renewing(self) -> None:
-        while True:
-            await asyncio.sleep(max(_RENEW_SECONDS, (self._deadline - _clock()) / 3))
-            try:
-                await self._renew()
-            except LockLost as error:
-                self._deadline = 0.0
-                # The stream tells the reason, if there is one.
-                await asyncio.sleep(_REASON_SECONDS)
-                return self._end(error)
-            except Error as error:
-                await asyncio.sleep(max(0.0, self._deadline - _clock()))
-                return self._end(LockLost("EXPIRED", f"the lock {self.key} could not be renewed: {error}"))
-
-    def _stop(self) -> None:
-        """Ends the renewals, and ignores further events."""
-        self._is_stopped = True
-        self._cancel(self._renewing)
-
-    def _cancel(self, task: asyncio.Task[None] | None) -> None:
-        if task and task is not asyncio.current_task():
-            task.cancel()
-
-    def _end(self, error: LockLost | None) -> None:
-        if self._ended.done():
-            return
-        self._stop()
-        self._cancel(self._following)
-        self._ended.set_result(error)
-        self._client._locks.discard(self)
-        if error:
-            _log.warning("%s", error)
-            if self._on_lost:
-                self._on_lost(error)
-
-
-def _closed() -> RuntimeError:
-    return RuntimeError("the client is closed")
-
-
-def _reason(enum: str, number: int) -> str:
-    """Returns the name of a reason without the prefix of its enum, such as `WAIT_TIMEOUT`."""
-    return _api.enum_name(enum, number).split("_REASON_", 1)[-1]
-
-
-def _not_acquired(key: str, refused: Any) -> NotAcquired:
-    text, kind = f"the lock {key} was not acquired", refused.obstacle.WhichOneof("kind")
-    if kind == "holder":
-        text += f", because {refused.obstacle.holder.owner} holds it"
-    elif kind == "operator":
-        text += f": {refused.obstacle.operator.by}: {refused.obstacle.operator.message}"
-    return NotAcquired(_reason("RefusedReason", refused.reason), text)
+def _mode(ticket: Any) -> str:
+    return _api.enum_name("LockMode", ticket.mode).removeprefix("LOCK_MODE_")

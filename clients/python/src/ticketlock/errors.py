@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import grpc
+from typing import Any
 
 
 class Error(Exception):
@@ -11,6 +11,11 @@ class Error(Exception):
     def __init__(self, reason: str, message: str) -> None:
         super().__init__(f"{reason}: {message}" if message else reason)
         self.reason = reason
+        self._message = message
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Lets `multiprocessing` and Celery pass the error to another process."""
+        return type(self), (self.reason, self._message), self.__dict__
 
 
 class Unavailable(Error):
@@ -23,14 +28,3 @@ class NotAcquired(Error):
 
 class LockLost(Error):
     """The lock has ended before it was released, so somebody else may hold it now."""
-
-
-def from_grpc(error: grpc.aio.AioRpcError) -> Error:
-    """Converts the error of a call. The server adds the reason to its trailers. After `Unavailable`, the same request can succeed later,
-    or at another server. An error without a reason comes from a proxy or the network, whatever its code.
-    """
-    trailers = dict(error.trailing_metadata() or ())
-    reason = trailers.get("ticketlock-reason", error.code().name)
-    transient = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.INTERNAL)
-    kind = Unavailable if error.code() in transient or "ticketlock-reason" not in trailers else Error
-    return kind(str(reason), error.details() or "")

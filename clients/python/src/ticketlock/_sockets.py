@@ -1,0 +1,65 @@
+"""Opens TCP connections, directly or through the HTTP proxy in the variables of other gRPC libraries. All functions block."""
+
+from __future__ import annotations
+
+import base64
+import contextlib
+import ipaddress
+import os
+import socket
+from urllib.parse import SplitResult, unquote, urlsplit
+
+from ticketlock._settings import is_loopback
+
+# The time for all addresses of a host together, and the minimum for each. A silent one must leave time for the next.
+_CONNECT_SECONDS, _ADDRESS_SECONDS = 2.0, 0.4
+
+
+def connect(endpoint: SplitResult) -> socket.socket:
+    proxy = _proxy_for(str(endpoint.hostname))
+    peer = proxy or endpoint
+    addresses = socket.getaddrinfo(peer.hostname, peer.port or 80, type=socket.SOCK_STREAM)
+    for family, kind, protocol, _, address in addresses:
+        try:
+            with contextlib.ExitStack() as on_error:
+                connection = on_error.enter_context(socket.socket(family, kind, protocol))
+                connection.settimeout(max(_ADDRESS_SECONDS, _CONNECT_SECONDS / len(addresses)))
+                connection.connect(address)
+                if proxy:
+                    _open_tunnel(connection, proxy, endpoint.netloc)
+                on_error.pop_all()
+                return connection
+        except OSError as error:
+            last_error = error
+    raise last_error
+
+
+def _proxy_for(host: str) -> SplitResult | None:
+    variable = os.environ.get
+    proxy = urlsplit(variable("grpc_proxy", variable("https_proxy", variable("http_proxy", ""))))
+    exceptions = variable("no_grpc_proxy", variable("no_proxy", "")).lower().replace(",", " ").split()
+    if proxy.scheme != "http" or is_loopback(host) or any(_matches(host, it) for it in exceptions):
+        return None
+    return proxy
+
+
+def _open_tunnel(connection: socket.socket, proxy: SplitResult, address: str) -> None:
+    request = f"CONNECT {address} HTTP/1.1\r\nHost: {address}\r\n"
+    if user := unquote(proxy.netloc.rpartition("@")[0]):
+        request += f"Proxy-Authorization: Basic {base64.b64encode(user.encode()).decode()}\r\n"
+    connection.settimeout(_CONNECT_SECONDS)
+    connection.sendall(f"{request}\r\n".encode())
+    response = b""
+    # The first bytes of the server can follow at once, and must stay in the socket.
+    while not response.endswith(b"\r\n\r\n") and (byte := connection.recv(1)):
+        response += byte
+    status = response.partition(b" ")[2][:3].decode("latin-1")
+    if not status.startswith("2"):
+        raise ConnectionError(f"the proxy {proxy.hostname} refuses with status {status!r}; add the server to no_proxy")
+
+
+def _matches(host: str, exception: str) -> bool:
+    try:
+        return ipaddress.ip_address(host) in ipaddress.ip_network(exception, strict=False)
+    except ValueError:
+        return exception == "*" or f".{host}".endswith("." + exception.lstrip("*."))

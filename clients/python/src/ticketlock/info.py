@@ -1,0 +1,45 @@
+"""What the server reports about a key. Times are in seconds."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True)
+class Holder:
+    """Somebody who holds a key. `mode` is `EXCLUSIVE`, `SHARED` or `PERMITS`."""
+
+    owner: str
+    mode: str
+    metadata: Mapping[str, str]
+    fencing_token: int
+    lease_left: float
+
+
+@dataclass(frozen=True)
+class Waiter:
+    """Somebody who waits for a key."""
+
+    owner: str
+    mode: str
+    metadata: Mapping[str, str]
+    waited: float
+
+
+@dataclass(frozen=True)
+class LockInfo:
+    """The holders of a key, and its first 100 waiters in the order of the queue."""
+
+    holders: list[Holder]
+    waiters: list[Waiter]
+    waiters_total: int
+
+
+@dataclass(frozen=True)
+class ReleaseRequest:
+    """An operator asks for a lock. It is revoked unless it is released `within` this time."""
+
+    by: str
+    message: str
+    within: float

@@ -1,0 +1,110 @@
+"""Programs for tests/python/test_client_runtimes.py that need a process of their own. The argument is the name of a function."""
+
+import sys
+
+if sys.argv[-1].endswith("greenlets"):
+    from gevent import monkey
+
+    monkey.patch_all()
+
+import asyncio
+import multiprocessing
+import os
+import threading
+from collections.abc import Callable
+
+import ticketlock
+
+client = ticketlock.Client()
+parent_lock = client.lock("parent", ttl=3)
+
+
+def use_lock(key: str) -> str:
+    """Returns the owner that the server sees."""
+    with client.lock(key, wait_timeout=0 if key == "parent" else 20):
+        return client.get(key).holders[0].owner
+
+
+def application(_: object, start_response: Callable[..., object]) -> list[bytes]:
+    start_response("200 OK", [])
+    return [f"{use_lock('job').endswith(f'/{os.getpid()}')} {parent_lock.is_held}".encode()]
+
+
+def fork() -> None:
+    """The child leaves the block of its parent's lock, closes the client, and runs all finalizers."""
+    with client, parent_lock:
+        if not (child := os.fork()):
+            assert not parent_lock.is_held and not parent_lock.release() and client.try_lock("parent") is None
+            assert use_lock("job").endswith(f"/{os.getpid()}")
+            try:
+                parent_lock.extend()
+            except RuntimeError as error:
+                sys.exit("belongs to the parent" not in str(error))
+            sys.exit("the child has extended the lock")
+        assert os.waitpid(child, 0)[1] == 0
+        assert client.get("parent").holders
+
+
+def orphan() -> None:
+    """The child does not renew the lock of its dead parent."""
+    if os.fork():
+        os._exit(0)
+    client.lock("parent", wait_timeout=20)
+
+
+def pool() -> None:
+    with parent_lock, multiprocessing.get_context("fork").Pool(2) as workers:
+        assert use_lock("job") not in workers.map(use_lock, ["job"] * 10)
+        try:
+            workers.apply(use_lock, ["parent"])
+        except ticketlock.NotAcquired as error:
+            assert error.reason == "WOULD_WAIT"
+        else:
+            sys.exit("a worker has the lock of its parent")
+
+
+def fork_in_event_loop() -> None:
+    shared = ticketlock.aio.Client()
+
+    async def child() -> None:
+        async with shared, shared.lock("child"):
+            assert await shared.try_lock("job") is None
+
+    async def parent() -> None:
+        async with shared, shared.lock("job"):
+            process = multiprocessing.get_context("fork").Process(target=lambda: asyncio.run(child()))
+            process.start()
+            await asyncio.to_thread(process.join)
+            assert process.exitcode == 0 and (await shared.get("job")).holders
+
+    asyncio.run(parent())
+
+
+def after_main_thread() -> None:
+    def work() -> None:
+        threading.main_thread().join()
+        with ticketlock.Client(os.environ["TICKETLOCK_ENDPOINT"].replace("127.0.0.1", "localhost")) as other:
+            other.lock("parent", on_queued=lambda _: parent_lock.unlock())
+
+    threading.Thread(target=work).start()
+
+
+def greenlets() -> None:
+    import gevent
+
+    gevent.joinall([gevent.spawn(use_lock, "job") for _ in range(50)], raise_error=True)
+    with ticketlock.Client() as other:
+        first = other.lock("job")
+        client.lock("job", on_queued=lambda _: first.unlock()).unlock()
+    # This fails if the loop of the client is visible.
+    asyncio.run(asyncio.sleep(0))
+    fork()
+
+
+def orphan_with_greenlets() -> None:
+    orphan()
+
+
+if __name__ == "__main__":
+    globals()[sys.argv[1]]()
+    print("done")

@@ -1,0 +1,98 @@
+"""Goal: the Python client works with forks, gevent, several event loops, and an HTTP proxy."""
+
+import asyncio
+import http.client
+import os
+import subprocess
+import sys
+import unittest
+from concurrent.futures import ThreadPoolExecutor
+
+from agents import ROOT
+from processes import BOUND_SECONDS, Child, Server
+
+CLIENT = ROOT / "clients/python"
+sys.path.insert(0, str(CLIENT / "src"))
+
+import ticketlock  # noqa: E402
+
+
+class RuntimeTest(unittest.TestCase):
+    def setUp(self) -> None:
+        self.server = self.enterContext(Server())
+        self.environment = {**os.environ, "TICKETLOCK_ENDPOINT": self.server.grpc, "PYTHONPATH": f"{CLIENT}/src:{CLIENT}/tests"}
+
+    def check(self, program: str) -> None:
+        # Python 3.12 warns about each fork of a process with threads.
+        command = [sys.executable, "-W", "ignore::DeprecationWarning", "-m", "runtimes", program]
+        done = subprocess.run(command, env=self.environment, capture_output=True, text=True, timeout=BOUND_SECONDS)
+        self.assertEqual((done.returncode, done.stdout, done.stderr), (0, "done\n", ""), done.stderr)
+
+    def test_a_child_does_not_release_the_lock_of_its_parent(self) -> None:
+        self.check("fork")
+
+    def test_a_child_does_not_renew_the_lock_of_its_parent(self) -> None:
+        self.check("orphan")
+
+    def test_multiprocessing(self) -> None:
+        self.check("pool")
+
+    def test_a_fork_in_an_event_loop(self) -> None:
+        self.check("fork_in_event_loop")
+
+    def test_a_thread_outlives_the_main_thread(self) -> None:
+        self.check("after_main_thread")
+
+    def test_gevent(self) -> None:
+        self.check("greenlets")
+        self.check("orphan_with_greenlets")
+
+    def test_gunicorn_with_preload(self) -> None:
+        command = [sys.executable, "-m", "gunicorn", "--preload", "--no-control-socket", "--bind", "127.0.0.1:0", "runtimes"]
+        gunicorn = self.enterContext(Child(*command, env=self.environment))
+        connection = http.client.HTTPConnection(gunicorn.expect(r"Listening at: http://(\S+)")[1], timeout=BOUND_SECONDS)
+        connection.request("GET", "/")
+        self.assertEqual(connection.getresponse().read(), b"True False")
+
+    def test_several_event_loops_and_clients(self) -> None:
+        shared = ticketlock.aio.Client(self.server.grpc)
+
+        async def use_shared() -> int:
+            async with shared.lock("k") as lock:
+                return lock.fencing_token
+
+        def use_both(_: int) -> int:
+            with ticketlock.Client(self.server.grpc) as own, own.lock("other"):
+                pass
+            return asyncio.run(use_shared())
+
+        with self.assertNoLogs(level="WARNING"), ThreadPoolExecutor(4) as threads:
+            self.assertEqual(len(set(threads.map(use_both, range(20)))), 20)
+        with self.assertRaisesRegex(RuntimeError, "belongs to another event loop"):
+            asyncio.run(asyncio.run(shared.try_lock("k")).unlock())
+        asyncio.run(shared.close())
+
+    def test_other_hosts_are_reached_through_the_http_proxy(self) -> None:
+        requests = []
+
+        async def copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+            try:
+                while data := await reader.read(4096):
+                    writer.write(data)
+            finally:
+                writer.close()
+
+        async def tunnel(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+            requests.append(await reader.readuntil(b"\r\n\r\n"))
+            responses, to_server = await asyncio.open_connection(*self.server.grpc.split(":"))
+            writer.write(b"HTTP/1.1 200 OK\r\n\r\n")
+            await asyncio.gather(copy(reader, to_server), copy(responses, writer), return_exceptions=True)
+
+        async def run() -> None:
+            async with await asyncio.start_server(tunnel, "127.0.0.1") as proxy:
+                url = f"http://a:b@127.0.0.1:{proxy.sockets[0].getsockname()[1]}"
+                self.environment.update(TICKETLOCK_ENDPOINT="locks.invalid:8476", https_proxy=url, no_proxy="other.invalid,10.0.0.0/8")
+                await asyncio.to_thread(self.check, "fork")
+
+        asyncio.run(run())
+        self.assertRegex(requests[0], b"(?s)^CONNECT locks.invalid:8476 .*Basic YTpi")
