@@ -30,11 +30,18 @@ export interface LockRequest {
   attach: { number: number; mode: string };
   on_disconnect: string;
   client_renews: boolean;
-  ttl: Duration;
+  mode: string;
+  permits: number;
+  capacity?: number;
+  ttl?: Duration;
   wait_timeout?: Duration;
+  min_hold?: Duration;
+  max_hold?: Duration;
+  lock_delay?: Duration;
+  newest?: boolean;
   /** The library does not support maps in descriptions, so this is a list of their entries. */
   metadata: { key: string; value: string }[];
-  events: { queue_updates: boolean };
+  events: { queue_updates: boolean; contended: boolean };
 }
 
 export interface Refused {
@@ -45,7 +52,9 @@ export interface Refused {
 export interface LockResponse {
   store_id?: Buffer;
   queued?: { position?: number };
-  granted?: { fencing_token: number };
+  granted?: { fencing_token: number; slot?: number };
+  contended?: { waiters?: number };
+  revoke_requested?: { by?: string; reason?: string; time_left?: Partial<Duration> };
   lost?: { reason: string; by?: string; message?: string };
   refused?: Refused;
 }
@@ -59,9 +68,30 @@ export interface UnlockResponse {
   ended_by?: string;
 }
 
+export interface TicketMessage {
+  owner: string;
+  mode: string;
+  metadata?: { key?: string; value?: string }[];
+}
+
+export interface GetLockResponse {
+  lock: {
+    holders?: (TicketMessage & { fencing_token: number; lease_left?: Partial<Duration> })[];
+    waiters?: (TicketMessage & { waited?: Partial<Duration> })[];
+    waiters_total?: number;
+  };
+}
+
 export type LockStream = ClientReadableStream<LockResponse>;
 
-export function toDuration(milliseconds: number): Duration {
+export function toOutcome(success: boolean, note: string): object {
+  return { status: success ? "OUTCOME_STATUS_SUCCESS" : "OUTCOME_STATUS_FAILURE", note };
+}
+
+export function toDuration(milliseconds: number | undefined): Duration | undefined {
+  if (milliseconds === undefined) {
+    return undefined;
+  }
   return { seconds: Math.floor(milliseconds / 1000), nanos: Math.round((milliseconds % 1000) * 1e6) };
 }
 

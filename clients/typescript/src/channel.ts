@@ -1,4 +1,4 @@
-// Creates channels that leave no socket behind.
+// Creates channels that leave no socket behind, and do not keep the process alive.
 
 import type { Socket } from "node:net";
 
@@ -10,8 +10,7 @@ import { LockService } from "./api.js";
  * Opens a channel. `security` must not be used for another one.
  *
  * If a channel of grpc-js 1.14 is closed before it is connected, a handshake with a silent peer keeps its socket, and a failed attempt is
- * repeated once more, which opens a connection that is never closed. Only the credentials see these sockets. Versions of the library without
- * `_createSecureConnector` never call the replacement.
+ * repeated once more, which opens a connection that is never closed. Only the credentials see these sockets.
  */
 export function openChannel(address: string, security: ChannelCredentials, options: ChannelOptions): Channel {
   const sockets = new Set<Socket>();
@@ -26,7 +25,7 @@ export function openChannel(address: string, security: ChannelCredentials, optio
         return Promise.reject(new Error("the channel is closed"));
       }
       sockets.add(socket.once("close", () => sockets.delete(socket)));
-      return connect(socket);
+      return connect(unref(socket)).then((result) => ({ ...result, socket: unref(result.socket) }));
     };
     return connector;
   };
@@ -41,4 +40,10 @@ export function openChannel(address: string, security: ChannelCredentials, optio
     }
   };
   return channel;
+}
+
+/** The library references a socket whenever it has calls, and the stream of a lock is one. */
+function unref(socket: Socket): Socket {
+  socket.ref = () => socket;
+  return socket.unref();
 }

@@ -1,16 +1,29 @@
 // The connections to one or more servers with the same store, of which one is active. An address can be a load balancer, so a new
 // connection to the same address can reach another server.
 
-import { readFileSync } from "node:fs";
 import { hostname, uptime } from "node:os";
-import { setTimeout as sleep } from "node:timers/promises";
+import type { SecureContext } from "node:tls";
+import { inspect } from "node:util";
 
 import { credentials, Metadata, type Client as Channel, type ServiceError } from "@grpc/grpc-js";
 
-import { LockService, type LockStream } from "./api.js";
+import {
+  LockService,
+  toDuration,
+  toMilliseconds,
+  toOutcome,
+  type GetLockResponse,
+  type LockStream,
+  type RenewResponse,
+  type UnlockResponse,
+} from "./api.js";
 import { openChannel } from "./channel.js";
-import { closed, fromGrpc, isTransient, NotAcquired, Unavailable } from "./errors.js";
-import { acquire, type Lock, type LockOptions } from "./lock.js";
+import { closed, fromGrpc, isTransient, NotAcquired, TicketlockError, Unavailable } from "./errors.js";
+import { toLockInfo, type LockInfo } from "./info.js";
+import { endsWithin, keepAlive, sleep } from "./liveness.js";
+import { acquire, type Lock } from "./lock.js";
+import type { LockOptions } from "./options.js";
+import { isLoopback, listEndpoints, tlsSource, tokenSource, type Credentials } from "./settings.js";
 
 const CHANNEL_OPTIONS = {
   // Without pings, a server that hangs and a broken network would go unnoticed.
@@ -34,6 +47,12 @@ export const CALL_MS = 2_000;
 export const RETRY_MS = 200;
 /** The maximum time until the first server responds. */
 export const CONNECT_MS = 5_000;
+/** The maximum time for which `close` and the end of the process wait for releases in the background. */
+export const LEAVE_MS = 5_000;
+/** The clocks of client and server may differ by 1 %, so the client counts on a shorter lease. */
+export const LEASE_PART = 0.98;
+/** The resolution of the clock. */
+export const CLOCK_MS = 10;
 
 /** Leases also end while the machine sleeps, so this clock must not stop. Its resolution is 10 ms. */
 export function clock(): number {
@@ -50,13 +69,9 @@ interface Route {
   nextEndpoint?: string;
 }
 
-export interface ClientOptions {
+export interface ClientOptions extends Credentials {
   /** The name that other users see. Default: host and process id. */
   owner?: string;
-  /** The token of this client, if the server requires one. Default: TICKETLOCK_TOKEN. */
-  token?: string;
-  /** PEM file with the authorities to trust. Default: TICKETLOCK_CA, or those of Node.js. */
-  ca?: string;
   /** The time without any server after which a waiting request fails with `Unavailable`. A new one fails after at most 5 s. Default: 30 s. */
   timeoutMs?: number;
 }
@@ -71,7 +86,10 @@ export class Client {
   /** Releases in progress, for which `close` waits. */
   readonly releases = new Set<Promise<void>>();
   private readonly endpoints: string[];
-  private readonly ca: Buffer | null;
+  private readonly token: () => string;
+  private readonly tls: () => SecureContext;
+  /** The last of the unlocks that wait for a server. */
+  private backlog: Promise<unknown> = Promise.resolve();
   /** The number of calls in progress on each open channel. Channels of earlier routes stay open until their last call has ended. */
   private readonly calls = new Map<Channel, number>();
   private route: Route;
@@ -84,16 +102,10 @@ export class Client {
   private isClosed = false;
 
   constructor(endpoints?: string | string[], options: ClientOptions = {}) {
-    const urls = endpoints ?? process.env.TICKETLOCK_ENDPOINT ?? "http://127.0.0.1:8476";
-    const list = (typeof urls === "string" ? urls.split(",") : urls).map((url) => url.trim());
-    const token = options.token ?? process.env.TICKETLOCK_TOKEN;
-    if (token) {
-      this.metadata.set("authorization", `Bearer ${token.trim()}`);
-    }
-    this.endpoints = [...new Set(list.map((url) => this.parse(url)))];
+    this.token = tokenSource(options);
+    this.tls = tlsSource(options);
+    this.endpoints = [...new Set(listEndpoints(endpoints).map((url) => this.parse(url)))];
     this.route = { number: 0, endpoint: this.endpoints[0]!, created: clock(), channels: [] };
-    const ca = options.ca ?? process.env.TICKETLOCK_CA;
-    this.ca = ca ? readFileSync(ca) : null;
     this.owner = options.owner ?? `${hostname()}/${process.pid}`;
     this.timeoutMs = options.timeoutMs ?? 30_000;
   }
@@ -115,11 +127,29 @@ export class Client {
     }
   }
 
-  /** Releases all locks, and closes the connections. */
+  /** Returns who holds the key, and who waits for it. */
+  async get(key: string): Promise<LockInfo> {
+    return toLockInfo(await keepAlive(this.call<GetLockResponse>("GetLock", { key })));
+  }
+
+  /** Extends the lease of a detached lock. Returns the milliseconds for which it is certainly held, or 0 if it has ended. */
+  async renew(key: string, fencingToken: number, ttlMs?: number): Promise<number> {
+    const sent = clock();
+    const leaseMs = await keepAlive(this.sendRenewal(key, fencingToken, ttlMs));
+    return Math.max(0, sent + leaseMs * LEASE_PART - CLOCK_MS - clock());
+  }
+
+  /** Releases a detached lock. Returns false if it had already ended. */
+  async unlockToken(key: string, fencingToken: number, { success = true, note = "" } = {}): Promise<boolean> {
+    const request = { key, fencing_token: fencingToken, outcome: toOutcome(success, note) };
+    return (await keepAlive(this.call<UnlockResponse>("Unlock", request))).result === "UNLOCK_RESULT_RELEASED";
+  }
+
+  /** Releases all locks, and closes the connections. Waits at most 5 s for a server. */
   async close(): Promise<void> {
     this.isClosed = true;
     this.locks.forEach((lock) => lock.leave());
-    await Promise.all(this.releases);
+    await endsWithin(Promise.all(this.releases), this.isDisconnected ? 0 : LEAVE_MS);
     this.isDisconnected = true;
     this.calls.forEach((_, channel) => channel.close());
     this.calls.clear();
@@ -127,6 +157,11 @@ export class Client {
 
   [Symbol.asyncDispose](): Promise<void> {
     return this.close();
+  }
+
+  /** @internal The calls of the connections contain the token. */
+  [inspect.custom](): object {
+    return { owner: this.owner, endpoints: this.endpoints };
   }
 
   /** Returns the connection for the next call, and the number of its route for `failOver`. */
@@ -202,9 +237,10 @@ export class Client {
   private connect(url: string): Channel {
     const endpoint = new URL(url);
     const isEncrypted = endpoint.protocol === "https:";
-    const security = isEncrypted ? credentials.createSsl(this.ca) : credentials.createInsecure();
+    const security = isEncrypted ? credentials.createFromSecureContext(this.tls()) : credentials.createInsecure();
     const port = endpoint.port || (isEncrypted ? "443" : "80");
-    const channel = openChannel(`${endpoint.hostname}:${port}`, security, CHANNEL_OPTIONS);
+    const options = { ...CHANNEL_OPTIONS, "grpc.enable_http_proxy": Number(!isLoopback(endpoint)) };
+    const channel = openChannel(`${endpoint.hostname}:${port}`, security, options);
     this.calls.set(channel, 0);
     return channel;
   }
@@ -216,8 +252,10 @@ export class Client {
       throw new TypeError(`endpoint "${url}": expected http://HOST:PORT or https://HOST:PORT`);
     }
     const endpoint = new URL(text);
-    const isLocal = ["127.0.0.1", "[::1]", "localhost"].includes(endpoint.hostname);
-    if (this.metadata.get("authorization").length > 0 && endpoint.protocol === "http:" && !isLocal) {
+    if (endpoint.protocol === "https:") {
+      // Reports invalid files at once.
+      this.tls();
+    } else if (this.token() && !isLoopback(endpoint)) {
       throw new TypeError(`endpoint "${url}": the token would be sent without encryption; use https`);
     }
     return endpoint.href;
@@ -226,20 +264,53 @@ export class Client {
   /** Opens the stream of a lock. */
   stream(channel: Channel, request: object): LockStream {
     const { path, requestSerialize, responseDeserialize } = LockService.service.Lock!;
-    const stream = channel.makeServerStreamRequest(path, requestSerialize, responseDeserialize, request, this.metadata) as LockStream;
+    const stream = channel.makeServerStreamRequest(path, requestSerialize, responseDeserialize, request, this.headers()) as LockStream;
     this.countCalls(channel, 1);
     return stream.once("status", () => this.countCalls(channel, -1));
   }
 
-  /** Repeats a call until a server answers, or the time is over. A renewal is also repeated after all errors of the server. */
-  async call<T>(name: "Renew" | "Unlock", request: object, deadline: number): Promise<T> {
+  private headers(): Metadata {
+    const [headers, token] = [this.metadata.clone(), this.token()];
+    if (token && headers.get("authorization").length === 0) {
+      headers.set("authorization", `Bearer ${token}`);
+    }
+    return headers;
+  }
+
+  /** @internal Returns the length of the new lease, or 0 if the lock has ended. A holder tries until its `deadline`, whatever the error. */
+  async sendRenewal(key: string, fencingToken: number, ttlMs?: number, deadline?: number): Promise<number> {
+    const request = { items: [{ key, fencing_token: fencingToken, ttl: toDuration(ttlMs) }] };
+    const [result] = (await this.call<RenewResponse>("Renew", request, deadline, deadline !== undefined)).results;
+    if (result?.status === "RENEW_STATUS_INVALID_TTL") {
+      throw new TicketlockError("INVALID_TTL", `ttlMs: ${ttlMs} is out of range; by default, the server allows 100 ms to 24 h`);
+    }
+    return toMilliseconds(result?.ttl);
+  }
+
+  /** @internal Repeats an unlock until a server answers, or the client is closed. */
+  async deliverUnlock(request: object): Promise<UnlockResponse> {
+    try {
+      return await this.call("Unlock", request, clock() + LEAVE_MS);
+    } catch (error) {
+      if (!(error instanceof Unavailable)) {
+        throw error;
+      }
+    }
+    // One after the other, because the process can only end between two calls.
+    const response = this.backlog.then(() => this.call<UnlockResponse>("Unlock", request, Infinity));
+    this.backlog = response.catch(() => undefined);
+    return response;
+  }
+
+  /** Repeats a call until a server answers, or the time is over. With `retriesAll`, also after errors of the server. */
+  async call<T>(name: string, request: object, deadline = clock() + this.timeoutMs, retriesAll = false): Promise<T> {
     while (!this.isDisconnected) {
       const [current, channel] = this.channel();
       try {
         return await this.callOnce<T>(channel, name, request, Math.max(10, Math.min(CALL_MS, deadline - clock())));
       } catch (cause) {
         const error = cause as ServiceError;
-        if (!isTransient(error) && name !== "Renew") {
+        if (!isTransient(error) && !retriesAll) {
           throw fromGrpc(error);
         }
         await this.failOver(current, error);
@@ -258,7 +329,7 @@ export class Client {
     this.countCalls(channel, 1);
     return new Promise<T>((resolve, reject) => {
       const finish = (error: ServiceError | null, response?: unknown) => (error ? reject(error) : resolve(response as T));
-      channel.makeUnaryRequest(path, requestSerialize, responseDeserialize, request, this.metadata, options, finish);
+      channel.makeUnaryRequest(path, requestSerialize, responseDeserialize, request, this.headers(), options, finish);
     }).finally(() => this.countCalls(channel, -1));
   }
 }

@@ -34,8 +34,10 @@ export function endedEarly(): ServiceError {
 
 /** Returns true if the same request can succeed later, or at another server. */
 export function isTransient(error: ServiceError): boolean {
-  // A status without a reason comes from a proxy or the network, whatever its code.
-  const isFromProxy = typeof error.code === "number" && error.metadata?.get("ticketlock-reason").length === 0;
+  // A status without a reason comes from a proxy or the network, whatever its code. Version 0.1 only has the reason in its details.
+  const details = error.metadata?.get("grpc-status-details-bin")[0];
+  const hasReason = error.metadata?.get("ticketlock-reason")[0] || details?.includes("ticketlock");
+  const isFromProxy = typeof error.code === "number" && error.metadata !== undefined && !hasReason;
   return isFromProxy || [status.UNAVAILABLE, status.DEADLINE_EXCEEDED, status.INTERNAL, status.CANCELLED].includes(error.code);
 }
 

@@ -2,4 +2,6 @@
 
 export { Client, type ClientOptions } from "./client.js";
 export { LockLost, NotAcquired, TicketlockError, Unavailable } from "./errors.js";
-export type { Lock, LockOptions } from "./lock.js";
+export type { Holder, LockInfo, Waiter } from "./info.js";
+export type { Lock } from "./lock.js";
+export type { LockOptions, ReleaseRequest } from "./options.js";

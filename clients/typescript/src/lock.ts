@@ -1,55 +1,40 @@
 // A lock, from the request until it is released or lost.
 
-import { randomBytes } from "node:crypto";
 import { once } from "node:events";
-import { setTimeout as sleep } from "node:timers/promises";
+import { inspect } from "node:util";
 
 import { status, type ServiceError } from "@grpc/grpc-js";
 
 import {
-  toDuration,
   toMilliseconds,
+  toOutcome,
   type LockRequest,
   type LockResponse,
   type LockStream,
   type Refused,
-  type RenewResponse,
   type UnlockResponse,
 } from "./api.js";
-import { CALL_MS, clock, CONNECT_MS, RETRY_MS, type Client } from "./client.js";
+import { CALL_MS, clock, CLOCK_MS, CONNECT_MS, LEASE_PART, LEAVE_MS, RETRY_MS, type Client } from "./client.js";
 import { closed, endedEarly, fromGrpc, isTransient, LockLost, NotAcquired, TicketlockError, Unavailable } from "./errors.js";
+import { endsWithin, keepAlive, keepAliveForListeners, sleep } from "./liveness.js";
+import { toRequest, type LockOptions } from "./options.js";
 
 /** The time in which the reason of a loss can still arrive after a refused renewal. */
 const REASON_MS = 1_000;
 /** The minimum time between two renewals. */
 const RENEW_MS = 50;
-/** The clocks of client and server may differ by 1 %, so the client counts on a shorter lease. */
-const LEASE_PART = 0.98;
-/** The maximum time for releases in the background, because `close` waits for them. */
-const LEAVE_MS = 5_000;
 /** Without a server, a request with a wait timeout fails this long after its timeout. */
 const EXTRA_MS = 3_000;
-/** The resolution of the clock. */
-const CLOCK_MS = 10;
-
-export interface LockOptions {
-  /** Limits the time in the queue. 0 means that the request never waits. Default: no limit. */
-  waitTimeoutMs?: number;
-  /** The length of the lease. If this process dies or becomes unreachable, the lock ends after at most this time. Default: 30 s. */
-  ttlMs?: number;
-  /** Information for everybody who can see the lock. */
-  metadata?: Record<string, string>;
-  /** Cancels the request while it waits. */
-  signal?: AbortSignal;
-  /** Called with the number of requests ahead, whenever it changes. */
-  onQueued?: (ahead: number) => void;
-}
 
 /** A lock that this client holds. */
 export class Lock {
   /** Higher than all earlier tokens of this key. Resources should refuse writes with a smaller token than the highest one that they have seen. */
   fencingToken = 0;
+  /** With permits: a number from 0 to capacity - 1 that no other holder has. */
+  slot: number | undefined;
   private readonly ended = new AbortController();
+  private readonly letProcessEnd = keepAliveForListeners(this.ended.signal);
+  private releasing: Promise<void> | undefined;
   private isReleased = false;
   /** True if the lock is not renewed any more, and its events are ignored. */
   private isStopped = false;
@@ -58,7 +43,11 @@ export class Lock {
    * The next stream tells which.
    */
   private mayBeUnlocked = false;
+  /** The lock is certainly held until the deadline. The server ends the lease a little later. */
   private deadline = 0;
+  private leaseEnd = 0;
+  private ttlMs: number;
+  private expiryReason = "EXPIRED";
   private storeId = "";
   private stream: LockStream | undefined;
   /** Ends when the server knows the latest request, or does not respond. */
@@ -72,42 +61,92 @@ export class Lock {
   constructor(
     private readonly client: Client,
     private readonly request: LockRequest,
-    private readonly onQueued: ((ahead: number) => void) | undefined,
-  ) {}
+    private readonly options: LockOptions,
+  ) {
+    this.ttlMs = toMilliseconds(request.ttl);
+    if (options.onContended || options.onReleaseRequested) {
+      // These callbacks count as listeners.
+      this.signal.addEventListener("abort", () => undefined);
+    }
+  }
 
   get key(): string {
     return this.request.key;
   }
 
-  /** True if nobody else can hold the lock at this moment. */
+  /** True if the lock is certainly held at this moment. */
   get isHeld(): boolean {
-    return !this.isStopped && clock() < this.deadline;
+    return this.validForMs > 0;
   }
 
-  /** Aborted with a `LockLost` error if the lock is lost. Pass it to everything that must end then, such as `fetch`. */
+  /** The time for which the lock is certainly held without another renewal. */
+  get validForMs(): number {
+    return this.isStopped ? 0 : Math.max(0, this.deadline - clock());
+  }
+
+  /**
+   * Aborted with a `LockLost` error if the lock is lost. Pass it to everything that must end then, such as `fetch`. Its listeners keep the
+   * process alive.
+   */
   get signal(): AbortSignal {
     return this.ended.signal;
   }
 
-  /** Releases the lock, and tells the next holder whether the work was successful. Throws `LockLost` if it was lost before. */
+  /**
+   * Releases the lock, and tells the next holder whether the work was successful. Throws `LockLost` if it was lost before. After
+   * `Unavailable`, the release continues in the background.
+   */
   unlock({ success = true, note = "" } = {}): Promise<void> {
-    return this.finish({ status: success ? "OUTCOME_STATUS_SUCCESS" : "OUTCOME_STATUS_FAILURE", note });
+    return this.finish(toOutcome(success, note));
+  }
+
+  /** Like `unlock`, but returns false if there was nothing to release, because the lock was released or lost before. */
+  async release({ success = true, note = "" } = {}): Promise<boolean> {
+    const isFirst = !this.isStopped;
+    try {
+      await this.unlock({ success, note });
+    } catch (error) {
+      if (error instanceof LockLost) {
+        return false;
+      }
+      throw error;
+    }
+    return isFirst;
+  }
+
+  /** Starts a new lease now, optionally with a new length. The lock never ends earlier for it. Throws `LockLost` if it has ended. */
+  async extend(ttlMs?: number): Promise<void> {
+    this.checkHeld();
+    await keepAlive(this.renewLease(ttlMs, Math.min(this.deadline, clock() + this.client.timeoutMs)));
+    this.checkHeld();
+  }
+
+  /** Leaves the lock to its lease. Returns the fencing token, with which any client can call `renew` and `unlockToken`. */
+  detach(): number {
+    this.checkHeld();
+    this.end();
+    return this.fencingToken;
+  }
+
+  /** @internal The stream contains the token and the request id. */
+  [inspect.custom](): object {
+    return { key: this.key, fencingToken: this.fencingToken, isHeld: this.isHeld };
+  }
+
+  private checkHeld(): void {
+    if (!this.isHeld) {
+      throw this.signal.reason ?? new LockLost("EXPIRED", `the lock ${this.key} has ended`);
+    }
   }
 
   private async finish(outcome: object | undefined): Promise<void> {
-    if (!this.isReleased && !this.signal.aborted) {
-      const wasHeld = clock() < this.deadline;
-      const { result, ended_by: endedBy } = await this.release(outcome, this.client.timeoutMs);
-      const reason = withoutPrefix(endedBy ?? "").replace("UNSPECIFIED", "");
-      // The result of a repeated unlock is ALREADY_RELEASED if the first response was lost.
-      const isRepeated = result === "UNLOCK_RESULT_ALREADY_RELEASED" && wasHeld && !reason;
-      const isReleased = result === "UNLOCK_RESULT_RELEASED" || isRepeated;
-      this.end(isReleased ? undefined : new LockLost(reason || "EXPIRED", `the lock ${this.key} was lost`));
+    if (!this.isReleased && !this.signal.aborted && !(await endsWithin(this.startRelease(outcome), this.client.timeoutMs))) {
+      throw new Unavailable("UNAVAILABLE", `no server has confirmed the release of ${this.key}; the client tries until it is closed`);
     }
     this.signal.throwIfAborted();
   }
 
-  /** Releases the lock at the end of an `await using` block. If no server responds, it ends with its lease. */
+  /** Releases the lock at the end of an `await using` block. If no server responds, that continues in the background. */
   async [Symbol.asyncDispose](): Promise<void> {
     try {
       // The block may have failed, so the next holder gets no outcome.
@@ -121,17 +160,12 @@ export class Lock {
 
   /** Releases the lock or leaves the queue in the background. */
   leave(): void {
-    if (this.isReleased || this.signal.aborted) {
-      return;
+    if (!this.isStopped) {
+      this.grant(closed());
+      // After an error, the lock ends with its lease, or the request with its connection.
+      endsWithin(this.startRelease(undefined), LEAVE_MS).catch(() => undefined);
+      this.end();
     }
-    this.grant(closed());
-    this.isReleased = true;
-    this.client.locks.delete(this);
-    const release: Promise<void> = this.release(undefined, this.storeId ? LEAVE_MS : REASON_MS)
-      // The lock ends with its lease, or the request with its connection.
-      .catch(() => undefined)
-      .then(() => void this.client.releases.delete(release));
-    this.client.releases.add(release);
   }
 
   /** Reads the events of the request until it has ended. After a lost connection, the same request continues. */
@@ -144,7 +178,7 @@ export class Lock {
       const [current, channel] = this.client.channel();
       const stream = this.client.stream(channel, this.request);
       // A server that works responds at once.
-      const timer = setTimeout(() => stream.cancel(), CALL_MS);
+      const timer = setTimeout(() => stream.cancel(), CALL_MS).unref();
       this.responded = Promise.race([once(stream, "metadata"), once(stream, "status")]).catch(() => undefined);
       void this.responded.then(() => clearTimeout(timer));
       this.stream = stream;
@@ -180,68 +214,127 @@ export class Lock {
           return this.grant(fromGrpc(error));
         }
       }
-      await sleep(Math.max(0, retryAt - clock()));
+      await sleep(retryAt - clock());
     }
   }
 
-  /** Extends the lease, and determines until when the lock is held. */
+  /** Extends the lease, and keeps doing so unless the application does. */
   async renew(): Promise<void> {
-    const sent = clock();
-    const request = { items: [{ key: this.key, fencing_token: this.fencingToken }] };
-    const deadline = this.deadline || sent + this.client.timeoutMs;
-    const { results } = await this.client.call<RenewResponse>("Renew", request, deadline);
-    if (results[0]?.status !== "RENEW_STATUS_RENEWED") {
-      throw new LockLost("EXPIRED", `the lock ${this.key} has ended`);
-    }
-    this.deadline = sent + toMilliseconds(results[0].ttl) * LEASE_PART - CLOCK_MS;
+    await this.renewLease(undefined, this.deadline || clock() + this.client.timeoutMs);
     if (this.isStopped) {
       throw this.signal.reason ?? closed();
     }
-    this.timer = setTimeout(() => void this.renewAgain(), Math.max(RENEW_MS, (this.deadline - clock()) / 3));
+    this.keepLease();
   }
 
-  private async renewAgain(): Promise<void> {
-    try {
-      await this.renew();
-    } catch (error) {
-      const isRefused = error instanceof LockLost;
-      this.deadline = isRefused ? 0 : this.deadline;
+  /** Extends the lease, and determines until when the lock is held. */
+  private async renewLease(ttlMs: number | undefined, deadline: number): Promise<void> {
+    const sent = clock();
+    const leaseMs = await this.client.sendRenewal(this.key, this.fencingToken, ttlMs, deadline);
+    if (!leaseMs) {
+      const error = new LockLost(this.expiryReason, `the lock ${this.key} has ended`);
+      this.deadline = 0;
       // The stream tells the reason, if there is one.
-      await sleep(isRefused ? REASON_MS : Math.max(0, this.deadline - clock()));
-      if (this.isStopped) {
-        return;
-      }
-      this.end(isRefused ? error : new LockLost("EXPIRED", `the lock ${this.key} could not be renewed: ${error}`));
+      this.schedule(() => this.end(error), REASON_MS);
+      throw error;
     }
+    this.ttlMs = ttlMs ?? this.ttlMs;
+    if (this.options.maxHoldMs && leaseMs < this.ttlMs * LEASE_PART) {
+      this.expiryReason = "MAX_HOLD";
+    }
+    this.deadline = Math.max(this.deadline, sent + leaseMs * LEASE_PART - CLOCK_MS);
+    this.leaseEnd = Math.max(this.leaseEnd, clock() + leaseMs + CLOCK_MS);
   }
 
-  /**
-   * Releases the lock or leaves the queue. From now on, only the response tells whether the lock was lost. Without one, it ends with its
-   * lease.
-   */
-  private async release(outcome: object | undefined, milliseconds: number): Promise<UnlockResponse> {
-    this.stop();
+  private keepLease(): void {
+    if (this.options.autoRenew === false) {
+      return this.scheduleExpiry("was not extended in time");
+    }
+    const onError = (error: unknown) => error instanceof LockLost || this.scheduleExpiry(`could not be renewed: ${error}`);
+    this.schedule(() => void this.renew().catch(onError), Math.max(RENEW_MS, this.validForMs / 3));
+  }
+
+  /** Reports the end of the lease, unless it is extended before. Then tells the server, which starts the lease again if it restarts. */
+  private scheduleExpiry(problem: string): void {
+    const { deadline } = this;
+    this.schedule(() => {
+      if (this.deadline > deadline) {
+        return this.keepLease();
+      }
+      // Servers up to version 0.2 ignore `abandoned`, and would skip the lock delay. They refuse this outcome.
+      const outcome = this.options.lockDelayMs ? { status: "OUTCOME_STATUS_LOST" } : undefined;
+      this.track(sleep(this.leaseEnd - clock()).then(() => this.sendUnlock(outcome, true)));
+      this.end(new LockLost(this.expiryReason, `the lock ${this.key} ${problem}`));
+    }, this.validForMs);
+  }
+
+  private schedule(task: () => void, milliseconds: number): void {
+    clearTimeout(this.timer);
+    this.timer = this.isStopped ? undefined : setTimeout(task, milliseconds).unref();
+  }
+
+  /** Releases the lock or leaves the queue. From now on, only the response tells whether the lock was lost. */
+  private startRelease(outcome: object | undefined): Promise<void> {
+    if (!this.releasing) {
+      this.stop();
+      this.releasing = this.runRelease(outcome, clock() < this.deadline);
+      this.track(this.releasing);
+    }
+    return this.releasing;
+  }
+
+  private async runRelease(outcome: object | undefined, wasHeld: boolean): Promise<void> {
     // Order: an unlock that overtakes its request has no effect.
     await this.responded;
-    const { key, owner, request_id } = this.request;
-    const request = { key, owner, request_id, fencing_token: this.fencingToken, outcome };
     try {
-      return await this.client.call("Unlock", request, clock() + milliseconds);
+      const { result, ended_by: endedBy } = await this.sendUnlock(outcome);
+      const reason = withoutPrefix(endedBy ?? "").replace("UNSPECIFIED", "");
+      // The result of a repeated unlock is ALREADY_RELEASED if the first response was lost.
+      const isRepeated = result === "UNLOCK_RESULT_ALREADY_RELEASED" && wasHeld && !reason;
+      if (result !== "UNLOCK_RESULT_RELEASED" && !isRepeated) {
+        this.end(new LockLost(reason || "EXPIRED", `the lock ${this.key} was lost`));
+      }
+    } catch (error) {
+      if (outcome) {
+        // The lock must not stay held because of a note that is too long.
+        await this.sendUnlock(undefined);
+      }
+      throw error;
     } finally {
+      this.end();
       this.stream?.cancel();
     }
   }
 
-  private onResponse({ store_id: storeId, queued, granted, lost, refused }: LockResponse): void {
+  private sendUnlock(outcome: object | undefined, abandoned = false): Promise<UnlockResponse> {
+    const { key, owner, request_id } = this.request;
+    const request = { key, owner, request_id, fencing_token: this.fencingToken, outcome, abandoned };
+    // If no server has ever responded, it is unlikely that one knows the request.
+    return this.storeId ? this.client.deliverUnlock(request) : this.client.call("Unlock", request, clock() + REASON_MS);
+  }
+
+  /** Lets `close` wait for a release. */
+  private track(release: Promise<unknown>): void {
+    const tracked: Promise<void> = release.catch(() => undefined).then(() => void this.client.releases.delete(tracked));
+    this.client.releases.add(tracked);
+  }
+
+  private onResponse({ store_id: storeId, queued, granted, contended, revoke_requested: asked, lost, refused }: LockResponse): void {
     const store = storeId?.toString("hex") ?? "";
     if (store && this.storeId && store !== this.storeId && this.fencingToken) {
       this.end(new LockLost("STORE_CHANGED", `the server does not know the lock ${this.key} any more`));
     }
     this.storeId = store || this.storeId;
     if (queued) {
-      this.onQueued?.(queued.position ?? 0);
+      this.options.onQueued?.(queued.position ?? 0);
+    } else if (contended) {
+      this.notify(() => this.options.onContended?.(contended.waiters ?? 0));
+    } else if (asked) {
+      const request = { by: asked.by ?? "", message: asked.reason ?? "", withinMs: toMilliseconds(asked.time_left) };
+      this.notify(() => this.options.onReleaseRequested?.(request));
     } else if (granted && !this.fencingToken) {
       this.fencingToken = granted.fencing_token;
+      this.slot = granted.slot;
       // From now on, a repeated request must not wait for another lock.
       this.request.attach.mode = "ATTACH_MODE_ONLY";
       this.grant();
@@ -261,7 +354,13 @@ export class Lock {
     }
   }
 
+  /** Runs a callback after the application has received the lock, because it probably uses it. */
+  private notify(callback: () => void): void {
+    setTimeout(() => this.isStopped || (this.leaseEnd ? callback() : this.notify(callback)), CLOCK_MS);
+  }
+
   private stop(): void {
+    this.letProcessEnd();
     this.isStopped = true;
     clearTimeout(this.timer);
   }
@@ -271,7 +370,9 @@ export class Lock {
       return;
     }
     this.stop();
-    this.stream?.cancel();
+    if (!this.releasing) {
+      this.stream?.cancel();
+    }
     this.client.locks.delete(this);
     if (error) {
       this.ended.abort(error);
@@ -284,22 +385,7 @@ export class Lock {
 /** Waits for a lock. */
 export async function acquire(client: Client, key: string, options: LockOptions): Promise<Lock> {
   options.signal?.throwIfAborted();
-  const ttlMs = options.ttlMs ?? 30_000;
-  const request: LockRequest = {
-    key,
-    owner: client.owner,
-    request_id: randomBytes(16),
-    attach: { number: 0, mode: "ATTACH_MODE_OR_CREATE" },
-    on_disconnect: "ON_DISCONNECT_GRACE",
-    client_renews: true,
-    ttl: toDuration(ttlMs),
-    metadata: Object.entries(options.metadata ?? {}).map(([key, value]) => ({ key, value })),
-    events: { queue_updates: options.onQueued !== undefined },
-  };
-  if (options.waitTimeoutMs !== undefined) {
-    request.wait_timeout = toDuration(options.waitTimeoutMs);
-  }
-  const lock = new Lock(client, request, options.onQueued);
+  const lock = new Lock(client, toRequest(key, client.owner, options), { ...options });
   let cancel = () => {};
   const cancelled = new Promise<never>((_, reject) => {
     cancel = () => reject(options.signal?.reason);
@@ -308,9 +394,9 @@ export async function acquire(client: Client, key: string, options: LockOptions)
   client.locks.add(lock);
   try {
     void lock.follow();
-    await Promise.race([lock.granted, cancelled]);
+    await keepAlive(Promise.race([lock.granted, cancelled]));
     // Only the response to a renewal tells for how long the lock is held.
-    await Promise.race([lock.renew(), cancelled]);
+    await keepAlive(Promise.race([lock.renew(), cancelled]));
     return lock;
   } catch (error) {
     lock.leave();

@@ -1,28 +1,86 @@
 // The agent program of this client: tests/client_scenarios/agent.rs of the repository describes it.
 
+import { setMaxListeners } from "node:events";
 import { createInterface } from "node:readline";
+import { inspect } from "node:util";
 
 import { Client, LockLost, NotAcquired } from "../dist/index.js";
 
-const client = new Client();
+const client = new Client(undefined, { timeoutMs: Number(process.env.AGENT_TIMEOUT_MS ?? 30_000) });
 const locks = new Map();
 const requests = new Map();
+const ending = new AbortController();
+setMaxListeners(0, ending.signal);
+
+const camelCase = (name) => name.replace(/_(.)/g, (_, letter) => letter.toUpperCase());
+
+function parseOption(name, [option, value]) {
+  switch (option) {
+    case "notify":
+      return {
+        onContended: (waiters) => console.log(`${name} contended ${waiters}`),
+        onReleaseRequested: ({ message, withinMs }) => console.log(`${name} asked ${message} ${Math.round(withinMs / 60_000)}`),
+      };
+    case "manual":
+      return { autoRenew: false };
+    case "permits":
+      return { permits: Number(value.split("/")[0]), capacity: Number(value.split("/")[1]) };
+    case "label":
+      return { metadata: { label: value } };
+    default:
+      return value ? { [`${camelCase(option)}Ms`]: Number(value) } : { [option]: true };
+  }
+}
 
 const actions = {
-  async lock(name, key, ttl, wait) {
+  async lock(name, key, ttl, wait, ...extras) {
     const { signal } = requests.get(name);
     const options = { ttlMs: Number(ttl), signal, onQueued: (ahead) => console.log(`${name} queued ${ahead}`) };
+    Object.assign(options, ...extras.map((extra) => parseOption(name, extra.split("="))));
     const lock = wait === "0" ? await client.tryLock(key, options) : await client.lock(key, wait === "-" ? options : { ...options, waitTimeoutMs: Number(wait) });
     if (!lock) {
       return console.log(`${name} refused HELD`);
     }
     locks.set(name, lock);
-    lock.signal.addEventListener("abort", () => console.log(`${name} lost ${lock.signal.reason.reason}`));
+    lock.signal.addEventListener("abort", () => console.log(`${name} lost ${lock.signal.reason.reason}`), { signal: ending.signal });
     console.log(`${name} granted ${lock.fencingToken}`);
   },
-  async unlock(name) {
-    await locks.get(name).unlock();
+  async unlock(name, note) {
+    await locks.get(name).unlock({ note });
     console.log(`${name} unlocked`);
+  },
+  release: async (name) => console.log(`${name} released ${await locks.get(name).release()}`),
+  async extend(name, ttl) {
+    await locks.get(name).extend(Number(ttl));
+    console.log(`${name} valid ${Math.floor(locks.get(name).validForMs / 1000)}`);
+  },
+  detach: async (name) => console.log(`${name} detached ${locks.get(name).detach()}`),
+  renew: async (name, key, token, ttl) => console.log(`${name} valid ${Math.floor((await client.renew(key, Number(token), Number(ttl))) / 1000)}`),
+  unlock_token: async (name, key, token) => console.log(`${name} released ${await client.unlockToken(key, Number(token))}`),
+  async get(name, key) {
+    const { holders, waiters } = await client.get(key);
+    console.log(`${name} state ${[holders, waiters].map((tickets) => tickets.map((it) => it.metadata.label ?? "?")).join("/")}`);
+  },
+  slot: async (name) => console.log(`${name} slot ${locks.get(name).slot}`),
+  async probe(name, endpoints, ...settings) {
+    const entries = settings.map((it) => it.split("=")).map(([setting, value]) => [camelCase(setting), Buffer.from(value, "hex").toString()]);
+    const log = (value) => console.error(inspect(value, { depth: null, showHidden: true }));
+    try {
+      const other = new Client(endpoints, Object.fromEntries(entries));
+      log([JSON.stringify(other), other, await other.lock(name)]);
+      await other.close();
+      console.log(`${name} unlocked`);
+    } catch (error) {
+      log(error);
+      throw error;
+    }
+  },
+  async end(listeners) {
+    process.stdin.unref();
+    if (listeners !== "listening") {
+      ending.abort();
+    }
+    console.log("ending");
   },
   held: async (name) => console.log(`${name} held ${locks.get(name).isHeld}`),
   cancel: async (name) => requests.get(name).abort(),

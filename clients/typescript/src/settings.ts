@@ -1,0 +1,124 @@
+// Reads the addresses and credentials of a client from its arguments and the environment. Errors name the setting, but never its value or
+// a path, because people also put the secret itself where its path belongs.
+
+import { X509Certificate } from "node:crypto";
+import { existsSync, readFileSync } from "node:fs";
+import { resolve } from "node:path";
+import * as tls from "node:tls";
+
+/** The certificate authorities of Debian and Alpine, Red Hat, SUSE, and macOS. */
+const SYSTEM_FILES = [
+  "/etc/ssl/certs/ca-certificates.crt",
+  "/etc/pki/tls/certs/ca-bundle.crt",
+  "/etc/ssl/ca-bundle.pem",
+  "/etc/ssl/cert.pem",
+];
+
+export interface Credentials {
+  /** The token of this client, if the server requires one. Default: TICKETLOCK_TOKEN. */
+  token?: string;
+  /** File with the token, which can be replaced while the client runs. Default: TICKETLOCK_TOKEN_FILE. */
+  tokenFile?: string;
+  /** PEM file with the authorities to trust. Default: TICKETLOCK_CA, or those of the operating system and of Node.js. */
+  ca?: string;
+  /** PEM file with the certificate of this client, if the server requires one. Default: TICKETLOCK_CERT. */
+  cert?: string;
+  /** PEM file with the key of `cert`. Default: TICKETLOCK_CERT_KEY. */
+  certKey?: string;
+}
+
+export function listEndpoints(endpoints: string | string[] = []): string[] {
+  const split = (urls: string | string[]) => (typeof urls === "string" ? urls.split(",") : urls).map((url) => url.trim()).filter(Boolean);
+  return [endpoints, variable("TICKETLOCK_ENDPOINT")].map(split).find((urls) => urls.length > 0) ?? ["http://127.0.0.1:8476"];
+}
+
+export function isLoopback({ hostname }: URL): boolean {
+  return /^(localhost|\[::1\]|127(\.\d+){3})$/.test(hostname);
+}
+
+/** Returns a function for the current token, which is empty if there is none. Unlike a field, it shows nothing when it is logged. */
+export function tokenSource(options: Credentials): () => string {
+  let token = cleanToken(options.token ?? (options.tokenFile ? "" : variable("TICKETLOCK_TOKEN")), "token (TICKETLOCK_TOKEN)");
+  const file = options.tokenFile ?? variable("TICKETLOCK_TOKEN_FILE");
+  if (token || !file) {
+    return () => token;
+  }
+  const path = resolve(file);
+  token = readToken(path);
+  return () => {
+    try {
+      token = readToken(path);
+    } catch {
+      // The file is being replaced.
+    }
+    return token;
+  };
+}
+
+/** Returns a function for the TLS settings. It reads the files when it is first called. */
+export function tlsSource(options: Credentials): () => tls.SecureContext {
+  let context: tls.SecureContext | undefined;
+  return () => (context ??= createContext(options));
+}
+
+function createContext(options: Credentials): tls.SecureContext {
+  const caFile = (options.ca ?? variable("TICKETLOCK_CA")) || variable("GRPC_DEFAULT_SSL_ROOTS_FILE_PATH");
+  const ca = caFile ? readAuthorities(caFile) : defaultAuthorities();
+  const setting = "cert and certKey (TICKETLOCK_CERT, TICKETLOCK_CERT_KEY)";
+  const files = [options.cert ?? variable("TICKETLOCK_CERT"), options.certKey ?? variable("TICKETLOCK_CERT_KEY")];
+  const [cert, key] = files.some(Boolean) ? files.map((file) => read(file, setting)) : [];
+  try {
+    return tls.createSecureContext({ ca, cert, key, ciphers: process.env.GRPC_SSL_CIPHER_SUITES });
+  } catch {
+    throw new TypeError(`${setting}: invalid content; expected PEM files of a certificate and its unencrypted key`);
+  }
+}
+
+function readAuthorities(file: string): Buffer {
+  const content = read(file, "ca (TICKETLOCK_CA)");
+  try {
+    // Node.js would ignore an invalid file.
+    new X509Certificate(content);
+  } catch {
+    throw new TypeError("ca (TICKETLOCK_CA): invalid content; expected a PEM file with certificates");
+  }
+  return content;
+}
+
+function defaultAuthorities(): string[] {
+  // Node.js has this since 22.15. It also reads the stores of Windows and macOS.
+  const system = (tls as { getCACertificates?: (type: string) => string[] }).getCACertificates?.("system") ?? [];
+  const files = [variable("SSL_CERT_FILE") || (SYSTEM_FILES.find(existsSync) ?? ""), variable("NODE_EXTRA_CA_CERTS")];
+  return [...tls.rootCertificates, ...system, ...files.filter(existsSync).map((file) => readFileSync(file, "utf8"))];
+}
+
+function readToken(file: string): string {
+  const setting = "tokenFile (TICKETLOCK_TOKEN_FILE)";
+  const token = cleanToken(read(file, setting).toString("latin1"), setting);
+  if (!token) {
+    throw new TypeError(`${setting}: the file is empty; write the output of \`ticketlock new-token\` to it`);
+  }
+  return token;
+}
+
+/** Removes what editors and shells add. Tokens are ASCII, so UTF-16 only adds a byte order mark and zeros. */
+function cleanToken(text: string, setting: string): string {
+  const token = text.replaceAll("\0", "").replace(/^[\ufeff\ufffd\xef\xbb\xbf\xfe\xff\s"']*(bearer\s[\s"']*)?|[\s"']+$/gi, "");
+  if (/[^ -~]/.test(token)) {
+    throw new TypeError(`${setting}: the token has several lines or invalid characters; use the output of \`ticketlock new-token\``);
+  }
+  return token;
+}
+
+function read(file: string, setting: string): Buffer {
+  try {
+    return readFileSync(file);
+  } catch (error) {
+    const { code } = error as NodeJS.ErrnoException;
+    throw Object.assign(new Error(`${setting}: ${code}; expected the path of a readable file`), { code });
+  }
+}
+
+function variable(name: string): string {
+  return process.env[name]?.trim() ?? "";
+}
