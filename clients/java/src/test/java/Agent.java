@@ -1,17 +1,25 @@
 import io.ticketlock.Client;
+import io.ticketlock.ClientOptions;
 import io.ticketlock.Lock;
 import io.ticketlock.LockLostException;
 import io.ticketlock.LockOptions;
 import io.ticketlock.NotAcquiredException;
 import io.ticketlock.TicketlockException;
+import io.ticketlock.v1.LockInfo;
+import java.nio.charset.StandardCharsets;
+import java.nio.file.Path;
 import java.time.Duration;
+import java.util.HashMap;
+import java.util.HexFormat;
+import java.util.List;
 import java.util.Map;
 import java.util.Scanner;
 import java.util.concurrent.ConcurrentHashMap;
 
 /** Runs the commands of the tests that all clients have in common: reads them from standard input, and prints events. */
 final class Agent {
-    private final Client client = new Client();
+    private final Client client =
+            new Client("", new ClientOptions().timeout(millis(System.getenv().getOrDefault("AGENT_TIMEOUT_MS", "30000"))));
     /** The threads of requests that wait. */
     private final Map<String, Thread> waiting = new ConcurrentHashMap<>();
     private final Map<String, Lock> locks = new ConcurrentHashMap<>();
@@ -20,7 +28,11 @@ final class Agent {
         Agent agent = new Agent();
         Scanner input = new Scanner(System.in);
         while (input.hasNextLine()) {
-            agent.run(input.nextLine().split(" "));
+            String line = input.nextLine();
+            if (line.equals("end")) {
+                return;
+            }
+            agent.run(line.split(" "));
         }
         // Like a process that dies: nothing is released.
         Runtime.getRuntime().halt(0);
@@ -30,28 +42,47 @@ final class Agent {
         String name = command.length > 1 ? command[1] : "";
         switch (command[0]) {
             case "lock" -> {
-                Thread thread = new Thread(() -> lock(name, command[2], Long.parseLong(command[3]), command[4]));
+                Thread thread = new Thread(() -> lock(name, command[2], command[4], options(name, command)));
                 waiting.put(name, thread);
                 thread.start();
             }
             case "cancel" -> waiting.get(name).interrupt();
-            case "unlock" -> new Thread(() -> unlock(name)).start();
             case "held" -> print(name, "held " + locks.get(name).isHeld());
             case "close" -> {
                 client.close();
                 System.out.println("closed");
             }
-            default -> throw new IllegalArgumentException("unknown command: " + command[0]);
+            default -> new Thread(() -> answer(name, command)).start();
         }
     }
 
-    private void lock(String name, String key, long ttl, String wait) {
+    private static LockOptions options(String name, String[] command) {
         LockOptions options = new LockOptions()
-                .ttl(Duration.ofMillis(ttl))
+                .ttl(millis(command[3]))
                 .onQueued(ahead -> print(name, "queued " + ahead))
                 .onLost(error -> print(name, "lost " + error.reason()));
+        for (String extra : List.of(command).subList(5, command.length)) {
+            String[] option = extra.split("[=/]");
+            switch (option[0]) {
+                case "shared" -> options.shared();
+                case "newest" -> options.newest();
+                case "manual" -> options.autoRenew(false);
+                case "permits" -> options.permits(Integer.parseInt(option[1]), Integer.parseInt(option[2]));
+                case "min_hold" -> options.minHold(millis(option[1]));
+                case "max_hold" -> options.maxHold(millis(option[1]));
+                case "lock_delay" -> options.lockDelay(millis(option[1]));
+                case "label" -> options.metadata(Map.of("label", option[1]));
+                case "notify" -> options.onContended(waiters -> print(name, "contended " + waiters))
+                        .onReleaseRequested(it -> print(name, "asked " + it.message() + " " + it.within().plusSeconds(30).toMinutes()));
+                default -> throw new IllegalArgumentException("unknown option: " + extra);
+            }
+        }
+        return options;
+    }
+
+    private void lock(String name, String key, String wait, LockOptions options) {
         if (!wait.equals("-")) {
-            options.waitTimeout(Duration.ofMillis(Long.parseLong(wait)));
+            options.waitTimeout(millis(wait));
         }
         try {
             Lock lock = wait.equals("0") ? client.tryLock(key, options) : client.lock(key, options);
@@ -70,15 +101,65 @@ final class Agent {
         }
     }
 
-    private void unlock(String name) {
+    private void answer(String name, String[] command) {
+        Lock lock = locks.get(name);
         try {
-            locks.get(name).unlock();
-            print(name, "unlocked");
+            print(name, switch (command[0]) {
+                case "unlock" -> {
+                    lock.unlock(true, command.length > 2 ? command[2] : "");
+                    yield "unlocked";
+                }
+                case "extend" -> {
+                    lock.extend(millis(command[2]));
+                    yield "valid " + lock.validFor().toSeconds();
+                }
+                case "release" -> "released " + lock.release();
+                case "detach" -> "detached " + lock.detach();
+                case "slot" -> "slot " + lock.slot().orElseThrow();
+                case "renew" -> "valid " + client.renew(command[2], Long.parseLong(command[3]), millis(command[4])).toSeconds();
+                case "unlock_token" -> "released " + client.unlockToken(command[2], Long.parseLong(command[3]));
+                case "get" -> "state " + labels(client.get(command[2]));
+                case "probe" -> probe(name, command);
+                default -> throw new IllegalArgumentException("unknown command: " + command[0]);
+            });
         } catch (LockLostException error) {
             print(name, "lost " + error.reason());
-        } catch (TicketlockException | IllegalStateException error) {
+        } catch (RuntimeException | InterruptedException error) {
             print(name, "failed " + error.getMessage());
         }
+    }
+
+    private static String labels(LockInfo info) {
+        return String.join(",", info.getHoldersList().stream().map(it -> it.getMetadataOrDefault("label", "?")).toList()) + "/"
+                + String.join(",", info.getWaitersList().stream().map(it -> it.getMetadataOrDefault("label", "?")).toList());
+    }
+
+    private static String probe(String name, String[] command) throws InterruptedException {
+        Map<String, String> settings = new HashMap<>();
+        for (String setting : List.of(command).subList(3, command.length)) {
+            String[] parts = setting.split("=", 2);
+            settings.put(parts[0], new String(HexFormat.of().parseHex(parts[1]), StandardCharsets.UTF_8));
+        }
+        ClientOptions options = new ClientOptions();
+        settings.forEach((setting, value) -> {
+            switch (setting) {
+                case "token" -> options.token(value);
+                case "token_file" -> options.tokenFile(Path.of(value));
+                case "ca" -> options.ca(Path.of(value));
+                default -> options.certificate(Path.of(settings.get("cert")), Path.of(settings.get("cert_key")));
+            }
+        });
+        try (Client other = new Client(command[2], options); Lock lock = other.lock(name)) {
+            System.err.println(List.of(options, other, lock));
+            return "unlocked";
+        } catch (RuntimeException error) {
+            error.printStackTrace();
+            throw error;
+        }
+    }
+
+    private static Duration millis(String text) {
+        return Duration.ofMillis(Long.parseLong(text));
     }
 
     private static void print(String name, String event) {

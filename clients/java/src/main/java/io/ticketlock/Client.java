@@ -1,7 +1,16 @@
 package io.ticketlock;
 
-import com.google.protobuf.Duration;
+import io.grpc.MethodDescriptor;
+import io.ticketlock.v1.GetLockRequest;
+import io.ticketlock.v1.LockInfo;
 import io.ticketlock.v1.LockRequest;
+import io.ticketlock.v1.LockServiceGrpc;
+import io.ticketlock.v1.RenewItem;
+import io.ticketlock.v1.RenewRequest;
+import io.ticketlock.v1.RenewStatus;
+import io.ticketlock.v1.UnlockRequest;
+import io.ticketlock.v1.UnlockResult;
+import java.time.Duration;
 import java.util.HashSet;
 import java.util.List;
 import java.util.Set;
@@ -13,8 +22,8 @@ import java.util.concurrent.RejectedExecutionException;
 import java.util.concurrent.ScheduledExecutorService;
 import java.util.concurrent.ScheduledThreadPoolExecutor;
 import java.util.concurrent.ThreadFactory;
+import java.util.concurrent.TimeUnit;
 import java.util.function.Supplier;
-import java.util.stream.Stream;
 
 /**
  * Connects to the active one of several servers. Threads can share a client.
@@ -26,6 +35,8 @@ import java.util.stream.Stream;
  * }</pre>
  */
 public final class Client implements AutoCloseable {
+    /** The maximum time for which {@link #close} waits for releases. */
+    private static final long CLOSE_MS = 5_000;
     private static final ThreadFactory THREADS = task -> {
         Thread thread = new Thread(task, "ticketlock");
         thread.setDaemon(true);
@@ -36,8 +47,10 @@ public final class Client implements AutoCloseable {
     final ScheduledExecutorService executor = newExecutor();
     /** Runs the callbacks of the application, so that they can block. */
     final ExecutorService callbacks = Executors.newSingleThreadExecutor(THREADS);
-    /** The requests that wait or hold a lock, and those that are being released. */
+    /** The requests that wait or hold a lock. */
     final Set<Lock> locks = new HashSet<>();
+    /** Releases in progress. */
+    final Set<CompletableFuture<?>> releases = new HashSet<>();
     final Servers servers;
     final String owner;
     final long timeoutMs;
@@ -46,7 +59,7 @@ public final class Client implements AutoCloseable {
 
     /** Connects to the servers in the variable TICKETLOCK_ENDPOINT, by default to {@code http://127.0.0.1:8476}. */
     public Client() {
-        this(ClientOptions.variable("TICKETLOCK_ENDPOINT", "http://127.0.0.1:8476"));
+        this("");
     }
 
     /** Connects to one or more servers, such as {@code http://a:8476,http://b:8476}. */
@@ -54,7 +67,7 @@ public final class Client implements AutoCloseable {
         this(endpoints, new ClientOptions());
     }
 
-    /** Connects with options, for example for TLS. */
+    /** Connects with options, for example for TLS. If {@code endpoints} is empty, the default applies. */
     public Client(String endpoints, ClientOptions options) {
         servers = new Servers(endpoints, options, executor);
         owner = options.owner;
@@ -80,25 +93,62 @@ public final class Client implements AutoCloseable {
     public Lock tryLock(String key, LockOptions options) throws InterruptedException {
         LockRequest.Builder request = options.request.clone().setKey(key);
         try {
-            return new Lock(this, options, request.setWaitTimeout(Duration.getDefaultInstance())).acquire();
+            return new Lock(this, options, request.setWaitTimeout(Messages.toProto(Duration.ZERO))).acquire();
         } catch (NotAcquiredException error) {
             return null;
         }
     }
 
-    /** Releases all locks, cancels all requests, and closes the connections. */
+    /** Returns who holds the key, and its first 100 waiters in the order of the queue. */
+    public LockInfo get(String key) {
+        return call(LockServiceGrpc.getGetLockMethod(), GetLockRequest.newBuilder().setKey(key).build()).getLock();
+    }
+
+    /** Extends the lease of a detached lock. Returns the time for which it is certainly held, or zero if it has ended. */
+    public Duration renew(String key, long fencingToken, Duration ttl) {
+        long sent = Clock.millis();
+        long milliseconds = join(submit(() -> sendRenewal(key, fencingToken, ttl, sent + timeoutMs, false)));
+        return Duration.ofMillis(Math.max(0, sent + Lease.certainPart(milliseconds) - Clock.millis()));
+    }
+
+    /** Releases a detached lock. Returns false if it had already ended. */
+    public boolean unlockToken(String key, long fencingToken) {
+        UnlockRequest request = UnlockRequest.newBuilder().setKey(key).setFencingToken(fencingToken).build();
+        return call(LockServiceGrpc.getUnlockMethod(), request).getResult() == UnlockResult.UNLOCK_RESULT_RELEASED;
+    }
+
+    /** Releases all locks, cancels all requests, and closes the connections. Waits at most 5 s for a server. */
     @Override
     public void close() {
         if (!executor.isShutdown()) {
             join(submit(() -> {
                 isClosing = true;
-                Stream<CompletableFuture<Void>> releases = List.copyOf(locks).stream().map(Lock::leave);
-                return CompletableFuture.allOf(releases.toArray(CompletableFuture[]::new));
+                List.copyOf(locks).forEach(Lock::leave);
+                return CompletableFuture.allOf(releases.toArray(CompletableFuture[]::new))
+                        .orTimeout(CLOSE_MS, TimeUnit.MILLISECONDS)
+                        .exceptionally(error -> null);
             }));
             join(submit(servers::close));
             executor.shutdown();
             callbacks.shutdown();
         }
+    }
+
+    /** The result is the length of the new lease in milliseconds, or zero if the lock has ended. */
+    CompletableFuture<Long> sendRenewal(String key, long fencingToken, Duration ttl, long deadline, boolean retriesAll) {
+        RenewItem.Builder item = RenewItem.newBuilder().setKey(key).setFencingToken(fencingToken);
+        RenewRequest request = RenewRequest.newBuilder().addItems(ttl == null ? item : item.setTtl(Messages.toProto(ttl))).build();
+        return servers.call(LockServiceGrpc.getRenewMethod(), request, deadline, retriesAll).thenApply(response -> {
+            if (response.getResults(0).getStatus() == RenewStatus.RENEW_STATUS_INVALID_TTL) {
+                throw new TicketlockException(
+                        "INVALID_TTL", "ttl: " + ttl + " is out of range; by default, the server allows 100 ms to 24 h");
+            }
+            return Messages.fromProto(response.getResults(0).getTtl()).toMillis();
+        });
+    }
+
+    private <Q, R> R call(MethodDescriptor<Q, R> method, Q request) {
+        return join(submit(() -> servers.call(method, request, Clock.millis() + timeoutMs, false)));
     }
 
     /** Runs a task in the thread of the client. */

@@ -1,5 +1,8 @@
 package io.ticketlock;
 
+import java.io.FileInputStream;
+import java.io.IOException;
+import java.io.InputStream;
 import java.net.InetAddress;
 import java.net.UnknownHostException;
 import java.nio.file.Path;
@@ -8,8 +11,11 @@ import java.time.Duration;
 /** The options of a {@link Client}. */
 public final class ClientOptions {
     String owner = hostName() + "/" + ProcessHandle.current().pid();
-    String token = variable("TICKETLOCK_TOKEN", "");
-    String ca = variable("TICKETLOCK_CA", "");
+    String token = variable("TICKETLOCK_TOKEN");
+    String tokenFile = variable("TICKETLOCK_TOKEN_FILE");
+    String ca = variable("TICKETLOCK_CA");
+    String cert = variable("TICKETLOCK_CERT");
+    String certKey = variable("TICKETLOCK_CERT_KEY");
     Duration timeout = Duration.ofSeconds(30);
 
     /** The name that other users see. Default: host and process id. */
@@ -24,7 +30,21 @@ public final class ClientOptions {
         return this;
     }
 
-    /** PEM file with the authorities to trust. Default: the variable TICKETLOCK_CA, or the authorities of Java. */
+    /** File with the token, which can be replaced while the client runs. Default: the variable TICKETLOCK_TOKEN_FILE. */
+    public ClientOptions tokenFile(Path file) {
+        token = "";
+        tokenFile = file.toString();
+        return this;
+    }
+
+    /** PEM files for servers that require a certificate. Default: the variables TICKETLOCK_CERT and TICKETLOCK_CERT_KEY. */
+    public ClientOptions certificate(Path cert, Path key) {
+        this.cert = cert.toString();
+        certKey = key.toString();
+        return this;
+    }
+
+    /** PEM file with the authorities to trust. Default: the variable TICKETLOCK_CA, or those of the system and of Java. */
     public ClientOptions ca(Path ca) {
         this.ca = ca.toString();
         return this;
@@ -39,10 +59,18 @@ public final class ClientOptions {
         return this;
     }
 
-    /** Returns the value of a variable, or the default if it is missing or empty. */
-    static String variable(String name, String defaultValue) {
-        String value = System.getenv(name);
-        return value == null || value.isEmpty() ? defaultValue : value;
+    /** Returns the value of a variable, which is empty if it is missing. */
+    static String variable(String name) {
+        return System.getenv().getOrDefault(name, "").strip();
+    }
+
+    /** The error does not contain the path, because people also put the secret itself where its path belongs. */
+    static byte[] read(String file, String setting) {
+        try (InputStream input = new FileInputStream(file)) {
+            return input.readAllBytes();
+        } catch (IOException error) {
+            throw new IllegalArgumentException(setting + ": the file is missing or cannot be read; check its path and permissions");
+        }
     }
 
     private static String hostName() {

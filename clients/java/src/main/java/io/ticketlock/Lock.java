@@ -1,7 +1,6 @@
 package io.ticketlock;
 
 import com.google.protobuf.ByteString;
-import com.google.protobuf.Duration;
 import io.grpc.CallOptions;
 import io.grpc.ClientCall;
 import io.grpc.Status;
@@ -16,19 +15,19 @@ import io.ticketlock.v1.Operator;
 import io.ticketlock.v1.Outcome;
 import io.ticketlock.v1.OutcomeStatus;
 import io.ticketlock.v1.Refused;
-import io.ticketlock.v1.RenewItem;
-import io.ticketlock.v1.RenewRequest;
-import io.ticketlock.v1.RenewResult;
-import io.ticketlock.v1.RenewStatus;
+import io.ticketlock.v1.RevokeRequested;
 import io.ticketlock.v1.UnlockRequest;
 import io.ticketlock.v1.UnlockResponse;
 import io.ticketlock.v1.UnlockResult;
 import java.security.SecureRandom;
+import java.time.Duration;
+import java.util.OptionalInt;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ExecutionException;
-import java.util.concurrent.Future;
+import java.util.concurrent.Executor;
 import java.util.concurrent.TimeUnit;
+import java.util.function.Consumer;
 
 /**
  * A lock that this client holds. It is renewed until it is released or lost.
@@ -42,23 +41,20 @@ public final class Lock implements AutoCloseable {
     private static final long CONNECT_MS = 5_000;
     /** Without a server, a request with a wait timeout fails this long after its timeout. */
     private static final long EXTRA_MS = 3_000;
-    /** The time in which the reason of a loss can still arrive after a refused renewal. */
-    private static final long REASON_MS = 1_000;
-    /** The maximum time for releases in the background, because {@link Client#close} waits for them. */
-    private static final long LEAVE_MS = 5_000;
-    /** The shortest pause between renewals. */
-    private static final long RENEW_MS = 50;
+    /** The maximum time for the release of a request to which no server has ever responded. Probably none knows it. */
+    private static final long UNKNOWN_REQUEST_MS = 1_000;
     /** The codes of a stream that a proxy has ended. */
     private static final Set<Status.Code> RESET = Set.of(Status.Code.CANCELLED, Status.Code.INTERNAL, Status.Code.UNKNOWN);
 
     private final Client client;
     private final LockOptions options;
     private final LockRequest.Builder request;
+    private final Lease lease;
     private final CompletableFuture<Void> granted = new CompletableFuture<>();
     /** Has no error if the lock was released. */
     private final CompletableFuture<Void> ended = new CompletableFuture<>();
-    /** Completed when {@link #leave} has finished. */
-    private CompletableFuture<Void> left = CompletableFuture.completedFuture(null);
+    /** Set when the release starts. */
+    private CompletableFuture<Void> releasing;
     private ByteString storeId = ByteString.EMPTY;
     private ClientCall<LockRequest, LockResponse> stream;
     /** Completed by the first response of the stream, or if there is none in time. */
@@ -76,11 +72,7 @@ public final class Lock implements AutoCloseable {
     private long unavailableAt;
     /** The same for a request with a wait timeout, even if it was connected before. */
     private long giveUpAt = Long.MAX_VALUE;
-    private Future<?> renewal = CompletableFuture.completedFuture(null);
-    /** True if the lock is not renewed any more, and its events are ignored. */
-    private volatile boolean isStopped;
-    private volatile long fencingToken;
-    private volatile long heldUntil;
+    private volatile OptionalInt slot = OptionalInt.empty();
 
     Lock(Client client, LockOptions options, LockRequest.Builder request) {
         byte[] id = new byte[16];
@@ -91,6 +83,7 @@ public final class Lock implements AutoCloseable {
                 .setRequestId(ByteString.copyFrom(id))
                 .setClientRenews(true)
                 .setOnDisconnect(OnDisconnect.ON_DISCONNECT_GRACE);
+        lease = new Lease(client, request, options.autoRenew, this::onLeaseEnded);
     }
 
     /** The name of the lock. */
@@ -103,47 +96,100 @@ public final class Lock implements AutoCloseable {
      * one that they have seen.
      */
     public long fencingToken() {
-        return fencingToken;
+        return lease.fencingToken;
     }
 
-    /** True if nobody else can hold the lock at this moment. */
+    /** With permits: a number from 0 to capacity - 1 that no other holder has. */
+    public OptionalInt slot() {
+        return slot;
+    }
+
+    /** True if the lock is certainly held at this moment. */
     public boolean isHeld() {
-        return !isStopped && Clock.millis() < heldUntil;
+        return lease.validForMs() > 0;
     }
 
-    /** Releases the lock after successful work. Throws {@link LockLostException} if it was lost before. */
+    /** The time for which the lock is certainly held without another renewal. */
+    public Duration validFor() {
+        return Duration.ofMillis(lease.validForMs());
+    }
+
+    /** Starts a new lease now. The lock never ends earlier for it. Throws {@link LockLostException} if it has ended. */
+    public void extend(Duration ttl) {
+        Client.join(client.submit(() -> {
+            checkHeld();
+            return lease.renew(ttl, Math.min(lease.validForMs(), client.timeoutMs));
+        }));
+    }
+
+    /**
+     * Leaves the lock to its lease. Returns the fencing token, with which any client can call {@link Client#renew} and
+     * {@link Client#unlockToken}.
+     */
+    public long detach() {
+        return Client.join(client.submit(() -> {
+            checkHeld();
+            end(null);
+            return CompletableFuture.completedFuture(fencingToken());
+        }));
+    }
+
+    /**
+     * Releases the lock after successful work. Throws {@link LockLostException} if it was lost before. After
+     * {@link UnavailableException}, the release continues in the background.
+     */
     public void unlock() {
         unlock(true, "");
     }
 
     /** Releases the lock, and tells the next holder whether the work was successful. */
     public void unlock(boolean success, String note) {
-        OutcomeStatus status = success ? OutcomeStatus.OUTCOME_STATUS_SUCCESS : OutcomeStatus.OUTCOME_STATUS_FAILURE;
-        finish(Outcome.newBuilder().setStatus(status).setNote(note).build());
+        finish(Messages.outcome(success, note));
+    }
+
+    /** Like {@link #unlock()}, but returns false if there was nothing to release, because the lock was released or lost before. */
+    public boolean release() {
+        try {
+            return finish(Messages.outcome(true, ""));
+        } catch (LockLostException error) {
+            return false;
+        }
     }
 
     /**
-     * Releases the lock. Throws {@link LockLostException} if it was lost before. If no server responds, the lock ends
-     * with its lease.
+     * Releases the lock. Throws {@link LockLostException} if it was lost before. If no server responds, the release
+     * continues in the background.
      */
     @Override
     public void close() {
         try {
             finish(Outcome.getDefaultInstance());
         } catch (UnavailableException error) {
-            String text = "the lock " + key() + " was not released, so it ends with its lease: " + error.getMessage();
-            LOG.log(System.Logger.Level.WARNING, text);
+            LOG.log(System.Logger.Level.WARNING, error.getMessage());
         }
     }
 
-    private void finish(Outcome outcome) {
+    private void checkHeld() {
+        // Throws the reason of a loss.
+        ended.getNow(null);
+        if (!isHeld()) {
+            throw lost(LostReason.LOST_REASON_EXPIRED, "has ended");
+        }
+    }
+
+    /** Returns true if this call has started the release. */
+    private boolean finish(Outcome outcome) {
         // A lock that has ended needs no server, so its client may be closed.
-        if (!ended.isDone()) {
-            boolean wasHeld = Clock.millis() < heldUntil;
-            Client.join(client.submit(() -> release(outcome, client.timeoutMs)
-                    .thenAccept(response -> onReleased(response, wasHeld))));
+        Boolean isFirst = ended.isDone() ? Boolean.FALSE : Client.join(client.submit(() -> {
+            boolean wasRunning = !lease.isStopped;
+            return (ended.isDone() ? ended : startRelease(outcome)).thenApply(ignored -> wasRunning);
+        }).completeOnTimeout(null, client.timeoutMs, TimeUnit.MILLISECONDS));
+        if (isFirst == null) {
+            throw new UnavailableException(
+                    "UNAVAILABLE", "no server has confirmed the release of " + key() + "; the client tries until it is closed");
         }
         Client.join(ended);
+        return isFirst;
     }
 
     /** Waits until the lock is held. */
@@ -152,7 +198,10 @@ public final class Lock implements AutoCloseable {
             client.submit(this::start).get();
             return this;
         } catch (InterruptedException error) {
-            client.submit(this::leave);
+            client.submit(() -> {
+                leave();
+                return ended;
+            });
             throw error;
         } catch (ExecutionException error) {
             throw Client.withStackTrace(error.getCause());
@@ -166,13 +215,12 @@ public final class Lock implements AutoCloseable {
         client.locks.add(this);
         unavailableAt = Clock.millis() + Math.min(CONNECT_MS, client.timeoutMs);
         if (request.hasWaitTimeout()) {
-            Duration wait = request.getWaitTimeout();
-            giveUpAt = Clock.millis() + wait.getSeconds() * 1_000 + wait.getNanos() / 1_000_000 + EXTRA_MS;
+            giveUpAt = Clock.millis() + Messages.fromProto(request.getWaitTimeout()).toMillis() + EXTRA_MS;
         }
         follow();
         // Only the response to a renewal tells for how long the lock is held.
-        return granted.thenCompose(ignored -> renew()).whenComplete((ignored, error) -> {
-            if (error != null && error.getCause() instanceof UnavailableException) {
+        return granted.thenCompose(ignored -> lease.renew(null, client.timeoutMs)).whenComplete((ignored, error) -> {
+            if (error != null && (error.getCause() instanceof UnavailableException || fencingToken() != 0)) {
                 leave();
             } else if (error != null) {
                 end(null);
@@ -184,33 +232,67 @@ public final class Lock implements AutoCloseable {
      * Releases the lock or leaves the queue in the background. After an error, the lock ends with its lease, or the
      * request with its connection.
      */
-    CompletableFuture<Void> leave() {
-        if (!ended.isDone()) {
-            left = release(Outcome.getDefaultInstance(), storeId.isEmpty() ? REASON_MS : LEAVE_MS).handle((response, error) -> {
-                client.locks.remove(this);
-                return null;
-            });
-            ended.complete(null);
+    void leave() {
+        if (!lease.isStopped && stream != null) {
+            startRelease(Outcome.getDefaultInstance());
+            end(null);
             granted.completeExceptionally(new IllegalStateException("the client is closed"));
         }
-        return left;
     }
 
     /** Releases the lock or leaves the queue. From now on, only the response tells whether the lock was lost. */
-    private CompletableFuture<UnlockResponse> release(Outcome outcome, long milliseconds) {
-        stop();
+    private CompletableFuture<Void> startRelease(Outcome outcome) {
+        if (releasing == null) {
+            boolean wasHeld = isHeld();
+            Outcome none = Outcome.getDefaultInstance();
+            lease.stop();
+            // Order: an unlock that overtakes its request has no effect.
+            releasing = responded.exceptionally(timeout -> null)
+                    .thenComposeAsync(ignored -> sendUnlock(outcome, false), client.executor)
+                    // The lock must not stay held because of a note that is too long.
+                    .exceptionallyCompose(error -> outcome.equals(none) ? CompletableFuture.failedFuture(error)
+                            : sendUnlock(none, false).thenCompose(ignored -> CompletableFuture.failedFuture(error)))
+                    .thenAccept(response -> onReleased(response, wasHeld))
+                    .whenComplete((ignored, error) -> {
+                        end(null);
+                        stream.cancel("the request has ended", null);
+                    });
+            track(releasing);
+        }
+        return releasing;
+    }
+
+    /** Reports the loss. Also tells the server, which starts the lease again if it restarts. */
+    private void onLeaseEnded(LockLostException error) {
+        if (lease.serverEnd != 0) {
+            Outcome.Builder outcome = Outcome.newBuilder();
+            if (!Messages.fromProto(request.getLockDelay()).isZero()) {
+                // Servers up to version 0.2 ignore `abandoned`, and would skip the lock delay. They refuse this outcome.
+                outcome.setStatus(OutcomeStatus.OUTCOME_STATUS_LOST);
+            }
+            Executor afterLease = task -> client.executor.schedule(task, lease.serverEnd - Clock.millis(), TimeUnit.MILLISECONDS);
+            track(granted.thenComposeAsync(ignored -> sendUnlock(outcome.build(), true), afterLease));
+        }
+        end(error);
+    }
+
+    private CompletableFuture<UnlockResponse> sendUnlock(Outcome outcome, boolean abandoned) {
         UnlockRequest unlock = UnlockRequest.newBuilder()
                 .setKey(request.getKey())
                 .setOwner(request.getOwner())
                 .setRequestId(request.getRequestId())
-                .setFencingToken(fencingToken)
+                .setFencingToken(fencingToken())
                 .setOutcome(outcome)
+                .setAbandoned(abandoned)
                 .build();
-        // Order: an unlock that overtakes its request has no effect.
-        return responded.handle((response, timeout) -> Clock.millis() + milliseconds)
-                .thenComposeAsync(deadline ->
-                        client.servers.call(LockServiceGrpc.getUnlockMethod(), unlock, deadline), client.executor)
-                .whenComplete((response, error) -> stream.cancel("the request has ended", null));
+        long deadline = storeId.isEmpty() ? Clock.millis() + UNKNOWN_REQUEST_MS : Long.MAX_VALUE;
+        return client.servers.call(LockServiceGrpc.getUnlockMethod(), unlock, deadline, false);
+    }
+
+    /** Lets {@link Client#close} wait for a release. */
+    private void track(CompletableFuture<?> release) {
+        client.releases.add(release);
+        release.whenComplete((ignored, error) -> client.releases.remove(release));
     }
 
     private void onReleased(UnlockResponse response, boolean wasHeld) {
@@ -225,7 +307,7 @@ public final class Lock implements AutoCloseable {
 
     /** Opens a stream with the events of the request. After a lost connection, the same request continues. */
     private void follow() {
-        if (!isStopped) {
+        if (!lease.isStopped) {
             Servers.Route route = client.servers.route();
             hasEvents = false;
             retryAt = Clock.millis() + Servers.RETRY_MS;
@@ -243,7 +325,7 @@ public final class Lock implements AutoCloseable {
 
     private void onDisconnect(Servers.Route route, Throwable error) {
         responded.complete(null);
-        if (isStopped) {
+        if (lease.isStopped) {
             return;
         }
         // A lock that is already held only depends on its renewals.
@@ -271,7 +353,7 @@ public final class Lock implements AutoCloseable {
         responded.complete(null);
         hasEvents = true;
         unavailableAt = Long.MAX_VALUE;
-        if (isStopped) {
+        if (lease.isStopped) {
             return;
         }
         ByteString store = response.getStoreId();
@@ -288,10 +370,18 @@ public final class Lock implements AutoCloseable {
             });
             case GRANTED -> {
                 mayBeUnlocked = false;
-                fencingToken = response.getGranted().getFencingToken();
+                lease.fencingToken = response.getGranted().getFencingToken();
+                slot = response.getGranted().hasSlot() ? OptionalInt.of(response.getGranted().getSlot()) : OptionalInt.empty();
                 // From now on, a repeated request must not wait for another lock.
                 request.getAttachBuilder().setMode(AttachMode.ATTACH_MODE_ONLY);
                 granted.complete(null);
+            }
+            case CONTENDED ->
+                    callBack(options.onContended == null ? null : options.onContended::accept, response.getContended().getWaiters());
+            case REVOKE_REQUESTED -> {
+                RevokeRequested asked = response.getRevokeRequested();
+                Duration within = Messages.fromProto(asked.getTimeLeft());
+                callBack(options.onReleaseRequested, new ReleaseRequest(asked.getBy(), asked.getReason(), within));
             }
             case LOST -> {
                 Lost lost = response.getLost();
@@ -314,66 +404,27 @@ public final class Lock implements AutoCloseable {
         }
     }
 
-    /** Extends the lease, and determines until when the lock is held. */
-    private CompletableFuture<Void> renew() {
-        long sent = Clock.millis();
-        RenewItem item = RenewItem.newBuilder().setKey(key()).setFencingToken(fencingToken).build();
-        RenewRequest renew = RenewRequest.newBuilder().addItems(item).build();
-        long deadline = heldUntil == 0 ? sent + client.timeoutMs : heldUntil;
-        return client.servers.call(LockServiceGrpc.getRenewMethod(), renew, deadline).thenAccept(response -> {
-            RenewResult result = response.getResults(0);
-            if (isStopped || result.getStatus() != RenewStatus.RENEW_STATUS_RENEWED) {
-                throw lost(LostReason.LOST_REASON_EXPIRED, "has ended");
-            }
-            Duration ttl = result.getTtl();
-            long milliseconds = ttl.getSeconds() * 1000 + ttl.getNanos() / 1_000_000;
-            // The clocks of client and server may differ by 1 %, so the client counts on a shorter lease.
-            long end = sent + milliseconds - milliseconds / 50 - Clock.RESOLUTION_MS;
-            heldUntil = end;
-            schedule(this::renewAgain, Math.max(RENEW_MS, (end - Clock.millis()) / 3));
-        });
-    }
-
-    private void renewAgain() {
-        renew().exceptionally(failure -> {
-            if (failure.getCause() instanceof LockLostException lost) {
-                heldUntil = 0;
-                // The stream tells the reason, if there is one.
-                schedule(() -> end(lost), REASON_MS);
-            } else {
-                String problem = "could not be renewed: " + failure.getCause().getMessage();
-                schedule(() -> end(lost(LostReason.LOST_REASON_EXPIRED, problem)), heldUntil - Clock.millis());
-            }
-            return null;
-        });
-    }
-
-    private void schedule(Runnable task, long milliseconds) {
-        if (!isStopped) {
-            renewal = client.executor.schedule(task, milliseconds, TimeUnit.MILLISECONDS);
-        }
-    }
-
     /** Ends the lock with an error if it was lost. */
     private void end(LockLostException error) {
         if (!ended.isDone()) {
-            stop();
-            stream.cancel("the lock has ended", null);
+            lease.stop();
+            if (releasing == null) {
+                stream.cancel("the lock has ended", null);
+            }
             client.locks.remove(this);
             if (error == null) {
                 ended.complete(null);
             } else {
                 ended.completeExceptionally(error);
-            }
-            if (error != null && options.onLost != null) {
-                client.callbacks.execute(() -> options.onLost.accept(error));
+                callBack(options.onLost, error);
             }
         }
     }
 
-    private void stop() {
-        isStopped = true;
-        renewal.cancel(false);
+    private <T> void callBack(Consumer<T> callback, T value) {
+        if (callback != null) {
+            client.callbacks.execute(() -> callback.accept(value));
+        }
     }
 
     private LockLostException lost(LostReason reason, String problem) {

@@ -1,6 +1,8 @@
 package io.ticketlock;
 
-import com.google.protobuf.Duration.Builder;
+import static io.ticketlock.Messages.toProto;
+
+import io.ticketlock.v1.LockMode;
 import io.ticketlock.v1.LockRequest;
 import java.time.Duration;
 import java.util.Map;
@@ -12,6 +14,9 @@ public final class LockOptions {
     final LockRequest.Builder request = LockRequest.newBuilder();
     LongConsumer onQueued;
     Consumer<LockLostException> onLost;
+    LongConsumer onContended;
+    Consumer<ReleaseRequest> onReleaseRequested;
+    boolean autoRenew = true;
 
     /** Limits the time in the queue. Zero means that the request never waits. Default: no limit. */
     public LockOptions waitTimeout(Duration timeout) {
@@ -34,6 +39,42 @@ public final class LockOptions {
         return this;
     }
 
+    /** The lock is lost after this time, even if it is renewed. Default: no limit. */
+    public LockOptions maxHold(Duration maxHold) {
+        request.setMaxHold(toProto(maxHold));
+        return this;
+    }
+
+    /** If the lock is lost, it still blocks others for this time. Default: zero. */
+    public LockOptions lockDelay(Duration delay) {
+        request.setLockDelay(toProto(delay));
+        return this;
+    }
+
+    /** If false, the lock ends with its lease unless the application calls {@link Lock#extend}. Default: true. */
+    public LockOptions autoRenew(boolean autoRenew) {
+        this.autoRenew = autoRenew;
+        return this;
+    }
+
+    /** Other shared requests can hold the key at the same time. */
+    public LockOptions shared() {
+        request.setMode(LockMode.LOCK_MODE_SHARED).clearPermits().clearCapacity();
+        return this;
+    }
+
+    /** Makes the key a semaphore with {@code capacity} permits, and takes some of them. */
+    public LockOptions permits(int permits, int capacity) {
+        request.setMode(LockMode.LOCK_MODE_PERMITS).setPermits(permits).setCapacity(capacity);
+        return this;
+    }
+
+    /** A newer request with this option replaces this one while it waits. */
+    public LockOptions newest() {
+        request.setNewest(true);
+        return this;
+    }
+
     /** Information for everybody who can see the lock. */
     public LockOptions metadata(Map<String, String> metadata) {
         request.putAllMetadata(metadata);
@@ -53,7 +94,16 @@ public final class LockOptions {
         return this;
     }
 
-    private static Builder toProto(Duration duration) {
-        return com.google.protobuf.Duration.newBuilder().setSeconds(duration.getSeconds()).setNanos(duration.getNano());
+    /** Called with the number of waiters while the lock is held. */
+    public LockOptions onContended(LongConsumer onContended) {
+        this.onContended = onContended;
+        request.getEventsBuilder().setContended(true);
+        return this;
+    }
+
+    /** Called if an operator asks for the lock. */
+    public LockOptions onReleaseRequested(Consumer<ReleaseRequest> onReleaseRequested) {
+        this.onReleaseRequested = onReleaseRequested;
+        return this;
     }
 }

@@ -9,20 +9,16 @@ import io.grpc.ManagedChannel;
 import io.grpc.Metadata;
 import io.grpc.MethodDescriptor;
 import io.grpc.Status;
-import io.grpc.TlsChannelCredentials;
 import io.grpc.stub.ClientCalls;
 import io.grpc.stub.MetadataUtils;
 import io.grpc.stub.StreamObserver;
 import io.ticketlock.v1.GetServerInfoRequest;
 import io.ticketlock.v1.LockServiceGrpc;
-import java.io.File;
-import java.io.IOException;
 import java.net.URI;
 import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
-import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Executor;
 import java.util.concurrent.ScheduledExecutorService;
@@ -73,8 +69,10 @@ final class Servers {
     private final Executor executor;
     /** Runs retries, also those that are scheduled when the executor is shut down. */
     private final Executor afterPause;
-    private final Metadata headers = new Metadata();
-    private final ChannelCredentials tls;
+    private final Token token;
+    private final Tls tlsFiles;
+    /** Loaded for the first address with https. */
+    private ChannelCredentials tls;
     private Route current;
     /** The active server according to a standby. It may be unreachable, so calls only go there after a probe. */
     private URI advertised;
@@ -83,16 +81,14 @@ final class Servers {
     Servers(String endpoints, ClientOptions options, ScheduledExecutorService executor) {
         this.executor = executor;
         afterPause = task -> executor.schedule(task, RETRY_MS, TimeUnit.MILLISECONDS);
-        if (!options.token.isEmpty()) {
-            headers.put(AUTHORIZATION, "Bearer " + options.token.strip());
-        }
-        try {
-            TlsChannelCredentials.Builder builder = TlsChannelCredentials.newBuilder();
-            tls = (options.ca.isEmpty() ? builder : builder.trustManager(new File(options.ca))).build();
-        } catch (IOException error) {
-            throw new IllegalArgumentException("cannot read the certificates in " + options.ca, error);
-        }
-        this.endpoints = Stream.of(endpoints.split("\\s*,\\s*")).map(this::parse).distinct().toList();
+        token = new Token(options);
+        tlsFiles = new Tls(options.ca, options.cert, options.certKey);
+        this.endpoints = Stream.of(endpoints, ClientOptions.variable("TICKETLOCK_ENDPOINT"))
+                .map(urls -> Stream.of(urls.split(",")).map(String::strip).filter(url -> !url.isEmpty()))
+                .map(urls -> urls.map(this::parse).distinct().toList())
+                .filter(urls -> !urls.isEmpty())
+                .findFirst()
+                .orElse(List.of(URI.create("http://127.0.0.1:8476")));
         current = new Route(this.endpoints.get(0));
         // The first channel loads the library, which must not count against the timeout of a request.
         // This also throws if the library cannot use an endpoint. No connection is opened yet.
@@ -113,7 +109,12 @@ final class Servers {
         ManagedChannel channel =
                 route.channels.stream().filter(it -> calls.get(it) < CALLS_MAX).findFirst().orElseGet(() -> connect(route));
         countCalls(channel, 1);
-        ClientCall<Q, R> call = channel.newCall(method, options);
+        Metadata headers = new Metadata();
+        String secret = token.current();
+        if (!secret.isEmpty()) {
+            headers.put(AUTHORIZATION, "Bearer " + secret);
+        }
+        ClientCall<Q, R> call = MetadataUtils.newAttachHeadersInterceptor(headers).interceptCall(method, options, channel);
         ClientCalls.asyncServerStreamingCall(call, request, new StreamObserver<>() {
             @Override
             public void onNext(R response) {
@@ -135,22 +136,33 @@ final class Servers {
         return call;
     }
 
-    /** Repeats a call until a server answers, or the time is over. A renewal is repeated after all errors. */
-    <Q, R> CompletableFuture<R> call(MethodDescriptor<Q, R> method, Q request, long deadline) {
+    /** Repeats a call until a server answers, or the time is over. With {@code retriesAll}, also after errors of the server. */
+    <Q, R> CompletableFuture<R> call(MethodDescriptor<Q, R> method, Q request, long deadline, boolean retriesAll) {
+        CompletableFuture<R> result = new CompletableFuture<>();
+        attempt(method, request, deadline, retriesAll, result);
+        return result;
+    }
+
+    private <Q, R> void attempt(MethodDescriptor<Q, R> method, Q request, long deadline, boolean retriesAll, CompletableFuture<R> result) {
         if (isClosed) {
-            return CompletableFuture.failedFuture(new UnavailableException("UNAVAILABLE", "the client is closed"));
+            result.completeExceptionally(new UnavailableException("UNAVAILABLE", "the client is closed"));
+            return;
         }
         Route route = route();
         long milliseconds = Math.max(10, Math.min(CALL_MS, deadline - Clock.millis()));
-        return callOnce(route, method, request, milliseconds).exceptionallyCompose(error -> {
-            if (!isClosed && (TicketlockException.isTransient(error) || method == LockServiceGrpc.getRenewMethod())) {
+        callOnce(route, method, request, milliseconds).whenComplete((response, error) -> {
+            if (error == null) {
+                result.complete(response);
+                return;
+            }
+            if (!isClosed && (TicketlockException.isTransient(error) || retriesAll)) {
                 failOver(route, error, false);
                 if (Clock.millis() + RETRY_MS <= deadline) {
-                    return CompletableFuture.completedFuture(null)
-                            .thenComposeAsync(ignored -> call(method, request, deadline), afterPause);
+                    afterPause.execute(() -> attempt(method, request, deadline, retriesAll, result));
+                    return;
                 }
             }
-            return CompletableFuture.failedFuture(TicketlockException.fromGrpc(error));
+            result.completeExceptionally(TicketlockException.fromGrpc(error));
         });
     }
 
@@ -242,8 +254,8 @@ final class Servers {
             throw new IllegalArgumentException(
                     "endpoint \"" + url + "\": expected http://HOST:PORT or https://HOST:PORT");
         }
-        boolean isLocal = Set.of("127.0.0.1", "[::1]", "localhost").contains(endpoint.getHost());
-        if (headers.containsKey(AUTHORIZATION) && !isEncrypted && !isLocal) {
+        boolean isLocal = endpoint.getHost().matches("localhost|\\[::1]|127(\\.\\d+){3}");
+        if (!token.current().isEmpty() && !isEncrypted && !isLocal) {
             throw new IllegalArgumentException(
                     "endpoint \"" + url + "\": the token would be sent without encryption; use https");
         }
@@ -254,10 +266,12 @@ final class Servers {
     private ManagedChannel connect(Route route) {
         URI endpoint = route.endpoint;
         boolean isEncrypted = endpoint.getScheme().equals("https");
+        if (isEncrypted && tls == null) {
+            tls = tlsFiles.load();
+        }
         ChannelCredentials credentials = isEncrypted ? tls : InsecureChannelCredentials.create();
         ManagedChannel channel = Grpc.newChannelBuilderForAddress(endpoint.getHost(), endpoint.getPort(), credentials)
                 .executor(executor)
-                .intercept(MetadataUtils.newAttachHeadersInterceptor(headers))
                 // Without pings, a server that hangs and a broken network would go unnoticed. The library does not allow a shorter time.
                 .keepAliveTime(10, TimeUnit.SECONDS)
                 .keepAliveTimeout(1, TimeUnit.SECONDS)

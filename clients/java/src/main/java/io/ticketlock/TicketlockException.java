@@ -2,6 +2,7 @@ package io.ticketlock;
 
 import io.grpc.Metadata;
 import io.grpc.Status;
+import java.nio.charset.StandardCharsets;
 import java.util.EnumSet;
 import java.util.Set;
 
@@ -9,6 +10,8 @@ import java.util.Set;
 public class TicketlockException extends RuntimeException {
     private static final Metadata.Key<String> REASON =
             Metadata.Key.of("ticketlock-reason", Metadata.ASCII_STRING_MARSHALLER);
+    private static final Metadata.Key<byte[]> DETAILS =
+            Metadata.Key.of("grpc-status-details-bin", Metadata.BINARY_BYTE_MARSHALLER);
     private static final Set<Status.Code> TRANSIENT =
             EnumSet.of(Status.Code.UNAVAILABLE, Status.Code.DEADLINE_EXCEEDED, Status.Code.INTERNAL);
 
@@ -28,8 +31,14 @@ public class TicketlockException extends RuntimeException {
     static boolean isTransient(Throwable error) {
         Metadata trailers = Status.trailersFromThrowable(error);
         // An error without a reason comes from a proxy or the network, whatever its code.
-        boolean isFromProxy = trailers == null || !trailers.containsKey(REASON);
+        boolean isFromProxy = trailers == null || !hasReason(trailers);
         return isFromProxy || TRANSIENT.contains(Status.fromThrowable(error).getCode());
+    }
+
+    /** Servers of version 0.1 only have the reason in the details. */
+    private static boolean hasReason(Metadata trailers) {
+        byte[] details = trailers.get(DETAILS);
+        return trailers.containsKey(REASON) || details != null && new String(details, StandardCharsets.ISO_8859_1).contains("ticketlock");
     }
 
     /** Converts the error of a call. The server adds the reason to its trailers. */

@@ -7,4 +7,8 @@ public interface LockConfiguration {
     String getName();
 
     Instant getLockAtLeastUntil();
+
+    default Instant getLockAtMostUntil() {
+        return Instant.now().plusSeconds(3_600);
+    }
 }

@@ -1,0 +1,52 @@
+package io.ticketlock;
+
+import java.nio.charset.StandardCharsets;
+import java.util.regex.Pattern;
+
+/** The token of a client. Errors never quote it. */
+final class Token {
+    /** What editors and shells add: byte order marks, spaces, quotes, and the name of the scheme. */
+    private static final Pattern WRAPPING =
+            Pattern.compile("(?i)^[\\ufeff\\ufffd\\xef\\xbb\\xbf\\xfe\\xff\\s\"']*(bearer\\s[\\s\"']*)?|[\\s\"']+$");
+
+    private final String file;
+    private String value;
+
+    Token(ClientOptions options) {
+        value = clean(options.token, "token (TICKETLOCK_TOKEN)");
+        file = value.isEmpty() ? options.tokenFile : "";
+        value = read();
+    }
+
+    /** Returns the token, which is empty if there is none. */
+    String current() {
+        try {
+            value = read();
+        } catch (IllegalArgumentException error) {
+            // The file is being replaced.
+        }
+        return value;
+    }
+
+    private String read() {
+        if (file.isEmpty()) {
+            return value;
+        }
+        String setting = "tokenFile (TICKETLOCK_TOKEN_FILE)";
+        String token = clean(new String(ClientOptions.read(file, setting), StandardCharsets.ISO_8859_1), setting);
+        if (token.isEmpty()) {
+            throw new IllegalArgumentException(setting + ": the file is empty; write the output of `ticketlock new-token` to it");
+        }
+        return token;
+    }
+
+    private static String clean(String text, String setting) {
+        // Tokens are ASCII, so UTF-16 only adds a byte order mark and zeros.
+        String token = WRAPPING.matcher(text.replace("\0", "")).replaceAll("");
+        if (!token.matches("[ -~]*")) {
+            throw new IllegalArgumentException(
+                    setting + ": the token has several lines or invalid characters; use the output of `ticketlock new-token`");
+        }
+        return token;
+    }
+}
