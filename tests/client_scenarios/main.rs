@@ -65,12 +65,7 @@ fn an_error_has_a_reason(language: Language) {
     let mut agent = Agent::start(language, &server.endpoint);
     agent.send(&format!("lock it {} 30000 -", "k".repeat(2_000)));
     let error = agent.expect("it", "failed");
-    let expected = match language {
-        // The example for Go has no errors of its own.
-        Language::Go => "InvalidArgument",
-        _ => "INVALID_KEY",
-    };
-    assert!(error.contains(expected), "{error}");
+    assert!(error.contains("INVALID_KEY"), "{error}");
 }
 
 fn a_cancelled_request_leaves_the_queue(language: Language) {

@@ -1,0 +1,184 @@
+// The agent program of this client: tests/client_scenarios/agent.rs of the repository describes it.
+package main
+
+import (
+	"bufio"
+	"context"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"log"
+	"os"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"ticketlock"
+)
+
+var (
+	client *ticketlock.Client
+	locks  sync.Map
+)
+
+func main() {
+	var err error
+	if client, err = ticketlock.NewClient(ticketlock.ClientOptions{Timeout: milliseconds(os.Getenv("AGENT_TIMEOUT_MS"))}); err != nil {
+		log.Fatal(err)
+	}
+	cancels := map[string]context.CancelFunc{}
+	for input := bufio.NewScanner(os.Stdin); input.Scan(); {
+		switch command := strings.Fields(input.Text()); command[0] {
+		case "lock":
+			var ctx context.Context
+			ctx, cancels[command[1]] = context.WithCancel(context.Background())
+			go acquire(ctx, command[1], command[2:])
+		case "cancel":
+			cancels[command[1]]()
+		case "close":
+			client.Close()
+			fmt.Println("closed")
+		case "end":
+			return
+		default:
+			go answer(command[0], command[1], command[2:])
+		}
+	}
+}
+
+func acquire(ctx context.Context, name string, parameters []string) {
+	options := lockOptions(name, parameters[3:])
+	options.TTL, options.WaitTimeout = milliseconds(parameters[1]), milliseconds(parameters[2])
+	request := client.Lock
+	if parameters[2] == "0" {
+		request = client.TryLock
+	}
+	lock, err := request(ctx, parameters[0], options)
+	if err != nil {
+		report(name, err)
+		return
+	}
+	locks.Store(name, lock)
+	report(name, nil, "granted", lock.FencingToken())
+	if <-lock.Context().Done(); errors.Is(lock.Err(), ticketlock.ErrLockLost) {
+		report(name, lock.Err())
+	}
+}
+
+func lockOptions(name string, extras []string) ticketlock.LockOptions {
+	options := ticketlock.LockOptions{OnQueued: func(ahead uint64) { fmt.Println(name, "queued", ahead) }}
+	flags := map[string]*bool{"shared": &options.Shared, "newest": &options.Newest, "manual": &options.NoAutoRenew}
+	times := map[string]*time.Duration{"min_hold": &options.MinHold, "max_hold": &options.MaxHold, "lock_delay": &options.LockDelay}
+	for _, extra := range extras {
+		switch option, value, hasValue := strings.Cut(extra, "="); {
+		case option == "notify":
+			options.OnContended = func(waiters uint64) { fmt.Println(name, "contended", waiters) }
+			options.OnReleaseRequested = func(it ticketlock.ReleaseRequest) {
+				fmt.Println(name, "asked", it.Message, it.Within.Round(time.Minute).Minutes())
+			}
+		case option == "permits":
+			fmt.Sscanf(value, "%d/%d", &options.Permits, &options.Capacity)
+		case option == "label":
+			options.Metadata = map[string]string{"label": value}
+		case hasValue:
+			*times[option] = milliseconds(value)
+		default:
+			*flags[option] = true
+		}
+	}
+	return options
+}
+
+func answer(action, name string, parameters []string) {
+	ctx := context.Background()
+	stored, _ := locks.Load(name)
+	lock, _ := stored.(*ticketlock.Lock)
+	switch action {
+	case "held":
+		report(name, nil, "held", lock.IsHeld())
+	case "slot":
+		report(name, nil, "slot", lock.Slot())
+	case "unlock":
+		report(name, lock.UnlockWithOutcome(true, strings.Join(parameters, "")), "unlocked")
+	case "release":
+		isReleased, err := lock.Release()
+		report(name, err, "released", isReleased)
+	case "extend":
+		err := lock.Extend(ctx, milliseconds(parameters[0]))
+		report(name, err, "valid", int(lock.ValidFor().Seconds()))
+	case "detach":
+		token, err := lock.Detach()
+		report(name, err, "detached", token)
+	case "renew":
+		left, err := client.Renew(ctx, parameters[0], number(parameters[1]), milliseconds(parameters[2]))
+		report(name, err, "valid", int(left.Seconds()))
+	case "unlock_token":
+		isReleased, err := client.UnlockToken(ctx, parameters[0], number(parameters[1]))
+		report(name, err, "released", isReleased)
+	case "get":
+		info, err := client.Get(ctx, parameters[0])
+		report(name, err, "state", labels(info.GetHolders())+"/"+labels(info.GetWaiters()))
+	case "probe":
+		err := probe(name, parameters[0], parameters[1:])
+		log.Printf("%+v %#[1]v", err)
+		report(name, err, "unlocked")
+	}
+}
+
+func labels[T interface{ GetMetadata() map[string]string }](tickets []T) string {
+	var found []string
+	for _, ticket := range tickets {
+		label, isSet := ticket.GetMetadata()["label"]
+		if !isSet {
+			label = "?"
+		}
+		found = append(found, label)
+	}
+	return strings.Join(found, ",")
+}
+
+func probe(key, endpoints string, settings []string) error {
+	o := ticketlock.ClientOptions{Endpoints: endpoints}
+	fields := map[string]*string{"token": &o.Token, "token_file": &o.TokenFile, "ca": &o.CA, "cert": &o.Cert, "cert_key": &o.CertKey}
+	for _, setting := range settings {
+		field, encoded, _ := strings.Cut(setting, "=")
+		value, _ := hex.DecodeString(encoded)
+		*fields[field] = string(value)
+	}
+	other, err := ticketlock.NewClient(o)
+	log.Printf("%+v %#[1]v %+v %#[2]v", o, other)
+	if err != nil {
+		return err
+	}
+	defer other.Close()
+	_, err = other.Lock(context.Background(), key, ticketlock.LockOptions{})
+	return err
+}
+
+// report prints the error, or the event if there is none.
+func report(name string, err error, event ...any) {
+	var details *ticketlock.Error
+	errors.As(err, &details)
+	switch {
+	case errors.Is(err, context.Canceled):
+		event = []any{"cancelled"}
+	case errors.Is(err, ticketlock.ErrNotAcquired):
+		event = []any{"refused", details.Reason}
+	case errors.Is(err, ticketlock.ErrLockLost):
+		event = []any{"lost", details.Reason}
+	case err != nil:
+		event = []any{"failed", err}
+	}
+	fmt.Println(append([]any{name}, event...)...)
+}
+
+// number returns 0 for a missing value.
+func number(text string) uint64 {
+	value, _ := strconv.ParseUint(text, 10, 64)
+	return value
+}
+
+func milliseconds(text string) time.Duration {
+	return time.Duration(number(text)) * time.Millisecond
+}
