@@ -3,15 +3,28 @@
 //! An agent reads commands, and prints events, one per line. NAME is the name of a request and of its lock.
 //!
 //! ```text
-//! lock NAME KEY TTL_MS WAIT_MS   requests a lock in the background. WAIT_MS is the time limit, 0 to try it, or - for no limit
+//! lock NAME KEY TTL_MS WAIT_MS … requests a lock in the background. WAIT_MS is the time limit, 0 to try it, or - for no limit
+//!                                Options: shared, permits=N/CAPACITY, newest, min_hold=MS, max_hold=MS, lock_delay=MS,
+//!                                label=TEXT (metadata), manual (no automatic renewal), notify (`contended` and `asked`)
 //! cancel NAME                    cancels a request that waits
 //! held NAME                      asks whether the client considers the lock as held
-//! unlock NAME                    releases the lock
+//! unlock NAME [NOTE]             releases the lock
+//! release NAME                   the same; prints `NAME released true|false`
+//! extend NAME TTL_MS             prints `NAME valid SECONDS`
+//! slot NAME                      prints `NAME slot NUMBER`
+//! detach NAME                    prints `NAME detached TOKEN`
+//! renew NAME KEY TOKEN TTL_MS    prints `NAME valid SECONDS`
+//! unlock_token NAME KEY TOKEN    prints `NAME released true|false`
+//! get NAME KEY                   prints `NAME state HOLDERS/WAITERS`, each as a list of labels with commas
+//! probe NAME URL SETTING=HEX …   locks and unlocks with a new client, and logs its objects and errors to standard error
+//! end                            lets the program end without closing the client
 //! close                          closes the client
 //!
 //! NAME queued AHEAD              also printed whenever the position changes
 //! NAME granted TOKEN
 //! NAME refused REASON
+//! NAME contended WAITERS
+//! NAME asked MESSAGE MINUTES     an operator asks for the lock
 //! NAME cancelled
 //! NAME held true|false
 //! NAME unlocked
@@ -19,12 +32,14 @@
 //! NAME failed TEXT               any other error
 //! closed
 //! ```
+//!
+//! The variable `AGENT_TIMEOUT_MS` sets the timeout of the client.
 
 use std::collections::VecDeque;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, Command, Stdio};
-use std::sync::mpsc::{Receiver, channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::Duration;
 
 /// A timeout that is long enough for all events in these tests, even on a slow machine.
@@ -41,15 +56,21 @@ pub enum Language {
 }
 
 impl Language {
-    /// Returns the command that starts the agent.
-    fn agent(self) -> Command {
-        match self {
+    /// Returns the command that starts the agent with these servers.
+    pub fn agent(self, endpoints: &str) -> Command {
+        let mut command = match self {
             Self::Rust => Command::new(target().join("debug/examples/rust_agent")),
             Self::Python => python(&clients().join("python/tests/agent.py")),
             Self::TypeScript => node(&clients().join("typescript/test/agent.js")),
             Self::Java => java(Path::new("Agent")),
             Self::Go => Command::new(prepared("clients/go/agent")),
-        }
+        };
+        command.env("TICKETLOCK_ENDPOINT", endpoints);
+        // Programs often read it from a file, with its line break.
+        command.env("TICKETLOCK_TOKEN", "secret\n");
+        // Templates for deployments leave unused variables empty.
+        command.envs(["TOKEN_FILE", "CA", "CERT", "CERT_KEY"].map(|name| (format!("TICKETLOCK_{name}"), "")));
+        command
     }
 }
 
@@ -91,8 +112,15 @@ pub fn node(program: &Path) -> Command {
 /// Returns a command that runs a class or a source file with the Java client.
 pub fn java(program: &Path) -> Command {
     let mut command = Command::new("java");
-    let options = prepared("clients/java/options");
-    command.arg(format!("@{}", options.display())).arg(program);
+    let options = std::fs::read_to_string(prepared("clients/java/options")).expect("the options");
+    let (flags, class_path) = options.trim_end().split_once(" -cp ").expect("a class path");
+    // Debian's Netty needs this library for TLS.
+    let class_path = format!(
+        "{class_path}{}",
+        prepared("/usr/share/java/netty-tcnative.jar").display()
+    );
+    command.arg(format!("-Djava.library.path={}", prepared("clients/jni").display()));
+    command.args(flags.split(' ')).args(["-cp", &class_path]).arg(program);
     command
 }
 
@@ -109,10 +137,10 @@ pub struct Agent {
 impl Agent {
     /// Starts an agent that uses these servers.
     pub fn start(language: Language, endpoints: &str) -> Self {
-        let mut command = language.agent();
-        command.env("TICKETLOCK_ENDPOINT", endpoints);
-        // Programs often read it from a file, with its line break.
-        command.env("TICKETLOCK_TOKEN", "secret\n");
+        Self::spawn(language, &mut language.agent(endpoints))
+    }
+
+    pub fn spawn(language: Language, command: &mut Command) -> Self {
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut child = command.spawn().expect("`make test` builds the clients");
         let output = BufReader::new(child.stdout.take().expect("piped"));
@@ -133,6 +161,20 @@ impl Agent {
 
     pub fn send(&mut self, command: &str) {
         writeln!(self.commands, "{command}").expect("the agent runs");
+    }
+
+    /// Sends a command, waits for an event of this kind for its name, and returns its value.
+    #[track_caller]
+    pub fn ask(&mut self, command: &str, expected: &str) -> String {
+        self.send(command);
+        self.expect(command.split(' ').nth(1).expect("a name"), expected)
+    }
+
+    /// Waits until the program has ended without an error.
+    pub fn expect_exit(&mut self) {
+        let end = std::iter::repeat_with(|| self.events.recv_timeout(PATIENCE)).find_map(Result::err);
+        assert_eq!(end, Some(RecvTimeoutError::Disconnected), "{:?}", self.language);
+        assert!(self.child.wait().expect("it has ended").success());
     }
 
     /// Waits for the next event of a request. Returns its kind and its value.

@@ -1,4 +1,5 @@
-//! Goal: the first program in the documentation of each client works as it is, with a server at the usual address.
+//! Goal: the first program in the documentation of each client works as it is, with a server at the usual address, and
+//! releases its lock after SIGTERM.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -8,11 +9,16 @@ use std::process::{Command, Stdio};
 use tempfile::TempDir;
 
 use super::agent::{clients, java, node, prepared, python};
-use super::cli_server::BINARY;
+use super::cli_server::{BINARY, ServerProcess};
 
-/// Starts a server in a network of its own, in which the usual port is free, and runs a command there.
-const RUN_WITH_SERVER: &str =
-    r#"ip link set lo up; "$0" serve --store memory: --log error >/dev/null & trap "kill $!" EXIT; "$@""#;
+/// Starts a server in a network of its own, in which the usual port is free. Runs a command there, once to its end, and once until
+/// SIGTERM. The lock must be free after each run.
+const RUN_WITH_SERVER: &str = r#"
+    ip link set lo up; "$0" serve --store memory: --log error >/dev/null & trap "kill $!" EXIT
+    "$@"
+    "$0" lock reports/daily -n -- true
+    sh -c 'echo $$; exec "$@"' sh "$@" | { read pid; read token; kill $pid || true; cat; }
+    "$0" lock reports/daily -n -- true"#;
 
 /// Runs the program, which must take a lock and print its token.
 fn check(program: &Command) {
@@ -29,6 +35,7 @@ fn check(program: &Command) {
     command.arg(program.get_program()).args(program.get_args());
     command.envs(program.get_envs().filter_map(|(name, value)| Some((name, value?))));
     let output = command.stderr(Stdio::inherit()).output().expect("it runs");
+    assert!(output.status.success(), "{output:?}");
     let text = String::from_utf8_lossy(&output.stdout);
     let token = text.strip_prefix("token ").map(str::trim_end);
     assert!(token.is_some_and(|it| it.parse::<u64>().is_ok()), "{output:?}");
@@ -77,6 +84,15 @@ fn the_first_program_in_typescript_works() {
 fn the_first_program_in_java_works() {
     let (_folder, program) = first_program("java", "java", "Example.java");
     check(&java(&program));
+}
+
+#[test]
+fn the_provider_for_shedlock_works() {
+    let server = ServerProcess::start();
+    let output = java("ShedLockCheck".as_ref())
+        .env("TICKETLOCK_ENDPOINT", &server.endpoint)
+        .output();
+    assert!(output.as_ref().is_ok_and(|it| it.status.success()), "{output:?}");
 }
 
 /// `build.sh` compiles the program in the documentation.

@@ -9,7 +9,10 @@ mod cli_server;
 #[path = "../support/databases.rs"]
 #[expect(dead_code, reason = "other test files use more of it")]
 mod databases;
+mod endings;
+mod environment;
 mod examples;
+mod kinds;
 mod load;
 #[path = "../support/proxy.rs"]
 mod proxy;
@@ -19,6 +22,9 @@ use std::time::{Duration, Instant};
 use agent::{Agent, Language};
 use cli_server::ServerProcess;
 use databases::{Database, DatabaseKind};
+use endings::*;
+use environment::*;
+use kinds::*;
 use proxy::{Link, start_proxy};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::sync::watch;
@@ -216,7 +222,7 @@ fn a_standby_takes_over(language: Language) {
 /// A client that has never reached a server ends soon, because no server can know its requests. The Rust client only starts with a server.
 #[test]
 fn unreachable_servers_do_not_delay_the_end() {
-    for language in [Language::Python, Language::TypeScript, Language::Java] {
+    for language in [Language::Python, Language::TypeScript, Language::Java, Language::Go] {
         let mut agent = Agent::start(language, "http://127.0.0.1:1");
         agent.send("lock it k 30000 -");
         agent.expect("it", "failed");
@@ -237,20 +243,38 @@ macro_rules! test_client {
 }
 
 macro_rules! test_clients {
-    ($($module:ident: $language:ident),*) => {
-        $(test_client!($module, $language, [
-            a_request_waits_in_the_queue,
-            a_request_does_not_wait_too_long,
-            an_error_has_a_reason,
-            a_cancelled_request_leaves_the_queue,
-            a_leader_is_replaced,
-            an_expired_lease_is_reported,
-            a_lost_lock_is_reported,
-            locks_survive_a_lost_connection,
-            locks_survive_a_restart,
-            a_standby_takes_over,
-        ]);)*
+    ($($module:ident: $language:ident),*; $scenarios:tt) => {
+        $(test_client!($module, $language, $scenarios);)*
     };
 }
 
-test_clients!(rust: Rust, python: Python, typescript: TypeScript, java: Java, go: Go);
+test_clients!(rust: Rust, python: Python, typescript: TypeScript, java: Java, go: Go; [
+    a_request_waits_in_the_queue,
+    a_request_does_not_wait_too_long,
+    an_error_has_a_reason,
+    a_cancelled_request_leaves_the_queue,
+    a_leader_is_replaced,
+    an_expired_lease_is_reported,
+    a_lost_lock_is_reported,
+    locks_survive_a_lost_connection,
+    locks_survive_a_restart,
+    a_standby_takes_over,
+    a_lock_that_was_given_up_is_released,
+    a_forgotten_lock_ends_with_its_program,
+    the_system_has_authorities_and_a_proxy,
+    locks_are_shared_counted_and_replaced,
+    a_hold_has_time_limits,
+    a_holder_is_asked_for_its_lock,
+    a_lock_is_left_to_another_process,
+]);
+
+/// In Rust, `unlock` consumes the guard, a guard always renews its lease, and the library reads no variables.
+mod except_rust {
+    use super::*;
+
+    test_clients!(python: Python, typescript: TypeScript, java: Java, go: Go; [
+        a_second_unlock_releases_nothing,
+        the_application_extends_a_lease,
+        untidy_settings_work_and_stay_secret,
+    ]);
+}

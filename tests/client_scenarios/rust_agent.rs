@@ -2,11 +2,13 @@
 
 #![expect(clippy::print_stdout, reason = "it reports events")]
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use ticketlock_client::{Client, Error, Guard, LockBuilder, Outcome, Unlocked};
+use ticketlock_client::{
+    Client, Error, Guard, GuardEvent, LockBuilder, OnDisconnect, Outcome, RenewResult, UnlockResult, Unlocked,
+};
 use tokio::io::{AsyncBufReadExt as _, BufReader, stdin};
 use tokio::sync::oneshot;
 
@@ -18,6 +20,7 @@ enum State {
     Held(Guard),
 }
 
+type AgentResult<T> = Result<T, Box<dyn std::error::Error>>;
 type States = Arc<Mutex<HashMap<String, State>>>;
 
 fn set(states: &States, name: &str, state: State) {
@@ -29,8 +32,12 @@ fn take(states: &States, name: &str) -> Option<State> {
     states.lock().unwrap_or_else(PoisonError::into_inner).remove(name)
 }
 
+fn is_known(states: &States, name: &str) -> bool {
+    states.lock().unwrap_or_else(PoisonError::into_inner).contains_key(name)
+}
+
 #[tokio::main]
-async fn main() -> Result<(), Box<dyn std::error::Error>> {
+async fn main() -> AgentResult<()> {
     let endpoints = std::env::var("TICKETLOCK_ENDPOINT")?;
     let is_plain = std::env::args().any(|argument| argument == "plain");
     let client = Client::builder()
@@ -43,23 +50,23 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     while let Some(command) = commands.next_line().await? {
         let words: Vec<&str> = command.split(' ').collect();
         match *words {
-            ["lock", name, key, ttl, wait] => {
+            ["lock", name, key, ttl, wait, ref options @ ..] => {
                 let reported = name.to_owned();
                 let mut request = client.lock(key).ttl(Duration::from_millis(ttl.parse()?));
                 request = request.on_queued(move |queued| println!("{reported} queued {}", queued.position));
                 if let Ok(wait) = wait.parse() {
                     request = request.wait(Duration::from_millis(wait));
                 }
+                request = options.iter().copied().try_fold(request, with_option)?;
                 let (_cancel, cancelled) = oneshot::channel();
                 set(&states, name, State::Waiting { _cancel });
                 tokio::spawn(lock(request, name.to_owned(), Arc::clone(&states), cancelled));
             }
             ["cancel", name] => drop(take(&states, name)),
             ["held", name] => {
-                let state = take(&states, name);
-                let is_held = matches!(&state, Some(State::Held(guard)) if guard.is_held());
+                let states = states.lock().unwrap_or_else(PoisonError::into_inner);
+                let is_held = matches!(states.get(name), Some(State::Held(guard)) if guard.is_held());
                 println!("{name} held {is_held}");
-                state.into_iter().for_each(|state| set(&states, name, state));
             }
             ["unlock", name] => {
                 if let Some(State::Held(guard)) = take(&states, name) {
@@ -70,10 +77,66 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
                 client.close(Duration::from_secs(5)).await?;
                 println!("closed");
             }
-            _ => return Err(format!("unknown command: {command}").into()),
+            ["end"] => break,
+            _ => answer(&client, &states, &words).await?,
         }
     }
     Ok(())
+}
+
+fn with_option(request: LockBuilder, option: &str) -> AgentResult<LockBuilder> {
+    Ok(match *option.split(['=', '/']).collect::<Vec<_>>() {
+        ["shared"] => request.shared(),
+        ["newest"] => request.newest(),
+        ["notify"] => request.report_contention(),
+        ["manual"] => request.on_disconnect(OnDisconnect::Lease),
+        ["label", text] => request.metadata("label", text),
+        ["permits", permits, capacity] => request.permits(permits.parse()?, capacity.parse()?),
+        ["min_hold", time] => request.min_hold(Duration::from_millis(time.parse()?)),
+        ["max_hold", time] => request.max_hold(Duration::from_millis(time.parse()?)),
+        ["lock_delay", time] => request.lock_delay(Duration::from_millis(time.parse()?)),
+        _ => return Err(format!("unknown option: {option}").into()),
+    })
+}
+
+/// Runs a command that has a single response.
+async fn answer(client: &Client, states: &States, words: &[&str]) -> AgentResult<()> {
+    let take_guard = |name| match take(states, name) {
+        Some(State::Held(guard)) => Ok(guard),
+        _ => Err("the lock is not held"),
+    };
+    match *words {
+        ["slot", name] => {
+            let guard = take_guard(name)?;
+            println!("{name} slot {}", guard.slot().ok_or("no slot")?);
+            set(states, name, State::Held(guard));
+        }
+        ["detach", name] => println!("{name} detached {}", take_guard(name)?.detach().await?),
+        ["renew", name, key, token, ttl] => {
+            let ttl = Some(Duration::from_millis(ttl.parse()?));
+            match client.renew(key, token.parse()?, ttl).await? {
+                RenewResult::Renewed { ttl } => println!("{name} valid {}", ttl.as_secs()),
+                _ => println!("{name} valid 0"),
+            }
+        }
+        ["unlock_token", name, key, token] => {
+            let result = client.unlock_token(key, token.parse()?, Outcome::success()).await?;
+            println!("{name} released {}", matches!(result, UnlockResult::Released { .. }));
+        }
+        ["get", name, key] => {
+            let info = client.get(key).await?;
+            let holders = labels(info.holders.iter().map(|it| &it.metadata));
+            let waiters = labels(info.waiters.iter().map(|it| &it.metadata));
+            println!("{name} state {holders}/{waiters}");
+        }
+        _ => return Err(format!("unknown command: {words:?}").into()),
+    }
+    Ok(())
+}
+
+fn labels<'a>(tickets: impl Iterator<Item = &'a BTreeMap<String, String>>) -> String {
+    let labels: Vec<&str> = tickets.map(|it| it.get("label").map_or("?", String::as_str)).collect();
+    labels.join(",")
 }
 
 async fn lock(request: LockBuilder, name: String, states: States, cancelled: oneshot::Receiver<()>) {
@@ -84,10 +147,20 @@ async fn lock(request: LockBuilder, name: String, states: States, cancelled: one
     };
     match granted {
         Ok(guard) => {
-            let (token, lost) = (guard.fencing_token(), guard.lost());
+            let (token, mut events) = (guard.fencing_token(), guard.events());
             set(&states, &name, State::Held(guard));
             println!("{name} granted {token}");
-            println!("{name} lost {}", lost.await.as_str());
+            while let Some(event) = events.next().await {
+                match event {
+                    // After `unlock`, its result is the only report.
+                    GuardEvent::Lost(reason) if is_known(&states, &name) => println!("{name} lost {}", reason.as_str()),
+                    GuardEvent::Contended { waiters } => println!("{name} contended {waiters}"),
+                    GuardEvent::ReleaseRequested(it) => {
+                        println!("{name} asked {} {}", it.message, (it.within.as_secs() + 30) / 60)
+                    }
+                    _ => {}
+                }
+            }
         }
         Err(error @ Error::NotAcquired { .. }) => println!("{name} refused {}", error.reason()),
         Err(error) => println!("{name} failed {error}"),
