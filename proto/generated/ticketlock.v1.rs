@@ -239,7 +239,7 @@ pub struct Expiring {
     #[prost(message, optional, tag = "1")]
     pub left: ::core::option::Option<::prost_types::Duration>,
 }
-/// Somebody asks the holder to unlock. Not sent by this version of the server.
+/// An operator asks the holder to unlock, with `ticketlock revoke`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RevokeRequested {
     /// The name of the person who asks.
@@ -428,7 +428,7 @@ pub struct UnlockRequest {
     /// The result of the work, for the next holder. Default UNSPECIFIED.
     #[prost(message, optional, tag = "5")]
     pub outcome: ::core::option::Option<Outcome>,
-    /// The process that made the request has died, and another one cleans up after it. The lock or the wait ends as after a
+    /// The client has lost the lock, or has died and another process cleans up after it. The lock or the wait ends as after a
     /// disconnect: `lock_delay` applies, and the next holder receives LOST. `outcome` is ignored.
     #[prost(bool, tag = "6")]
     pub abandoned: bool,
