@@ -149,11 +149,16 @@ func (c *Client) forget(lock *Lock) {
 	delete(c.locks, lock)
 }
 
-// sendRenewal returns the length of the new lease, or 0 if the lock has ended.
-func (c *Client) sendRenewal(ctx context.Context, item *pb.RenewItem, end time.Duration, retriesAll bool) (time.Duration, error) {
+// sendRenewal returns the length of the new lease, or 0 if the lock has ended. A holder retries after all errors.
+func (c *Client) sendRenewal(ctx context.Context, item *pb.RenewItem, end time.Duration, isHolder bool) (time.Duration, error) {
+	request := &pb.RenewRequest{Items: []*pb.RenewItem{item}}
+	// A detached lock can have any owner. Servers of version 0.1 require one.
+	if isHolder {
+		request.Owner = c.owner
+	}
 	var response *pb.RenewResponse
-	err := c.retry(ctx, end, retriesAll, func(ctx context.Context) (err error) {
-		response, err = c.server.Renew(ctx, &pb.RenewRequest{Items: []*pb.RenewItem{item}})
+	err := c.retry(ctx, end, isHolder, func(ctx context.Context) (err error) {
+		response, err = c.server.Renew(ctx, request)
 		return err
 	})
 	if err != nil || len(response.Results) == 0 {

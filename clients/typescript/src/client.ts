@@ -279,7 +279,9 @@ export class Client {
 
   /** @internal Returns the length of the new lease, or 0 if the lock has ended. A holder tries until its `deadline`, whatever the error. */
   async sendRenewal(key: string, fencingToken: number, ttlMs?: number, deadline?: number): Promise<number> {
-    const request = { items: [{ key, fencing_token: fencingToken, ttl: toDuration(ttlMs) }] };
+    // A detached lock can have any owner. Servers of version 0.1 require one.
+    const owner = deadline === undefined ? "" : this.owner;
+    const request = { owner, items: [{ key, fencing_token: fencingToken, ttl: toDuration(ttlMs) }] };
     const [result] = (await this.call<RenewResponse>("Renew", request, deadline, deadline !== undefined)).results;
     if (result?.status === "RENEW_STATUS_INVALID_TTL") {
       throw new TicketlockError("INVALID_TTL", `ttlMs: ${ttlMs} is out of range; by default, the server allows 100 ms to 24 h`);

@@ -59,7 +59,9 @@ class Calls:
 
     async def renew(self, key: str, token: int, ttl: float | None, deadline: float | None = None) -> float:
         """Returns the length of the new lease, or 0 if the lock has ended. A holder tries until its `deadline`, whatever the error."""
-        request = _api.RenewRequest(items=[{"key": key, "fencing_token": token, "ttl": _api.duration(ttl)}])
+        # A detached lock can have any owner. Servers of version 0.1 require one.
+        owner = self.owner if deadline else ""
+        request = _api.RenewRequest(owner=owner, items=[{"key": key, "fencing_token": token, "ttl": _api.duration(ttl)}])
         result = (await self.call("Renew", request, deadline, retries_all=deadline is not None)).results[0]
         if _api.enum_name("RenewStatus", result.status) == "RENEW_STATUS_INVALID_TTL":
             raise Error("INVALID_TTL", f"ttl: {ttl} s is out of range; by default, the server allows 0.1 s to 24 h")

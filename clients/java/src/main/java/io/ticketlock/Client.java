@@ -134,11 +134,15 @@ public final class Client implements AutoCloseable {
         }
     }
 
-    /** The result is the length of the new lease in milliseconds, or zero if the lock has ended. */
-    CompletableFuture<Long> sendRenewal(String key, long fencingToken, Duration ttl, long deadline, boolean retriesAll) {
+    /** The result is the length of the new lease in milliseconds, or zero if the lock has ended. A holder retries after all errors. */
+    CompletableFuture<Long> sendRenewal(String key, long fencingToken, Duration ttl, long deadline, boolean isHolder) {
         RenewItem.Builder item = RenewItem.newBuilder().setKey(key).setFencingToken(fencingToken);
-        RenewRequest request = RenewRequest.newBuilder().addItems(ttl == null ? item : item.setTtl(Messages.toProto(ttl))).build();
-        return servers.call(LockServiceGrpc.getRenewMethod(), request, deadline, retriesAll).thenApply(response -> {
+        RenewRequest request = RenewRequest.newBuilder()
+                // A detached lock can have any owner. Servers of version 0.1 require one.
+                .setOwner(isHolder ? owner : "")
+                .addItems(ttl == null ? item : item.setTtl(Messages.toProto(ttl)))
+                .build();
+        return servers.call(LockServiceGrpc.getRenewMethod(), request, deadline, isHolder).thenApply(response -> {
             if (response.getResults(0).getStatus() == RenewStatus.RENEW_STATUS_INVALID_TTL) {
                 throw new TicketlockException(
                         "INVALID_TTL", "ttl: " + ttl + " is out of range; by default, the server allows 100 ms to 24 h");
