@@ -9,7 +9,7 @@ use ticketlock::ServerConfig;
 use ticketlock::grpc::Server;
 use ticketlock::service::IdSource;
 use ticketlock::store::MemoryStore;
-use ticketlock_client::{Client, Error, LockEventKind, OnDisconnect, Outcome, Unlocked};
+use ticketlock_client::{Client, Error, LockEventKind, LostReason, OnDisconnect, Outcome, Unlocked};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
@@ -318,4 +318,24 @@ async fn a_short_pause_closes_no_connection() {
         guard.unlock(Outcome::default()).await.expect("answered"),
         Unlocked::Unlocked
     );
+}
+
+/// The client's own clock ends the lock shortly before the server does, so the client has to know the reason.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_end_of_max_hold_is_named() {
+    let endpoint = format!("http://{}", serve().await);
+    for (plain, ttl) in [(false, 30), (true, 30), (false, 2), (true, 2)] {
+        let client = Client::builder()
+            .endpoint(&endpoint)
+            .plain_streams(plain)
+            .connect()
+            .await
+            .expect("connected");
+        let lock = client
+            .lock("k")
+            .ttl(Duration::from_secs(ttl))
+            .max_hold(Duration::from_millis(2200));
+        let guard = lock.await.expect("granted");
+        assert_eq!(guard.lost().await, LostReason::MaxHold, "{plain} {ttl}");
+    }
 }

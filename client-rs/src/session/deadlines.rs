@@ -108,16 +108,26 @@ impl<C: LockObserver> SessionState<C> {
             match entry.give_up_at.filter(|_| is_reported) {
                 Some(until) if until <= now => {
                     entry.has_expired = true;
-                    expired_ids.push(*id);
+                    let is_max_hold = entry.is_last_lease
+                        && entry.options.max_hold.is_some()
+                        && entry.status.release_request.is_none();
+                    expired_ids.push((
+                        *id,
+                        if is_max_hold {
+                            LostReason::MaxHold
+                        } else {
+                            LostReason::Unconfirmed
+                        },
+                    ));
                 }
                 Some(until) => self.next_expiry = Some(self.next_expiry.map_or(until, |next| next.min(until))),
                 None => {}
             }
         }
-        for id in expired_ids {
+        for (id, reason) in expired_ids {
             // The server may still hold the lock.
             self.abandon(id, now);
-            self.report_loss(id, LostReason::Unconfirmed);
+            self.report_loss(id, reason);
         }
         self.report_late_unlocks(now);
         let pause = shortest_ttl.map_or(self.heartbeat_interval, |ttl| (ttl / 3).min(self.heartbeat_interval));

@@ -205,6 +205,9 @@ impl<C: LockObserver> SessionState<C> {
         if entry.is_unlocking {
             return;
         }
+        entry.is_last_lease = wire
+            .max_hold_left
+            .is_some_and(|left| convert::duration(left) <= ttl.min(ack_timeout));
         entry.give_up_at = entry.give_up_at.max(Some(now + ttl));
         Self::extend_lease(entry, sent, if is_immediate { ttl } else { ttl.min(ack_timeout) });
         if entry.is_unanswered {
@@ -244,7 +247,8 @@ impl<C: LockObserver> SessionState<C> {
         };
         match convert::renew(Some(answer)) {
             Ok(RenewResult::Renewed { ttl: left }) => {
-                if let Phase::Held { is_acked, .. } = &mut entry.phase {
+                if let Phase::Held { is_acked, ttl, .. } = &mut entry.phase {
+                    entry.is_last_lease = left < *ttl;
                     *is_acked = true;
                 }
                 Self::extend_lease(entry, sent, left);
@@ -279,6 +283,7 @@ impl<C: LockObserver> SessionState<C> {
             let was_included = entry.granted_as_of.is_some_and(|granted| granted < heartbeat.as_of);
             if was_included && !entry.needs_renew_calls && !not_renewed.contains(id) {
                 let left = shorter.get(id).map_or(ttl, |left| ttl.min(*left));
+                entry.is_last_lease = left < ttl;
                 Self::extend_lease(entry, sent, left);
                 // The response to the acknowledgement may have arrived too late, so that the grant is not reported yet.
                 entry.report_grant_if_held(now);

@@ -124,6 +124,8 @@ pub(super) struct LockEntry<C> {
     pub granted_as_of: Option<u64>,
     /// The client gives up the lock at this time if the server does not confirm it before.
     pub give_up_at: Option<Duration>,
+    /// The server has shortened the lease, because it cannot be renewed beyond its end.
+    pub is_last_lease: bool,
     /// Only `renew` calls extend the lease, not heartbeats.
     pub needs_renew_calls: bool,
     /// The time of the next `renew` call.
@@ -395,6 +397,7 @@ impl<C: LockObserver> LockEntry<C> {
         Self {
             needs_renew_calls: is_plain || options.on_disconnect == Some(OnDisconnect::Lease),
             give_up_at: None,
+            is_last_lease: false,
             options,
             status: LockStatus::default(),
             observer,
