@@ -59,6 +59,10 @@ impl<Tag: Clone + Default> ShardRecords<Tag> {
         }
     }
 
+    pub(super) fn holders(&self) -> usize {
+        self.tickets.values().filter(|it| it.record.hold.is_some()).count()
+    }
+
     /// Applies a change, which was committed at the time `unix_seconds`. Returns the key of the record that was written, and the tag of its
     /// earlier version.
     pub(super) fn apply(&mut self, change: Change, tag: Tag, unix_seconds: u64) -> (Option<RecordKey>, Option<Tag>) {

@@ -1,4 +1,4 @@
-//! Reads text files of a limited size. Errors do not name the file: add [`shown_path`](crate::shown_path).
+//! Reads text files of a limited size.
 
 use std::io::{self, Read as _};
 use std::path::Path;
@@ -6,7 +6,7 @@ use std::path::Path;
 /// Bound: the size of a file with settings, tokens or certificates.
 pub const BYTES_MAX: usize = 16 << 20;
 
-/// Reads a file, unless it is larger than [`BYTES_MAX`].
+/// Reads a file, unless it is larger than [`BYTES_MAX`]. Add [`shown_path`](crate::shown_path) to an error.
 pub fn read(path: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     std::fs::File::open(path)?
@@ -24,6 +24,21 @@ pub fn read(path: &Path) -> io::Result<Vec<u8>> {
 /// Reads a file, and [decodes](decode) it.
 pub fn read_text(path: &Path) -> io::Result<String> {
     decode(&read(path)?)
+}
+
+/// Reads the file with a password, which does not have to be text. An error names the file unless its name
+/// may be the password itself.
+pub fn read_password(path: &Path) -> io::Result<Vec<u8>> {
+    let bytes = read(path).map_err(|error| {
+        let is_path = path.has_root() || path.starts_with(".") || path.exists();
+        let name = if is_path {
+            crate::shown_path(path)
+        } else {
+            "***".to_owned()
+        };
+        io::Error::other(format!("{name}: {error}"))
+    })?;
+    Ok(decode(&bytes).map_or(bytes, String::into_bytes))
 }
 
 /// Decodes UTF-8, or UTF-16 as Windows PowerShell writes it, and removes the byte order mark.

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use ticketlock_input::read_password;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_postgres::config::{ChannelBinding, SslMode, SslNegotiation, TargetSessionAttrs};
@@ -57,7 +58,8 @@ impl Connector {
                 _ => config.application_name(value),
             };
         }
-        if let Some(password) = settings.read("password_file")? {
+        if let Some(path) = settings.get("password_file") {
+            let password = read_password(path.as_ref()).map_err(|error| invalid(format!("password_file={error}")))?;
             config.password(password.trim_ascii_end());
         } else if let Some(password) = settings.get("password") {
             config.password(password.as_encoded_bytes());

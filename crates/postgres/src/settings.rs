@@ -84,7 +84,7 @@ impl Settings {
         let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
         let (hosts, database) = rest.split_once('/').unwrap_or((rest, ""));
         let (user, password) = credentials.split_once(':').unwrap_or((credentials, ""));
-        for host in hosts.split_terminator(',') {
+        for host in hosts.split_terminator(',').map(str::trim) {
             settings.authority.push(split_port(host)?);
         }
         settings.parse_query(query, is_known)?;
@@ -164,18 +164,6 @@ impl Settings {
         found
             .copied()
             .ok_or_else(|| invalid(format!("{name} must be one of: {}", allowed.join(", "))))
-    }
-
-    /// Reads the file that a parameter names.
-    pub(crate) fn read(&self, name: &str) -> Result<Option<Vec<u8>>, InvalidSetting> {
-        let Some(path) = self.get(name) else { return Ok(None) };
-        let content = std::fs::read(path).map_err(|error| match path.to_string_lossy() {
-            path if path.contains("-----") => invalid(format!("{name} must be the name of a file, not its content")),
-            path => invalid(format!("{name}={path}: {error}")),
-        })?;
-        Ok(Some(
-            content.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&content).to_vec(),
-        ))
     }
 
     pub(crate) fn hosts(&self) -> Result<Vec<Host>, InvalidSetting> {

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use ticketlock_input::pem;
 use tokio_postgres::config::SslMode;
 use tokio_postgres_rustls::MakeRustlsConnect;
 
@@ -44,13 +44,15 @@ pub(crate) fn configure(settings: &Settings) -> Result<(SslMode, MakeRustlsConne
         "TLSv1.3" => &[&rustls::version::TLS13],
         _ => rustls::DEFAULT_VERSIONS,
     };
-    let builder = ClientConfig::builder_with_provider(provider).with_protocol_versions(versions);
+    let builder = ClientConfig::builder_with_provider(Arc::clone(&provider)).with_protocol_versions(versions);
     let builder = builder.map_err(|error| invalid(format!("ssl_min_protocol_version: {error}")))?;
     let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
-    let mut config = if mode != SslMode::Disable && settings.get("sslcert").is_some() {
-        let key = PrivateKeyDer::from_pem_slice(&settings.read("sslkey")?.unwrap_or_default());
-        let key = key.map_err(|_| invalid("sslkey must name a file with an unencrypted private key in PEM format"))?;
-        let config = builder.with_client_auth_cert(certificates(settings, "sslcert")?, key);
+    let mut config = if let Some(chain) = settings.get("sslcert").filter(|_| mode != SslMode::Disable) {
+        let key = settings
+            .get("sslkey")
+            .ok_or_else(|| invalid("sslcert needs sslkey=FILE"))?;
+        let config = pem::identity(chain.as_ref(), key.as_ref(), &provider)
+            .and_then(|(chain, key)| builder.with_client_auth_cert(chain, key).map_err(std::io::Error::other));
         config.map_err(|error| invalid(format!("sslcert and sslkey cannot be used: {error}")))?
     } else {
         builder.with_no_client_auth()
@@ -68,18 +70,6 @@ fn crypto_provider() -> Arc<CryptoProvider> {
     selected.unwrap_or_else(|| Arc::new(rustls::crypto::ring::default_provider()))
 }
 
-/// Reads the certificates in the file of a parameter. The errors of the library would quote the file, which can contain a key.
-fn certificates(settings: &Settings, name: &str) -> Result<Vec<CertificateDer<'static>>, InvalidSetting> {
-    let pem = settings.read(name)?.unwrap_or_default();
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
-    let found = found.ok().filter(|found| !found.is_empty());
-    found.ok_or_else(|| {
-        invalid(format!(
-            "{name}: the file contains no certificate in PEM format, or a damaged one"
-        ))
-    })
-}
-
 #[derive(Debug)]
 struct Authorities {
     roots: RootCertStore,
@@ -89,7 +79,7 @@ struct Authorities {
 impl Authorities {
     fn read(settings: &Settings) -> Result<Self, InvalidSetting> {
         let certificates = match settings.authority_file() {
-            Some(_) => certificates(settings, "sslrootcert")?,
+            Some(file) => pem::certificates(file.as_ref()).map_err(|error| invalid(format!("sslrootcert={error}")))?,
             None => rustls_native_certs::load_native_certs().certs,
         };
         let mut roots = RootCertStore::empty();

@@ -191,14 +191,12 @@ impl TlsConfig {
     /// Reads the content of `ca_file`.
     #[cfg(any(feature = "redis", feature = "mysql", feature = "etcd"))]
     pub(crate) fn ca_certificates(&self, section: &str) -> Result<Option<Vec<u8>>, ConfigError> {
-        let read = |file| match std::fs::read(file) {
-            Ok(content) => Ok(content.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&content).to_vec()),
-            Err(error) => Err((file, error)),
-        };
-        let read = self.ca_file.as_ref().map(read).transpose();
-        read.map_err(|(file, error)| {
-            ConfigError::field(format!("{section}.tls.ca_file"), format!("{}: {error}", file.display()))
-        })
+        let read = self
+            .ca_file
+            .as_deref()
+            .map(ticketlock_input::pem::certificates_as_text)
+            .transpose();
+        read.map_err(|error| ConfigError::field(format!("{section}.tls.ca_file"), error.to_string()))
     }
 }
 
@@ -272,9 +270,10 @@ impl Secret {
             Self::None => Ok(None),
             Self::Text(text) => Ok(Some(text.clone())),
             Self::File(file) => {
-                let text = std::fs::read_to_string(file);
-                let text = text.map_err(|error| invalid(format!("{}: {error}", file.display())))?;
-                Ok(text.trim_start_matches('\u{feff}').lines().next().map(str::to_owned))
+                let bytes = ticketlock_input::read_password(file).map_err(|error| invalid(error.to_string()))?;
+                let text = String::from_utf8(bytes)
+                    .map_err(|_| invalid(format!("{}: not a text in UTF-8", file.display())))?;
+                Ok(text.lines().next().map(str::to_owned))
             }
             Self::Env(name) => match std::env::var(name) {
                 Ok(text) => Ok(Some(text)),

@@ -1,6 +1,7 @@
 //! Parses the URL of an etcd store. Errors quote nothing that can be a part of the password.
 
 use ticketlock_etcd::{Config, Tls};
+use ticketlock_input::{pem, read_password};
 
 const PARAMETERS: [&str; 5] = ["prefix=", "password_file=", "tls=on", "ca_file=", "compact=off"];
 
@@ -28,19 +29,18 @@ impl ClusterUrl {
         let mut password = password.to_owned();
         let (mut prefix, mut compacts, mut tls) = ("ticketlock/".to_owned(), true, None);
         for (parameter, number) in parameters.split('&').filter(|it| !it.is_empty()).zip(1..) {
-            let read = |path: &str| match std::fs::read(path) {
-                Ok(content) => Ok(content.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&content).to_vec()),
-                Err(error) => Err(format!("{parameter}: {error}")),
-            };
             match parameter.split_once('=').unwrap_or((parameter, "")) {
                 ("prefix", name) if !name.is_empty() => name.clone_into(&mut prefix),
                 ("password_file", path) => {
-                    let text =
-                        String::from_utf8(read(path)?).map_err(|_| format!("{parameter}: not a text in UTF-8"))?;
+                    let bytes = read_password(path.as_ref()).map_err(|error| format!("password_file={error}"))?;
+                    let text = String::from_utf8(bytes).map_err(|_| format!("{parameter}: not a text in UTF-8"))?;
                     text.trim_end().clone_into(&mut password);
                 }
                 ("tls", "on") => tls = tls.or(Some(Tls::default())),
-                ("ca_file", path) => tls.get_or_insert_default().ca_certificates = Some(read(path)?),
+                ("ca_file", path) => {
+                    let text = pem::certificates_as_text(path.as_ref()).map_err(|error| format!("ca_file={error}"))?;
+                    tls.get_or_insert_default().ca_certificates = Some(text);
+                }
                 ("compact", "off") => compacts = false,
                 _ => {
                     return Err(format!(
@@ -51,7 +51,7 @@ impl ClusterUrl {
             }
         }
         let config = Config {
-            endpoints: endpoints.split(',').map(str::to_owned).collect(),
+            endpoints: endpoints.split(',').map(|it| it.trim().to_owned()).collect(),
             user: (!name.is_empty()).then(|| (name.to_owned(), password)),
             tls,
             response_timeout: Some(super::RESPONSE_TIMEOUT),

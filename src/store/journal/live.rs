@@ -46,6 +46,10 @@ pub(super) struct LiveRecords {
 }
 
 impl LiveRecords {
+    pub(super) fn holders(&self) -> usize {
+        self.shards.iter().map(ShardRecords::holders).sum()
+    }
+
     /// Returns the state of an empty journal.
     pub(super) fn new(header: &EntryHeader) -> Self {
         Self {

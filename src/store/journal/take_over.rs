@@ -36,6 +36,10 @@ impl<D: JournalDriver> JournalWriter<D> {
             match self.take_over(&newest).await {
                 Ok(()) => {
                     let took = self.clock.now().since(started);
+                    match self.live.holders() {
+                        0 if newest.id.number == 0 => tracing::info!("new store"),
+                        locks => tracing::info!(locks, "existing store"),
+                    }
                     tracing::info!(?took, previous = newest.address, "this server is active now");
                     self.active_since = self.clock.now();
                     self.inbox.set_role(Role::Active);
