@@ -215,7 +215,8 @@ impl From<Refusal> for Failure {
             .with("fencing_token", token),
             Refusal::CapacityMismatch { capacity } => Self::new(
                 ErrorReason::CapacityMismatch,
-                format!("capacity: the key is in use with another capacity, so it must be {capacity}"),
+                format!("capacity: the key is in use with another capacity, so it must be {capacity}. It can change when nobody holds the key or waits for it; \
+                     during a deployment, give the new version a new key, such as KEY/v2 (both capacities apply until the old jobs end)"),
             )
             .with("capacity", capacity),
             Refusal::ModeMismatch => Self::new(

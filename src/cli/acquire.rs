@@ -50,7 +50,7 @@ pub async fn connect(args: &LockArgs, connections: &ConnectionTracker, started: 
             break;
         };
         let text = printable(&format!("{}: {error}", args.key));
-        if args.wait.is_some() && !shown.contains(&text) {
+        if args.wait.is_some() && !args.quiet && !shown.contains(&text) {
             print_message(&format!("{text}. Trying again for up to {}", short_duration(left)));
             shown.push(text);
         }

@@ -3,12 +3,10 @@
 use std::ffi::OsStr;
 use std::time::Duration;
 
-use clap::Parser as _;
 use clap_complete::engine::CompletionCandidate;
+use serde_json::Value;
+use tokio::process::Command;
 use tokio::time::timeout;
-
-use super::connect_without_owner;
-use super::server_args::ServerArgs;
 
 /// Maximum time that a user who presses Tab waits for the server.
 const LIST_TIMEOUT: Duration = Duration::from_millis(500);
@@ -19,31 +17,32 @@ Add this to the file that your shell reads at startup:
   zsh   source <(ticketlock completions zsh)
   fish  ticketlock completions fish | source
 
-Keys come from the server in TICKETLOCK_ENDPOINT, or from http://127.0.0.1:8476, with the settings of the other variables, such as TICKETLOCK_TOKEN_FILE. Keys that contain spaces or other special characters of the shell are not completed.";
-
-/// The settings in environment variables.
-#[derive(clap::Parser)]
-struct Environment {
-    #[command(flatten)]
-    server: ServerArgs,
-}
+The keys are those that `ticketlock ls` lists. Keys that contain spaces or other special characters of the shell are not completed.";
 
 /// Returns the keys that start with the word before the cursor.
 pub fn complete_keys(word: &OsStr) -> Vec<CompletionCandidate> {
-    let (Some(prefix), Ok(environment)) = (word.to_str(), Environment::try_parse_from(["ticketlock"])) else {
-        return Vec::new();
-    };
     let list = async {
-        let client = connect_without_owner(&environment.server).await?;
-        anyhow::Ok(client.list(prefix).await?)
+        let mut command = Command::new(std::env::current_exe()?);
+        command
+            .args(["ls", "--output=json", "--"])
+            .arg(word)
+            .kill_on_drop(true)
+            .output()
+            .await
     };
     // On errors, return no candidates: a message would appear in the middle of the user's command line.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let Ok(Ok(Ok(locks))) = runtime.map(|runtime| runtime.block_on(async { timeout(LIST_TIMEOUT, list).await })) else {
+    let Ok(Ok(Ok(listed))) = runtime.map(|runtime| runtime.block_on(async { timeout(LIST_TIMEOUT, list).await }))
+    else {
         return Vec::new();
     };
     // The completion scripts do not quote candidates, so the shell would interpret other characters.
     let is_plain = |key: &String| key.chars().all(|it| it.is_alphanumeric() || "/_.-@%+,".contains(it));
-    let keys = locks.into_iter().map(|info| info.key).filter(is_plain);
+    let locks = serde_json::Deserializer::from_slice(&listed.stdout)
+        .into_iter::<Value>()
+        .map_while(Result::ok);
+    let keys = locks
+        .filter_map(|lock| Some(lock.get("key")?.as_str()?.to_owned()))
+        .filter(is_plain);
     keys.map(CompletionCandidate::new).collect()
 }

@@ -1,13 +1,15 @@
 //! The subcommand `ticketlock lock`: waits for the lock, runs the command, and releases the lock. If the lock is lost, it ends
 //! the command.
 
-use std::io::Write as _;
+use std::io::{IsTerminal as _, Write as _};
 use std::process::ExitCode;
 use std::time::Duration;
 
 use rustix::process::Signal;
 use ticketlock_client::platform::{BootClock, Clock as _};
-use ticketlock_client::{Client, Error, Guard, GuardEvent, LostReason, Outcome, ReleaseRequest, Unlocked};
+use ticketlock_client::{
+    Client, Error, Guard, GuardEvent, LostReason, Outcome, RefusedReason, ReleaseRequest, Unlocked,
+};
 use tokio::time::{sleep, timeout};
 
 use super::acquire::{KILL_MARGIN, acquire_soon, command_line, connect};
@@ -15,9 +17,10 @@ use super::args::{LockArgs, OnLost};
 use super::connections::ConnectionTracker;
 use super::ipc::Job;
 use super::output::{Format, print_json, printable, short_duration};
+use super::server_args::{DEFAULT_ENDPOINT, HOST_FILE};
 use super::signals::{self, ForwardedSignals};
 use super::supervised_command::{CommandEvent, SupervisedCommand};
-use super::waiting::describe_refusal;
+use super::waiting::{describe_refusal, outer_keys};
 use super::{exit, print_message};
 
 /// Interval at which the supervisor receives the new end of the lease. It is shorter if the TTL is short.
@@ -26,10 +29,19 @@ const LEASE_UPDATE_EVERY: Duration = Duration::from_secs(1);
 /// that, the supervisor tries again.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
-pub async fn run(args: Box<LockArgs>) -> anyhow::Result<ExitCode> {
+pub async fn run(args: Box<LockArgs>, has_default_endpoint: bool) -> anyhow::Result<ExitCode> {
     let started = BootClock.now();
     let connections = ConnectionTracker::default();
     let client = connect(&args, &connections, started).await?;
+    // `--min-hold` is made for several hosts. Other scripts get no new output, because the server of their own host can be the right one.
+    if has_default_endpoint
+        && (args.min_hold.is_some() || args.verbose || (std::io::stderr().is_terminal() && !args.quiet))
+    {
+        print_message(&format!(
+            "no endpoint is set, so this lock comes from {DEFAULT_ENDPOINT}, and does not exclude hosts that use their own server. \
+             Name the server with --endpoint, or for the whole host in {HOST_FILE}"
+        ));
+    }
     let mut signals = ForwardedSignals::listen()?;
     let mut command = (!args.detach).then(SupervisedCommand::prepare).transpose()?;
     let acquired = tokio::select! {
@@ -38,7 +50,9 @@ pub async fn run(args: Box<LockArgs>) -> anyhow::Result<ExitCode> {
         signal = signals.next_termination() => Err(signal),
     };
     let code = match (acquired, &mut command) {
-        (Ok(Ok(guard)), Some(command)) => Ok(run_command(guard, command, &args, &mut signals, &connections).await?),
+        (Ok(Ok(guard)), Some(command)) => {
+            Ok(run_command(&client, guard, command, &args, &mut signals, &connections).await?)
+        }
         (Ok(Ok(guard)), None) => return detach(&client, guard, args.output).await,
         (Ok(Err(error)), _) => report_refusal(&client, &args, error).await,
         (Err(signal), _) => Ok(signals::exit_code(signal)),
@@ -60,15 +74,24 @@ async fn report_refusal(client: &Client, args: &LockArgs, error: Error) -> Resul
     if exit::code_of_client_error(&error) != exit::NOT_ACQUIRED {
         return Err(error);
     }
-    let text = describe_refusal(client, &args.key, &error).await;
-    print_message(&format!("{}: {text}", printable(&args.key)));
+    let is_ordinary = matches!(
+        error,
+        Error::NotAcquired {
+            reason: RefusedReason::WouldWait | RefusedReason::WaitTimeout | RefusedReason::Replaced,
+            ..
+        }
+    );
+    if !(args.quiet && is_ordinary) {
+        let text = describe_refusal(client, &args.key, &error).await;
+        print_message(&format!("{}: {text}", printable(&args.key)));
+    }
     Ok(args.not_acquired_code)
 }
 
 async fn detach(client: &Client, guard: Guard, format: Format) -> anyhow::Result<ExitCode> {
     let (key, owner, ttl) = (guard.key().to_owned(), guard.owner().to_owned(), guard.ttl());
     let token = guard.detach().await?;
-    if let Err(error) = print_token(&key, &owner, token, ttl, format) {
+    if let Err(error) = print_token(client, &key, &owner, token, ttl, format) {
         // Nobody has received the token, so nobody could release the lock.
         client.unlock_token(&key, token, Outcome::default()).await?;
         // Not the cause itself: a closed pipe counts as success elsewhere.
@@ -77,14 +100,21 @@ async fn detach(client: &Client, guard: Guard, format: Format) -> anyhow::Result
     Ok(ExitCode::SUCCESS)
 }
 
-fn print_token(key: &str, owner: &str, token: u64, ttl: Duration, format: Format) -> anyhow::Result<()> {
+fn print_token(
+    client: &Client,
+    key: &str,
+    owner: &str,
+    token: u64,
+    ttl: Duration,
+    format: Format,
+) -> anyhow::Result<()> {
     let mut stdout = std::io::stdout().lock();
     match format {
         Format::Table => writeln!(stdout, "{token}")?,
         Format::Json => {
             let ttl_ms = u64::try_from(ttl.as_millis())?;
             let line = serde_json::json!({
-                "key": key, "owner": owner, "fencing_token": token, "ttl_ms": ttl_ms,
+                "key": key, "owner": owner, "fencing_token": token, "ttl_ms": ttl_ms, "server": client.server_url(),
             });
             print_json(&line)?;
         }
@@ -92,10 +122,10 @@ fn print_token(key: &str, owner: &str, token: u64, ttl: Duration, format: Format
     Ok(())
 }
 
-fn job(guard: &Guard, args: &LockArgs) -> Job {
+fn job(client: &Client, guard: &Guard, args: &LockArgs) -> Job {
     Job {
         command: command_line(args),
-        variables: variables(guard),
+        variables: variables(client, guard),
         signal: Signal::from(args.signal).as_raw(),
         grace: match args.on_lost {
             OnLost::Term => args.grace.min(guard.ttl() / 3),
@@ -107,9 +137,14 @@ fn job(guard: &Guard, args: &LockArgs) -> Job {
 }
 
 /// Returns the environment variables of the command.
-fn variables(guard: &Guard) -> Vec<(String, String)> {
+fn variables(client: &Client, guard: &Guard) -> Vec<(String, String)> {
     let mut variables = vec![
         ("TICKETLOCK_KEY", guard.key().to_owned()),
+        (
+            "TICKETLOCK_KEYS",
+            [outer_keys(), vec![guard.key().to_owned()]].concat().join("\t"),
+        ),
+        ("TICKETLOCK_GRANTED_BY", client.server_url()),
         ("TICKETLOCK_FENCING_TOKEN", guard.fencing_token().to_string()),
         ("TICKETLOCK_OWNER", guard.owner().to_owned()),
         (
@@ -127,6 +162,7 @@ fn variables(guard: &Guard) -> Vec<(String, String)> {
 
 /// Runs the command, releases the lock, and returns the exit code of this program.
 async fn run_command(
+    client: &Client,
     guard: Guard,
     command: &mut SupervisedCommand,
     args: &LockArgs,
@@ -141,7 +177,7 @@ async fn run_command(
         ));
         return Ok(exit::LOST);
     }
-    command.start(job(&guard, args), connections.latest().as_deref())?;
+    command.start(job(client, &guard, args), connections.latest().as_deref())?;
     let (code, mut lost_reason) = wait_for_command(command, &guard, args, signals, connections).await;
     let was_killed = code.is_none();
     if was_killed {

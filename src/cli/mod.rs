@@ -75,7 +75,7 @@ pub fn main() -> ExitCode {
     }
     let result = match args.command {
         Command::Serve(serve) => block_on(serve::run(*serve, settings)),
-        Command::Lock(lock) => block_on(lock::run(lock)),
+        Command::Lock(lock) => block_on(lock::run(lock, settings.is_default("endpoint"))),
         Command::Renew(renew) => block_on(token::renew(renew)),
         Command::Unlock(unlock) => block_on(token::unlock(unlock)),
         Command::ForceUnlock(force) => block_on(token::force_unlock(force)),
@@ -118,7 +118,7 @@ fn hint_for(error: &anyhow::Error) -> &'static str {
     };
     let is_missing = |it: &ConnectFailure| it.is_retryable && it.endpoint == DEFAULT_ENDPOINT;
     if failures.iter().all(is_missing) {
-        ". Start one with `ticketlock serve`, or name another with --endpoint"
+        ". Start one with `ticketlock serve`, or name another with --endpoint or in /etc/ticketlock/client.toml"
     } else {
         ""
     }

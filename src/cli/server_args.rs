@@ -7,10 +7,13 @@ use ticketlock_client::{ClientBuilder, ClientTls, Error};
 
 /// The default address of `ticketlock serve`.
 pub const DEFAULT_ENDPOINT: &str = "http://127.0.0.1:8476";
+/// The settings of all commands on this host that use a server. Jobs of cron have no environment variables.
+pub const HOST_FILE: &str = "/etc/ticketlock/client.toml";
 
 #[derive(Debug, clap::Args)]
 pub struct ServerArgs {
-    /// URL of the server, http://HOST:PORT or https://HOST:PORT. Several URLs, separated by commas, are tried in order.
+    /// URL of the server, http://HOST:PORT or https://HOST:PORT. Several URLs, separated by commas, are tried in order. To set it for the
+    /// whole host, write endpoint = "URL" into /etc/ticketlock/client.toml.
     #[arg(
         long,
         env = "TICKETLOCK_ENDPOINT",

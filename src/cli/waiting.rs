@@ -44,6 +44,7 @@ pub struct WaitReporter<'a> {
     /// True if a single line is updated.
     updates_line: bool,
     verbose: bool,
+    quiet: bool,
     /// Time at which the first message was printed.
     first_shown: Option<Duration>,
 }
@@ -66,6 +67,7 @@ impl<'a> WaitReporter<'a> {
             progress,
             updates_line: std::io::stderr().is_terminal() && !args.verbose,
             verbose: args.verbose,
+            quiet: args.quiet,
             first_shown: None,
         };
         (reporter, lock)
@@ -75,7 +77,7 @@ impl<'a> WaitReporter<'a> {
     pub async fn run(&mut self) {
         loop {
             let now = *self.progress.borrow_and_update();
-            if now != Progress::Requested {
+            if now != Progress::Requested && !self.quiet {
                 self.first_shown.get_or_insert_with(|| BootClock.now());
                 let text = format!("waiting for {}: {}", printable(self.key), self.describe(now).await);
                 if self.updates_line {
@@ -103,8 +105,7 @@ impl<'a> WaitReporter<'a> {
             }
             None => "free in a moment".to_owned(),
         };
-        // `ticketlock lock` sets this variable for its command.
-        let waits_for_itself = std::env::var("TICKETLOCK_KEY").is_ok_and(|held| held == self.key);
+        let waits_for_itself = outer_keys().iter().any(|held| held == self.key);
         let warning = if waits_for_itself {
             ". This command already runs under the same lock, so it may wait for itself"
         } else {
@@ -124,19 +125,31 @@ impl<'a> WaitReporter<'a> {
 
     /// Prints the end of the wait. `guard` is the lock if it was acquired.
     pub fn finish(self, guard: Option<&Guard>) {
+        let server = self.client.server_url();
         match self.first_shown {
             Some(_) if self.updates_line => replace_line(""),
             Some(first_shown) if guard.is_some() => {
                 print_message(&format!(
-                    "{}: acquired after {}",
+                    "{}: acquired after {} from {server}",
                     printable(self.key),
                     short_duration(BootClock.now() - first_shown)
                 ));
             }
-            None if self.verbose && guard.is_some() => print_message(&format!("{}: acquired", printable(self.key))),
+            None if self.verbose && guard.is_some() => {
+                print_message(&format!("{}: acquired from {server}", printable(self.key)))
+            }
             _ => {}
         }
     }
+}
+
+/// Returns the keys of all `ticketlock lock` that this process runs under.
+pub fn outer_keys() -> Vec<String> {
+    let keys = std::env::var("TICKETLOCK_KEYS").or_else(|_| std::env::var("TICKETLOCK_KEY"));
+    keys.unwrap_or_default()
+        .split_terminator('\t')
+        .map(str::to_owned)
+        .collect()
 }
 
 /// Replaces the current line of the terminal.

@@ -22,8 +22,8 @@ Examples:
   # At most four builds run at the same time:
   ticketlock lock builds --permits 1 --capacity 4 -- cargo build
 
-  # Cron starts this job on several hosts, and it runs once:
-  ticketlock lock jobs/report --no-wait --min-hold 1m -- ./report.sh
+  # Cron starts this job on several hosts that use one server, and it runs once:
+  ticketlock lock jobs/report --quiet --no-wait --min-hold 1m -- ./report.sh
 
   # If several deployments wait, only the latest one runs:
   ticketlock lock deploy/web --newest -- ./deploy.sh
@@ -34,6 +34,8 @@ Examples:
 
 Environment variables of the command:
   TICKETLOCK_KEY              key of the lock
+  TICKETLOCK_KEYS             keys of all nested locks, separated by tabs
+  TICKETLOCK_GRANTED_BY       URL of the server that granted the lock
   TICKETLOCK_OWNER            owner of the lock
   TICKETLOCK_FENCING_TOKEN    number that increases with each grant of the key
   TICKETLOCK_SLOT             number from 0 to CAPACITY - 1 that no other
@@ -87,7 +89,7 @@ pub struct LockArgs {
     #[arg(conflicts_with = "no_wait", allow_negative_numbers = true)]
     pub wait: Option<Duration>,
     /// Fail immediately if the lock is not free.
-    #[arg(short, long, aliases = ["nonblock", "nb"])]
+    #[arg(short, long, aliases = ["nonblocking", "nonblock", "nb"])]
     pub no_wait: bool,
     /// Block the lock for at least this time after it was acquired, even if the command ends earlier, up to 24h. Use it with
     /// `--no-wait`, so that a job that several hosts start at almost the same time runs only once.
@@ -153,6 +155,9 @@ pub struct LockArgs {
     /// that is updated.
     #[arg(short, long)]
     pub verbose: bool,
+    /// Print nothing while waiting, and if the lock is not free. Errors and the output of the command are still printed.
+    #[arg(short, long, conflicts_with = "verbose")]
+    pub quiet: bool,
     #[command(flatten)]
     pub connection: ConnectionArgs,
     /// Run this text with a shell ($SHELL, or sh), instead of CMD.

@@ -56,6 +56,13 @@ pub fn apply(command: &mut Command, given: &ArgMatches, problems: &mut Vec<Strin
     sources
 }
 
+/// Lets a token in the environment replace the token file of the host.
+pub fn prefer_token(command: &mut Command) {
+    if std::env::var_os(TOKEN_VARIABLE).is_some_and(|token| !token.is_empty()) {
+        *command = std::mem::take(command).mut_arg("token_file", |it| it.default_value(None::<&str>));
+    }
+}
+
 /// Returns a warning for each unknown variable whose name is close to that of a setting.
 pub fn find_misspelt(settings: &[Arg]) -> Vec<String> {
     let known = settings.iter().filter_map(|it| it.get_env()?.to_str());

@@ -1,5 +1,5 @@
 //! Reads the options of all commands. They override environment variables, which override the configuration file, which overrides the
-//! defaults.
+//! file of the host and the defaults.
 
 mod environment;
 mod file;
@@ -8,13 +8,14 @@ mod value;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fmt::Write as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command, CommandFactory as _, FromArgMatches as _};
 use ticketlock_input::{MONTHS, has_months, without_secrets};
 
 use super::args::Args;
+use super::server_args::HOST_FILE;
 use value::{FILE_VARIABLE, change_all, has_type, hide_secrets, is_setting, remove_invalid};
 
 /// The settings of a subcommand, and where they come from.
@@ -47,11 +48,18 @@ impl Settings {
                 .mut_arg("config", |it| it.env(None::<&str>))
                 .mut_subcommand(name, |mut command| {
                     let Self { problems, sources, .. } = &mut settings;
+                    // A file that cannot be read is an error, because the default server would grant other locks.
+                    if command.get_arguments().any(|it| it.get_id() == "token_file")
+                        && !matches!(Path::new(HOST_FILE).try_exists(), Ok(false))
+                    {
+                        *sources = file::apply(&mut command, &known, HOST_FILE.as_ref(), problems);
+                        environment::prefer_token(&mut command);
+                    }
                     match file {
                         Some(path) if path.as_os_str().is_empty() => {
                             problems.push(format!("{FILE_VARIABLE}: {}", environment::EMPTY))
                         }
-                        Some(path) => *sources = file::apply(&mut command, &known, &path, problems),
+                        Some(path) => sources.extend(file::apply(&mut command, &known, &path, problems)),
                         None => {}
                     }
                     sources.extend(environment::apply(&mut command, given, problems));
@@ -115,6 +123,11 @@ impl Settings {
             ));
         }
         self.values.push((option.clone(), Some(value)));
+    }
+
+    /// True if no option, variable or file has set this option.
+    pub fn is_default(&self, name: &str) -> bool {
+        !self.sources.contains_key(name)
     }
 
     /// Returns the settings in the format of the configuration file, with their sources.
