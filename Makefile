@@ -7,7 +7,7 @@
 # verify:   as lint, and checks documentation, API style and dependencies.
 # fix:      formats the code, and applies automatic fixes.
 # generate: generates the Rust code of the .proto files.
-# package:  builds and tests a Debian package, and an archive with the program.
+# package:  builds and tests two Debian packages, a wheel and an archive with the program.
 # bench:    runs the benchmarks of the locking rules, and compares the server with Redis, MariaDB, PostgreSQL, etcd and a plain gRPC service.
 # sim:      runs the simulation with SEEDS=A..B, or with a single seed.
 # soak:     runs a server under mixed load for an hour, and then 10,000 locks of one client for ten minutes.
@@ -20,7 +20,7 @@ SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 TARGET := $(abspath $(or $(CARGO_TARGET_DIR),target))
 .DEFAULT_GOAL := help
-.PHONY: help run test test-long test-databases test-programs lint verify generate fix image package bench sim soak torture abuse defects
+.PHONY: help run test test-long test-databases test-programs compatibility samples lint verify generate fix image package bench sim soak torture abuse defects
 
 help:
 	@sed -n '/^#/!q; s/^# //p' Makefile
@@ -45,7 +45,6 @@ test-programs:
 	scripts/prepare.sh test & scripts/run_tests.py --build; wait $$!
 
 RELEASED = cd tests/released && TICKETLOCK_BIN=$(TARGET)/debug/ticketlock PYTHONPATH=../python $(TARGET)/venv/bin/python -B
-.PHONY: compatibility samples
 compatibility: test-programs
 	scripts/prepare.sh compatibility
 	$(RELEASED) -m unittest --verbose mixed_versions
@@ -91,6 +90,7 @@ defects:
 
 generate:
 	UPDATE_GENERATED=1 cargo check --locked -p ticketlock-proto --features generate
+	UPDATE_GENERATED=1 clients/go/build.sh $(TARGET)/clients/go
 
 fix:
 	cargo fmt --all
@@ -102,8 +102,9 @@ image:
 	@echo "make image: passed"
 
 package:
-	scripts/prepare.sh image
+	scripts/prepare.sh package
 	scripts/package.sh
+	cd tests/python && $(TARGET)/venv/bin/python -B -m unittest --verbose packages
 	@echo "make package: passed"
 
 bench:

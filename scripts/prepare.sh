@@ -7,7 +7,7 @@
 # virtual environment in the same folder.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-goal=${1:?"usage: prepare.sh test|servers|lint|verify|compatibility|image|bench"}
+goal=${1:?"usage: prepare.sh test|servers|lint|verify|compatibility|image|package|bench"}
 target=${CARGO_TARGET_DIR:-target}
 tools=$target/tools
 venv=$target/venv
@@ -176,12 +176,23 @@ case $goal in
     prometheus
     python scripts/requirements.txt
     ;;
+  package)
+    need debootstrap debootstrap
+    need ip iproute2
+    need systemd-nspawn systemd-container
+    python scripts/requirements.txt
+    if [ ! -d "$tools/debian" ]; then
+      rm -rf --one-file-system "$tools/debian.new"
+      debootstrap --variant=minbase --include=systemd,dbus,procps,cron,sudo,openssl,faketime bookworm "$tools/debian.new"
+      mv "$tools/debian.new" "$tools/debian"
+    fi
+    ;;
   bench)
     need valgrind valgrind
     servers
     ;;
   *)
-    echo "prepare: unknown goal '$goal': expected test, servers, lint, verify, compatibility, image or bench" >&2
+    echo "prepare: unknown goal '$goal': expected test, servers, lint, verify, compatibility, image, package or bench" >&2
     exit 2
     ;;
 esac

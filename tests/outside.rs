@@ -54,7 +54,7 @@ fn an_application_outside_the_workspace_works() {
     std::fs::copy(root().join("Cargo.lock"), folder.join("Cargo.lock")).expect("a lock file");
     cargo(&folder, &["build", "--quiet"]);
     let server = ServerProcess::start();
-    let program = target().join("debug/outside");
+    let program = target().join("debug/ticketlock-outside");
     let output = Command::new(program).arg(&server.endpoint).output().expect("it runs");
     let printed = String::from_utf8_lossy(&output.stdout);
     assert!(
