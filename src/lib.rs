@@ -28,3 +28,9 @@ pub use embedded::Embedded;
 pub use process::pid_space;
 pub use service::Service;
 pub use store::Store;
+
+/// Compiles the Rust programs of these pages.
+#[cfg(doctest)]
+#[doc = include_str!("../README.md")]
+#[doc = include_str!("../client-rs/README.md")]
+struct ManualExamples;

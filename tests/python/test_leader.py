@@ -1,0 +1,58 @@
+"""The three programs of docs/leader-election.md behave as its table says."""
+
+import contextlib
+import os
+import re
+import signal
+import subprocess
+import sys
+import unittest
+from concurrent.futures import ThreadPoolExecutor
+
+from agents import ROOT, TARGET, wait_for
+from processes import BOUND_SECONDS, Child, Server
+
+PROGRAMS = dict(re.findall(r"```(\w+)\n(.*?)```", (ROOT / "docs/leader-election.md").read_text(), re.DOTALL))
+
+
+def check(command: list) -> None:
+    with contextlib.ExitStack() as stack:
+        server = stack.enter_context(Server())
+        stack.callback(server.process.kill)
+        variables = {"TICKETLOCK_ENDPOINT": f"http://{server.grpc}", "PYTHONPATH": ROOT / "clients/python/src"}
+        variables["PATH"] = f"{TARGET}/debug:{os.environ['PATH']}"
+
+        def start() -> Child:
+            return stack.enter_context(Child(*command, env=os.environ | variables))
+
+        def token(worker: Child) -> int:
+            return int(worker.expect(r"working with token (\d+)")[1])
+
+        def ask(subcommand: str) -> str:
+            return subprocess.check_output(["ticketlock", subcommand, "leader/mailer"], env=variables, text=True)
+
+        first = start()
+        tokens = [token(first)]
+        second = start()
+        wait_for("a candidate", lambda: "waits 0" in ask("show"))
+        first.stop()
+        assert "released" in ask("history"), command
+        tokens.append(token(second))
+
+        third = start()
+        second.process.send_signal(signal.SIGSTOP)
+        tokens.append(token(third))
+        second.process.send_signal(signal.SIGCONT)
+        server.process.send_signal(signal.SIGSTOP)
+        for worker in (second, third):
+            assert worker.process.wait(2 * BOUND_SECONDS) != 0, command
+            worker.expect("the lock was lost")
+        assert tokens == sorted(set(tokens))
+
+
+class LeaderTest(unittest.TestCase):
+    def test_sigterm_a_pause_and_a_silent_server(self) -> None:
+        self.assertEqual(PROGRAMS["rust"], (ROOT / "client-rs/examples/leader.rs").read_text())
+        commands = [["sh", "-c", "exec " + PROGRAMS["sh"]], [sys.executable, "-c", PROGRAMS["python"]], [TARGET / "debug/examples/leader"]]
+        with ThreadPoolExecutor() as threads:
+            list(threads.map(check, commands))
