@@ -126,7 +126,7 @@ pub fn java(program: &Path) -> Command {
 
 /// A running agent, which is killed when this is dropped.
 pub struct Agent {
-    language: Language,
+    pub language: Language,
     child: Child,
     commands: ChildStdin,
     events: Receiver<String>,

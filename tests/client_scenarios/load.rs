@@ -76,7 +76,7 @@ fn use_lock(agent: &mut Agent, number: u32, random: &Random, recorder: &Arc<Reco
     // An error means that the test has ended.
     let _ = granted.send(());
     let valid_until = recorder.now();
-    assert!(agent.is_held("it"));
+    assert!(agent.is_held("it"), "{:?}", agent.language);
     request.record(EventKind::StillHeld { valid_until });
     request.record(EventKind::Unlocking);
     agent.unlock("it");

@@ -147,6 +147,8 @@ async fn lock(request: LockBuilder, name: String, states: States, cancelled: one
     };
     match granted {
         Ok(guard) => {
+            // The other clients also wait for the first renewal. A loss is reported below.
+            let _ = guard.confirmed().await;
             let (token, mut events) = (guard.fencing_token(), guard.events());
             set(&states, &name, State::Held(guard));
             println!("{name} granted {token}");
