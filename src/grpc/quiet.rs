@@ -1,17 +1,17 @@
 //! Tells a stream when it has to send an empty message, because proxies end streams without data.
 
+use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use crate::service::Clock;
-use crate::store::BoxFuture;
 
 /// Measures for how long a stream has had nothing to send. The default timer never expires.
 #[derive(Default)]
 pub(super) struct QuietTimer {
     limit: Option<(Clock, Duration)>,
     /// Started when the stream has to wait.
-    sleep: Option<BoxFuture<'static, ()>>,
+    sleep: Option<Pin<Box<dyn Future<Output = ()> + Send + Sync>>>,
 }
 
 impl QuietTimer {
