@@ -16,7 +16,7 @@ use super::forwarded;
 use super::quiet::QuietTimer;
 use super::requests::{self, ValidatedRenewal};
 use super::responses;
-use super::server_info::server_info;
+use super::server_info::{is_own_address, server_info};
 use super::session::SessionResponses;
 use super::streams::{CountedStream, LockResponses, WatchResponses};
 use crate::access::{Caller, Permission};
@@ -448,7 +448,10 @@ impl LockService for LockApi {
         request: Request<v1::GetServerInfoRequest>,
     ) -> Result<Response<v1::GetServerInfoResponse>, Status> {
         let info = connection_of(&request).map(|connection| {
-            let admin_socket = self.admin_socket.as_deref().filter(|_| connection.is_local());
+            let admin_socket = self
+                .admin_socket
+                .as_deref()
+                .filter(|_| connection.is_local() || is_own_address(connection.address()));
             server_info(&self.service, admin_socket)
         });
         self.respond(info)

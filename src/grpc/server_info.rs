@@ -1,6 +1,7 @@
 //! The response to `GetServerInfo`.
 
 use std::collections::HashMap;
+use std::net::{SocketAddr, UdpSocket};
 use std::path::Path;
 
 use ticketlock_proto::v1;
@@ -32,6 +33,17 @@ pub fn server_info(service: &Service, admin_socket: Option<&Path>) -> v1::GetSer
         limits: limits(&service.limits()),
         admin_socket: admin_socket.map(|path| path.display().to_string()).unwrap_or_default(),
     }
+}
+
+/// True if a client has an address of this machine, as an operator does who uses the name in the certificate of the server.
+pub(super) fn is_own_address(client: &str) -> bool {
+    client.parse().is_ok_and(|client: SocketAddr| {
+        let ip = client.ip().to_canonical();
+        // Nothing is sent. The system only chooses the source address, which for one of its own is the same.
+        let socket = UdpSocket::bind(if ip.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" });
+        let source = socket.and_then(|socket| socket.connect((ip, client.port())).and_then(|()| socket.local_addr()));
+        source.is_ok_and(|source| source.ip() == ip)
+    })
 }
 
 /// Returns all limits by name. Durations are in milliseconds, sizes in bytes.
