@@ -1,12 +1,12 @@
 //! Parses the access file, and warns about entries that probably do not mean what their author wants.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use serde::Deserialize;
 use ticketlock_input::{line_at, without_values};
 use toml::{Spanned, Value};
 
-use super::{ANONYMOUS, AccessRules, Rule, Token};
+use super::{ANONYMOUS, AccessRules, EVERYBODY, Rule, Token};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -66,12 +66,23 @@ pub(super) fn parse(text: &str, warn: impl Fn(String)) -> Result<AccessRules, St
             ));
         }
     }
+    let identities: HashSet<&str> = tokens
+        .values()
+        .map(|it| &*it.identity)
+        .chain([ANONYMOUS, EVERYBODY])
+        .collect();
     for rule in &file.rule {
         let Rule { identity, prefix, .. } = rule.get_ref();
         if prefix.contains('*') {
             warn(at(
                 rule.span(),
                 "the * in the prefix of this rule only matches a *. For all keys below deploy/, write \"deploy/\"",
+            ));
+        }
+        if !identities.contains(identity.as_str()) {
+            warn(at(
+                rule.span(),
+                "no token has exactly the identity of this rule, so it allows nothing",
             ));
         }
         if [identity, prefix].iter().any(|it| it.trim() != *it) {

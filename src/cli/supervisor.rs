@@ -146,11 +146,14 @@ fn start_command(job: &Job, input: Option<OwnedFd>) -> Result<Pid, u8> {
     started.map(|child| Pid::from_child(&child)).map_err(|error| {
         let program = program.to_string_lossy();
         let is_missing = error.kind() == io::ErrorKind::NotFound;
-        let hint = if is_missing && program.contains(' ') {
+        let hint = if is_missing && program.contains(['=', ' ']) {
             "; to run a text with a shell, use -c"
         } else {
             ""
         };
+        // A variable or an argument in the place of the program can be a secret.
+        let name = program.split_once(['=', ' ']).filter(|_| is_missing);
+        let program = name.map_or(program.to_string(), |(name, _)| format!("{name}…"));
         print_message(&format!("cannot run {program}: {error}{hint}"));
         if is_missing {
             exit::NOT_FOUND

@@ -57,7 +57,7 @@ pub(super) fn find_invalid(message: &MessageDescriptor, fields: &Map<String, Val
         };
         Some(match inner {
             Some((inner, problem)) => (format!("{name}.{inner}"), problem),
-            None => (name.clone(), error.to_string()),
+            None => (name.clone(), ticketlock_input::without_values(&error.to_string())),
         })
     })
 }

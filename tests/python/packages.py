@@ -33,14 +33,20 @@ class Host:
         shell(f"""cp -a '{TARGET}/tools/debian' {self.root}; cp '{PACKAGES}'/*.deb {self.root}/root
             ip -n {test.switch} link add port{number} type veth peer eth0 netns {network}
             ip -n {test.switch} link set port{number} master switch up
-            ip -n {network} address add 192.0.2.{number}/24 dev eth0; ip -n {network} link set eth0 up""")
+            ip -n {network} address add 192.0.2.{number}/24 dev eth0; ip -n {network} link set eth0 up; ip -n {network} link set lo up""")
         (self.root / "etc/hostname").write_text(f"host{number}\n")
         (self.root / "etc/hosts").write_text(f"127.0.0.1 localhost host{number}\n192.0.2.1 locks.example.com\n")
         for program, script in [("usr/sbin/sendmail", "cat >>/root/mail"), ("usr/local/bin/nightly", "echo >>/root/runs")]:
             (self.root / program).write_text(f"#!/bin/sh\n{script}\n")
             (self.root / program).chmod(0o755)
         options = ["--boot", "--register=no", "--keep-unit", "--resolv-conf=off", f"--network-namespace-path=/run/netns/{network}"]
-        machine = test.enterContext(Child("systemd-nspawn", *options, "-D", self.root, stdin=subprocess.DEVNULL))
+        # Each systemd needs its own control group. Depending on the machine, it uses one hierarchy or two.
+        mounts = re.findall(r" (\S+) (?:cgroup2 |cgroup \S*name=systemd)", Path("/proc/mounts").read_text())
+        groups = " ".join(f"{mount}/{network}" for mount in mounts)
+        shell(f"mkdir {groups}")
+        test.addCleanup(shell, f"find {groups} -type d -delete")
+        script = f'for group in {groups}; do echo $$ >$group/cgroup.procs; done; exec systemd-nspawn "$@"'
+        machine = test.enterContext(Child("sh", "-ec", script, "sh", *options, "-D", self.root, stdin=subprocess.DEVNULL))
         machine.expect("Reached target.*Multi-User")
         self.init = shell(f"pgrep --parent {machine.process.pid}").strip()
         self.run("systemctl stop cron; touch mail runs")

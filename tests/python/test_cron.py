@@ -7,13 +7,15 @@ from user_files import UserFilesTest
 
 # Runs in its own network, with an empty /etc.
 HOST = """
-ip link set lo up; mount -t tmpfs etc /etc; mkdir /etc/ticketlock; mkfifo ready
-"$0" serve --listen 127.0.0.1:8476,127.0.0.2:1,127.0.0.3:1 --store memory: --access access --log error >ready & trap "kill -9 $!" EXIT
+ip link set lo up; ip address add 192.0.2.1 dev lo; mount -t tmpfs etc /etc; mkdir /etc/ticketlock; mkfifo ready
+"$0" serve --listen 127.0.0.1:8476,0.0.0.0:1 --insecure --store file:s --access access --log error >ready & trap "kill -9 $!" EXIT
 read line <ready
 job() { "$0" lock "$@" --quiet -- printenv TICKETLOCK_GRANTED_BY 2>&1 || echo "exit $?"; }
 job a; job b --min-hold 1m
 printf 'endpoint = "http://127.0.0.2:1"\\ntoken-file = "missing"' >/etc/ticketlock/client.toml
 job c --min-hold 1m; job a --config /dev/null; job a --endpoint http://127.0.0.3:1
+(unset TICKETLOCK_TOKEN; job a --endpoint http://127.0.0.3:1; job a --endpoint http://127.0.0.2:1)
+"$0" force-unlock a --token 1 --reason test --endpoint http://192.0.2.1:1 -o json || true
 echo 'endpont = "http://127.0.0.2:1"' >/etc/ticketlock/client.toml
 job a
 """
@@ -25,7 +27,8 @@ class CronTest(UserFilesTest):
         command = ["unshare", "--map-root-user", "--net", "--mount", "sh", "-ec", HOST, binary("TICKETLOCK_BIN")]
         variables = {"PATH": "/usr/bin:/bin:/usr/sbin", "TICKETLOCK_TOKEN": self.token}
         lines = subprocess.check_output(command, cwd=self.folder, env=variables, text=True, timeout=BOUND_SECONDS).splitlines()
-        expected = [".1:8476", "no endpoint is set", ".1:8476", ".2:1", ".2:1", ".3:1", "client.toml, line 1: endpont", "exit 64"]
+        expected = [".1:8476", "no endpoint is set", ".1:8476", ".2:1", ".2:1", ".3:1"]
+        expected += ["anonymous", "exit 77", "token file missing", "exit 64", "NOT_FOUND", "client.toml, line 1: endpont", "exit 64"]
         for part, line in zip(expected, lines, strict=True):
             self.assertIn(part, line)
 

@@ -36,8 +36,8 @@ class InputFormsTest(UserFilesTest):
             self.check(0, "", *CHECK, TLS_CERT=files["CERT"], TLS_KEY=files["CERT_KEY"])
             for both in (save(other) + save(self.certificate), save(self.certificate) + save(other)):
                 self.check(0, "SERVING", "health", CA=self.file(both), **files)
-        commented = "".join(f"# {line}\n" for line in self.certificate.splitlines())
-        self.check(69, "UnknownIssuer", "health", CA=self.file(commented + other))
+        for disabled in (f"old {self.certificate}", f"# {json.dumps(other + self.certificate)}\n", "From -----BEGIN CERTIFICATE----- on\n"):
+            self.check(69, "UnknownIssuer", "health", CA=self.file(disabled + other))
 
     def test_unusable_certificates_and_keys_are_explained(self) -> None:
         other, other_key = self.new_certificate("other")
@@ -74,7 +74,7 @@ class InputFormsTest(UserFilesTest):
         self.assertIn(f'new store path="{self.folder}/data"', log_of("file:data", 0))
         for store in ("file:data ", "file: data\r\n", " file:data", f"file://{self.folder}/data"):
             self.assertIn(f'existing store path="{self.folder}/data" locks=1', log_of(store, 75))
-        for store, cause in [("~/x", "the ~"), ("$HOME/x", "the $"), ("a/${B}", "the $"), ("//x", "file:data"), ('"x"', "quotes")]:
+        for store, cause in [("~/x", "the ~"), ("$HOME/x", "the $"), ("a # b", "comment"), ("//x", "file:data"), ('"x"', "quotes")]:
             self.assertIn(cause, self.check(78, "TICKETLOCK_STORE: ", *CHECK, STORE=f"file:{store}"))
         for old, new in [("data", "data "), ("data ", "~")]:
             (self.folder / old).rename(self.folder / new)
@@ -121,6 +121,7 @@ class InputFormsTest(UserFilesTest):
             self.check(69, cause, "ls", TOKEN_FILE=self.file(token))
         for text, warning in [(access + 'prefix = "deploy/*"', "line 6: the *"), (access * 2, "same hash"), ("", "no [[rule]]")]:
             self.check(0, warning, *CHECK, ACCESS=self.file(text))
+        self.check(0, "no token has exactly", *CHECK, ACCESS=self.file(access.replace("ann", "Ann", 1)))
         self.check(78, "line 5: expires", *CHECK, ACCESS=self.file(access.replace("01-01", "01-01T10:00:00+02:00")))
         self.serve("--access", self.file(access.replace("2999-", "2001-")))
         self.check(69, "expired", "ls", TOKEN=self.token)

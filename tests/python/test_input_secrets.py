@@ -67,7 +67,7 @@ class InputSecretsTest(UserFilesTest):
     def test_passwords_of_stores(self) -> None:
         # Something answers at this address, but it is no database.
         address = self.serve().http
-        logins = [f"a:{PASSWORD}{special}{PASSWORD}@{address}/db" for special in ("", "@", "?", "/", "%", " ")]
+        logins = [f"a:{PASSWORD}{special}{PASSWORD}@{address}/db" for special in ("", "@", "?", "/", "%", " ", "pass=")]
         others = [f"{address}/db?password={PASSWORD}&x", f"127.0.0.1:{PASSWORD}/db"]
         others += [f"a@{address}/db?password_file={self.file(PASSWORD.encode() + bytes([255]))}"]
         urls = [f"{scheme}://{rest}" for scheme in ("postgres", "etcd", "mysql") for rest in logins + others]
@@ -88,6 +88,7 @@ class InputSecretsTest(UserFilesTest):
     def test_command_lines(self) -> None:
         self.serve()
         command = ["--", "true", f"postgres://app:{PASSWORD}@host/app", f"--password={PASSWORD}"]
+        self.refused("lock", "k", "--", f"PGPASSWORD={PASSWORD}", "psql")
         self.check(0, "", "lock", "hidden", *command)
         self.search(self.check(0, "true *** --password=***", "history", "hidden", "-o", "json"))
         self.check(0, "", "lock", "shown", "--show-command", *command)

@@ -86,3 +86,5 @@ class MigrationTest(unittest.TestCase):
                 (store / "locks.redb").write_bytes(damage((store / "locks.redb").read_bytes()))
                 self.refused("damaged", MIGRATE, store)
                 self.assertFalse((store / "journal.db").exists())
+        (store / "locks.redb").write_bytes(b"")
+        self.refused("damaged", PRESENT, "serve", "--check-config", "--store", f"file:{store}")

@@ -82,17 +82,14 @@ fn sections<T: PemObject>(path: &Path, kind: &str) -> io::Result<(Vec<T>, String
     let bytes = read(path).map_err(|error| invalid(path, &error.to_string()))?;
     // Comments between the sections can have any encoding.
     let text = decode(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into_owned());
-    let text = text.replace("\\n", "\n").replace("\\r", "\n").replace('\r', "\n");
+    let lines: Vec<&str> = text.split(['\r', '\n']).filter(|line| !is_comment(line)).collect();
+    let text = lines.join("\n").replace("\\n", "\n").replace("\\r", "\n");
     let (mut found, mut repaired) = (Vec::new(), String::new());
-    let parts = text.split("-----BEGIN ");
-    for (before, section) in parts.clone().zip(parts.skip(1)) {
-        let line_start = before.rsplit('\n').next().unwrap_or_default();
-        let is_comment = line_start.contains(['#', ';']) || line_start.trim() == "//";
+    for section in text.split("-----BEGIN ").skip(1) {
         let (label, rest) = section.split_once("-----").unwrap_or((kind, ""));
-        if is_comment
-            || !["", "RSA ", "EC "]
-                .iter()
-                .any(|start| label.strip_prefix(start) == Some(kind))
+        if !["", "RSA ", "EC "]
+            .iter()
+            .any(|start| label.strip_prefix(start) == Some(kind))
         {
             continue;
         }
@@ -124,6 +121,18 @@ fn sections<T: PemObject>(path: &Path, kind: &str) -> io::Result<(Vec<T>, String
     Ok((found, repaired))
 }
 
+/// True if a line has other text before its first marker. People disable a certificate in this way, so it must not be trusted.
+fn is_comment(line: &str) -> bool {
+    let start = line
+        .split("-----")
+        .next()
+        .unwrap_or_default()
+        .replace("\\n", "")
+        .replace("\\r", "");
+    let is_wrapping = |it: char| it.is_whitespace() || "\u{feff}\"'".contains(it);
+    line.contains("-----BEGIN ") && !start.chars().all(is_wrapping)
+}
+
 fn explain(bytes: &[u8], text: &str, kind: &str) -> &'static str {
     let is_der = bytes.starts_with(b"0") && str::from_utf8(bytes).is_err();
     match kind {
@@ -137,6 +146,6 @@ fn explain(bytes: &[u8], text: &str, kind: &str) -> &'static str {
         _ if text.contains("BEGIN PUBLIC KEY") => "this is a public key",
         _ if text.trim().is_empty() => "the file is empty",
         _ if text.starts_with("LS0tLS1") => "the whole file is Base64. Decode it with `base64 -d`",
-        _ => "expected the PEM format, with its BEGIN and END lines",
+        _ => "expected the PEM format, with nothing before -----BEGIN in its line",
     }
 }

@@ -15,6 +15,16 @@ pub fn without_secrets(value: &str) -> String {
             .any(|it| name.ends_with(it))
     });
     let (start, end) = value.split_at(parameter.unwrap_or(value.len()));
+    if end.contains('@') {
+        // The supposed parameter can be a part of the password before the host.
+        return format!(
+            "{}{HIDDEN}",
+            start
+                .split_inclusive(':')
+                .take(1 + usize::from(start.contains("://")))
+                .collect::<String>()
+        );
+    }
     let start = without_login(start);
     let rest = if end.is_empty() { "" } else { "=***" };
     if is_key_or_token(&start) {
@@ -27,6 +37,13 @@ pub fn without_secrets(value: &str) -> String {
 fn without_login(url: &str) -> String {
     let scheme = url.split_once("://").filter(|(scheme, _)| !scheme.contains(':'));
     let (scheme, rest) = url.split_at(scheme.map_or(0, |(scheme, _)| scheme.len() + 3));
+    if let Some((_, address)) = url
+        .rsplit_once('@')
+        .filter(|(start, address)| !start.contains([':', '/']) && address.contains(['/', ':']))
+    {
+        // The second half of a URL whose password has a space.
+        return format!("{HIDDEN}@{address}");
+    }
     let Some((user, after)) = rest.split_once(':').filter(|_| !url.starts_with("file:")) else {
         return url.to_owned();
     };
@@ -35,7 +52,7 @@ fn without_login(url: &str) -> String {
     }
     // If the `@` is missing, the password stands in the place of the port.
     let port = after.split(['/', ',', '?']).next().unwrap_or_default();
-    if scheme.is_empty() || user.contains('[') || port.trim().parse::<u16>().is_ok() {
+    if scheme.is_empty() || user.contains('[') || port.trim().trim_end_matches(['"', '\'']).parse::<u16>().is_ok() {
         return url.to_owned();
     }
     format!("{scheme}{user}:{HIDDEN}")
@@ -47,7 +64,12 @@ fn is_key_or_token(value: &str) -> bool {
     let path = Path::new(value);
     let is_place = || value.contains(':') || path.parent().is_some_and(|it| it.parent().is_some() && it.exists());
     let has_random_word = value.split(|it: char| !it.is_ascii_alphanumeric()).any(is_random);
-    (value.contains("-----") || value.contains("tl1_") || (has_random_word && !is_place())) && !path.exists()
+    (value.contains("-----")
+        || value
+            .split(|it: char| !it.is_alphanumeric() && it != '_')
+            .any(|word| word.starts_with("tl1_"))
+        || (has_random_word && !is_place()))
+        && !path.exists()
 }
 
 /// Returns the name of a file for a message. People often give a secret itself instead of the name of its file.
@@ -70,7 +92,7 @@ pub fn is_name(word: &str) -> bool {
 /// Removes the values that an error of serde quotes. The names of fields stay. An error about nesting gets its limit.
 #[must_use]
 pub fn without_values(message: &str) -> String {
-    if message.contains("recurs") {
+    if message.starts_with("recursion limit") || message.starts_with("cannot recurse") {
         return "nested too deeply: the limit is 128 levels for JSON, and 80 for TOML".to_owned();
     }
     let quoting = ["invalid type", "invalid value", "unknown ", "duplicate "];

@@ -46,7 +46,8 @@ fn main() -> anyhow::Result<()> {
 }
 
 fn convert_directory(dir: &Path) -> anyhow::Result<OldStore> {
-    let conversion = Conversion::begin(dir)?;
+    let conversion =
+        Conversion::begin(dir).context("name the directory of a stopped server, and run this as its user (sudo -u)")?;
     let store = OldStore::read(conversion.old_database())?;
     store.check_progress(&dir.join("progress"))?;
     conversion.finish(&store.entry)?;

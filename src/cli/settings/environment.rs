@@ -20,6 +20,12 @@ const NEVER_EMPTY: [&str; 9] = [
     "ca",
     "audit-log",
 ];
+/// Names that people guess, and the variables that they mean.
+const OTHER_NAMES: [(&str, &str); 3] = [
+    ("CLIENT_CA TLS_CA", "TICKETLOCK_TLS_CLIENT_CA"),
+    ("SERVER URL ADDR ADDRESS HOST", "TICKETLOCK_ENDPOINT"),
+    ("CA_CERT CACERT", "TICKETLOCK_CA"),
+];
 pub const EMPTY: &str = "must not be empty: set it, or remove it to use the default";
 
 /// Ignores variables that are empty, invalid or replaced by one of the `given` options. Returns the variable of each applied setting.
@@ -78,6 +84,11 @@ pub fn find_misspelt(settings: &[Arg]) -> Vec<String> {
         let stem = ["_FILE", "_PATH", "_DIR", "_URL", "_LEVEL"]
             .iter()
             .find_map(|it| upper.strip_suffix(it));
+        let stem = OTHER_NAMES
+            .iter()
+            .find(|(names, _)| names.split(' ').any(|it| upper.get(11..) == Some(it)))
+            .map(|it| it.1)
+            .or(stem);
         let distance = |it: &str| {
             if stem == Some(it) {
                 1
@@ -88,7 +99,8 @@ pub fn find_misspelt(settings: &[Arg]) -> Vec<String> {
         let (distance, closest) = known.iter().map(|it| (distance(it), it)).min()?;
         // Short names are close to each other by chance, such as CERT and the PORT that Kubernetes sets.
         let distance_max = if closest.len() > "TICKETLOCK_STORE".len() { 2 } else { 1 };
-        (distance <= distance_max).then(|| format!("the variable {name:?} is ignored. Did you mean {closest}?"))
+        (distance <= distance_max && std::env::var_os(closest).is_none())
+            .then(|| format!("the variable {name:?} is ignored. Did you mean {closest}?"))
     };
     std::env::vars_os()
         .filter_map(|(name, _)| warning(name.into_string().ok()?))

@@ -30,17 +30,20 @@ pub fn apply(
         problems.push(format!(
             "{}: {}",
             place(error.span().unwrap_or_default().start),
-            without_values(error.message())
+            without_values(error.message()) + ". Put texts in straight quotes, and use ordinary spaces"
         ));
+    }
+    if !errors.is_empty() {
+        // A file that is not TOML can be a key or a password.
+        return sources;
     }
     let mut entries: Vec<_> = table.into_inner().into_iter().collect();
     entries.sort_by_key(|(key, _)| key.span().start);
     for (key, value) in entries {
         let option = key.get_ref().replace('_', "-");
         let is_known = known.iter().any(|it| it.get_long() == Some(&option));
-        // A file that is not TOML can be a key or a password.
-        if problems.len() >= PROBLEMS_MAX || !(is_known || errors.is_empty()) {
-            continue;
+        if problems.len() >= PROBLEMS_MAX {
+            break;
         }
         let source = format!(
             "{}: {}",

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command, CommandFactory as _, FromArgMatches as _};
-use ticketlock_input::{MONTHS, has_months, without_secrets};
+use ticketlock_input::{MONTHS, has_months, read_text, without_secrets};
 
 use super::args::Args;
 use super::server_args::HOST_FILE;
@@ -34,6 +34,22 @@ pub struct Settings {
 impl Settings {
     /// Reads the file and the environment, and parses `arguments`. Returns an error for problems that other values cannot replace.
     pub fn read(arguments: Vec<OsString>) -> Result<(Args, Self), clap::Error> {
+        let (args, settings) = Self::read_with(arguments.clone(), None)?;
+        let host_file = Path::new(HOST_FILE);
+        // The token and the certificates in that file are not meant for other servers.
+        let is_host_server = |(option, urls): &(Arg, Option<String>)| {
+            let text = || read_text(host_file).unwrap_or_default();
+            let is_named = |url: &str| text().split(['"', '\'', ',', ' ']).any(|it| it == url.trim());
+            option.get_id() == "endpoint"
+                && (settings.is_default("endpoint") || urls.iter().flat_map(|it| it.split(',')).all(is_named))
+        };
+        if host_file.exists() && settings.values.iter().any(is_host_server) {
+            return Self::read_with(arguments, Some(host_file));
+        }
+        Ok((args, settings))
+    }
+
+    fn read_with(arguments: Vec<OsString>, host_file: Option<&Path>) -> Result<(Args, Self), clap::Error> {
         let (mut command, mut settings) = (change_all(Args::command(), value::prepare), Self::default());
         let known = command.get_subcommands().flat_map(Command::get_arguments);
         let known: Vec<Arg> = known.filter(|it| is_setting(it)).cloned().collect();
@@ -48,11 +64,8 @@ impl Settings {
                 .mut_arg("config", |it| it.env(None::<&str>))
                 .mut_subcommand(name, |mut command| {
                     let Self { problems, sources, .. } = &mut settings;
-                    // A file that cannot be read is an error, because the default server would grant other locks.
-                    if command.get_arguments().any(|it| it.get_id() == "token_file")
-                        && !matches!(Path::new(HOST_FILE).try_exists(), Ok(false))
-                    {
-                        *sources = file::apply(&mut command, &known, HOST_FILE.as_ref(), problems);
+                    if let Some(path) = host_file {
+                        *sources = file::apply(&mut command, &known, path, problems);
                         environment::prefer_token(&mut command);
                     }
                     match file {

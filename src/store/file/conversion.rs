@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use super::database::{DATABASE, FileDriver};
 use super::directory::{Directory, private_file};
 use super::{OpenError, io_error, open_error};
-use crate::store::journal::EntryHeader;
+use crate::store::journal::{DriverError, EntryHeader};
 
 /// The database of version 0.1. After a conversion it is empty, so that version 0.1 refuses to start instead of creating a new store.
 pub(super) const OLD_DATABASE: &str = "locks.redb";
@@ -19,6 +19,10 @@ const CONVERTED_DATABASE: &str = "locks.redb.converted";
 pub(super) fn check_version(dir: &Path) -> Result<(), OpenError> {
     let old = dir.join(OLD_DATABASE);
     if !has_content(&old) {
+        if old.exists() && !dir.join(DATABASE).exists() {
+            let problem = format!("{OLD_DATABASE} is empty, and {DATABASE} is missing");
+            return Err(open_error(dir, DriverError::Damaged(problem)));
+        }
         return Ok(());
     }
     if dir.join(DATABASE).exists() {

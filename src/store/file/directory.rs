@@ -52,7 +52,7 @@ impl Directory {
             let _ = lock.read_to_string(&mut pid);
             return Err(OpenError::InUse {
                 dir: path.display().to_string(),
-                pid: pid.trim().to_owned(),
+                pid: pid.trim().trim_start_matches("process ").to_owned(),
             });
         }
         // It always has the same length, because a full disk may have no space for a longer one.

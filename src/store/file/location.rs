@@ -35,7 +35,9 @@ pub(super) fn find_mistake(dir: &Path) -> Option<&'static str> {
         Some("no shell has replaced the ~: write the whole path")
     } else if text.split('$').skip(1).any(starts_name) {
         Some("no shell has replaced the variable after the $: write the whole path")
-    } else if text.starts_with(['"', '\'']) {
+    } else if text.contains(" # ") || text.starts_with("file:") || crate::text::printable(text) != text {
+        Some("a comment, a second file: or an invisible character is a part of the path: remove it")
+    } else if text.trim_matches(['"', '\'']) != text {
         Some("the quotes are a part of the path: remove them")
     } else if text.starts_with("//") && !text.starts_with("///") {
         Some("file://data means /data: write file:data for a relative path, or file:/data for an absolute one")
