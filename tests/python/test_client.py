@@ -8,6 +8,7 @@ import subprocess
 import sys
 import unittest
 
+import grpc
 from processes import BOUND_SECONDS, Server, binary
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2] / "clients" / "python" / "src"))
@@ -63,6 +64,19 @@ class ClientTest(unittest.TestCase):
             client.lock("k", on_queued=lambda _: client.close())
         client.close()
         self.assertRaisesRegex(RuntimeError, "the client is closed", client.lock, "k")
+
+    def test_errors_of_grpcio_are_converted(self) -> None:
+        server = self.enterContext(Server())
+
+        def check(kind: type, reason: str) -> None:
+            with grpc.insecure_channel(server.grpc, [("grpc.enable_http_proxy", 0)]) as channel, self.assertRaises(grpc.RpcError) as raised:
+                channel.unary_unary("/ticketlock.v1.LockService/GetLock")(b"", timeout=BOUND_SECONDS)
+            error = ticketlock.errors.from_grpc(raised.exception)
+            self.assertEqual((type(error), error.reason), (kind, reason))
+
+        check(ticketlock.Error, "INVALID_KEY")
+        server.stop()
+        check(ticketlock.Unavailable, "UNAVAILABLE")
 
     def test_both_clients_show_the_same_parameters(self) -> None:
         def parameters(function: object, *ignored: str) -> list[inspect.Parameter]:

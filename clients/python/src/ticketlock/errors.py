@@ -28,3 +28,11 @@ class NotAcquired(Error):
 
 class LockLost(Error):
     """The lock has ended before it was released, so somebody else may hold it now."""
+
+
+def from_grpc(error: Any) -> Error:
+    """Converts the error of a call that the application has made with grpcio, such as a `grpc.aio.AioRpcError`."""
+    code = error.code().name
+    reason = dict(error.trailing_metadata() or ()).get("ticketlock-reason", code)
+    kind = Unavailable if code in ("UNAVAILABLE", "DEADLINE_EXCEEDED", "INTERNAL") else Error
+    return kind(str(reason), error.details() or "")
