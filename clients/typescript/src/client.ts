@@ -23,7 +23,7 @@ import { toLockInfo, type LockInfo } from "./info.js";
 import { endsWithin, keepAlive, sleep } from "./liveness.js";
 import { acquire, type Lock } from "./lock.js";
 import type { LockOptions } from "./options.js";
-import { isLoopback, listEndpoints, tlsSource, tokenSource, type Credentials } from "./settings.js";
+import { isLoopback, listEndpoints, parseEndpoint, tlsSource, tokenSource, type Credentials } from "./settings.js";
 
 const CHANNEL_OPTIONS = {
   // Without pings, a server that hangs and a broken network would go unnoticed.
@@ -102,9 +102,10 @@ export class Client {
   private isClosed = false;
 
   constructor(endpoints?: string | string[], options: ClientOptions = {}) {
-    this.token = tokenSource(options);
+    const urls = listEndpoints(endpoints);
+    this.token = tokenSource(options, urls.map(parseEndpoint));
     this.tls = tlsSource(options);
-    this.endpoints = [...new Set(listEndpoints(endpoints).map((url) => this.parse(url)))];
+    this.endpoints = [...new Set(urls.map((url) => this.parse(url)))];
     this.route = { number: 0, endpoint: this.endpoints[0]!, created: clock(), channels: [] };
     this.owner = options.owner ?? `${hostname()}/${process.pid}`;
     this.timeoutMs = options.timeoutMs ?? 30_000;
@@ -247,11 +248,7 @@ export class Client {
 
   /** Checks an address, and returns its normal form. */
   private parse(url: string): string {
-    const text = url.includes("://") ? url : `http://${url}`;
-    if (!URL.canParse(text) || !/^https?:\/\/[^/]+:\d+(\/|$)/.test(text)) {
-      throw new TypeError(`endpoint "${url}": expected http://HOST:PORT or https://HOST:PORT`);
-    }
-    const endpoint = new URL(text);
+    const endpoint = parseEndpoint(url);
     if (endpoint.protocol === "https:") {
       // Reports invalid files at once.
       this.tls();

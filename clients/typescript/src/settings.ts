@@ -36,15 +36,35 @@ export function isLoopback({ hostname }: URL): boolean {
   return /^(localhost|\[::1\]|127(\.\d+){3})$/.test(hostname);
 }
 
+function protectsToken(endpoint: URL): boolean {
+  return endpoint.protocol === "https:" || isLoopback(endpoint);
+}
+
+export function parseEndpoint(url: string): URL {
+  const text = url.includes("://") ? url : `http://${url}`;
+  if (!URL.canParse(text) || !/^https?:\/\/[^/]+:\d+(\/|$)/.test(text)) {
+    throw new TypeError(`endpoint "${url}": expected http://HOST:PORT or https://HOST:PORT`);
+  }
+  return new URL(text);
+}
+
 /** Returns a function for the current token, which is empty if there is none. Unlike a field, it shows nothing when it is logged. */
-export function tokenSource(options: Credentials): () => string {
+export function tokenSource(options: Credentials, endpoints: URL[]): () => string {
   let token = cleanToken(options.token ?? (options.tokenFile ? "" : variable("TICKETLOCK_TOKEN")), "token (TICKETLOCK_TOKEN)");
-  const file = options.tokenFile ?? variable("TICKETLOCK_TOKEN_FILE");
+  const file = options.tokenFile ?? (options.token === undefined ? variable("TICKETLOCK_TOKEN_FILE") : "");
   if (token || !file) {
     return () => token;
   }
   const path = resolve(file);
-  token = readToken(path);
+  try {
+    if (!endpoints.every(protectsToken)) {
+      throw new TypeError("tokenFile (TICKETLOCK_TOKEN_FILE): the token would be sent without encryption; use https");
+    }
+    token = readToken(path);
+  } catch (error) {
+    ignoreIfInherited(error, options.tokenFile);
+    return () => "";
+  }
   return () => {
     try {
       token = readToken(path);
@@ -64,11 +84,29 @@ export function tlsSource(options: Credentials): () => tls.SecureContext {
 function createContext(options: Credentials): tls.SecureContext {
   const caFile = (options.ca ?? variable("TICKETLOCK_CA")) || variable("GRPC_DEFAULT_SSL_ROOTS_FILE_PATH");
   const ca = caFile ? readAuthorities(caFile) : defaultAuthorities();
+  const common = { ca, ciphers: process.env.GRPC_SSL_CIPHER_SUITES };
+  try {
+    return withCertificate(common, options);
+  } catch (error) {
+    ignoreIfInherited(error, options.cert || options.certKey);
+    return tls.createSecureContext(common);
+  }
+}
+
+/** A program can inherit variables that are meant for the command. It must not fail if it cannot use them. */
+function ignoreIfInherited(error: unknown, argument: string | undefined): void {
+  if (argument) {
+    throw error;
+  }
+  process.emitWarning(`a variable is ignored: ${(error as Error).message}`);
+}
+
+function withCertificate(common: tls.SecureContextOptions, options: Credentials): tls.SecureContext {
   const setting = "cert and certKey (TICKETLOCK_CERT, TICKETLOCK_CERT_KEY)";
   const files = [options.cert ?? variable("TICKETLOCK_CERT"), options.certKey ?? variable("TICKETLOCK_CERT_KEY")];
   const [cert, key] = files.some(Boolean) ? files.map((file) => read(file, setting)) : [];
   try {
-    return tls.createSecureContext({ ca, cert, key, ciphers: process.env.GRPC_SSL_CIPHER_SUITES });
+    return tls.createSecureContext({ ...common, cert, key });
   } catch {
     throw new TypeError(`${setting}: invalid content; expected PEM files of a certificate and its unencrypted key`);
   }

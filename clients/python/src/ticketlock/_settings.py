@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import ipaddress
+import logging
 import os
 import re
 import ssl
@@ -24,12 +25,15 @@ class Settings:
 
     def __init__(self, urls: str | Sequence[str] | None, token: str | None, token_file: File, ca: File, cert: File, cert_key: File) -> None:
         if not token and not token_file:
-            token, token_file = _variable("TICKETLOCK_TOKEN"), _variable("TICKETLOCK_TOKEN_FILE")
+            token = _variable("TICKETLOCK_TOKEN")
         self._token = _clean_token(token or "", "token (TICKETLOCK_TOKEN)")
         self._token_file = Path(token_file).absolute() if token_file and not self._token else None
         self._read_token_file()
         listed = _split(urls or "") or _split(_variable("TICKETLOCK_ENDPOINT")) or ["http://127.0.0.1:8476"]
         self.endpoints = list(dict.fromkeys(map(self.parse, listed)))
+        if not self._token and (inherited := _variable("TICKETLOCK_TOKEN_FILE")):
+            self._inherit_token_file(inherited)
+        self._is_cert_inherited = not cert and not cert_key
         self._ca = ca or _variable("TICKETLOCK_CA") or _variable("GRPC_DEFAULT_SSL_ROOTS_FILE_PATH")
         self._cert, self._cert_key = cert or _variable("TICKETLOCK_CERT"), cert_key or _variable("TICKETLOCK_CERT_KEY")
         self._tls: ssl.SSLContext | None = None
@@ -46,7 +50,7 @@ class Settings:
         endpoint = urlsplit(url if "://" in url else f"http://{url}")
         if endpoint.scheme not in ("http", "https") or not endpoint.hostname or not endpoint.port:
             raise ValueError(f"endpoint {url!r}: expected http://HOST:PORT or https://HOST:PORT")
-        if self._token and endpoint.scheme == "http" and not is_loopback(endpoint.hostname):
+        if self._token and not _protects_token(endpoint):
             raise ValueError(f"endpoint {url!r}: the token would be sent without encryption; use https")
         return endpoint
 
@@ -62,20 +66,23 @@ class Settings:
             # Small container images, and Python on macOS, have no authorities of the system.
             context.load_verify_locations(self._ca or certifi.where())
         if self._cert or self._cert_key:
-            with _reading("cert and cert_key (TICKETLOCK_CERT, TICKETLOCK_CERT_KEY)", "PEM files of a certificate and its unencrypted key"):
+            with (
+                _inheriting() if self._is_cert_inherited else contextlib.nullcontext(),
+                _reading("cert and cert_key (TICKETLOCK_CERT, TICKETLOCK_CERT_KEY)", "PEM files of a certificate and its unencrypted key"),
+            ):
                 context.load_cert_chain(self._cert, self._cert_key, password="")
         self._tls = context
         return context
 
+    def _inherit_token_file(self, file: str) -> None:
+        with _inheriting():
+            if not all(map(_protects_token, self.endpoints)):
+                raise ValueError("TICKETLOCK_TOKEN_FILE: the token would be sent without encryption; use https")
+            self._token, self._token_file = _read_token(Path(file)), Path(file).absolute()
+
     def _read_token_file(self) -> None:
-        if not self._token_file:
-            return
-        setting = "token_file (TICKETLOCK_TOKEN_FILE)"
-        with _reading(setting, "the path of a file with the token"):
-            text = self._token_file.read_text("latin-1")
-        if not (token := _clean_token(text, setting)):
-            raise ValueError(f"{setting}: the file is empty; write the output of `ticketlock new-token` to it")
-        self._token = token
+        if self._token_file:
+            self._token = _read_token(self._token_file)
 
 
 def is_loopback(host: str) -> bool:
@@ -83,6 +90,10 @@ def is_loopback(host: str) -> bool:
         return ipaddress.ip_address(host).is_loopback
     except ValueError:
         return host == "localhost"
+
+
+def _protects_token(endpoint: SplitResult) -> bool:
+    return endpoint.scheme == "https" or is_loopback(str(endpoint.hostname))
 
 
 def _variable(name: str) -> str:
@@ -93,12 +104,30 @@ def _split(urls: str | Sequence[str]) -> list[str]:
     return [url.strip() for url in (urls.split(",") if isinstance(urls, str) else urls) if url.strip()]
 
 
+def _read_token(file: Path) -> str:
+    setting = "token_file (TICKETLOCK_TOKEN_FILE)"
+    with _reading(setting, "the path of a file with the token"):
+        text = file.read_text("latin-1")
+    if not (token := _clean_token(text, setting)):
+        raise ValueError(f"{setting}: the file is empty; write the output of `ticketlock new-token` to it")
+    return token
+
+
 def _clean_token(text: str, setting: str) -> str:
     """Removes what editors and shells add. Tokens are ASCII, so UTF-16 only adds a byte order mark and zeros."""
     token = re.sub(r"""(?i)^[\ufeff\xef\xbb\xbf\xfe\xff\s"']*(bearer\s[\s"']*)?|[\s"']+$""", "", text.replace("\0", ""))
     if not (token.isascii() and token.isprintable()):
         raise ValueError(f"{setting}: the token has several lines or invalid characters; use the output of `ticketlock new-token`")
     return token
+
+
+@contextlib.contextmanager
+def _inheriting() -> Iterator[None]:
+    """A program can inherit variables that are meant for the command. It must not fail if it cannot use them."""
+    try:
+        yield
+    except (OSError, ValueError) as error:
+        logging.getLogger("ticketlock").warning("a variable is ignored: %s", error)
 
 
 @contextlib.contextmanager

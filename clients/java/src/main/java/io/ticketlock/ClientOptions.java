@@ -16,6 +16,8 @@ public final class ClientOptions {
     String ca = variable("TICKETLOCK_CA");
     String cert = variable("TICKETLOCK_CERT");
     String certKey = variable("TICKETLOCK_CERT_KEY");
+    boolean isTokenFileInherited = true;
+    boolean isCertInherited = true;
     Duration timeout = Duration.ofSeconds(30);
 
     /** The name that other users see. Default: host and process id. */
@@ -27,6 +29,7 @@ public final class ClientOptions {
     /** The token of this client, if the server requires one. Default: the variable TICKETLOCK_TOKEN. */
     public ClientOptions token(String token) {
         this.token = token;
+        tokenFile = isTokenFileInherited ? "" : tokenFile;
         return this;
     }
 
@@ -34,6 +37,7 @@ public final class ClientOptions {
     public ClientOptions tokenFile(Path file) {
         token = "";
         tokenFile = file.toString();
+        isTokenFileInherited = false;
         return this;
     }
 
@@ -41,6 +45,7 @@ public final class ClientOptions {
     public ClientOptions certificate(Path cert, Path key) {
         this.cert = cert.toString();
         certKey = key.toString();
+        isCertInherited = false;
         return this;
     }
 
@@ -62,6 +67,14 @@ public final class ClientOptions {
     /** Returns the value of a variable, which is empty if it is missing. */
     static String variable(String name) {
         return System.getenv().getOrDefault(name, "").strip();
+    }
+
+    /** A program can inherit variables that are meant for the command. It must not fail if it cannot use them. */
+    static void ignoreIfInherited(IllegalArgumentException error, boolean isInherited) {
+        if (!isInherited) {
+            throw error;
+        }
+        System.getLogger("io.ticketlock").log(System.Logger.Level.WARNING, "a variable is ignored: " + error.getMessage());
     }
 
     /** The error does not contain the path, because people also put the secret itself where its path belongs. */

@@ -81,14 +81,14 @@ final class Servers {
     Servers(String endpoints, ClientOptions options, ScheduledExecutorService executor) {
         this.executor = executor;
         afterPause = task -> executor.schedule(task, RETRY_MS, TimeUnit.MILLISECONDS);
-        token = new Token(options);
-        tlsFiles = new Tls(options.ca, options.cert, options.certKey);
+        tlsFiles = new Tls(options.ca, options.cert, options.certKey, options.isCertInherited);
         this.endpoints = Stream.of(endpoints, ClientOptions.variable("TICKETLOCK_ENDPOINT"))
                 .map(urls -> Stream.of(urls.split(",")).map(String::strip).filter(url -> !url.isEmpty()))
                 .map(urls -> urls.map(this::parse).distinct().toList())
                 .filter(urls -> !urls.isEmpty())
                 .findFirst()
                 .orElse(List.of(URI.create("http://127.0.0.1:8476")));
+        token = new Token(options, this.endpoints);
         current = new Route(this.endpoints.get(0));
         // The first channel loads the library, which must not count against the timeout of a request.
         // This also throws if the library cannot use an endpoint. No connection is opened yet.
@@ -211,6 +211,7 @@ final class Servers {
                 switchTo(route);
             } else if (!info.getActiveServer().isEmpty()) {
                 URI named = parse(info.getActiveServer());
+                token.checkEncryption(named);
                 // Order: an address that the library cannot use throws here, and is not remembered.
                 probe(named);
                 advertised = named;
@@ -253,11 +254,6 @@ final class Servers {
         if (endpoint.getHost() == null || endpoint.getPort() == -1 || !isEncrypted && !"http".equals(endpoint.getScheme())) {
             throw new IllegalArgumentException(
                     "endpoint \"" + url + "\": expected http://HOST:PORT or https://HOST:PORT");
-        }
-        boolean isLocal = endpoint.getHost().matches("localhost|\\[::1]|127(\\.\\d+){3}");
-        if (!token.current().isEmpty() && !isEncrypted && !isLocal) {
-            throw new IllegalArgumentException(
-                    "endpoint \"" + url + "\": the token would be sent without encryption; use https");
         }
         return endpoint;
     }

@@ -23,14 +23,21 @@ import javax.net.ssl.TrustManagerFactory;
 import javax.net.ssl.X509TrustManager;
 
 /** The files for encrypted connections. Errors have no cause, because the text of a library could quote a key. */
-record Tls(String ca, String cert, String certKey) {
+record Tls(String ca, String cert, String certKey, boolean isCertInherited) {
     private static final Pattern CERTIFICATE = Pattern.compile("-BEGIN [A-Z0-9 ]*CERTIFICATE-+([^-]+)");
 
     ChannelCredentials load() {
         TlsChannelCredentials.Builder builder = TlsChannelCredentials.newBuilder().trustManager(trusted());
-        if (cert.isEmpty() && certKey.isEmpty()) {
-            return builder.build();
+        ChannelCredentials anonymous = builder.build();
+        try {
+            return cert.isEmpty() && certKey.isEmpty() ? anonymous : withCertificate(builder);
+        } catch (IllegalArgumentException error) {
+            ClientOptions.ignoreIfInherited(error, isCertInherited);
+            return anonymous;
         }
+    }
+
+    private ChannelCredentials withCertificate(TlsChannelCredentials.Builder builder) {
         String setting = "certificate (TICKETLOCK_CERT, TICKETLOCK_CERT_KEY)";
         InputStream chain = new ByteArrayInputStream(ClientOptions.read(cert, setting));
         InputStream key = new ByteArrayInputStream(ClientOptions.read(certKey, setting));

@@ -1,6 +1,8 @@
 package io.ticketlock;
 
+import java.net.URI;
 import java.nio.charset.StandardCharsets;
+import java.util.List;
 import java.util.regex.Pattern;
 
 /** The token of a client. Errors never quote it. */
@@ -9,13 +11,28 @@ final class Token {
     private static final Pattern WRAPPING =
             Pattern.compile("(?i)^[\\ufeff\\ufffd\\xef\\xbb\\xbf\\xfe\\xff\\s\"']*(bearer\\s[\\s\"']*)?|[\\s\"']+$");
 
-    private final String file;
+    private String file;
     private String value;
 
-    Token(ClientOptions options) {
+    Token(ClientOptions options, List<URI> endpoints) {
         value = clean(options.token, "token (TICKETLOCK_TOKEN)");
         file = value.isEmpty() ? options.tokenFile : "";
-        value = read();
+        try {
+            value = read();
+            endpoints.forEach(this::checkEncryption);
+        } catch (IllegalArgumentException error) {
+            ClientOptions.ignoreIfInherited(error, options.isTokenFileInherited && !file.isEmpty());
+            file = "";
+            value = "";
+        }
+    }
+
+    /** Throws if the token must not be sent to this address. */
+    void checkEncryption(URI endpoint) {
+        boolean isLocal = endpoint.getHost().matches("localhost|\\[::1]|127(\\.\\d+){3}");
+        if (!value.isEmpty() && !endpoint.getScheme().equals("https") && !isLocal) {
+            throw new IllegalArgumentException("endpoint \"" + endpoint + "\": the token would be sent without encryption; use https");
+        }
     }
 
     /** Returns the token, which is empty if there is none. */
