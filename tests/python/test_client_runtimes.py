@@ -3,12 +3,15 @@
 import asyncio
 import http.client
 import os
+import socket
 import subprocess
 import sys
 import unittest
 from concurrent.futures import ThreadPoolExecutor
+from unittest import mock
 
 from agents import ROOT
+from pauses import pause
 from processes import BOUND_SECONDS, Child, Server
 
 CLIENT = ROOT / "clients/python"
@@ -42,6 +45,34 @@ class RuntimeTest(unittest.TestCase):
 
     def test_a_thread_outlives_the_main_thread(self) -> None:
         self.check("after_main_thread")
+
+    def test_a_finalizer_closes_the_client_at_exit(self) -> None:
+        self.check("finalizer")
+
+    def test_other_work_slows_down_the_event_loop(self) -> None:
+        async def run() -> None:
+            async with ticketlock.aio.Client(self.server.grpc) as client:
+                request = asyncio.ensure_future(client.lock("k"))
+
+                def work() -> None:
+                    if not request.done():
+                        pause(0.4)
+                        request.get_loop().call_soon(work)
+
+                work()
+                self.assertTrue((await request).is_held)
+
+        asyncio.run(run())
+
+    def test_the_name_server_is_slower_than_a_call(self) -> None:
+        resolve = socket.getaddrinfo
+
+        def resolve_slowly(*arguments: object, **options: object) -> object:
+            pause(2.1)
+            return resolve(*arguments, **options)
+
+        with mock.patch("socket.getaddrinfo", resolve_slowly), ticketlock.Client(self.server.grpc) as client:
+            self.assertFalse(client.get("k").holders)
 
     def test_gevent(self) -> None:
         self.check("greenlets")

@@ -89,6 +89,18 @@ def after_main_thread() -> None:
     threading.Thread(target=work).start()
 
 
+def finalizer() -> None:
+    class Service:
+        def __init__(self) -> None:
+            self.clients = [client, ticketlock.Client()]
+
+        def __del__(self) -> None:
+            for it in self.clients:
+                it.close()
+
+    globals()["service"] = Service()
+
+
 def greenlets() -> None:
     import gevent
 

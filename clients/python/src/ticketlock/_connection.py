@@ -6,9 +6,10 @@ That is grpclib, which keeps all state in the event loop. grpcio has threads and
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import contextvars
 import logging
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Iterator
 from typing import Any
 from urllib.parse import SplitResult
 
@@ -25,6 +26,8 @@ from ticketlock._threads import in_thread
 from ticketlock.errors import Error, Unavailable
 
 CALL_SECONDS = 2.0
+# More than the iterations of the event loop that a new connection and its first response need.
+_CALL_STEPS = 20
 # Without pings, a server that hangs and a broken network would go unnoticed.
 _PINGS = Configuration(
     _keepalive_time=3.0, _keepalive_timeout=2.0, _http2_max_pings_without_data=0, _http2_min_sent_ping_interval_without_data=1.0
@@ -64,20 +67,18 @@ class Connection(Channel):  # type: ignore[misc, unused-ignore]
         path, response_type = _api.method(name)
         headers = self._settings.headers()
         stream = self.request(path, Cardinality.UNARY_STREAM, type(request), response_type, timeout=seconds, metadata=headers)
-
-        async def start() -> Any:
-            await stream.send_message(request)
-            return await stream.recv_message()
-
         try:
             async with stream:
                 # A server that works responds at once.
-                response = await asyncio.wait_for(start(), None if seconds else CALL_SECONDS)
+                with _time_limit(stream):
+                    await stream.send_message(request)
+                    response = await stream.recv_message()
                 while response is not None:
                     yield response
                     response = await stream.recv_message()
                 # A proxy can end a stream without trailers.
-                await asyncio.wait_for(stream.recv_trailing_metadata(), None if seconds else CALL_SECONDS)
+                with _time_limit(stream):
+                    await stream.recv_trailing_metadata()
         except GRPCError as error:
             reason = error.details or (stream.trailing_metadata and stream.trailing_metadata.get("ticketlock-reason"))
             # An error without a reason comes from a proxy or the network, whatever its code.
@@ -111,6 +112,25 @@ class Connection(Channel):  # type: ignore[misc, unused-ignore]
         # After a ping without a response, an orderly end of TLS would wait for the silent server.
         protocol.connection.close = abort  # type: ignore[method-assign, unused-ignore]
         return protocol
+
+
+@contextlib.contextmanager
+def _time_limit(stream: Any) -> Iterator[None]:
+    """Fails the call after `CALL_SECONDS`. It counts in steps, so that a slow event loop does not look like a silent server."""
+    loop = asyncio.get_running_loop()
+
+    def count(steps_left: int) -> None:
+        nonlocal timer
+        if steps_left:
+            timer = loop.call_later(CALL_SECONDS / _CALL_STEPS, count, steps_left - 1)
+        else:
+            stream._wrapper.cancel(asyncio.TimeoutError())
+
+    timer = loop.call_later(CALL_SECONDS / _CALL_STEPS, count, _CALL_STEPS - 1)
+    try:
+        yield
+    finally:
+        timer.cancel()
 
 
 class _ReasonCodec(StatusDetailsCodecBase):  # type: ignore[misc, unused-ignore]

@@ -7,18 +7,22 @@ import contextlib
 import ipaddress
 import os
 import socket
+import time
+from typing import Any
 from urllib.parse import SplitResult, unquote, urlsplit
 
 from ticketlock._settings import is_loopback
 
 # The time for all addresses of a host together, and the minimum for each. A silent one must leave time for the next.
 _CONNECT_SECONDS, _ADDRESS_SECONDS = 2.0, 0.4
+# A call can time out during a slow lookup, so the result is cached for its retries.
+_SLOW_SECONDS, _CACHE_SECONDS = 1.0, 10.0
+_slow_lookups: dict[SplitResult, tuple[float, list[Any]]] = {}
 
 
 def connect(endpoint: SplitResult) -> socket.socket:
     proxy = _proxy_for(str(endpoint.hostname))
-    peer = proxy or endpoint
-    addresses = socket.getaddrinfo(peer.hostname, peer.port or 80, type=socket.SOCK_STREAM)
+    addresses = _resolve(proxy or endpoint)
     for family, kind, protocol, _, address in addresses:
         try:
             with contextlib.ExitStack() as on_error:
@@ -32,6 +36,16 @@ def connect(endpoint: SplitResult) -> socket.socket:
         except OSError as error:
             last_error = error
     raise last_error
+
+
+def _resolve(peer: SplitResult) -> list[Any]:
+    started = time.monotonic()
+    cached_until, addresses = _slow_lookups.get(peer, (started, []))
+    if started >= cached_until:
+        addresses = socket.getaddrinfo(peer.hostname, peer.port or 80, type=socket.SOCK_STREAM)
+        if time.monotonic() > started + _SLOW_SECONDS:
+            _slow_lookups[peer] = time.monotonic() + _CACHE_SECONDS, addresses
+    return addresses
 
 
 def _proxy_for(host: str) -> SplitResult | None:

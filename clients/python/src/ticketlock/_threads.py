@@ -32,7 +32,8 @@ class LoopThread:
     def run(self, coroutine: Coroutine[Any, Any, T], cancel: threading.Event | None = None) -> T:
         """Waits for the result. Raises the `CancelledError` of `concurrent.futures` if `cancel` is set before."""
         with self._mutex:
-            if self._is_stopped:
+            # When the last finalizers run, the interpreter has already stopped the thread.
+            if self._is_stopped or sys.is_finalizing():
                 coroutine.close()
                 raise RuntimeError("the client is closed")
             self._loop = self._loop or _start_loop()
@@ -64,7 +65,7 @@ class LoopThread:
 
     def stop(self) -> None:
         with self._mutex:
-            if self._loop and not self._is_stopped:
+            if self._loop and not self._is_stopped and not sys.is_finalizing():
                 asyncio.run_coroutine_threadsafe(_stop_loop(), self._loop)
             self._is_stopped = True
 
