@@ -78,6 +78,15 @@ class ClientTest(unittest.TestCase):
         server.stop()
         check(ticketlock.Unavailable, "UNAVAILABLE")
 
+    def test_a_response_arrives_despite_goaway(self) -> None:
+        """A full server sends GOAWAY with its refusal, as a standby does. Their order varies."""
+        server = self.enterContext(Server("--connections-max", "2"))
+        self.enterContext(ticketlock.Client(server.grpc)).lock("k")
+        for _ in range(20):
+            with ticketlock.Client(server.grpc, timeout=0.2) as client, self.assertRaises(ticketlock.Unavailable) as raised:
+                client.get("k")
+            self.assertIn(raised.exception.reason, ("OVERLOADED", "DEADLINE_EXCEEDED"))
+
     def test_both_clients_show_the_same_parameters(self) -> None:
         def parameters(function: object, *ignored: str) -> list[inspect.Parameter]:
             return [it for it in inspect.signature(function).parameters.values() if it.name not in ignored]

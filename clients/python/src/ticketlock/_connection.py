@@ -19,6 +19,7 @@ from grpclib.const import Cardinality, Status
 from grpclib.encoding.base import StatusDetailsCodecBase
 from grpclib.exceptions import GRPCError
 from grpclib.protocol import H2Protocol
+from hyperframe.frame import GoAwayFrame
 
 from ticketlock import _api, _process, _sockets
 from ticketlock._settings import Settings
@@ -46,6 +47,8 @@ class Connection(Channel):  # type: ignore[misc, unused-ignore]
         tls = settings.tls() if endpoint.scheme == "https" else None
         super().__init__(endpoint.hostname, endpoint.port, ssl=tls, config=_PINGS, status_details_codec=_ReasonCodec())
         self._endpoint, self._settings, self._process = endpoint, settings, _process.current()
+        # The peer has sent GOAWAY: calls in progress continue, but new ones need another connection.
+        self.is_draining = False
 
     async def call(self, name: str, request: Any, seconds: float) -> Any:
         async def read() -> list[Any]:
@@ -88,7 +91,8 @@ class Connection(Channel):  # type: ignore[misc, unused-ignore]
             raise Unavailable("DEADLINE_EXCEEDED", f"{self._endpoint.netloc} does not respond") from None
         except Exception as error:
             # Sockets, TLS, HTTP/2 and truncated messages all have their own types. If the connection lives, only the stream was reset.
-            raise Unavailable("INTERNAL" if self._connected else "UNAVAILABLE", f"{self._endpoint.netloc}: {error}") from None
+            is_alive = self._connected and not self.is_draining
+            raise Unavailable("INTERNAL" if is_alive else "UNAVAILABLE", f"{self._endpoint.netloc}: {error}") from None
 
     def close(self) -> None:
         # A forked child shares the selector with its parent, which would stop receiving.
@@ -111,7 +115,21 @@ class Connection(Channel):  # type: ignore[misc, unused-ignore]
 
         # After a ping without a response, an orderly end of TLS would wait for the silent server.
         protocol.connection.close = abort  # type: ignore[method-assign, unused-ignore]
+        self._drain_after_goaway(protocol)
         return protocol
+
+    def _drain_after_goaway(self, protocol: Any) -> None:
+        """The library would close the connection, and drop the responses that arrive with the frame, such as NOT_ACTIVE."""
+
+        def on_goaway(frame: GoAwayFrame) -> tuple[list[Any], list[Any]]:
+            self.is_draining = True
+            for number, stream in protocol.processor.streams.items():
+                if frame.error_code or number > frame.last_stream_id:
+                    stream.__terminated__("the peer closes the connection")
+            return [], []
+
+        if not protocol.connection.is_closing():
+            protocol.connection._connection._frame_dispatch_table[GoAwayFrame] = on_goaway
 
 
 @contextlib.contextmanager

@@ -58,7 +58,7 @@ class Servers:
     @contextlib.contextmanager
     def connection(self, route: Route) -> Iterator[Connection]:
         """Provides a connection for one call. It stays open until the end of the block, even if the route is replaced."""
-        available = (it for it, calls in route.calls.items() if calls < _CALLS_MAX)
+        available = (it for it, calls in route.calls.items() if calls < _CALLS_MAX and not it.is_draining)
         connection = next(available, None) or Connection(route.endpoint, self._settings)
         route.calls[connection] = route.calls.get(connection, 0) + 1
         try:
@@ -107,8 +107,7 @@ class Servers:
         self._close_unused(old)
 
     def _close_unused(self, route: Route) -> None:
-        if route is self._route and not self.is_closed:
-            return
-        for connection in [it for it, calls in route.calls.items() if calls == 0]:
+        is_obsolete = route is not self._route or self.is_closed
+        for connection in [it for it, calls in route.calls.items() if calls == 0 and (is_obsolete or it.is_draining)]:
             del route.calls[connection]
             connection.close()
