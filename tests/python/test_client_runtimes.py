@@ -56,7 +56,7 @@ class RuntimeTest(unittest.TestCase):
 
                 def work() -> None:
                     if not request.done():
-                        pause(0.4)
+                        pause(0.5)
                         request.get_loop().call_soon(work)
 
                 work()

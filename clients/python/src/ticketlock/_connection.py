@@ -136,6 +136,7 @@ class Connection(Channel):  # type: ignore[misc, unused-ignore]
 def _time_limit(stream: Any) -> Iterator[None]:
     """Fails the call after `CALL_SECONDS`. It counts in steps, so that a slow event loop does not look like a silent server."""
     loop = asyncio.get_running_loop()
+    timer: asyncio.TimerHandle
 
     def count(steps_left: int) -> None:
         nonlocal timer
