@@ -29,14 +29,14 @@ pub(crate) struct Directory {
 
 impl Directory {
     /// Creates the subdirectories if they do not exist, and checks that content can be published.
-    pub(crate) fn open(root: &Path) -> Result<Self, Error> {
+    pub(crate) fn open(root: &Path, needs_id: bool) -> Result<Self, Error> {
         // The parent of an existing directory may not be readable, so it is only synced if necessary.
         if !root.is_dir() {
             fs::create_dir_all(root).map_err(Error::io("creating", root))?;
             sync_parent_directory(root)?;
         }
         // Order: a directory with `blobs` and without an id counts as one of version 0.1.
-        if !root.join("blobs").exists() {
+        if needs_id && !root.join("blobs").exists() {
             Kind::create_id(root);
         }
         let directory = Self {
@@ -234,7 +234,7 @@ mod tests {
     #[test]
     fn only_unused_content_is_removed() {
         let folder = tempfile::tempdir().expect("a temporary directory");
-        let directory = Directory::open(folder.path()).expect("opened");
+        let directory = Directory::open(folder.path(), false).expect("opened");
         let path = directory.content_path("r");
         fs::write(&path, "content").expect("written");
         let remove_if = |is_unused: Result<bool, Error>| {

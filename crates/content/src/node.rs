@@ -144,7 +144,7 @@ impl NodeBuilder {
         }
         let cluster = Cluster::new(self.config)?;
         let root = std::path::absolute(&self.directory).map_err(Error::io("finding", &self.directory))?;
-        let directory = Directory::open(&root)?;
+        let directory = Directory::open(&root, self.kind.is_none())?;
         let kind = match self.kind {
             Some(kind) => Kind::Fixed(kind),
             None => Kind::of_directory(&root)?,

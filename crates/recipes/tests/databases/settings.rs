@@ -179,7 +179,7 @@ pub async fn a_certificate_without_names_can_be_used(kind: DatabaseKind) {
     fs::write(certificate, other.cert.pem()).expect("written");
     check_refused(&config, "invalid peer certificate").await;
     fs::write(certificate, "-----BEGIN PRIVATE KEY----- secret").expect("written");
-    check_refused(&config, "mysql.tls.ca_file: the file is damaged").await;
+    check_refused(&config, "contains no certificate").await;
 }
 
 /// A user who only has the prefix can lock, although the first member is silent.
