@@ -17,7 +17,7 @@ Add this to the file that your shell reads at startup:
   zsh   source <(ticketlock completions zsh)
   fish  ticketlock completions fish | source
 
-The keys are those that `ticketlock ls` lists. Keys that contain spaces or other special characters of the shell are not completed.";
+The keys are those that `ticketlock ls` lists, with settings such as TICKETLOCK_ENDPOINT and TICKETLOCK_TOKEN_FILE. Keys that contain spaces or other special characters of the shell are not completed.";
 
 /// Returns the keys that start with the word before the cursor.
 pub fn complete_keys(word: &OsStr) -> Vec<CompletionCandidate> {
