@@ -290,17 +290,8 @@ const RESPONSE_TIMEOUT: std::time::Duration = std::time::Duration::from_millis(2
 #[cfg(any(feature = "redis", feature = "mysql"))]
 #[expect(deprecated, reason = "the alternative, aws-lc-rs, needs more build tools")]
 fn prepare_tls(section: &str, tls: &crate::TlsConfig) -> Result<Option<Vec<u8>>, ConfigError> {
-    use rustls::pki_types::CertificateDer;
-    use rustls::pki_types::pem::PemObject as _;
-
     let _ = rustls::crypto::ring::default_provider().install_default();
-    let content = tls.ca_certificates(section)?;
-    // The errors of the libraries would quote the file, which can contain a key.
-    if CertificateDer::pem_slice_iter(content.as_deref().unwrap_or_default()).any(|it| it.is_err()) {
-        let problem = "the file is damaged; it must contain certificates in PEM format";
-        return Err(ConfigError::field(format!("{section}.tls.ca_file"), problem));
-    }
-    Ok(content)
+    tls.ca_certificates(section)
 }
 
 #[cfg(all(test, feature = "mysql", feature = "postgres", feature = "redis"))]
