@@ -92,14 +92,14 @@ class PackagesTest(unittest.TestCase):
             self.assertIn("acquired from https://locks.example.com:8476", host.run(everywhere + job))
         with ThreadPoolExecutor() as threads:
             for night in range(NIGHTS):
-                seconds = [57 + (night + number) % 3 if night % 2 else 59 for number in range(3)]
+                seconds = [54 + (night + number) % 3 if night % 2 else 56 for number in range(3)]
                 list(threads.map(Host.night, hosts, seconds))
                 self.assertEqual(sum(len(host.read("runs")) for host in hosts), night + 1)
                 self.assertEqual([host.read("mail") for host in hosts], [""] * 3)
                 # Ends the minimum hold time, as the day does.
                 server.run(re.search("ticketlock force-unlock.*", server.run("ticketlock show jobs/nightly"))[0])
             server.run("systemctl stop ticketlock")
-            list(threads.map(Host.night, hosts, [59] * 3))
+            list(threads.map(Host.night, hosts, [56] * 3))
         for host in hosts:
             self.assertIn("locks.example.com", host.read("mail"))
 
