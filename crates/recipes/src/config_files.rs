@@ -28,7 +28,8 @@ macro_rules! with_stores {
         pub(crate) struct $file {
             $($fields)*
             owner: Option<String>,
-            endpoints: Vec<String>,
+            #[serde(deserialize_with = "present")]
+            endpoints: Option<Vec<String>>,
             dir: Option<PathBuf>,
             #[serde(alias = "Redis")]
             redis: Option<RedisConfig>,
@@ -43,7 +44,7 @@ macro_rules! with_stores {
             fn stores(&self) -> StoresConfig {
                 StoresConfig {
                     owner: self.owner.clone(),
-                    endpoints: self.endpoints.clone(),
+                    endpoints: self.endpoints.clone().unwrap_or_default(),
                     dir: self.dir.clone(),
                     redis: self.redis.clone().unwrap_or_default(),
                     mysql: self.mysql.clone().unwrap_or_default(),
@@ -55,9 +56,10 @@ macro_rules! with_stores {
     };
 }
 
-/// Reads a field that may be missing, but not null: an empty `backend:` must not select the default store.
+/// Reads a field that may be missing, but not null: an empty `backend:` or `endpoints:` must not select the default store.
 fn present<'de, D: serde::Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<Option<T>, D::Error> {
-    T::deserialize(deserializer).map(Some)
+    let empty = || serde::de::Error::custom("the value is missing: add it, or remove the field to use the default");
+    Option::deserialize(deserializer)?.map(Some).ok_or_else(empty)
 }
 
 with_stores!(LockerFile {
@@ -112,7 +114,7 @@ impl From<ProviderFile> for LockConfig {
         Self {
             provider: match file.provider {
                 Some(provider) => provider.0,
-                None if !has_database && !file.endpoints.is_empty() => BackendType::Remote,
+                None if !has_database && !stores.endpoints.is_empty() => BackendType::Remote,
                 None => default.provider,
             },
             default_ttl: file.default_ttl.map_or(default.default_ttl, |it| it.0),

@@ -127,6 +127,15 @@ fn errors_name_the_line_and_the_field() {
     }
 }
 
+/// A template whose variable is not set leaves such a field.
+#[test]
+fn an_empty_field_does_not_select_the_default_store() {
+    for text in ["backend:", "endpoints:", "prefix:"] {
+        let error = format::from_yaml::<LockerConfig>(text).expect_err(text).to_string();
+        assert!(error.contains(&format!("{text} the value is missing")), "{error}");
+    }
+}
+
 /// Errors do not contain excerpts of the configuration, which could contain a password.
 #[test]
 fn errors_contain_no_password() {
