@@ -56,6 +56,8 @@ pub async fn run(args: ServeArgs, settings: Settings) -> anyhow::Result<ExitCode
     let log = start_log()?;
     let (mut config, listen) = checked?;
     config.limits = limits(&args);
+    // Order: a terminal can be closed as soon as its signal is handled.
+    let has_terminal = std::io::stderr().is_terminal();
     let mut signals = ServerSignals::listen(EXIT_TIMEOUT)?;
     let grpc = bind("--listen", &listen).await?;
     let http = match &args.http {
@@ -79,7 +81,6 @@ pub async fn run(args: ServeArgs, settings: Settings) -> anyhow::Result<ExitCode
     log_store(&args.store, is_new, &server);
     print_ready(&addresses);
     let (reloader, log_filter) = (server.reloader(), log.filter_handle());
-    let has_terminal = std::io::stderr().is_terminal();
     let serving = server.run(grpc, http, async move {
         loop {
             match signals.next().await {
