@@ -282,7 +282,7 @@ impl Stores {
 const DEFAULT_PREFIX: &str = "dlock:";
 
 /// The timeout for connecting to a database, and for a response.
-#[cfg(feature = "database")]
+#[cfg(any(feature = "redis", feature = "mysql", feature = "postgres"))]
 const RESPONSE_TIMEOUT: std::time::Duration = std::time::Duration::from_millis(2_500);
 
 /// Prepares a library for TLS, and returns the content of `ca_file`. The algorithms are those of `ring`, unless the application has
