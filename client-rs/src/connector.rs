@@ -10,6 +10,7 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioIo;
+use ticketlock_proto::task_group::TaskGroup;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::watch;
 use tonic::codegen::Service;
@@ -64,11 +65,16 @@ pub(crate) struct KnownServer {
 
 impl KnownServer {
     pub(crate) async fn connect(&self) -> Result<Channel, tonic::transport::Error> {
-        self.endpoint.connect_with_connector(self.connector.clone()).await
+        self.new_endpoint().connect_with_connector(self.connector.clone()).await
     }
 
     pub(crate) fn connect_lazily(&self) -> Channel {
-        self.endpoint.connect_with_connector_lazy(self.connector.clone())
+        self.new_endpoint().connect_with_connector_lazy(self.connector.clone())
+    }
+
+    /// Each channel gets a task of its own.
+    fn new_endpoint(&self) -> Endpoint {
+        self.endpoint.clone().executor(TaskGroup::default())
     }
 
     /// Closes all connections to this server, so that their calls and streams continue elsewhere. A server that hangs does not close them.

@@ -1,7 +1,6 @@
 //! Conversion between protocol types and the types of this crate. Functions with the suffix `_to_wire` return protocol
 //! types.
 
-use std::collections::HashMap;
 use std::time::{Duration, SystemTime};
 
 use ticketlock_proto::v1;
@@ -359,8 +358,4 @@ pub(crate) fn server_info(wire: v1::GetServerInfoResponse) -> ServerInfo {
         active_for: wire.active_for.map(duration),
         limits: wire.limits.into_iter().collect(),
     }
-}
-
-pub(crate) fn metadata_to_wire(pairs: &std::collections::BTreeMap<String, String>) -> HashMap<String, String> {
-    pairs.iter().map(|(key, value)| (key.clone(), value.clone())).collect()
 }

@@ -5,43 +5,12 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ticketlock_proto::v1;
-use tokio::sync::oneshot;
-
+use crate::Error;
 use crate::client::Inner;
 use crate::lock::LockOptions;
-use crate::lock_status::{LockStatus, StatusReader};
+use crate::lock_status::{Grant, LockStatus, StatusReader};
 use crate::session::{Session, UnfinishedUnlock};
 use crate::types::{LockState, LostReason, Outcome, ReleaseRequest, Unlocked};
-use crate::{Error, convert};
-
-/// The details of a grant, as sent by the server.
-#[derive(Clone, Debug)]
-pub(crate) struct Grant {
-    pub ticket: u64,
-    pub fencing_token: u64,
-    pub lowest_valid: u64,
-    pub ttl: Duration,
-    pub hold_count: u32,
-    pub waited: Duration,
-    pub previous_outcome: Outcome,
-    pub slot: Option<u32>,
-}
-
-impl Grant {
-    pub(crate) fn new(wire: v1::Granted, ttl: Duration) -> Self {
-        Self {
-            ticket: wire.ticket,
-            fencing_token: wire.fencing_token,
-            lowest_valid: wire.lowest_valid,
-            ttl,
-            hold_count: wire.hold_count,
-            waited: wire.waited.map(convert::duration).unwrap_or_default(),
-            previous_outcome: wire.previous_outcome.map(convert::outcome).unwrap_or_default(),
-            slot: wire.slot,
-        }
-    }
-}
 
 /// The caller's side of a lock request, while it waits and while it holds the lock. Dropping it unlocks.
 pub(crate) struct LockHandle {
@@ -57,17 +26,17 @@ pub(crate) struct LockHandle {
 }
 
 impl LockHandle {
-    /// Unlocks. If the lock had already ended, `reply` is dropped without a result.
-    fn unlock(&self, outcome: Outcome, reply: Option<oneshot::Sender<Result<Unlocked, Error>>>) {
+    /// Starts the unlock. Returns false if the lock has ended already, or is being unlocked.
+    fn unlock(&self, outcome: Outcome) -> bool {
         let unfinished = UnfinishedUnlock::new(&self.inner);
-        self.session.unlock(self.id, outcome, reply, unfinished);
+        self.session.unlock(self.id, outcome, unfinished)
     }
 }
 
 impl Drop for LockHandle {
     fn drop(&mut self) {
         if !self.is_ended {
-            self.unlock(Outcome::default(), None);
+            self.unlock(Outcome::default());
         }
     }
 }
@@ -106,7 +75,7 @@ impl Guard {
     /// The owner name that holds the lock.
     #[must_use]
     pub fn owner(&self) -> &str {
-        &self.handle.options.owner
+        &self.handle.inner.owner
     }
 
     /// The fencing token, which is greater than every earlier token of the key. If the protected resource refuses
@@ -260,14 +229,14 @@ impl Guard {
         if let Some(reason) = self.lost_reason() {
             return Ok(Unlocked::AlreadyLost(reason));
         }
-        let (reply, answer) = oneshot::channel();
-        self.handle.unlock(outcome, Some(reply));
         self.handle.is_ended = true;
-        match answer.await {
-            Ok(answer) => answer,
-            // The session ended the lock first, and has written the reason to the status.
-            Err(_) => self.lost_reason().map(Unlocked::AlreadyLost).ok_or(Error::Closed),
+        if self.handle.unlock(outcome)
+            && let Some(answer) = self.handle.status.unlock_result().await
+        {
+            return answer;
         }
+        // The session ended the lock first, and has written the reason to the status.
+        self.lost_reason().map(Unlocked::AlreadyLost).ok_or(Error::Closed)
     }
 
     fn lost_reason(&self) -> Option<LostReason> {

@@ -7,11 +7,9 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ticketlock_proto::v1;
-
 use crate::client::Inner;
-use crate::convert;
 use crate::guard::{Guard, LockHandle};
+use crate::lock_status::Grant;
 use crate::refusal::RefusedReason;
 use crate::types::{Mode, OnDisconnect, Queued, SameOwner};
 use crate::{Error, session};
@@ -26,7 +24,6 @@ pub(crate) type OnSuspended = Arc<dyn Fn() + Send + Sync>;
 #[derive(Clone)]
 pub(crate) struct LockOptions {
     pub key: String,
-    pub owner: String,
     pub request_id: [u8; 16],
     /// Other processes may repeat the request with this id, so the client must not replace it.
     pub has_chosen_id: bool,
@@ -49,7 +46,7 @@ pub(crate) struct LockOptions {
 
 /// A working server responds to a request within this time after the wait timeout.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
-/// Bound: the text bytes of a request, so that sixteen requests fit into a message. The server accepts up to 1,792
+/// Bound: the text bytes of a request, so that it always fits into a message. The server accepts up to 1,792
 /// bytes.
 const TEXT_BYTES_MAX: usize = 2_800;
 
@@ -59,13 +56,13 @@ impl LockOptions {
             let option = if self.newest { "newest" } else { "min_hold" };
             inner.check_server_knows(option)?;
         }
-        self.check_size()
+        self.check_size(&inner.owner)
     }
 
     /// Rejects a request that does not fit into a message, because it would end the stream that all locks share.
-    fn check_size(&self) -> Result<(), Error> {
+    fn check_size(&self, owner: &str) -> Result<(), Error> {
         let metadata: usize = self.metadata.iter().map(|(name, value)| name.len() + value.len()).sum();
-        let bytes = self.key.len() + self.owner.len() + metadata;
+        let bytes = self.key.len() + owner.len() + metadata;
         if bytes > TEXT_BYTES_MAX {
             let problem = format!("key, owner and metadata: {bytes} bytes, the limit is {TEXT_BYTES_MAX} bytes");
             return Err(Error::Argument(problem));
@@ -76,7 +73,6 @@ impl LockOptions {
     fn new(inner: &Inner, key: String) -> Self {
         Self {
             key,
-            owner: inner.owner.clone(),
             request_id: inner.request_id(),
             has_chosen_id: false,
             mode: Mode::default(),
@@ -95,62 +91,20 @@ impl LockOptions {
             report_contention: false,
         }
     }
-
-    /// Returns the message that requests the lock, or resumes an earlier request.
-    pub(crate) fn to_message(&self, attach: u64, mode: v1::AttachMode) -> v1::LockRequest {
-        let (lock_mode, permits, capacity) = convert::mode_to_wire(self.mode);
-        let (on_disconnect, grace) = self
-            .on_disconnect
-            .map_or((v1::OnDisconnect::Grace.into(), None), convert::on_disconnect_to_wire);
-        v1::LockRequest {
-            key: self.key.clone(),
-            owner: self.owner.clone(),
-            request_id: self.request_id.to_vec(),
-            attach: Some(v1::Attach {
-                number: attach,
-                mode: mode.into(),
-            }),
-            mode: lock_mode,
-            permits,
-            capacity,
-            ttl: self.ttl.map(convert::duration_to_wire),
-            wait_timeout: self.wait.map(convert::duration_to_wire),
-            on_disconnect,
-            grace,
-            same_owner: convert::same_owner_to_wire(self.same_owner),
-            detect_deadlock: self.detect_deadlock,
-            lock_delay: non_zero(self.lock_delay),
-            max_hold: self.max_hold.map(convert::duration_to_wire),
-            metadata: convert::metadata_to_wire(&self.metadata),
-            events: Some(v1::EventOptions {
-                queue_updates: self.on_queued.is_some(),
-                contended: self.report_contention,
-                expiring: false,
-            }),
-            min_hold: non_zero(self.min_hold),
-            newest: self.newest,
-            client_renews: true,
-        }
-    }
-}
-
-/// Returns `None` for zero, which is the default of the server.
-fn non_zero(duration: Duration) -> Option<prost_types::Duration> {
-    (!duration.is_zero()).then(|| convert::duration_to_wire(duration))
 }
 
 /// A request for a lock that waits in the queue. Await it to get the guard. Dropping the future leaves the queue.
 #[must_use = "nothing is asked for until it is awaited"]
 pub struct LockBuilder {
     inner: Arc<Inner>,
-    options: LockOptions,
+    options: Arc<LockOptions>,
 }
 
 /// A request for a lock that never waits in the queue. Await it to get the guard.
 #[must_use = "nothing is asked for until it is awaited"]
 pub struct TryLockBuilder {
     inner: Arc<Inner>,
-    options: LockOptions,
+    options: Arc<LockOptions>,
 }
 
 /// The options of both builders.
@@ -165,21 +119,25 @@ macro_rules! shared_options {
         }
 
         impl $builder {
+            fn options(&mut self) -> &mut LockOptions {
+                Arc::make_mut(&mut self.options)
+            }
+
             /// Sets the duration of the lease, from 100 ms to 24 h. Default: 30 s, set by the server.
             pub fn ttl(mut self, ttl: Duration) -> Self {
-                self.options.ttl = Some(ttl);
+                self.options().ttl = Some(ttl);
                 self
             }
 
             /// Allows other shared holds of the lock at the same time.
             pub fn shared(mut self) -> Self {
-                self.options.mode = Mode::Shared;
+                self.options().mode = Mode::Shared;
                 self
             }
 
             /// Takes `permits` of the `of` permits that the key has.
             pub fn permits(mut self, permits: u32, of: u32) -> Self {
-                self.options.mode = Mode::Permits {
+                self.options().mode = Mode::Permits {
                     permits,
                     capacity: of,
                 };
@@ -188,41 +146,41 @@ macro_rules! shared_options {
 
             /// Sets the behavior if another request of the same owner holds the key. Default: wait.
             pub fn same_owner(mut self, same_owner: SameOwner) -> Self {
-                self.options.same_owner = same_owner;
+                self.options().same_owner = same_owner;
                 self
             }
 
             /// Keeps the key closed for this time if the hold is lost abnormally, up to 60 s. Default: no delay.
             pub fn lock_delay(mut self, delay: Duration) -> Self {
-                self.options.lock_delay = delay;
+                self.options().lock_delay = delay;
                 self
             }
 
             /// Limits the total duration of the hold, no matter how often it is renewed.
             pub fn max_hold(mut self, longest: Duration) -> Self {
-                self.options.max_hold = Some(longest);
+                self.options().max_hold = Some(longest);
                 self
             }
 
             /// Keeps the lock from others until this time has passed since the grant, even if it is unlocked or lost
             /// earlier. Use this for a job that several hosts start at almost the same time. Default: no minimum.
             pub fn min_hold(mut self, least: Duration) -> Self {
-                self.options.min_hold = least;
+                self.options().min_hold = least;
                 self
             }
 
             /// Adds metadata that everybody who may read the key can see, so it must not be secret. Up to 1 KiB in
             /// total.
             pub fn metadata(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
-                self.options.metadata.insert(name.into(), value.into());
+                self.options().metadata.insert(name.into(), value.into());
                 self
             }
 
             /// Identifies the request, so that another process can repeat it and get the same lock. Default: a random
             /// id.
             pub fn request_id(mut self, id: [u8; 16]) -> Self {
-                self.options.request_id = id;
-                self.options.has_chosen_id = true;
+                self.options().request_id = id;
+                self.options().has_chosen_id = true;
                 self
             }
         }
@@ -234,14 +192,14 @@ shared_options!(TryLockBuilder);
 
 impl LockBuilder {
     pub(crate) fn new(inner: Arc<Inner>, key: String) -> Self {
-        let options = LockOptions::new(&inner, key);
+        let options = Arc::new(LockOptions::new(&inner, key));
         Self { inner, options }
     }
 
     /// Limits the whole call: both the wait in the queue and the wait for a server that does not respond. Default: no
     /// limit.
     pub fn wait(mut self, longest: Duration) -> Self {
-        self.options.wait = Some(longest);
+        self.options().wait = Some(longest);
         self
     }
 
@@ -253,7 +211,7 @@ impl LockBuilder {
     /// Lets a newer request for the same key replace this one while it waits, if both set this option. Use this for
     /// deployments, because only the latest one matters.
     pub fn newest(mut self) -> Self {
-        self.options.newest = true;
+        self.options().newest = true;
         self
     }
 
@@ -261,7 +219,7 @@ impl LockBuilder {
     /// Use this for owners that do one thing at a time, with a [`Client`](crate::Client) for each of them, and in all of their
     /// requests.
     pub fn detect_deadlock(mut self) -> Self {
-        self.options.detect_deadlock = true;
+        self.options().detect_deadlock = true;
         self
     }
 
@@ -269,19 +227,19 @@ impl LockBuilder {
     /// is kept for 10 s, and a hold until its lease ends. If the server has removed the ticket, the client joins the queue
     /// again, at its end.
     pub fn on_disconnect(mut self, policy: OnDisconnect) -> Self {
-        self.options.on_disconnect = Some(policy);
+        self.options().on_disconnect = Some(policy);
         self
     }
 
     /// Reports the number of waiting tickets in the guard's [`events`](Guard::events), at most once a second.
     pub fn report_contention(mut self) -> Self {
-        self.options.report_contention = true;
+        self.options().report_contention = true;
         self
     }
 
     /// Calls `callback` with each update of the queue position. The callback must not block.
     pub fn on_queued(mut self, callback: impl Fn(Queued) + Send + Sync + 'static) -> Self {
-        self.options.on_queued = Some(Arc::new(callback));
+        self.options().on_queued = Some(Arc::new(callback));
         self
     }
 
@@ -290,7 +248,7 @@ impl LockBuilder {
     /// may overtake the first request in the queue if it is disconnected for more than a second in total. The callback
     /// must not block.
     pub fn on_suspended(mut self, callback: impl Fn() + Send + Sync + 'static) -> Self {
-        self.options.on_suspended = Some(Arc::new(callback));
+        self.options().on_suspended = Some(Arc::new(callback));
         self
     }
 }
@@ -301,6 +259,7 @@ impl TryLockBuilder {
         // There is no stream that could end, so this is the only possible policy.
         options.on_disconnect = Some(OnDisconnect::Lease);
         options.wait = Some(Duration::ZERO);
+        let options = Arc::new(options);
         Self { inner, options }
     }
 }
@@ -315,30 +274,33 @@ impl IntoFuture for LockBuilder {
     fn into_future(self) -> LockFuture {
         Box::pin(async move {
             self.options.check(&self.inner)?;
-            let (started, wait) = (self.inner.clock.now(), self.options.wait);
-            let (mut inner, mut options) = (self.inner, self.options);
+            let limit = self.options.wait.map(|wait| (self.inner.clock.now(), wait));
+            let mut handle = session::request_lock(self.inner, self.options);
             loop {
-                let (handle, granted) = session::request_lock(inner, options);
-                let last = (Arc::clone(&handle.inner), Arc::clone(&handle.options));
-                match wait_for_grant(handle, granted).await {
+                match wait_for_grant(&handle).await {
                     // The server has removed the request, because this process was paused when it was granted the lock, or did not
                     // reach the server. The caller still waits, so join the queue again.
                     Err(Error::NotAcquired {
                         reason: RefusedReason::NotAcked | RefusedReason::Disconnected,
                         ..
-                    }) if !last.1.has_chosen_id => {
-                        inner = last.0;
-                        options = LockOptions::clone(&last.1);
-                        options.request_id = inner.request_id();
-                        let waited = inner.clock.now().saturating_sub(started);
-                        let left = |limit: Duration| limit.saturating_sub(waited).max(Duration::from_millis(1));
-                        options.wait = wait.map(left);
-                    }
-                    result => return result,
+                    }) if !handle.options.has_chosen_id => handle = request_again(handle, limit),
+                    result => return Ok(Guard::new(handle, result?)),
                 }
             }
         })
     }
+}
+
+/// Repeats a request with a new id. `limit` contains the start of the first one, and its time limit.
+fn request_again(handle: LockHandle, limit: Option<(Duration, Duration)>) -> LockHandle {
+    let (inner, mut options) = (Arc::clone(&handle.inner), LockOptions::clone(&handle.options));
+    drop(handle);
+    options.request_id = inner.request_id();
+    options.wait = limit.map(|(started, wait)| {
+        let waited = inner.clock.now().saturating_sub(started);
+        wait.saturating_sub(waited).max(Duration::from_millis(1))
+    });
+    session::request_lock(inner, Arc::new(options))
 }
 
 impl IntoFuture for TryLockBuilder {
@@ -348,20 +310,20 @@ impl IntoFuture for TryLockBuilder {
     fn into_future(self) -> LockFuture {
         Box::pin(async move {
             self.options.check(&self.inner)?;
-            let (handle, granted) = session::request_lock(self.inner, self.options);
-            wait_for_grant(handle, granted).await
+            let handle = session::request_lock(self.inner, self.options);
+            let grant = wait_for_grant(&handle).await?;
+            Ok(Guard::new(handle, grant))
         })
     }
 }
 
 /// Waits for the response, but not longer than the caller wants to. If this future is dropped or fails, dropping
 /// `handle` unlocks, even if the grant is already on its way.
-async fn wait_for_grant(handle: LockHandle, granted: session::GrantReceiver) -> Result<Guard, Error> {
+async fn wait_for_grant(handle: &LockHandle) -> Result<Grant, Error> {
     let Some(wait) = handle.options.wait else {
-        let grant = granted.await.unwrap_or(Err(Error::Closed))?;
-        return Ok(Guard::new(handle, grant));
+        return handle.status.grant().await;
     };
-    let inner = Arc::clone(&handle.inner);
+    let (inner, status) = (&handle.inner, handle.status.clone());
     // A request that must not wait still needs time to find a server.
     let limit = if wait.is_zero() {
         inner.transport.connect_timeout
@@ -369,22 +331,19 @@ async fn wait_for_grant(handle: LockHandle, granted: session::GrantReceiver) -> 
         wait
     };
     // The timeout runs in the client's own runtime, because the caller's runtime may not have timers.
-    let answer = async move { Ok(tokio::time::timeout(limit.saturating_add(ANSWER_TIMEOUT), granted).await) };
-    let grant = match inner.background.run(answer).await? {
-        Ok(answer) => answer.unwrap_or(Err(Error::Closed))?,
-        Err(_) => {
-            let error = match inner.pool.last_error() {
-                // The server has responded, for example with a limit.
-                Some(error) if !error.is_unavailable() => error,
-                Some(error) => Error::no_answer(error.to_string()),
-                None if handle.status.read().was_disconnected => Error::NotAcquired {
-                    reason: RefusedReason::WaitTimeout,
-                    obstacle: None,
-                },
-                None => Error::no_answer(format!("{} did not respond within {limit:.1?}", inner.pool.url())),
-            };
-            return Err(error);
-        }
-    };
-    Ok(Guard::new(handle, grant))
+    let answer = async move { Ok(tokio::time::timeout(limit.saturating_add(ANSWER_TIMEOUT), status.grant()).await) };
+    // Boxed, because the future of each lock would otherwise have room for it.
+    let answer = Box::pin(inner.background.run(answer)).await?;
+    answer.unwrap_or_else(|_| {
+        Err(match inner.pool.last_error() {
+            // The server has responded, for example with a limit.
+            Some(error) if !error.is_unavailable() => error,
+            Some(error) => Error::no_answer(error.to_string()),
+            None if handle.status.read().was_disconnected => Error::NotAcquired {
+                reason: RefusedReason::WaitTimeout,
+                obstacle: None,
+            },
+            None => Error::no_answer(format!("{} did not respond within {limit:.1?}", inner.pool.url())),
+        })
+    })
 }

@@ -1,15 +1,47 @@
-//! The status of one lock. The session writes it, and the guard reads it.
+//! The status of one lock, and the answers to its request and its unlock. The session writes them, and the caller reads them.
 //!
-//! This is a value with one writer and many readers, like tokio's `watch`. It needs only one allocation, and a change
-//! costs no more than a mutex if no reader waits. That is the case for a lock that is unlocked immediately.
+//! All of them share one allocation. An answer wakes only the task that waits for it, and a change of the status wakes nobody unless
+//! somebody has asked for changes.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::future::poll_fn;
+use std::ops::Deref;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Poll, Waker};
 use std::time::Duration;
 
+use ticketlock_proto::v1;
 use tokio::sync::Notify;
 
-use crate::types::{LostReason, ReleaseRequest};
+use crate::types::{LostReason, Outcome, ReleaseRequest, Unlocked};
+use crate::{Error, convert};
+
+/// The details of a grant, as sent by the server.
+#[derive(Clone, Debug)]
+pub(crate) struct Grant {
+    pub ticket: u64,
+    pub fencing_token: u64,
+    pub lowest_valid: u64,
+    pub ttl: Duration,
+    pub hold_count: u32,
+    pub waited: Duration,
+    pub previous_outcome: Outcome,
+    pub slot: Option<u32>,
+}
+
+impl Grant {
+    pub(crate) fn new(wire: v1::Granted, ttl: Duration) -> Self {
+        Self {
+            ticket: wire.ticket,
+            fencing_token: wire.fencing_token,
+            lowest_valid: wire.lowest_valid,
+            ttl,
+            hold_count: wire.hold_count,
+            waited: wire.waited.map(convert::duration).unwrap_or_default(),
+            previous_outcome: wire.previous_outcome.map(convert::outcome).unwrap_or_default(),
+            slot: wire.slot,
+        }
+    }
+}
 
 /// The client's current knowledge about one lock.
 #[derive(Clone, Debug, Default)]
@@ -38,22 +70,40 @@ pub(crate) struct LockStatus {
 
 #[derive(Debug, Default)]
 struct SharedStatus {
-    status: Mutex<LockStatus>,
-    /// Increases with each change.
-    version: AtomicU64,
-    /// The writer was dropped, so the status is final.
-    is_closed: AtomicBool,
+    slots: Mutex<StatusSlots>,
     changed: Notify,
 }
 
-impl SharedStatus {
-    fn status(&self) -> MutexGuard<'_, LockStatus> {
-        // No code panics while it holds this lock, so the value in a poisoned lock is still consistent.
-        self.status.lock().unwrap_or_else(PoisonError::into_inner)
-    }
+#[derive(Debug, Default)]
+struct StatusSlots {
+    status: LockStatus,
+    /// Increases with each change.
+    version: u64,
+    /// The writer was dropped, so the status is final.
+    is_closed: bool,
+    /// A reader has waited for a change of the status.
+    is_watched: bool,
+    grant: Option<Result<Grant, Error>>,
+    unlock_result: Option<Result<Unlocked, Error>>,
+    /// Wakes the task that waits for one of these two answers.
+    caller: Option<Waker>,
+}
 
-    fn is_closed(&self) -> bool {
-        self.is_closed.load(Ordering::Acquire)
+impl SharedStatus {
+    fn slots(&self) -> MutexGuard<'_, StatusSlots> {
+        // No code panics while it holds this lock, so the value in a poisoned lock is still consistent.
+        self.slots.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Keeps the status locked while it is read.
+struct LockedStatus<'a>(MutexGuard<'a, StatusSlots>);
+
+impl Deref for LockedStatus<'_> {
+    type Target = LockStatus;
+
+    fn deref(&self) -> &LockStatus {
+        &self.0.status
     }
 }
 
@@ -84,55 +134,102 @@ pub(crate) fn channel() -> (StatusWriter, StatusReader) {
 }
 
 impl StatusWriter {
-    pub(crate) fn modify(&self, change: impl FnOnce(&mut LockStatus)) {
-        change(&mut self.0.status());
-        self.0.version.fetch_add(1, Ordering::Release);
-        self.0.changed.notify_waiters();
+    pub(crate) fn set_status(&self, status: &LockStatus) {
+        let mut slots = self.0.slots();
+        slots.status.clone_from(status);
+        slots.version += 1;
+        let is_watched = slots.is_watched;
+        drop(slots);
+        if is_watched {
+            self.0.changed.notify_waiters();
+        }
+    }
+
+    pub(crate) fn answer_request(&self, answer: Result<Grant, Error>) {
+        self.answer(|slots| slots.grant = Some(answer));
+    }
+
+    /// Returns true if a caller waits for it.
+    pub(crate) fn answer_unlock(&self, answer: Result<Unlocked, Error>) -> bool {
+        self.answer(|slots| slots.unlock_result = Some(answer))
+    }
+
+    fn answer(&self, write: impl FnOnce(&mut StatusSlots)) -> bool {
+        let mut slots = self.0.slots();
+        write(&mut slots);
+        let caller = slots.caller.take();
+        drop(slots);
+        caller.map(Waker::wake).is_some()
     }
 }
 
 impl Drop for StatusWriter {
     fn drop(&mut self) {
-        self.0.is_closed.store(true, Ordering::Release);
-        self.0.changed.notify_waiters();
+        let mut is_watched = false;
+        self.answer(|slots| (slots.is_closed, is_watched) = (true, slots.is_watched));
+        if is_watched {
+            self.0.changed.notify_waiters();
+        }
     }
 }
 
 impl StatusReader {
-    pub(crate) fn read(&self) -> MutexGuard<'_, LockStatus> {
-        self.shared.status()
+    pub(crate) fn read(&self) -> impl Deref<Target = LockStatus> {
+        LockedStatus(self.shared.slots())
+    }
+
+    /// Waits for the grant, or for the reason why there is none.
+    pub(crate) fn grant(&self) -> impl Future<Output = Result<Grant, Error>> {
+        self.next_answer(|slots| slots.grant.take(), || Err(Error::Closed))
+    }
+
+    /// Waits for the result of the unlock. Returns `None` if the lock has ended without one.
+    pub(crate) fn unlock_result(&self) -> impl Future<Output = Option<Result<Unlocked, Error>>> {
+        self.next_answer(|slots| slots.unlock_result.take().map(Some), || None)
+    }
+
+    fn next_answer<T>(
+        &self,
+        take: impl Fn(&mut StatusSlots) -> Option<T>,
+        if_closed: impl Fn() -> T,
+    ) -> impl Future<Output = T> {
+        poll_fn(move |context| {
+            let mut slots = self.shared.slots();
+            match take(&mut slots) {
+                Some(answer) => Poll::Ready(answer),
+                None if slots.is_closed => Poll::Ready(if_closed()),
+                None => {
+                    slots.caller = Some(context.waker().clone());
+                    Poll::Pending
+                }
+            }
+        })
     }
 
     /// Waits until the status satisfies `condition`, and returns it. Cancel-safe.
     pub(crate) async fn wait_for(&self, condition: impl Fn(&LockStatus) -> bool) -> Result<LockStatus, WriterDropped> {
-        loop {
-            // Order: register for notifications first. Otherwise, a change after the check would be missed.
-            let mut changed = std::pin::pin!(self.shared.changed.notified());
-            changed.as_mut().enable();
-            let is_closed = self.shared.is_closed();
-            let status = self.read().clone();
-            if condition(&status) {
-                return Ok(status);
-            }
-            if is_closed {
-                return Err(WriterDropped);
-            }
-            changed.await;
-        }
+        self.watch(|slots| condition(&slots.status).then(|| slots.status.clone()))
+            .await
     }
 
     /// Waits until the status has changed since the last call. Cancel-safe.
     pub(crate) async fn changed(&mut self) -> Result<(), WriterDropped> {
+        let seen = self.seen_version;
+        self.seen_version = self.watch(|slots| Some(slots.version).filter(|it| *it != seen)).await?;
+        Ok(())
+    }
+
+    async fn watch<T>(&self, find: impl Fn(&StatusSlots) -> Option<T>) -> Result<T, WriterDropped> {
         loop {
-            let mut changed = std::pin::pin!(self.shared.changed.notified());
-            changed.as_mut().enable();
-            let is_closed = self.shared.is_closed();
-            let version = self.shared.version.load(Ordering::Acquire);
-            if std::mem::replace(&mut self.seen_version, version) != version {
-                return Ok(());
-            }
-            if is_closed {
-                return Err(WriterDropped);
+            // Order: register for notifications first. Otherwise, a change after the check would be missed.
+            let changed = self.shared.changed.notified();
+            {
+                let mut slots = self.shared.slots();
+                match find(&slots) {
+                    Some(found) => return Ok(found),
+                    None if slots.is_closed => return Err(WriterDropped),
+                    None => slots.is_watched = true,
+                }
             }
             changed.await;
         }

@@ -9,6 +9,9 @@ use futures_util::TryFutureExt as _;
 use futures_util::future::MapOk;
 use ticketlock_input::{read_text, shown_path};
 use ticketlock_proto::codec::Codec;
+use ticketlock_proto::fields::Fields;
+use ticketlock_proto::v1::SessionResponse;
+use tokio_stream::Stream;
 use tonic::body::Body;
 use tonic::client::Grpc;
 use tonic::codegen::Service;
@@ -16,7 +19,7 @@ use tonic::codegen::http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue};
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::codegen::http::{Request, Response};
 use tonic::transport::channel::ResponseFuture;
-use tonic::{Status, transport};
+use tonic::{Status, Streaming, transport};
 
 use crate::clock::BootClock;
 use crate::error::Error;
@@ -102,12 +105,25 @@ impl Channel {
         path: &'static str,
         request: tonic::Request<Q>,
     ) -> Result<tonic::Response<A>, Status> {
+        let path = PathAndQuery::from_static(path);
+        self.ready().await?.unary(request, path, Codec::default()).await
+    }
+
+    /// Calls `Session` with messages that are encoded already.
+    pub(crate) async fn session(
+        self,
+        requests: impl Stream<Item = Fields> + Send + 'static,
+    ) -> Result<tonic::Response<Streaming<SessionResponse>>, Status> {
+        let path = PathAndQuery::from_static("/ticketlock.v1.LockService/Session");
+        let requests = tonic::Request::new(requests);
+        self.ready().await?.streaming(requests, path, Codec::default()).await
+    }
+
+    async fn ready(self) -> Result<Grpc<Self>, Status> {
         let mut grpc = Grpc::new(self);
-        grpc.ready()
-            .await
-            .map_err(|error| Status::unavailable(error.to_string()))?;
-        grpc.unary(request, PathAndQuery::from_static(path), Codec::default())
-            .await
+        let ready = grpc.ready().await;
+        ready.map_err(|error| Status::unavailable(error.to_string()))?;
+        Ok(grpc)
     }
 }
 

@@ -1,15 +1,23 @@
-//! A codec like that of `tonic-prost`, with two differences:
+//! A codec like that of `tonic-prost`, with three differences:
 //!
 //! - A message that cannot be decoded fails with `INVALID_ARGUMENT`. The original codec fails with `INTERNAL`, which looks like an
 //!   error of the server, although the client may have sent a key that is not UTF-8, for example.
 //! - Messages are encoded to and decoded from slices. `prost` works byte by byte, which is several times slower on other buffers.
+//! - Each call starts with small buffers instead of two of 8 KiB, because most messages are short, and streams last long.
 
+use std::any::Any;
 use std::marker::PhantomData;
 
 use bytes::{Buf, BufMut};
 use prost::Message;
 use tonic::Status;
-use tonic::codec::{DecodeBuf, Decoder, EncodeBuf, Encoder};
+use tonic::codec::{BufferSettings, DecodeBuf, Decoder, EncodeBuf, Encoder};
+
+use crate::session_codec::{decode_request, decode_response, encode_response};
+
+fn small_buffers() -> BufferSettings {
+    BufferSettings::new(256, 32 * 1024)
+}
 
 /// The codec that the generated code uses.
 #[derive(Debug, Clone)]
@@ -32,43 +40,60 @@ where
     type Decoder = MessageDecoder<U>;
 
     fn encoder(&mut self) -> Self::Encoder {
-        MessageEncoder(PhantomData)
+        MessageEncoder(|message| (message as &mut dyn Any).downcast_mut().map(encode_response))
     }
 
     fn decoder(&mut self) -> Self::Decoder {
-        MessageDecoder(PhantomData)
+        MessageDecoder(|message, bytes| match (message as &mut dyn Any).downcast_mut() {
+            Some(request) => decode_request(request, bytes),
+            None => decode_response((message as &mut dyn Any).downcast_mut()?, bytes),
+        })
     }
 }
 
-/// Encodes each message into a buffer of exactly its size.
+/// Encodes messages. It first tries its function, which only knows those of sessions.
 #[derive(Debug, Clone)]
-pub struct MessageEncoder<T>(PhantomData<T>);
+pub struct MessageEncoder<T>(fn(&mut T) -> Option<Vec<u8>>);
 
 impl<T: Message> Encoder for MessageEncoder<T> {
     type Item = T;
     type Error = Status;
 
-    fn encode(&mut self, message: T, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        let mut bytes = vec![0; message.encoded_len()];
-        message.encode_raw(&mut bytes.as_mut_slice());
+    fn buffer_settings(&self) -> BufferSettings {
+        small_buffers()
+    }
+
+    fn encode(&mut self, mut message: T, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        let bytes = self.0(&mut message).unwrap_or_else(|| {
+            let mut bytes = vec![0; message.encoded_len()];
+            message.encode_raw(&mut bytes.as_mut_slice());
+            bytes
+        });
         buffer.put_slice(&bytes);
         Ok(())
     }
 }
 
-/// Decodes messages, and fails with `INVALID_ARGUMENT` if that is not possible.
+/// Decodes messages, and fails with `INVALID_ARGUMENT` if that is not possible. It first tries its function, as the encoder does.
 #[derive(Debug, Clone)]
-pub struct MessageDecoder<U>(PhantomData<U>);
+pub struct MessageDecoder<U>(fn(&mut U, &[u8]) -> Option<()>);
 
 impl<U: Message + Default> Decoder for MessageDecoder<U> {
     type Item = U;
     type Error = Status;
 
+    fn buffer_settings(&self) -> BufferSettings {
+        small_buffers()
+    }
+
     fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<U>, Status> {
         let length = buffer.remaining();
         // tonic stores each message in one piece.
         debug_assert_eq!(buffer.chunk().len(), length);
-        let message = U::decode(buffer.chunk()).map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let mut message = U::default();
+        if self.0(&mut message, buffer.chunk()).is_none() {
+            message = U::decode(buffer.chunk()).map_err(|error| Status::invalid_argument(error.to_string()))?;
+        }
         buffer.advance(length);
         Ok(Some(message))
     }

@@ -1,11 +1,17 @@
 //! The `ticketlock.v1` API: messages, client stubs, and (feature `server`) service traits. They are generated from the `.proto`
 //! files in this package, which are the reference of the API.
 //!
-//! Only [`codec`] is written by hand. It reports a message that cannot be decoded as an error of the client, not of the server.
+//! The [`codec`] is written by hand. It reports a message that cannot be decoded as an error of the client, not of the server.
 
 #![warn(missing_docs)]
 
 pub mod codec;
+#[doc(hidden)]
+pub mod fields;
+#[doc(hidden)]
+pub mod session_codec;
+#[doc(hidden)]
+pub mod task_group;
 
 /// Messages, client stubs and service traits, generated from the `.proto` files.
 #[expect(

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::state::{LockEntry, LockObserver, SessionState};
+use super::state::{LockEntry, LockObserver, SessionState, ids_in_order};
 use super::unlocks::PendingUnlock;
 use crate::Error;
 use crate::lock::LockOptions;
@@ -22,31 +22,31 @@ impl<C: LockObserver> SessionState<C> {
         Some(id)
     }
 
-    /// Unlocks, or leaves the queue.
-    pub(super) fn unlock(&mut self, id: u64, outcome: Outcome, observer: C::Unlock, now: Duration) {
+    /// Unlocks, or leaves the queue. Returns false if the lock has ended already, or is being unlocked.
+    pub(super) fn unlock(&mut self, id: u64, outcome: Outcome, unfinished: C::Unlock, now: Duration) -> bool {
         let Some(entry) = self.locks.get_mut(&id).filter(|entry| !entry.is_unlocking) else {
-            return self.finished_unlocks.push(observer);
+            self.finished_unlocks.push(unfinished);
+            return false;
         };
         entry.is_unlocking = true;
         self.start_unlock(PendingUnlock {
             lock_id: id,
             outcome,
-            observer: Some(observer),
+            unfinished: Some(unfinished),
             started: now,
             is_overdue: false,
         });
+        true
     }
 
-    /// Unlocks all locks, and rejects new requests. `observers` contains one observer for each lock.
-    pub(super) fn unlock_all(&mut self, mut observers: impl Iterator<Item = C::Unlock>, now: Duration) {
+    /// Unlocks all locks, and rejects new requests.
+    pub(super) fn unlock_all(&mut self, unfinished: impl Fn() -> C::Unlock, now: Duration) {
         self.rejects_locks = true;
-        let ids: Vec<u64> = self.locks.keys().copied().collect();
-        for id in ids {
-            if let Some(entry) = self.locks.get_mut(&id).filter(|entry| !entry.is_unlocking) {
+        for id in ids_in_order(&self.locks, |entry| !entry.is_unlocking) {
+            if let Some(entry) = self.locks.get_mut(&id) {
                 entry.mark_lost(LostReason::Closed);
                 entry.report_error(Error::Closed);
-                let Some(observer) = observers.next() else { return };
-                self.unlock(id, Outcome::default(), observer, now);
+                self.unlock(id, Outcome::default(), unfinished(), now);
             }
         }
     }

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use prost::Message as _;
+use ticketlock_proto::fields::Fields;
 use ticketlock_proto::v1;
 
-use super::state::{LockEntry, LockObserver, PendingCall, Phase, SessionState};
+use super::state::{LockEntry, LockObserver, PendingCall, Phase, SessionState, ids_in_order};
 use crate::Error;
 use crate::types::{LostReason, OnDisconnect};
 
@@ -15,38 +16,26 @@ pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 const SILENT_AFTER: Duration = Duration::from_secs(2);
 /// The maximum time between two checks.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// Bound: the number of calls in one message.
-const CALLS_MAX: usize = 1_000;
-/// Bound: bytes of all calls in one message, unless there is only one. The server accepts messages of 64 KiB.
-const CALLS_BYTES_MAX: usize = 48 * 1024;
-/// Messages with up to this number of calls need no measurement, because each call has at most 3 KiB.
-const CALLS_UNMEASURED: usize = 16;
-/// The maximum capacity that is reserved for the calls of the next message.
-const RESERVED_CALLS_MAX: usize = 64;
 
 impl<C: LockObserver> SessionState<C> {
-    /// Returns the next message for the server, if there is something to send.
-    pub(super) fn next_message(&mut self, now: Duration) -> Option<v1::SessionRequest> {
+    /// Returns the fields of the next `SessionRequest`, if there is something to send.
+    pub(super) fn next_message(&mut self, now: Duration) -> Option<Fields> {
         if !self.has_to_send() {
             return None;
         }
-        let hello = self.hello.take();
-        let mut calls = Vec::new();
+        let mut fields = Fields::default();
         if self.is_welcomed {
-            let count = count_fitting_calls(&self.unsent_calls);
-            let mut rest = self.unsent_calls.split_off(count);
-            // Avoids copies while the next message grows to a similar size.
-            rest.reserve(count.min(RESERVED_CALLS_MAX));
-            calls = std::mem::replace(&mut self.unsent_calls, rest);
+            fields = self.outbox.take_calls();
         }
-        let heartbeat = self.is_welcomed && std::mem::take(&mut self.is_heartbeat_due);
-        Some(v1::SessionRequest {
+        let rest = v1::SessionRequest {
             number: self.record_sent_message(now),
             seen: self.last_received,
-            hello,
-            heartbeat,
-            calls,
-        })
+            hello: self.hello.take(),
+            heartbeat: self.is_welcomed && std::mem::take(&mut self.is_heartbeat_due),
+            calls: Vec::new(),
+        };
+        rest.encode_raw(&mut fields.0);
+        Some(fields)
     }
 
     /// Acknowledges the new grants, except for locks that are already being unlocked.
@@ -83,7 +72,8 @@ impl<C: LockObserver> SessionState<C> {
         }
         let has_expired = self.next_expiry.is_some_and(|at| at <= now);
         if self.next_heartbeat.is_none_or(|at| at <= now) || has_expired || !self.is_welcomed {
-            self.check_deadlines(now, jitter());
+            // A single lock has no heartbeats to spread, and a random number costs a system call.
+            self.check_deadlines(now, if self.is_plain { 1.0 } else { jitter() });
         }
         let next = self.next_heartbeat.unwrap_or(now + PAUSE_MAX);
         let planned = [self.next_renewal(), self.retries.first().copied()];
@@ -130,6 +120,9 @@ impl<C: LockObserver> SessionState<C> {
             self.report_loss(id, reason);
         }
         self.report_late_unlocks(now);
+        // Frees the memory of a burst.
+        self.locks.shrink_to(4 * self.locks.len() + 64);
+        self.pending_calls.shrink_to(4 * self.pending_calls.len() + 64);
         let pause = shortest_ttl.map_or(self.heartbeat_interval, |ttl| (ttl / 3).min(self.heartbeat_interval));
         let pause = pause.max(CHECK_INTERVAL).mul_f64(jitter);
         self.next_heartbeat = Some(now + pause);
@@ -159,30 +152,11 @@ impl<C: LockObserver> SessionState<C> {
             error.is_retryable() && ((entry.was_sent && was_reached) || has_limit)
         };
         let is_given_up = |entry: &LockEntry<C>| entry.is_unanswered && !can_succeed(entry);
-        let ids: Vec<u64> = self
-            .locks
-            .iter()
-            .filter(|(_, entry)| is_given_up(entry))
-            .map(|(id, _)| *id)
-            .collect();
-        for id in ids {
+        for id in ids_in_order(&self.locks, is_given_up) {
             if self.locks.get(&id).is_some_and(|entry| entry.was_sent) {
                 self.abandon(id, now);
             }
             self.report_refusal(id, error.clone());
         }
     }
-}
-
-/// Returns the number of calls that fit into one message.
-fn count_fitting_calls(calls: &[v1::SessionCall]) -> usize {
-    if calls.len() <= CALLS_UNMEASURED {
-        return calls.len();
-    }
-    let mut bytes = 0;
-    let fits = |call: &&v1::SessionCall| {
-        bytes += call.encoded_len() + 4;
-        bytes <= CALLS_BYTES_MAX
-    };
-    calls.iter().take(CALLS_MAX).take_while(fits).count().max(1)
 }

@@ -3,14 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use ticketlock_proto::session_codec::reuse_events;
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::session_event::Event;
 
-use super::state::{LockEntry, LockObserver, PendingCall, Phase, SessionState, UnlockObserver as _};
+use super::state::{LockEntry, LockObserver, PendingCall, Phase, SessionState, ids_in_order};
 use super::unlocks::PendingUnlock;
 use crate::error::Recovery;
-use crate::guard::Grant;
 use crate::lock::OnQueued;
+use crate::lock_status::Grant;
 use crate::types::{LostReason, Outcome, Queued, ReleaseRequest, RenewResult, UnlockResult, Unlocked};
 use crate::{Error, convert};
 
@@ -26,18 +27,19 @@ pub(super) type QueuedCallbacks = Vec<(OnQueued, Queued)>;
 impl<C: LockObserver> SessionState<C> {
     /// Handles a message of the current stream. Returns callbacks to call after the state is released.
     #[must_use]
-    pub(super) fn on_message(&mut self, message: v1::SessionResponse, now: Duration) -> QueuedCallbacks {
+    pub(super) fn on_message(&mut self, mut message: v1::SessionResponse, now: Duration) -> QueuedCallbacks {
         let mut callbacks = QueuedCallbacks::new();
         self.last_received = message.number;
         self.unanswered_since = None;
         if let Some(welcome) = message.welcome {
             self.on_welcome(welcome);
         }
-        for event in message.events {
+        for event in message.events.drain(..) {
             if let Some(content) = event.event {
                 self.on_event(event.id, event.as_of, content, now, &mut callbacks);
             }
         }
+        reuse_events(message.events);
         if let Some(heartbeat) = message.heartbeat {
             self.on_heartbeat_done(&heartbeat, now);
         }
@@ -62,13 +64,7 @@ impl<C: LockObserver> SessionState<C> {
             return;
         }
         let is_held = |entry: &LockEntry<C>| matches!(entry.phase, Phase::Held { .. });
-        let held_ids: Vec<u64> = self
-            .locks
-            .iter()
-            .filter(|(_, entry)| is_held(entry))
-            .map(|(id, _)| *id)
-            .collect();
-        for id in held_ids {
+        for id in ids_in_order(&self.locks, is_held) {
             self.report_loss(id, LostReason::StoreChanged);
         }
     }
@@ -80,12 +76,8 @@ impl<C: LockObserver> SessionState<C> {
         self.heartbeat_interval = welcome.heartbeat.map_or(Duration::from_secs(10), convert::duration);
         self.is_welcomed = true;
         self.is_heartbeat_due = true;
-        let ids: Vec<u64> = self.locks.keys().copied().collect();
-        for id in ids {
+        for id in ids_in_order(&self.locks, |entry| !entry.is_unlocking) {
             let Some(entry) = self.locks.get_mut(&id) else { continue };
-            if entry.is_unlocking {
-                continue;
-            }
             let is_held = matches!(entry.phase, Phase::Held { .. });
             if is_new_store && entry.was_sent {
                 self.report_loss(id, LostReason::StoreChanged);
@@ -97,8 +89,7 @@ impl<C: LockObserver> SessionState<C> {
             }
             self.send_lock_request(id, is_held);
         }
-        let unlocks: Vec<u64> = self.pending_calls.keys().copied().collect();
-        for id in unlocks {
+        for id in ids_in_order(&self.pending_calls, |_| true) {
             if let Some(PendingCall::Unlock(unlock)) = self.pending_calls.remove(&id) {
                 self.send_unlock(id, &unlock);
                 self.pending_calls.insert(id, PendingCall::Unlock(unlock));
@@ -166,7 +157,7 @@ impl<C: LockObserver> SessionState<C> {
             self.start_unlock(PendingUnlock {
                 lock_id: id,
                 outcome: Outcome::default(),
-                observer: None,
+                unfinished: None,
                 started: now,
                 is_overdue: false,
             });
@@ -212,6 +203,7 @@ impl<C: LockObserver> SessionState<C> {
         Self::extend_lease(entry, sent, if is_immediate { ttl } else { ttl.min(ack_timeout) });
         if entry.is_unanswered {
             entry.grant = Some(Grant::new(wire, ttl));
+            self.answers_since_sent += 1;
         }
         if self.is_plain {
             entry.update_status(|status| (status.lacks_required_stream, status.is_disconnected) = (false, false));
@@ -298,10 +290,10 @@ impl<C: LockObserver> SessionState<C> {
     }
 
     /// Completes an unlock, which was successful or has failed.
-    pub(super) fn finish_unlock(&mut self, mut unlock: PendingUnlock<C>, answer: Result<UnlockResult, Error>) {
-        let mut observer = unlock.observer.take();
-        let Some(mut entry) = self.locks.remove(&unlock.lock_id) else {
-            return self.finished_unlocks.extend(observer);
+    pub(super) fn finish_unlock(&mut self, unlock: PendingUnlock<C>, answer: Result<UnlockResult, Error>) {
+        self.finished_unlocks.extend(unlock.unfinished);
+        let Some(entry) = &mut self.locks.remove(&unlock.lock_id) else {
+            return;
         };
         // The lock was held when the unlock was first sent, even if the lease has ended since.
         let was_held = entry.status.promised_until > Some(unlock.started);
@@ -321,10 +313,7 @@ impl<C: LockObserver> SessionState<C> {
             Ok(Unlocked::AlreadyLost(reason)) => status.lost_reason = Some(reason.clone()),
             Err(_) => status.lost_reason = Some(LostReason::Unconfirmed),
         });
-        if let Some(observer) = &mut observer {
-            observer.on_unlocked(answer);
-        }
-        self.finished_unlocks.extend(observer);
+        self.answers_since_sent += usize::from(entry.observer.on_unlocked(answer));
     }
 
     pub(super) fn on_error(&mut self, id: u64, error: Error, now: Duration) {

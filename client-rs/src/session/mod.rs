@@ -1,8 +1,8 @@
 //! A session contains the locks of a client.
 //!
 //! [`state`] is the state machine. It uses no clock, tasks or sockets. [`api`] contains the operations of callers,
-//! [`events`] handles the messages of the server, [`unlocks`] repeats unlocks, and [`deadlines`] does what is due. A
-//! [`Session`] connects the state machine to the callers. [`task`] connects it to the server, over one bidirectional
+//! [`events`] handles the messages of the server, [`unlocks`] repeats unlocks, [`deadlines`] does what is due, and
+//! [`outbox`] encodes the calls. A [`Session`] connects the state machine to the callers. [`task`] connects it to the server, over one bidirectional
 //! stream, or over one stream for each lock ([`plain_streams`]).
 
 mod api;
@@ -10,6 +10,7 @@ mod deadlines;
 mod events;
 #[cfg(test)]
 mod model;
+mod outbox;
 mod plain_streams;
 mod state;
 mod task;
@@ -17,23 +18,20 @@ mod task;
 mod tests;
 mod unlocks;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError, Weak};
 use std::task::Waker;
 
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::Notify;
 
 use crate::client::Inner;
-use crate::guard::{Grant, LockHandle};
+use crate::guard::LockHandle;
 use crate::lock::LockOptions;
-use crate::lock_status::{LockStatus, StatusWriter};
+use crate::lock_status::{Grant, LockStatus, StatusWriter};
 use crate::platform::{Clock, Random};
 use crate::types::{Outcome, Unlocked};
 use crate::{Error, lock_status};
 
-use state::{LockObserver, SessionState, UnlockObserver};
-
-/// Receives the grant, or the reason why there is none.
-pub(crate) type GrantReceiver = oneshot::Receiver<Result<Grant, Error>>;
+use state::{LockObserver, SessionState};
 
 /// Counts an unlock as unfinished until this is dropped. [`crate::Client::flush`] waits until the count is zero.
 pub(crate) struct UnfinishedUnlock(Arc<Inner>);
@@ -58,50 +56,19 @@ impl Drop for UnfinishedUnlock {
     }
 }
 
-/// Passes the events of a lock to its future, and later to its guard.
-struct LockNotifier {
-    status: StatusWriter,
-    /// `None` after the request was answered.
-    grant_sender: Option<oneshot::Sender<Result<Grant, Error>>>,
-}
+impl LockObserver for StatusWriter {
+    type Unlock = UnfinishedUnlock;
 
-impl LockNotifier {
-    fn answer(&mut self, answer: Result<Grant, Error>) {
-        if let Some(sender) = self.grant_sender.take() {
-            // This fails if the caller has dropped its future. Dropping the future also unlocks.
-            let _ = sender.send(answer);
-        }
-    }
-}
-
-impl LockObserver for LockNotifier {
-    type Unlock = UnlockNotifier;
-
-    fn on_granted(&mut self, grant: Grant) {
-        self.answer(Ok(grant));
-    }
-
-    fn on_refused(&mut self, error: Error) {
-        self.answer(Err(error));
+    fn on_answer(&mut self, answer: Result<Grant, Error>) {
+        self.answer_request(answer);
     }
 
     fn on_status_changed(&mut self, status: &LockStatus) {
-        self.status.modify(|it| it.clone_from(status));
+        self.set_status(status);
     }
-}
 
-/// Passes the result of an unlock to its caller, if one waits for it.
-struct UnlockNotifier {
-    reply: Option<oneshot::Sender<Result<Unlocked, Error>>>,
-    /// Counts the unlock as unfinished. This may hold the last reference to the client.
-    _unfinished: UnfinishedUnlock,
-}
-
-impl UnlockObserver for UnlockNotifier {
-    fn on_unlocked(&mut self, answer: Result<Unlocked, Error>) {
-        if let Some(reply) = self.reply.take() {
-            let _ = reply.send(answer);
-        }
+    fn on_unlocked(&mut self, answer: Result<Unlocked, Error>) -> bool {
+        self.answer_unlock(answer)
     }
 }
 
@@ -110,6 +77,8 @@ pub(crate) struct Session {
     clock: Arc<dyn Clock>,
     random: Arc<dyn Random>,
     shared: Mutex<SharedState>,
+    /// Starts the task of this session.
+    task: Once,
     /// Notifies the task that there is an earlier deadline.
     deadline_changed: Notify,
     /// Notifies the task that it must open a new stream.
@@ -117,11 +86,9 @@ pub(crate) struct Session {
 }
 
 struct SharedState {
-    state: SessionState<LockNotifier>,
+    state: SessionState<StatusWriter>,
     /// Wakes the request stream when there is something to send.
     request_waker: Option<Waker>,
-    /// The task of this session was started.
-    is_running: bool,
 }
 
 impl Session {
@@ -132,8 +99,8 @@ impl Session {
             shared: Mutex::new(SharedState {
                 state: SessionState::new(is_plain),
                 request_waker: None,
-                is_running: false,
             }),
+            task: Once::new(),
             deadline_changed: Notify::new(),
             reconnect_requested: Notify::new(),
         })
@@ -145,7 +112,7 @@ impl Session {
     }
 
     /// Changes the state, and then wakes the tasks that have to react.
-    fn update<T>(&self, change: impl FnOnce(&mut SessionState<LockNotifier>) -> T) -> T {
+    fn update<T>(&self, change: impl FnOnce(&mut SessionState<StatusWriter>) -> T) -> T {
         let mut shared = self.shared();
         let state = &mut shared.state;
         let result = change(state);
@@ -155,7 +122,7 @@ impl Session {
         );
         // Order: drop these after the mutex is released. One of them may hold the last reference to the client, and
         // dropping the client locks the mutex again.
-        let finished_unlocks = std::mem::take(&mut state.finished_unlocks);
+        let finished_unlocks = (!state.finished_unlocks.is_empty()).then(|| state.finished_unlocks.split_off(0));
         let waker = if state.has_to_send() || state.is_finished() {
             shared.request_waker.take()
         } else {
@@ -188,29 +155,15 @@ impl Session {
         self.deadline_changed.notify_one();
     }
 
-    /// Unlocks, or leaves the queue. If the lock had already ended, `reply` is dropped without a result.
-    pub(crate) fn unlock(
-        &self,
-        id: u64,
-        outcome: Outcome,
-        reply: Option<oneshot::Sender<Result<Unlocked, Error>>>,
-        unfinished: UnfinishedUnlock,
-    ) {
+    /// Unlocks, or leaves the queue. Returns false if the lock has ended already, or is being unlocked.
+    pub(crate) fn unlock(&self, id: u64, outcome: Outcome, unfinished: UnfinishedUnlock) -> bool {
         let now = self.clock.now();
-        let observer = UnlockNotifier {
-            reply,
-            _unfinished: unfinished,
-        };
-        self.update(|state| state.unlock(id, outcome, observer, now));
+        self.update(|state| state.unlock(id, outcome, unfinished, now))
     }
 
     fn unlock_all(&self, inner: &Arc<Inner>) {
         let now = self.clock.now();
-        let observer = || UnlockNotifier {
-            reply: None,
-            _unfinished: UnfinishedUnlock::new(inner),
-        };
-        self.update(|state| state.unlock_all(std::iter::repeat_with(observer), now));
+        self.update(|state| state.unlock_all(|| UnfinishedUnlock::new(inner), now));
     }
 
     /// Removes a hold without an unlock, so that it remains until its lease ends. Returns false if it had already
@@ -252,27 +205,20 @@ fn session_for_lock(inner: &Arc<Inner>) -> Arc<Session> {
 }
 
 /// Requests a lock. The first request of a session starts its task.
-pub(crate) fn request_lock(inner: Arc<Inner>, options: LockOptions) -> (LockHandle, GrantReceiver) {
-    let options = Arc::new(options);
-    let (status, status_reader) = lock_status::channel();
-    let (grant_sender, grant_receiver) = oneshot::channel();
+pub(crate) fn request_lock(inner: Arc<Inner>, options: Arc<LockOptions>) -> LockHandle {
+    let (writer, status) = lock_status::channel();
     let session = session_for_lock(&inner);
-    let notifier = LockNotifier {
-        status,
-        grant_sender: Some(grant_sender),
-    };
-    let id = session.update(|state| state.request(Arc::clone(&options), notifier));
-    if id.is_some() && !std::mem::replace(&mut session.shared().is_running, true) {
-        task::start(&inner, &session);
+    let id = session.update(|state| state.request(Arc::clone(&options), writer));
+    if id.is_some() {
+        session.task.call_once(|| task::start(&inner, &session));
     }
-    let handle = LockHandle {
+    LockHandle {
         inner,
         options,
-        status: status_reader,
+        status,
         session,
         // Ids start at 1, so 0 does not belong to any lock.
         id: id.unwrap_or_default(),
         is_ended: false,
-    };
-    (handle, grant_receiver)
+    }
 }

@@ -17,9 +17,9 @@ use tokio::time::timeout;
 use tokio_stream::StreamExt as _;
 use tonic::{Status, Streaming};
 
-use super::Session;
 use super::state::SessionState;
 use super::task::RequestStream;
+use super::{Session, outbox};
 use crate::client::Inner;
 use crate::pool::ReservedChannel;
 use crate::{Error, convert};
@@ -102,6 +102,7 @@ impl PlainTransport {
                 answer = next_answer(&mut self.calls) => answer,
                 request = self.requests.next(), if self.opening.is_none() => match request {
                     Some(request) => {
+                        let request = outbox::decode(&request);
                         self.unsent.extend(request.calls.into_iter().map(|call| (request.number, call)));
                         continue;
                     }

@@ -4,18 +4,18 @@
 //! and the current time ([`deadlines`](super::deadlines)). Its outputs are messages for the server, and the lease that each
 //! caller may rely on ([`LockObserver`]).
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use foldhash::fast::FixedState;
 use ticketlock_proto::v1;
-use ticketlock_proto::v1::session_call::Call;
 
+use super::outbox::Outbox;
 use super::unlocks::PendingUnlock;
 use crate::Error;
-use crate::guard::Grant;
 use crate::lock::{LockOptions, OnSuspended};
-use crate::lock_status::LockStatus;
+use crate::lock_status::{Grant, LockStatus};
 use crate::refusal::RefusedReason;
 use crate::types::{LostReason, OnDisconnect, Unlocked};
 
@@ -24,32 +24,36 @@ const SENT_TIMES_MAX: usize = 65_536;
 
 /// Receives the events of a lock.
 pub(super) trait LockObserver {
-    /// Receives the result of the unlock.
-    type Unlock: UnlockObserver;
+    /// Exists until an unlock has finished.
+    type Unlock;
 
-    /// Called once the lock is granted.
-    fn on_granted(&mut self, grant: Grant);
-
-    /// Called if the request ends without a grant.
-    fn on_refused(&mut self, error: Error);
+    /// Called once, with the grant or with the reason why there is none.
+    fn on_answer(&mut self, answer: Result<Grant, Error>);
 
     /// Called after each change of the lock's status.
     fn on_status_changed(&mut self, status: &LockStatus);
+
+    /// Returns true if a caller waits for the result.
+    fn on_unlocked(&mut self, answer: Result<Unlocked, Error>) -> bool;
 }
 
-/// Receives the result of an unlock.
-pub(super) trait UnlockObserver {
-    fn on_unlocked(&mut self, answer: Result<Unlocked, Error>);
+/// Finds locks or calls by their ids. The order is the same in each run of a test.
+pub(super) type ById<T> = HashMap<u64, T, FixedState>;
+
+/// Returns the ids of the matching items, in the order in which they were created.
+pub(super) fn ids_in_order<T>(items: &ById<T>, matches: impl Fn(&T) -> bool) -> Vec<u64> {
+    let mut ids: Vec<u64> = items.iter().filter(|it| matches(it.1)).map(|it| *it.0).collect();
+    ids.sort_unstable();
+    ids
 }
 
 /// The complete state of a session.
 pub(super) struct SessionState<C: LockObserver> {
-    /// The locks by the ids of their `lock` calls, which are in the order of the requests.
-    pub locks: BTreeMap<u64, LockEntry<C>>,
+    /// The locks by the ids of their `lock` calls.
+    pub locks: ById<LockEntry<C>>,
     /// Calls that have no response yet, by their ids.
-    pub pending_calls: BTreeMap<u64, PendingCall<C>>,
-    /// Calls that are not sent yet.
-    pub unsent_calls: Vec<v1::SessionCall>,
+    pub pending_calls: ById<PendingCall<C>>,
+    pub outbox: Outbox,
     /// The next message must contain a heartbeat.
     pub is_heartbeat_due: bool,
     /// The time of the first heartbeat since the last message of the server.
@@ -63,6 +67,8 @@ pub(super) struct SessionState<C: LockObserver> {
     /// The times at which messages were sent, on the client's clock. The first entry belongs to message `first_sent`.
     sent_times: VecDeque<Duration>,
     first_sent: u64,
+    /// The number of callers that were woken by a grant or the result of an unlock since the last message was sent.
+    pub answers_since_sent: usize,
     /// Grants to acknowledge, unless their callers unlock immediately.
     pub unacked_grants: Vec<u64>,
     /// The unlocks and lock requests to send again, each with its time and the id of its call.
@@ -84,7 +90,7 @@ pub(super) struct SessionState<C: LockObserver> {
     pub ack_timeout: Duration,
     /// The maximum time between two heartbeats.
     pub heartbeat_interval: Duration,
-    /// The observers of finished unlocks. The caller drops them after it has released the state.
+    /// The caller drops these after it has released the state.
     pub finished_unlocks: Vec<C::Unlock>,
     /// New lock requests are rejected.
     pub rejects_locks: bool,
@@ -105,7 +111,7 @@ pub(super) struct LockEntry<C> {
     pub options: Arc<LockOptions>,
     /// The status that the guard reads.
     pub status: LockStatus,
-    observer: C,
+    pub observer: C,
     /// The caller has not received a grant or an error yet.
     pub is_unanswered: bool,
     /// The grant, if it is not reported yet because the lease is not guaranteed.
@@ -160,9 +166,9 @@ pub(super) enum PendingCall<C: LockObserver> {
 impl<C: LockObserver> SessionState<C> {
     pub(super) fn new(is_plain: bool) -> Self {
         Self {
-            locks: BTreeMap::new(),
-            pending_calls: BTreeMap::new(),
-            unsent_calls: Vec::new(),
+            locks: ById::default(),
+            pending_calls: ById::default(),
+            outbox: Outbox::default(),
             is_heartbeat_due: false,
             unanswered_since: None,
             hello: None,
@@ -170,6 +176,7 @@ impl<C: LockObserver> SessionState<C> {
             last_received: 0,
             sent_times: VecDeque::new(),
             first_sent: 0,
+            answers_since_sent: 0,
             unacked_grants: Vec::new(),
             retries: BTreeSet::new(),
             renewals: BTreeSet::new(),
@@ -227,7 +234,12 @@ impl<C: LockObserver> SessionState<C> {
 
     /// Returns true if there is a message to send.
     pub(super) fn has_to_send(&self) -> bool {
-        self.hello.is_some() || (self.is_welcomed && (self.is_heartbeat_due || !self.unsent_calls.is_empty()))
+        self.hello.is_some() || (self.is_welcomed && (self.is_heartbeat_due || !self.outbox.is_empty()))
+    }
+
+    /// Returns true if it is no use to wait for the calls of other callers.
+    pub(super) fn is_single_caller_running(&self) -> bool {
+        self.is_plain || self.answers_since_sent == 1
     }
 
     /// Sends a lock request, for the first time or again. If `must_exist` is set, the server does not create a new
@@ -244,12 +256,7 @@ impl<C: LockObserver> SessionState<C> {
         } else {
             v1::AttachMode::OrCreate
         };
-        let mut request = entry.options.to_message(0, mode);
-        request.owner.clear();
-        self.unsent_calls.push(v1::SessionCall {
-            id,
-            call: Some(Call::Lock(request)),
-        });
+        self.outbox.lock(id, &entry.options, mode);
     }
 
     /// Sends a `renew` call for a lock, which also acknowledges its grant.
@@ -262,22 +269,16 @@ impl<C: LockObserver> SessionState<C> {
         else {
             return;
         };
-        let item = v1::RenewItem {
-            key: options.key.clone(),
-            fencing_token: *token,
-            ttl: None,
-        };
-        let id = self.next_id();
-        self.unsent_calls.push(v1::SessionCall {
-            id,
-            call: Some(Call::Renew(item)),
-        });
+        self.last_id += 1;
+        let id = self.last_id;
+        self.outbox.renew(id, &options.key, *token);
         self.pending_calls.insert(id, PendingCall::Renew(lock_id));
     }
 
     /// Records that a message is sent at `now`, and returns its number.
     pub(super) fn record_sent_message(&mut self, now: Duration) -> u64 {
         self.last_sent += 1;
+        self.answers_since_sent = 0;
         self.sent_times.push_back(now);
         if self.sent_times.len() > SENT_TIMES_MAX {
             self.sent_times.pop_front();
@@ -302,7 +303,7 @@ impl<C: LockObserver> SessionState<C> {
         self.unanswered_since = None;
         self.sent_times.clear();
         self.first_sent = 1;
-        self.unsent_calls.clear();
+        self.outbox = Outbox::default();
         self.unacked_grants.clear();
         // All requests are sent again on the new stream.
         self.retries.clear();
@@ -426,7 +427,7 @@ impl<C: LockObserver> LockEntry<C> {
     /// Answers the request with an error, unless it was answered before.
     pub(super) fn report_error(&mut self, error: Error) {
         if std::mem::take(&mut self.is_unanswered) {
-            self.observer.on_refused(error);
+            self.observer.on_answer(Err(error));
         }
     }
 
@@ -443,7 +444,7 @@ impl<C: LockObserver> LockEntry<C> {
         if let Some(grant) = self.grant.take()
             && std::mem::take(&mut self.is_unanswered)
         {
-            self.observer.on_granted(grant);
+            self.observer.on_answer(Ok(grant));
         }
     }
 }

@@ -6,8 +6,9 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_util::future::{Fuse, FusedFuture as _, FutureExt as _};
+use ticketlock_proto::fields::Fields;
+use ticketlock_proto::task_group::yield_turn;
 use ticketlock_proto::v1;
-use ticketlock_proto::v1::lock_service_client::LockServiceClient;
 use tokio::time::{sleep, timeout};
 use tokio_stream::Stream;
 use tonic::Streaming;
@@ -15,7 +16,7 @@ use tonic::Streaming;
 use super::Session;
 use super::plain_streams::PlainTransport;
 use super::state::SessionState;
-use super::unlocks::unlock_request;
+use super::unlocks::unlock_call;
 use crate::client::Inner;
 use crate::types::{LostReason, Outcome};
 use crate::{Error, runtime};
@@ -30,6 +31,7 @@ pub(super) fn start(inner: &Arc<Inner>, session: &Arc<Session>) {
         session: Arc::clone(session),
         inner: Arc::downgrade(inner),
         connect_options: (inner.pool.urls(), inner.transport.clone(), inner.dial.clone()),
+        owner: inner.owner.clone(),
         has_finished: false,
     };
     inner.background.spawn(task.run());
@@ -59,6 +61,7 @@ struct SessionTask {
     inner: Weak<Inner>,
     /// Used to unlock if the runtime is shut down.
     connect_options: runtime::ConnectOptions,
+    owner: String,
     has_finished: bool,
 }
 
@@ -110,7 +113,8 @@ impl SessionTask {
                 &self.session,
             ))));
         }
-        let mut opening = std::pin::pin!(open(inner, &self.session));
+        // Boxed, because the task would keep its memory as long as it runs.
+        let mut opening = Box::pin(open(inner, &self.session));
         let mut left = Duration::ZERO;
         loop {
             tokio::select! {
@@ -156,14 +160,20 @@ impl SessionTask {
     async fn read_responses(&self, mut responses: ResponseStream) -> (bool, Option<Error>) {
         let mut has_received = false;
         let mut search = std::pin::pin!(Fuse::terminated());
+        let mut timer = std::pin::pin!(Fuse::terminated());
+        let mut timer_end = Duration::MAX;
         loop {
             let now = self.session.clock.now();
-            let next = self.session.tick(now);
-            let left = next.saturating_sub(now);
+            // Bound: check the clock at least this often, to notice soon that the machine was suspended.
+            let next = self.session.tick(now).min(now + PAUSE_MAX);
+            if timer.is_terminated() || next < timer_end {
+                timer.set(sleep(next.saturating_sub(now)).fuse());
+                timer_end = next;
+            }
             if !self.session.shared().state.should_replace_stream(now) {
                 search.set(Fuse::terminated());
             } else if search.is_terminated() {
-                search.set(self.find_responding_server().fuse());
+                search.set(Box::pin(self.find_responding_server()).fuse());
             }
             tokio::select! {
                 biased;
@@ -189,8 +199,7 @@ impl SessionTask {
                 () = self.session.reconnect_requested.notified() => return (has_received, None),
                 is_found = &mut search => if is_found { return (true, None) },
                 () = self.session.deadline_changed.notified() => {}
-                // Bound: check the clock at least this often, to notice soon that the machine was suspended.
-                () = sleep(left.min(PAUSE_MAX)) => {}
+                () = &mut timer => {}
             }
         }
     }
@@ -223,12 +232,18 @@ impl Drop for SessionTask {
         for entry in state.locks.values_mut() {
             entry.mark_lost(LostReason::Closed);
             if entry.was_sent {
-                let mut request = unlock_request(entry, Outcome::default());
-                request.owner = entry.options.owner.clone();
-                requests.push(request);
+                let call = unlock_call(entry, &Outcome::default());
+                requests.push(v1::UnlockRequest {
+                    key: entry.options.key.clone(),
+                    owner: self.owner.clone(),
+                    fencing_token: call.fencing_token,
+                    request_id: entry.options.request_id.to_vec(),
+                    outcome: call.outcome,
+                    abandoned: call.abandoned,
+                });
             }
         }
-        // This drops the senders, so that waiting callers receive an error.
+        // This drops the writers, so that waiting callers receive an error.
         state.locks.clear();
         let pending = std::mem::take(&mut state.pending_calls);
         drop(shared);
@@ -256,8 +271,8 @@ async fn open(inner: &Arc<Inner>, session: &Arc<Session>) -> Result<Streaming<v1
             stream_number,
             has_yielded: false,
         };
-        let mut service = LockServiceClient::new(reserved.channel.clone());
-        let error = match timeout(inner.transport.connect_timeout, service.session(requests)).await {
+        let opening = reserved.channel.clone().session(requests);
+        let error = match timeout(inner.transport.connect_timeout, opening).await {
             Ok(Ok(responses)) => {
                 inner.pool.set_error(None);
                 return Ok(responses.into_inner());
@@ -287,9 +302,9 @@ pub(super) struct RequestStream {
 }
 
 impl Stream for RequestStream {
-    type Item = v1::SessionRequest;
+    type Item = Fields;
 
-    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<v1::SessionRequest>> {
+    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Fields>> {
         let this = self.get_mut();
         let mut shared = this.session.shared();
         if shared.state.stream_number != this.stream_number {
@@ -297,8 +312,9 @@ impl Stream for RequestStream {
         }
         // A message of the server often wakes many callers, and the first of them wakes this stream. Let the others run before,
         // so that one message contains the calls of all.
-        if shared.state.has_to_send() && !std::mem::replace(&mut this.has_yielded, true) {
-            context.waker().wake_by_ref();
+        let expects_others = shared.state.has_to_send() && !shared.state.is_single_caller_running();
+        if expects_others && !std::mem::replace(&mut this.has_yielded, true) {
+            yield_turn(context);
             return Poll::Pending;
         }
         this.has_yielded = false;

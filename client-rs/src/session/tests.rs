@@ -4,19 +4,20 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use ticketlock_proto::v1;
+use ticketlock_proto::v1::session_call::Call;
 use ticketlock_proto::v1::session_event::Event;
-use tokio::sync::oneshot;
 
+use super::Session;
+use super::outbox::{self, Outbox, UnlockCall};
 use super::state::LockEntry;
-use super::{LockNotifier, Session};
-use crate::guard::Grant;
+use crate::convert;
 use crate::lock::LockOptions;
 use crate::lock_status::{self, StatusReader};
 use crate::platform::{Clock, OsRandom};
 use crate::refusal::RefusedReason;
 use crate::types::{LostReason, Mode, OnDisconnect, SameOwner};
-use crate::{Error, convert};
 
 const ID: u64 = 7;
 const TTL: Duration = Duration::from_secs(10);
@@ -34,7 +35,6 @@ impl Clock for ManualClock {
 pub(super) fn lock_options() -> LockOptions {
     LockOptions {
         key: "k".to_owned(),
-        owner: "me".to_owned(),
         request_id: [1; 16],
         has_chosen_id: false,
         mode: Mode::default(),
@@ -59,7 +59,6 @@ struct TestSession {
     clock: Arc<ManualClock>,
     session: Arc<Session>,
     status: StatusReader,
-    grant: oneshot::Receiver<Result<Grant, Error>>,
 }
 
 impl TestSession {
@@ -67,24 +66,9 @@ impl TestSession {
         let clock = Arc::<ManualClock>::default();
         let session = Session::new(Arc::clone(&clock) as Arc<_>, Arc::new(OsRandom), false);
         let (writer, status) = lock_status::channel();
-        let (grant_sender, grant_receiver) = oneshot::channel();
-        let notifier = LockNotifier {
-            status: writer,
-            grant_sender: Some(grant_sender),
-        };
-        session.update(|state| {
-            drop(
-                state
-                    .locks
-                    .insert(ID, LockEntry::new(Arc::new(lock_options()), notifier, false)),
-            )
-        });
-        Self {
-            clock,
-            session,
-            status,
-            grant: grant_receiver,
-        }
+        let entry = LockEntry::new(Arc::new(lock_options()), writer, false);
+        session.update(|state| drop(state.locks.insert(ID, entry)));
+        Self { clock, session, status }
     }
 
     /// Sends the next message of the client at this second, and returns its number.
@@ -233,14 +217,95 @@ fn a_lock_is_lost_if_another_program_releases_it() {
 /// An operator has taken the lock away, so the client must not join the queue again.
 #[test]
 fn a_grant_that_was_revoked_is_refused() {
-    let mut client = TestSession::new();
+    let client = TestSession::new();
     client.connect(0);
     let lost = v1::Lost {
         reason: v1::LostReason::Revoked.into(),
         ..v1::Lost::default()
     };
     client.receive_event(0, Event::Lost(lost));
-    let answer = client.grant.try_recv().expect("answered");
+    let answer = client.status.grant().now_or_never().expect("answered");
     let reason = answer.err().map(|error| error.reason().to_owned());
     assert_eq!(reason.as_deref(), Some(RefusedReason::Revoked.as_str()));
+}
+
+/// The outbox writes the numbers of the fields itself, so compare each of them with the generated types.
+#[test]
+fn calls_contain_all_options() {
+    let (seconds, long) = (Duration::from_secs, "v".repeat(200));
+    let options = LockOptions {
+        mode: Mode::Permits {
+            permits: 2,
+            capacity: 3,
+        },
+        ttl: Some(Duration::from_millis(1_500)),
+        wait: Some(Duration::ZERO),
+        on_disconnect: Some(OnDisconnect::Grace(seconds(4))),
+        same_owner: SameOwner::Refuse,
+        lock_delay: seconds(5),
+        max_hold: Some(seconds(6)),
+        min_hold: seconds(7),
+        newest: true,
+        metadata: [("n".to_owned(), long.clone()), ("empty".to_owned(), String::new())].into(),
+        report_contention: true,
+        ..lock_options()
+    };
+    let wire = |duration| Some(convert::duration_to_wire(duration));
+    let lock = v1::LockRequest {
+        key: "k".to_owned(),
+        owner: String::new(),
+        request_id: vec![1; 16],
+        attach: Some(v1::Attach {
+            number: 0,
+            mode: v1::AttachMode::Only.into(),
+        }),
+        mode: v1::LockMode::Permits.into(),
+        permits: 2,
+        capacity: 3,
+        ttl: wire(Duration::from_millis(1_500)),
+        wait_timeout: wire(Duration::ZERO),
+        on_disconnect: v1::OnDisconnect::Grace.into(),
+        grace: wire(seconds(4)),
+        same_owner: v1::SameOwner::Refuse.into(),
+        detect_deadlock: false,
+        lock_delay: wire(seconds(5)),
+        max_hold: wire(seconds(6)),
+        metadata: options.metadata.clone().into_iter().collect(),
+        events: Some(v1::EventOptions {
+            contended: true,
+            ..Default::default()
+        }),
+        min_hold: wire(seconds(7)),
+        newest: true,
+        client_renews: true,
+    };
+    let mut outbox = Outbox::default();
+    outbox.lock(300, &options, v1::AttachMode::Only);
+    let (id, call) = (300, Some(Call::Lock(lock)));
+    assert_eq!(
+        outbox::decode(&outbox.take_calls()).calls,
+        [v1::SessionCall { id, call }]
+    );
+}
+
+/// The server ends a session whose message has more than 1,000 calls or 64 KiB.
+#[test]
+fn many_calls_are_split_into_messages() {
+    let (mut outbox, mut ids) = (Outbox::default(), Vec::new());
+    let unlock = UnlockCall {
+        fencing_token: 0,
+        outcome: None,
+        abandoned: false,
+    };
+    let mut large = lock_options();
+    large.metadata = (0..900).map(|name| (name.to_string(), String::new())).collect();
+    (1..=2_500).for_each(|id| outbox.unlock(id, &large, &unlock));
+    (2_501..=2_600).for_each(|id| outbox.lock(id, &large, v1::AttachMode::OrCreate));
+    while !outbox.is_empty() {
+        let message = outbox.take_calls();
+        let calls = outbox::decode(&message).calls;
+        assert!(message.0.len() < 60 * 1024 && calls.len() <= 1_000);
+        ids.extend(calls.iter().map(|call| call.id));
+    }
+    assert!(ids.into_iter().eq(1..=2_600));
 }

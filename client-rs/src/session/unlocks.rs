@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use ticketlock_proto::v1;
-use ticketlock_proto::v1::session_call::Call;
 
-use super::state::{LockEntry, LockObserver, PendingCall, Phase, SessionState, UnlockObserver as _};
+use super::outbox::UnlockCall;
+use super::state::{LockEntry, LockObserver, PendingCall, Phase, SessionState, ids_in_order};
 use crate::types::{LostReason, Outcome};
 use crate::{Error, convert};
 
@@ -19,7 +19,7 @@ pub(super) struct PendingUnlock<C: LockObserver> {
     /// The id of the lock.
     pub lock_id: u64,
     pub outcome: Outcome,
-    pub observer: Option<C::Unlock>,
+    pub unfinished: Option<C::Unlock>,
     /// The time of the first attempt, on the client's clock.
     pub started: Duration,
     /// The caller has received an error, and the unlock continues in the background.
@@ -34,8 +34,6 @@ impl<C: LockObserver> SessionState<C> {
         self.pending_calls.insert(id, PendingCall::Unlock(unlock));
     }
 
-    /// Sends an unlock with the request id, which identifies both a waiting ticket and a hold, and with the token if it
-    /// is known.
     pub(super) fn send_unlock(&mut self, id: u64, unlock: &PendingUnlock<C>) {
         let Some(entry) = self.locks.get(&unlock.lock_id) else {
             return;
@@ -43,8 +41,8 @@ impl<C: LockObserver> SessionState<C> {
         if !self.is_welcomed {
             return;
         }
-        let call = Call::Unlock(unlock_request(entry, unlock.outcome.clone()));
-        self.unsent_calls.push(v1::SessionCall { id, call: Some(call) });
+        let call = unlock_call(entry, &unlock.outcome);
+        self.outbox.unlock(id, &entry.options, &call);
     }
 
     /// Reports an error for each unlock that has had no response for too long. That of a hold continues, because a server that
@@ -54,13 +52,8 @@ impl<C: LockObserver> SessionState<C> {
         let is_late = |unlock: &PendingUnlock<C>| {
             now.saturating_sub(unlock.started) >= if unlock.is_overdue { overdue_max } else { UNLOCK_TIMEOUT }
         };
-        let late_ids: Vec<u64> = self
-            .pending_calls
-            .iter()
-            .filter(|(_, pending)| matches!(pending, PendingCall::Unlock(unlock) if is_late(unlock)))
-            .map(|(id, _)| *id)
-            .collect();
-        for id in late_ids {
+        let is_late = |pending: &PendingCall<C>| matches!(pending, PendingCall::Unlock(unlock) if is_late(unlock));
+        for id in ids_in_order(&self.pending_calls, is_late) {
             let Some(PendingCall::Unlock(mut unlock)) = self.pending_calls.remove(&id) else {
                 continue;
             };
@@ -72,10 +65,8 @@ impl<C: LockObserver> SessionState<C> {
                 continue;
             };
             entry.update_status(|status| status.lost_reason = Some(LostReason::Unconfirmed));
-            if let Some(mut observer) = unlock.observer.take() {
-                observer.on_unlocked(Err(error));
-                self.finished_unlocks.push(observer);
-            }
+            entry.observer.on_unlocked(Err(error));
+            self.finished_unlocks.extend(unlock.unfinished.take());
             unlock.is_overdue = true;
             self.pending_calls.insert(id, PendingCall::Unlock(unlock));
             // Heartbeats on this stream would keep renewing the lock.
@@ -84,8 +75,7 @@ impl<C: LockObserver> SessionState<C> {
     }
 }
 
-/// Returns the message that unlocks a lock.
-pub(super) fn unlock_request<C>(entry: &LockEntry<C>, outcome: Outcome) -> v1::UnlockRequest {
+pub(super) fn unlock_call<C>(entry: &LockEntry<C>, outcome: &Outcome) -> UnlockCall {
     let fencing_token = match entry.phase {
         Phase::Held { token, .. } => token,
         Phase::Waiting { .. } => 0,
@@ -97,13 +87,10 @@ pub(super) fn unlock_request<C>(entry: &LockEntry<C>, outcome: Outcome) -> v1::U
             note: String::new(),
         })
     } else {
-        (outcome != Outcome::default()).then(|| convert::outcome_to_wire(outcome))
+        (*outcome != Outcome::default()).then(|| convert::outcome_to_wire(outcome.clone()))
     };
-    v1::UnlockRequest {
-        key: entry.options.key.clone(),
-        owner: String::new(),
+    UnlockCall {
         fencing_token,
-        request_id: entry.options.request_id.to_vec(),
         outcome,
         abandoned: entry.has_expired,
     }

@@ -17,12 +17,11 @@ use std::time::Duration;
 
 use ticketlock_proto::v1;
 
-use super::state::{LockObserver, SessionState, UnlockObserver};
+use super::state::{LockObserver, SessionState};
 use super::tests::lock_options;
 use crate::Error;
-use crate::guard::Grant;
 use crate::lock::LockOptions;
-use crate::lock_status::LockStatus;
+use crate::lock_status::{Grant, LockStatus};
 use crate::types::{OnDisconnect, Outcome, Unlocked};
 use server::SimulatedServer;
 
@@ -75,21 +74,20 @@ struct ObservedLock {
 impl LockObserver for Rc<RefCell<ObservedLock>> {
     type Unlock = ();
 
-    fn on_granted(&mut self, grant: Grant) {
-        self.borrow_mut().token = Some(grant.fencing_token);
-    }
-
-    fn on_refused(&mut self, _: Error) {
-        self.borrow_mut().is_refused = true;
+    fn on_answer(&mut self, answer: Result<Grant, Error>) {
+        match answer {
+            Ok(grant) => self.borrow_mut().token = Some(grant.fencing_token),
+            Err(_) => self.borrow_mut().is_refused = true,
+        }
     }
 
     fn on_status_changed(&mut self, status: &LockStatus) {
         self.borrow_mut().status = status.clone();
     }
-}
 
-impl UnlockObserver for () {
-    fn on_unlocked(&mut self, _: Result<Unlocked, Error>) {}
+    fn on_unlocked(&mut self, _: Result<Unlocked, Error>) -> bool {
+        false
+    }
 }
 
 /// An event on its way from a client to the server.
@@ -180,7 +178,7 @@ impl SimulatedClient {
         while let Some(message) = self.state.next_message(clock) {
             self.send(
                 self.state.stream_number,
-                ClientMessage::Request(message),
+                ClientMessage::Request(super::outbox::decode(&message)),
                 now + random.latency(),
             );
         }

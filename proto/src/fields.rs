@@ -1,0 +1,127 @@
+//! Writes Protocol Buffers fields directly into a buffer, for the few messages that each lock needs.
+//!
+//! With `prost`, each text is first copied into a message, and the length of a message is computed again at each level of nesting.
+
+use bytes::{Buf, BufMut};
+use prost::DecodeError;
+use prost::encoding::{DecodeContext, WireType, skip_field};
+
+/// Appends fields by their tags. Zeros and empty texts are left out, unless a field is optional.
+#[derive(Debug, Default)]
+pub struct Fields(pub Vec<u8>);
+
+impl Fields {
+    /// Appends an unsigned number or a truth value.
+    #[inline]
+    pub fn number(&mut self, tag: u64, value: impl Into<u64>) -> &mut Self {
+        self.optional(tag, Some(value.into()).filter(|value| *value != 0))
+    }
+
+    /// Appends a signed number or the value of an enum.
+    #[inline]
+    pub fn signed(&mut self, tag: u64, value: impl Into<i64>) -> &mut Self {
+        self.number(tag, value.into().cast_unsigned())
+    }
+
+    /// Appends a number that differs from a missing one if it is zero.
+    #[inline]
+    pub fn optional(&mut self, tag: u64, value: Option<impl Into<u64>>) -> &mut Self {
+        let Some(value) = value else { return self };
+        self.varint(tag << 3).varint(value.into())
+    }
+
+    /// Appends a field of the type `string`.
+    #[inline]
+    pub fn text(&mut self, tag: u64, text: &str) -> &mut Self {
+        self.bytes(tag, Some(text.as_bytes()).filter(|text| !text.is_empty()))
+    }
+
+    /// Appends bytes, even if there are none.
+    #[inline]
+    pub fn bytes(&mut self, tag: u64, bytes: Option<&[u8]>) -> &mut Self {
+        let Some(bytes) = bytes else { return self };
+        self.varint(tag << 3 | 2).varint(bytes.len() as u64);
+        self.0.extend_from_slice(bytes);
+        self
+    }
+
+    /// Appends a field of the type `google.protobuf.Duration`.
+    #[inline]
+    pub fn duration(&mut self, tag: u64, duration: Option<prost_types::Duration>) -> &mut Self {
+        let Some(duration) = duration else { return self };
+        self.message(tag, |it| it.signed(1, duration.seconds).signed(2, duration.nanos))
+    }
+
+    /// Appends a nested message with these fields.
+    #[inline]
+    pub fn message(&mut self, tag: u64, fields: impl FnOnce(&mut Self) -> &mut Self) -> &mut Self {
+        self.varint(tag << 3 | 2).with_length(fields)
+    }
+
+    /// Appends fields with their length in front of them.
+    #[inline]
+    pub fn with_length(&mut self, fields: impl FnOnce(&mut Self) -> &mut Self) -> &mut Self {
+        let start = self.0.len();
+        // Most lengths need one byte.
+        self.0.push(0);
+        let length = fields(self).0.len() - start - 1;
+        match self.0.get_mut(start) {
+            Some(byte) if length < 0x80 => *byte = length as u8,
+            _ => self.insert_long_length(start, length),
+        }
+        self
+    }
+
+    fn insert_long_length(&mut self, start: usize, length: usize) {
+        let mut encoded = Self::default();
+        encoded.varint(length as u64);
+        self.0.splice(start..=start, encoded.0);
+    }
+
+    #[inline]
+    fn varint(&mut self, mut value: u64) -> &mut Self {
+        if value < 0x80 {
+            self.0.push(value as u8);
+            return self;
+        }
+        // Copying a fixed number of bytes is faster than checking the capacity for each one.
+        let (mut bytes, mut end) = ([0; 10], self.0.len());
+        for byte in &mut bytes {
+            end += 1;
+            *byte = value as u8;
+            if value < 0x80 {
+                break;
+            }
+            *byte |= 0x80;
+            value >>= 7;
+        }
+        self.0.extend_from_slice(&bytes);
+        self.0.truncate(end);
+        self
+    }
+}
+
+/// Lets a gRPC call send the fields as its message.
+impl prost::Message for Fields {
+    fn encode_raw(&self, buffer: &mut impl BufMut) {
+        buffer.put_slice(&self.0);
+    }
+
+    fn merge_field(
+        &mut self,
+        tag: u32,
+        wire_type: WireType,
+        buffer: &mut impl Buf,
+        context: DecodeContext,
+    ) -> Result<(), DecodeError> {
+        skip_field(wire_type, tag, buffer, context)
+    }
+
+    fn encoded_len(&self) -> usize {
+        self.0.len()
+    }
+
+    fn clear(&mut self) {
+        self.0.clear();
+    }
+}
