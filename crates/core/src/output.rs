@@ -1,5 +1,6 @@
 //! The output of a shard: steps with changes to persist and events to send, and the views that reads return.
 
+use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -12,25 +13,29 @@ use crate::types::{LockSpec, LostReason, Outcome, RefusedReason, StreamId, Ticke
 /// The result of a command, or of timers that have expired.
 ///
 /// First commit [`changes`](Self::changes) atomically, then call [`Shard::release`](crate::Shard::release), then send the reply.
+/// With [`Shard::apply_into`](crate::Shard::apply_into), one value collects many steps, and its memory is reused.
 #[derive(Debug, Default)]
 pub struct Step {
     pub reply: Reply,
     /// The changes to persist before anything else of this step becomes visible (G1).
     pub changes: Vec<Change>,
-    /// The time at which the step was created.
+    /// The time at which the latest step was created.
     pub(crate) now: Time,
     /// The events to send, in this order.
-    pub(crate) effects: Vec<Effect>,
+    pub(crate) effects: VecDeque<Effect>,
     /// The leases that start when the step is released: the ticket and its TTL, for each grant that this step reports.
-    pub(crate) lease_starts: Vec<(TicketId, Duration)>,
-    /// The number of tickets that were granted in this step. Bound: `batch_max`.
+    pub(crate) lease_starts: VecDeque<(TicketId, Duration)>,
+    /// The numbers of `effects` and `lease_starts` of each step that is not released yet.
+    pub(crate) lengths: VecDeque<(usize, usize)>,
+    /// The number of tickets that were granted in the latest step. Bound: `batch_max`.
     pub(crate) grant_count: usize,
 }
 
 impl Step {
-    /// Returns the streams that will receive a grant.
+    /// Returns the streams that will receive a grant of the latest step.
     pub fn granted_streams(&self) -> impl Iterator<Item = StreamId> {
-        self.effects.iter().filter_map(|effect| match effect {
+        let first = self.effects.len() - self.lengths.back().map_or(0, |it| it.0);
+        self.effects.range(first..).filter_map(|effect| match effect {
             Effect::Push {
                 stream,
                 event: Event::Granted(_),
@@ -196,7 +201,7 @@ pub struct WaiterView {
 }
 
 /// The state of a key, as returned by reads.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeyView {
     pub key: Arc<str>,
     /// The holders with the lowest tokens, at most 1,000.

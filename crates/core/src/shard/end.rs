@@ -7,41 +7,18 @@ use core::time::Duration;
 use crate::command::{ForceReply, Refusal, Unlock, UnlockReply};
 use crate::output::{Event, KeyEventKind, Obstacle};
 use crate::record::{Change, EndReason, TicketEnd};
-use crate::shard::state::{Claim, KeyIndex, RequestIdentity, TicketIndex};
+use crate::shard::state::{Claim, KeyIndex, TicketIndex};
+use crate::shard::timer_heap::Timer;
 use crate::shard::{Shard, Step};
-use crate::types::{LockSpec, LostReason, OnDisconnect, Outcome, OutcomeStatus, RefusedReason, TicketId, Time, Token};
+use crate::types::{LockSpec, LostReason, Outcome, OutcomeStatus, RefusedReason, TicketId, Time, Token};
 
 impl Shard {
     pub(super) fn unlock(&mut self, unlock: Unlock, step: &mut Step) -> Result<UnlockReply, Refusal> {
-        match unlock.token {
-            Some(token) => match self.find_withdrawn(token, &unlock) {
-                Some(index) => {
-                    self.end_wait(index, RefusedReason::Cancelled, step);
-                    let ended_by = Some(LostReason::NotAcked);
-                    Ok(UnlockReply::AlreadyReleased { ended_by })
-                }
-                None => self.unlock_by_token(token, unlock, step),
-            },
-            None => Ok(self.unlock_by_request_id(unlock, step)),
-        }
-    }
-
-    /// After a grant was withdrawn (G3), its ticket may be in the queue again. Returns this ticket if the unlock contains both
-    /// the withdrawn token and the request id, because the client no longer wants the lock.
-    fn find_withdrawn(&self, token: Token, unlock: &Unlock) -> Option<TicketIndex> {
-        let identity = RequestIdentity {
-            key: &unlock.key,
-            owner: &unlock.owner,
-            id: unlock.request_id?,
+        let Some(token) = unlock.token else {
+            return Ok(self.unlock_by_request_id(unlock, step));
         };
-        let index = *self.live_requests.get(&identity)?;
-        let ticket = &self.tickets[index];
-        (ticket.hold.is_none() && ticket.wait.withdrawn_token == token).then_some(index)
-    }
-
-    fn unlock_by_token(&mut self, token: Token, unlock: Unlock, step: &mut Step) -> Result<UnlockReply, Refusal> {
         let Some(index) = self.find_hold(&unlock.key, token) else {
-            return Ok(self.ended_token_reply(token));
+            return Ok(self.unlock_ended(token, &unlock, step));
         };
         if self.end_if_due(index, step) {
             return Ok(self.ended_token_reply(token));
@@ -62,21 +39,25 @@ impl Shard {
         Ok(self.release_claim(index, claim_index, unlock.outcome, step))
     }
 
+    /// After a grant was withdrawn (G3), its ticket may be in the queue again. It leaves the queue if the unlock contains both the
+    /// withdrawn token and the request id, because the client no longer wants the lock.
+    fn unlock_ended(&mut self, token: Token, unlock: &Unlock, step: &mut Step) -> UnlockReply {
+        match self.find_request(self.identity(&unlock.key, &unlock.owner, unlock.request_id)) {
+            Some((index, _))
+                if self.tickets[index].hold.is_none() && self.tickets[index].wait.withdrawn_token == token =>
+            {
+                self.end_wait(index, RefusedReason::Cancelled, step);
+                let ended_by = Some(LostReason::NotAcked);
+                UnlockReply::AlreadyReleased { ended_by }
+            }
+            _ => self.ended_token_reply(token),
+        }
+    }
+
     fn unlock_by_request_id(&mut self, unlock: Unlock, step: &mut Step) -> UnlockReply {
-        let Some(id) = unlock.request_id else {
-            return UnlockReply::NotFound;
-        };
-        let identity = RequestIdentity {
-            key: &unlock.key,
-            owner: &unlock.owner,
-            id,
-        };
-        let Some(&index) = self.live_requests.get(&identity) else {
-            let end = self
-                .ended_requests
-                .get(&identity)
-                .and_then(|number| self.ends.get(number));
-            return match end.map(|(record, _)| &record.end) {
+        let identity = self.identity(&unlock.key, &unlock.owner, unlock.request_id);
+        let Some((index, claim_index)) = self.find_request(identity) else {
+            return match self.find_end(identity).map(|record| &record.end) {
                 Some(EndReason::Lost(reason)) => UnlockReply::AlreadyReleased {
                     ended_by: Some(reason.clone()),
                 },
@@ -92,17 +73,10 @@ impl Shard {
             self.end_wait(index, reason, step);
             return UnlockReply::Cancelled;
         }
-        let reason = self.lost_reason(index, step.now);
+        let reason = self.tickets[index].lost_reason(step.now);
         if self.end_if_due(index, step) {
             return UnlockReply::AlreadyReleased { ended_by: reason };
         }
-        let claim_index = self.tickets[index]
-            .claims
-            .iter()
-            .position(|claim| claim.spec.request_id == Some(id));
-        let Some(claim_index) = claim_index else {
-            unreachable!("the ticket of a live request has no claim for it")
-        };
         self.release_claim(index, claim_index, unlock.outcome, step)
     }
 
@@ -145,45 +119,38 @@ impl Shard {
         let ttl = ticket.claims.iter().map(|claim| claim.ttl).max();
         ticket.set_ttl(ttl.unwrap_or(ticket.ttl));
         let key = ticket.key;
-        self.forget_request(&claim.spec);
+        self.live_requests.remove(claim.hash, index);
         self.count_subscriber(key, claim.wants_updates(), false);
         self.mark_dirty(index);
         self.arm_ticket_timer(index, now);
         claim
     }
 
+    /// Ends a hold or its lock delay. If `left` is not zero, it only asks the holder to release the lock within this time.
     pub(super) fn force_unlock(
         &mut self,
         key: &str,
         token: Token,
-        by: Arc<str>,
-        message: Arc<str>,
+        (by, message): (Arc<str>, Arc<str>),
+        left: Duration,
         step: &mut Step,
     ) -> ForceReply {
         if let Some(index) = self.find_hold(key, token)
             && !self.end_if_due(index, step)
         {
             let owner = self.tickets[index].spec.owner.clone();
+            if !left.is_zero() {
+                let request = Event::RevokeRequested { left, by, message };
+                self.push_to_claims(index, || request.clone(), step);
+                return ForceReply::Requested { owner };
+            }
             self.end_lost(index, LostReason::Revoked { by, message }, step);
             return ForceReply::Revoked { owner };
         }
-        if let Some(owner) = self.end_lock_delay(key, token, step) {
-            return ForceReply::Revoked { owner };
-        }
-        match self.ended_token_reply(token) {
-            UnlockReply::NotFound => ForceReply::NotFound,
-            _ => ForceReply::AlreadyReleased,
-        }
-    }
-
-    /// Sends the request of an operator to the holder.
-    pub(super) fn request_release(&mut self, key: &str, token: Token, request: &Event, step: &mut Step) -> ForceReply {
-        if let Some(index) = self.find_hold(key, token)
-            && !self.end_if_due(index, step)
+        if left.is_zero()
+            && let Some(owner) = self.end_lock_delay(key, token, step)
         {
-            self.push_to_claims(index, request, step);
-            let owner = self.tickets[index].spec.owner.clone();
-            return ForceReply::Requested { owner };
+            return ForceReply::Revoked { owner };
         }
         match self.ended_token_reply(token) {
             UnlockReply::NotFound => ForceReply::NotFound,
@@ -222,14 +189,14 @@ impl Shard {
     }
 
     pub(super) fn newest_waiter(&self, key: &str) -> Option<TicketIndex> {
-        let key = &self.keys[*self.keys_by_name.get(key)?];
+        let key = &self.keys[self.find_key(key)?];
         let mut queue = key.queue.iter(&self.tickets);
         queue.find(|(_, ticket)| ticket.spec.newest).map(|(index, _)| index)
     }
 
     fn end_unlocked(&mut self, index: TicketIndex, outcome: Outcome, step: &mut Step) {
         let held = self.hold_time(index, step.now);
-        self.push_to_claims(index, &Event::Unlocked, step);
+        self.push_to_claims(index, || Event::Unlocked, step);
         let released = KeyEventKind::Released {
             held,
             outcome: outcome.clone(),
@@ -239,6 +206,7 @@ impl Shard {
         self.update_mean_hold(key, held);
         if let Some(hold) = self.remove_hold(index) {
             self.start_lock_delay(index, &hold, Duration::ZERO, step);
+            self.spare_holds.keep(hold);
         }
         let last_ticket = self.counter;
         let end = TicketEnd {
@@ -259,22 +227,10 @@ impl Shard {
         let ticket = &self.tickets[index];
         let (key, lock_delay) = (ticket.key, ticket.spec.lock_delay);
         let token = ticket.hold.as_ref().map(|hold| hold.token).unwrap_or_default();
-        self.push_to_claims(
-            index,
-            &Event::Lost {
-                token,
-                reason: reason.clone(),
-            },
-            step,
-        );
-        self.publish(
-            index,
-            KeyEventKind::Lost {
-                reason: reason.clone(),
-                held,
-            },
-            step,
-        );
+        let event = |reason| Event::Lost { token, reason };
+        self.push_to_claims(index, || event(reason.clone()), step);
+        let kind = |reason| KeyEventKind::Lost { reason, held };
+        self.publish(index, kind(reason.clone()), step);
         // A withdrawn grant causes no lock delay, and the next holder receives the outcome that was meant for this one.
         let is_withdrawn = reason == LostReason::NotAcked;
         let note = String::from(match &reason {
@@ -317,7 +273,8 @@ impl Shard {
     fn end_wait_by(&mut self, index: TicketIndex, reason: RefusedReason, obstacle: Option<Obstacle>, step: &mut Step) {
         let key = self.tickets[index].key;
         let by = obstacle.clone();
-        self.push_to_claims(index, &Event::Refused { reason, obstacle }, step);
+        let event = Event::Refused { reason, obstacle };
+        self.push_to_claims(index, || event.clone(), step);
         self.keys[key].queue.remove(&mut self.tickets, index);
         self.publish(index, KeyEventKind::Left { reason, by }, step);
         let end = TicketEnd {
@@ -335,16 +292,9 @@ impl Shard {
         self.grant_or_remove_key(key, false, step);
     }
 
-    /// Ends the hold of a request if it is over, so that a retry cannot revive it before the timer has fired (T1).
-    pub(super) fn end_request_if_due(&mut self, identity: RequestIdentity<'_>, step: &mut Step) {
-        if let Some(&index) = self.live_requests.get(&identity) {
-            self.end_if_due(index, step);
-        }
-    }
-
     /// Ends a hold if it is over, even if no timer has fired yet (T1). Returns true in this case.
     pub(super) fn end_if_due(&mut self, index: TicketIndex, step: &mut Step) -> bool {
-        match self.lost_reason(index, step.now) {
+        match self.tickets[index].lost_reason(step.now) {
             Some(LostReason::NotAcked) => self.withdraw_grant(index, step),
             Some(reason) => self.end_lost(index, reason, step),
             None => return false,
@@ -352,34 +302,13 @@ impl Shard {
         true
     }
 
-    /// Returns the reason why the hold is over at `now`, or `None` if it is not over.
-    pub(super) fn lost_reason(&self, index: TicketIndex, now: Time) -> Option<LostReason> {
-        let ticket = &self.tickets[index];
-        let hold = ticket.hold.as_ref().filter(|hold| hold.unsent_grants == 0)?;
-        if hold.max_hold_end <= now {
-            return Some(LostReason::MaxHold);
-        }
-        if hold.ack_deadline.is_some_and(|until| until <= now) {
-            return Some(LostReason::NotAcked);
-        }
-        if ticket.hold_end(hold) > now {
-            return None;
-        }
-        let is_leased = |claim: &Claim| claim.spec.on_disconnect == OnDisconnect::Lease || claim.stream.is_some();
-        Some(if ticket.claims.iter().any(is_leased) {
-            LostReason::Expired
-        } else {
-            LostReason::Disconnected
-        })
-    }
-
     /// Removes a ticket that is neither in the queue nor in the list of holders.
     fn remove_ticket(&mut self, index: TicketIndex, end: TicketEnd, step: &mut Step) {
-        self.disarm_ticket_timer(index);
-        let ticket = self.tickets.remove(index);
+        let mut ticket = self.tickets.remove(index);
+        self.timers.cancel(Timer::Ticket(ticket.id, index));
         for claim in &ticket.claims {
             self.count_subscriber(ticket.key, claim.wants_updates(), false);
-            self.forget_request(&claim.spec);
+            self.live_requests.remove(claim.hash, index);
         }
         self.tickets_by_number.remove(&ticket.id.0);
         if matches!(ticket.spec.mode, crate::types::Mode::Permits { .. }) {
@@ -388,6 +317,8 @@ impl Shard {
         if ticket.is_stored {
             step.changes.push(Change::DeleteTicket(ticket.id, end));
         }
+        ticket.client_tickets = None;
+        self.spare_tickets.keep(ticket);
     }
 
     /// Grants all tickets that can be granted, and removes the key if it is idle (Q4).
@@ -398,9 +329,8 @@ impl Shard {
                 self.keys[key].outcome.is_none(),
                 "an idle key has an outcome for the next holder"
             );
-            self.disarm_key_timer(key);
-            let key = self.keys.remove(key);
-            self.keys_by_name.remove(&key.name);
+            self.timers.cancel(Timer::Key(key));
+            self.remove_key(key);
         }
     }
 

@@ -1,7 +1,7 @@
 //! The memory of requests that ended without an unlock. Retries receive the same answer for `request_memory` (rule I1).
 
 use crate::record::{Change, EndReason, EndRecord};
-use crate::shard::state::{EndedRequest, TicketIndex};
+use crate::shard::state::TicketIndex;
 use crate::shard::{Shard, Step};
 use crate::types::{RequestId, Time, Token};
 
@@ -10,10 +10,7 @@ impl Shard {
     pub(super) fn remember_ends(&mut self, index: TicketIndex, token: Option<Token>, end: &EndReason, step: &mut Step) {
         let mut token = token;
         for claim_index in 0..self.tickets[index].claims.len() {
-            let id = self.tickets[index]
-                .claims
-                .get(claim_index)
-                .and_then(|claim| claim.spec.request_id);
+            let id = self.tickets[index].claims[claim_index].spec.request_id;
             self.remember_end(index, id, token.take(), end.clone(), step);
         }
     }
@@ -49,13 +46,9 @@ impl Shard {
     }
 
     pub(super) fn index_end(&mut self, record: EndRecord, now: Time) {
-        if let Some(id) = record.request_id {
-            let identity = EndedRequest {
-                key: record.key.clone(),
-                owner: record.owner.clone(),
-                id,
-            };
-            self.ended_requests.insert(identity, record.number);
+        if record.request_id.is_some() {
+            let identity = self.identity(&record.key, &record.owner, record.request_id);
+            self.ended_requests.insert(identity.hash, record.number);
         }
         if let Some(token) = record.token {
             self.ended_tokens.insert(token, record.number);
@@ -68,16 +61,8 @@ impl Shard {
         let Some((number, (record, _))) = self.ends.pop_first() else {
             return;
         };
-        if let Some(id) = record.request_id {
-            let identity = EndedRequest {
-                key: record.key,
-                owner: record.owner,
-                id,
-            };
-            if self.ended_requests.get(&identity) == Some(&number) {
-                self.ended_requests.remove(&identity);
-            }
-        }
+        let identity = self.identity(&record.key, &record.owner, record.request_id);
+        self.ended_requests.remove(identity.hash, number);
         if let Some(token) = record.token {
             self.ended_tokens.remove(&token);
         }

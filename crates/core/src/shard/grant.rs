@@ -15,7 +15,9 @@ impl Shard {
     /// Grants tickets from the head of the queue, as long as the first one is compatible with the holders (Q1). Set `handoff` if
     /// a hold has just ended. If the step reaches its limit, the next one continues.
     pub(super) fn grant_waiters(&mut self, key: KeyIndex, handoff: bool, step: &mut Step) {
-        while let Some((index, skipped)) = self.next_grantable(key, step.now) {
+        while !self.keys[key].queue.is_empty()
+            && let Some((index, skipped)) = self.next_grantable(key, step.now)
+        {
             if step.grant_count >= self.config.batch_max {
                 if !core::mem::replace(&mut self.keys[key].is_in_backlog, true) {
                     self.grant_backlog.push_back(key);
@@ -105,44 +107,32 @@ impl Shard {
         } else {
             now.since(ticket.wait.since)
         };
-        ticket.hold = Some(Box::new(Hold {
+        ticket.hold = Some(self.spare_holds.boxed(Hold {
             token,
             since: now,
             waited,
             lease_end: now.after(ticket.ttl),
-            promised_end: Time::default(),
-            longest_lease: core::time::Duration::ZERO,
             max_hold_end,
             // A grant that did not have to wait is the answer to its request, so it needs no acknowledgement.
             ack_deadline: (is_on_session && !is_new).then_some(ack_deadline),
-            unsent_grants: 0,
-            is_expiring_sent: false,
-            sent_waiters: 0,
             previous_outcome,
             outcome_last_ticket,
             permit_slot,
-            recovered: false,
+            ..Hold::default()
         }));
         ticket.seen_in = self.period;
         self.add_holder(index);
         self.push_granted(index, step);
-        self.publish(
-            index,
-            KeyEventKind::Granted {
-                waited: (!is_new).then_some(waited),
-                handoff,
-            },
-            step,
-        );
+        let waited = (!is_new).then_some(waited);
+        self.publish(index, KeyEventKind::Granted { waited, handoff }, step);
         self.mark_dirty(index);
-        self.arm_ticket_timer(index, now);
     }
 
     /// Sends the current state of a hold to all of its streams.
     pub(super) fn push_granted(&mut self, index: TicketIndex, step: &mut Step) {
-        let granted = self.granted_event(index, step.now);
+        let now = step.now;
         self.start_lease_on_release(index, step);
-        self.push_to_claims(index, &Event::Granted(granted), step);
+        self.push_to_claims(index, || Event::Granted(self.granted_event(index, now)), step);
     }
 
     /// Starts or extends the lease when the step is released, because the grant is sent at that time (T2). Call this whenever the
@@ -153,7 +143,7 @@ impl Shard {
         if let Some(hold) = &mut ticket.hold {
             hold.unsent_grants += 1;
             let ttl = hold.lease_end.min(hold.max_hold_end).since(step.now);
-            step.lease_starts.push((id, ttl));
+            step.lease_starts.push_back((id, ttl));
         }
     }
 
@@ -247,12 +237,7 @@ impl Shard {
         }
         self.publish(index, KeyEventKind::Withdrawn, step);
         self.restore_outcome(index, step);
-        let withdrawn_token = self.tickets[index]
-            .hold
-            .as_ref()
-            .map(|hold| hold.token)
-            .unwrap_or_default();
-        self.remove_hold(index);
+        let withdrawn_token = self.remove_hold(index).map(|hold| hold.token).unwrap_or_default();
         let wait = &mut self.tickets[index].wait;
         wait.withdrawn_token = withdrawn_token;
         wait.withdrawal_count += 1;

@@ -5,7 +5,8 @@ use alloc::vec::Vec;
 
 use crate::shard::Shard;
 use crate::shard::state::{Key, Occupancy};
-use crate::types::{Mode, Time, Token};
+use crate::shard::timer_heap::Timer;
+use crate::types::{Mode, Token};
 
 impl Shard {
     /// Checks all invariants that must be true between two steps.
@@ -22,8 +23,8 @@ impl Shard {
         let mut holders = 0;
         for (index, key) in &self.keys {
             assert_eq!(
-                self.keys_by_name.get(&key.name),
-                Some(&index),
+                self.find_key(&key.name),
+                Some(index),
                 "a key is not indexed by its name"
             );
             assert!(!key.is_idle(), "an idle key was not removed (Q4): {}", key.name);
@@ -37,7 +38,8 @@ impl Shard {
             listed += key.queue.len() + key.holders.len();
             holders += key.holders.len();
         }
-        assert_eq!(self.keys_by_name.len(), self.keys.len());
+        assert_eq!(self.keys_by_name.0.len(), self.keys.len());
+        assert_eq!(self.page_of_keys("", None, usize::MAX).len(), self.keys.len());
         assert!(self.contended_keys.iter().all(|&key| self.keys.contains(key)));
         assert_eq!(
             listed,
@@ -113,20 +115,21 @@ impl Shard {
         let newest = key.queue.iter(&self.tickets).filter(|(_, ticket)| ticket.spec.newest);
         assert!(newest.count() <= 1, "several requests with `newest` are waiting (Q6)");
         // The last step has reached its limit, so the next one continues with this key.
-        if key.is_in_backlog || self.timers.first().is_some_and(|(at, _)| *at <= self.now) {
+        if key.is_in_backlog || self.timers.entries.first().is_some_and(|(at, _)| *at <= self.now) {
             return;
         }
         let head = key
             .queue
             .iter(&self.tickets)
             .find(|(_, ticket)| !ticket.is_skipped(self.now));
-        let Some((_, head)) = head.filter(|_| key.occupied.exclusive == 0) else {
+        let Some((index, head)) = head.filter(|_| key.occupied.exclusive == 0) else {
             return;
         };
         if head.is_connected() {
             assert!(!key.admits(head.spec.mode), "the first waiter could be granted");
         } else {
-            let waited_for = head.wait.skip_at.is_some() && head.timer_at != Time::NEVER;
+            let waited_for =
+                head.wait.skip_at.is_some() && self.timers.position(Timer::Ticket(head.id, index)).is_some();
             assert!(waited_for, "no timer will skip the disconnected client at the head");
         }
     }
@@ -152,19 +155,22 @@ impl Shard {
         );
         assert_eq!(
             requests,
-            self.live_requests.len(),
+            self.live_requests.0.len(),
             "`live_requests` has an entry without a claim"
         );
-        assert_eq!(
-            self.timers.len(),
-            self.timer_count(),
-            "there is a timer without a ticket or key"
-        );
+        for (position, entry) in self.timers.entries.iter().enumerate() {
+            assert!(self.timers.entries[position.saturating_sub(1) / 2] <= *entry);
+            assert_eq!(self.timers.position(entry.1), Some(position));
+            match entry.1 {
+                Timer::Ticket(id, index) => assert_eq!(self.tickets[index].id, id),
+                Timer::Key(key) => assert!(self.keys.contains(key), "there is a timer without a key"),
+            }
+        }
         assert!(
             self.ends.len() <= self.config.ends_max.max(1),
             "too many ends are remembered"
         );
-        assert!(self.ended_requests.len() <= self.ends.len() && self.ended_tokens.len() <= self.ends.len());
+        assert!(self.ended_requests.0.len() <= self.ends.len() && self.ended_tokens.len() <= self.ends.len());
         for (_, key) in &self.keys {
             let permits = key.queue.iter(&self.tickets).chain(key.holders.iter(&self.tickets));
             let permits = permits
@@ -172,14 +178,5 @@ impl Shard {
                 .count();
             assert_eq!(permits, key.permit_tickets as usize);
         }
-    }
-
-    fn timer_count(&self) -> usize {
-        let tickets = self
-            .tickets
-            .iter()
-            .filter(|(_, ticket)| ticket.timer_at != Time::NEVER)
-            .count();
-        tickets + self.keys.iter().filter(|(_, key)| key.timer_at != Time::NEVER).count()
     }
 }

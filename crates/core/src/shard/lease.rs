@@ -5,7 +5,7 @@ use core::time::Duration;
 use crate::command::Renew;
 use crate::shard::state::Hold;
 use crate::shard::{Shard, Step};
-use crate::types::{KeptBy, StreamId, TicketId, Time};
+use crate::types::{KeptBy, StreamId, StreamKind, TicketId, Time};
 
 impl Shard {
     /// Limits what keeps the hold of a stream (T6). Call this directly after the command that has attached the stream to the ticket.
@@ -16,7 +16,10 @@ impl Shard {
         let mut claims = self.tickets[index].claims.iter_mut();
         if let Some(claim) = claims.find(|claim| claim.stream.is_some_and(|it| it.id == stream)) {
             claim.kept_by = kept_by;
-            self.arm_ticket_timer(index, self.now);
+            // The server never renews a lease on a session, so its end stays the same.
+            if claim.stream.is_some_and(|it| it.kind == StreamKind::Plain) {
+                self.arm_ticket_timer(index, self.now);
+            }
         }
     }
 

@@ -1,52 +1,42 @@
 //! New requests for a lock, and retries that attach to an existing ticket (rules Q1, Q5, I1, I2).
 
 use alloc::boxed::Box;
-use alloc::sync::Arc;
 use core::time::Duration;
-
-use smallvec::smallvec;
 
 use crate::command::{LockRequest, Refusal, TryReply};
 use crate::output::{Event, Granted, KeyEventKind, Obstacle, Queued, WaitReason};
 use crate::record::EndReason;
 use crate::shard::lock_delay::lock_delay_left;
-use crate::shard::state::{Claim, Key, KeyIndex, LiveRequest, Ticket, TicketIndex, Wait, identity_of};
+use crate::shard::lookup::RequestIdentity;
+use crate::shard::state::{Claim, Key, KeyIndex, Ticket, TicketIndex, Wait};
 use crate::shard::{Shard, Step};
-use crate::types::{KeptBy, Mode, OnDisconnect, RefusedReason, SameOwner, StreamKind, TicketId, Time, Token};
+use crate::types::{KeptBy, Mode, OnDisconnect, RefusedReason, SameOwner, StreamKind, TicketId, Time};
 
 impl Shard {
     /// Returns the ticket whose events the stream receives from now on, or `None` if the stream has already received its last
     /// event.
-    pub(super) fn lock(&mut self, request: LockRequest, step: &mut Step) -> Result<Option<TicketId>, Refusal> {
-        if let Some(identity) = identity_of(&request.spec) {
-            self.end_request_if_due(identity, step);
-            if let Some(&index) = self.live_requests.get(&identity) {
-                self.attach(index, &request, step)?;
-                return Ok(Some(self.tickets[index].id));
-            }
-            if let Some(record) = self
-                .ended_requests
-                .get(&identity)
-                .and_then(|number| self.ends.get(number))
-            {
-                let event = match record.0.end.clone() {
-                    EndReason::Lost(reason) => Event::Lost {
-                        token: record.0.token.unwrap_or_default(),
-                        reason,
-                    },
-                    EndReason::Refused(reason) => Event::Refused { reason, obstacle: None },
-                };
-                return Ok(push_final_event(&request, event, step));
-            }
+    pub(super) fn lock(&mut self, request: &LockRequest, step: &mut Step) -> Result<Option<TicketId>, Refusal> {
+        let identity = self.identity_of(&request.spec);
+        if let Some((index, claim_index)) = self.find_retried(identity, request, step)? {
+            self.attach(index, claim_index, request, step)?;
+            return Ok(Some(self.tickets[index].id));
+        }
+        if let Some(record) = self.find_end(identity) {
+            let token = record.token.unwrap_or_default();
+            let event = match record.end.clone() {
+                EndReason::Lost(reason) => Event::Lost { token, reason },
+                EndReason::Refused(reason) => Event::Refused { reason, obstacle: None },
+            };
+            return Ok(push_final_event(request, event, step));
         }
         if request.attach_only {
             let event = Event::Refused {
                 reason: RefusedReason::NotHeld,
                 obstacle: None,
             };
-            return Ok(push_final_event(&request, event, step));
+            return Ok(push_final_event(request, event, step));
         }
-        if let Some(index) = self.reenter(&request, step)? {
+        if let Some(index) = self.reenter(request, identity.hash, step)? {
             let granted = self.granted_event(index, step.now);
             self.start_lease_on_release(index, step);
             if let Some(stream) = request.stream {
@@ -54,7 +44,7 @@ impl Shard {
             }
             return Ok(Some(self.tickets[index].id));
         }
-        self.check_capacity(&request)?;
+        self.check_capacity(request)?;
         if request.spec.wait_timeout == Some(Duration::ZERO)
             && let Some(obstacle) = self.find_obstacle(&request.spec.key, request.spec.mode, step.now)
         {
@@ -62,47 +52,40 @@ impl Shard {
                 reason: RefusedReason::WouldWait,
                 obstacle: Some(obstacle),
             };
-            return Ok(push_final_event(&request, event, step));
+            return Ok(push_final_event(request, event, step));
         }
         if request.spec.newest {
             self.replace_older(&request.spec, step);
         }
-        self.check_queue_length(&request)?;
-        let index = self.enqueue(&request, step);
+        let index = self.enqueue(request, identity.hash, step)?;
         Ok(Some(self.tickets[index].id))
     }
 
     /// Grants the lock if `lock` would not have to wait, and refuses it otherwise (Q5).
-    pub(super) fn try_lock(&mut self, request: LockRequest, step: &mut Step) -> Result<TryReply, Refusal> {
+    pub(super) fn try_lock(&mut self, request: &LockRequest, step: &mut Step) -> Result<TryReply, Refusal> {
         let would_wait = |obstacle| TryReply::Refused {
             reason: RefusedReason::WouldWait,
             obstacle,
         };
-        if let Some(identity) = identity_of(&request.spec) {
-            self.end_request_if_due(identity, step);
-            if let Some(&index) = self.live_requests.get(&identity) {
-                self.check_same_request(index, &request)?;
-                return Ok(match self.tickets[index].hold {
-                    Some(_) => TryReply::Granted(self.granted_event(index, step.now)),
-                    None => would_wait(self.find_obstacle(&request.spec.key, request.spec.mode, step.now)),
-                });
-            }
-            if self.ended_requests.contains_key(&identity) {
-                return Ok(TryReply::Refused {
-                    reason: RefusedReason::NotHeld,
-                    obstacle: None,
-                });
-            }
+        let identity = self.identity_of(&request.spec);
+        if let Some((index, _)) = self.find_retried(identity, request, step)? {
+            return Ok(match self.tickets[index].hold {
+                Some(_) => TryReply::Granted(self.granted_event(index, step.now)),
+                None => would_wait(self.find_obstacle(&request.spec.key, request.spec.mode, step.now)),
+            });
         }
-        if let Some(index) = self.reenter(&request, step)? {
+        if self.find_end(identity).is_some() {
+            let reason = RefusedReason::NotHeld;
+            return Ok(TryReply::Refused { reason, obstacle: None });
+        }
+        if let Some(index) = self.reenter(request, identity.hash, step)? {
             return Ok(TryReply::Granted(self.granted_event(index, step.now)));
         }
-        self.check_capacity(&request)?;
+        self.check_capacity(request)?;
         if let Some(obstacle) = self.find_obstacle(&request.spec.key, request.spec.mode, step.now) {
             return Ok(would_wait(Some(obstacle)));
         }
-        self.check_queue_length(&request)?;
-        let index = self.enqueue(&request, step);
+        let index = self.enqueue(request, identity.hash, step)?;
         assert!(
             self.tickets[index].hold.is_some(),
             "no obstacle was found, but the lock was not granted"
@@ -113,7 +96,7 @@ impl Shard {
     /// Returns the reason why a request with this mode would have to wait. Holders come before lock delays, and those before
     /// waiters.
     pub(super) fn find_obstacle(&self, key: &str, mode: Mode, now: Time) -> Option<Obstacle> {
-        let key = &self.keys[*self.keys_by_name.get(key)?];
+        let key = &self.keys[self.find_key(key)?];
         if !key.admits(mode) {
             let holder = key.holders.head().filter(|_| self.is_blocked_by_holders(key, mode));
             return Some(match holder {
@@ -163,7 +146,7 @@ impl Shard {
             ticket: ticket.id,
             token: hold.token,
             lowest_valid: lowest.map_or(hold.token, |lowest| lowest.token),
-            ttl: self.lease_left(index, now),
+            ttl: ticket.lease_left(now),
             claims: u32::try_from(ticket.claims.len()).unwrap_or(u32::MAX),
             waited: hold.waited,
             previous_outcome: hold.previous_outcome.clone(),
@@ -173,19 +156,18 @@ impl Shard {
     }
 
     /// Attaches a retry to its existing ticket, and disconnects the earlier stream of the request (I1).
-    fn attach(&mut self, index: TicketIndex, request: &LockRequest, step: &mut Step) -> Result<(), Refusal> {
-        self.check_same_request(index, request)?;
+    fn attach(
+        &mut self,
+        index: TicketIndex,
+        claim: usize,
+        request: &LockRequest,
+        step: &mut Step,
+    ) -> Result<(), Refusal> {
         let now = step.now;
         let ticket = &mut self.tickets[index];
         let ttl = ticket.ttl;
         let (id, key) = (ticket.id, ticket.key);
-        let Some(claim) = ticket
-            .claims
-            .iter_mut()
-            .find(|claim| claim.spec.request_id == request.spec.request_id)
-        else {
-            unreachable!("the ticket of a live request has no claim for it")
-        };
+        let claim = &mut ticket.claims[claim];
         if request.attach_number < claim.attach_number {
             return Err(Refusal::Superseded);
         }
@@ -193,11 +175,9 @@ impl Shard {
         ticket.seen_in = self.period;
         claim.attach_number = request.attach_number;
         let earlier_stream = core::mem::replace(&mut claim.stream, request.stream);
-        let earlier_events = core::mem::replace(&mut claim.events, request.events);
-        let (was_subscribed, is_subscribed) = (
-            earlier_events.queue_updates || earlier_events.contended,
-            claim.wants_updates(),
-        );
+        let was_subscribed = claim.wants_updates();
+        claim.events = request.events;
+        let is_subscribed = claim.wants_updates();
         claim.kept_until = Time::NEVER;
         claim.kept_by = KeptBy::default();
         ticket.wait.reconnect(now);
@@ -235,20 +215,23 @@ impl Shard {
         // sends the event.
         self.grant_waiters(self.tickets[index].key, false, step);
         if self.tickets[index].hold.is_none() {
-            let position = self.position(index);
-            let event = Event::Queued(self.queued_event(index, position));
-            self.tickets[index].wait.sent_position = position;
-            self.push_to_claims(index, &event, step);
+            let queue = self.keys[self.tickets[index].key].queue.iter(&self.tickets);
+            self.push_queued(index, queue.take_while(|(at, _)| *at != index).count() as u64, step);
         }
+    }
+
+    fn push_queued(&mut self, index: TicketIndex, position: u64, step: &mut Step) {
+        self.tickets[index].wait.sent_position = position;
+        self.push_to_claims(index, || Event::Queued(self.queued_event(index, position)), step);
     }
 
     /// Applies the `same_owner` policy if the owner already holds the key (I2). Returns the ticket if the request has joined the
     /// hold.
-    fn reenter(&mut self, request: &LockRequest, step: &mut Step) -> Result<Option<TicketIndex>, Refusal> {
+    fn reenter(&mut self, request: &LockRequest, hash: u64, step: &mut Step) -> Result<Option<TicketIndex>, Refusal> {
         if request.spec.same_owner == SameOwner::Wait {
             return Ok(None);
         }
-        let Some(&key) = self.keys_by_name.get(&request.spec.key) else {
+        let Some(key) = self.find_key(&request.spec.key) else {
             return Ok(None);
         };
         let Some(index) = self.find_holder(key, &request.spec.owner) else {
@@ -273,7 +256,7 @@ impl Shard {
         let ticket = &mut self.tickets[index];
         ticket.ttl = ticket.ttl.max(request.ttl);
         let ttl = ticket.ttl;
-        ticket.claims.push(new_claim(request));
+        ticket.claims.push(new_claim(request, hash));
         ticket.seen_in = self.period;
         if let Some(hold) = &mut ticket.hold {
             hold.lease_end = hold.lease_end.max(step.now.after(ttl));
@@ -281,23 +264,30 @@ impl Shard {
             hold.ack_deadline = None;
             hold.outcome_last_ticket = None;
         }
-        self.index_request(request, index);
-        self.count_subscriber(key, false, request.events.queue_updates || request.events.contended);
+        self.index_claims(index, self.tickets[index].claims.len() - 1);
         self.mark_dirty(index);
         self.arm_ticket_timer(index, step.now);
         Ok(Some(index))
     }
 
-    /// Returns an error if the request id was used for a different request (I1).
-    fn check_same_request(&self, index: TicketIndex, request: &LockRequest) -> Result<(), Refusal> {
-        let ticket = &self.tickets[index];
-        let claim = ticket
-            .claims
-            .iter()
-            .find(|claim| claim.spec.request_id == request.spec.request_id);
-        let same = claim.is_some_and(|claim| claim.spec.same_owner == request.spec.same_owner)
-            && ticket.spec.mode == request.spec.mode;
-        if same { Ok(()) } else { Err(Refusal::RequestIdReused) }
+    /// Returns the ticket and the claim of an earlier attempt, or an error if the request id was used for a different request (I1).
+    fn find_retried(
+        &mut self,
+        identity: RequestIdentity<'_>,
+        request: &LockRequest,
+        step: &mut Step,
+    ) -> Result<Option<(TicketIndex, usize)>, Refusal> {
+        // A retry must not revive a hold that is over, although its timer has not fired yet (T1).
+        let found = match self.find_request(identity) {
+            Some((index, _)) if self.end_if_due(index, step) => self.find_request(identity),
+            found => found,
+        };
+        match found.map(|(index, claim)| &self.tickets[index].claims[claim].spec) {
+            Some(spec) if (spec.mode, spec.same_owner) != (request.spec.mode, request.spec.same_owner) => {
+                Err(Refusal::RequestIdReused)
+            }
+            _ => Ok(found),
+        }
     }
 
     /// Returns an error if the key has permit tickets with a different capacity.
@@ -305,7 +295,7 @@ impl Shard {
         let Mode::Permits { capacity, .. } = request.spec.mode else {
             return Ok(());
         };
-        let Some(&key) = self.keys_by_name.get(&request.spec.key) else {
+        let Some(key) = self.find_key(&request.spec.key) else {
             return Ok(());
         };
         let key = &self.keys[key];
@@ -315,34 +305,18 @@ impl Shard {
         Ok(())
     }
 
-    fn check_queue_length(&self, request: &LockRequest) -> Result<(), Refusal> {
-        let Some(&key) = self.keys_by_name.get(&request.spec.key) else {
-            return Ok(());
-        };
-        // Bound: the number of waiters per key.
-        if self.keys[key].queue.len() >= u64::from(self.config.waiters_max) {
-            return Err(Refusal::QueueFull {
-                limit: self.config.waiters_max,
-            });
-        }
-        Ok(())
-    }
-
     /// Adds a new ticket to the tail of the queue, and grants all tickets that can be granted. If the new one has to wait, its
     /// stream receives its position.
-    fn enqueue(&mut self, request: &LockRequest, step: &mut Step) -> TicketIndex {
-        let number = self.next_number(step);
-        let key = self.get_or_create_key(&request.spec.key);
-        let ticket = self.new_ticket(request, number, key, step.now);
-        let index = self.tickets.insert(Box::new(ticket));
-        self.tickets_by_number.insert(number, index);
-        self.index_request(request, index);
-        if let Mode::Permits { capacity, .. } = request.spec.mode {
-            let key = &mut self.keys[key];
-            key.capacity = capacity;
-            key.permit_tickets += 1;
+    fn enqueue(&mut self, request: &LockRequest, hash: u64, step: &mut Step) -> Result<TicketIndex, Refusal> {
+        let (key, limit) = (self.get_or_create_key(&request.spec.key), self.config.waiters_max);
+        // Bound: the number of waiters per key.
+        if self.keys[key].queue.len() >= u64::from(limit) && !self.keys[key].is_idle() {
+            return Err(Refusal::QueueFull { limit });
         }
-        self.count_subscriber(key, false, request.events.queue_updates || request.events.contended);
+        let number = self.next_number(step);
+        let ticket = self.new_ticket(request, hash, number, key, step.now);
+        let ticket = self.spare_tickets.boxed(ticket);
+        let index = self.add_ticket(ticket);
         let position = self.keys[key].queue.len();
         self.keys[key].queue.push_back(&mut self.tickets, index);
         self.mark_dirty(index);
@@ -351,40 +325,40 @@ impl Shard {
         self.created_ticket = None;
         if self.tickets[index].hold.is_none() {
             self.arm_ticket_timer(index, step.now);
-            self.tickets[index].wait.sent_position = position;
-            let event = Event::Queued(self.queued_event(index, position));
-            self.push_to_claims(index, &event, step);
+            self.push_queued(index, position, step);
             self.publish(index, KeyEventKind::Queued, step);
         }
-        index
+        Ok(index)
     }
 
-    fn new_ticket(&self, request: &LockRequest, number: u64, key: KeyIndex, now: Time) -> Ticket {
+    fn new_ticket(&self, request: &LockRequest, hash: u64, number: u64, key: KeyIndex, now: Time) -> Ticket {
         Ticket {
             id: TicketId(number),
             order: number,
             key,
             spec: request.spec.clone(),
             ttl: request.ttl,
-            claims: smallvec![new_claim(request)],
+            claims: [new_claim(request, hash)].into(),
             wait: Wait::new(now, request.spec.wait_timeout, self.config.away_wait),
             hold: None,
             links: crate::shard::ticket_list::Links::default(),
-            timer_at: Time::NEVER,
             seen_in: self.period,
-            _client_tickets: request.client_tickets.clone(),
+            client_tickets: request.client_tickets.clone(),
             is_dirty: false,
             is_stored: false,
         }
     }
 
-    pub(super) fn get_or_create_key(&mut self, name: &Arc<str>) -> KeyIndex {
-        if let Some(&key) = self.keys_by_name.get(name) {
-            return key;
+    /// Adds a ticket, which the caller then adds to the queue or to the holders.
+    pub(super) fn add_ticket(&mut self, ticket: Box<Ticket>) -> TicketIndex {
+        if let Mode::Permits { capacity, .. } = ticket.spec.mode {
+            self.keys[ticket.key].capacity = capacity;
+            self.keys[ticket.key].permit_tickets += 1;
         }
-        let key = self.keys.insert(Key::new(name.clone()));
-        self.keys_by_name.insert(name.clone(), key);
-        key
+        let (number, index) = (ticket.id.0, self.tickets.insert(ticket));
+        self.tickets_by_number.insert(number, index);
+        self.index_claims(index, 0);
+        index
     }
 
     /// For a mode that the key does not admit: returns true if holders are in the way, and false if only lock delays are.
@@ -405,17 +379,15 @@ impl Shard {
         }
     }
 
-    /// Adds the request to `live_requests`, so that retries find its ticket.
-    fn index_request(&mut self, request: &LockRequest, index: TicketIndex) {
-        if let Some(identity) = LiveRequest::of(&request.spec) {
-            self.live_requests.insert(identity, index);
+    /// Lets retries and updates find the claims of a ticket, from the claim `first` on.
+    fn index_claims(&mut self, index: TicketIndex, first: usize) {
+        let ticket = &self.tickets[index];
+        for claim in &ticket.claims[first..] {
+            self.keys[ticket.key].update_subscribers += u32::from(claim.wants_updates());
+            if claim.spec.request_id.is_some() {
+                self.live_requests.insert(claim.hash, index);
+            }
         }
-    }
-
-    /// Returns the number of tickets ahead, by iterating over the queue.
-    pub(super) fn position(&self, index: TicketIndex) -> u64 {
-        let key = &self.keys[self.tickets[index].key];
-        key.queue.iter(&self.tickets).take_while(|(at, _)| *at != index).count() as u64
     }
 }
 
@@ -434,8 +406,9 @@ fn push_final_event(request: &LockRequest, event: Event, step: &mut Step) -> Opt
     None
 }
 
-fn new_claim(request: &LockRequest) -> Claim {
+fn new_claim(request: &LockRequest, hash: u64) -> Claim {
     Claim {
+        hash,
         spec: request.spec.clone(),
         attach_number: request.attach_number,
         stream: request.stream,
@@ -451,12 +424,8 @@ impl Wait {
         Self {
             since: now,
             timeout_at: timeout.map_or(Time::NEVER, |timeout| now.after(timeout)),
-            skip_at: None,
             away_wait_left: away_wait,
-            skip_count: 0,
-            withdrawal_count: 0,
-            withdrawn_token: Token::default(),
-            sent_position: 0,
+            ..Self::default()
         }
     }
 

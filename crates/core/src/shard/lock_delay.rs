@@ -49,7 +49,7 @@ impl Shard {
 
     /// Ends the lock delay that the hold with this token has left behind (T5). Returns the owner of that hold.
     pub(super) fn end_lock_delay(&mut self, key: &str, token: Token, step: &mut Step) -> Option<Arc<str>> {
-        let key_index = *self.keys_by_name.get(key)?;
+        let key_index = self.find_key(key)?;
         let key = &mut self.keys[key_index];
         let position = key.lock_delays.iter().position(|delay| delay.token == token)?;
         let delay = key.lock_delays.remove(position);

@@ -50,10 +50,10 @@
 //!
 //! # Files
 //!
-//! - `state`: the data structures, and `ticket_list`: the queue
+//! - `state`: the data structures, with `ticket_list` (the queue), `lookup` and `timer_heap`
 //! - `lock`: new requests and retries (Q1, Q5, I1, I2)
 //! - `grant`: grants to waiters, and withdrawn grants (Q1, Q2, G2, G3, G5)
-//! - `lease`: start and extension of leases (T1, T2, T6)
+//! - `lease`: start and extension of leases (T1, T2, T6), and `hold_end`: when a hold ends, and why
 //! - `end`: the end of a hold or a wait (Q2, G4, G5, T7), and `disconnect`: that of a stream (T3)
 //! - `lock_delay`: ended holds that keep a key locked (T5)
 //! - `ended_requests`: the memory of ended requests (I1)
@@ -83,15 +83,18 @@ mod disconnect;
 mod end;
 mod ended_requests;
 mod grant;
+mod hold_end;
 mod invariants;
 mod lease;
 mod lock;
 mod lock_delay;
+mod lookup;
 mod recover;
 mod state;
 #[cfg(test)]
 mod tests;
 mod ticket_list;
+mod timer_heap;
 mod timers;
 mod view;
 
@@ -104,20 +107,23 @@ use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 use slab::Slab;
 
-use crate::command::{Command, Reply};
+use crate::command::{Command, LockRequest, Reply};
 use crate::config::Config;
 use crate::output::{Effect, Event, KeyEvent, KeyEventKind, Step};
 use crate::record::{ActivePeriod, Change, EndRecord};
 use crate::types::{LockSpec, StreamId, TicketId, Time, Token};
-use state::{EndedRequest, Key, KeyIndex, LiveRequest, Ticket, TicketIndex, identity_of};
-use timers::Timer;
+use lookup::{HashIndex, UNSORTED_KEYS};
+use state::{Hold, Key, KeyIndex, Spares, Ticket, TicketIndex};
+use timer_heap::TimerHeap;
 
 /// The state of all keys that belong to one shard. The [crate documentation](crate) explains how to use it.
 #[derive(Debug)]
 pub struct Shard {
     config: Config,
-    /// The keys in byte order, so that the cost of a page depends only on its own size.
-    keys_by_name: BTreeMap<Arc<str>, KeyIndex>,
+    keys_by_name: HashIndex<KeyIndex>,
+    /// The keys in byte order, so that the cost of a page depends only on its own size. The newest are in `unsorted_keys` instead.
+    sorted_keys: BTreeMap<Arc<str>, KeyIndex>,
+    unsorted_keys: [Option<KeyIndex>; UNSORTED_KEYS],
     keys: Slab<Key>,
     /// The keys for which at least one ticket waits.
     contended_keys: BTreeSet<KeyIndex>,
@@ -126,18 +132,20 @@ pub struct Shard {
     /// All tickets by ticket number, and holders also by token. Both numbers come from the same counter, so they never collide.
     tickets_by_number: HashMap<u64, TicketIndex, FixedState>,
     /// The waiting or holding requests that can be retried (I1).
-    live_requests: HashMap<LiveRequest, TicketIndex, FixedState>,
+    live_requests: HashIndex<TicketIndex>,
     /// The ends that are remembered to answer retries (I1), by record number, with the time at which they are forgotten. Both
     /// increase together.
     ends: BTreeMap<u64, (EndRecord, Time)>,
-    ended_requests: HashMap<EndedRequest, u64, FixedState>,
+    ended_requests: HashIndex<u64>,
     ended_tokens: HashMap<Token, u64, FixedState>,
-    /// The timers, sorted by time. Each ticket and key has at most one, which never fires later than the next deadline.
-    timers: BTreeSet<(Time, Timer)>,
+    /// Each ticket and key has at most one timer, which never fires later than the next deadline.
+    timers: TimerHeap,
     /// The keys with more grants to make than a single step may contain.
     grant_backlog: VecDeque<KeyIndex>,
     /// The tickets whose records must be written at the end of the step.
     dirty_tickets: Vec<TicketIndex>,
+    spare_tickets: Spares<Ticket>,
+    spare_holds: Spares<Hold>,
     /// The last number that was used for a ticket, token or record.
     counter: u64,
     /// The highest number that may be used. A change raises it before a higher number is used (G2).
@@ -172,16 +180,45 @@ impl Shard {
     /// # Panics
     /// Panics if `now` is earlier than in the previous call, or if an invariant is violated.
     pub fn apply(&mut self, command: Command, now: Time) -> Step {
-        let mut step = self.begin_step(now);
-        step.reply = self.run_command(command, &mut step);
-        self.finish_step(&mut step);
+        let mut step = Step::default();
+        step.reply = self.apply_into(Some(command), now, &mut step);
         step
+    }
+
+    /// As [`Shard::apply`], or as [`Shard::expire_due`] without a command, but appends the step to earlier ones. The caller removes the
+    /// changes that it commits, and then calls [`Shard::release_next`] once for each step.
+    pub fn apply_into(&mut self, command: Option<Command>, now: Time, steps: &mut Step) -> Reply {
+        self.add_step(now, steps, |shard, step| {
+            command.map_or(Reply::Done, |command| shard.run_command(command, step))
+        })
+    }
+
+    /// As [`Shard::apply_into`] with [`Command::Lock`], for a request that is not boxed.
+    pub fn lock_into(&mut self, request: &LockRequest, now: Time, steps: &mut Step) -> Reply {
+        self.add_step(now, steps, |shard, step| Reply::Lock(shard.lock(request, step)))
+    }
+
+    fn add_step(&mut self, now: Time, steps: &mut Step, run: impl FnOnce(&mut Self, &mut Step) -> Reply) -> Reply {
+        assert!(now >= self.now, "`now` is earlier than in the previous step");
+        let (effects, leases) = (steps.effects.len(), steps.lease_starts.len());
+        (steps.now, steps.grant_count) = (now, 0);
+        if self.next_deadline().is_some_and(|deadline| deadline <= now) {
+            self.handle_due_timers(steps);
+            // The command has a separate limit: it must not fail because many leases have expired in the same step.
+            steps.grant_count = 0;
+        }
+        self.now = now;
+        let reply = run(self, steps);
+        self.write_records(steps);
+        let added = (steps.effects.len() - effects, steps.lease_starts.len() - leases);
+        steps.lengths.push_back(added);
+        reply
     }
 
     fn run_command(&mut self, command: Command, step: &mut Step) -> Reply {
         match command {
-            Command::Lock(request) => Reply::Lock(self.lock(*request, step)),
-            Command::TryLock(request) => Reply::TryLock(self.try_lock(*request, step)),
+            Command::Lock(request) => Reply::Lock(self.lock(&request, step)),
+            Command::TryLock(request) => Reply::TryLock(self.try_lock(&request, step)),
             Command::Unlock(unlock) => Reply::Unlock(self.unlock(unlock, step)),
             Command::Renew(renew) => Reply::Renew(self.renew(&renew, true, step)),
             Command::Heartbeat(holds) => {
@@ -203,18 +240,7 @@ impl Shard {
                 by,
                 message,
                 within,
-            } if within.is_zero() => Reply::ForceUnlock(self.force_unlock(&key, token, by, message, step)),
-            Command::ForceUnlock {
-                key,
-                token,
-                by,
-                message,
-                within,
-            } => {
-                let left = within;
-                let event = Event::RevokeRequested { left, by, message };
-                Reply::ForceUnlock(self.request_release(&key, token, &event, step))
-            }
+            } => Reply::ForceUnlock(self.force_unlock(&key, token, (by, message), within, step)),
             Command::CancelTicket {
                 key,
                 ticket,
@@ -230,8 +256,8 @@ impl Shard {
     /// # Panics
     /// Panics under the same conditions as [`Shard::apply`].
     pub fn expire_due(&mut self, now: Time) -> Step {
-        let mut step = self.begin_step(now);
-        self.finish_step(&mut step);
+        let mut step = Step::default();
+        self.apply_into(None, now, &mut step);
         step
     }
 
@@ -240,19 +266,19 @@ impl Shard {
     /// A client measures its lease from the latest of its messages that the server had received when it sent the grant. The
     /// server therefore reads `clock` after sending, and starts the lease at that time (T2). A grant cannot expire before it is
     /// released.
-    pub fn release(&mut self, step: Step, clock: impl Fn() -> Time, mut send: impl FnMut(Effect)) {
-        let Step {
-            effects, lease_starts, ..
-        } = step;
-        if lease_starts.is_empty() {
-            return effects.into_iter().for_each(send);
-        }
+    pub fn release(&mut self, mut step: Step, clock: impl Fn() -> Time, send: impl FnMut(Effect)) {
+        self.release_next(&mut step, clock, send);
+    }
+
+    /// As [`Shard::release`], for the oldest of the steps that [`Shard::apply_into`] has collected.
+    pub fn release_next(&mut self, steps: &mut Step, clock: impl Fn() -> Time, mut send: impl FnMut(Effect)) {
+        let (effects, leases) = steps.lengths.pop_front().unwrap_or_default();
         let mut sending_at = None;
-        for mut effect in effects {
-            if let Effect::Push {
+        for _ in 0..effects {
+            if let Some(Effect::Push {
                 event: Event::Granted(granted),
                 ..
-            } = &mut effect
+            }) = steps.effects.front_mut()
                 && granted.max_hold_left.is_some()
                 && let Some(left) = self.max_hold_left(granted.ticket, *sending_at.get_or_insert_with(&clock))
             {
@@ -260,13 +286,17 @@ impl Shard {
                 granted.ttl = granted.ttl.min(left);
                 granted.max_hold_left = Some(left);
             }
-            send(effect);
+            steps.effects.pop_front().map(&mut send);
         }
-        let sent_at = clock();
-        for (ticket, ttl) in lease_starts {
+        let mut sent_at = None;
+        for (ticket, ttl) in (0..leases).map_while(|_| steps.lease_starts.pop_front()) {
             let left = sending_at.and_then(|sending_at| self.max_hold_left(ticket, sending_at));
             let ttl = left.map_or(ttl, |left| ttl.min(left));
-            self.start_lease(ticket, ttl, sent_at);
+            self.start_lease(ticket, ttl, *sent_at.get_or_insert_with(&clock));
+        }
+        // Frees the memory of a burst.
+        if steps.lengths.is_empty() && steps.effects.capacity().max(steps.changes.capacity()) > 256 {
+            *steps = Step::default();
         }
     }
 
@@ -276,7 +306,7 @@ impl Shard {
         if !self.grant_backlog.is_empty() {
             return Some(self.now);
         }
-        let timer = self.timers.first().map(|(at, _)| *at);
+        let timer = self.timers.entries.first().map(|(at, _)| *at);
         let memory = self.ends.first_key_value().map(|(_, (_, until))| *until);
         match (timer, memory) {
             (Some(timer), Some(memory)) => Some(timer.min(memory)),
@@ -287,7 +317,7 @@ impl Shard {
     /// Returns true if the request waits or holds the lock. Repeating it then attaches to this ticket and creates no new one.
     #[must_use]
     pub fn has_ticket(&self, spec: &LockSpec) -> bool {
-        identity_of(spec).is_some_and(|identity| self.live_requests.contains_key(&identity))
+        self.find_request(self.identity_of(spec)).is_some()
     }
 
     #[must_use]
@@ -299,23 +329,8 @@ impl Shard {
         }
     }
 
-    fn begin_step(&mut self, now: Time) -> Step {
-        assert!(
-            now >= self.now,
-            "`now` is earlier than in the previous step: {now:?} after {:?}",
-            self.now
-        );
-        let mut step = Step { now, ..Step::default() };
-        self.handle_due_timers(&mut step);
-        self.now = now;
-        // The command has a separate limit: it must not fail because many leases have expired in the same step.
-        step.grant_count = 0;
-        step
-    }
-
     /// Writes the record of each changed ticket once, regardless of the number of changes in this step.
-    fn finish_step(&mut self, step: &mut Step) {
-        self.created_ticket = None;
+    fn write_records(&mut self, step: &mut Step) {
         while let Some(index) = self.dirty_tickets.pop() {
             let Some(ticket) = self.tickets.get_mut(index).filter(|ticket| ticket.is_dirty) else {
                 continue;
@@ -347,34 +362,27 @@ impl Shard {
     }
 
     fn push_event(step: &mut Step, stream: StreamId, ticket: TicketId, event: Event) {
-        step.effects.push(Effect::Push { stream, ticket, event });
+        step.effects.push_back(Effect::Push { stream, ticket, event });
     }
 
     /// Adds an event to the step for every stream that follows the ticket.
-    fn push_to_claims(&self, index: TicketIndex, event: &Event, step: &mut Step) {
+    fn push_to_claims(&self, index: TicketIndex, event: impl Fn() -> Event, step: &mut Step) {
         let ticket = &self.tickets[index];
         for stream in ticket.claims.iter().filter_map(|claim| claim.stream) {
-            Self::push_event(step, stream.id, ticket.id, event.clone());
+            Self::push_event(step, stream.id, ticket.id, event());
         }
     }
 
     fn publish(&self, index: TicketIndex, kind: KeyEventKind, step: &mut Step) {
         let ticket = &self.tickets[index];
         let key = &self.keys[ticket.key];
-        step.effects.push(Effect::Publish(KeyEvent {
+        step.effects.push_back(Effect::Publish(KeyEvent {
             kind,
             spec: ticket.spec.clone(),
             ticket: ticket.id,
             token: ticket.hold.as_ref().map(|hold| hold.token),
             waiters: key.queue.len(),
         }));
-    }
-
-    /// Removes a request that has ended from `live_requests`.
-    fn forget_request(&mut self, spec: &LockSpec) {
-        if let Some(identity) = identity_of(spec) {
-            self.live_requests.remove(&identity);
-        }
     }
 
     /// Returns the ticket that currently holds `key` with this token.

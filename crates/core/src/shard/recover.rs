@@ -17,8 +17,10 @@ use slab::Slab;
 use crate::command::Reattach;
 use crate::config::Config;
 use crate::record::{ActivePeriod, ClaimRecord, HoldRecord, OutcomeRecord, Records, TicketRecord};
-use crate::shard::state::{Claim, Claims, Hold, LiveRequest, Ticket, Wait};
+use crate::shard::lookup::{HashIndex, UNSORTED_KEYS};
+use crate::shard::state::{Claim, Claims, Hold, Spares, Ticket, Wait};
 use crate::shard::ticket_list::Links;
+use crate::shard::timer_heap::TimerHeap;
 use crate::shard::{Shard, Step};
 use crate::types::{EventOptions, KeptBy, Mode, OnDisconnect, Time};
 
@@ -32,18 +34,22 @@ impl Shard {
     pub fn recover(config: Config, records: Records, now: Time) -> Self {
         let hasher = || FixedState::with_seed(config.hash_seed);
         let mut shard = Self {
-            keys_by_name: BTreeMap::new(),
+            keys_by_name: HashIndex::default(),
+            sorted_keys: BTreeMap::new(),
+            unsorted_keys: [None; UNSORTED_KEYS],
             keys: Slab::new(),
             contended_keys: BTreeSet::new(),
             tickets: Slab::new(),
             tickets_by_number: HashMap::with_hasher(hasher()),
-            live_requests: HashMap::with_hasher(hasher()),
+            live_requests: HashIndex::default(),
             ends: BTreeMap::new(),
-            ended_requests: HashMap::with_hasher(hasher()),
+            ended_requests: HashIndex::default(),
             ended_tokens: HashMap::with_hasher(hasher()),
-            timers: BTreeSet::new(),
+            timers: TimerHeap::default(),
             grant_backlog: VecDeque::new(),
             dirty_tickets: Vec::new(),
+            spare_tickets: Spares::new(),
+            spare_holds: Spares::new(),
             counter: records.mark,
             mark: records.mark,
             base: records.base,
@@ -63,7 +69,7 @@ impl Shard {
             last_ticket,
         } in records.outcomes
         {
-            if let Some(&key) = shard.keys_by_name.get(&key) {
+            if let Some(key) = shard.find_key(&key) {
                 shard.keys[key].outcome = Some((outcome, last_ticket));
             }
         }
@@ -110,19 +116,10 @@ impl Shard {
         true
     }
 
-    fn recover_tickets(&mut self, records: Vec<TicketRecord>, start_of: impl Fn(ActivePeriod) -> Time) {
-        let mut held: Vec<TicketRecord> = Vec::new();
-        let mut waiting: Vec<TicketRecord> = Vec::new();
+    fn recover_tickets(&mut self, mut records: Vec<TicketRecord>, start_of: impl Fn(ActivePeriod) -> Time) {
+        // Holders by token, and then waiters by position.
+        records.sort_by_key(|record| record.hold.as_ref().map_or((1, record.order), |hold| (0, hold.token.0)));
         for record in records {
-            if record.hold.is_some() {
-                held.push(record)
-            } else {
-                waiting.push(record)
-            }
-        }
-        held.sort_by_key(|record| record.hold.as_ref().map(|hold| hold.token));
-        waiting.sort_by_key(|record| record.order);
-        for record in held.into_iter().chain(waiting) {
             let start = start_of(record.seen_in);
             self.recover_ticket(record, start);
         }
@@ -142,7 +139,6 @@ impl Shard {
             .map(|claim| self.recover_claim(claim, promised, start))
             .collect();
         assert!(!claims.is_empty(), "a ticket has no claim");
-        let requests: Vec<_> = claims.iter().filter_map(|claim| LiveRequest::of(&claim.spec)).collect();
         let hold = record
             .hold
             .as_ref()
@@ -152,7 +148,7 @@ impl Shard {
         wait.skip_at = Some(start.after(self.config.recovery_grace));
         let token = hold.as_ref().map(|hold| hold.token);
         let permit_slot = hold.as_ref().and_then(|hold| hold.permit_slot);
-        let index = self.tickets.insert(Box::new(Ticket {
+        let index = self.add_ticket(Box::new(Ticket {
             id: record.ticket,
             order: record.order,
             key,
@@ -162,23 +158,14 @@ impl Shard {
             wait,
             hold,
             links: Links::default(),
-            timer_at: Time::NEVER,
             seen_in: record.seen_in,
-            _client_tickets: None,
+            client_tickets: None,
             is_dirty: false,
             is_stored: true,
         }));
-        self.tickets_by_number.insert(record.ticket.0, index);
-        for request in requests {
-            self.live_requests.insert(request, index);
-        }
-        if let Mode::Permits { capacity, .. } = record.spec.mode {
-            self.keys[key].capacity = capacity;
-            self.keys[key].permit_tickets += 1;
-            if let Some(slot) = permit_slot {
-                assert!(slot < capacity, "a permit slot is not below the capacity");
-                self.keys[key].permit_slots.reserve(slot);
-            }
+        if let (Mode::Permits { capacity, .. }, Some(slot)) = (record.spec.mode, permit_slot) {
+            assert!(slot < capacity, "a permit slot is not below the capacity");
+            self.keys[key].permit_slots.reserve(slot);
         }
         match token {
             Some(token) => {
@@ -210,6 +197,7 @@ impl Shard {
         };
         Claim {
             spec: record.spec.clone(),
+            hash: self.identity_of(&record.spec).hash,
             attach_number: record.attach_number,
             stream: None,
             ttl: record.ttl,
@@ -229,19 +217,16 @@ impl Shard {
         Hold {
             token: record.token,
             since: start,
-            waited: Duration::ZERO,
             lease_end,
             promised_end: lease_end,
             longest_lease: record.longest_lease,
             max_hold_end,
             ack_deadline: record.unacked.then(|| start.after(ack_time)),
-            is_expiring_sent: false,
-            sent_waiters: 0,
             previous_outcome: record.previous_outcome.clone(),
-            unsent_grants: 0,
             outcome_last_ticket: record.unacked.then_some(ticket.ticket.0),
             permit_slot: record.permit_slot,
             recovered: true,
+            ..Hold::default()
         }
     }
 }

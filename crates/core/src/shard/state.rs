@@ -4,17 +4,13 @@ use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use core::hash::{Hash, Hasher};
 use core::time::Duration;
 
-use hashbrown::Equivalent;
 use smallvec::SmallVec;
 
 use crate::record::{ActivePeriod, ClaimRecord, HoldRecord, TicketRecord};
 use crate::shard::ticket_list::{Links, TicketList};
-use crate::types::{
-    EventOptions, KeptBy, LockSpec, Mode, OnDisconnect, Outcome, RequestId, Stream, StreamKind, TicketId, Time, Token,
-};
+use crate::types::{EventOptions, KeptBy, LockSpec, Mode, Outcome, Stream, TicketId, Time, Token};
 
 /// The index of a ticket in [`Shard::tickets`](super::Shard).
 pub(crate) type TicketIndex = usize;
@@ -22,97 +18,11 @@ pub(crate) type TicketIndex = usize;
 /// The index of a key in [`Shard::keys`](super::Shard).
 pub(crate) type KeyIndex = usize;
 
-/// Identifies a logical request: retries have the same key, owner and request id (I1).
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct RequestIdentity<'a> {
-    pub key: &'a str,
-    pub owner: &'a str,
-    pub id: RequestId,
-}
-
-/// The identity of a request that waits or holds the lock. It shares its memory with the claim.
-#[derive(Clone, Debug)]
-pub(crate) struct LiveRequest {
-    spec: Arc<LockSpec>,
-}
-
-/// The identity of a request that has ended.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct EndedRequest {
-    pub key: Arc<str>,
-    pub owner: Arc<str>,
-    pub id: RequestId,
-}
-
-/// Returns the identity of a request, or `None` if it has no request id and therefore cannot be retried.
-pub(crate) fn identity_of(spec: &LockSpec) -> Option<RequestIdentity<'_>> {
-    spec.request_id.map(|id| RequestIdentity {
-        key: &spec.key,
-        owner: &spec.owner,
-        id,
-    })
-}
-
-impl LiveRequest {
-    /// Returns `None` if the request has no request id.
-    pub(crate) fn of(spec: &Arc<LockSpec>) -> Option<Self> {
-        spec.request_id.map(|_| Self { spec: spec.clone() })
-    }
-
-    fn identity(&self) -> Option<RequestIdentity<'_>> {
-        identity_of(&self.spec)
-    }
-}
-
-impl EndedRequest {
-    fn identity(&self) -> RequestIdentity<'_> {
-        RequestIdentity {
-            key: &self.key,
-            owner: &self.owner,
-            id: self.id,
-        }
-    }
-}
-
-impl PartialEq for LiveRequest {
-    fn eq(&self, other: &Self) -> bool {
-        self.identity() == other.identity()
-    }
-}
-
-impl Eq for LiveRequest {}
-
-// Both types must have the same hash as `RequestIdentity`, which is used to look them up.
-impl Hash for LiveRequest {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        if let Some(identity) = self.identity() {
-            identity.hash(state);
-        }
-    }
-}
-
-impl Hash for EndedRequest {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        self.identity().hash(state);
-    }
-}
-
-impl Equivalent<LiveRequest> for RequestIdentity<'_> {
-    fn equivalent(&self, key: &LiveRequest) -> bool {
-        Some(*self) == key.identity()
-    }
-}
-
-impl Equivalent<EndedRequest> for RequestIdentity<'_> {
-    fn equivalent(&self, key: &EndedRequest) -> bool {
-        *self == key.identity()
-    }
-}
-
 /// The state of a key with at least one waiter, holder or lock delay.
 #[derive(Debug)]
 pub(crate) struct Key {
     pub name: Arc<str>,
+    pub hash: u64,
     /// The waiters, sorted by `order`.
     pub queue: TicketList,
     /// The holders, sorted by token.
@@ -139,8 +49,6 @@ pub(crate) struct Key {
     pub next_update_at: Option<Time>,
     /// The moving average of the duration of recent holds, which is used to estimate waiting times.
     pub mean_hold: Option<Duration>,
-    /// The time of the key's entry in [`Shard::timers`](super::Shard), or `NEVER` if it has none.
-    pub timer_at: Time,
     /// True if the key is in [`Shard::grant_backlog`](super::Shard).
     pub is_in_backlog: bool,
     /// True if the key is in [`Shard::contended_keys`](super::Shard).
@@ -148,9 +56,10 @@ pub(crate) struct Key {
 }
 
 impl Key {
-    pub(crate) fn new(name: Arc<str>) -> Self {
+    pub(crate) fn new(name: Arc<str>, hash: u64) -> Self {
         Self {
             name,
+            hash,
             queue: TicketList::default(),
             holders: TicketList::default(),
             holders_by_owner: BTreeMap::new(),
@@ -164,7 +73,6 @@ impl Key {
             last_update_at: None,
             next_update_at: None,
             mean_hold: None,
-            timer_at: Time::NEVER,
             is_in_backlog: false,
             is_contended: false,
         }
@@ -266,6 +174,31 @@ pub(crate) struct LockDelay {
     pub until: Time,
 }
 
+/// A few boxes whose values are not needed any more, so that most locks need no new ones.
+#[derive(Debug)]
+pub(crate) struct Spares<T>(SmallVec<[Box<T>; 4]>);
+
+impl<T> Spares<T> {
+    pub(crate) fn new() -> Self {
+        Self(SmallVec::new())
+    }
+
+    #[inline]
+    pub(crate) fn boxed(&mut self, value: T) -> Box<T> {
+        let Some(mut spare) = self.0.pop() else {
+            return Box::new(value);
+        };
+        *spare = value;
+        spare
+    }
+
+    pub(crate) fn keep(&mut self, unused: Box<T>) {
+        if self.0.len() < self.0.inline_size() {
+            self.0.push(unused);
+        }
+    }
+}
+
 /// The requests that share a ticket. There is more than one only if the owner has re-entered the lock (I2).
 pub(crate) type Claims = SmallVec<[Claim; 1]>;
 
@@ -287,13 +220,10 @@ pub(crate) struct Ticket {
     pub hold: Option<Box<Hold>>,
     /// The neighbours in the queue of the key, or in the list of its holders.
     pub links: Links,
-    /// The time of the ticket's entry in [`Shard::timers`](super::Shard), or `NEVER` if it has none. It may be earlier than the
-    /// next deadline of the ticket, but never later.
-    pub timer_at: Time,
     /// The latest active period in which the client has sent a message for this ticket, or was granted the lock (T4).
     pub seen_in: ActivePeriod,
     /// Counted by the caller, see [`LockRequest::client_tickets`](crate::command::LockRequest::client_tickets).
-    pub _client_tickets: Option<Arc<()>>,
+    pub client_tickets: Option<Arc<()>>,
     /// True if the ticket has changed in this step, so that its record must be written at the end of the step.
     pub is_dirty: bool,
     /// True if the store has a record of this ticket.
@@ -317,7 +247,10 @@ impl Ticket {
             order: self.order,
             spec: self.spec.clone(),
             ttl: self.ttl,
-            claims: self.claims.iter().map(Claim::record).collect(),
+            claims: match &*self.claims {
+                [claim] => [claim.record()].into(),
+                claims => claims.iter().map(Claim::record).collect(),
+            },
             hold: self.hold.as_ref().map(|hold| Box::new(hold.record())),
             seen_in: self.seen_in,
         }
@@ -333,24 +266,14 @@ impl Ticket {
         }
         self.ttl = ttl;
     }
-
-    /// Returns the time at which the hold ends without further messages from the client: when its last claim ends, but at most
-    /// `max_hold` after the grant.
-    pub(crate) fn hold_end(&self, hold: &Hold) -> Time {
-        let end = self.claims.iter().map(|claim| claim.end(hold)).max();
-        end.unwrap_or_default().min(hold.max_hold_end)
-    }
-
-    /// Returns true if the server itself renews the lease, because a plain stream is not known to be dead (T3).
-    pub(crate) fn server_renews(&self) -> bool {
-        self.claims.iter().any(Claim::is_kept_by_stream)
-    }
 }
 
 /// A request that shares a ticket.
 #[derive(Debug)]
 pub(crate) struct Claim {
     pub spec: Arc<LockSpec>,
+    /// The hash of the identity of the request.
+    pub hash: u64,
     /// The highest attach number that was received (I1).
     pub attach_number: u64,
     /// The stream that receives the events, or `None` if the client is disconnected.
@@ -374,29 +297,13 @@ impl Claim {
         }
     }
 
-    /// Returns the time at which this claim ends without further messages from the client (T2, T3).
-    pub(crate) fn end(&self, hold: &Hold) -> Time {
-        match (self.spec.on_disconnect, self.stream) {
-            (OnDisconnect::Lease, _) => hold.lease_end,
-            _ if self.is_kept_by_stream() => Time::NEVER,
-            (_, Some(_)) => hold.lease_end,
-            (_, None) => self.kept_until.max(hold.promised_end),
-        }
-    }
-
-    fn is_kept_by_stream(&self) -> bool {
-        self.kept_by == KeptBy::StreamAndGrace
-            && self.spec.on_disconnect != OnDisconnect::Lease
-            && self.stream.is_some_and(|stream| stream.kind == StreamKind::Plain)
-    }
-
     pub(crate) fn wants_updates(&self) -> bool {
         self.events.queue_updates || self.events.contended
     }
 }
 
 /// The state of a ticket in the queue. It is kept during the hold, because a withdrawn grant returns to the queue.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Wait {
     /// The time at which the ticket joined the queue.
     pub since: Time,
@@ -418,7 +325,7 @@ pub(crate) struct Wait {
 }
 
 /// The additional state of a ticket that holds the lock.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Hold {
     pub token: Token,
     /// The time of the grant, or of the last recovery.

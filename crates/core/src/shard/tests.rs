@@ -185,3 +185,28 @@ fn a_view_of_many_holders_is_small() {
     );
     assert_eq!(last.lowest_valid, tokens.first().copied());
 }
+
+/// Only the newest keys of a shard are not sorted yet. Pages combine both kinds, also after keys were removed and added.
+#[test]
+fn pages_of_many_keys_are_complete_and_sorted() {
+    let (mut shard, mut keys) = (
+        Shard::recover(Config::default(), Records::default(), Time(0)),
+        Vec::new(),
+    );
+    for number in 0..400 {
+        let key: Arc<str> = (number * 7_919 % 1_000).to_string().into();
+        let mut spec = LockSpec::exclusive(key.clone(), "owner");
+        spec.on_disconnect = OnDisconnect::Lease;
+        let request = LockRequest::new(spec, Duration::from_nanos(number % 3 * 100 + 1));
+        keys.push((key, Time(number).after(request.ttl)));
+        apply(&mut shard, Command::TryLock(request.into()), Time(number));
+    }
+    keys.retain(|(key, end)| *end > Time(399) && key.starts_with('4'));
+    keys.sort();
+    let mut listed: Vec<Arc<str>> = Vec::new();
+    for _ in &keys {
+        let page = shard.list("4", listed.last().map(|it| &**it), 3, 0, Time(399));
+        listed.extend(page.into_iter().map(|view| view.key));
+    }
+    assert!(listed.len() > 6 && listed.iter().eq(keys.iter().map(|it| &it.0)));
+}

@@ -35,8 +35,8 @@ impl Link {
 /// A list of tickets: the queue of a key, or its holders.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct TicketList {
-    head: Option<TicketIndex>,
-    tail: Option<TicketIndex>,
+    head: Link,
+    tail: Link,
     len: u32,
 }
 
@@ -50,11 +50,11 @@ impl TicketList {
     }
 
     pub(crate) fn head(&self) -> Option<TicketIndex> {
-        self.head
+        self.head.get()
     }
 
     pub(crate) fn push_back(&mut self, tickets: &mut Slab<Box<Ticket>>, index: TicketIndex) {
-        self.insert_after(tickets, self.tail, index);
+        self.insert_after(tickets, self.tail.get(), index);
     }
 
     /// Inserts the ticket before the first one with a larger `order`. Tickets that return to the queue belong near its head, so
@@ -62,7 +62,7 @@ impl TicketList {
     pub(crate) fn insert_by_order(&mut self, tickets: &mut Slab<Box<Ticket>>, index: TicketIndex) {
         let order: u64 = tickets[index].order;
         let mut before = None;
-        let mut cursor = self.head;
+        let mut cursor = self.head();
         while let Some(at) = cursor.filter(|at| tickets[*at].order < order) {
             before = Some(at);
             cursor = tickets[at].links.next.get();
@@ -75,11 +75,11 @@ impl TicketList {
         let (prev, next) = (links.prev.get(), links.next.get());
         match prev {
             Some(prev) => tickets[prev].links.next = links.next,
-            None => self.head = next,
+            None => self.head = links.next,
         }
         match next {
             Some(next) => tickets[next].links.prev = links.prev,
-            None => self.tail = prev,
+            None => self.tail = links.prev,
         }
         self.len -= 1;
     }
@@ -88,7 +88,7 @@ impl TicketList {
         &self,
         tickets: &'a Slab<Box<Ticket>>,
     ) -> impl Iterator<Item = (TicketIndex, &'a Ticket)> + use<'a> {
-        let mut cursor = self.head;
+        let mut cursor = self.head();
         core::iter::from_fn(move || {
             let index = cursor?;
             let ticket: &Ticket = &tickets[index];
@@ -104,11 +104,11 @@ impl TicketList {
     fn insert_after(&mut self, tickets: &mut Slab<Box<Ticket>>, before: Option<TicketIndex>, index: TicketIndex) {
         let next = match before {
             Some(before) => core::mem::replace(&mut tickets[before].links.next, Link::to(Some(index))).get(),
-            None => self.head.replace(index),
+            None => core::mem::replace(&mut self.head, Link::to(Some(index))).get(),
         };
         match next {
             Some(next) => tickets[next].links.prev = Link::to(Some(index)),
-            None => self.tail = Some(index),
+            None => self.tail = Link::to(Some(index)),
         }
         tickets[index].links = Links {
             prev: Link::to(before),

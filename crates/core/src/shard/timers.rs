@@ -1,35 +1,27 @@
 //! Timers: at most one for each ticket and key (rules T1 to T3). A renewal does not change the timer, which is set again when it
 //! fires.
 
-use core::time::Duration;
-
 use crate::output::Event;
 use crate::record::Change;
-use crate::shard::state::{KeyIndex, Ticket, TicketIndex};
+use crate::shard::state::{KeyIndex, TicketIndex};
+use crate::shard::timer_heap::Timer;
 use crate::shard::{Shard, Step};
-use crate::types::{OnDisconnect, RefusedReason, TicketId, Time};
-
-/// The ticket or key that a timer belongs to. If several timers have the same time, older tickets come first, and keys come last.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Timer {
-    /// For the wait timeout, the lease, the grace period, the acknowledgement and the `Expiring` event.
-    Ticket(TicketId, TicketIndex),
-    /// For lock delays, and for `Queued` and `Contended` updates.
-    Key(KeyIndex),
-}
+use crate::types::{OnDisconnect, RefusedReason, Time};
 
 impl Shard {
     /// Handles the timers that are due, forgets old ends, and continues the grants of one key. The amount of work per step is
     /// limited.
     pub(super) fn handle_due_timers(&mut self, step: &mut Step) {
-        let now = step.now;
+        let (now, changes_end) = (step.now, step.changes.len() + CHANGES_MAX);
         self.extend_after_stall(now);
         for _ in 0..self.config.batch_max {
-            let Some(&(at, timer)) = self.timers.first() else { break };
-            if at > now || step.grant_count >= self.config.batch_max || step.changes.len() >= CHANGES_MAX {
+            let Some(&(at, timer)) = self.timers.entries.first() else {
+                break;
+            };
+            if at > now || step.grant_count >= self.config.batch_max || step.changes.len() >= changes_end {
                 break;
             }
-            self.timers.pop_first();
+            self.timers.cancel(timer);
             match timer {
                 Timer::Ticket(_, index) => self.handle_ticket_timer(index, step),
                 Timer::Key(key) => self.handle_key_timer(key, step),
@@ -53,24 +45,18 @@ impl Shard {
     /// leases that have expired meanwhile are extended by half of their TTL, so that messages that have already arrived are
     /// processed first.
     fn extend_after_stall(&mut self, now: Time) {
-        let Some(&(first, _)) = self.timers.first() else { return };
+        let Some(&(first, _)) = self.timers.entries.first() else {
+            return;
+        };
         // The server may still be handling the timers of an earlier stall, which are not extended again.
         if now.since(first) <= self.config.stall_threshold || first <= self.stall_handled_until {
             return;
         }
         self.stall_handled_until = now;
-        let mut cursor = None;
-        loop {
-            let from = cursor.map_or(core::ops::Bound::Unbounded, core::ops::Bound::Excluded);
-            let Some(&entry) = self
-                .timers
-                .range((from, core::ops::Bound::Included((now, LAST))))
-                .next()
-            else {
-                break;
-            };
-            cursor = Some(entry);
-            if let Timer::Ticket(_, index) = entry.1 {
+        for position in 0..self.timers.entries.len() {
+            if let (at, Timer::Ticket(_, index)) = self.timers.entries[position]
+                && at <= now
+            {
                 self.extend_lease(index, now);
             }
         }
@@ -79,7 +65,7 @@ impl Shard {
     fn extend_lease(&mut self, index: TicketIndex, now: Time) {
         let ticket = &mut self.tickets[index];
         let extended_end = now.after(ticket.ttl / 2);
-        let is_over = ticket.hold.as_ref().is_some_and(|hold| ticket.hold_end(hold) <= now);
+        let is_over = ticket.hold_end(now).is_some_and(|end| end.lease <= now);
         let Some(hold) = &mut ticket.hold else { return };
         if is_over {
             hold.lease_end = hold.lease_end.max(extended_end);
@@ -96,7 +82,6 @@ impl Shard {
 
     fn handle_ticket_timer(&mut self, index: TicketIndex, step: &mut Step) {
         let now = step.now;
-        self.tickets[index].timer_at = Time::NEVER;
         if self.tickets[index].hold.is_some() {
             self.handle_hold_timer(index, step);
             return;
@@ -121,33 +106,19 @@ impl Shard {
     fn handle_hold_timer(&mut self, index: TicketIndex, step: &mut Step) {
         let now = step.now;
         // The lease starts when the grant is sent, which sets a new timer.
-        if self.tickets[index]
-            .hold
-            .as_ref()
-            .is_some_and(|hold| hold.unsent_grants > 0)
-        {
+        let is_unsent = self.tickets[index].hold.as_ref().is_some_and(|it| it.unsent_grants > 0);
+        if is_unsent || self.end_if_due(index, step) {
             return;
-        }
-        match self.lost_reason(index, now) {
-            Some(crate::types::LostReason::NotAcked) => return self.withdraw_grant(index, step),
-            Some(reason) => return self.end_lost(index, reason, step),
-            None => {}
         }
         // A claim may have ended while other claims keep the hold.
         while let Some(claim_index) = self.find_ended_claim(index, now) {
             self.end_lost_claim(index, claim_index, step);
         }
-        if self.expiring_at(index).is_some_and(|at| at <= now) {
-            let left = self.lease_left(index, now);
-            let ticket = &mut self.tickets[index];
-            if let Some(hold) = &mut ticket.hold {
-                hold.is_expiring_sent = true;
-            }
-            let id = ticket.id;
-            let subscribers = self.tickets[index].claims.iter().filter(|claim| claim.events.expiring);
-            for stream in subscribers.filter_map(|claim| claim.stream) {
-                Self::push_event(step, stream.id, id, Event::Expiring { left });
-            }
+        let ticket = &mut self.tickets[index];
+        if ticket.expiring_at(now) <= now {
+            let left = ticket.lease_left(now);
+            ticket.hold.iter_mut().for_each(|hold| hold.is_expiring_sent = true);
+            self.push_to_subscribers(index, &Event::Expiring { left }, |events| events.expiring, step);
         }
         self.arm_ticket_timer(index, now);
     }
@@ -161,35 +132,9 @@ impl Shard {
             .position(|claim| claim.stream.is_none() && claim.end(hold) <= now)
     }
 
-    /// Returns the time of the `Expiring` event, if a client has requested it: when a third of the lease is left.
-    fn expiring_at(&self, index: TicketIndex) -> Option<Time> {
-        let ticket = &self.tickets[index];
-        let hold = ticket.hold.as_ref()?;
-        let is_requested = !hold.is_expiring_sent && ticket.claims.iter().any(|claim| claim.events.expiring);
-        let end = ticket.hold_end(hold);
-        let third = u64::try_from((ticket.ttl / 3).as_nanos()).unwrap_or(u64::MAX);
-        (is_requested && end != Time::NEVER).then(|| Time(end.0.saturating_sub(third)).max(hold.since))
-    }
-
-    /// Returns the remaining lease, which is limited by `max_hold`. If the server renews the lease itself, this is the full TTL.
-    pub(super) fn lease_left(&self, index: TicketIndex, now: Time) -> Duration {
-        let ticket = &self.tickets[index];
-        let Some(hold) = &ticket.hold else {
-            return Duration::ZERO;
-        };
-        let end = if ticket.server_renews() {
-            now.after(ticket.ttl)
-        } else {
-            ticket.hold_end(hold)
-        };
-        let end = if end == Time::NEVER { hold.lease_end } else { end };
-        end.min(hold.max_hold_end).since(now)
-    }
-
     fn handle_key_timer(&mut self, key: KeyIndex, step: &mut Step) {
         let now = step.now;
         let state = &mut self.keys[key];
-        state.timer_at = Time::NEVER;
         let mut has_ended = false;
         let (occupied, permit_slots) = (&mut state.occupied, &mut state.permit_slots);
         state.lock_delays.retain(|delay| {
@@ -286,22 +231,7 @@ impl Shard {
     pub(super) fn arm_ticket_timer(&mut self, index: TicketIndex, now: Time) {
         // Clamp to now; otherwise a deadline that is already past would look like a stalled server (T1).
         let deadline = self.ticket_deadline(index, now).max(now);
-        let Ticket { timer_at, id, .. } = *self.tickets[index];
-        if deadline < timer_at {
-            if timer_at != Time::NEVER {
-                self.timers.remove(&(timer_at, Timer::Ticket(id, index)));
-            }
-            self.timers.insert((deadline, Timer::Ticket(id, index)));
-            self.tickets[index].timer_at = deadline;
-        }
-    }
-
-    pub(super) fn disarm_ticket_timer(&mut self, index: TicketIndex) {
-        let Ticket { timer_at, id, .. } = *self.tickets[index];
-        if timer_at != Time::NEVER {
-            self.timers.remove(&(timer_at, Timer::Ticket(id, index)));
-            self.tickets[index].timer_at = Time::NEVER;
-        }
+        self.timers.arm(Timer::Ticket(self.tickets[index].id, index), deadline);
     }
 
     fn ticket_deadline(&self, index: TicketIndex, now: Time) -> Time {
@@ -316,38 +246,16 @@ impl Shard {
             return Time::NEVER;
         }
         let claims = away.map(|claim| claim.end(hold)).min().unwrap_or(Time::NEVER);
-        let ack = hold.ack_deadline.unwrap_or(Time::NEVER);
-        let expiring = self.expiring_at(index).unwrap_or(Time::NEVER);
-        ticket.hold_end(hold).min(claims).min(ack).min(expiring)
+        let end = ticket.hold_end(now).map_or(Time::NEVER, |end| end.at);
+        end.min(claims).min(ticket.expiring_at(now))
     }
 
     pub(super) fn arm_key_timer(&mut self, key: KeyIndex) {
-        let state = &mut self.keys[key];
-        let lock_delays = state
-            .lock_delays
-            .iter()
-            .map(|delay| delay.until)
-            .min()
-            .unwrap_or(Time::NEVER);
-        let deadline = lock_delays.min(state.next_update_at.unwrap_or(Time::NEVER));
-        if deadline < state.timer_at {
-            if state.timer_at != Time::NEVER {
-                self.timers.remove(&(state.timer_at, Timer::Key(key)));
-            }
-            self.timers.insert((deadline, Timer::Key(key)));
-            state.timer_at = deadline;
-        }
-    }
-
-    pub(super) fn disarm_key_timer(&mut self, key: KeyIndex) {
-        let timer_at = self.keys[key].timer_at;
-        if timer_at != Time::NEVER {
-            self.timers.remove(&(timer_at, Timer::Key(key)));
-        }
+        let lock_delays = self.keys[key].lock_delays.iter().map(|delay| delay.until);
+        let deadline = lock_delays.chain(self.keys[key].next_update_at).min();
+        self.timers.arm(Timer::Key(key), deadline.unwrap_or(Time::NEVER));
     }
 }
 
 /// Bound: if a step has more changes than this, the next step handles the remaining timers.
 const CHANGES_MAX: usize = 2_048;
-/// Sorts after all other timers with the same time.
-const LAST: Timer = Timer::Key(usize::MAX);

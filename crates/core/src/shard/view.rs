@@ -2,7 +2,7 @@
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use core::ops::{Bound, Range};
+use core::ops::Range;
 use core::time::Duration;
 
 use crate::deadlock::{BlockedRequest, BlockingHolder};
@@ -27,22 +27,14 @@ impl Shard {
     /// has no holders and no waiters.
     #[must_use]
     pub fn get(&self, key: &str, waiters_limit: usize, caller: Option<&str>, now: Time) -> KeyView {
-        match self.keys_by_name.get(key) {
-            Some(&index) => KeyView {
+        match self.find_key(key) {
+            Some(index) => KeyView {
                 is_held_by_caller: caller.is_some_and(|caller| self.find_holder(index, &caller.into()).is_some()),
                 ..self.key_view(&self.keys[index], waiters_limit, now)
             },
             None => KeyView {
                 key: key.into(),
-                holders: Vec::new(),
-                holders_total: 0,
-                is_held_by_caller: false,
-                waiters: Vec::new(),
-                waiters_total: 0,
-                capacity: None,
-                lock_delay_left: None,
-                lock_delay_token: None,
-                pending_outcome: None,
+                ..KeyView::default()
             },
         }
     }
@@ -50,10 +42,7 @@ impl Shard {
     /// Returns the state of a fencing token of a key.
     #[must_use]
     pub fn check_token(&self, key: &str, token: Token, now: Time) -> TokenView {
-        let lowest = self
-            .keys_by_name
-            .get(key)
-            .and_then(|&key| self.keys[key].holders.head());
+        let lowest = self.find_key(key).and_then(|key| self.keys[key].holders.head());
         TokenView {
             holder: self.find_hold(key, token).map(|index| self.holder_view(index, now)),
             lowest_valid: lowest.and_then(|index| Some(self.tickets[index].hold.as_ref()?.token)),
@@ -70,15 +59,8 @@ impl Shard {
         waiters_limit: usize,
         now: Time,
     ) -> Vec<KeyView> {
-        let start = match after {
-            Some(after) if after >= prefix => Bound::Excluded(after),
-            _ => Bound::Included(prefix),
-        };
-        let keys = self.keys_by_name.range::<str, _>((start, Bound::Unbounded));
-        keys.take_while(|(name, _)| name.starts_with(prefix))
-            .take(limit)
-            .map(|(_, &index)| self.key_view(&self.keys[index], waiters_limit, now))
-            .collect()
+        let page = self.page_of_keys(prefix, after, limit).into_iter();
+        page.map(|key| self.key_view(key, waiters_limit, now)).collect()
     }
 
     /// Returns the duration of the longest current hold and of the longest current wait among the keys with these indexes, or
@@ -129,7 +111,7 @@ impl Shard {
     /// Returns the holders for which a ticket waits, or `None` if it does not wait or there are too many.
     #[must_use]
     pub fn blocked_request(&self, key: &str, ticket: TicketId) -> Option<BlockedRequest> {
-        let key = &self.keys[*self.keys_by_name.get(key)?];
+        let key = &self.keys[self.find_key(key)?];
         let waiting = &self.tickets[*self.tickets_by_number.get(&ticket.0)?];
         if waiting.hold.is_some() || key.holders.len() > BLOCKING_HOLDERS_MAX {
             return None;
@@ -196,7 +178,7 @@ impl Shard {
             token: hold.token,
             claims: u32::try_from(ticket.claims.len()).unwrap_or(u32::MAX),
             held: now.since(hold.since),
-            lease_left: self.lease_left(index, now),
+            lease_left: ticket.lease_left(now),
             permit_slot: hold.permit_slot,
             recovered: hold.recovered,
             connected: ticket.is_connected(),

@@ -1,0 +1,81 @@
+//! The time and the reason of the end of a hold (rules T1 to T3, T5, G3). Timers, commands and views all ask [`Ticket::hold_end`].
+
+use core::time::Duration;
+
+use crate::shard::state::{Claim, Hold, Ticket};
+use crate::types::{KeptBy, LostReason, OnDisconnect, StreamKind, Time};
+
+/// The end of a hold if its client sends no further messages.
+pub(super) struct HoldEnd {
+    /// Not earlier than now. `NEVER` until the grant is sent, because the lease starts then.
+    pub at: Time,
+    pub reason: LostReason,
+    /// The end that clients are told, which assumes that the grant is sent and acknowledged.
+    pub lease: Time,
+}
+
+impl Ticket {
+    /// Returns `None` for a waiter. Of several reasons that apply now, `max_hold` comes first, and the lease last.
+    #[inline]
+    pub(super) fn hold_end(&self, now: Time) -> Option<HoldEnd> {
+        let hold = self.hold.as_ref()?;
+        let last_claim = self.claims.iter().map(|claim| claim.end(hold)).max()?;
+        let (lease, ack) = (
+            last_claim.min(hold.max_hold_end),
+            hold.ack_deadline.unwrap_or(Time::NEVER),
+        );
+        let is_leased = |claim: &Claim| claim.spec.on_disconnect == OnDisconnect::Lease || claim.stream.is_some();
+        let at = lease.min(ack).max(now);
+        let reason = match at {
+            _ if hold.max_hold_end <= at => LostReason::MaxHold,
+            _ if ack <= at => LostReason::NotAcked,
+            _ if self.claims.iter().any(is_leased) => LostReason::Expired,
+            _ => LostReason::Disconnected,
+        };
+        let at = if hold.unsent_grants > 0 { Time::NEVER } else { at };
+        Some(HoldEnd { at, reason, lease })
+    }
+
+    /// Returns the reason why the hold is over at `now`, or `None` if it is not over.
+    pub(super) fn lost_reason(&self, now: Time) -> Option<LostReason> {
+        self.hold_end(now).filter(|end| end.at <= now).map(|end| end.reason)
+    }
+
+    /// Returns the remaining lease. If the server renews the lease itself, this is the full TTL.
+    pub(super) fn lease_left(&self, now: Time) -> Duration {
+        match self.hold_end(now).zip(self.hold.as_ref()) {
+            None => Duration::ZERO,
+            Some((end, _)) if self.claims.iter().any(Claim::is_kept_by_stream) => self.ttl.min(end.lease.since(now)),
+            Some((end, hold)) if end.lease == Time::NEVER => hold.lease_end.since(now),
+            Some((end, _)) => end.lease.since(now),
+        }
+    }
+
+    /// Returns the time of the `Expiring` event, if a client has requested it: when a third of the lease is left.
+    pub(super) fn expiring_at(&self, now: Time) -> Time {
+        let is_requested = self.claims.iter().any(|claim| claim.events.expiring);
+        let hold = self.hold.as_ref().filter(|hold| is_requested && !hold.is_expiring_sent);
+        let end = hold
+            .and_then(|_| self.hold_end(now))
+            .filter(|end| end.lease != Time::NEVER);
+        end.map_or(Time::NEVER, |end| end.lease.before(self.ttl / 3))
+    }
+}
+
+impl Claim {
+    /// Returns the time at which this claim ends without further messages from the client (T2, T3).
+    pub(super) fn end(&self, hold: &Hold) -> Time {
+        match (self.spec.on_disconnect, self.stream) {
+            _ if self.is_kept_by_stream() => Time::NEVER,
+            (OnDisconnect::Lease, _) | (_, Some(_)) => hold.lease_end,
+            (_, None) => self.kept_until.max(hold.promised_end),
+        }
+    }
+
+    /// Returns true if the server itself renews the lease, because a plain stream is not known to be dead (T3).
+    fn is_kept_by_stream(&self) -> bool {
+        self.kept_by == KeptBy::StreamAndGrace
+            && self.spec.on_disconnect != OnDisconnect::Lease
+            && self.stream.is_some_and(|stream| stream.kind == StreamKind::Plain)
+    }
+}

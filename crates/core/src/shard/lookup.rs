@@ -1,0 +1,125 @@
+//! Finds keys by their names, and requests by their identities (I1). Both keep their hashes, so a text is hashed only once.
+
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use core::hash::{BuildHasher, Hash};
+use core::ops::Bound;
+
+use hashbrown::HashTable;
+
+use crate::record::EndRecord;
+use crate::shard::Shard;
+use crate::shard::state::{Key, KeyIndex, TicketIndex};
+use crate::types::{LockSpec, RequestId};
+
+/// Bound: keys of a shard that are not sorted yet. Most keys are removed before a newer one needs their place.
+pub(super) const UNSORTED_KEYS: usize = 64;
+
+/// Finds values by the hash of the data that they refer to.
+#[derive(Debug, Default)]
+pub(super) struct HashIndex<T>(pub HashTable<(u64, T)>);
+
+impl<T: Copy + PartialEq> HashIndex<T> {
+    fn find(&self, hash: u64, matches: impl Fn(T) -> bool) -> Option<T> {
+        self.0.find(hash, |it| it.0 == hash && matches(it.1)).map(|it| it.1)
+    }
+
+    pub(super) fn insert(&mut self, hash: u64, value: T) {
+        self.0.insert_unique(hash, (hash, value), |it| it.0);
+    }
+
+    pub(super) fn remove(&mut self, hash: u64, value: T) {
+        if let Ok(entry) = self.0.find_entry(hash, |it| *it == (hash, value)) {
+            entry.remove();
+        }
+    }
+}
+
+/// Retries have the same key, owner and request id. A request without an id cannot be retried, so it is never found.
+#[derive(Clone, Copy)]
+pub(super) struct RequestIdentity<'a> {
+    names: (&'a str, &'a str),
+    id: Option<RequestId>,
+    pub hash: u64,
+}
+
+impl Shard {
+    fn hash(&self, value: impl Hash) -> u64 {
+        self.tickets_by_number.hasher().hash_one(value)
+    }
+
+    pub(super) fn identity<'a>(&self, key: &'a str, owner: &'a str, id: Option<RequestId>) -> RequestIdentity<'a> {
+        let names = (key, owner);
+        let hash = id.map_or(0, |id| self.hash((names, u128::from_le_bytes(id.0))));
+        RequestIdentity { names, id, hash }
+    }
+
+    pub(super) fn identity_of<'a>(&self, spec: &'a LockSpec) -> RequestIdentity<'a> {
+        self.identity(&spec.key, &spec.owner, spec.request_id)
+    }
+
+    /// Returns the ticket of a request that waits or holds the lock, and the index of its claim.
+    pub(super) fn find_request(&self, request: RequestIdentity<'_>) -> Option<(TicketIndex, usize)> {
+        let id = request.id?;
+        let is_same = |spec: &LockSpec| spec.request_id == Some(id) && (&*spec.key, &*spec.owner) == request.names;
+        let claim = |index: TicketIndex| self.tickets[index].claims.iter().position(|it| is_same(&it.spec));
+        let index = self.live_requests.find(request.hash, |it| claim(it).is_some())?;
+        Some((index, claim(index)?))
+    }
+
+    /// Returns the remembered end of a request.
+    pub(super) fn find_end(&self, request: RequestIdentity<'_>) -> Option<&EndRecord> {
+        let id = request.id?;
+        let is_same = |end: &EndRecord| end.request_id == Some(id) && (&*end.key, &*end.owner) == request.names;
+        let number = self
+            .ended_requests
+            .find(request.hash, |it| is_same(&self.ends[&it].0))?;
+        Some(&self.ends[&number].0)
+    }
+
+    pub(super) fn find_key(&self, name: &str) -> Option<KeyIndex> {
+        self.keys_by_name
+            .find(self.hash(name), |key| *self.keys[key].name == *name)
+    }
+
+    pub(super) fn get_or_create_key(&mut self, name: &Arc<str>) -> KeyIndex {
+        let hash = self.hash(name);
+        if let Some(key) = self.keys_by_name.find(hash, |key| self.keys[key].name == *name) {
+            return key;
+        }
+        let key = self.keys.insert(Key::new(name.clone(), hash));
+        self.keys_by_name.insert(hash, key);
+        if let Some(older) = self.unsorted_keys[key % UNSORTED_KEYS].replace(key) {
+            self.sorted_keys.insert(self.keys[older].name.clone(), older);
+        }
+        key
+    }
+
+    pub(super) fn remove_key(&mut self, key: KeyIndex) {
+        self.keys_by_name.remove(self.keys[key].hash, key);
+        if self.unsorted_keys[key % UNSORTED_KEYS]
+            .take_if(|it| *it == key)
+            .is_none()
+        {
+            self.sorted_keys.remove(&self.keys[key].name);
+        }
+        self.keys.try_remove(key);
+    }
+
+    /// Returns at most `limit` keys that start with `prefix` and are greater than `after`, in byte order.
+    pub(super) fn page_of_keys(&self, prefix: &str, after: Option<&str>, limit: usize) -> Vec<&Key> {
+        let start = after
+            .filter(|after| *after >= prefix)
+            .map_or(Bound::Included(prefix), Bound::Excluded);
+        let is_wanted = |key: &&Key| key.name.starts_with(prefix) && after.is_none_or(|after| *key.name > *after);
+        let sorted = self.sorted_keys.range::<str, _>((start, Bound::Unbounded));
+        let sorted = sorted.map(|(_, &key)| &self.keys[key]).take_while(is_wanted);
+        let mut page: Vec<&Key> = sorted.take(limit).collect();
+        let last = page.last().copied().filter(|_| page.len() == limit);
+        let unsorted = self.unsorted_keys.iter().flatten().map(|&key| &self.keys[key]);
+        page.extend(unsorted.filter(|key| last.is_none_or(|last| key.name < last.name) && is_wanted(key)));
+        page.sort_by_key(|key| &key.name);
+        page.truncate(limit);
+        page
+    }
+}
