@@ -4,13 +4,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use prost::Message as _;
-use ticketlock_core::command::{LockRequest, TryReply};
-use ticketlock_core::output::KeyView;
-use ticketlock_core::types::{Outcome, OutcomeStatus, Token};
+use ticketlock_core::command::{LockRequest, Renew, TryReply};
+use ticketlock_core::types::Token;
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::lock_service_server::LockService;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::calls::{self, REPLY_OVERHEAD_BYTES, WAITERS_PER_READ};
 use super::connection::{Connection, RequestConnection};
 use super::forwarded;
 use super::quiet::QuietTimer;
@@ -24,16 +24,10 @@ use crate::http_api::FromHttpApi;
 use crate::limits::Limits;
 use crate::service::{DetachProbe, Service};
 use crate::status::{ErrorReason, Failure};
-use crate::telemetry::{Renewal, Telemetry};
+use crate::telemetry::Telemetry;
 
 /// The maximum number of keys that are read at once for a page.
 const KEYS_PER_READ_MAX: usize = 64;
-/// The approximate number of waiters that are read at once for a page.
-pub(super) const WAITERS_PER_READ: usize = 4_096;
-/// Reserved in each reply for everything except the keys.
-pub(super) const REPLY_OVERHEAD_BYTES: usize = 4_096;
-/// The default of `ListLocksRequest.waiters_limit`.
-pub(super) const WAITERS_LIMIT_DEFAULT: usize = 10;
 
 /// Implements the calls of `LockService`.
 pub struct LockApi {
@@ -63,9 +57,7 @@ impl LockApi {
 
     /// Adds the client to a request for a lock, and checks if it may acquire the key.
     fn identify(&self, connection: &Connection, caller: &Caller, request: &mut LockRequest) -> Result<(), Failure> {
-        caller.check(Permission::Acquire, &request.spec.key)?;
-        let trusts_owner = self.service.config().trust_owners || caller.has_identity();
-        connection.identify(request, trusts_owner)?;
+        calls::admit_lock(caller, request, connection, self.service.config())?;
         if !caller.is_unrestricted() {
             let owner = caller.full_owner(&request.spec.owner, self.service.limits().owner_bytes_max)?;
             Arc::make_mut(&mut request.spec).owner = owner;
@@ -146,74 +138,50 @@ impl LockApi {
     async fn release(&self, request: Request<v1::UnlockRequest>) -> Result<v1::UnlockResponse, Failure> {
         let caller = caller_of(&request);
         let mut unlock = requests::unlock_request(request.into_inner(), &self.service.limits())?;
-        caller.check(Permission::Acquire, &unlock.key)?;
+        calls::admit_unlock(&caller, &unlock)?;
         unlock.owner = self
             .full_owner(&caller, &unlock.key, unlock.token, unlock.owner)
             .await?;
-        let reply = self.service.unlock(unlock).await?;
-        self.telemetry.count_unlock(&reply);
-        Ok(responses::unlock_response(&reply))
+        Ok(calls::unlock_result(
+            &self.telemetry,
+            &self.service.unlock(unlock).await?,
+        ))
     }
 
     /// Renews several leases, with a result for each. Items with an invalid `ttl` do not reach the service.
     async fn renew_leases(&self, request: Request<v1::RenewRequest>) -> Result<v1::RenewResponse, Failure> {
         let caller = caller_of(&request);
-        let mut items = requests::renew_request(request.into_inner(), &self.service.limits())?;
-        for item in &mut items {
+        let items = requests::renew_request(request.into_inner(), &self.service.limits())?;
+        let mut renewals = Vec::new();
+        for item in &items {
+            calls::admit_renewal(&caller, item)?;
             if let ValidatedRenewal::Valid(renew) = item {
-                caller.check(Permission::Acquire, &renew.key)?;
                 let stated = Arc::clone(&renew.owner);
-                renew.owner = self.full_owner(&caller, &renew.key, Some(renew.token), stated).await?;
+                let owner = self.full_owner(&caller, &renew.key, Some(renew.token), stated).await?;
+                renewals.push(Renew { owner, ..renew.clone() });
             }
         }
-        let valid: Vec<bool> = items
-            .iter()
-            .map(|item| matches!(item, ValidatedRenewal::Valid(_)))
-            .collect();
-        let renewals = items.into_iter().filter_map(|item| match item {
-            ValidatedRenewal::Valid(renew) => Some(renew),
-            ValidatedRenewal::InvalidTtl => None,
-        });
-        let mut leases = self.service.renew(renewals.collect()).await?.into_iter();
-        let invalid = v1::RenewResult {
-            status: v1::RenewStatus::InvalidTtl.into(),
-            ttl: None,
+        let mut leases = self.service.renew(renewals).await?.into_iter();
+        let result = |item| match item {
+            ValidatedRenewal::Valid(_) => calls::renew_result(&self.telemetry, leases.next().flatten()),
+            ValidatedRenewal::InvalidTtl => calls::invalid_ttl_result(&self.telemetry),
         };
-        let results: Vec<v1::RenewResult> = valid
-            .into_iter()
-            .map(|valid| {
-                if valid {
-                    responses::renew_result(leases.next().flatten())
-                } else {
-                    invalid
-                }
-            })
-            .collect();
-        for result in &results {
-            self.telemetry.count_renewal(match result.status() {
-                v1::RenewStatus::Renewed => Renewal::Renewed,
-                v1::RenewStatus::InvalidTtl => Renewal::InvalidTtl,
-                v1::RenewStatus::NotHeld | v1::RenewStatus::Unspecified => Renewal::NotHeld,
-            });
-        }
+        let results = items.into_iter().map(result).collect();
         Ok(v1::RenewResponse { results })
     }
 
     async fn read_key(&self, request: Request<v1::GetLockRequest>) -> Result<v1::GetLockResponse, Failure> {
         let (limits, caller) = (&self.service.limits(), caller_of(&request));
         let request = request.into_inner();
-        let key = requests::key(&request.key, limits)?;
-        caller.check(Permission::Inspect, &key)?;
+        let waiters_limit = calls::admit_get(&caller, &request, limits)?;
         let owner = if request.owner.is_empty() {
             None
         } else {
             let stated = requests::owner(&request.owner, limits)?;
             Some(caller.full_owner(&stated, limits.owner_bytes_max)?)
         };
-        let waiters_limit =
-            requests::result_limit("waiters_limit", request.waiters_limit, limits.page_default, limits)?;
-        let state = self.service.get(&key, waiters_limit, owner.as_deref()).await?;
-        Ok(get_response(state, limits))
+        let state = self.service.get(&request.key, waiters_limit, owner.as_deref()).await?;
+        Ok(calls::get_result(state, limits))
     }
 
     /// Explains why requests for a key wait. Only names keys that the client may inspect.
@@ -282,11 +250,7 @@ impl LockApi {
     async fn read_page(&self, request: Request<v1::ListLocksRequest>) -> Result<v1::ListLocksResponse, Failure> {
         let (limits, caller) = (&self.service.limits(), caller_of(&request));
         let request = request.into_inner();
-        let prefix = requests::prefix(&request.prefix, limits)?;
-        caller.check(Permission::Inspect, &prefix)?;
-        let page_size = requests::result_limit("page_size", request.page_size, limits.page_default, limits)?;
-        let waiters_limit =
-            requests::result_limit("waiters_limit", request.waiters_limit, WAITERS_LIMIT_DEFAULT, limits)?;
+        let (prefix, page_size, waiters_limit) = calls::admit_list(&caller, &request, limits)?;
         if request.most_contended {
             return self.read_most_contended(&prefix, page_size, waiters_limit).await;
         }
@@ -347,20 +311,6 @@ impl LockApi {
             responses.quiet = QuietTimer::new(self.service.clock(), self.service.config().quiet_max());
         }
         Ok(responses)
-    }
-}
-
-/// Converts the state of a key.
-pub(super) fn get_response(state: KeyView, limits: &Limits) -> v1::GetLockResponse {
-    let success = |outcome: &Outcome| outcome.status == OutcomeStatus::Success;
-    v1::GetLockResponse {
-        held: !state.holders.is_empty(),
-        held_by_caller: state.is_held_by_caller,
-        completed: state.pending_outcome.as_ref().is_some_and(success),
-        lock: Some(responses::lock_info(
-            state,
-            limits.reply_bytes_max.saturating_sub(REPLY_OVERHEAD_BYTES),
-        )),
     }
 }
 

@@ -8,6 +8,7 @@ pub mod admin;
 pub mod admin_requests;
 pub mod admin_socket;
 pub mod audit;
+mod calls;
 pub mod connection;
 mod forwarded;
 pub mod lock;

@@ -3,10 +3,12 @@
 //! All lengths, ranges and encodings are checked here, and not again later. An error message names the field, the problem and the
 //! limit. The opposite direction is in [`super::responses`].
 
+mod durations;
+
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use humantime::format_duration;
 use ticketlock_core::command::{self, Renew, Unlock};
 use ticketlock_core::types::{
     EventOptions, KeptBy, LockSpec, Mode, OnDisconnect, Outcome, OutcomeStatus, RequestId, SameOwner, TicketId, Token,
@@ -15,6 +17,9 @@ use ticketlock_proto::v1;
 
 use crate::limits::Limits;
 use crate::status::{ErrorReason, Failure};
+use durations::{duration_in_range, lock_delay, max_hold, min_hold, ttl, wait_timeout};
+
+pub use durations::revoke_within;
 
 /// Tickets and tokens are less than this, so that languages that only have floating-point numbers can represent them.
 const NUMBERS_END: u64 = 1 << 53;
@@ -27,7 +32,16 @@ pub fn lock_request(request: v1::LockRequest, limits: &Limits) -> Result<command
 /// Same as [`lock_request`], with an owner that is already validated. `request.owner` is ignored.
 pub fn lock_request_for(
     owner: Arc<str>,
-    request: v1::LockRequest,
+    mut request: v1::LockRequest,
+    limits: &Limits,
+) -> Result<command::LockRequest, Failure> {
+    take_lock(owner, &mut request, limits)
+}
+
+/// Same as [`lock_request_for`], for a message whose memory is reused.
+pub(super) fn take_lock(
+    owner: Arc<str>,
+    request: &mut v1::LockRequest,
     limits: &Limits,
 ) -> Result<command::LockRequest, Failure> {
     let attach = request.attach.unwrap_or_default();
@@ -45,7 +59,7 @@ pub fn lock_request_for(
         max_hold: max_hold(request.max_hold.as_ref(), limits)?,
         min_hold: min_hold(request.min_hold.as_ref(), limits)?,
         newest: request.newest,
-        metadata: metadata(request.metadata, limits)?,
+        metadata: metadata(&mut request.metadata, limits)?,
         client: None,
     };
     Ok(command::LockRequest {
@@ -74,7 +88,7 @@ pub(super) fn kept_by(request: &v1::LockRequest) -> KeptBy {
 }
 
 /// Validates and converts a `TryLock` request. It always has `on_disconnect` LEASE, and never waits.
-pub fn try_lock_request(request: v1::TryLockRequest, limits: &Limits) -> Result<command::LockRequest, Failure> {
+pub fn try_lock_request(mut request: v1::TryLockRequest, limits: &Limits) -> Result<command::LockRequest, Failure> {
     let spec = LockSpec {
         key: key(&request.key, limits)?,
         owner: owner(&request.owner, limits)?,
@@ -87,7 +101,7 @@ pub fn try_lock_request(request: v1::TryLockRequest, limits: &Limits) -> Result<
         max_hold: max_hold(request.max_hold.as_ref(), limits)?,
         min_hold: min_hold(request.min_hold.as_ref(), limits)?,
         newest: false,
-        metadata: metadata(request.metadata, limits)?,
+        metadata: metadata(&mut request.metadata, limits)?,
         client: None,
     };
     let ttl = ttl(request.ttl.as_ref(), limits)?.unwrap_or(limits.ttl_default);
@@ -106,7 +120,16 @@ pub fn unlock_request(request: v1::UnlockRequest, limits: &Limits) -> Result<Unl
 }
 
 /// Same as [`unlock_request`], with an owner that is already validated. `request.owner` is ignored.
-pub fn unlock_request_for(owner: Arc<str>, request: v1::UnlockRequest, limits: &Limits) -> Result<Unlock, Failure> {
+pub fn unlock_request_for(owner: Arc<str>, mut request: v1::UnlockRequest, limits: &Limits) -> Result<Unlock, Failure> {
+    take_unlock(owner, &mut request, limits)
+}
+
+/// Same as [`unlock_request_for`], for a message whose memory is reused.
+pub(super) fn take_unlock(
+    owner: Arc<str>,
+    request: &mut v1::UnlockRequest,
+    limits: &Limits,
+) -> Result<Unlock, Failure> {
     let key = key(&request.key, limits)?;
     let request_id = request_id(&request.request_id)?;
     let token = match (request.fencing_token, request_id) {
@@ -123,7 +146,7 @@ pub fn unlock_request_for(owner: Arc<str>, request: v1::UnlockRequest, limits: &
             note: String::new(),
         }
     } else {
-        outcome(request.outcome.unwrap_or_default(), limits)?
+        outcome(request.outcome.take().unwrap_or_default(), limits)?
     };
     Ok(Unlock {
         key,
@@ -242,6 +265,11 @@ pub(super) fn text(
     bytes_min: usize,
     bytes_max: usize,
 ) -> Result<Arc<str>, Failure> {
+    // Checking bytes is much faster than decoding characters.
+    let is_printable = |all, byte| all & matches!(byte, b' '..=b'~');
+    if (bytes_min..=bytes_max).contains(&value.len()) && value.bytes().fold(true, is_printable) {
+        return Ok(value.into());
+    }
     let refuse = |problem: String| Failure::field(reason, field, problem).with("limit", bytes_max);
     if value.len() < bytes_min {
         return Err(refuse(format!("missing, must have {bytes_min} to {bytes_max} bytes")));
@@ -252,9 +280,7 @@ pub(super) fn text(
             value.len()
         )));
     }
-    // Checking the bytes is much faster. Control characters above U+007F begin with 0xC2, like some others.
-    let may_contain_control = value.bytes().any(|byte| byte < 0x20 || byte == 0x7F || byte == 0xC2);
-    if may_contain_control && let Some((at, control)) = value.char_indices().find(|(_, letter)| letter.is_control()) {
+    if let Some((at, control)) = value.char_indices().find(|(_, letter)| letter.is_control()) {
         let code = u32::from(control);
         return Err(refuse(format!(
             "control character U+{code:04X} at byte {at}, which is not allowed"
@@ -400,88 +426,19 @@ fn outcome(value: v1::Outcome, limits: &Limits) -> Result<Outcome, Failure> {
 }
 
 /// Validates the size of the metadata, and sorts it by name, because the order of a hash map is random.
-fn metadata(
-    map: std::collections::HashMap<String, String>,
-    limits: &Limits,
-) -> Result<Box<[(String, String)]>, Failure> {
+fn metadata(map: &mut HashMap<String, String>, limits: &Limits) -> Result<Box<[(String, String)]>, Failure> {
+    if map.is_empty() {
+        return Ok(Box::default());
+    }
     let bytes: usize = map.iter().map(|(name, value)| name.len() + value.len()).sum();
     if bytes > limits.metadata_bytes_max {
         let problem = format!("{bytes} bytes in all, the limit is {} bytes", limits.metadata_bytes_max);
         let failure = Failure::field(ErrorReason::InvalidMetadata, "metadata", problem);
         return Err(failure.with("limit", limits.metadata_bytes_max));
     }
-    let mut entries: Vec<(String, String)> = map.into_iter().collect();
+    let mut entries: Vec<(String, String)> = map.drain().collect();
     entries.sort_unstable();
     Ok(entries.into_boxed_slice())
-}
-
-fn ttl(value: Option<&prost_types::Duration>, limits: &Limits) -> Result<Option<Duration>, Failure> {
-    let range = limits.ttl_min..=limits.ttl_max;
-    value
-        .map(|value| duration_in_range(ErrorReason::InvalidTtl, "ttl", value, &range))
-        .transpose()
-}
-
-/// Accepts any duration that is not negative.
-fn wait_timeout(value: Option<&prost_types::Duration>) -> Result<Option<Duration>, Failure> {
-    let range = Duration::ZERO..=Duration::MAX;
-    value
-        .map(|value| duration_in_range(ErrorReason::InvalidWaitTimeout, "wait_timeout", value, &range))
-        .transpose()
-}
-
-fn lock_delay(value: Option<&prost_types::Duration>, limits: &Limits) -> Result<Duration, Failure> {
-    let range = Duration::ZERO..=limits.lock_delay_max;
-    let delay = value.map(|value| duration_in_range(ErrorReason::InvalidLockDelay, "lock_delay", value, &range));
-    Ok(delay.transpose()?.unwrap_or_default())
-}
-
-fn max_hold(value: Option<&prost_types::Duration>, limits: &Limits) -> Result<Option<Duration>, Failure> {
-    let range = limits.ttl_min..=limits.ttl_max;
-    value
-        .map(|value| duration_in_range(ErrorReason::InvalidMaxHold, "max_hold", value, &range))
-        .transpose()
-}
-
-fn min_hold(value: Option<&prost_types::Duration>, limits: &Limits) -> Result<Duration, Failure> {
-    let range = Duration::ZERO..=limits.ttl_max;
-    let least = value.map(|value| duration_in_range(ErrorReason::InvalidMinHold, "min_hold", value, &range));
-    Ok(least.transpose()?.unwrap_or_default())
-}
-
-/// Validates the time that a holder has to release its lock.
-pub fn revoke_within(value: Option<&prost_types::Duration>, limits: &Limits) -> Result<Duration, Failure> {
-    let range = Duration::ZERO..=limits.ttl_max;
-    let within = value.map(|value| duration_in_range(ErrorReason::InvalidGrace, "within", value, &range));
-    Ok(within.transpose()?.unwrap_or_default())
-}
-
-/// Validates a duration: it must be in `range`, and its nanoseconds must be less than a second, as `google.protobuf.Duration`
-/// requires.
-fn duration_in_range(
-    reason: ErrorReason,
-    field: &'static str,
-    value: &prost_types::Duration,
-    range: &std::ops::RangeInclusive<Duration>,
-) -> Result<Duration, Failure> {
-    let limit = || match *range.end() {
-        Duration::MAX => "must not be negative".to_owned(),
-        end => format!(
-            "must be {} to {}",
-            format_duration(*range.start()),
-            format_duration(end)
-        ),
-    };
-    let refuse = |problem: String| Err(Failure::field(reason, field, format!("{problem}, {}", limit())));
-    let (Ok(seconds), Ok(nanos @ 0..1_000_000_000)) = (u64::try_from(value.seconds), u32::try_from(value.nanos)) else {
-        let seconds = value.seconds as f64 + f64::from(value.nanos) / 1e9;
-        return refuse(format!("{seconds} s is not a valid duration"));
-    };
-    let span = Duration::new(seconds, nanos);
-    if !range.contains(&span) {
-        return refuse(format_duration(span).to_string());
-    }
-    Ok(span)
 }
 
 /// Returns the error for an unknown value of an enum.

@@ -182,7 +182,8 @@ impl Server {
         );
         let admin = AdminServiceServer::new(admin).max_decoding_message_size(config.limits.request_bytes_max);
         let admin_socket = self.open_admin_socket(&*listener);
-        let mut routes = self.routes(&health, admin_socket.as_ref())?;
+        let locks = self.lock_calls(admin_socket.as_ref());
+        let mut routes = self.routes(&health, locks.clone())?;
         let (stop, stopped) = watch::channel(false);
         if config.admin == AdminAccess::AllClients {
             routes = routes.add_service(admin.clone());
@@ -190,13 +191,13 @@ impl Server {
         let serving_admins = async {
             let Some(socket) = admin_socket else { return };
             let (socket, routes) = (Box::new(socket), Routes::new(admin));
-            self.serve(socket, (None, None), routes, &connections, stopped.clone())
+            self.serve(socket, (None, None), (routes, None), &connections, stopped.clone())
                 .await;
         };
         let serving = self.serve(
             listener,
             (self.tls.clone(), self.access.clone()),
-            routes,
+            (routes, Some(locks)),
             &connections,
             stopped.clone(),
         );
@@ -268,7 +269,7 @@ impl Server {
         &self,
         listener: Box<dyn Listen>,
         (tls, access): (Option<Arc<Tls>>, Option<Arc<Access>>),
-        routes: Routes,
+        (routes, locks): (Routes, Option<LockServiceServer<LockApi>>),
         connections: &Arc<Connections>,
         stopped: watch::Receiver<bool>,
     ) {
@@ -276,18 +277,22 @@ impl Server {
         let transport = Transport {
             service: self.service.clone(),
             routes: observe.layer(routes.prepare()),
+            locks: locks.map(|locks| observe.layer(locks)),
             tls,
             stopped,
         };
         transport.accept(listener, connections).await;
     }
 
-    /// Returns the gRPC services for all clients: locks, health and reflection.
-    fn routes(&self, health: &HealthReporter, admin_socket: Option<&AdminSocket>) -> Result<Routes, ServeError> {
-        let limits = &self.service.config().limits;
+    fn lock_calls(&self, admin_socket: Option<&AdminSocket>) -> LockServiceServer<LockApi> {
         let admin_socket = admin_socket.map(|socket| socket.path().to_owned());
         let locks = LockApi::new(self.service.clone(), Arc::clone(&self.telemetry), admin_socket);
-        let locks = LockServiceServer::new(locks).max_decoding_message_size(limits.request_bytes_max);
+        LockServiceServer::new(locks).max_decoding_message_size(self.service.config().limits.request_bytes_max)
+    }
+
+    /// Returns the gRPC services for all clients: locks, health and reflection.
+    fn routes(&self, health: &HealthReporter, locks: LockServiceServer<LockApi>) -> Result<Routes, ServeError> {
+        let limits = &self.service.config().limits;
         let health = tonic_health::pb::health_server::HealthServer::new(
             tonic_health::server::HealthService::from_health_reporter(health.clone()),
         )

@@ -8,26 +8,27 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
-use std::vec;
 
 use futures_core::Stream;
 use ticketlock_core::command::Refusal;
 use ticketlock_core::output::Event;
-use ticketlock_core::types::{Mode, RefusedReason, StreamKind, TicketId, Time};
+use ticketlock_core::types::{StreamKind, Time};
+use ticketlock_proto::session_codec::reuse_calls;
+use ticketlock_proto::task_group::yield_turn;
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::session_call::Call;
 use ticketlock_proto::v1::session_event::Event as CallEvent;
 use tonic::{Status, Streaming};
 
-use super::lock::{self, REPLY_OVERHEAD_BYTES, WAITERS_PER_READ};
+use super::calls::{self, REPLY_OVERHEAD_BYTES, WAITERS_PER_READ};
 use super::requests;
 use super::session_responses::{self, ResponseBuffer};
 use super::streams::CountedStream;
-use crate::access::{Caller, Permission};
+use crate::access::Caller;
 use crate::limits::Limits;
 use crate::service::{CallReply, Service, ServiceError, Session, SessionItem};
 use crate::status::{ErrorReason, Failure};
-use crate::telemetry::{Renewal, SessionCall, Telemetry};
+use crate::telemetry::{SessionCall, Telemetry};
 
 /// A session executes this many calls, and renews this many locks, before it yields to other tasks.
 const STEPS_PER_TURN: usize = 128;
@@ -49,8 +50,9 @@ pub struct SessionResponses {
     identity: Option<SessionIdentity>,
     /// The number of the last message that was received.
     last_received: u64,
-    /// The calls of this message that are not executed yet.
-    calls: vec::IntoIter<v1::SessionCall>,
+    /// The calls of this message, unless all are executed, and the number of those that are.
+    calls: Vec<v1::SessionCall>,
+    executed: usize,
     /// The calls and renewals since other tasks had their turn.
     steps: usize,
     buffer: ResponseBuffer,
@@ -100,7 +102,8 @@ impl SessionResponses {
             caller,
             identity: None,
             last_received: 0,
-            calls: Vec::new().into_iter(),
+            calls: Vec::new(),
+            executed: 0,
             steps: 0,
             buffer: ResponseBuffer::new(bytes_max),
             items: Vec::new(),
@@ -112,21 +115,19 @@ impl SessionResponses {
 
     /// Executes the calls that have arrived and continues a heartbeat, up to a limit. An error ends the session.
     fn read_requests(&mut self, context: &mut Context<'_>) -> Result<(), Failure> {
-        let clock = self.service.clock();
+        let (clock, limits) = (self.service.clock(), self.service.limits());
         let turn_end = clock.now().after(TURN_MAX);
         while self.steps < STEPS_PER_TURN && self.buffer.is_below_limit() && !self.session.is_busy() {
             // Reading the clock takes time, too.
-            if self.steps.is_multiple_of(8) && clock.now() > turn_end {
+            if self.steps % 8 == 7 && clock.now() > turn_end {
                 self.steps = STEPS_PER_TURN;
                 break;
             }
             self.steps += 1;
-            if let Some(call) = self.calls.next() {
-                self.handle_call(call)?;
+            if !self.calls.is_empty() {
+                self.handle_next_call(&limits)?;
                 continue;
             }
-            // Frees the memory of the calls, because the next message may take a long time.
-            self.calls = vec::IntoIter::default();
             if self.state != SessionState::Open {
                 break;
             }
@@ -172,11 +173,31 @@ impl SessionResponses {
         if message.heartbeat && self.caller.is_valid() {
             self.session.heartbeat();
         }
-        self.calls = message.calls.into_iter();
+        self.executed = 0;
+        self.keep_calls(message.calls);
         Ok(())
     }
 
-    fn handle_call(&mut self, call: v1::SessionCall) -> Result<(), Failure> {
+    fn handle_next_call(&mut self, limits: &Limits) -> Result<(), Failure> {
+        let mut calls = std::mem::take(&mut self.calls);
+        if let Some(call) = calls.get_mut(self.executed) {
+            self.handle_call(call, limits)?;
+        }
+        self.executed += 1;
+        self.keep_calls(calls);
+        Ok(())
+    }
+
+    /// An idle session keeps no memory for calls.
+    fn keep_calls(&mut self, calls: Vec<v1::SessionCall>) {
+        if self.executed < calls.len() {
+            self.calls = calls;
+        } else {
+            reuse_calls(calls);
+        }
+    }
+
+    fn handle_call(&mut self, call: &mut v1::SessionCall, limits: &Limits) -> Result<(), Failure> {
         if call.id == 0 || self.session.has_lock(call.id) {
             let problem = format!("{}, must be new and not 0", call.id);
             return Err(Failure::field(ErrorReason::InvalidSession, "calls.id", problem));
@@ -186,7 +207,7 @@ impl SessionResponses {
         {
             self.measured = Some((call.id, kind, self.telemetry.now()));
         }
-        if let Err(failure) = self.execute_call(call.id, call.call) {
+        if let Err(failure) = self.execute_call(call.id, call.call.as_mut(), limits) {
             self.send_error(call.id, failure);
         }
         Ok(())
@@ -211,61 +232,44 @@ impl SessionResponses {
     }
 
     /// Executes one call. An error is its response, and does not end the session.
-    fn execute_call(&mut self, id: u64, call: Option<Call>) -> Result<(), Failure> {
-        let limits = &self.service.limits();
+    fn execute_call(&mut self, id: u64, call: Option<&mut Call>, limits: &Limits) -> Result<(), Failure> {
         let Some(identity) = &self.identity else {
             return Err(Failure::new(ErrorReason::Bug, "a call was received before Hello"));
         };
         match call {
             Some(Call::Lock(request)) => {
-                let kept_by = requests::kept_by(&request);
-                let mut request =
-                    requests::lock_request_for(session_owner(identity, &request.owner)?, request, limits)?;
-                self.caller.check(Permission::Acquire, &request.spec.key)?;
+                let kept_by = requests::kept_by(request);
+                let mut request = requests::take_lock(session_owner(identity, &request.owner)?, request, limits)?;
                 request.attach_number = identity.attach;
-                let trust_owners = self.service.config().trust_owners || self.caller.has_identity();
-                self.stream.connection().identify(&mut request, trust_owners)?;
+                let connection = self.stream.connection();
+                calls::admit_lock(&self.caller, &mut request, connection, self.service.config())?;
                 check_limits(&self.session, limits)?;
                 self.session.lock_with_kind(StreamKind::Session, kept_by, id, request);
             }
             Some(Call::Unlock(request)) => {
                 let owner = session_owner(identity, &request.owner)?;
-                let unlock = requests::unlock_request_for(owner, request, limits)?;
-                self.caller.check(Permission::Acquire, &unlock.key)?;
+                let unlock = requests::take_unlock(owner, request, limits)?;
+                calls::admit_unlock(&self.caller, &unlock)?;
                 self.session.unlock(id, unlock);
             }
-            Some(Call::Renew(item)) => match requests::renew_item(&identity.owner, &item, limits)? {
-                requests::ValidatedRenewal::Valid(renew) => {
-                    self.caller.check(Permission::Acquire, &renew.key)?;
-                    self.session.renew(id, renew);
+            Some(Call::Renew(item)) => {
+                let renewal = requests::renew_item(&identity.owner, item, limits)?;
+                calls::admit_renewal(&self.caller, &renewal)?;
+                match renewal {
+                    requests::ValidatedRenewal::Valid(renew) => self.session.renew(id, renew),
+                    _ => self.send_event(id, 0, CallEvent::Renew(calls::invalid_ttl_result(&self.telemetry))),
                 }
-                requests::ValidatedRenewal::InvalidTtl => {
-                    self.telemetry.count_renewal(Renewal::InvalidTtl);
-                    let status = v1::RenewStatus::InvalidTtl.into();
-                    self.send_event(id, 0, CallEvent::Renew(v1::RenewResult { status, ttl: None }));
-                }
-            },
+            }
             Some(Call::Get(request)) => {
-                let key = requests::key(&request.key, limits)?;
-                self.caller.check(Permission::Inspect, &key)?;
-                let waiters =
-                    requests::result_limit("waiters_limit", request.waiters_limit, limits.page_default, limits)?;
-                self.session.get(id, &key, waiters, &identity.owner);
+                let waiters = calls::admit_get(&self.caller, request, limits)?;
+                self.session.get(id, &request.key, waiters, &identity.owner);
             }
             Some(Call::List(request)) if request.most_contended => {
                 let problem = "not supported on a session, use the call ListLocks";
                 return Err(Failure::field(ErrorReason::Unimplemented, "most_contended", problem));
             }
             Some(Call::List(request)) => {
-                let prefix = requests::prefix(&request.prefix, limits)?;
-                self.caller.check(Permission::Inspect, &prefix)?;
-                let page = requests::result_limit("page_size", request.page_size, limits.page_default, limits)?;
-                let waiters = requests::result_limit(
-                    "waiters_limit",
-                    request.waiters_limit,
-                    lock::WAITERS_LIMIT_DEFAULT,
-                    limits,
-                )?;
+                let (prefix, page, waiters) = calls::admit_list(&self.caller, request, limits)?;
                 let after = requests::page_token(&request.page_token, limits)?;
                 // Bound: waiters per page. So the page may be shorter than requested.
                 let page = page.min((WAITERS_PER_READ / waiters.max(1)).max(1));
@@ -287,10 +291,14 @@ impl SessionResponses {
     }
 
     fn send_event(&mut self, id: u64, as_of: u64, event: CallEvent) {
+        self.end_measurement(id);
+        self.buffer.push_event(id, as_of, event);
+    }
+
+    fn end_measurement(&mut self, id: u64) {
         if let Some((_, call, started)) = self.measured.take_if(|(measured, ..)| *measured == id) {
             self.telemetry.record_session_call(call, started);
         }
-        self.buffer.push_event(id, as_of, event);
     }
 
     /// Moves all new events into the buffer. An error ends the session.
@@ -305,7 +313,16 @@ impl SessionResponses {
                     ticket,
                     event,
                     as_of,
-                } => self.handle_lock_event(id, shard, mode, ticket, event, as_of),
+                } => {
+                    calls::count_event(&self.telemetry, shard, mode, ticket, &event);
+                    if matches!(event, Event::Superseded) {
+                        self.send_error(id, ServiceError::Refused(Refusal::Superseded).into());
+                        continue;
+                    }
+                    self.end_measurement(id);
+                    let event = || session_responses::lock_event(ticket, event, &self.caller);
+                    self.buffer.push_with(id, as_of, event);
+                }
                 SessionItem::Reply(reply) => self.handle_reply(id, reply),
             }
         }
@@ -318,65 +335,42 @@ impl SessionResponses {
         }
     }
 
-    fn handle_lock_event(&mut self, id: u64, shard: u32, mode: Mode, ticket: TicketId, event: Event, as_of: u64) {
-        match &event {
-            Event::Granted(_) => self.telemetry.record_handoff(shard, ticket),
-            Event::Refused {
-                reason: reason @ (RefusedReason::WouldWait | RefusedReason::NotHeld),
-                ..
-            } => self.telemetry.count_refusal(mode, *reason),
-            _ => {}
-        }
-        match session_responses::lock_event(ticket, event, &self.caller) {
-            Some(event) => self.send_event(id, as_of, event),
-            None => self.send_error(id, ServiceError::Refused(Refusal::Superseded).into()),
-        }
-    }
-
     fn handle_reply(&mut self, id: u64, reply: CallReply) {
-        let result = match reply {
-            CallReply::Refused(error) | CallReply::Ended(error) => Err(error.into()),
-            CallReply::Unlock(result) => result.map_err(Failure::from).map(|reply| {
-                self.telemetry.count_unlock(&reply);
-                (0, CallEvent::Unlock(super::responses::unlock_response(&reply)))
-            }),
-            CallReply::Renew(as_of, result) => result.map_err(Failure::from).map(|left| {
-                self.telemetry.count_renewal(Renewal::of(left.is_some()));
-                (as_of, CallEvent::Renew(super::responses::renew_result(left)))
-            }),
-            CallReply::Get(result) => {
-                let limits = &self.service.limits();
-                let show = |read: Box<(_, _)>| (0, CallEvent::Get(lock::get_response(read.0, limits)));
-                result.map_err(Failure::from).map(show)
+        let as_of = if let CallReply::Renew(as_of, _) = reply {
+            as_of
+        } else {
+            0
+        };
+        let event = match reply {
+            CallReply::Unlock(Ok(reply)) => {
+                self.end_measurement(id);
+                let result = calls::unlock_result(&self.telemetry, &reply);
+                return self.buffer.push_with(id, 0, || Some(CallEvent::Unlock(result)));
             }
-            CallReply::List(wanted, result, _reservation) => {
-                let bytes_max = self
-                    .service
-                    .limits()
-                    .reply_bytes_max
-                    .saturating_sub(2 * REPLY_OVERHEAD_BYTES);
-                let page = |views| {
-                    (
-                        0,
-                        CallEvent::List(session_responses::locks_page(views, wanted, bytes_max)),
-                    )
-                };
-                result.map_err(Failure::from).map(page)
+            CallReply::Renew(_, Ok(left)) => CallEvent::Renew(calls::renew_result(&self.telemetry, left)),
+            CallReply::Get(Ok(read)) => CallEvent::Get(calls::get_result(read.0, &self.service.limits())),
+            CallReply::List(wanted, Ok(views), _reservation) => {
+                let bytes_max = self.service.limits().reply_bytes_max;
+                let bytes_max = bytes_max.saturating_sub(2 * REPLY_OVERHEAD_BYTES);
+                CallEvent::List(session_responses::locks_page(views, wanted, bytes_max))
             }
             CallReply::Heartbeat(result) => return self.buffer.set_heartbeat(result),
             CallReply::Draining(left) => return self.buffer.set_draining(left),
+            CallReply::Refused(error)
+            | CallReply::Ended(error)
+            | CallReply::Unlock(Err(error))
+            | CallReply::Renew(_, Err(error))
+            | CallReply::Get(Err(error))
+            | CallReply::List(_, Err(error), _) => return self.send_error(id, error.into()),
         };
-        match result {
-            Ok((as_of, event)) => self.send_event(id, as_of, event),
-            Err(failure) => self.send_error(id, failure),
-        }
+        self.send_event(id, as_of, event);
     }
 
     /// Lets other tasks run, and continues afterwards if there is more to do. The HTTP/2 library does not do this after a message: it
     /// asks for the next one at once.
     fn end_turn(&mut self, context: &Context<'_>) -> Poll<Option<Result<v1::SessionResponse, Status>>> {
         if self.steps >= STEPS_PER_TURN || self.session.has_heartbeat() {
-            context.waker().wake_by_ref();
+            yield_turn(context);
         }
         self.steps = 0;
         Poll::Pending
@@ -415,7 +409,7 @@ impl Stream for SessionResponses {
         if let Err(failure) = collected {
             return this.fail_session(failure);
         }
-        if this.state == SessionState::Closed && this.calls.as_slice().is_empty() {
+        if this.state == SessionState::Closed && this.calls.is_empty() {
             this.state = SessionState::Ended;
             return Poll::Ready(None);
         }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use prost::Message as _;
 use ticketlock_core::output::{Event, KeyView};
 use ticketlock_core::types::TicketId;
+use ticketlock_proto::session_codec::new_events;
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::session_event::Event as CallEvent;
 
@@ -32,9 +33,8 @@ pub struct ResponseBuffer {
     bytes_max: usize,
     /// Sent with the last event of `overflow`, because a client must read all events before a heartbeat before its response.
     delayed_heartbeat: Option<v1::HeartbeatDone>,
-    /// The number of the last message that was taken, and of its events.
+    /// The number of the last message that was taken.
     last_number: u64,
-    last_events: usize,
     /// `message` contains something other than events.
     has_other_content: bool,
 }
@@ -50,7 +50,6 @@ impl ResponseBuffer {
             bytes_max,
             delayed_heartbeat: None,
             last_number: 0,
-            last_events: 0,
             has_other_content: false,
         }
     }
@@ -99,31 +98,33 @@ impl ResponseBuffer {
 
     /// Adds an event of a call.
     pub fn push_event(&mut self, id: u64, as_of: u64, event: CallEvent) {
-        let event = Some(event);
-        let event = v1::SessionEvent { id, as_of, event };
-        let bytes = match &event.event {
+        self.push_with(id, as_of, || Some(event));
+    }
+
+    /// Creates an event in its place, because it is large.
+    #[inline]
+    pub(super) fn push_with(&mut self, id: u64, as_of: u64, event: impl FnOnce() -> Option<CallEvent>) {
+        let events = &mut self.message.events;
+        if events.capacity() == 0 {
+            *events = new_events();
+        }
+        events.extend(std::iter::once_with(|| v1::SessionEvent {
+            id,
+            as_of,
+            event: event(),
+        }));
+        let bytes = match events.last().and_then(|last| last.event.as_ref()) {
             // These contain texts of unknown length.
-            Some(CallEvent::Get(_) | CallEvent::List(_) | CallEvent::Refused(_) | CallEvent::Error(_)) => {
-                event.encoded_len() + 8
+            Some(it @ (CallEvent::Get(_) | CallEvent::List(_) | CallEvent::Refused(_) | CallEvent::Error(_))) => {
+                it.encoded_len() + 32
             }
-            Some(CallEvent::Granted(granted)) => {
-                let note = granted
-                    .previous_outcome
-                    .as_ref()
-                    .map_or(0, |outcome| outcome.note.len());
-                EVENT_BYTES + note
-            }
+            Some(CallEvent::Granted(it)) => EVENT_BYTES + it.previous_outcome.as_ref().map_or(0, |it| it.note.len()),
             _ => EVENT_BYTES,
         };
-        if !self.overflow.is_empty() || (self.bytes + bytes > self.bytes_max && !self.message.events.is_empty()) {
-            self.overflow.push_back((bytes, event));
+        if !self.overflow.is_empty() || (self.bytes + bytes > self.bytes_max && events.len() > 1) {
+            self.overflow.extend(events.pop().map(|event| (bytes, event)));
         } else {
-            if self.message.events.is_empty() {
-                // Avoids copies while the message grows to a similar size as the last one.
-                self.message.events.reserve(self.last_events);
-            }
             self.bytes += bytes;
-            self.message.events.push(event);
         }
     }
 
@@ -136,7 +137,6 @@ impl ResponseBuffer {
         let mut message = std::mem::take(&mut self.message);
         message.number = self.last_number;
         message.seen = seen;
-        self.last_events = message.events.len();
         (self.bytes, self.has_other_content) = (0, false);
         while let Some((bytes, event)) = self.overflow.pop_front() {
             if self.bytes + bytes > self.bytes_max && !self.message.events.is_empty() {
@@ -173,6 +173,7 @@ pub fn welcome(service: &Service, limits: &Limits) -> v1::Welcome {
 
 /// Converts an event of a lock. `None` means that a later session has taken over the lock.
 #[must_use]
+#[inline]
 pub fn lock_event(ticket: TicketId, event: Event, caller: &Caller) -> Option<CallEvent> {
     Some(match event {
         Event::Queued(place) => CallEvent::Queued(responses::queued(ticket, &place)),

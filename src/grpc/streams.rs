@@ -6,11 +6,13 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::task::{Context, Poll, ready};
 
 use futures_core::Stream;
+use ticketlock_core::command::Refusal;
 use ticketlock_core::output::Event;
-use ticketlock_core::types::{Mode, RefusedReason};
+use ticketlock_core::types::Mode;
 use ticketlock_proto::v1;
 use tonic::Status;
 
+use super::calls;
 use super::connection::Connection;
 use super::quiet::QuietTimer;
 use super::responses;
@@ -205,17 +207,16 @@ impl LockResponses {
             Some(Err(error)) => return Poll::Ready(Some(Err(self.fail(error)))),
             Some(Ok(item)) => item,
         };
-        if matches!(
-            &item,
-            LockItem::Event {
-                event: Event::Superseded,
-                ..
+        if let LockItem::Event { ticket, event } = &item {
+            calls::count_event(&self.stream.telemetry, self.shard, self.mode, *ticket, event);
+            match event {
+                Event::Granted(_) => self.stream.set_ticket_state(TicketState::Holding),
+                Event::Superseded => {
+                    return Poll::Ready(Some(Err(self.fail(ServiceError::Refused(Refusal::Superseded)))));
+                }
+                _ => {}
             }
-        ) {
-            let error = ServiceError::Refused(ticketlock_core::command::Refusal::Superseded);
-            return Poll::Ready(Some(Err(self.fail(error))));
         }
-        self.record_event(&item);
         let Some(event) = responses::lock_event(item, &self.caller) else {
             self.has_ended = true;
             return Poll::Ready(None);
@@ -225,26 +226,6 @@ impl LockResponses {
             store_id,
             event: Some(event),
         })))
-    }
-
-    /// Updates counters and metrics for an event that is sent now.
-    fn record_event(&mut self, item: &LockItem) {
-        let LockItem::Event { ticket, event, .. } = item else {
-            return;
-        };
-        match event {
-            Event::Granted(_) => {
-                self.stream.set_ticket_state(TicketState::Holding);
-                self.stream.telemetry.record_handoff(self.shard, *ticket);
-            }
-            Event::Refused {
-                reason: reason @ (RefusedReason::WouldWait | RefusedReason::NotHeld),
-                ..
-            } => {
-                self.stream.telemetry.count_refusal(self.mode, *reason);
-            }
-            _ => {}
-        }
     }
 
     /// Ends the stream with an error status.

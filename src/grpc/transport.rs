@@ -11,15 +11,18 @@ use std::time::Duration;
 use http::header::{CONNECTION, HeaderValue};
 use http::{HeaderMap, Request, Response, Uri, Version};
 use hyper::body::Incoming;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
+use ticketlock_proto::task_group::TaskGroup;
+use ticketlock_proto::v1::lock_service_server::LockServiceServer;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::service::Routes;
 use tonic::transport::server::Connected as _;
-use tower::ServiceExt as _;
+use tower::Service as _;
 
 use super::connection::{Connections, Listen, RequestConnection, TrackedIo};
+use super::lock::LockApi;
 use super::middleware::ObservedService;
 use super::tls::{ClientIo, Tls};
 use crate::config::ServerConfig;
@@ -43,10 +46,14 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// if the server closes the connection at the same moment.
 const HTTP1_IDLE_MAX: Duration = Duration::from_secs(620);
 
+const LOCK_CALLS: &str = "/ticketlock.v1.LockService/";
+
 /// The parts that the connections of one listener share.
 pub(super) struct Transport {
     pub service: Service,
     pub routes: ObservedService<Routes>,
+    /// Receives the calls for locks directly, because the way through `routes` costs more than the locking rules.
+    pub locks: Option<ObservedService<LockServiceServer<LockApi>>>,
     pub tls: Option<Arc<Tls>>,
     /// Becomes true when all connections have to be closed.
     pub stopped: watch::Receiver<bool>,
@@ -63,7 +70,10 @@ impl Transport {
                 accepted = listener.accept() => accepted,
             };
             match accepted.map(|accepted| connections.admit_or_refuse(accepted)) {
-                Ok(Some(io)) => drop(tokio::spawn(Arc::clone(&this).serve(io))),
+                Ok(Some(io)) => {
+                    let task = TaskGroup::default();
+                    task.spawn(Arc::clone(&this).serve(io, task.clone()));
+                }
                 Ok(None) => {}
                 Err(error) => {
                     tracing::warn!(%error, "a connection could not be accepted");
@@ -73,7 +83,7 @@ impl Transport {
         }
     }
 
-    async fn serve(self: Arc<Self>, io: TrackedIo) {
+    async fn serve(self: Arc<Self>, io: TrackedIo, task: TaskGroup) {
         let connection = io.connect_info();
         let io = match self.tls.clone() {
             // Boxed, because the task would keep the memory for the handshake as long as it runs.
@@ -84,8 +94,8 @@ impl Transport {
             None => ClientIo::Plain(io),
         };
         let refused = Arc::new(Notify::new());
-        let respond = |request| Box::pin(Arc::clone(&self).respond(request, connection.clone(), Arc::clone(&refused)));
-        let http = http_settings(self.service.config());
+        let respond = |request| Box::pin(self.respond(request, connection.clone(), Arc::clone(&refused)));
+        let http = http_settings(self.service.config(), task);
         let mut serving = std::pin::pin!(http.serve_connection(TokioIo::new(io), hyper::service::service_fn(respond)));
         // Errors only concern this client.
         tokio::select! {
@@ -101,12 +111,12 @@ impl Transport {
     }
 
     /// Answers a request. Notifies `refused` if the client needs another connection.
-    async fn respond(
-        self: Arc<Self>,
+    fn respond(
+        &self,
         mut request: Request<Incoming>,
         connection: RequestConnection,
         refused: Arc<Notify>,
-    ) -> Result<Response<Body>, Infallible> {
+    ) -> impl Future<Output = Result<Response<Body>, Infallible>> + use<> {
         let (version, timeout) = (request.version(), grpc_timeout(request.headers()));
         let is_over_limit = connection.0.refusal().is_some();
         request.extensions_mut().insert(connection);
@@ -114,22 +124,29 @@ impl Transport {
         if request.uri().path() == "/ticketlock.v1.AdminService/GetServerInfo" {
             *request.uri_mut() = Uri::from_static("/ticketlock.v1.LockService/GetServerInfo");
         }
-        let clock = self.service.clock();
-        let mut response = tokio::select! {
-            biased;
-            response = self.routes.clone().oneshot(request.map(Body::new)) => response?,
-            () = clock.sleep(timeout.unwrap_or_default()), if timeout.is_some() => Status::cancelled("Timeout expired").into_http(),
+        let (clock, is_for_locks) = (self.service.clock(), request.uri().path().starts_with(LOCK_CALLS));
+        // Both are always ready.
+        let responding = match &self.locks {
+            Some(locks) if is_for_locks => locks.clone().call(request.map(Body::new)),
+            _ => self.routes.clone().call(request.map(Body::new)),
         };
-        let reason = response.headers().get(REASON_TRAILER);
-        if is_over_limit || reason.is_some_and(|reason| reason == ErrorReason::NotActive.name()) {
-            if version < Version::HTTP_2 {
-                response
-                    .headers_mut()
-                    .insert(CONNECTION, HeaderValue::from_static("close"));
+        async move {
+            let mut response = tokio::select! {
+                biased;
+                response = responding => response?,
+                () = clock.sleep(timeout.unwrap_or_default()), if timeout.is_some() => Status::cancelled("Timeout expired").into_http(),
+            };
+            let reason = response.headers().get(REASON_TRAILER);
+            if is_over_limit || reason.is_some_and(|reason| reason == ErrorReason::NotActive.name()) {
+                if version < Version::HTTP_2 {
+                    response
+                        .headers_mut()
+                        .insert(CONNECTION, HeaderValue::from_static("close"));
+                }
+                refused.notify_one();
             }
-            refused.notify_one();
+            Ok(response)
         }
-        Ok(response)
     }
 
     async fn until_stopped(&self) {
@@ -149,8 +166,8 @@ impl Transport {
     }
 }
 
-fn http_settings(config: &ServerConfig) -> Builder<TokioExecutor> {
-    let mut http = Builder::new(TokioExecutor::new());
+fn http_settings(config: &ServerConfig, task: TaskGroup) -> Builder<TaskGroup> {
+    let mut http = Builder::new(task);
     http.http1()
         .timer(TokioTimer::new())
         .header_read_timeout(HTTP1_IDLE_MAX);

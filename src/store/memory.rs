@@ -41,6 +41,18 @@ impl MemoryStore {
         }
     }
 
+    /// Commits the changes, and removes them from their buffer.
+    pub(crate) fn commit_now(&self, shard: u32, epoch: u64, changes: &mut Vec<Change>) -> Result<(), StoreError> {
+        let mut stored = self.shard(shard)?.lock();
+        if epoch != stored.epoch {
+            return Err(StoreError::Fenced);
+        }
+        for change in changes.drain(..) {
+            stored.records.apply(change, (), unix_seconds);
+        }
+        Ok(())
+    }
+
     fn shard(&self, shard: u32) -> Result<&Mutex<StoredShard>, StoreError> {
         let index = usize::try_from(shard).unwrap_or(usize::MAX);
         self.shards
@@ -71,14 +83,20 @@ impl Store for MemoryStore {
     }
 
     fn acquire_shard(&self, shard: u32) -> BoxFuture<'_, Result<AcquiredShard, StoreError>> {
-        Box::pin(async move { self.shard(shard).map(|stored| stored.lock().acquire()) })
+        Box::pin(async move {
+            let mut stored = self.shard(shard)?.lock();
+            stored.epoch += 1;
+            let (epoch, records) = (stored.epoch, stored.records.to_records());
+            Ok(AcquiredShard { epoch, records })
+        })
     }
 
-    fn commit(&self, shard: u32, epoch: u64, changes: Vec<Change>, callback: CommitCallback) {
-        callback.report(
-            self.shard(shard)
-                .and_then(|stored| stored.lock().commit(epoch, changes)),
-        );
+    fn commit(&self, shard: u32, epoch: u64, mut changes: Vec<Change>, callback: CommitCallback) {
+        callback.report(self.commit_now(shard, epoch, &mut changes));
+    }
+
+    fn as_memory(&self) -> Option<&MemoryStore> {
+        Some(self)
     }
 
     fn history(&self, query: HistoryQuery) -> BoxFuture<'_, Result<Vec<PastTicket>, StoreError>> {
@@ -88,26 +106,5 @@ impl Store for MemoryStore {
         let found = shards.flat_map(|(_, stored)| stored.lock().records.history(&query));
         let found = query.merge(found.collect());
         Box::pin(std::future::ready(Ok(found)))
-    }
-}
-
-impl StoredShard {
-    fn acquire(&mut self) -> AcquiredShard {
-        self.epoch += 1;
-        AcquiredShard {
-            epoch: self.epoch,
-            records: self.records.to_records(),
-        }
-    }
-
-    fn commit(&mut self, epoch: u64, changes: Vec<Change>) -> Result<(), StoreError> {
-        if epoch != self.epoch {
-            return Err(StoreError::Fenced);
-        }
-        let now = unix_seconds();
-        for change in changes {
-            self.records.apply(change, (), now);
-        }
-        Ok(())
     }
 }

@@ -21,6 +21,7 @@ use crate::sync::{oneshot, watch};
 
 pub use journal::JournalStore;
 pub use memory::MemoryStore;
+pub(crate) use shard_records::shrink_if_sparse;
 
 /// A boxed future, which makes [`Store`] usable as a trait object.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -87,8 +88,19 @@ pub trait Store: Send + Sync + 'static {
     fn acquire_shard(&self, shard: u32) -> BoxFuture<'_, Result<AcquiredShard, StoreError>>;
 
     /// Commits all changes in their order, or none of them. `epoch` is that of [`acquire_shard`](Self::acquire_shard). The caller
-    /// must not start the next commit of a shard before `callback` was called.
+    /// must not start the next commit of a shard before `callback` was called, unless the store keeps their order.
     fn commit(&self, shard: u32, epoch: u64, changes: Vec<Change>, callback: CommitCallback);
+
+    /// True if a shard may have several commits in progress. A commit must then only succeed if all earlier ones of its epoch have.
+    fn keeps_commit_order(&self) -> bool {
+        false
+    }
+
+    /// Lets shards commit to the memory store without a callback.
+    #[doc(hidden)]
+    fn as_memory(&self) -> Option<&MemoryStore> {
+        None
+    }
 
     /// Returns the latest holds and waits that have ended, the latest first. A store keeps a limited number of them.
     fn history(&self, _query: HistoryQuery) -> BoxFuture<'_, Result<Vec<PastTicket>, StoreError>> {

@@ -1,8 +1,10 @@
 //! The current records of one shard in memory.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::hash::Hash;
 use std::sync::Arc;
 
+use foldhash::fast::FixedState;
 use ticketlock_core::record::{Change, DelayRecord, EndRecord, OutcomeRecord, Records, TicketRecord};
 use ticketlock_core::types::{TicketId, Token};
 
@@ -19,12 +21,12 @@ struct Tagged<Record, Tag> {
     tag: Tag,
 }
 
-/// The records of a shard. Ordered maps return memory when they shrink, and make test runs repeatable.
+/// The records of a shard. The order of all maps is the same in each run of a test.
 #[derive(Clone, Debug)]
 pub(super) struct ShardRecords<Tag> {
     mark: Tagged<u64, Tag>,
     base: u64,
-    tickets: BTreeMap<TicketId, Tagged<Box<TicketRecord>, Tag>>,
+    tickets: HashMap<TicketId, Tagged<Box<TicketRecord>, Tag>, FixedState>,
     ends: BTreeMap<u64, Tagged<EndRecord, Tag>>,
     outcomes: BTreeMap<Arc<str>, Tagged<OutcomeRecord, Tag>>,
     delays: BTreeMap<Token, Tagged<DelayRecord, Tag>>,
@@ -51,7 +53,7 @@ impl<Tag: Clone + Default> ShardRecords<Tag> {
                 tag: Tag::default(),
             },
             base,
-            tickets: BTreeMap::new(),
+            tickets: HashMap::default(),
             ends: BTreeMap::new(),
             outcomes: BTreeMap::new(),
             delays: BTreeMap::new(),
@@ -65,7 +67,12 @@ impl<Tag: Clone + Default> ShardRecords<Tag> {
 
     /// Applies a change, which was committed at the time `unix_seconds`. Returns the key of the record that was written, and the tag of its
     /// earlier version.
-    pub(super) fn apply(&mut self, change: Change, tag: Tag, unix_seconds: u64) -> (Option<RecordKey>, Option<Tag>) {
+    pub(super) fn apply(
+        &mut self,
+        change: Change,
+        tag: Tag,
+        unix_seconds: impl Fn() -> u64,
+    ) -> (Option<RecordKey>, Option<Tag>) {
         fn put<K: Ord, R, T>(records: &mut BTreeMap<K, Tagged<R, T>>, key: K, record: R, tag: T) -> Option<T> {
             records.insert(key, Tagged { record, tag }).map(|earlier| earlier.tag)
         }
@@ -77,7 +84,8 @@ impl<Tag: Clone + Default> ShardRecords<Tag> {
             }
             Change::PutTicket(record) => {
                 let key = record.ticket;
-                (Some(RecordKey::Ticket(key)), put(&mut self.tickets, key, record, tag))
+                let earlier = self.tickets.insert(key, Tagged { record, tag });
+                (Some(RecordKey::Ticket(key)), earlier.map(|it| it.tag))
             }
             Change::PutEnd(record) => {
                 let key = record.number;
@@ -85,10 +93,8 @@ impl<Tag: Clone + Default> ShardRecords<Tag> {
             }
             Change::PutOutcome(record) => {
                 let key = Arc::clone(&record.key);
-                (
-                    Some(RecordKey::Outcome(Arc::clone(&key))),
-                    put(&mut self.outcomes, key, record, tag),
-                )
+                let earlier = put(&mut self.outcomes, Arc::clone(&key), record, tag);
+                (Some(RecordKey::Outcome(key)), earlier)
             }
             Change::PutDelay(record) => {
                 let key = record.token;
@@ -98,11 +104,12 @@ impl<Tag: Clone + Default> ShardRecords<Tag> {
                 let Some(Tagged { record, tag }) = self.tickets.remove(&ticket) else {
                     return (None, None);
                 };
+                shrink_if_sparse(&mut self.tickets);
                 if self.past.len() >= PAST_TICKETS_MAX {
                     self.past.pop_front();
                 }
                 self.past.push_back(PastTicket {
-                    unix_seconds,
+                    unix_seconds: unix_seconds(),
                     ticket,
                     token: record.hold.map(|hold| hold.token),
                     spec: record.spec,
@@ -150,37 +157,34 @@ impl<Tag: Clone + Default> ShardRecords<Tag> {
         self.mark.record = next_mark(self.mark.record);
     }
 
-    /// Calls `write` with the changes that create all records.
-    pub(super) fn for_each(&self, mut write: impl FnMut(Change)) {
-        write(Change::Mark(self.mark.record));
-        self.tickets
-            .values()
-            .for_each(|it| write(Change::PutTicket(it.record.clone())));
-        self.ends
-            .values()
-            .for_each(|it| write(Change::PutEnd(it.record.clone())));
-        self.outcomes
-            .values()
-            .for_each(|it| write(Change::PutOutcome(it.record.clone())));
-        self.delays
-            .values()
-            .for_each(|it| write(Change::PutDelay(it.record.clone())));
+    /// Returns the keys of all records.
+    pub(super) fn keys(&self) -> impl Iterator<Item = RecordKey> {
+        std::iter::once(RecordKey::Mark)
+            .chain(self.tickets.keys().copied().map(RecordKey::Ticket))
+            .chain(self.ends.keys().copied().map(RecordKey::End))
+            .chain(self.outcomes.keys().cloned().map(RecordKey::Outcome))
+            .chain(self.delays.keys().copied().map(RecordKey::Delay))
     }
 
     /// Returns a copy of all records, for the recovery of the shard.
     pub(super) fn to_records(&self) -> Records {
+        let mut tickets: Vec<_> = self.tickets.values().map(|it| (*it.record).clone()).collect();
+        tickets.sort_unstable_by_key(|record| record.ticket);
         Records {
             mark: self.mark.record,
             base: self.base,
-            tickets: self
-                .tickets
-                .values()
-                .map(|it| TicketRecord::clone(&it.record))
-                .collect(),
+            tickets,
             ends: self.ends.values().map(|it| it.record.clone()).collect(),
             outcomes: self.outcomes.values().map(|it| it.record.clone()).collect(),
             delays: self.delays.values().map(|it| it.record.clone()).collect(),
             periods: Vec::new(),
         }
+    }
+}
+
+/// Frees the memory of a burst.
+pub(crate) fn shrink_if_sparse<K: Eq + Hash, V>(map: &mut HashMap<K, V, FixedState>) {
+    if map.capacity() > 512 + 8 * map.len() {
+        map.shrink_to_fit();
     }
 }

@@ -20,8 +20,13 @@ impl Observer for Telemetry {
         if self.is_enabled {
             self.count_key_event(shard, key_event);
         }
-        let is_loss = matches!(&key_event.kind, KeyEventKind::Lost { reason, .. } if !matches!(reason, LostReason::Revoked { .. }));
-        if !is_loss || self.losses_log.admits(self.clock.now()) {
+        let is_logged = match &key_event.kind {
+            KeyEventKind::Lost { reason, .. } => {
+                matches!(reason, LostReason::Revoked { .. }) || self.losses_log.admits(self.clock.now())
+            }
+            _ => tracing::enabled!(tracing::Level::DEBUG),
+        };
+        if is_logged {
             log_key_event(key_event);
         }
     }

@@ -84,6 +84,39 @@ async fn commands_in_flight_share_a_commit_and_keep_their_order() {
     assert_eq!(seen_owners, owners);
 }
 
+/// With a store that keeps their order, several commits of a shard are in progress. Each one only releases its own steps, and the reads
+/// behind them (G1).
+#[tokio::test(start_paused = true)]
+async fn overlapping_commits_release_only_their_own_steps() {
+    for fault in [None, Some(Fault::UnknownNotApplied)] {
+        let server = start_service().await;
+        let shard = server.shard_of("k");
+        server.faults.keep_commit_order();
+        server.faults.hold_commits(shard);
+        let mut first = pin!(server.lock("k", "a", 1));
+        let mut second = pin!(server.service.lock(request("k", "b", 2), closed_by_client()));
+        let mut read = pin!(server.service.get("k", 10, None));
+        assert!(poll_once(first.as_mut()).is_pending() && poll_once(second.as_mut()).is_pending());
+        assert!(poll_once(read.as_mut()).is_pending());
+        assert_eq!(server.faults.held_commits(), [shard, shard]);
+        assert!(server.faults.release_commit(shard, None));
+        let mut holder = first.await;
+        next_grant(&mut holder).await;
+        assert!(poll_once(second.as_mut()).is_pending() && poll_once(read.as_mut()).is_pending());
+        assert!(server.faults.release_commit(shard, fault));
+        let (waiter, read) = (second.await, read.await);
+        assert_eq!(waiter.is_ok(), fault.is_none());
+        assert_eq!(read.ok().map(|view| view.waiters_total), fault.is_none().then_some(1));
+        server.faults.release_all_commits();
+        server.until_ready().await;
+        let view = server.get("k").await;
+        assert_eq!(
+            (view.holders_total, view.waiters_total),
+            (1, u64::from(fault.is_none()))
+        );
+    }
+}
+
 /// A commit without a result does not delay other shards, and commits of different shards can end in any order.
 #[tokio::test(start_paused = true)]
 async fn a_blocked_shard_delays_no_other() {

@@ -55,6 +55,7 @@ struct FaultPlan {
     /// Commits report their results asynchronously, from a separate task.
     defers_results: bool,
     is_full: bool,
+    keeps_commit_order: bool,
     /// Shard acquisitions return no records, and the mark of a new store.
     forgets_records: bool,
     commits_seen: u64,
@@ -141,6 +142,11 @@ impl Faults {
     /// From now on, commits report their results asynchronously, from a separate task.
     pub fn defer_results(&self) {
         self.plan.lock().defers_results = true;
+    }
+
+    /// Lets shards start a commit before the previous one has ended. The test has to release them in their order.
+    pub fn keep_commit_order(&self) {
+        self.plan.lock().keeps_commit_order = true;
     }
 
     /// The number of commits so far.
@@ -252,6 +258,10 @@ impl<S: Store> Store for FaultyStore<S> {
             Some(fault) => callback.report(Err(error_of(fault))),
         };
         self.faults.run_commit(shard, Box::new(commit));
+    }
+
+    fn keeps_commit_order(&self) -> bool {
+        self.faults.plan.lock().keeps_commit_order
     }
 
     fn role(&self) -> Option<watch::Receiver<Role>> {

@@ -44,7 +44,7 @@ const LAYERS: &[BannedWords] = &[
         except: &[],
         words: &[
             "tonic",
-            "ticketlock_proto",
+            "ticketlock_proto::v1",
             "tokio_stream",
             "tokio::spawn",
             "tokio::task",
@@ -70,7 +70,8 @@ const LAYERS: &[BannedWords] = &[
     },
     BannedWords {
         within: "src/",
-        except: &["src/grpc/", "src/http_api/"],
+        // The journal only uses the writer of fields.
+        except: &["src/grpc/", "src/http_api/", "src/store/journal/encode.rs"],
         words: &["ticketlock_proto"],
         why: "only the two APIs may use the generated types",
     },

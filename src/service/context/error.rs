@@ -40,6 +40,13 @@ pub enum ServiceError {
     },
 }
 
+impl ServiceError {
+    pub(in crate::service) fn limit(reason: &'static str, limit: usize) -> Self {
+        let limit = u64::try_from(limit).unwrap_or(u64::MAX);
+        Self::LimitReached { reason, limit }
+    }
+}
+
 impl From<&StoreError> for ServiceError {
     fn from(error: &StoreError) -> Self {
         match error {

@@ -1,8 +1,8 @@
-//! Commits the changes of steps, and then releases their events and replies. Steps that wait at the same time share one commit.
+//! Commits the changes of steps, and then releases their events and replies in their order.
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use ticketlock_core::command::Reply;
@@ -14,14 +14,15 @@ use super::event_queue::{CallReply, EventQueue};
 use super::state::{CommittedReply, OpenShard, Shard, ShardFailure, ShardPhase, ShardState, panic_message};
 use crate::service::context::error::ServiceError;
 use crate::store::{CommitCallback, CommitLimits, StoreError, change_bytes};
-use crate::sync::MutexGuard;
+use crate::sync::{Mutex, MutexGuard};
 
-/// The remaining work after a step was committed and its events were sent.
-pub(super) enum AfterCommit {
+/// The remaining work after a step was committed and its events were sent. The shard is locked at that time.
+pub(in crate::service) enum AfterCommit {
     /// Call this function with the reply, or with an error if the commit failed.
     Reply(Box<dyn FnOnce(CommittedReply<Reply>) + Send>),
     /// Report to this call of a client if its lock request was refused. Otherwise the events of the step contain the result.
     ReportRefusal(Arc<EventQueue>, u64),
+    ReportUnlock(Arc<EventQueue>, u64),
     /// Remove the subscriber of a stream that has ended.
     RemoveSubscriber(StreamId),
     Nothing,
@@ -32,130 +33,121 @@ impl AfterCommit {
         Self::Reply(Box::new(reply))
     }
 
-    fn fail(self, error: ServiceError) {
+    pub(super) fn fail(self, error: ServiceError) {
         match self {
             Self::Reply(reply) => reply(Err(error)),
             Self::ReportRefusal(queue, call) => queue.push_reply(call, CallReply::Refused(error)),
+            Self::ReportUnlock(queue, call) => queue.push_reply(call, CallReply::Unlock(Err(error))),
             Self::RemoveSubscriber(_) | Self::Nothing => {}
         }
     }
 }
 
-/// The capacity of the buffer of steps that is kept for the next commit.
-const REUSED_STEPS_MAX: usize = 16;
+pub(super) struct QueuedStep {
+    /// `None` for a read, which is not a step of the rules.
+    pub(super) reply: Option<Reply>,
+    pub(super) changes: usize,
+    pub(super) then: AfterCommit,
+}
 
-/// Steps in the order in which they were applied, grouped into commits.
+/// The steps that are not released yet, in their order.
 #[derive(Default)]
 pub(super) struct CommitQueue {
-    /// If `is_committing`, the first batch is being committed, and new steps are added to a later one.
-    batches: VecDeque<CommitBatch>,
-    is_committing: bool,
-    /// The result and duration of that commit, as soon as the store has reported it.
-    result: Option<(Result<(), StoreError>, Duration)>,
-    /// The number of steps in all batches.
-    steps: usize,
-    /// An empty buffer, which is reused to avoid an allocation per commit.
-    spare_steps: Vec<(Step, AfterCommit)>,
+    pub(super) steps: VecDeque<QueuedStep>,
+    /// The events of all steps, and the changes that the store does not have yet.
+    pub(super) output: Step,
+    /// The commits in progress, which contain the first steps, and their total size.
+    pub(super) commits: VecDeque<Commit>,
+    in_progress: CommitSize,
 }
 
-#[derive(Default)]
-struct CommitBatch {
-    /// The changes to commit. They are moved to the store when the commit begins.
-    changes: Vec<Change>,
-    /// The estimated size of the changes.
+#[derive(Clone, Copy, Default)]
+struct CommitSize {
+    steps: usize,
+    changes: usize,
     bytes: usize,
-    /// The number of changes, which is still needed after they were moved.
-    change_count: usize,
-    /// The highest [`Change::Mark`] of the batch.
-    mark: u64,
-    /// The time after the call of the store, or `None` if the call has not returned yet.
-    began: Option<Time>,
-    steps: Vec<(Step, AfterCommit)>,
 }
+
+pub(super) struct Commit {
+    number: u64,
+    size: CommitSize,
+    mark: u64,
+    /// The time after the call of the store, or `None` if it has reported the result during the call.
+    began: Option<Time>,
+}
+
+/// The commits of all shards that a store has reported as durable. One task releases them, so that the store can go on writing.
+pub(super) type DurableCommits = Mutex<Vec<(Weak<Shard>, u64)>>;
 
 impl CommitQueue {
-    pub(super) fn len(&self) -> usize {
-        self.steps
-    }
-
-    pub(super) fn is_committing(&self) -> bool {
-        self.is_committing
-    }
-
-    /// Adds a step to the last batch, or to a new one if necessary. Bound: each batch fits into one commit. A step is never
-    /// split.
-    pub(super) fn push(&mut self, mut step: Step, then: AfterCommit, limits: CommitLimits) {
-        let changes = &mut step.changes;
-        let is_limited = limits != CommitLimits::UNLIMITED;
-        let bytes: usize = changes.iter().filter(|_| is_limited).map(change_bytes).sum();
-        let fits = |batch: &CommitBatch| {
-            batch.changes.len() + changes.len() <= limits.changes_max
-                && batch.bytes.saturating_add(bytes) <= limits.bytes_max
-        };
-        let is_open = self.batches.len() > usize::from(self.is_committing);
-        if !is_open || !self.batches.back().is_some_and(fits) {
-            self.batches.push_back(CommitBatch {
-                steps: std::mem::take(&mut self.spare_steps),
-                ..CommitBatch::default()
-            });
-        }
-        let Some(batch) = self.batches.back_mut() else { return };
-        batch.bytes = batch.bytes.saturating_add(bytes);
-        batch.change_count += changes.len();
-        for change in changes.iter() {
-            if let Change::Mark(mark) = change {
-                batch.mark = batch.mark.max(*mark);
+    /// Starts a commit, and returns its changes. Bound: all commits in progress fit into `limits`, but a step is never split.
+    fn begin_commit(&mut self, number: u64, limits: CommitLimits) -> Option<Vec<Change>> {
+        let (mut size, mut changes) = (CommitSize::default(), self.output.changes.iter());
+        for step in self.steps.range(self.in_progress.steps..) {
+            let bytes: usize = changes.by_ref().take(step.changes).map(change_bytes).sum();
+            let all = self.in_progress;
+            let fits = all.changes + step.changes <= limits.changes_max && all.bytes + bytes <= limits.bytes_max;
+            if all.steps > 0 && !fits {
+                break;
             }
+            size.add_step(step.changes, bytes);
+            self.in_progress.add_step(step.changes, bytes);
         }
-        if batch.changes.is_empty() {
-            batch.changes = std::mem::take(changes);
-        } else {
-            batch.changes.append(changes);
-        }
-        batch.steps.push((step, then));
-        self.steps += 1;
+        let changes: Vec<_> = (size.steps > 0).then(|| self.output.changes.drain(..size.changes).collect())?;
+        self.commits.push_back(Commit {
+            number,
+            size,
+            mark: highest_mark(&changes),
+            began: None,
+        });
+        Some(changes)
     }
 
-    /// Replies to all steps with an error.
-    pub(super) fn fail(self, error: &ServiceError) {
-        for (_, then) in self.batches.into_iter().flat_map(|batch| batch.steps) {
-            then.fail(error.clone());
-        }
+    /// Removes the oldest commit if it is durable.
+    fn end_commit(&mut self, durable: u64) -> Option<Commit> {
+        self.commits.front().filter(|it| it.number <= durable)?;
+        let commit = self.commits.pop_front()?;
+        self.in_progress.steps -= commit.size.steps;
+        self.in_progress.changes -= commit.size.changes;
+        self.in_progress.bytes -= commit.size.bytes;
+        Some(commit)
     }
 }
 
-/// The arguments of the next commit.
-struct Commit {
-    epoch: u64,
-    incarnation: u64,
-    changes: Vec<Change>,
+impl CommitSize {
+    fn add_step(&mut self, changes: usize, bytes: usize) {
+        self.steps += 1;
+        self.changes += changes;
+        self.bytes += bytes;
+    }
+}
+
+fn highest_mark(changes: &[Change]) -> u64 {
+    let mark = |change: &Change| if let Change::Mark(mark) = change { *mark } else { 0 };
+    changes.iter().map(mark).max().unwrap_or(0)
 }
 
 impl Shard {
-    /// Commits and releases queued steps, until the queue is empty or the result of a commit is pending. The shard is not locked
-    /// while the store is called, so the store may report the result at once or from any thread.
+    /// Commits and releases queued steps, until the queue is empty or has to wait for the store.
     pub(super) fn advance<'a>(self: &'a Arc<Self>, mut state: MutexGuard<'a, ShardState>) {
-        if state.is_advancing {
+        if std::mem::replace(&mut state.is_advancing, true) {
             return;
         }
-        state.is_advancing = true;
-        while let Some(commit) = self.next_commit(&mut state) {
+        while let Some((epoch, changes)) = self.next_commit(&mut state) {
+            let (shard, number) = (Arc::clone(self), state.last_commit);
+            // The store may report the result at once or from any thread.
             drop(state);
-            let shard = Arc::clone(self);
-            let callback = CommitCallback::new(move |result| shard.commit_ended(commit.incarnation, result));
-            let store = &self.context.store;
+            let callback = CommitCallback::new(move |result| shard.commit_ended(number, result));
             // If the store panics, the callback is dropped, which reports an unknown result.
-            let call = || store.commit(self.number, commit.epoch, commit.changes, callback);
+            let call = || self.context.store.commit(self.number, epoch, changes, callback);
             if let Err(panic) = catch_unwind(AssertUnwindSafe(call)) {
                 self.context.observer.panicked(self.number, &panic_message(&*panic));
             }
             state = self.state.lock();
-            // If the store has reported the result already, the duration counts as zero, and the clock need not be read.
-            if let ShardPhase::Open(open) = &mut state.phase
-                && open.queue.result.is_none()
-                && let Some(batch) = open.queue.batches.front_mut()
+            if state.durable_commit < number
+                && let Some(commit) = state.open().ok().and_then(|open| open.queue.commits.back_mut())
             {
-                batch.began = Some(self.context.clock.now());
+                commit.began = Some(self.context.clock.now());
             }
         }
         state.is_advancing = false;
@@ -165,72 +157,92 @@ impl Shard {
         }
     }
 
-    fn commit_ended(self: &Arc<Self>, incarnation: u64, result: Result<(), StoreError>) {
-        let mut state = self.state.lock();
-        // If the shard has failed in the meantime, all steps of this commit have received an error.
-        if state.incarnation == incarnation
-            && let ShardPhase::Open(open) = &mut state.phase
-        {
-            let began = open.queue.batches.front().and_then(|batch| batch.began);
-            let took = began.map_or(Duration::ZERO, |began| self.context.clock.now().since(began));
-            open.queue.result = Some((result, took));
+    fn commit_ended(self: Arc<Self>, number: u64, result: Result<(), StoreError>) {
+        if result.is_err() || !self.context.store.keeps_commit_order() {
+            return self.continue_after(number, result);
         }
-        self.advance(state);
-    }
-
-    /// Releases all steps that are committed or have no changes, and returns the next commit. Returns `None` if there is none, or
-    /// if the result of a commit is pending.
-    fn next_commit(self: &Arc<Self>, state: &mut ShardState) -> Option<Commit> {
-        loop {
-            let incarnation = state.incarnation;
-            let ShardPhase::Open(open) = &mut state.phase else {
-                return None;
-            };
-            let queue = &mut open.queue;
-            if queue.is_committing {
-                let (result, took) = queue.result.take()?;
-                if let Err(error) = result {
-                    self.fail(state, &ShardFailure::Store(error));
-                    return None;
+        let mut durable = self.durable.lock();
+        durable.push((Arc::downgrade(&self), number));
+        if durable.len() == 1 {
+            drop(durable);
+            let durable = Arc::clone(&self.durable);
+            self.context.spawn(async move {
+                let commits = std::mem::take(&mut *durable.lock());
+                for (shard, number) in commits {
+                    shard.upgrade().inspect(|shard| shard.continue_after(number, Ok(())));
                 }
-                queue.is_committing = false;
-                let batch = queue.batches.pop_front()?;
-                state.failures = 0;
-                state.seen.mark = state.seen.mark.max(batch.mark);
-                self.context.observer.committed(self.number, took, batch.change_count);
-                self.release_steps(state, batch.steps);
-                continue;
-            }
-            let batch = queue.batches.front_mut()?;
-            // Another server may have taken over a shared store, so every reply needs a commit.
-            if batch.changes.is_empty() && !self.context.is_shared {
-                let batch = queue.batches.pop_front()?;
-                self.release_steps(state, batch.steps);
-                continue;
-            }
-            let changes = std::mem::take(&mut batch.changes);
-            queue.is_committing = true;
-            return Some(Commit {
-                epoch: open.position.epoch,
-                incarnation,
-                changes,
             });
         }
     }
 
-    /// Sends the events and replies of committed steps, in their order.
-    fn release_steps(self: &Arc<Self>, state: &mut ShardState, mut steps: Vec<(Step, AfterCommit)>) {
-        for (mut step, then) in steps.drain(..) {
-            let ShardPhase::Open(open) = &mut state.phase else {
-                // A panic in an earlier step has closed the shard.
-                then.fail(ServiceError::StoreUnavailable);
-                continue;
+    fn continue_after(self: &Arc<Self>, number: u64, result: Result<(), StoreError>) {
+        let mut state = self.state.lock();
+        // Otherwise the commit is released already, or the shard has failed, and its steps have received an error.
+        let oldest = state.open().ok().and_then(|open| open.queue.commits.front());
+        if oldest.is_some_and(|it| it.number <= number) {
+            match result {
+                Ok(()) => state.durable_commit = state.durable_commit.max(number),
+                Err(error) => self.fail(&mut state, &ShardFailure::Store(error)),
+            }
+        }
+        self.advance(state);
+    }
+
+    /// Releases all steps that need not wait any more. Returns the epoch and the changes of the next commit, if one can begin.
+    fn next_commit(self: &Arc<Self>, state: &mut ShardState) -> Option<(u64, Vec<Change>)> {
+        let store = &*self.context.store;
+        while let ShardPhase::Open(open) = &mut state.phase
+            && !open.queue.steps.is_empty()
+        {
+            let (queue, epoch) = (&mut open.queue, open.position.epoch);
+            let (steps, changes) = (queue.steps.len() - queue.in_progress.steps, queue.output.changes.len());
+            if let Some(Commit { size, mark, began, .. }) = queue.end_commit(state.durable_commit) {
+                let took = began.map_or(Duration::ZERO, |began| self.context.clock.now().since(began));
+                self.record_commit(state, mark, took, size.changes);
+                self.release_steps(state, size.steps);
+            } else if changes == 0 && !self.context.is_shared {
+                // These steps only wait for earlier ones. But another server may have taken over a shared store (J1).
+                if let Some(last) = queue.commits.back_mut() {
+                    last.size.steps += steps;
+                    queue.in_progress.steps += steps;
+                    break;
+                }
+                self.release_steps(state, steps);
+            } else if let Some(store) = store.as_memory() {
+                let mark = highest_mark(&queue.output.changes);
+                match store.commit_now(self.number, epoch, &mut queue.output.changes) {
+                    Ok(()) => self.record_commit(state, mark, Duration::ZERO, changes),
+                    Err(error) => self.fail(state, &ShardFailure::Store(error)),
+                }
+                self.release_steps(state, steps);
+            } else if queue.commits.is_empty() || store.keeps_commit_order() {
+                state.last_commit += 1;
+                return Some((epoch, queue.begin_commit(state.last_commit, store.limits())?));
+            } else {
+                break;
+            }
+        }
+        None
+    }
+
+    fn record_commit(&self, state: &mut ShardState, mark: u64, took: Duration, changes: usize) {
+        (state.failures, state.seen.mark) = (0, state.seen.mark.max(mark));
+        self.context.observer.committed(self.number, took, changes);
+    }
+
+    /// Sends the events and replies of the first steps.
+    fn release_steps(self: &Arc<Self>, state: &mut ShardState, count: usize) {
+        let ShardPhase::Open(open) = &mut state.phase else {
+            return;
+        };
+        let OpenShard {
+            rules, position, queue, ..
+        } = &mut **open;
+        let (subscribers, watchers) = (&mut state.subscribers, &state.watchers);
+        for _ in 0..count {
+            let Some(QueuedStep { reply, then, .. }) = queue.steps.pop_front() else {
+                break;
             };
-            open.queue.steps -= 1;
-            let OpenShard { rules, position, .. } = &mut **open;
-            let (subscribers, watchers) = (&mut state.subscribers, &state.watchers);
-            let reply = std::mem::take(&mut step.reply);
-            let clock = || self.context.clock.now();
             let send = |effect| match effect {
                 Effect::Push { stream, ticket, event } => {
                     let subscriber = subscribers.get_mut(&stream);
@@ -239,36 +251,40 @@ impl Shard {
                         self.notify_stream_ended();
                     }
                 }
-                Effect::Publish(key_event) => {
+                Effect::Publish(ref key_event) => {
                     position.revision += 1;
-                    self.context.observer.key_changed(self.number, &key_event);
-                    for watcher in watchers.watching(&key_event.spec.key) {
-                        watcher.key_changed(self.number, *position, &key_event);
+                    self.context.observer.key_changed(self.number, key_event);
+                    if !watchers.is_empty() {
+                        let watching = watchers.watching(&key_event.spec.key);
+                        watching.for_each(|watcher| watcher.key_changed(self.number, *position, key_event));
                     }
                 }
             };
-            if let Err(panic) = catch_unwind(AssertUnwindSafe(|| rules.release(step, clock, send))) {
+            let release = || rules.release_next(&mut queue.output, || self.context.clock.now(), send);
+            if reply.is_some()
+                && let Err(panic) = catch_unwind(AssertUnwindSafe(release))
+            {
                 self.fail(state, &ShardFailure::Panic(panic_message(&*panic)));
-                then.fail(ServiceError::Bug);
-                continue;
+                return then.fail(ServiceError::Bug);
             }
-            match then {
-                AfterCommit::Reply(send_reply) => send_reply(Ok((reply, *position))),
-                AfterCommit::ReportRefusal(..) => {
-                    if let Reply::Lock(Err(refusal)) = reply {
-                        then.fail(ServiceError::Refused(refusal));
-                    }
+            match (then, reply) {
+                (AfterCommit::Reply(send_reply), reply) => send_reply(Ok((reply.unwrap_or_default(), *position))),
+                (then, Some(Reply::Lock(Err(refusal)) | Reply::Unlock(Err(refusal)))) => {
+                    then.fail(ServiceError::Refused(refusal))
                 }
-                AfterCommit::RemoveSubscriber(stream) => {
+                (AfterCommit::ReportUnlock(client, call), Some(Reply::Unlock(Ok(reply)))) => {
+                    client.push_reply(call, CallReply::Unlock(Ok(reply)))
+                }
+                (AfterCommit::RemoveSubscriber(stream), _) => {
                     subscribers.remove(&stream);
                     self.notify_stream_ended();
                 }
-                AfterCommit::Nothing => {}
+                _ => {}
             }
         }
-        steps.shrink_to(REUSED_STEPS_MAX);
-        if let ShardPhase::Open(open) = &mut state.phase {
-            open.queue.spare_steps = steps;
+        // Frees the memory of a burst.
+        if queue.steps.is_empty() && queue.steps.capacity() > 64 {
+            *queue = CommitQueue::default();
         }
     }
 }

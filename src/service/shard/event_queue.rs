@@ -137,9 +137,10 @@ impl EventQueue {
     }
 
     /// Adds an event of the lock that was requested by `call`, or replaces the previous event of the same kind.
+    #[inline]
     pub(super) fn push_event(self: &Arc<Self>, call: u64, latest: &mut LatestEvents, item: SessionItem) {
         let SessionItem::Lock { event, ticket, .. } = &item else {
-            return self.add(call, item);
+            return;
         };
         let latest = latest.position_of(event);
         let (waker, is_full) = {
@@ -171,11 +172,7 @@ impl EventQueue {
     }
 
     pub(in crate::service) fn push_reply(&self, call: u64, reply: CallReply) {
-        self.add(call, SessionItem::Reply(reply));
-    }
-
-    fn add(&self, call: u64, item: SessionItem) {
-        self.change(|unread| unread.items.push((call, item)));
+        self.change(|unread| unread.items.push((call, SessionItem::Reply(reply))));
     }
 
     /// Ends the queue with an error. The client can still read all items.
@@ -232,10 +229,7 @@ impl EventQueue {
         unread.round = unread.round.wrapping_add(1);
         unread.events = 0;
         Poll::Ready(if unread.is_full {
-            Err(ServiceError::LimitReached {
-                reason: "OUTBOX_FULL",
-                limit: u64::try_from(self.events_max * EVENT_BYTES).unwrap_or(u64::MAX),
-            })
+            Err(ServiceError::limit("OUTBOX_FULL", self.events_max * EVENT_BYTES))
         } else {
             unread.stop_error.clone().map_or(Ok(()), Err)
         })

@@ -1,8 +1,7 @@
 //! A shard: it applies commands to the lock rules, commits the changes, and then sends the events and replies.
 //!
-//! All commands take the same path. The command is applied while the shard is locked, which results in a [`Step`]. The step is
-//! added to a queue. [`Shard::advance`] commits queued steps and then releases their events and replies. While a commit is in
-//! progress, further steps are collected for the next one.
+//! All commands take the same path. The command is applied while the shard is locked, which adds a step to a queue.
+//! [`Shard::advance`] passes the changes of queued steps to the store, and releases their events and replies when they are durable.
 //!
 //! Order: the events and replies of a step are released after its changes and those of all earlier steps are committed. Reads are
 //! steps without changes, so they also wait until everything that they have read is committed.
@@ -37,10 +36,11 @@ use ticketlock_core::types::{DetachCause, KeptBy, StreamId, Time};
 use crate::service::context::Context;
 use crate::service::context::error::ServiceError;
 use crate::sync::oneshot;
-use commit::AfterCommit;
+use commit::QueuedStep;
 use state::{CommittedReply, OpenShard, Rules, ShardFailure, ShardPhase, ShardState, panic_message};
 use subscriber::Subscriber;
 
+pub(super) use commit::AfterCommit;
 pub use event_queue::{CallReply, HeartbeatResult, SessionItem};
 pub(super) use event_queue::{EventQueue, PendingHeartbeat};
 pub use explain::Explanation;
@@ -54,6 +54,9 @@ pub use watcher::{WatchEvent, WatchKind};
 /// Bound: streams that are detached before other tasks can run.
 pub(super) const DETACHES_AT_ONCE: usize = 64;
 
+/// The shard and the stream of a lock.
+pub(super) type LockAddress = (u32, StreamId);
+
 /// All shards of a server.
 pub(super) struct Shards {
     pub(super) context: Arc<Context>,
@@ -62,7 +65,8 @@ pub(super) struct Shards {
 
 impl Shards {
     pub(super) fn new(context: Arc<Context>) -> Self {
-        let shard = |number| Arc::new(Shard::new(number, Arc::clone(&context)));
+        let durable = Arc::default();
+        let shard = |number| Arc::new(Shard::new(number, Arc::clone(&context), Arc::clone(&durable)));
         let all = (0..context.config.shards.get()).map(shard).collect();
         Self { context, all }
     }
@@ -97,18 +101,19 @@ impl Shard {
         command: Command,
         reply: impl FnOnce(Result<Reply, ServiceError>) + Send + 'static,
     ) {
+        self.execute(command, AfterCommit::reply(|result| reply(result.map(|it| it.0))));
+    }
+
+    pub(super) fn execute(self: &Arc<Self>, command: Command, then: AfterCommit) {
         let mut state = self.state.lock();
-        let step = self
-            .check_admission(&mut state, &command)
-            .and_then(|()| self.apply(&mut state, command));
-        match step {
-            Ok(step) => self.queue_step(
-                &mut state,
-                step,
-                AfterCommit::reply(|result| reply(result.map(|it| it.0))),
-            ),
-            Err(error) => return reply(Err(error)),
+        let request = match &command {
+            Command::TryLock(request) => Some(&**request),
+            _ => None,
+        };
+        if let Err(error) = self.check_admission(&mut state, request) {
+            return then.fail(error);
         }
+        self.apply(&mut state, Some(command), then);
         self.advance(state);
     }
 
@@ -123,34 +128,32 @@ impl Shard {
     /// The shard keeps the stream as a subscriber until its last event, or until [`detach`](Self::detach).
     pub(super) fn request_lock(
         self: &Arc<Self>,
-        request: LockRequest,
+        request: &LockRequest,
         kept_by: KeptBy,
         queue: &Arc<EventQueue>,
         call: u64,
     ) {
         let Some(stream) = request.stream else { return };
-        let detect_deadlock = request.detect_deadlock;
-        let mut subscriber = Subscriber::new(stream, &request, kept_by, queue, call);
+        let mut subscriber = Box::new(Subscriber::new(stream, request, kept_by, queue, call));
         let mut state = self.state.lock();
-        let command = Command::Lock(Box::new(request));
-        let step = self
-            .check_admission(&mut state, &command)
-            .and_then(|()| self.apply(&mut state, command));
-        let step = match step {
-            Ok(step) => step,
-            Err(error) => return queue.push_reply(call, CallReply::Refused(error)),
-        };
-        if let Reply::Lock(Ok(ticket)) = &step.reply {
-            subscriber.ticket = *ticket;
-            if let (Some(ticket), Ok(open)) = (*ticket, state.open()) {
+        let then = AfterCommit::ReportRefusal(Arc::clone(queue), call);
+        if let Err(error) = self.check_admission(&mut state, Some(request)) {
+            return then.fail(error);
+        }
+        let lock = |rules: &mut Rules, now, steps: &mut Step| rules.lock_into(request, now, steps);
+        if let Some(&Reply::Lock(Ok(ticket))) = self.add_step(&mut state, lock, then) {
+            subscriber.ticket = ticket;
+            if let (Some(ticket), Ok(open)) = (ticket, state.open()) {
                 open.rules.set_kept_by(ticket, stream.id, kept_by);
             }
-            if detect_deadlock && let Some(ticket) = *ticket {
-                subscriber.latest_request = Some(self.context.latest_requests.add(subscriber.spec(), ticket));
+            if request.detect_deadlock
+                && let Some(ticket) = ticket
+            {
+                subscriber.latest_request = Some(self.context.latest_requests.add(&request.spec, ticket));
             }
-            state.subscribers.insert(stream.id, Box::new(subscriber));
+            state.subscribers.insert(stream.id, subscriber);
+            self.record_grants(&mut state);
         }
-        self.queue_step(&mut state, step, AfterCommit::ReportRefusal(Arc::clone(queue), call));
         self.advance(state);
     }
 
@@ -171,10 +174,8 @@ impl Shard {
         }
         let command = subscriber.detach(ticket, cause);
         // If this or the commit fails, recovery repeats the detach, because `subscriber.detached` is set.
-        if let Ok(step) = self.apply(&mut state, command) {
-            self.queue_step(&mut state, step, AfterCommit::RemoveSubscriber(stream));
-            self.advance(state);
-        }
+        self.apply(&mut state, Some(command), AfterCommit::RemoveSubscriber(stream));
+        self.advance(state);
     }
 
     /// Detaches all streams of a client that does not read its events.
@@ -193,14 +194,13 @@ impl Shard {
         }
     }
 
-    /// Renews the locks of a session that it holds. `locks` contains the call and the stream of each lock.
-    pub(super) fn heartbeat(self: &Arc<Self>, locks: &[(u64, StreamId)], heartbeat: Arc<PendingHeartbeat>) {
+    /// Renews the locks of a session that it holds.
+    pub(super) fn heartbeat(self: &Arc<Self>, locks: &[LockAddress], heartbeat: Arc<PendingHeartbeat>) {
         let mut state = self.state.lock();
         let (mut calls, mut renewals) = (Vec::new(), Vec::new());
-        for (call, stream) in locks {
-            let subscriber = state.subscribers.get(stream);
-            if let Some((token, known_ttl, spec)) = subscriber.and_then(|it| it.renewable()) {
-                calls.push((*call, known_ttl));
+        for subscriber in locks.iter().filter_map(|(_, stream)| state.subscribers.get(stream)) {
+            if let Some((token, known_ttl, spec)) = subscriber.renewable() {
+                calls.push((subscriber.call, known_ttl));
                 renewals.push(Renew {
                     key: Arc::clone(&spec.key),
                     owner: Arc::clone(&spec.owner),
@@ -221,10 +221,11 @@ impl Shard {
                 heartbeat.add_result(call, known_ttl, leases.next().flatten());
             }
         };
-        match self.apply(&mut state, Command::Heartbeat(renewals)) {
-            Ok(step) => self.queue_step(&mut state, step, AfterCommit::reply(reply)),
-            Err(error) => return reply(Err(error)),
-        }
+        self.apply(
+            &mut state,
+            Some(Command::Heartbeat(renewals)),
+            AfterCommit::reply(reply),
+        );
         self.advance(state);
     }
 
@@ -234,7 +235,7 @@ impl Shard {
         read: impl FnOnce(&Rules, Time) -> T,
         reply: impl FnOnce(Result<T, ServiceError>) + Send + 'static,
     ) {
-        let accepted = self.state.lock().open().and_then(|open| self.check_queue_limit(open));
+        let accepted = self.check_admission(&mut self.state.lock(), None);
         match accepted {
             Ok(()) => self.read(read, |result| reply(result.map(|(value, _)| value))),
             Err(error) => reply(Err(error)),
@@ -248,13 +249,14 @@ impl Shard {
         reply: impl FnOnce(CommittedReply<T>) + Send + 'static,
     ) {
         let mut state = self.state.lock();
-        let now = self.context.clock.now();
-        let value = match state.open() {
-            Ok(open) => read(&open.rules, now),
+        let open = match state.open() {
+            Ok(open) => open,
             Err(error) => return reply(Err(error)),
         };
-        let reply = move |result: CommittedReply<Reply>| reply(result.map(|(_, position)| (value, position)));
-        self.queue_step(&mut state, Step::default(), AfterCommit::reply(reply));
+        let value = read(&open.rules, self.context.clock.now());
+        let then = AfterCommit::reply(move |result| reply(result.map(|(_, position)| (value, position))));
+        let (reply, changes) = (None, 0);
+        open.queue.steps.push_back(QueuedStep { reply, changes, then });
         self.advance(state);
     }
 
@@ -268,13 +270,14 @@ impl Shard {
         value.await.unwrap_or(Err(ServiceError::StoreUnavailable))
     }
 
-    /// Returns an error if the server cannot accept the command at the moment.
-    fn check_admission(&self, state: &mut ShardState, command: &Command) -> Result<(), ServiceError> {
-        let open = state.open()?;
-        self.check_queue_limit(open)?;
-        let (Command::Lock(request) | Command::TryLock(request)) = command else {
-            return Ok(());
-        };
+    /// Returns an error if the server cannot accept a call at the moment, or a call with this request for a lock.
+    fn check_admission(&self, state: &mut ShardState, request: Option<&LockRequest>) -> Result<(), ServiceError> {
+        let (open, limits) = (state.open()?, self.context.limits.load());
+        // Bound: steps that wait for their commit. Detaches, heartbeats and timers ignore this limit.
+        if open.queue.steps.len() >= limits.held_per_shard_max {
+            return Err(ServiceError::limit("SHARD_BUSY", limits.held_per_shard_max));
+        }
+        let Some(request) = request else { return Ok(()) };
         if self.context.is_draining() {
             return Err(ServiceError::Draining);
         }
@@ -282,62 +285,65 @@ impl Shard {
         if self.context.store.is_full() && needs_ticket() {
             return Err(ServiceError::StoreFull);
         }
-        let limit = self.context.limits.load().tickets_per_address_max;
         // This request and the counter itself have a reference, too.
         let tickets = request
             .client_tickets
             .as_ref()
             .map_or(0, |it| Arc::strong_count(it).saturating_sub(2));
-        if tickets >= limit && needs_ticket() {
-            return Err(ServiceError::LimitReached {
-                reason: "TOO_MANY_LOCKS",
-                limit: u64::try_from(limit).unwrap_or(u64::MAX),
-            });
+        if tickets >= limits.tickets_per_address_max && needs_ticket() {
+            return Err(ServiceError::limit("TOO_MANY_LOCKS", limits.tickets_per_address_max));
         }
         Ok(())
     }
 
-    /// Bound: steps that wait for their commit. Detaches, heartbeats and timers ignore this limit.
-    fn check_queue_limit(&self, open: &OpenShard) -> Result<(), ServiceError> {
-        let limit = self.context.limits.load().held_per_shard_max;
-        if open.queue.len() < limit {
-            return Ok(());
-        }
-        Err(ServiceError::LimitReached {
-            reason: "SHARD_BUSY",
-            limit: u64::try_from(limit).unwrap_or(u64::MAX),
-        })
-    }
-
-    /// Applies a command to the lock rules. If they panic, which is a bug, the shard is recovered from the store.
-    fn apply(self: &Arc<Self>, state: &mut ShardState, command: Command) -> Result<Step, ServiceError> {
-        self.run_rules(state, |rules, now| rules.apply(command, now))
-    }
-
-    fn run_rules(
+    /// Applies a command to the lock rules, or only expires what is due, and queues the step. Returns the reply, which must not be sent
+    /// yet, or `None` if `then` has received an error. If the rules panic, which is a bug, the shard is recovered from the store.
+    fn apply<'a>(
         self: &Arc<Self>,
-        state: &mut ShardState,
-        action: impl FnOnce(&mut Rules, Time) -> Step,
-    ) -> Result<Step, ServiceError> {
-        let open = state.open()?;
-        // Order: the clock is read while the shard is locked, so the rules never see a time before that of an earlier step.
-        let now = self.context.clock.now();
-        catch_unwind(AssertUnwindSafe(|| action(&mut open.rules, now))).map_err(|panic| {
-            self.fail(state, &ShardFailure::Panic(panic_message(&*panic)));
-            ServiceError::Bug
-        })
+        state: &'a mut ShardState,
+        command: Option<Command>,
+        then: AfterCommit,
+    ) -> Option<&'a Reply> {
+        self.add_step(state, |rules, now, steps| rules.apply_into(command, now, steps), then)
     }
 
-    fn queue_step(&self, state: &mut ShardState, step: Step, then: AfterCommit) {
-        if self.context.is_shared {
-            for stream in step.granted_streams() {
-                if let Some(subscriber) = state.subscribers.get_mut(&stream) {
-                    subscriber.record_grant();
-                }
+    fn add_step<'a>(
+        self: &Arc<Self>,
+        state: &'a mut ShardState,
+        run: impl FnOnce(&mut Rules, Time, &mut Step) -> Reply,
+        then: AfterCommit,
+    ) -> Option<&'a Reply> {
+        let OpenShard { rules, queue, .. } = match state.open() {
+            Ok(open) => open,
+            Err(error) => {
+                then.fail(error);
+                return None;
+            }
+        };
+        // Order: the clock is read while the shard is locked, so the rules never see a time before that of an earlier step.
+        let (now, earlier) = (self.context.clock.now(), queue.output.changes.len());
+        match catch_unwind(AssertUnwindSafe(|| Some(run(rules, now, &mut queue.output)))) {
+            Ok(reply) => {
+                let changes = queue.output.changes.len() - earlier;
+                queue.steps.push_back(QueuedStep { reply, changes, then });
+            }
+            Err(panic) => {
+                self.fail(state, &ShardFailure::Panic(panic_message(&*panic)));
+                then.fail(ServiceError::Bug);
             }
         }
-        if let ShardPhase::Open(open) = &mut state.phase {
-            open.queue.push(step, then, self.context.store.limits());
+        self.record_grants(state);
+        state.open().ok()?.queue.steps.back()?.reply.as_ref()
+    }
+
+    /// Calls [`Subscriber::record_grant`] for the grants of the latest step, if another server can take over.
+    fn record_grants(&self, state: &mut ShardState) {
+        if self.context.is_shared
+            && let ShardPhase::Open(open) = &state.phase
+        {
+            for stream in open.queue.output.granted_streams() {
+                state.subscribers.entry(stream).and_modify(|it| it.record_grant());
+            }
         }
     }
 

@@ -94,7 +94,6 @@ impl Shard {
             self.context.observer.panicked(self.number, &message);
             StoreError::Unknown(format!("a panic occurred while the shard was recovered: {message}"))
         })?;
-        state.incarnation += 1;
         state.phase = ShardPhase::Open(Box::new(OpenShard {
             rules,
             position: HistoryPosition {
@@ -153,17 +152,15 @@ impl Shard {
             };
             let detach = detached.map(|cause| subscriber.detach(ticket, cause));
             let (command, kept_by) = (subscriber.reattach(ticket), subscriber.kept_by);
-            let Ok(step) = self.apply(state, command) else { return };
+            let Some(reply) = self.apply(state, Some(command), AfterCommit::Nothing) else {
+                return;
+            };
+            let has_ticket = *reply == Reply::Reattach(true);
             if let Ok(open) = state.open() {
                 open.rules.set_kept_by(ticket, stream, kept_by);
             }
-            let has_ticket = step.reply == Reply::Reattach(true);
-            self.queue_step(state, step, AfterCommit::Nothing);
             match detach {
-                Some(detach) => {
-                    let Ok(step) = self.apply(state, detach) else { return };
-                    self.queue_step(state, step, AfterCommit::RemoveSubscriber(stream));
-                }
+                Some(_) => _ = self.apply(state, detach, AfterCommit::RemoveSubscriber(stream)),
                 None if has_ticket => {}
                 None => {
                     if let Some(subscriber) = state.subscribers.remove(&stream) {
@@ -197,7 +194,6 @@ impl Shard {
         let ShardPhase::Open(open) = std::mem::replace(&mut state.phase, recovering) else {
             return;
         };
-        state.incarnation += 1;
         state.failures = state.failures.saturating_add(1);
         for watcher in state.watchers.iter() {
             watcher.shard_closed(self.number);
@@ -205,7 +201,7 @@ impl Shard {
         state
             .subscribers
             .retain(|_, subscriber| !subscriber.abandon_unconfirmed());
-        open.queue.fail(&error);
+        open.queue.steps.into_iter().for_each(|it| it.then.fail(error.clone()));
         if matches!(failure, ShardFailure::Closing) {
             state.phase = ShardPhase::Closed;
         } else {
@@ -266,7 +262,7 @@ impl Shard {
     pub(in crate::service) async fn until_committed(&self) {
         loop {
             let committed = self.committed.notified();
-            if !matches!(&self.state.lock().phase, ShardPhase::Open(open) if open.queue.is_committing()) {
+            if !matches!(&self.state.lock().phase, ShardPhase::Open(open) if !open.queue.commits.is_empty()) {
                 return;
             }
             committed.await;

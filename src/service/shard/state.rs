@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use ticketlock_core::types::{StreamId, Time};
 
-use super::commit::CommitQueue;
+use super::commit::{CommitQueue, DurableCommits};
 use super::subscriber::Subscriber;
 use super::watcher::HistoryPosition;
 use super::watcher_index::WatcherIndex;
@@ -19,11 +19,12 @@ use crate::sync::{Mutex, Notify};
 pub(super) type Rules = ticketlock_core::Shard;
 
 /// A reply that was released after its commit, with the position of the shard at that time.
-pub(super) type CommittedReply<T> = Result<(T, HistoryPosition), ServiceError>;
+pub(in crate::service) type CommittedReply<T> = Result<(T, HistoryPosition), ServiceError>;
 
 pub(in crate::service) struct Shard {
     pub(in crate::service) number: u32,
     pub(super) context: Arc<Context>,
+    pub(super) durable: Arc<DurableCommits>,
     pub(super) state: Mutex<ShardState>,
     /// Wakes the timer if there is an earlier deadline, or if the shard was opened or closed.
     pub(super) timer_wakeup: Notify,
@@ -38,8 +39,9 @@ pub(super) struct ShardState {
     pub(super) watchers: WatcherIndex,
     /// True while a thread commits and releases steps. Other threads only add steps to the queue.
     pub(super) is_advancing: bool,
-    /// Increases when the shard is opened or fails. The results of commits with a lower number are ignored.
-    pub(super) incarnation: u64,
+    /// The number of the latest commit that has begun, and that of the latest one that is durable.
+    pub(super) last_commit: u64,
+    pub(super) durable_commit: u64,
     /// The number of consecutive failures. It determines the delay before the next attempt to acquire the shard.
     pub(super) failures: u32,
     /// Used to detect a store that has lost committed changes.
@@ -86,7 +88,7 @@ impl ShardState {
 }
 
 impl Shard {
-    pub(super) fn new(number: u32, context: Arc<Context>) -> Self {
+    pub(super) fn new(number: u32, context: Arc<Context>, durable: Arc<DurableCommits>) -> Self {
         let state = ShardState {
             phase: ShardPhase::Recovering {
                 since: context.clock.now(),
@@ -95,7 +97,8 @@ impl Shard {
             subscribers: HashMap::default(),
             watchers: WatcherIndex::default(),
             is_advancing: false,
-            incarnation: 0,
+            last_commit: 0,
+            durable_commit: 0,
             failures: 0,
             seen: HighestSeen::default(),
             keeps_tickets: false,
@@ -103,6 +106,7 @@ impl Shard {
         Self {
             number,
             context,
+            durable,
             state: Mutex::new(state),
             timer_wakeup: Notify::new(),
             committed: Notify::new(),

@@ -100,10 +100,6 @@ impl Subscriber {
         Arc::ptr_eq(&self.queue, queue)
     }
 
-    pub(super) fn spec(&self) -> &LockSpec {
-        &self.spec
-    }
-
     pub(super) fn is_holding(&self) -> bool {
         self.hold.is_some()
     }

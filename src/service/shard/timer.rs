@@ -64,10 +64,8 @@ impl Shard {
         if !has_paused && now.since(deadline) > self.context.config.core.stall_threshold {
             return TimerAction::PauseAfterStall;
         }
-        if let Ok(step) = self.run_rules(&mut state, |rules, now| rules.expire_due(now)) {
-            self.queue_step(&mut state, step, AfterCommit::Nothing);
-            self.advance(state);
-        }
+        self.apply(&mut state, None, AfterCommit::Nothing);
+        self.advance(state);
         TimerAction::Continue
     }
 

@@ -27,6 +27,10 @@ impl WatcherIndex {
         }
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.by_prefix.is_empty()
+    }
+
     pub(super) fn iter(&self) -> impl Iterator<Item = &Arc<Watcher>> {
         self.by_prefix.values().flat_map(BTreeMap::values)
     }

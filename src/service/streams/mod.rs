@@ -8,6 +8,7 @@ mod watch;
 
 use std::sync::Arc;
 
+use foldhash::fast::FixedState;
 use ticketlock_core::types::DetachCause;
 
 use super::shard::{EventQueue, Shards};
@@ -25,11 +26,14 @@ pub(super) struct Sessions {
     shards: Arc<Shards>,
     /// The queues of the open sessions, which are notified when the server shuts down.
     open: DashMap<u64, Arc<EventQueue>>,
+    /// Has a random seed, because clients choose the numbers of their calls.
+    hasher: FixedState,
 }
 
 impl Sessions {
     pub(super) fn new(shards: Arc<Shards>) -> Self {
         Self {
+            hasher: FixedState::with_seed(shards.context.ids.draw()),
             shards,
             open: DashMap::default(),
         }

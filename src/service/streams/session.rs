@@ -3,7 +3,7 @@
 //! A session ends with its stream. Its locks are detached then, and their `on_disconnect` policies determine what happens to
 //! them.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
@@ -14,24 +14,27 @@ use ticketlock_core::types::{KeptBy, Stream, StreamId, StreamKind};
 
 use super::{DetachProbe, Sessions};
 use crate::service::context::error::ServiceError;
-use crate::service::shard::{CallReply, DETACHES_AT_ONCE, EventQueue, PendingHeartbeat, SessionItem, is_last};
-use crate::service::shard::{ListQuery, list};
+use crate::service::shard::{
+    AfterCommit, CallReply, DETACHES_AT_ONCE, EventQueue, ListQuery, LockAddress, PendingHeartbeat, SessionItem,
+    is_last, list,
+};
+use crate::store::shrink_if_sparse;
 
 /// The locks that a client holds or waits for over one stream.
 pub struct Session {
     sessions: Arc<Sessions>,
     id: u64,
     queue: Arc<EventQueue>,
-    /// The locks by call. The map is ordered so that simulations can be repeated.
-    locks: BTreeMap<u64, SessionLock>,
+    /// The locks by the numbers of their calls.
+    locks: HashMap<u64, SessionLock, foldhash::fast::FixedState>,
     /// The number of locks that are held, according to the events that the client has read.
     holding: usize,
     /// The number of calls without a reply or event yet, except for reads.
     unanswered: usize,
     /// The client has requested a heartbeat that has not begun yet. A single one answers several requests.
     is_heartbeat_due: bool,
-    /// The heartbeat that is in progress, and the first call whose lock it has not renewed yet.
-    heartbeat: Option<(u64, Arc<PendingHeartbeat>)>,
+    /// The heartbeat that is in progress, and the locks that it has not renewed yet.
+    heartbeat: Option<(Vec<LockAddress>, Arc<PendingHeartbeat>)>,
     probe: DetachProbe,
 }
 
@@ -68,7 +71,7 @@ impl Session {
             sessions: Arc::clone(sessions),
             id,
             queue,
-            locks: BTreeMap::new(),
+            locks: HashMap::with_hasher(sessions.hasher.clone()),
             holding: 0,
             unanswered: 0,
             is_heartbeat_due: false,
@@ -126,10 +129,9 @@ impl Session {
         };
         self.unanswered += 1;
         self.locks.insert(call, lock);
-        let owner = request.detect_deadlock.then(|| Arc::clone(&request.spec.owner));
-        shard.request_lock(request, kept_by, &self.queue, call);
-        if let Some(owner) = owner {
-            shards.refuse_deadlock(&owner);
+        shard.request_lock(&request, kept_by, &self.queue, call);
+        if request.detect_deadlock {
+            shards.refuse_deadlock(&request.spec.owner);
         }
     }
 
@@ -138,13 +140,7 @@ impl Session {
         self.unanswered += 1;
         let queue = Arc::clone(&self.queue);
         let shard = self.sessions.shards.for_key(&unlock.key);
-        shard.call(Command::Unlock(unlock), move |reply| {
-            let result = reply.and_then(|reply| match reply {
-                Reply::Unlock(reply) => reply.map_err(ServiceError::Refused),
-                _ => Err(ServiceError::Bug),
-            });
-            queue.push_reply(call, CallReply::Unlock(result));
-        });
+        shard.execute(Command::Unlock(unlock), AfterCommit::ReportUnlock(queue, call));
     }
 
     /// Renews a lease, which also acknowledges the grant.
@@ -169,27 +165,24 @@ impl Session {
     /// Renews the next locks, at most `limit`, if a heartbeat was requested. Returns their number.
     pub fn renew_next(&mut self, limit: usize) -> usize {
         if self.heartbeat.is_none() && std::mem::take(&mut self.is_heartbeat_due) {
-            self.heartbeat = Some((0, PendingHeartbeat::new(&self.queue)));
+            self.heartbeat = Some((self.locks_by_shard(), PendingHeartbeat::new(&self.queue)));
         }
-        let Some((first, heartbeat)) = self.heartbeat.take() else {
+        let Some((locks, heartbeat)) = &mut self.heartbeat else {
             return 0;
         };
-        let mut shards: BTreeMap<u32, Vec<(u64, StreamId)>> = BTreeMap::new();
-        let (mut count, mut last) = (0, first);
-        for (call, lock) in self.locks.range(first..).take(limit) {
-            shards.entry(lock.shard).or_default().push((*call, lock.stream));
-            (count, last) = (count + 1, *call);
+        let next = locks.split_off(locks.len().saturating_sub(limit));
+        for locks in next.chunk_by(|a, b| a.0 == b.0) {
+            let shard = self.sessions.shards.get(locks.first().map_or(0, |it| it.0));
+            shard.heartbeat(locks, Arc::clone(heartbeat));
         }
-        for (shard, locks) in shards {
-            self.sessions
-                .shards
-                .get(shard)
-                .heartbeat(&locks, Arc::clone(&heartbeat));
-        }
-        if count == limit {
-            self.heartbeat = last.checked_add(1).map(|next| (next, heartbeat));
-        }
-        count
+        self.heartbeat.take_if(|(locks, _)| locks.is_empty());
+        next.len()
+    }
+
+    fn locks_by_shard(&self) -> Vec<LockAddress> {
+        let mut locks: Vec<_> = self.locks.values().map(|it| (it.shard, it.stream)).collect();
+        locks.sort_unstable();
+        locks
     }
 
     /// True if [`renew_next`](Self::renew_next) has more work to do.
@@ -241,6 +234,7 @@ impl Session {
                 SessionItem::Reply(_) => {}
             }
         }
+        shrink_if_sparse(&mut self.locks);
         result
     }
 
@@ -280,9 +274,9 @@ impl Drop for Session {
             return;
         }
         let cause = (self.probe)();
-        let mut locks = std::mem::take(&mut self.locks).into_values();
+        let mut locks = self.locks_by_shard().into_iter();
         let shards = Arc::clone(&self.sessions.shards);
-        let detach = move |lock: SessionLock| shards.get(lock.shard).detach(lock.stream, cause);
+        let detach = move |(shard, stream)| shards.get(shard).detach(stream, cause);
         locks.by_ref().take(DETACHES_AT_ONCE).for_each(&detach);
         if locks.len() > 0 {
             self.sessions.shards.context.spawn(async move {

@@ -13,6 +13,7 @@ pub(super) enum WriterRequest {
         shard: u32,
         epoch: u64,
         changes: Vec<Change>,
+        encoded: Vec<u8>,
         callback: CommitCallback,
     },
     Acquire {
@@ -78,6 +79,7 @@ impl Inbox {
         state.requests.push(request);
         // The writer only waits if there are no requests.
         if state.requests.len() == 1 {
+            drop(state);
             self.added.notify_one();
         }
     }

@@ -7,8 +7,9 @@ use std::collections::VecDeque;
 
 use ticketlock_core::record::{Change, Records};
 
+use super::encode::encode_change;
 use super::entry::{EntryHeader, check_entry};
-use super::record_format::{Unreadable, decode_change, encode_change};
+use super::record_format::{Unreadable, decode_change};
 use crate::store::shard_records::{RecordKey, ShardRecords};
 use crate::store::{HistoryQuery, PastTicket};
 
@@ -86,10 +87,14 @@ impl LiveRecords {
         });
     }
 
-    /// Applies a change, and adds it to the current entry.
-    pub(super) fn write(&mut self, shard: u32, change: Change, entry: &mut Vec<u8>) {
-        let bytes = encode_change(shard, &change, entry);
-        self.apply(shard, change, bytes);
+    /// Applies changes of the current entry, which contains them as `encoded`.
+    pub(super) fn add(&mut self, shard: u32, changes: Vec<Change>, mut encoded: &[u8]) {
+        for change in changes {
+            let length = prost::decode_length_delimiter(encoded).unwrap_or_default();
+            let bytes = prost::length_delimiter_len(length) + length;
+            encoded = encoded.get(bytes..).unwrap_or_default();
+            self.apply(shard, change, bytes);
+        }
     }
 
     fn apply(&mut self, shard: u32, change: Change, bytes: usize) {
@@ -101,7 +106,7 @@ impl LiveRecords {
             entry: content.number,
             bytes: u32::try_from(bytes).unwrap_or(u32::MAX),
         };
-        let (written, earlier) = records.apply(change, location, self.unix_seconds);
+        let (written, earlier) = records.apply(change, location, || self.unix_seconds);
         self.live_bytes -= earlier.map_or(0, |earlier| u64::from(earlier.bytes));
         if let Some(key) = written {
             self.live_bytes += u64::from(location.bytes);
@@ -130,7 +135,8 @@ impl LiveRecords {
                 && location.entry == number
             {
                 work += u64::from(location.bytes);
-                self.write(shard, change, entry);
+                let bytes = encode_change(shard, &change, entry);
+                self.apply(shard, change, bytes);
             }
         }
     }
@@ -169,9 +175,9 @@ impl LiveRecords {
     pub(super) fn encode_all(&self) -> Vec<u8> {
         let mut changes = Vec::new();
         for (shard, records) in (0..).zip(&self.shards) {
-            records.for_each(|change| {
+            for (_, change) in records.keys().filter_map(|key| records.get(&key)) {
                 encode_change(shard, &change, &mut changes);
-            });
+            }
         }
         changes
     }

@@ -2,12 +2,13 @@
 //!
 //! The server keeps all records in memory, and reads the journal only when it starts. `writer` combines the changes of all shards
 //! into one entry at a time. `live` knows which entries are still needed. A [`JournalDriver`] stores the entries; `entry` and
-//! `record_format` define their content.
+//! `messages` define their content, which `encode` writes and `record_format` reads.
 //!
 //! Invariant: an entry is only appended directly after the newest one, so two servers can never both write.
 
 mod driver;
 mod driver_checks;
+mod encode;
 mod entry;
 mod inbox;
 mod live;
@@ -36,8 +37,9 @@ use writer::JournalWriter;
 
 pub use driver::{DriverError, JournalDriver};
 pub use driver_checks::check_driver;
+pub use encode::fuzz_record;
 pub use entry::{EntryHeader, EntryId, StoreIdentity};
-pub use record_format::{Unreadable, fuzz_record};
+pub use record_format::Unreadable;
 
 /// Properties of a journal store that depend on the driver or on the server.
 #[derive(Clone)]
@@ -284,12 +286,22 @@ impl Store for JournalStore {
     }
 
     fn commit(&self, shard: u32, epoch: u64, changes: Vec<Change>, callback: CommitCallback) {
+        // The caller encodes, so that the writer has its time for writing.
+        let mut encoded = Vec::with_capacity(256);
+        for change in &changes {
+            encode::encode_change(shard, change, &mut encoded);
+        }
         self.inbox.push(WriterRequest::Commit {
             shard,
             epoch,
             changes,
+            encoded,
             callback,
         });
+    }
+
+    fn keeps_commit_order(&self) -> bool {
+        true
     }
 
     fn close(&self) -> BoxFuture<'_, ()> {

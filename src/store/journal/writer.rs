@@ -21,6 +21,8 @@ use crate::sync::{Ordering, oneshot, thread};
 const SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The time between two attempts to append an entry if its result is unknown.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// Old entries are deleted after this much was written, because deleting a single one costs almost as much as appending it.
+const TRIM_BYTES: usize = 128 * 1024;
 /// A server stops being active if no entry was confirmed for this time, and a standby server takes over after it.
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(2);
 
@@ -80,6 +82,8 @@ pub(super) struct JournalWriter<D> {
     pub(super) has_given_up: bool,
     /// The time at which the last entry was confirmed.
     confirmed_at: Time,
+    /// The size of the entries since old ones were last deleted.
+    untrimmed_bytes: usize,
     /// The requests and the buffers of an entry are reused to avoid allocations.
     pub(super) requests: Vec<WriterRequest>,
     changes: Vec<u8>,
@@ -110,6 +114,7 @@ impl<D: JournalDriver> JournalWriter<D> {
             active_since: Time::default(),
             has_given_up: false,
             confirmed_at: Time::default(),
+            untrimmed_bytes: 0,
             requests: Vec::new(),
             changes: Vec::new(),
             entry: Vec::new(),
@@ -211,6 +216,7 @@ impl<D: JournalDriver> JournalWriter<D> {
         };
         header.encode(&self.changes, &mut self.entry);
         self.live.finish_entry(self.entry.len());
+        self.untrimmed_bytes += self.entry.len();
         let earlier_low = self.newest.low;
         if let Err(stop) = self.append_and_confirm(header).await {
             // Clients must not take the errors for a result of their requests.
@@ -225,7 +231,8 @@ impl<D: JournalDriver> JournalWriter<D> {
         replies.into_iter().for_each(PendingReply::send);
         let used_bytes = self.live.journal_bytes();
         self.inbox.used_bytes.store(used_bytes, Ordering::Relaxed);
-        if self.newest.low > earlier_low {
+        if self.newest.low > earlier_low && (self.untrimmed_bytes > TRIM_BYTES || self.inbox.is_full()) {
+            self.untrimmed_bytes = 0;
             self.driver.trim(self.newest.low, id).await;
         }
         Ok(())
@@ -243,15 +250,15 @@ impl<D: JournalDriver> JournalWriter<D> {
                 shard,
                 epoch,
                 changes,
+                encoded,
                 callback,
             } => {
                 let current = usize::try_from(shard).ok().and_then(|it| self.epochs.get(it));
                 if current != Some(&epoch) {
                     return callback.report(Err(StoreError::Fenced));
                 }
-                for change in changes {
-                    self.live.write(shard, change, &mut self.changes);
-                }
+                self.changes.extend_from_slice(&encoded);
+                self.live.add(shard, changes, &encoded);
                 replies.push(PendingReply::Commit(callback));
             }
             WriterRequest::Acquire { shard, reply } => {

@@ -1,0 +1,105 @@
+//! The calls that exist both as methods and on sessions: their permissions, their parameters, and their results with their metrics.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use ticketlock_core::command::{LockRequest, Unlock, UnlockReply};
+use ticketlock_core::output::{Event, KeyView};
+use ticketlock_core::types::{Mode, Outcome, OutcomeStatus, RefusedReason, TicketId};
+use ticketlock_proto::v1;
+
+use super::connection::Connection;
+use super::requests::{self, ValidatedRenewal};
+use super::responses;
+use crate::access::{Caller, Permission};
+use crate::config::ServerConfig;
+use crate::limits::Limits;
+use crate::status::Failure;
+use crate::telemetry::{Renewal, Telemetry};
+
+/// The approximate number of waiters that are read at once for a page.
+pub(super) const WAITERS_PER_READ: usize = 4_096;
+/// Reserved in each reply for everything except the keys.
+pub(super) const REPLY_OVERHEAD_BYTES: usize = 4_096;
+/// The default of `ListLocksRequest.waiters_limit`.
+const WAITERS_LIMIT_DEFAULT: usize = 10;
+
+/// Checks if the client may request the lock, and adds the client to the request.
+pub(super) fn admit_lock(
+    caller: &Caller,
+    request: &mut LockRequest,
+    connection: &Connection,
+    config: &ServerConfig,
+) -> Result<(), Failure> {
+    caller.check(Permission::Acquire, &request.spec.key)?;
+    connection.identify(request, config.trust_owners || caller.has_identity())
+}
+
+pub(super) fn admit_unlock(caller: &Caller, unlock: &Unlock) -> Result<(), Failure> {
+    caller.check(Permission::Acquire, &unlock.key)
+}
+
+pub(super) fn admit_renewal(caller: &Caller, renewal: &ValidatedRenewal) -> Result<(), Failure> {
+    match renewal {
+        ValidatedRenewal::Valid(renew) => caller.check(Permission::Acquire, &renew.key),
+        ValidatedRenewal::InvalidTtl => Ok(()),
+    }
+}
+
+/// Returns the maximum number of waiters in the reply.
+pub(super) fn admit_get(caller: &Caller, request: &v1::GetLockRequest, limits: &Limits) -> Result<usize, Failure> {
+    caller.check(Permission::Inspect, &requests::key(&request.key, limits)?)?;
+    requests::result_limit("waiters_limit", request.waiters_limit, limits.page_default, limits)
+}
+
+/// Returns the prefix, and the maximum numbers of keys and of waiters per key.
+pub(super) fn admit_list(
+    caller: &Caller,
+    request: &v1::ListLocksRequest,
+    limits: &Limits,
+) -> Result<(Arc<str>, usize, usize), Failure> {
+    let prefix = requests::prefix(&request.prefix, limits)?;
+    caller.check(Permission::Inspect, &prefix)?;
+    let keys = requests::result_limit("page_size", request.page_size, limits.page_default, limits)?;
+    let waiters = requests::result_limit("waiters_limit", request.waiters_limit, WAITERS_LIMIT_DEFAULT, limits)?;
+    Ok((prefix, keys, waiters))
+}
+
+/// Counts an event of a lock that is sent now.
+pub(super) fn count_event(telemetry: &Telemetry, shard: u32, mode: Mode, ticket: TicketId, event: &Event) {
+    match event {
+        Event::Granted(_) => telemetry.record_handoff(shard, ticket),
+        Event::Refused {
+            reason: reason @ (RefusedReason::WouldWait | RefusedReason::NotHeld),
+            ..
+        } => telemetry.count_refusal(mode, *reason),
+        _ => {}
+    }
+}
+
+pub(super) fn unlock_result(telemetry: &Telemetry, reply: &UnlockReply) -> v1::UnlockResponse {
+    telemetry.count_unlock(reply);
+    responses::unlock_response(reply)
+}
+
+pub(super) fn renew_result(telemetry: &Telemetry, left: Option<Duration>) -> v1::RenewResult {
+    telemetry.count_renewal(Renewal::of(left.is_some()));
+    responses::renew_result(left)
+}
+
+pub(super) fn invalid_ttl_result(telemetry: &Telemetry) -> v1::RenewResult {
+    telemetry.count_renewal(Renewal::InvalidTtl);
+    let status = v1::RenewStatus::InvalidTtl.into();
+    v1::RenewResult { status, ttl: None }
+}
+
+pub(super) fn get_result(state: KeyView, limits: &Limits) -> v1::GetLockResponse {
+    let success = |outcome: &Outcome| outcome.status == OutcomeStatus::Success;
+    let bytes_max = limits.reply_bytes_max.saturating_sub(REPLY_OVERHEAD_BYTES);
+    v1::GetLockResponse {
+        held: !state.holders.is_empty(),
+        held_by_caller: state.is_held_by_caller,
+        completed: state.pending_outcome.as_ref().is_some_and(success),
+        lock: Some(responses::lock_info(state, bytes_max)),
+    }
+}

@@ -1,0 +1,145 @@
+//! Writes changes in the format of `messages`. Filling these messages and letting `prost` encode them takes eight times as long.
+
+use std::time::Duration;
+
+use ticketlock_core::record::{Change, EndReason, TicketRecord};
+use ticketlock_core::types::{LockSpec, LostReason, Mode, OnDisconnect, Outcome, RequestId};
+use ticketlock_proto::fields::Fields;
+
+use super::record_format::{OUTCOME_STATUSES, REASONS, REVOKED, SAME_OWNERS, decode_change, period_to_wire};
+
+/// Appends a change of a shard to an entry. Returns its size in bytes.
+pub(super) fn encode_change(shard: u32, change: &Change, entry: &mut Vec<u8>) -> usize {
+    let (start, mut fields) = (entry.len(), Fields(std::mem::take(entry)));
+    fields.with_length(|it| write_change(it.number(1, shard), change));
+    *entry = fields.0;
+    entry.len() - start
+}
+
+/// For `tools/fuzz/`: if the bytes can be decoded, the result must be the same after it was encoded and decoded again.
+///
+/// # Panics
+/// Panics if the result differs.
+pub fn fuzz_record(mut bytes: &[u8]) {
+    if let Ok((shard, change)) = decode_change(&mut bytes) {
+        let mut encoded = Vec::new();
+        encode_change(shard, &change, &mut encoded);
+        assert_eq!(
+            decode_change(&mut encoded.as_slice()),
+            Ok((shard, change)),
+            "the encoded change differs"
+        );
+    }
+}
+
+fn write_change<'a>(fields: &'a mut Fields, change: &Change) -> &'a mut Fields {
+    match change {
+        Change::Mark(mark) => fields.optional(2, Some(*mark)),
+        Change::PutTicket(record) => fields.message(3, |it| write_ticket(it, record)),
+        Change::DeleteTicket(ticket, end) => fields.optional(4, Some(ticket.0)).message(11, |it| {
+            it.number(1, nanos(end.lasted) / 1_000_000);
+            write_reason(it, 2, end.reason.as_ref());
+            write_outcome(it, 5, &end.outcome)
+        }),
+        Change::PutEnd(end) => fields.message(5, |it| {
+            write_request(it, &end.key, &end.owner, end.request_id).optional(4, end.token.map(|token| token.0));
+            write_reason(it, 5, Some(&end.end)).number(8, end.number)
+        }),
+        Change::DeleteEnd(number) => fields.optional(6, Some(*number)),
+        Change::PutOutcome(next) => fields.message(7, |it| {
+            write_outcome(it, 1, &next.outcome);
+            it.number(2, next.last_ticket).text(3, &next.key)
+        }),
+        Change::DeleteOutcome(key) => fields.bytes(8, Some(key.as_bytes())),
+        Change::PutDelay(delay) => fields.message(9, |it| {
+            write_request(it, &delay.key, &delay.owner, None).number(3, delay.token.0);
+            write_mode(it, delay.mode).optional(7, delay.permit_slot);
+            it.number(8, nanos(delay.duration));
+            it.number(9, period_to_wire(delay.started_in))
+        }),
+        Change::DeleteDelay(token) => fields.optional(10, Some(token.0)),
+    }
+}
+
+fn write_ticket<'a>(fields: &'a mut Fields, record: &TicketRecord) -> &'a mut Fields {
+    fields.number(1, record.order);
+    fields.message(2, |it| write_spec(it, &record.spec));
+    fields.number(3, nanos(record.ttl));
+    for claim in &record.claims {
+        fields.message(4, |it| {
+            if claim.spec != record.spec {
+                it.message(1, |it| write_spec(it, &claim.spec));
+            }
+            it.number(2, claim.attach_number).number(3, nanos(claim.ttl))
+        });
+    }
+    if let Some(hold) = &record.hold {
+        fields.message(5, |it| {
+            it.number(1, hold.token.0).number(2, hold.unacked);
+            write_outcome(it, 3, &hold.previous_outcome);
+            it.number(4, nanos(hold.longest_lease)).optional(5, hold.permit_slot)
+        });
+    }
+    fields.number(6, record.ticket.0);
+    fields.number(7, period_to_wire(record.seen_in))
+}
+
+fn write_spec<'a>(fields: &'a mut Fields, spec: &LockSpec) -> &'a mut Fields {
+    write_request(fields, &spec.key, &spec.owner, spec.request_id);
+    write_mode(fields, spec.mode).optional(7, spec.wait_timeout.map(nanos));
+    let (policy, grace) = match spec.on_disconnect {
+        OnDisconnect::Release => (0_u8, 0),
+        OnDisconnect::Grace(grace) => (1, nanos(grace)),
+        OnDisconnect::Lease => (2, 0),
+    };
+    fields.number(8, policy).number(9, grace);
+    fields.number(10, code_of(&SAME_OWNERS, &spec.same_owner));
+    fields.number(11, nanos(spec.lock_delay));
+    fields.optional(12, spec.max_hold.map(nanos));
+    for (name, value) in &spec.metadata {
+        fields.message(13, |it| it.text(1, name).text(2, value));
+    }
+    fields.number(14, nanos(spec.min_hold)).number(15, spec.newest);
+    fields.bytes(16, spec.client.as_deref().map(str::as_bytes))
+}
+
+fn write_request<'a>(fields: &'a mut Fields, key: &str, owner: &str, id: Option<RequestId>) -> &'a mut Fields {
+    fields.text(1, key).text(2, owner);
+    fields.bytes(3, id.as_ref().map(|id| id.0.as_slice()))
+}
+
+fn write_mode<'a>(fields: &'a mut Fields, mode: Mode) -> &'a mut Fields {
+    match mode {
+        Mode::Exclusive => fields,
+        Mode::Shared => fields.number(4, 1_u8),
+        Mode::Permits { permits, capacity } => fields.number(4, 2_u8).number(5, permits).number(6, capacity),
+    }
+}
+
+fn write_reason<'a>(fields: &'a mut Fields, tag: u64, reason: Option<&EndReason>) -> &'a mut Fields {
+    match reason {
+        None => fields,
+        Some(EndReason::Lost(LostReason::Revoked { by, message })) => {
+            fields.number(tag, REVOKED).text(tag + 1, by).text(tag + 2, message)
+        }
+        Some(reason) => fields.number(tag, code_of(&REASONS, reason)),
+    }
+}
+
+fn write_outcome<'a>(fields: &'a mut Fields, tag: u64, outcome: &Outcome) -> &'a mut Fields {
+    if *outcome == Outcome::default() {
+        return fields;
+    }
+    let status = code_of(&OUTCOME_STATUSES, &outcome.status);
+    fields.message(tag, |it| it.number(1, status).text(2, &outcome.note))
+}
+
+fn code_of<T: PartialEq>(codes: &[(u32, T)], value: &T) -> u32 {
+    let code = codes.iter().find(|it| it.1 == *value);
+    code.expect("each value has a code").0
+}
+
+/// Bound: five centuries; every limit of a time is far below.
+fn nanos(duration: Duration) -> u64 {
+    u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
+}
