@@ -43,12 +43,7 @@ pub async fn measure(servers: Option<&Path>, duration: Duration, results: &mut R
         let server = Server::start(&mut command)?;
         wait_until_listening(port).await?;
         results.add(name, measure_pairs(port, 64, duration).await?);
-        if is_synced {
-            results.add(
-                "redis pairs/s, every change synced, 512",
-                measure_pairs(port, 512, duration).await?,
-            );
-        }
+        results.add(&format!("{name}, 512"), measure_pairs(port, 512, duration).await?);
         server.stop().await?;
     }
     Ok(())

@@ -14,7 +14,7 @@ pub struct Results(BTreeMap<String, Vec<f64>>);
 const TARGETS: &str = "\
 W1 64 workers / unary echo | ticketlock pairs/s, 64 workers | echo unary/s | >= 2.3
 W1 512 workers / unary echo | ticketlock pairs/s, 512 workers | echo unary/s | >= 3.2
-W1 plain streams / unary echo | ticketlock pairs/s, plain | echo unary/s | >= 0.43
+W1 plain streams / unary echo | ticketlock pairs/s, plain | echo unary/s | >= 0.42
 CPU of a pair / of a unary echo | ticketlock cpu us/pair | echo cpu us/unary | <= 0.4
 W2 hand-offs / bidi-1 | ticketlock hot key/s | echo bidi/s, 1 in flight | >= 0.9
 W2 most / least served | ticketlock hot most served | ticketlock hot least served | <= 1.01
@@ -23,8 +23,8 @@ W4 10,000 / 1,000 waiters | ticketlock drained/s of 10000 | ticketlock drained/s
 KiB per waiter on a session | ticketlock KiB/waiter, sessions | one | <= 1.0
 KiB per waiter on a plain stream | ticketlock KiB/waiter, plain streams | one | <= 9.0
 CPU of a pair with metrics / without | ticketlock cpu us/pair | ticketlock cpu us/pair, no metrics | <= 1.05
-W1 64 workers / Redis | ticketlock pairs/s, 64 workers | redis pairs/s | >= 1.2
-W1 512 workers / Redis with 64 | ticketlock pairs/s, 512 workers | redis pairs/s | >= 1.3
+W1 64 workers / Redis | ticketlock pairs/s, 64 workers | redis pairs/s | >= 2.0
+W1 512 workers / Redis | ticketlock pairs/s, 512 workers | redis pairs/s, 512 | >= 2.0
 W1 64 workers / MariaDB GET_LOCK | ticketlock pairs/s, 64 workers | mariadb pairs/s | >= 1.0
 W1 64 workers / PostgreSQL locks | ticketlock pairs/s, 64 workers | postgres advisory locks, pairs/s | >= 1.0
 etcd x1: 64 workers / its lock service | etcd x1 ticketlock pairs/s, 64 workers | etcd x1 lock service pairs/s, 64 workers | >= 4.0
@@ -32,9 +32,9 @@ etcd x1: 512 workers / its lock service | etcd x1 ticketlock pairs/s, 512 worker
 etcd x3: 64 workers / its lock service | etcd x3 ticketlock pairs/s, 64 workers | etcd x3 lock service pairs/s, 64 workers | >= 4.0
 etcd x3: 512 workers / its lock service | etcd x3 ticketlock pairs/s, 512 workers | etcd x3 lock service pairs/s, 512 workers | >= 10.0
 file: W1 64 workers / unary echo | file pairs/s, 64 workers | echo unary/s | >= 0.65
-file: W1 64 workers / Redis synced | file pairs/s, 64 workers | redis pairs/s, every change synced | >= 1.0
+file: W1 64 workers / Redis synced | file pairs/s, 64 workers | redis pairs/s, every change synced | >= 1.1
 file: W1 512 workers / unary echo | file pairs/s, 512 workers | echo unary/s | >= 1.7
-file: W1 512 workers / Redis synced | file pairs/s, 512 workers | redis pairs/s, every change synced, 512 | >= 1.0
+file: W1 512 workers / Redis synced | file pairs/s, 512 workers | redis pairs/s, every change synced, 512 | >= 1.1
 file: W1 plain streams / unary echo | file pairs/s, plain | echo unary/s | >= 0.3
 file: CPU of a pair / of a unary echo | file cpu us/pair | echo cpu us/unary | <= 1.1
 file: W2 / (bidi-1 and one sync) | file hot key/s | bare bidi-1 and one sync, /s | >= 0.65

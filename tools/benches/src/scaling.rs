@@ -49,7 +49,8 @@ pub async fn measure_clients(program: &Path, results: &mut Results) -> anyhow::R
 /// A hundred clients acquire up to 1,000,000 locks, and renew them. Other clients lock and unlock at the same time.
 pub async fn measure_keys(program: &Path, duration: Duration, results: &mut Results) -> anyhow::Result<()> {
     let (server, endpoint) = start(program, "memory:", &[]).await?;
-    let seconds = format!("{}s", duration.as_secs());
+    // Each lock is renewed once in this time.
+    let seconds = format!("{}s", duration.max(IDLE).as_secs());
     let (before, mut clients, mut guards) = (server.resident_kib("VmRSS")?, Vec::new(), Vec::new());
     for count in [10_000, 100_000, 1_000_000] {
         while guards.len() < count {
@@ -58,9 +59,10 @@ pub async fn measure_keys(program: &Path, duration: Duration, results: &mut Resu
             clients.push(client);
         }
         let name = format!("{count:>7} held keys");
-        add_costs(&server, before, count, &name, results).await?;
-        let (_, cpu) = measure_pairs(program, &server, &endpoint, &seconds).await?;
+        let renewing = add_costs(&server, before, count, &name, results).await?;
+        let (rate, cpu) = measure_pairs(program, &server, &endpoint, &seconds).await?;
         results.add(&format!("{name}: cpu us/pair of others"), cpu);
+        results.add(&format!("{name}: of that, for renewals"), renewing * 1e6 / rate);
     }
     server.stop().await
 }
@@ -87,14 +89,15 @@ pub async fn measure_cores(program: &Path, duration: Duration, results: &mut Res
     Ok(())
 }
 
-/// Adds the memory of the server per unit, and its CPU time per unit and second while its clients are idle.
+/// Adds the memory of the server per unit, and its CPU time per unit and second while its clients are idle. Returns the share
+/// of a core that the server has used.
 async fn add_costs(
     server: &Server,
     before: f64,
     count: usize,
     name: &str,
     results: &mut Results,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<f64> {
     results.add(
         &format!("{name}: KiB each"),
         (server.resident_kib("VmRSS")? - before) / count as f64,
@@ -104,7 +107,7 @@ async fn add_costs(
     let used = server.cpu_time()? - used;
     let per_second = used.as_secs_f64() / IDLE.as_secs_f64();
     results.add(&format!("{name}: cpu us/s each"), per_second * 1e6 / count as f64);
-    Ok(())
+    Ok(per_second)
 }
 
 /// Locks a key of its own for each client and number.
