@@ -145,28 +145,28 @@ impl StatusWriter {
         }
     }
 
-    pub(crate) fn answer_request(&self, answer: Result<Grant, Error>) {
-        self.answer(|slots| slots.grant = Some(answer));
-    }
-
-    /// Returns true if a caller waits for it.
-    pub(crate) fn answer_unlock(&self, answer: Result<Unlocked, Error>) -> bool {
-        self.answer(|slots| slots.unlock_result = Some(answer))
-    }
-
-    fn answer(&self, write: impl FnOnce(&mut StatusSlots)) -> bool {
+    /// Returns the waker of the caller, if it waits.
+    pub(crate) fn answer_request(&self, answer: Result<Grant, Error>) -> Option<Waker> {
         let mut slots = self.0.slots();
-        write(&mut slots);
-        let caller = slots.caller.take();
-        drop(slots);
-        caller.map(Waker::wake).is_some()
+        slots.grant = Some(answer);
+        slots.caller.take()
+    }
+
+    /// Returns the waker of the caller, if it waits.
+    pub(crate) fn answer_unlock(&self, answer: Result<Unlocked, Error>) -> Option<Waker> {
+        let mut slots = self.0.slots();
+        slots.unlock_result = Some(answer);
+        slots.caller.take()
     }
 }
 
 impl Drop for StatusWriter {
     fn drop(&mut self) {
-        let mut is_watched = false;
-        self.answer(|slots| (slots.is_closed, is_watched) = (true, slots.is_watched));
+        let mut slots = self.0.slots();
+        slots.is_closed = true;
+        let (caller, is_watched) = (slots.caller.take(), slots.is_watched);
+        drop(slots);
+        caller.into_iter().for_each(Waker::wake);
         if is_watched {
             self.0.changed.notify_waiters();
         }

@@ -203,13 +203,12 @@ impl<C: LockObserver> SessionState<C> {
         Self::extend_lease(entry, sent, if is_immediate { ttl } else { ttl.min(ack_timeout) });
         if entry.is_unanswered {
             entry.grant = Some(Grant::new(wire, ttl));
-            self.answers_since_sent += 1;
         }
         if self.is_plain {
             entry.update_status(|status| (status.lacks_required_stream, status.is_disconnected) = (false, false));
-            entry.report_grant();
+            entry.report_grant(&mut self.answered_callers);
         } else {
-            entry.report_grant_if_held(now);
+            entry.report_grant_if_held(now, &mut self.answered_callers);
         }
         self.schedule_lease_renewal(id, if sent.is_some() { ttl / 3 } else { FIRST_RENEWAL_PAUSE }, now);
         if !is_immediate && !self.is_plain {
@@ -244,7 +243,7 @@ impl<C: LockObserver> SessionState<C> {
                     *is_acked = true;
                 }
                 Self::extend_lease(entry, sent, left);
-                entry.report_grant_if_held(now);
+                entry.report_grant_if_held(now, &mut self.answered_callers);
                 if entry.needs_renew_calls {
                     self.schedule_renewal(lock_id, now + left / 3);
                 }
@@ -278,7 +277,7 @@ impl<C: LockObserver> SessionState<C> {
                 entry.is_last_lease = left < ttl;
                 Self::extend_lease(entry, sent, left);
                 // The response to the acknowledgement may have arrived too late, so that the grant is not reported yet.
-                entry.report_grant_if_held(now);
+                entry.report_grant_if_held(now, &mut self.answered_callers);
             }
         }
     }
@@ -313,7 +312,7 @@ impl<C: LockObserver> SessionState<C> {
             Ok(Unlocked::AlreadyLost(reason)) => status.lost_reason = Some(reason.clone()),
             Err(_) => status.lost_reason = Some(LostReason::Unconfirmed),
         });
-        self.answers_since_sent += usize::from(entry.observer.on_unlocked(answer));
+        self.answered_callers.extend(entry.observer.on_unlocked(answer));
     }
 
     pub(super) fn on_error(&mut self, id: u64, error: Error, now: Duration) {

@@ -59,15 +59,15 @@ impl Drop for UnfinishedUnlock {
 impl LockObserver for StatusWriter {
     type Unlock = UnfinishedUnlock;
 
-    fn on_answer(&mut self, answer: Result<Grant, Error>) {
-        self.answer_request(answer);
+    fn on_answer(&mut self, answer: Result<Grant, Error>) -> Option<Waker> {
+        self.answer_request(answer)
     }
 
     fn on_status_changed(&mut self, status: &LockStatus) {
         self.set_status(status);
     }
 
-    fn on_unlocked(&mut self, answer: Result<Unlocked, Error>) -> bool {
+    fn on_unlocked(&mut self, answer: Result<Unlocked, Error>) -> Option<Waker> {
         self.answer_unlock(answer)
     }
 }
@@ -123,12 +123,18 @@ impl Session {
         // Order: drop these after the mutex is released. One of them may hold the last reference to the client, and
         // dropping the client locks the mutex again.
         let finished_unlocks = (!state.finished_unlocks.is_empty()).then(|| state.finished_unlocks.split_off(0));
+        // Order: the same for the callers, whose next calls would have to wait for the mutex.
+        let callers = (!state.answered_callers.is_empty()).then(|| state.answered_callers.split_off(0));
+        state.answers_since_sent += callers.as_ref().map_or(0, Vec::len);
         let waker = if state.has_to_send() || state.is_finished() {
             shared.request_waker.take()
         } else {
             None
         };
         drop(shared);
+        if let Some(callers) = callers {
+            callers.into_iter().for_each(Waker::wake);
+        }
         if let Some(waker) = waker {
             waker.wake();
         }

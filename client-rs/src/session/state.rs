@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
+use std::task::Waker;
 use std::time::Duration;
 
 use foldhash::fast::FixedState;
@@ -27,14 +28,15 @@ pub(super) trait LockObserver {
     /// Exists until an unlock has finished.
     type Unlock;
 
-    /// Called once, with the grant or with the reason why there is none.
-    fn on_answer(&mut self, answer: Result<Grant, Error>);
+    /// Called once, with the grant or with the reason why there is none. Returns the waker of the caller, if it waits.
+    #[must_use]
+    fn on_answer(&mut self, answer: Result<Grant, Error>) -> Option<Waker>;
 
     /// Called after each change of the lock's status.
     fn on_status_changed(&mut self, status: &LockStatus);
 
-    /// Returns true if a caller waits for the result.
-    fn on_unlocked(&mut self, answer: Result<Unlocked, Error>) -> bool;
+    #[must_use]
+    fn on_unlocked(&mut self, answer: Result<Unlocked, Error>) -> Option<Waker>;
 }
 
 /// Finds locks or calls by their ids. The order is the same in each run of a test.
@@ -67,6 +69,8 @@ pub(super) struct SessionState<C: LockObserver> {
     /// The times at which messages were sent, on the client's clock. The first entry belongs to message `first_sent`.
     sent_times: VecDeque<Duration>,
     first_sent: u64,
+    /// The callers to wake after the state is released.
+    pub answered_callers: Vec<Waker>,
     /// The number of callers that were woken by a grant or the result of an unlock since the last message was sent.
     pub answers_since_sent: usize,
     /// Grants to acknowledge, unless their callers unlock immediately.
@@ -176,6 +180,7 @@ impl<C: LockObserver> SessionState<C> {
             last_received: 0,
             sent_times: VecDeque::new(),
             first_sent: 0,
+            answered_callers: Vec::new(),
             answers_since_sent: 0,
             unacked_grants: Vec::new(),
             retries: BTreeSet::new(),
@@ -427,24 +432,24 @@ impl<C: LockObserver> LockEntry<C> {
     /// Answers the request with an error, unless it was answered before.
     pub(super) fn report_error(&mut self, error: Error) {
         if std::mem::take(&mut self.is_unanswered) {
-            self.observer.on_answer(Err(error));
+            self.observer.on_answer(Err(error)).into_iter().for_each(Waker::wake);
         }
     }
 
     /// Reports the grant to the caller as soon as the lease is guaranteed. Before that, the guard would not count as
     /// held.
-    pub(super) fn report_grant_if_held(&mut self, now: Duration) {
+    pub(super) fn report_grant_if_held(&mut self, now: Duration, callers: &mut Vec<Waker>) {
         if self.status.promised_until > Some(now) {
-            self.report_grant();
+            self.report_grant(callers);
         }
     }
 
     /// Reports the grant to the caller.
-    pub(super) fn report_grant(&mut self) {
+    pub(super) fn report_grant(&mut self, callers: &mut Vec<Waker>) {
         if let Some(grant) = self.grant.take()
             && std::mem::take(&mut self.is_unanswered)
         {
-            self.observer.on_answer(Ok(grant));
+            callers.extend(self.observer.on_answer(Ok(grant)));
         }
     }
 }

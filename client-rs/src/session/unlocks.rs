@@ -65,7 +65,7 @@ impl<C: LockObserver> SessionState<C> {
                 continue;
             };
             entry.update_status(|status| status.lost_reason = Some(LostReason::Unconfirmed));
-            entry.observer.on_unlocked(Err(error));
+            self.answered_callers.extend(entry.observer.on_unlocked(Err(error)));
             self.finished_unlocks.extend(unlock.unfinished.take());
             unlock.is_overdue = true;
             self.pending_calls.insert(id, PendingCall::Unlock(unlock));

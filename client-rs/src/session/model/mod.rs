@@ -13,6 +13,7 @@ use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::task::Waker;
 use std::time::Duration;
 
 use ticketlock_proto::v1;
@@ -74,19 +75,20 @@ struct ObservedLock {
 impl LockObserver for Rc<RefCell<ObservedLock>> {
     type Unlock = ();
 
-    fn on_answer(&mut self, answer: Result<Grant, Error>) {
+    fn on_answer(&mut self, answer: Result<Grant, Error>) -> Option<Waker> {
         match answer {
             Ok(grant) => self.borrow_mut().token = Some(grant.fencing_token),
             Err(_) => self.borrow_mut().is_refused = true,
         }
+        None
     }
 
     fn on_status_changed(&mut self, status: &LockStatus) {
         self.borrow_mut().status = status.clone();
     }
 
-    fn on_unlocked(&mut self, _: Result<Unlocked, Error>) -> bool {
-        false
+    fn on_unlocked(&mut self, _: Result<Unlocked, Error>) -> Option<Waker> {
+        None
     }
 }
 
