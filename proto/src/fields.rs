@@ -4,7 +4,7 @@
 
 use bytes::{Buf, BufMut};
 use prost::DecodeError;
-use prost::encoding::{DecodeContext, WireType, skip_field};
+use prost::encoding::{DecodeContext, WireType, encode_varint, skip_field};
 
 /// Appends fields by their tags. Zeros and empty texts are left out, unless a field is optional.
 #[derive(Debug, Default)]
@@ -79,25 +79,28 @@ impl Fields {
     }
 
     #[inline]
-    fn varint(&mut self, mut value: u64) -> &mut Self {
-        if value < 0x80 {
-            self.0.push(value as u8);
-            return self;
+    fn varint(&mut self, value: u64) -> &mut Self {
+        match value {
+            0..0x80 => self.0.push(value as u8),
+            _ => self.long_varint(value),
         }
-        // Copying a fixed number of bytes is faster than checking the capacity for each one.
-        let (mut bytes, mut end) = ([0; 10], self.0.len());
-        for byte in &mut bytes {
-            end += 1;
-            *byte = value as u8;
-            if value < 0x80 {
-                break;
-            }
-            *byte |= 0x80;
-            value >>= 7;
-        }
-        self.0.extend_from_slice(&bytes);
-        self.0.truncate(end);
         self
+    }
+
+    /// Moves each group of seven bits into its own byte without a loop, because each grant has three long numbers.
+    #[inline(never)]
+    fn long_varint(&mut self, value: u64) {
+        if value >> 56 != 0 {
+            return encode_varint(value, &mut self.0);
+        }
+        let halves = (value & 0x0fff_ffff) | (value >> 28) << 32;
+        let quarters = (halves & 0x0000_3fff_0000_3fff) | (halves & 0x0fff_c000_0fff_c000) << 2;
+        let bytes = (quarters & 0x007f_007f_007f_007f) | (quarters & 0x3f80_3f80_3f80_3f80) << 1;
+        let last = bytes.ilog2() / 8;
+        let continued = 0x8080_8080_8080_8080 & ((1 << (8 * last)) - 1);
+        let end = self.0.len() + last as usize + 1;
+        self.0.extend_from_slice(&(bytes | continued).to_le_bytes());
+        self.0.truncate(end);
     }
 }
 
@@ -123,5 +126,22 @@ impl prost::Message for Fields {
 
     fn clear(&mut self) {
         self.0.clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Goal: numbers of each length have the bytes that `prost` writes.
+    #[test]
+    fn numbers_of_each_length_are_encoded_as_by_prost() {
+        for bits in 0..64 {
+            for value in [1 << bits, u64::MAX >> bits, 0x9e37_79b9_7f4a_7c15 >> bits] {
+                let mut expected = vec![1];
+                encode_varint(value, &mut expected);
+                assert_eq!(Fields(vec![1]).varint(value).0, expected, "{value:x}");
+            }
+        }
     }
 }
