@@ -23,7 +23,11 @@ mod generate {
         }
         println!("cargo:rerun-if-env-changed=UPDATE_GENERATED");
         let out = PathBuf::from(env::var("OUT_DIR")?);
-        let files = ["ticketlock/v1/service.proto", "ticketlock/v1/admin.proto"];
+        let files = [
+            "ticketlock/v1/service.proto",
+            "ticketlock/v1/admin.proto",
+            "ticketlock/v1/operator.proto",
+        ];
         // The descriptors include the imported files, because reflection must resolve google.protobuf.Duration.
         let descriptors = protox::compile(files, ["."])?;
         fs::write(out.join("descriptors.bin"), descriptors.encode_to_vec())?;

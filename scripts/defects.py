@@ -41,6 +41,8 @@ DEFECTS = [
      "if outcome.status == OutcomeStatus::Lost {", "if false {", CORE),
     ("min-hold-ignored", "min_hold keeps others out after an unlock", RULES + "end.rs",
      "self.start_lock_delay(index, &hold, Duration::ZERO, step);", "", CORE),
+    ("freeze-restarted", "a restart keeps the end of a manual hold", RULES + "manual.rs",
+     "left(&self.tickets[index].spec) {", "left(&self.tickets[index].spec).filter(|_| false) {", CORE),
     ("slot-shared", "permit slots are unique during a lock-delay", RULES + "lock_delay.rs",
      "key.permit_slots.reserve(slot);", "let _ = slot;", CORE),
     ("late-commit", "the time of a commit is part of max_hold", RULES + "mod.rs",

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Counts the instructions of a server or its client for each lock and unlock, by layer. Needs valgrind, strace and a build with `--release`.
+"""Counts the instructions of a server or its client for each lock and unlock, by layer. Needs valgrind, strace and a release build.
 
 Further arguments are passed to `ticketlock bench`. The layer of an instruction is that of the function into which it was compiled.
 """

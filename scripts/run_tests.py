@@ -36,8 +36,8 @@ LOAD_TESTS, WITH_LOAD_TESTS = "ten_thousand", ["api", "sessions"]
 # No result of these programs depends on time, so they get the processor when the others wait. All that run cargo are among them.
 COMPUTING = "core/* history/* fuzz/* sim/* proto/* recipes/lib client/lib tidy outside doc".split()
 # These programs mostly wait.
-WAITING = """test_alerts test_client* test_clock test_cluster test_cron test_leader test_partition test_pause test_terminal
-    */examples""".split()
+WAITING = """test_alerts test_client* test_clock test_cluster test_cron test_leader test_operators test_page_* test_partition
+    test_pause test_terminal */examples""".split()
 
 
 @dataclass

@@ -1,8 +1,8 @@
 //! The only file of the server that reads the time.
 //!
 //! All timers and leases use the monotonic clock of tokio, so tests and simulations can pause and advance the time of the whole
-//! server. The wall clock is only read for the counter of a new store and for the audit log. No decision about locks depends on
-//! it.
+//! server. The wall clock is read for the counter of a new store, and for times that people see. The only decision that depends on it is
+//! the end of a manual hold after a restart.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -65,6 +65,36 @@ impl Clock {
 
     pub async fn sleep(&self, duration: Duration) {
         self.sleep_until(self.now().after(duration)).await;
+    }
+}
+
+/// The name of the metadata in which a manual hold keeps its [`ManualEnd`].
+pub(crate) const UNTIL_METADATA: &str = "until";
+
+/// The end of a manual hold. Its text has the form of RFC 3339.
+#[derive(Clone, Copy)]
+pub(crate) struct ManualEnd {
+    pub left: Duration,
+    pub unix_seconds: u64,
+}
+
+impl ManualEnd {
+    pub(crate) fn after(left: Duration) -> Self {
+        let unix_seconds = unix_seconds() + left.as_secs();
+        Self { left, unix_seconds }
+    }
+
+    /// Returns the time until the end in the metadata of a manual hold.
+    pub(crate) fn time_left(metadata: &[(String, String)]) -> Option<Duration> {
+        let (_, text) = metadata.iter().find(|(name, _)| name == UNTIL_METADATA)?;
+        let end = humantime::parse_rfc3339(text).ok()?;
+        Some(end.duration_since(SystemTime::now()).unwrap_or_default())
+    }
+}
+
+impl std::fmt::Display for ManualEnd {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(self.unix_seconds)).fmt(formatter)
     }
 }
 

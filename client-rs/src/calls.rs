@@ -1,4 +1,4 @@
-//! Calls that do not wait for a lock: calls by token, queries and operator calls. Each call runs to completion in the
+//! Calls that do not wait for a lock: calls by token, queries, backups and shutdowns. Each call runs to completion in the
 //! client's own runtime, even if the caller stops waiting. If the connection fails, most calls are sent once more,
 //! because they are safe to repeat.
 
@@ -14,9 +14,7 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::client::{Client, Inner};
 use crate::explanation::Explanation;
 use crate::token::Channel;
-use crate::types::{
-    Drained, ForceUnlockResult, Holder, LockInfo, Outcome, RenewResult, ServerInfo, TokenCheck, UnlockResult,
-};
+use crate::types::{Drained, Holder, LockInfo, Outcome, RenewResult, ServerInfo, TokenCheck, UnlockResult};
 use crate::watch_events::{PastEvent, WatchEvent};
 use crate::{Error, convert, first_release};
 
@@ -54,7 +52,7 @@ impl Inner {
         }
     }
 
-    async fn get_server_info(&self) -> Result<v1::GetServerInfoResponse, Error> {
+    pub(crate) async fn get_server_info(&self) -> Result<v1::GetServerInfoResponse, Error> {
         self.unary(v1::GetServerInfoRequest {}, first_release::server_info)
             .await
     }
@@ -65,7 +63,7 @@ impl Inner {
         self.pool.admin_channel(&socket).await
     }
 
-    fn with_timeout<Q>(&self, message: Q) -> Request<Q> {
+    pub(crate) fn with_timeout<Q>(&self, message: Q) -> Request<Q> {
         let mut request = Request::new(message);
         request.set_timeout(self.call_timeout);
         request
@@ -279,71 +277,6 @@ impl Client {
             };
             let events = inner.unary(request, call).await?;
             Ok(Watch { events })
-        })
-        .await
-    }
-
-    /// Removes a waiting ticket, and sends `reason` and `by` to its owner. Returns the name of the owner, or `None` if
-    /// the ticket does not wait for this key.
-    ///
-    /// # Errors
-    /// An error if an argument is malformed or the server does not respond.
-    pub async fn cancel_ticket(&self, key: &str, ticket: u64, reason: &str, by: &str) -> Result<Option<String>, Error> {
-        let request = v1::CancelTicketRequest {
-            key: key.to_owned(),
-            ticket,
-            reason: reason.to_owned(),
-            by: by.to_owned(),
-        };
-        self.run(|inner| async move {
-            let mut admin = AdminServiceClient::new(inner.admin_channel().await?);
-            let answer = admin.cancel_ticket(inner.with_timeout(request)).await?.into_inner();
-            Ok(answer.cancelled.then_some(answer.owner))
-        })
-        .await
-    }
-
-    /// Revokes a hold if `token` is its fencing token, and sends `reason` and `by` to the holder.
-    ///
-    /// # Errors
-    /// An error if an argument is malformed or the server does not respond. It is not an error if the key is held with
-    /// another token.
-    pub async fn force_unlock(
-        &self,
-        key: &str,
-        token: u64,
-        reason: &str,
-        by: &str,
-    ) -> Result<ForceUnlockResult, Error> {
-        self.revoke(key, token, reason, by, Duration::ZERO).await
-    }
-
-    /// As [`force_unlock`](Self::force_unlock), but the holder first has this time to release the lock. It receives
-    /// [`GuardEvent::ReleaseRequested`](crate::GuardEvent::ReleaseRequested).
-    ///
-    /// # Errors
-    /// The same errors as `force_unlock`.
-    pub async fn revoke(
-        &self,
-        key: &str,
-        token: u64,
-        reason: &str,
-        by: &str,
-        within: Duration,
-    ) -> Result<ForceUnlockResult, Error> {
-        let request = v1::ForceUnlockRequest {
-            key: key.to_owned(),
-            fencing_token: token,
-            reason: reason.to_owned(),
-            by: by.to_owned(),
-            within: Some(convert::duration_to_wire(within)),
-        };
-        self.run(|inner| async move {
-            let mut admin = AdminServiceClient::new(inner.admin_channel().await?);
-            if !within.is_zero() {
-                inner.check_server_knows("revoke")?;
-            }
-            convert::force_unlock(admin.force_unlock(inner.with_timeout(request)).await?.into_inner())
         })
         .await
     }

@@ -24,6 +24,11 @@ pub(crate) fn duration(wire: prost_types::Duration) -> Duration {
     )
 }
 
+pub(crate) fn time(wire: Option<prost_types::Timestamp>) -> SystemTime {
+    let seconds = wire.map_or(0, |time| u64::try_from(time.seconds).unwrap_or(0));
+    SystemTime::UNIX_EPOCH + Duration::from_secs(seconds)
+}
+
 pub(crate) fn duration_to_wire(duration: Duration) -> prost_types::Duration {
     prost_types::Duration {
         seconds: i64::try_from(duration.as_secs()).unwrap_or(i64::MAX),
@@ -306,9 +311,8 @@ pub(crate) fn watch_event(wire: v1::WatchLocksResponse) -> Option<WatchEvent> {
 }
 
 pub(crate) fn past_event(wire: v1::PastEvent) -> PastEvent {
-    let seconds = wire.time.map_or(0, |time| u64::try_from(time.seconds).unwrap_or(0));
     PastEvent {
-        time: SystemTime::UNIX_EPOCH + Duration::from_secs(seconds),
+        time: time(wire.time),
         lasted: wire.lasted.map(duration).unwrap_or_default(),
         event: lock_event(wire.event.unwrap_or_default()),
     }

@@ -52,6 +52,7 @@ mod first_release;
 mod guard;
 mod lock;
 mod lock_status;
+mod operator;
 #[doc(hidden)]
 pub mod platform;
 mod pool;
@@ -72,6 +73,7 @@ pub use explanation::{Explanation, WaitStep};
 pub use first_release::*;
 pub use guard::{Guard, GuardEvent, GuardEvents};
 pub use lock::{LockBuilder, LockFuture, TryLockBuilder};
+pub use operator::ManualHold;
 pub use refusal::{DeadlockStep, Obstacle, RefusedReason};
 pub use tls::ClientTls;
 pub use types::*;

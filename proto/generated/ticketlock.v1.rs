@@ -509,7 +509,7 @@ pub struct Holder {
     /// The number of requests that share this lock: 1 unless SAME_OWNER_REENTER was used.
     #[prost(uint32, tag = "6")]
     pub hold_count: u32,
-    /// The time since the grant, or since the last restart of the server.
+    /// The time since the grant. After a restart of the server, it is only exact to a second.
     #[prost(message, optional, tag = "7")]
     pub held: ::core::option::Option<::prost_types::Duration>,
     /// The remaining time of the lease.
@@ -552,7 +552,7 @@ pub struct Waiter {
     /// PERMITS only: the number of permits that it requests.
     #[prost(uint32, tag = "5")]
     pub permits: u32,
-    /// The time since it joined the queue, or since the last restart of the server.
+    /// The time since it joined the queue. After a restart of the server, it is only exact to a second.
     #[prost(message, optional, tag = "6")]
     pub waited: ::core::option::Option<::prost_types::Duration>,
     /// True if the client has an open stream for this request.
@@ -3435,6 +3435,1018 @@ pub mod admin_service_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "ticketlock.v1.AdminService";
     impl<T> tonic::server::NamedService for AdminServiceServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+/// Selects the keys of an overview.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetOverviewRequest {
+    /// Only keys that begin with this prefix. Empty: all keys.
+    #[prost(string, tag = "1")]
+    pub prefix: ::prost::alloc::string::String,
+    /// The `next_page_token` of the previous response, for the list `keys`. Empty: its first page.
+    #[prost(string, tag = "2")]
+    pub page_token: ::prost::alloc::string::String,
+}
+/// The state of the keys with a prefix. Each list has at most 50 entries, and fewer if the response would be too long.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetOverviewResponse {
+    /// The client that has sent the request.
+    #[prost(message, optional, tag = "1")]
+    pub viewer: ::core::option::Option<Viewer>,
+    /// The number of holders.
+    #[prost(uint64, tag = "2")]
+    pub holders_total: u64,
+    /// The number of waiting tickets.
+    #[prost(uint64, tag = "3")]
+    pub waiters_total: u64,
+    /// False if so many keys have the prefix that the totals only count some of them.
+    #[prost(bool, tag = "4")]
+    pub are_totals_exact: bool,
+    /// False if there are so many keys that `longest_holds` and `longest_waits` are only the longest of a part of them.
+    #[prost(bool, tag = "5")]
+    pub are_lists_exact: bool,
+    /// Keys that are held much longer than usual.
+    #[prost(message, repeated, tag = "6")]
+    pub unusual: ::prost::alloc::vec::Vec<KeySummary>,
+    /// Keys that are held by hand, or for which such a request waits.
+    #[prost(message, repeated, tag = "7")]
+    pub manual: ::prost::alloc::vec::Vec<KeySummary>,
+    /// The keys that clients have held for the longest time.
+    #[prost(message, repeated, tag = "8")]
+    pub longest_holds: ::prost::alloc::vec::Vec<KeySummary>,
+    /// The keys for which clients have waited for the longest time.
+    #[prost(message, repeated, tag = "9")]
+    pub longest_waits: ::prost::alloc::vec::Vec<KeySummary>,
+    /// Locks that were lost in the last 15 minutes, the latest first, and at most five of each key.
+    #[prost(message, repeated, tag = "10")]
+    pub losses: ::prost::alloc::vec::Vec<PastEvent>,
+    /// A page of all keys, in byte order.
+    #[prost(message, repeated, tag = "11")]
+    pub keys: ::prost::alloc::vec::Vec<KeySummary>,
+    /// Continues `keys`. Empty after the last page.
+    #[prost(string, tag = "12")]
+    pub next_page_token: ::prost::alloc::string::String,
+}
+/// The identity of a client, and what it may do.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Viewer {
+    /// The identity of its token. Empty if it has none.
+    #[prost(string, tag = "1")]
+    pub identity: ::prost::alloc::string::String,
+    /// False if the server has no access file, so that nobody can act over the network.
+    #[prost(bool, tag = "2")]
+    pub has_access_file: bool,
+    /// Those of the permissions `revoke`, `cancel` and `hold` that it has for the key or the prefix of the request.
+    #[prost(string, repeated, tag = "3")]
+    pub permissions: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// One line about a key.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct KeySummary {
+    /// The name of the key.
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+    /// The holder with the lowest token, if there is one.
+    #[prost(message, optional, tag = "2")]
+    pub holder: ::core::option::Option<Holder>,
+    /// The number of all holders.
+    #[prost(uint64, tag = "3")]
+    pub holders_total: u64,
+    /// The first ticket in the queue, if there is one.
+    #[prost(message, optional, tag = "4")]
+    pub waiter: ::core::option::Option<Waiter>,
+    /// The number of all waiters.
+    #[prost(uint64, tag = "5")]
+    pub waiters_total: u64,
+    /// PERMITS only: the permits of the holders, of which at most 1,000 are counted.
+    #[prost(uint64, tag = "6")]
+    pub permits_in_use: u64,
+    /// PERMITS only: the number of permits of the key.
+    #[prost(uint32, tag = "7")]
+    pub capacity: u32,
+    /// The time for which a lock that has ended still keeps the key locked.
+    #[prost(message, optional, tag = "8")]
+    pub lock_delay_left: ::core::option::Option<::prost_types::Duration>,
+    /// The median of the latest holds that were released by their clients. Missing if fewer than three are known.
+    #[prost(message, optional, tag = "9")]
+    pub usual_hold: ::core::option::Option<::prost_types::Duration>,
+    /// True if a client has held the key for more than 5 s, more than three times `usual_hold`, and longer than nine of ten of those holds.
+    #[prost(bool, tag = "10")]
+    pub is_unusual: bool,
+}
+/// Selects the key of a report.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetKeyReportRequest {
+    /// The name of the key. Required.
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+}
+/// The present and the recent past of a key.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetKeyReportResponse {
+    /// The client that has sent the request.
+    #[prost(message, optional, tag = "1")]
+    pub viewer: ::core::option::Option<Viewer>,
+    /// The key as in an overview.
+    #[prost(message, optional, tag = "2")]
+    pub summary: ::core::option::Option<KeySummary>,
+    /// The first 100 holders and waiters.
+    #[prost(message, optional, tag = "3")]
+    pub lock: ::core::option::Option<LockInfo>,
+    /// The latest 20 holds that have ended, the latest first. A busy server only records a sample of those below one second.
+    #[prost(message, repeated, tag = "4")]
+    pub holds: ::prost::alloc::vec::Vec<PastSpan>,
+    /// The same for the latest 10 waits.
+    #[prost(message, repeated, tag = "5")]
+    pub waits: ::prost::alloc::vec::Vec<PastSpan>,
+    /// The holders in `lock` that were asked to release it.
+    #[prost(message, repeated, tag = "6")]
+    pub revokes: ::prost::alloc::vec::Vec<PendingRevoke>,
+}
+/// A lock that will be taken away unless its holder releases it first.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PendingRevoke {
+    /// The token of the holder.
+    #[prost(uint64, tag = "1")]
+    pub fencing_token: u64,
+    /// The name of the operator who has asked for it.
+    #[prost(string, tag = "2")]
+    pub by: ::prost::alloc::string::String,
+    /// The time that the holder still has.
+    #[prost(message, optional, tag = "3")]
+    pub left: ::core::option::Option<::prost_types::Duration>,
+}
+/// A hold or a wait that has ended.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PastSpan {
+    /// The time of its end, according to the clock of the server, in whole seconds.
+    #[prost(message, optional, tag = "1")]
+    pub time: ::core::option::Option<::prost_types::Timestamp>,
+    /// The length of the hold or the wait.
+    #[prost(message, optional, tag = "2")]
+    pub lasted: ::core::option::Option<::prost_types::Duration>,
+    /// The name of the client.
+    #[prost(string, tag = "3")]
+    pub owner: ::prost::alloc::string::String,
+    /// True if the lock was taken by hand.
+    #[prost(bool, tag = "4")]
+    pub is_manual: bool,
+    /// Only for a hold that was released: the result that its holder reported.
+    #[prost(message, optional, tag = "5")]
+    pub outcome: ::core::option::Option<Outcome>,
+    /// Only for a hold that was lost: the reason.
+    #[prost(message, optional, tag = "6")]
+    pub lost: ::core::option::Option<Lost>,
+    /// Only for a wait that ended without a grant: the reason.
+    #[prost(message, optional, tag = "7")]
+    pub refused: ::core::option::Option<Refused>,
+}
+/// Takes a lock by hand. Its `address` is `by hand`, and its metadata contains `reason` and `until`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HoldRequest {
+    /// The name of the key. Required.
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+    /// The time from now until the end, from 1 s to 30 days. Required. The end is a time of the server's wall clock, so a restart keeps it.
+    #[prost(message, optional, tag = "2")]
+    pub duration: ::core::option::Option<::prost_types::Duration>,
+    /// The reason for waiting clients and the log, 1 to 256 bytes. Required.
+    #[prost(string, tag = "3")]
+    pub reason: ::prost::alloc::string::String,
+    /// The name of the operator, up to 256 bytes. The server puts the identity of the token in front of it.
+    #[prost(string, tag = "4")]
+    pub by: ::prost::alloc::string::String,
+}
+/// The response to a Hold call.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HoldResponse {
+    /// Identifies the request in ExtendHold and ReleaseHold.
+    #[prost(uint64, tag = "1")]
+    pub ticket: u64,
+    /// False if the request waits in the queue.
+    #[prost(bool, tag = "2")]
+    pub is_held: bool,
+    /// The end of the lock or the wait.
+    #[prost(message, optional, tag = "3")]
+    pub until: ::core::option::Option<::prost_types::Timestamp>,
+}
+/// Sets a new end, which may also be earlier.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExtendHoldRequest {
+    /// The name of the key. Required.
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+    /// The ticket from HoldResponse or GetLock. Default: the only one that was taken by hand for this key.
+    #[prost(uint64, tag = "2")]
+    pub ticket: u64,
+    /// The time from now until the new end, from 1 s to 30 days. Required.
+    #[prost(message, optional, tag = "3")]
+    pub duration: ::core::option::Option<::prost_types::Duration>,
+    /// The new reason for waiting clients and the log, 1 to 256 bytes. Required.
+    #[prost(string, tag = "4")]
+    pub reason: ::prost::alloc::string::String,
+    /// The name of the operator for the log, as in HoldRequest.
+    #[prost(string, tag = "5")]
+    pub by: ::prost::alloc::string::String,
+}
+/// The response to an ExtendHold call.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExtendHoldResponse {
+    /// The new end. Missing if there is no such lock, or if there are several and `ticket` is 0; then nothing was changed.
+    #[prost(message, optional, tag = "1")]
+    pub until: ::core::option::Option<::prost_types::Timestamp>,
+}
+/// Ends a lock that was taken by hand.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReleaseHoldRequest {
+    /// The name of the key. Required.
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+    /// The ticket, as in ExtendHoldRequest.
+    #[prost(uint64, tag = "2")]
+    pub ticket: u64,
+    /// The reason for the history and the log, 1 to 256 bytes. Required.
+    #[prost(string, tag = "3")]
+    pub reason: ::prost::alloc::string::String,
+    /// The name of the operator for the log, as in HoldRequest.
+    #[prost(string, tag = "4")]
+    pub by: ::prost::alloc::string::String,
+}
+/// The response to a ReleaseHold call.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReleaseHoldResponse {
+    /// False if there is no such lock, or if there are several and `ticket` is 0; then nothing was changed.
+    #[prost(bool, tag = "1")]
+    pub released: bool,
+}
+/// Generated client implementations.
+pub mod operator_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Shows who blocks whom, and changes that. The server offers it on its port for clients, and on its unix socket.
+    ///
+    /// On the port, each change needs a token and a permission of the access file. Without an access file, it fails with PERMISSION_DENIED.
+    /// Each change is recorded in the audit log.
+    #[derive(Debug, Clone)]
+    pub struct OperatorServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl<T> OperatorServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> OperatorServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            OperatorServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Returns the totals of the keys with a prefix, and those keys that need attention. The time for this does not depend on the number of
+        /// keys. Needs the permission `inspect`.
+        pub async fn get_overview(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetOverviewRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetOverviewResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/ticketlock.v1.OperatorService/GetOverview",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("ticketlock.v1.OperatorService", "GetOverview"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns the state of a key with its latest holds and waits. Needs the permission `inspect`.
+        pub async fn get_key_report(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetKeyReportRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetKeyReportResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/ticketlock.v1.OperatorService/GetKeyReport",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("ticketlock.v1.OperatorService", "GetKeyReport"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Takes a lock away, or asks its holder to release it first. Needs the permission `revoke`.
+        pub async fn force_unlock(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ForceUnlockRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ForceUnlockResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/ticketlock.v1.OperatorService/ForceUnlock",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("ticketlock.v1.OperatorService", "ForceUnlock"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Removes a waiting ticket from the queue of its key. Needs the permission `cancel`.
+        pub async fn cancel_ticket(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CancelTicketRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CancelTicketResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/ticketlock.v1.OperatorService/CancelTicket",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("ticketlock.v1.OperatorService", "CancelTicket"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Takes a lock by hand: exclusively, without a client, and until a fixed end. If the key is in use, the request waits in its queue. A
+        /// repeated call adds a second request. Needs the permission `hold`.
+        pub async fn hold(
+            &mut self,
+            request: impl tonic::IntoRequest<super::HoldRequest>,
+        ) -> std::result::Result<tonic::Response<super::HoldResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/ticketlock.v1.OperatorService/Hold",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("ticketlock.v1.OperatorService", "Hold"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Sets a new end for a lock that was taken by hand. It is safe to repeat this call. Needs the permission `hold`.
+        pub async fn extend_hold(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ExtendHoldRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ExtendHoldResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/ticketlock.v1.OperatorService/ExtendHold",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("ticketlock.v1.OperatorService", "ExtendHold"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Releases a lock that was taken by hand, or removes it from the queue. It is safe to repeat this call with a ticket. Needs the
+        /// permission `hold`.
+        pub async fn release_hold(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReleaseHoldRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReleaseHoldResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/ticketlock.v1.OperatorService/ReleaseHold",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("ticketlock.v1.OperatorService", "ReleaseHold"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod operator_service_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with OperatorServiceServer.
+    #[async_trait]
+    pub trait OperatorService: std::marker::Send + std::marker::Sync + 'static {
+        /// Returns the totals of the keys with a prefix, and those keys that need attention. The time for this does not depend on the number of
+        /// keys. Needs the permission `inspect`.
+        async fn get_overview(
+            &self,
+            request: tonic::Request<super::GetOverviewRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetOverviewResponse>,
+            tonic::Status,
+        >;
+        /// Returns the state of a key with its latest holds and waits. Needs the permission `inspect`.
+        async fn get_key_report(
+            &self,
+            request: tonic::Request<super::GetKeyReportRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetKeyReportResponse>,
+            tonic::Status,
+        >;
+        /// Takes a lock away, or asks its holder to release it first. Needs the permission `revoke`.
+        async fn force_unlock(
+            &self,
+            request: tonic::Request<super::ForceUnlockRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ForceUnlockResponse>,
+            tonic::Status,
+        >;
+        /// Removes a waiting ticket from the queue of its key. Needs the permission `cancel`.
+        async fn cancel_ticket(
+            &self,
+            request: tonic::Request<super::CancelTicketRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CancelTicketResponse>,
+            tonic::Status,
+        >;
+        /// Takes a lock by hand: exclusively, without a client, and until a fixed end. If the key is in use, the request waits in its queue. A
+        /// repeated call adds a second request. Needs the permission `hold`.
+        async fn hold(
+            &self,
+            request: tonic::Request<super::HoldRequest>,
+        ) -> std::result::Result<tonic::Response<super::HoldResponse>, tonic::Status>;
+        /// Sets a new end for a lock that was taken by hand. It is safe to repeat this call. Needs the permission `hold`.
+        async fn extend_hold(
+            &self,
+            request: tonic::Request<super::ExtendHoldRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ExtendHoldResponse>,
+            tonic::Status,
+        >;
+        /// Releases a lock that was taken by hand, or removes it from the queue. It is safe to repeat this call with a ticket. Needs the
+        /// permission `hold`.
+        async fn release_hold(
+            &self,
+            request: tonic::Request<super::ReleaseHoldRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReleaseHoldResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Shows who blocks whom, and changes that. The server offers it on its port for clients, and on its unix socket.
+    ///
+    /// On the port, each change needs a token and a permission of the access file. Without an access file, it fails with PERMISSION_DENIED.
+    /// Each change is recorded in the audit log.
+    #[derive(Debug)]
+    pub struct OperatorServiceServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> OperatorServiceServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for OperatorServiceServer<T>
+    where
+        T: OperatorService,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/ticketlock.v1.OperatorService/GetOverview" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetOverviewSvc<T: OperatorService>(pub Arc<T>);
+                    impl<
+                        T: OperatorService,
+                    > tonic::server::UnaryService<super::GetOverviewRequest>
+                    for GetOverviewSvc<T> {
+                        type Response = super::GetOverviewResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetOverviewRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as OperatorService>::get_overview(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetOverviewSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/ticketlock.v1.OperatorService/GetKeyReport" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetKeyReportSvc<T: OperatorService>(pub Arc<T>);
+                    impl<
+                        T: OperatorService,
+                    > tonic::server::UnaryService<super::GetKeyReportRequest>
+                    for GetKeyReportSvc<T> {
+                        type Response = super::GetKeyReportResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetKeyReportRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as OperatorService>::get_key_report(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetKeyReportSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/ticketlock.v1.OperatorService/ForceUnlock" => {
+                    #[allow(non_camel_case_types)]
+                    struct ForceUnlockSvc<T: OperatorService>(pub Arc<T>);
+                    impl<
+                        T: OperatorService,
+                    > tonic::server::UnaryService<super::ForceUnlockRequest>
+                    for ForceUnlockSvc<T> {
+                        type Response = super::ForceUnlockResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ForceUnlockRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as OperatorService>::force_unlock(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ForceUnlockSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/ticketlock.v1.OperatorService/CancelTicket" => {
+                    #[allow(non_camel_case_types)]
+                    struct CancelTicketSvc<T: OperatorService>(pub Arc<T>);
+                    impl<
+                        T: OperatorService,
+                    > tonic::server::UnaryService<super::CancelTicketRequest>
+                    for CancelTicketSvc<T> {
+                        type Response = super::CancelTicketResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CancelTicketRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as OperatorService>::cancel_ticket(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CancelTicketSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/ticketlock.v1.OperatorService/Hold" => {
+                    #[allow(non_camel_case_types)]
+                    struct HoldSvc<T: OperatorService>(pub Arc<T>);
+                    impl<
+                        T: OperatorService,
+                    > tonic::server::UnaryService<super::HoldRequest> for HoldSvc<T> {
+                        type Response = super::HoldResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::HoldRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as OperatorService>::hold(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = HoldSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/ticketlock.v1.OperatorService/ExtendHold" => {
+                    #[allow(non_camel_case_types)]
+                    struct ExtendHoldSvc<T: OperatorService>(pub Arc<T>);
+                    impl<
+                        T: OperatorService,
+                    > tonic::server::UnaryService<super::ExtendHoldRequest>
+                    for ExtendHoldSvc<T> {
+                        type Response = super::ExtendHoldResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ExtendHoldRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as OperatorService>::extend_hold(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ExtendHoldSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/ticketlock.v1.OperatorService/ReleaseHold" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReleaseHoldSvc<T: OperatorService>(pub Arc<T>);
+                    impl<
+                        T: OperatorService,
+                    > tonic::server::UnaryService<super::ReleaseHoldRequest>
+                    for ReleaseHoldSvc<T> {
+                        type Response = super::ReleaseHoldResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReleaseHoldRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as OperatorService>::release_hold(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReleaseHoldSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for OperatorServiceServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "ticketlock.v1.OperatorService";
+    impl<T> tonic::server::NamedService for OperatorServiceServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }

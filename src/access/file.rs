@@ -6,7 +6,7 @@ use serde::Deserialize;
 use ticketlock_input::{line_at, without_values};
 use toml::{Spanned, Value};
 
-use super::{ANONYMOUS, AccessRules, EVERYBODY, Rule, Token};
+use super::{ANONYMOUS, AccessRules, Allowed, EVERYBODY, Rule, Token};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -66,37 +66,55 @@ pub(super) fn parse(text: &str, warn: impl Fn(String)) -> Result<AccessRules, St
             ));
         }
     }
-    let identities: HashSet<&str> = tokens
-        .values()
-        .map(|it| &*it.identity)
-        .chain([ANONYMOUS, EVERYBODY])
-        .collect();
-    for rule in &file.rule {
-        let Rule { identity, prefix, .. } = rule.get_ref();
-        if prefix.contains('*') {
-            warn(at(
-                rule.span(),
-                "the * in the prefix of this rule only matches a *. For all keys below deploy/, write \"deploy/\"",
-            ));
-        }
-        if !identities.contains(identity.as_str()) {
-            warn(at(
-                rule.span(),
-                "no token has exactly the identity of this rule, so it allows nothing",
-            ));
-        }
-        if [identity, prefix].iter().any(|it| it.trim() != *it) {
-            warn(at(
-                rule.span(),
-                "the spaces around the identity or the prefix of this rule are a part of it",
-            ));
-        }
-    }
+    check_rules(&file.rule, &tokens, |rule, problem| warn(at(rule.span(), problem)));
     if file.rule.is_empty() {
         warn("there is no [[rule]], so all requests for locks are refused".to_owned());
     }
     let rules = file.rule.into_iter().map(Spanned::into_inner).collect();
     Ok(AccessRules { tokens, rules })
+}
+
+fn check_rules(rules: &[Spanned<Rule>], tokens: &HashMap<String, Token>, warn: impl Fn(&Spanned<Rule>, &str)) {
+    let identities: HashSet<&str> = tokens
+        .values()
+        .map(|it| &*it.identity)
+        .chain([ANONYMOUS, EVERYBODY])
+        .collect();
+    for rule in rules {
+        let Rule {
+            identity,
+            prefix,
+            allow,
+        } = rule.get_ref();
+        if identity == ANONYMOUS
+            && allow
+                .iter()
+                .any(|it| matches!(it, Allowed::Revoke | Allowed::Cancel | Allowed::Hold))
+        {
+            warn(
+                rule,
+                "revoke, cancel and hold need a token, so this rule does not allow them",
+            );
+        }
+        if prefix.contains('*') {
+            warn(
+                rule,
+                "the * in the prefix of this rule only matches a *. For all keys below deploy/, write \"deploy/\"",
+            );
+        }
+        if !identities.contains(identity.as_str()) {
+            warn(
+                rule,
+                "no token has exactly the identity of this rule, so it allows nothing",
+            );
+        }
+        if [identity, prefix].iter().any(|it| it.trim() != *it) {
+            warn(
+                rule,
+                "the spaces around the identity or the prefix of this rule are a part of it",
+            );
+        }
+    }
 }
 
 /// Returns seconds since 1970.

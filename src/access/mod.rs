@@ -35,6 +35,38 @@ pub enum Permission {
     Check,
 }
 
+/// A change that an operator makes over the network. It needs a token, and a rule that names it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Action {
+    Revoke,
+    Cancel,
+    Hold,
+}
+
+impl Action {
+    pub(crate) const ALL: [Self; 3] = [Self::Revoke, Self::Cancel, Self::Hold];
+
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Revoke => "revoke",
+            Self::Cancel => "cancel",
+            Self::Hold => "hold",
+        }
+    }
+}
+
+/// A [`Permission`] or an [`Action`] in a rule.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Allowed {
+    Acquire,
+    Inspect,
+    Check,
+    Revoke,
+    Cancel,
+    Hold,
+}
+
 /// The reason why the file with tokens and rules cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum AccessError {
@@ -51,7 +83,7 @@ struct Rule {
     identity: String,
     #[serde(default)]
     prefix: String,
-    allow: Vec<Permission>,
+    allow: Vec<Allowed>,
 }
 
 /// The client that a token belongs to.
@@ -213,6 +245,41 @@ impl Caller {
 
     /// Checks if the client has a permission for all keys that start with `prefix`.
     pub fn check(&self, permission: Permission, prefix: &str) -> Result<(), Failure> {
+        let allowed = match permission {
+            Permission::Acquire => Allowed::Acquire,
+            Permission::Inspect => Allowed::Inspect,
+            Permission::Check => Allowed::Check,
+        };
+        self.check_rules(allowed, prefix)
+    }
+
+    /// As [`check`](Self::check), but nobody may act without an access file or without a token. Returns the identity.
+    pub(crate) fn check_action(&self, action: Action, prefix: &str) -> Result<&str, Failure> {
+        let Some(identity) = self.identity() else {
+            let way_out = match self.0 {
+                Some(_) => "this request has none",
+                None => "this server has no access file (--access)",
+            };
+            let name = action.name();
+            let text = format!(
+                "this needs a token with the permission {name}, but {way_out}. On the machine of the server, its user needs no token for the command"
+            );
+            return Err(Failure::new(ErrorReason::PermissionDenied, text));
+        };
+        let allowed = match action {
+            Action::Revoke => Allowed::Revoke,
+            Action::Cancel => Allowed::Cancel,
+            Action::Hold => Allowed::Hold,
+        };
+        self.check_rules(allowed, prefix).map(|()| identity)
+    }
+
+    /// Returns `None` without a token.
+    pub(crate) fn identity(&self) -> Option<&str> {
+        self.0.as_ref().filter(|it| it.token.is_some()).map(|it| &*it.identity)
+    }
+
+    fn check_rules(&self, permission: Allowed, prefix: &str) -> Result<(), Failure> {
         let Some((caller, rules)) = self.current_rules()? else {
             return Ok(());
         };

@@ -11,6 +11,7 @@ mod connections;
 mod drain;
 mod exit;
 mod history;
+mod hold;
 mod ipc;
 mod key_completion;
 mod lock;
@@ -82,6 +83,9 @@ pub fn main() -> ExitCode {
         Command::Wait(wait) => block_on(waiting::wait_until_free(wait)),
         Command::Revoke(revoke) => block_on(token::revoke(revoke)),
         Command::Cancel(cancel) => block_on(token::cancel(cancel)),
+        Command::Hold(hold) => block_on(hold::hold(hold)),
+        Command::Extend(extend) => block_on(hold::extend(extend)),
+        Command::Release(release) => block_on(hold::release(release)),
         Command::Ls(ls) => block_on(query::ls(ls)),
         Command::Show(show) => block_on(query::show(show)),
         Command::Why(why) => block_on(why::run(why)),

@@ -56,6 +56,10 @@ impl CredentialArgs {
         }
     }
 
+    pub fn has_token(&self) -> bool {
+        self.token_file.is_some() || std::env::var_os(TOKEN_VARIABLE).is_some_and(|it| !it.is_empty())
+    }
+
     /// Adds only the settings for encrypted connections.
     pub fn apply_tls(&self, builder: ClientBuilder) -> ClientBuilder {
         let tls = self.ca.iter().fold(ClientTls::new(), ClientTls::ca_file);

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use serde_json::json;
-use ticketlock_client::{ForceUnlockResult, LockInfo, Outcome, RenewResult, UnlockResult};
+use ticketlock_client::{Client, Error, ForceUnlockResult, LockInfo, Outcome, RenewResult, UnlockResult};
 
 use super::args::{CancelArgs, ForceUnlockArgs, RenewArgs, RevokeArgs, UnlockArgs};
 use super::output::{Format, print_json, printable, short_duration};
@@ -83,7 +83,6 @@ pub async fn unlock(args: UnlockArgs) -> anyhow::Result<ExitCode> {
 }
 
 pub async fn force_unlock(args: ForceUnlockArgs) -> anyhow::Result<ExitCode> {
-    let client = operator_builder(&args.connection).connect().await?;
     if !args.yes && std::io::stdin().is_terminal() {
         // If no holder has this token, the server changes nothing, so no confirmation is needed.
         let owner = match read_state(&args.connection, &args.key).await {
@@ -99,8 +98,10 @@ pub async fn force_unlock(args: ForceUnlockArgs) -> anyhow::Result<ExitCode> {
             return Ok(ExitCode::FAILURE);
         }
     }
-    let by = client.owner().to_owned();
-    let (result, message, owner, code) = match client.force_unlock(&args.key, args.token, &args.reason, &by).await? {
+    let result = as_operator(&args.connection, async |it| {
+        it.force_unlock(&args.key, args.token, &args.reason, it.owner()).await
+    });
+    let (result, message, owner, code) = match result.await? {
         ForceUnlockResult::Revoked { owner } => ("REVOKED", format!("taken away from {owner}"), Some(owner), 0),
         ForceUnlockResult::AlreadyReleased => (
             "ALREADY_RELEASED",
@@ -147,7 +148,6 @@ pub async fn revoke(args: RevokeArgs) -> anyhow::Result<ExitCode> {
 }
 
 pub async fn cancel(args: CancelArgs) -> anyhow::Result<ExitCode> {
-    let client = operator_builder(&args.connection).connect().await?;
     if !args.yes && std::io::stdin().is_terminal() {
         let waiters = read_state(&args.connection, &args.key).await.map(|info| info.waiters);
         let waiter = waiters.iter().flatten().find(|it| it.ticket == args.ticket);
@@ -160,8 +160,10 @@ pub async fn cancel(args: CancelArgs) -> anyhow::Result<ExitCode> {
             return Ok(ExitCode::FAILURE);
         }
     }
-    let by = client.owner().to_owned();
-    let owner = client.cancel_ticket(&args.key, args.ticket, &args.reason, &by).await?;
+    let owner = as_operator(&args.connection, async |it| {
+        it.cancel_ticket(&args.key, args.ticket, &args.reason, it.owner()).await
+    });
+    let owner = owner.await?;
     let (message, code) = match &owner {
         Some(owner) => (format!("removed ticket {} of {owner}", args.ticket), 0),
         None => (
@@ -171,6 +173,22 @@ pub async fn cancel(args: CancelArgs) -> anyhow::Result<ExitCode> {
     };
     let object = json!({ "key": args.key, "ticket": args.ticket, "cancelled": owner.is_some(), "owner": owner });
     print_result(args.output, &args.key, &message, &object, code)
+}
+
+/// Acts over the socket of the server. The token is only used if that is not possible, because it could be invalid.
+pub async fn as_operator<T>(
+    connection: &ConnectionArgs,
+    act: impl AsyncFn(&Client) -> Result<T, Error>,
+) -> anyhow::Result<T> {
+    let had_no_effect = |error: &Error| {
+        matches!(error, Error::Connect(_)) || ["UNIMPLEMENTED", "PERMISSION_DENIED"].contains(&error.reason())
+    };
+    match act(&operator_builder(connection).connect().await?).await {
+        Err(error) if had_no_effect(&error) && connection.server.credentials.has_token() => {
+            Ok(act(&connect(connection).await?).await?)
+        }
+        result => Ok(result?),
+    }
 }
 
 /// Returns the state of a lock for a question. Returns `None` without the permission to read it, which operators do not need.
@@ -188,7 +206,7 @@ fn confirm(question: &str) -> anyhow::Result<bool> {
     Ok(matches!(answer.trim(), "y" | "Y" | "yes"))
 }
 
-fn print_result(
+pub fn print_result(
     format: Format,
     key: &str,
     message: &str,

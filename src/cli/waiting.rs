@@ -192,12 +192,18 @@ pub fn describe_holders(holders: &[Holder]) -> String {
     let command = metadata("command")
         .map(|command| format!(" ({command})"))
         .unwrap_or_default();
+    let manual = metadata("until")
+        .zip(metadata("reason"))
+        .filter(|_| first.address == "by hand");
+    let manual = manual
+        .map(|(until, reason)| format!(", until {until}: {reason}"))
+        .unwrap_or_default();
     let others = match others.len() {
         0 => String::new(),
         count => format!(", and {count} more"),
     };
     format!(
-        "held by {}{pid}{command}, for {}{others}",
+        "held by {}{pid}{command}, for {}{manual}{others}",
         printable(&first.owner),
         short_duration(first.held)
     )

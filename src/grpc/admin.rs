@@ -1,12 +1,13 @@
 //! The `AdminService` of the API, for operators.
 
+use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use ticketlock_core::types::Token;
+use ticketlock_core::types::{Time, Token};
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::admin_service_server::AdminService;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -28,11 +29,15 @@ const PART_BYTES_MAX: usize = 64 * 1024;
 /// A backup ends if its client does not read it for this time.
 const BACKUP_READ_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The earliest deadline and its operator, by the key and the token of each holder that was asked to release its lock.
+pub(super) type PendingRevokes = Mutex<BTreeMap<(Arc<str>, Token), (Time, Arc<str>)>>;
+
 /// Implements the calls of `AdminService`.
 pub struct AdminApi {
-    service: Service,
-    telemetry: Arc<Telemetry>,
-    audit_log: Arc<AuditLog>,
+    pub(super) service: Service,
+    pub(super) telemetry: Arc<Telemetry>,
+    pub(super) audit_log: Arc<AuditLog>,
+    pub(super) revokes: Arc<PendingRevokes>,
     /// Has a single permit, for the backup in progress.
     backups: Arc<Semaphore>,
 }
@@ -45,11 +50,15 @@ impl AdminApi {
             service,
             telemetry,
             audit_log: Arc::new(audit_log),
+            revokes: Arc::default(),
             backups: Arc::new(Semaphore::new(1)),
         }
     }
 
-    async fn revoke_lock(&self, request: &Request<v1::ForceUnlockRequest>) -> Result<v1::ForceUnlockResponse, Failure> {
+    pub(super) async fn revoke_lock(
+        &self,
+        request: &Request<v1::ForceUnlockRequest>,
+    ) -> Result<v1::ForceUnlockResponse, Failure> {
         let limits = self.service.limits();
         let force = admin_requests::force_request(request.get_ref(), &limits)?;
         let within = revoke_within(request.get_ref().within.as_ref(), &limits)?;
@@ -58,17 +67,24 @@ impl AdminApi {
             .start(request, "ForceUnlock", force_details(&force, within))?;
         let response = force_unlock(&self.service, &force, within, operation).await?;
         if response.result() == v1::ForceUnlockResult::Requested {
-            tokio::spawn(revoke_later(
-                self.service.clone(),
-                Arc::clone(&self.audit_log),
-                force,
-                within,
-            ));
+            let (holder, revokes) = ((Arc::clone(&force.key), force.target), Arc::clone(&self.revokes));
+            let new = (self.service.clock().now().after(within), Arc::clone(&force.by));
+            let keep_earlier = |old: &mut (Time, Arc<str>)| *old = new.clone().min(old.clone());
+            revokes
+                .lock()
+                .entry(holder.clone())
+                .and_modify(keep_earlier)
+                .or_insert(new);
+            let revoking = revoke_later(self.service.clone(), Arc::clone(&self.audit_log), force, within);
+            tokio::spawn(async move {
+                revoking.await;
+                revokes.lock().remove(&holder);
+            });
         }
         Ok(response)
     }
 
-    async fn remove_ticket(
+    pub(super) async fn remove_ticket(
         &self,
         request: &Request<v1::CancelTicketRequest>,
     ) -> Result<v1::CancelTicketResponse, Failure> {
@@ -128,7 +144,7 @@ impl AdminApi {
     }
 
     /// Converts a result into a response or a status, and counts failures.
-    fn respond<T>(&self, result: Result<T, Failure>) -> Result<Response<T>, Status> {
+    pub(super) fn respond<T>(&self, result: Result<T, Failure>) -> Result<Response<T>, Status> {
         result
             .map(Response::new)
             .map_err(|failure| self.telemetry.failure_status(failure))

@@ -50,6 +50,11 @@ pub fn drain_request(request: &v1::DrainRequest, limits: &Limits) -> Result<(Arc
 }
 
 /// Validates the text of an operator. `min` is 1 if it is required.
-fn operator_text(field: &'static str, value: &str, min: usize, limits: &Limits) -> Result<Arc<str>, Failure> {
+pub(super) fn operator_text(
+    field: &'static str,
+    value: &str,
+    min: usize,
+    limits: &Limits,
+) -> Result<Arc<str>, Failure> {
     text(ErrorReason::InvalidReason, field, value, min, limits.reason_bytes_max)
 }

@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use tonic::Request;
 
 use super::connection::RequestConnection;
+use crate::access::Caller;
 use crate::clock::timestamp;
 use crate::status::{ErrorReason, Failure};
 use crate::text::printable_json;
@@ -46,13 +47,32 @@ impl AuditLog {
         details: Value,
     ) -> Result<AuditedOperation<'_>, Failure> {
         let connection = request.extensions().get::<RequestConnection>();
-        self.start_for(connection.map_or("unknown", |it| it.0.address()), operation, details)
+        let identity = request.extensions().get().and_then(Caller::identity);
+        self.start_as(
+            connection.map_or("unknown", |it| it.0.address()),
+            identity,
+            operation,
+            details,
+        )
     }
 
     /// As [`start`](Self::start), for an operation that the server performs itself.
     pub fn start_for(&self, client: &str, operation: &str, details: Value) -> Result<AuditedOperation<'_>, Failure> {
+        self.start_as(client, None, operation, details)
+    }
+
+    fn start_as(
+        &self,
+        client: &str,
+        identity: Option<&str>,
+        operation: &str,
+        details: Value,
+    ) -> Result<AuditedOperation<'_>, Failure> {
         let number = self.next_number.fetch_add(1, Ordering::Relaxed);
-        let record = json!({ "number": number, "operation": operation, "client": client, "request": details });
+        let mut record = json!({ "number": number, "operation": operation, "client": client, "request": details });
+        if let Some((identity, fields)) = identity.zip(record.as_object_mut()) {
+            fields.insert("identity".to_owned(), identity.into());
+        }
         self.write(record).map_err(|error| {
             let text = format!("the audit log cannot be written, so no operation is performed: {error}");
             Failure::new(ErrorReason::StoreUnavailable, text)

@@ -315,7 +315,7 @@ impl LockApi {
 }
 
 /// Returns the client that has sent a request.
-fn caller_of<T>(request: &Request<T>) -> Caller {
+pub(super) fn caller_of<T>(request: &Request<T>) -> Caller {
     request.extensions().get().cloned().unwrap_or_default()
 }
 

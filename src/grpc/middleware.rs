@@ -27,6 +27,8 @@ use crate::telemetry::{Rpc, Telemetry};
 /// The second call does not exist, and the load balancers of AWS expect to be told so.
 const HEALTH_CHECKS: [&str; 2] = ["/grpc.health.v1.Health/Check", "/AWS.ALB/healthcheck"];
 
+const OPERATOR_CALLS: &str = "/ticketlock.v1.OperatorService/";
+
 /// Wraps services in an [`ObservedService`].
 #[derive(Clone)]
 pub struct ObserveLayer {
@@ -170,8 +172,8 @@ impl<S> ObservedService<S> {
     }
 }
 
-/// Identifies the sender of a request. Apart from the calls for locks, which check the permission for their key, only health checks are
-/// allowed.
+/// Identifies the sender of a request. Apart from the calls for locks and operators, which check the permission for their key, only
+/// health checks are allowed.
 fn identify(access: Option<&Arc<Access>>, request: &http::Request<Body>, rpc: Rpc) -> Result<Caller, Failure> {
     // Pages of other servers must not use a server that only the machine of the browser can reach.
     if is_from_other_site(request) && !is_grpc(request.headers()) {
@@ -185,7 +187,7 @@ fn identify(access: Option<&Arc<Access>>, request: &http::Request<Body>, rpc: Rp
     let caller =
         access.authenticate(authorization.map(|value| str::from_utf8(value.as_bytes()).unwrap_or_default()))?;
     let path = request.uri().path();
-    if rpc == Rpc::Other && !HEALTH_CHECKS.contains(&path) && !is_http_api(path) {
+    if rpc == Rpc::Other && !path.starts_with(OPERATOR_CALLS) && !HEALTH_CHECKS.contains(&path) && !is_http_api(path) {
         let text = "this call is not allowed if the server has an access file";
         return Err(Failure::new(ErrorReason::PermissionDenied, text));
     }
@@ -207,7 +209,7 @@ fn missing_reason(rpc: Rpc, status: &Status) -> Option<Failure> {
     };
     let message = match (reason, status.message()) {
         (ErrorReason::Unimplemented, "") if rpc.is_for_operators() => {
-            "operators can only use the unix socket of the server: run this command on its machine, as its user"
+            "operators can only use the unix socket of the server: run this command on its machine, as its user. Elsewhere, force-unlock, revoke and cancel need a token with a permission for that"
         }
         (ErrorReason::Unimplemented, "") => "this server does not support this call",
         (_, message) => message,

@@ -13,6 +13,8 @@ pub mod connection;
 mod forwarded;
 pub mod lock;
 pub mod middleware;
+mod operator;
+mod overview;
 mod quiet;
 pub mod reload;
 pub mod requests;

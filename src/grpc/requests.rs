@@ -19,6 +19,7 @@ use crate::limits::Limits;
 use crate::status::{ErrorReason, Failure};
 use durations::{duration_in_range, lock_delay, max_hold, min_hold, ttl, wait_timeout};
 
+pub(super) use durations::required_duration;
 pub use durations::revoke_within;
 
 /// Tickets and tokens are less than this, so that languages that only have floating-point numbers can represent them.

@@ -271,7 +271,7 @@ pub fn explanation(explanation: Explanation, bytes_max: usize) -> v1::ExplainWai
     }
 }
 
-fn holder(view: HolderView) -> v1::Holder {
+pub(super) fn holder(view: HolderView) -> v1::Holder {
     v1::Holder {
         owner: view.spec.owner.to_string(),
         ticket: view.ticket.0,
@@ -289,7 +289,7 @@ fn holder(view: HolderView) -> v1::Holder {
     }
 }
 
-fn waiter(view: WaiterView) -> v1::Waiter {
+pub(super) fn waiter(view: WaiterView) -> v1::Waiter {
     v1::Waiter {
         owner: view.spec.owner.to_string(),
         ticket: view.ticket.0,
@@ -351,10 +351,7 @@ fn past_event(past: PastTicket) -> v1::PastEvent {
         waiters: 0,
     };
     v1::PastEvent {
-        time: Some(prost_types::Timestamp {
-            seconds: i64::try_from(past.unix_seconds).unwrap_or(i64::MAX),
-            nanos: 0,
-        }),
+        time: Some(timestamp(past.unix_seconds)),
         lasted: duration_field(held),
         event: Some(key_change(&event)),
     }
@@ -400,7 +397,7 @@ fn key_change(key_event: &KeyEvent) -> v1::LockEvent {
     event
 }
 
-fn outcome(value: Outcome) -> v1::Outcome {
+pub(super) fn outcome(value: Outcome) -> v1::Outcome {
     let status = match value.status {
         OutcomeStatus::Unspecified => v1::OutcomeStatus::Unspecified,
         OutcomeStatus::Success => v1::OutcomeStatus::Success,
@@ -421,7 +418,7 @@ fn mode(mode: Mode) -> v1::LockMode {
     }
 }
 
-fn permits(mode: Mode) -> u32 {
+pub(super) fn permits(mode: Mode) -> u32 {
     match mode {
         Mode::Permits { permits, .. } => permits,
         Mode::Exclusive | Mode::Shared => 0,
@@ -435,6 +432,11 @@ fn address(spec: &LockSpec) -> String {
 
 fn metadata(entries: &[(String, String)]) -> HashMap<String, String> {
     entries.iter().cloned().collect()
+}
+
+pub(super) fn timestamp(unix_seconds: u64) -> prost_types::Timestamp {
+    let seconds = i64::try_from(unix_seconds).unwrap_or(i64::MAX);
+    prost_types::Timestamp { seconds, nanos: 0 }
 }
 
 /// Converts a duration for a field of a message, which is always an `Option`.

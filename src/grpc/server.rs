@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use ticketlock_proto::v1::admin_service_server::AdminServiceServer;
 use ticketlock_proto::v1::lock_service_server::LockServiceServer;
+use ticketlock_proto::v1::operator_service_server::OperatorServiceServer;
 use tokio::net::TcpListener;
 use tonic::server::NamedService;
 use tonic::service::Routes;
@@ -20,6 +21,7 @@ use super::audit::AuditLog;
 use super::connection::{Connections, Listen};
 use super::lock::LockApi;
 use super::middleware::ObserveLayer;
+use super::operator::OperatorApi;
 use super::reload::Reloader;
 use super::tls::{Tls, TlsError};
 use super::transport::Transport;
@@ -175,22 +177,17 @@ impl Server {
             Arc::clone(&self.telemetry),
         );
         let health = HealthReporter::new();
-        let admin = AdminApi::new(
-            self.service.clone(),
-            Arc::clone(&self.telemetry),
-            self.open_audit_log()?,
-        );
-        let admin = AdminServiceServer::new(admin).max_decoding_message_size(config.limits.request_bytes_max);
+        let (admin, [network_operators, local_operators]) = self.operator_calls()?;
         let admin_socket = self.open_admin_socket(&*listener);
         let locks = self.lock_calls(admin_socket.as_ref());
-        let mut routes = self.routes(&health, locks.clone())?;
+        let mut routes = self.routes(&health, locks.clone(), network_operators)?;
         let (stop, stopped) = watch::channel(false);
         if config.admin == AdminAccess::AllClients {
             routes = routes.add_service(admin.clone());
         }
         let serving_admins = async {
             let Some(socket) = admin_socket else { return };
-            let (socket, routes) = (Box::new(socket), Routes::new(admin));
+            let (socket, routes) = (Box::new(socket), Routes::new(admin).add_service(local_operators));
             self.serve(socket, (None, None), (routes, None), &connections, stopped.clone())
                 .await;
         };
@@ -290,8 +287,34 @@ impl Server {
         LockServiceServer::new(locks).max_decoding_message_size(self.service.config().limits.request_bytes_max)
     }
 
-    /// Returns the gRPC services for all clients: locks, health and reflection.
-    fn routes(&self, health: &HealthReporter, locks: LockServiceServer<LockApi>) -> Result<Routes, ServeError> {
+    /// Returns `AdminService`, and `OperatorService` for the network and for the socket.
+    fn operator_calls(
+        &self,
+    ) -> Result<(AdminServiceServer<AdminApi>, [OperatorServiceServer<OperatorApi>; 2]), ServeError> {
+        let (config, audit_log) = (self.service.config(), self.open_audit_log()?);
+        let admin = Arc::new(AdminApi::new(
+            self.service.clone(),
+            Arc::clone(&self.telemetry),
+            audit_log,
+        ));
+        let bytes_max = config.limits.request_bytes_max;
+        let operators = [config.admin == AdminAccess::AllClients, true].map(|is_for_admins| {
+            let admin = Arc::clone(&admin);
+            OperatorServiceServer::new(OperatorApi { admin, is_for_admins }).max_decoding_message_size(bytes_max)
+        });
+        Ok((
+            AdminServiceServer::from_arc(admin).max_decoding_message_size(bytes_max),
+            operators,
+        ))
+    }
+
+    /// Returns the gRPC services for all clients: locks, operators, health and reflection.
+    fn routes(
+        &self,
+        health: &HealthReporter,
+        locks: LockServiceServer<LockApi>,
+        operators: OperatorServiceServer<OperatorApi>,
+    ) -> Result<Routes, ServeError> {
         let limits = &self.service.config().limits;
         let health = tonic_health::pb::health_server::HealthServer::new(
             tonic_health::server::HealthService::from_health_reporter(health.clone()),
@@ -305,6 +328,7 @@ impl Server {
         let mut routes = Routes::builder();
         routes
             .add_service(locks)
+            .add_service(operators)
             .add_service(health)
             .add_service(
                 reflection()
@@ -352,8 +376,23 @@ impl Server {
             health_checks,
             connections.close_silent(),
             reload_certificate,
-            reload_access
+            reload_access,
+            self.maintain_statistics()
         );
+    }
+
+    /// Lets the statistics record short holds again, and adds the history of the store whenever this server has become active. Never ends.
+    async fn maintain_statistics(&self) {
+        let (statistics, mut has_history) = (&self.telemetry.statistics, false);
+        loop {
+            statistics.refill();
+            has_history &= self.service.check_active().is_ok();
+            if !has_history && let Ok(history) = self.service.history(None, "".into(), usize::MAX).await {
+                history.iter().rev().for_each(|past| statistics.add(past));
+                has_history = true;
+            }
+            self.service.clock().sleep(HEALTH_INTERVAL).await;
+        }
     }
 
     /// Shuts down within the configured time. First, the service notifies all streams, and clients can still unlock. Then the

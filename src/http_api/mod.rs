@@ -1,4 +1,4 @@
-//! The HTTP API: the calls of `LockService` with JSON, for programs without gRPC.
+//! The HTTP API: the calls of `LockService` and `OperatorService` with JSON, for programs without gRPC.
 //!
 //! Each request is converted into a gRPC request to the same service. Validation, permissions and limits are therefore the same, and a new
 //! field works without changes here. The JSON format is that of Protocol Buffers, with the names of the `.proto` files.
@@ -6,6 +6,7 @@
 mod codec;
 mod json;
 mod openapi;
+mod page;
 mod problem;
 
 use std::collections::HashMap;
@@ -16,7 +17,7 @@ use axum::body::Body;
 use axum::extract::{FromRequestParts as _, Query, RawPathParams, Request, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::sse::{Event, Sse};
-use axum::response::{Html, IntoResponse, Response};
+use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodFilter, get, on};
 use futures_util::StreamExt as _;
 use prost_reflect::{DescriptorError, DescriptorPool, DynamicMessage, Kind, MethodDescriptor, SerializeOptions};
@@ -32,7 +33,7 @@ use codec::DynamicCodec;
 use json::{convert_uuid, find_invalid, parse_body};
 use problem::Problem;
 
-const SERVICE: &str = "ticketlock.v1.LockService";
+const SERVICES: [&str; 2] = ["ticketlock.v1.LockService", "ticketlock.v1.OperatorService"];
 /// Bound: the size of a request. The service has a smaller limit for the converted message.
 const BODY_BYTES_MAX: usize = 256 * 1024;
 
@@ -55,6 +56,14 @@ const ROUTES: &[Route] = &[
     Route::get("/v1/history", "GetHistory"),
     Route::get("/v1/watch", "WatchLocks"),
     Route::get("/v1/info", "GetServerInfo"),
+    Route::get("/v1/overview", "GetOverview"),
+    // The key is a parameter, because browsers and proxies change paths that contain `..` or `//`.
+    Route::get("/v1/report", "GetKeyReport"),
+    Route::post("/v1/force-unlock", "ForceUnlock"),
+    Route::post("/v1/cancel-ticket", "CancelTicket"),
+    Route::post("/v1/hold", "Hold"),
+    Route::post("/v1/extend-hold", "ExtendHold"),
+    Route::post("/v1/release-hold", "ReleaseHold"),
 ];
 
 impl Route {
@@ -85,7 +94,7 @@ pub fn router(grpc: Routes) -> Result<Router, DescriptorError> {
     let types = DescriptorPool::decode(ticketlock_proto::FILE_DESCRIPTOR_SET)?;
     let description = openapi::describe(&types);
     let mut router = Router::new()
-        .route("/", get(page))
+        .route("/", get(page::respond))
         .route("/lock", on(MethodFilter::POST, original_lock))
         .route("/unlock", on(MethodFilter::POST, original_unlock))
         .route("/openapi.json", get(|| async move { axum::Json(description) }));
@@ -143,14 +152,6 @@ pub async fn unknown_path(request: Request) -> Response {
     let response = Problem::not_found(request.uri().path()).into_response();
     read_rest(request.into_body()).await;
     response
-}
-
-async fn page() -> impl IntoResponse {
-    let policy = "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; connect-src 'self'; frame-ancestors 'none'";
-    (
-        [(header::CONTENT_SECURITY_POLICY, policy)],
-        Html(include_str!("page.html")),
-    )
 }
 
 /// `POST /lock`: like `/v1/lock`, with a shorter response.
@@ -240,8 +241,7 @@ impl HttpApi {
         request: Request,
         keeps_lock: bool,
     ) -> Result<(MethodDescriptor, tonic::Request<DynamicMessage>), Problem> {
-        let service = self.types.get_service_by_name(SERVICE);
-        let method = service.and_then(|service| service.methods().find(|method| method.name() == call));
+        let method = find_method(&self.types, call);
         let method = method.ok_or_else(|| Status::unimplemented("this server does not support the call"))?;
         let (mut parts, body) = request.into_parts();
         let malformed = |error: String| Problem::from(Status::invalid_argument(error));
@@ -297,7 +297,7 @@ impl HttpApi {
         method: &MethodDescriptor,
         request: tonic::Request<DynamicMessage>,
     ) -> Result<tonic::Streaming<DynamicMessage>, Problem> {
-        let path = PathAndQuery::try_from(format!("/{SERVICE}/{}", method.name()));
+        let path = PathAndQuery::try_from(format!("/{}/{}", method.parent_service().full_name(), method.name()));
         let path = path.map_err(|error| Status::internal(error.to_string()))?;
         let mut grpc = Grpc::new(self.grpc.clone());
         let responses = grpc
@@ -305,6 +305,11 @@ impl HttpApi {
             .await?;
         Ok(responses.into_inner())
     }
+}
+
+fn find_method(types: &DescriptorPool, call: &str) -> Option<MethodDescriptor> {
+    let mut services = SERVICES.iter().filter_map(|name| types.get_service_by_name(name));
+    services.find_map(|service| service.methods().find(|method| method.name() == call))
 }
 
 /// Converts a message into JSON, with all its fields.

@@ -6,18 +6,13 @@ use axum::routing::MethodFilter;
 use prost_reflect::{DescriptorPool, FieldDescriptor, FileDescriptor, Kind, MessageDescriptor, MethodDescriptor};
 use serde_json::{Map, Value, json};
 
-use super::{ROUTES, Route, SERVICE};
+use super::{ROUTES, Route, find_method};
 
 /// Returns the description of all routes.
 pub(super) fn describe(types: &DescriptorPool) -> Value {
     let (mut paths, mut schemas) = (Map::new(), Map::new());
-    let service = types.get_service_by_name(SERVICE);
-    let methods: Vec<_> = service
-        .iter()
-        .flat_map(prost_reflect::ServiceDescriptor::methods)
-        .collect();
     for route in ROUTES {
-        let Some(method) = methods.iter().find(|method| method.name() == route.call) else {
+        let Some(method) = &find_method(types, route.call) else {
             continue;
         };
         let name = if route.method == MethodFilter::GET {
@@ -144,6 +139,7 @@ fn field_schema(field: &FieldDescriptor) -> Value {
         Kind::Uint64 | Kind::Int64 => json!({ "type": "string", "pattern": "^[0-9]{1,19}$" }),
         Kind::Uint32 => json!({ "type": "integer", "minimum": 0, "maximum": u32::MAX }),
         Kind::Enum(values) => json!({ "enum": values.values().map(|it| it.name().to_owned()).collect::<Vec<_>>() }),
+        Kind::Message(message) if message.name() == "Timestamp" => json!({ "type": "string", "format": "date-time" }),
         Kind::Message(message) if is_well_known(&message) => {
             json!({ "type": "string", "pattern": "^[0-9]{1,9}(\\.[0-9]{1,9})?s$", "examples": ["30s"] })
         }

@@ -5,6 +5,7 @@
 //! |---|---|
 //! | how a command is applied, committed and answered | `shard/` |
 //! | what a client sees of its locks | `streams/` |
+//! | locks that are taken by hand | `manual` |
 //! | how a server stops | `shutdown` |
 //! | what happens if another server is active | `standby` |
 //!
@@ -15,6 +16,7 @@
 //! client while it holds a lock.
 
 mod context;
+mod manual;
 mod shard;
 mod shutdown;
 mod standby;
@@ -225,6 +227,35 @@ impl Service {
         value.await.unwrap_or(Err(ServiceError::StoreUnavailable))
     }
 
+    /// Calls `read` with the number and the state of each shard. The shards wait for their commits at the same time.
+    pub(crate) async fn read_shards<T: Send + 'static>(
+        &self,
+        read: impl Fn(u32, &Rules, Time) -> T,
+    ) -> Result<Vec<T>, ServiceError> {
+        let mut replies = Vec::new();
+        for shard in self.shards.iter() {
+            let (sender, reply) = oneshot::channel();
+            shard.read_for_client(
+                |rules, now| read(shard.number, rules, now),
+                |result| drop(sender.send(result)),
+            );
+            replies.push(reply);
+            // Other clients need not wait until all shards are read.
+            tokio::task::yield_now().await;
+        }
+        let mut values = Vec::new();
+        for reply in replies {
+            values.push(reply.await.unwrap_or(Err(ServiceError::StoreUnavailable))?);
+        }
+        Ok(values)
+    }
+
+    /// Call this after some keys, holders and waiters were read. It waits if such reads take too much of the server's time.
+    pub(crate) async fn pace_reads(&self, count: usize) {
+        let context = &self.shards.context;
+        context.clock.sleep_until(context.next_read(count)).await;
+    }
+
     /// Returns at most `limit` keys that begin with `prefix` and come after `after`, in byte order over all shards, each with at
     /// most `waiters_limit` waiters. The shards are read one after the other, so the page is not a consistent snapshot.
     pub async fn list(
@@ -275,7 +306,7 @@ impl Service {
         };
         let found = context.store.history(query).await;
         let found = found.map_err(|error| ServiceError::from(&error))?;
-        context.clock.sleep_until(context.next_read(found.len())).await;
+        self.pace_reads(found.len()).await;
         Ok(found)
     }
 

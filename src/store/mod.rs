@@ -13,6 +13,7 @@ mod shard_records;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use ticketlock_core::record::{Change, EndReason, Records, TicketEnd};
 use ticketlock_core::types::{LockSpec, LostReason, TicketId, Token};
@@ -86,6 +87,11 @@ pub trait Store: Send + Sync + 'static {
     /// From then on, commits with earlier epochs are refused, also those of this server. So an earlier commit with an unknown
     /// result can no longer take effect after the records were read.
     fn acquire_shard(&self, shard: u32) -> BoxFuture<'_, Result<AcquiredShard, StoreError>>;
+
+    /// Returns for how long the tickets of a shard had held their locks or had waited when it was acquired, as far as that is known.
+    fn take_ages(&self, _shard: u32) -> Vec<(TicketId, Duration)> {
+        Vec::new()
+    }
 
     /// Commits all changes in their order, or none of them. `epoch` is that of [`acquire_shard`](Self::acquire_shard). The caller
     /// must not start the next commit of a shard before `callback` was called, unless the store keeps their order.

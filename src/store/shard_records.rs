@@ -65,6 +65,17 @@ impl<Tag: Clone + Default> ShardRecords<Tag> {
         self.tickets.values().filter(|it| it.record.hold.is_some()).count()
     }
 
+    /// Returns the tag of a ticket if it had the same hold as in `newer`, or has waited in both.
+    pub(super) fn tag_of_same_phase(&self, newer: &TicketRecord) -> Option<&Tag> {
+        let token = |record: &TicketRecord| record.hold.as_ref().map(|hold| hold.token);
+        let earlier = self.tickets.get(&newer.ticket)?;
+        (token(&earlier.record) == token(newer)).then_some(&earlier.tag)
+    }
+
+    pub(super) fn ticket_tags(&self) -> impl Iterator<Item = (TicketId, &Tag)> {
+        self.tickets.iter().map(|(ticket, it)| (*ticket, &it.tag))
+    }
+
     /// Applies a change, which was committed at the time `unix_seconds`. Returns the key of the record that was written, and the tag of its
     /// earlier version.
     pub(super) fn apply(

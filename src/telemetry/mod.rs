@@ -9,6 +9,7 @@ pub mod logging;
 pub mod names;
 mod observer;
 mod recorder;
+pub(crate) mod statistics;
 
 use std::sync::Arc;
 
@@ -24,6 +25,7 @@ pub use labels::{Renewal, Rpc, SessionCall};
 use labels::{UNLOCK_LABELS, code_label, mode_label, refused_label};
 use observer::{Handoffs, LogLimit};
 use recorder::Recorder;
+use statistics::Statistics;
 
 /// Commits that took no time and have fewer changes than this are only counted, and added to the histograms later. Almost all
 /// commits of the memory store are like this.
@@ -49,6 +51,8 @@ pub struct Telemetry {
     permits: ModeSeries,
     handoff: Histogram,
     handoffs: Handoffs,
+    /// Also kept without metrics.
+    pub(crate) statistics: Statistics,
     /// In the order of [`UNLOCK_LABELS`].
     unlocks: [Counter; UNLOCK_LABELS.len()],
     /// In the order of [`Renewal`].
@@ -97,6 +101,7 @@ impl Telemetry {
             permits: mode("permits"),
             handoff: recorder.histogram(&names::HANDOFF, &[]),
             handoffs: Handoffs::default(),
+            statistics: Statistics::new(),
             unlocks: UNLOCK_LABELS.map(|label| recorder.counter(&names::UNLOCKS, &[label])),
             renewals: [Renewal::Renewed, Renewal::NotHeld, Renewal::InvalidTtl]
                 .map(|outcome| recorder.counter(&names::RENEWALS, &[outcome.label()])),

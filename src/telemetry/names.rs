@@ -73,9 +73,9 @@ metrics! {
     WAITERS = Gauge, "ticketlock_waiters", [],
         "Tickets that wait in a queue now.";
     OLDEST_HOLD = Gauge, "ticketlock_oldest_hold_seconds", [],
-        "Time for which the oldest lock has been held, at most since the start of the server. 0 if no lock is held.";
+        "Time for which the oldest lock has been held, except those taken by hand. 0 if no lock is held.";
     OLDEST_WAIT = Gauge, "ticketlock_oldest_wait_seconds", [],
-        "Time for which the oldest waiter has been waiting, at most since the start of the server. 0 if nobody waits.";
+        "Time for which the oldest waiter has been waiting. 0 if nobody waits.";
     KEYS = Gauge, "ticketlock_keys", [],
         "Keys that somebody holds or waits for, or that are blocked by a lock_delay or min_hold.";
     SHARD_TICKETS = Gauge, "ticketlock_shard_tickets", ["shard", "state"],

@@ -20,6 +20,7 @@ impl Observer for Telemetry {
         if self.is_enabled {
             self.count_key_event(shard, key_event);
         }
+        self.statistics.key_changed(key_event);
         let is_logged = match &key_event.kind {
             KeyEventKind::Lost { reason, .. } => {
                 matches!(reason, LostReason::Revoked { .. }) || self.losses_log.admits(self.clock.now())

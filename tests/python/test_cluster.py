@@ -1,5 +1,6 @@
 """Runs the commands of examples/cluster/docker-compose.yml on this machine, and ends one server and one etcd node."""
 
+import json
 import os
 import pathlib
 import shlex
@@ -32,7 +33,7 @@ class ClusterTest(unittest.TestCase):
             if program == "etcd":
                 child = Child(servers / "bin" / "etcd", *arguments, env={**os.environ, "LD_LIBRARY_PATH": str(libraries)})
             else:
-                child = Child(binary("TICKETLOCK_BIN"), program, *arguments)
+                child = Child(binary("TICKETLOCK_BIN"), program, *arguments, "--admin-socket", f"{folder}/{name}.sock")
             self.services[name] = self.enterContext(child)
             # The first etcd node is ready when there are two of them.
             if name not in ("etcd1", "etcd2"):
@@ -45,7 +46,13 @@ class ClusterTest(unittest.TestCase):
 
     def test_locks_survive_the_loss_of_a_server_and_a_node(self):
         token = self.run_command("lock", "demo", "--detach", "--ttl", "10m").stdout.strip()
+        self.run_command("hold", "brief", "--for", "3s", "--reason", "lets the first lock age")
+        self.run_command("wait", "brief")
+        self.run_command("hold", "frozen", "--for", "1d", "--reason", "the move")
         for name in ("ticketlock1", "etcd1"):
             self.services[name].process.kill()
         self.run_command("lock", "other", "--wait", "20s", "--", "true")
         self.assertIn(token, self.run_command("show", "demo").stdout)
+        frozen, holder = (json.loads(self.run_command("show", key, "-o", "json").stdout)["holders"][0] for key in ("frozen", "demo"))
+        self.assertGreaterEqual(holder["held_ms"], frozen["held_ms"] + 1_500)
+        self.assertAlmostEqual(frozen["lease_left_ms"] + frozen["held_ms"], 86_400_000, delta=2_500)

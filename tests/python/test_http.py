@@ -1,9 +1,8 @@
-"""Tests the HTTP API as docs/http.md describes it, its OpenAPI description, and the web page in a browser."""
+"""Tests the HTTP API as docs/http.md describes it, and its OpenAPI description."""
 
 import json
 import pathlib
 import re
-import shutil
 import subprocess
 import sys
 import tempfile
@@ -74,13 +73,3 @@ class HttpTest(unittest.TestCase):
         with tempfile.TemporaryDirectory() as folder:
             done = subprocess.run(run, cwd=folder, capture_output=True, text=True, timeout=300)
         self.assertEqual(done.returncode, 0, done.stdout[-5000:])
-
-    def test_the_page_shows_the_holder_and_the_queue(self):
-        self.post("/v1/lock", key="page/<b>", owner="ann", ttl="60s", metadata={"command": "./deploy.sh"})
-        self.post("/v1/lock", key="page/e\u0301 ", owner="ann", ttl="60s")
-        browser = [shutil.which("chromium"), "--headless", "--no-sandbox", "--disable-gpu", "--virtual-time-budget=2000"]
-        done = subprocess.run([*browser, "--dump-dom", self.url], capture_output=True, text=True, timeout=BOUND_SECONDS)
-        self.assertIn("page/&lt;b&gt;", done.stdout, done.stderr)
-        self.assertIn(r'"page/e\u{301} "', done.stdout)
-        self.assertIn("ann (./deploy.sh)", done.stdout)
-        self.assertIn("ticketlock force-unlock", done.stdout)

@@ -206,4 +206,4 @@ class ProxiesTest(unittest.TestCase):
                 self.assertIn("ann (./deploy.sh)", page.stdout)
                 # HAProxy also forwards paths without the prefix, so the page would work with absolute URLs.
                 if proxy is HaProxy:
-                    self.assertIn((200, "/locks/v1/locks"), site.proxy.ended_requests(HTTP))
+                    self.assertIn((200, "/locks/v1/overview"), site.proxy.ended_requests(HTTP))

@@ -175,7 +175,7 @@ pub struct HolderView {
     pub token: Token,
     /// The number of claims on the hold (I2).
     pub claims: u32,
-    /// The time since the grant, or since the last recovery.
+    /// The time since the grant. After a recovery, see [`Shard::set_age`](crate::Shard::set_age).
     pub held: Duration,
     /// The remaining lease. If the server renews the lease itself, this is its full length.
     pub lease_left: Duration,
@@ -194,7 +194,7 @@ pub struct WaiterView {
     pub ticket: TicketId,
     /// The number of tickets ahead in the queue.
     pub position: u64,
-    /// The time since the ticket joined the queue, or since the last recovery.
+    /// The time since the ticket joined the queue. The same applies after a recovery.
     pub waited: Duration,
     /// True if a stream follows the ticket.
     pub connected: bool,

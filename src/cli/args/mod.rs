@@ -59,6 +59,12 @@ pub enum Command {
     Revoke(RevokeArgs),
     /// Remove a waiting client from the queue.
     Cancel(CancelArgs),
+    /// Take a lock by hand, with a reason and an end.
+    Hold(super::hold::HoldArgs),
+    /// Set a new end for a lock that was taken with `hold`.
+    Extend(super::hold::ExtendArgs),
+    /// Release a lock that was taken with `hold`.
+    Release(super::hold::ReleaseArgs),
     /// Stop a server gracefully. With the file store, its locks and queues are kept for the next start.
     Drain(DrainArgs),
     /// Create a token for a client of a server with `--access`.

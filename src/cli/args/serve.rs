@@ -72,7 +72,7 @@ pub struct ServeArgs {
     #[arg(long, env = "TICKETLOCK_INSECURE", value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     #[arg(default_value = "false", hide_default_value = true, hide_possible_values = true, action = ArgAction::Set, value_parser = BoolishValueParser::new())]
     pub insecure: bool,
-    /// Path of the unix socket for operators, which only the user of this process can open: for force-unlock, revoke, cancel, drain and backup.
+    /// Path of the unix socket for operators, which only the user of this process can open: for force-unlock, revoke, cancel, hold, drain and backup.
     /// Default: `admin.sock` in the directory of the file store, otherwise a file in $RUNTIME_DIRECTORY, $XDG_RUNTIME_DIR, /run or /tmp.
     #[arg(long, env = "TICKETLOCK_ADMIN_SOCKET", value_name = "FILE")]
     pub admin_socket: Option<PathBuf>,

@@ -48,6 +48,20 @@ pub fn revoke_within(value: Option<&prost_types::Duration>, limits: &Limits) -> 
     Ok(within.transpose()?.unwrap_or_default())
 }
 
+/// Validates the length of a manual hold. A missing one counts as zero.
+pub(in crate::grpc) fn required_duration(
+    field: &'static str,
+    value: Option<&prost_types::Duration>,
+    range: &std::ops::RangeInclusive<Duration>,
+) -> Result<Duration, Failure> {
+    duration_in_range(
+        ErrorReason::InvalidTtl,
+        field,
+        &value.copied().unwrap_or_default(),
+        range,
+    )
+}
+
 /// Validates a duration: it must be in `range`, and its nanoseconds must be less than a second, as `google.protobuf.Duration`
 /// requires.
 pub(super) fn duration_in_range(

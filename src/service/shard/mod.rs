@@ -107,7 +107,7 @@ impl Shard {
     pub(super) fn execute(self: &Arc<Self>, command: Command, then: AfterCommit) {
         let mut state = self.state.lock();
         let request = match &command {
-            Command::TryLock(request) => Some(&**request),
+            Command::Lock(request) | Command::TryLock(request) => Some(&**request),
             _ => None,
         };
         if let Err(error) = self.check_admission(&mut state, request) {
@@ -122,6 +122,26 @@ impl Shard {
         let (sender, reply) = oneshot::channel();
         self.call(command, |result| drop(sender.send(result)));
         reply.await.unwrap_or(Err(ServiceError::StoreUnavailable))
+    }
+
+    /// Lets `change` append a step, and returns its result after the commit.
+    pub(super) async fn change_and_wait<T>(
+        self: &Arc<Self>,
+        change: impl FnOnce(&mut Rules, Time, &mut Step) -> T,
+    ) -> Result<T, ServiceError> {
+        let ((sender, committed), mut value) = (oneshot::channel(), None);
+        let run = |rules: &mut Rules, now, steps: &mut Step| {
+            value = Some(change(rules, now, steps));
+            Reply::Done
+        };
+        {
+            let mut state = self.state.lock();
+            self.check_admission(&mut state, None)?;
+            self.add_step(&mut state, run, AfterCommit::reply(|result| drop(sender.send(result))));
+            self.advance(state);
+        }
+        committed.await.unwrap_or(Err(ServiceError::StoreUnavailable))?;
+        value.ok_or(ServiceError::Bug)
     }
 
     /// Requests a lock, or attaches to an earlier request with the same id. All events are added to `queue` as items of `call`.

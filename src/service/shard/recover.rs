@@ -15,6 +15,7 @@ use super::commit::{AfterCommit, CommitQueue};
 use super::state::{HighestSeen, OpenShard, Rules, Shard, ShardFailure, ShardPhase, ShardState, panic_message};
 use super::subscriber::Subscriber;
 use super::watcher::HistoryPosition;
+use crate::clock::ManualEnd;
 use crate::service::context::error::ServiceError;
 use crate::store::{AcquiredShard, StoreError};
 
@@ -89,11 +90,15 @@ impl Shard {
         let limits = self.context.limits.load();
         (config.waiters_max, config.claims_max) = (limits.waiters_per_key_max, limits.claims_per_hold_max);
         let recovered = catch_unwind(AssertUnwindSafe(|| Rules::recover(config, acquired.records, now)));
-        let rules = recovered.map_err(|panic| {
+        let mut rules = recovered.map_err(|panic| {
             let message = panic_message(&*panic);
             self.context.observer.panicked(self.number, &message);
             StoreError::Unknown(format!("a panic occurred while the shard was recovered: {message}"))
         })?;
+        for (ticket, age) in self.context.store.take_ages(self.number) {
+            rules.set_age(ticket, age);
+        }
+        rules.restore_manual_ends(|spec| ManualEnd::time_left(&spec.metadata));
         state.phase = ShardPhase::Open(Box::new(OpenShard {
             rules,
             position: HistoryPosition {

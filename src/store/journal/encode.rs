@@ -9,9 +9,9 @@ use ticketlock_proto::fields::Fields;
 use super::record_format::{OUTCOME_STATUSES, REASONS, REVOKED, SAME_OWNERS, decode_change, period_to_wire};
 
 /// Appends a change of a shard to an entry. Returns its size in bytes.
-pub(super) fn encode_change(shard: u32, change: &Change, entry: &mut Vec<u8>) -> usize {
+pub(super) fn encode_change(shard: u32, change: &Change, since: u32, entry: &mut Vec<u8>) -> usize {
     let (start, mut fields) = (entry.len(), Fields(std::mem::take(entry)));
-    fields.with_length(|it| write_change(it.number(1, shard), change));
+    fields.with_length(|it| write_change(it.number(1, shard), change).number(12, since));
     *entry = fields.0;
     entry.len() - start
 }
@@ -21,12 +21,12 @@ pub(super) fn encode_change(shard: u32, change: &Change, entry: &mut Vec<u8>) ->
 /// # Panics
 /// Panics if the result differs.
 pub fn fuzz_record(mut bytes: &[u8]) {
-    if let Ok((shard, change)) = decode_change(&mut bytes) {
+    if let Ok((shard, change, since)) = decode_change(&mut bytes) {
         let mut encoded = Vec::new();
-        encode_change(shard, &change, &mut encoded);
+        encode_change(shard, &change, since, &mut encoded);
         assert_eq!(
             decode_change(&mut encoded.as_slice()),
-            Ok((shard, change)),
+            Ok((shard, change, since)),
             "the encoded change differs"
         );
     }
@@ -108,7 +108,7 @@ fn write_request<'a>(fields: &'a mut Fields, key: &str, owner: &str, id: Option<
     fields.bytes(3, id.as_ref().map(|id| id.0.as_slice()))
 }
 
-fn write_mode<'a>(fields: &'a mut Fields, mode: Mode) -> &'a mut Fields {
+fn write_mode(fields: &mut Fields, mode: Mode) -> &mut Fields {
     match mode {
         Mode::Exclusive => fields,
         Mode::Shared => fields.number(4, 1_u8),

@@ -1,7 +1,10 @@
 //! Requests of the shards to the writer of the journal.
 
+use std::collections::BTreeMap;
+use std::time::Duration;
+
 use ticketlock_core::record::Change;
-use ticketlock_core::types::Time;
+use ticketlock_core::types::{TicketId, Time};
 
 use super::driver::DriverError;
 use crate::clock::Clock;
@@ -35,6 +38,8 @@ pub(super) struct Inbox {
     pub(super) role: watch::Sender<Role>,
     /// The error of the latest attempt of a standby server to use the journal.
     pub(super) problem: Mutex<Option<String>>,
+    /// The ages of the tickets of each shard that was acquired and has not taken them yet.
+    pub(super) ages: Mutex<BTreeMap<u32, Vec<(TicketId, Duration)>>>,
     /// True after the writer has ended.
     pub(super) ended: watch::Sender<bool>,
     /// True if there is no space for new locks.
@@ -62,6 +67,7 @@ impl Inbox {
             })
             .0,
             problem: Mutex::default(),
+            ages: Mutex::default(),
             ended: watch::channel(false).0,
             is_full: AtomicBool::new(false),
             used_bytes: AtomicU64::new(0),

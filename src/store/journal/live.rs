@@ -4,8 +4,10 @@
 //! records, each new entry also repeats records of the oldest entries, which can then be deleted.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use ticketlock_core::record::{Change, Records};
+use ticketlock_core::types::TicketId;
 
 use super::encode::encode_change;
 use super::entry::{EntryHeader, check_entry};
@@ -25,6 +27,8 @@ const OUTDATED_BYTES: u64 = 16;
 pub(super) struct Location {
     entry: u64,
     bytes: u32,
+    /// For a ticket: the start of its hold or wait in seconds since 1970, or zero if it is unknown.
+    since: u32,
 }
 
 /// The records that an entry has written. Some of them may have newer versions.
@@ -70,8 +74,13 @@ impl LiveRecords {
         self.start_entry(header.id.number, header.unix_seconds);
         while !changes.is_empty() {
             let before = changes.len();
-            let (shard, change) = decode_change(&mut changes)?;
-            self.apply(shard, change, before - changes.len());
+            let (shard, change, since) = decode_change(&mut changes)?;
+            let since = if since > 0 {
+                since
+            } else {
+                self.start_of(shard, &change)
+            };
+            self.apply(shard, change, since, before - changes.len());
         }
         self.finish_entry(entry.len());
         Ok(header)
@@ -87,17 +96,35 @@ impl LiveRecords {
         });
     }
 
-    /// Applies changes of the current entry, which contains them as `encoded`.
-    pub(super) fn add(&mut self, shard: u32, changes: Vec<Change>, mut encoded: &[u8]) {
+    /// Applies changes, and adds them to the current entry. `encoded` contains them without the field `since`.
+    pub(super) fn add(&mut self, shard: u32, changes: Vec<Change>, mut encoded: &[u8], entry: &mut Vec<u8>) {
         for change in changes {
             let length = prost::decode_length_delimiter(encoded).unwrap_or_default();
-            let bytes = prost::length_delimiter_len(length) + length;
-            encoded = encoded.get(bytes..).unwrap_or_default();
-            self.apply(shard, change, bytes);
+            let (own, rest) = encoded.split_at(prost::length_delimiter_len(length) + length);
+            encoded = rest;
+            let since = self.start_of(shard, &change);
+            let bytes = if since == 0 || u64::from(since) == self.unix_seconds {
+                entry.extend_from_slice(own);
+                own.len()
+            } else {
+                // The entry with the earlier version will be deleted.
+                encode_change(shard, &change, since, entry)
+            };
+            self.apply(shard, change, since, bytes);
         }
     }
 
-    fn apply(&mut self, shard: u32, change: Change, bytes: usize) {
+    /// Returns the start of the hold or wait that a change of the current entry begins or continues, and zero for other changes.
+    fn start_of(&self, shard: u32, change: &Change) -> u32 {
+        let Change::PutTicket(record) = change else { return 0 };
+        let earlier = self
+            .shards
+            .get(shard as usize)
+            .and_then(|it| it.tag_of_same_phase(record));
+        earlier.map_or(u32::try_from(self.unix_seconds).unwrap_or(0), |it| it.since)
+    }
+
+    fn apply(&mut self, shard: u32, change: Change, since: u32, bytes: usize) {
         let Some(content) = self.entries.back_mut() else { return };
         let Some(records) = usize::try_from(shard).ok().and_then(|it| self.shards.get_mut(it)) else {
             return;
@@ -105,6 +132,7 @@ impl LiveRecords {
         let location = Location {
             entry: content.number,
             bytes: u32::try_from(bytes).unwrap_or(u32::MAX),
+            since,
         };
         let (written, earlier) = records.apply(change, location, || self.unix_seconds);
         self.live_bytes -= earlier.map_or(0, |earlier| u64::from(earlier.bytes));
@@ -135,8 +163,8 @@ impl LiveRecords {
                 && location.entry == number
             {
                 work += u64::from(location.bytes);
-                let bytes = encode_change(shard, &change, entry);
-                self.apply(shard, change, bytes);
+                let bytes = encode_change(shard, &change, location.since, entry);
+                self.apply(shard, change, location.since, bytes);
             }
         }
     }
@@ -175,8 +203,8 @@ impl LiveRecords {
     pub(super) fn encode_all(&self) -> Vec<u8> {
         let mut changes = Vec::new();
         for (shard, records) in (0..).zip(&self.shards) {
-            for (_, change) in records.keys().filter_map(|key| records.get(&key)) {
-                encode_change(shard, &change, &mut changes);
+            for (location, change) in records.keys().filter_map(|key| records.get(&key)) {
+                encode_change(shard, &change, location.since, &mut changes);
             }
         }
         changes
@@ -190,9 +218,89 @@ impl LiveRecords {
         query.merge(shards.flat_map(|(_, records)| records.history(query)).collect())
     }
 
+    /// Returns the ages of the tickets of a shard at the time of the current entry.
+    pub(super) fn ages(&self, shard: u32) -> Vec<(TicketId, Duration)> {
+        let tickets = self
+            .shards
+            .get(shard as usize)
+            .into_iter()
+            .flat_map(ShardRecords::ticket_tags);
+        let known = tickets.filter(|(_, location)| location.since > 0);
+        let age = |since: u32| Duration::from_secs(self.unix_seconds.saturating_sub(since.into()));
+        known.map(|(ticket, location)| (ticket, age(location.since))).collect()
+    }
+
     /// Returns a copy of the records of a shard.
     pub(super) fn records(&self, shard: u32) -> Option<Records> {
         let records = self.shards.get(usize::try_from(shard).ok()?)?;
         Some(records.to_records())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use ticketlock_core::record::{ActivePeriod, TicketRecord};
+    use ticketlock_core::sharding::ShardCount;
+    use ticketlock_core::types::LockSpec;
+
+    use super::super::entry::{EntryId, StoreIdentity};
+    use super::*;
+
+    fn put(ticket: u64) -> Change {
+        Change::PutTicket(Box::new(TicketRecord {
+            ticket: TicketId(ticket),
+            order: ticket,
+            spec: Arc::new(LockSpec::exclusive("k".repeat(100_000), "ann")),
+            ttl: Duration::from_secs(30),
+            claims: [].into_iter().collect(),
+            hold: None,
+            seen_in: ActivePeriod::default(),
+        }))
+    }
+
+    /// Goal: the start of a wait outlives the entry that has recorded it, whether a change or the compaction writes the ticket again.
+    #[test]
+    fn ages_survive_the_deletion_of_old_entries() -> Result<(), Box<dyn std::error::Error>> {
+        let mut header = EntryHeader {
+            id: EntryId::default(),
+            low: 0,
+            store: StoreIdentity {
+                store_id: [0; 16],
+                shards: ShardCount::new(1).ok_or("invalid number of shards")?,
+                base: 0,
+            },
+            address: String::new(),
+            is_shutdown: false,
+            active_time: Duration::ZERO,
+            periods: Vec::new(),
+            unix_seconds: 0,
+        };
+        let (mut live, mut journal) = (LiveRecords::new(&header), Vec::new());
+        for number in 0..=40 {
+            (header.id.number, header.unix_seconds) = (number, 1_000 + number);
+            live.start_entry(number, header.unix_seconds);
+            let change = put(if number == 0 { 1 } else { 2 });
+            let (mut encoded, mut changes, mut entry) = Default::default();
+            encode_change(0, &change, 0, &mut encoded);
+            live.add(0, vec![change], &encoded, &mut changes);
+            live.compact(&mut changes);
+            header.encode(&changes, &mut entry);
+            live.finish_entry(entry.len());
+            journal.push(entry);
+        }
+        assert!(live.low() > 1, "the first entries are still needed");
+        let mut loaded = LiveRecords::new(&header);
+        for entry in journal.iter().skip(live.low() as usize) {
+            assert!(loaded.load_entry(entry).is_ok());
+        }
+        let mut ages = loaded.ages(0);
+        ages.sort_unstable();
+        assert_eq!(
+            ages,
+            [(1, 40), (2, 39)].map(|(ticket, age)| (TicketId(ticket), Duration::from_secs(age)))
+        );
+        Ok(())
     }
 }

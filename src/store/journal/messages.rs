@@ -167,6 +167,9 @@ pub(super) struct WireChange {
     /// The duration and the reason of a deleted ticket, for the history.
     #[prost(message, optional, tag = "11")]
     pub(super) end: Option<WireTicketEnd>,
+    /// The start of the hold or wait of a ticket, in seconds since 1970. Zero if it is that of an earlier version, or the time of the entry.
+    #[prost(uint32, tag = "12")]
+    pub(super) since: u32,
 }
 
 #[derive(Clone, PartialEq, Message)]

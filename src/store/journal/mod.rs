@@ -22,6 +22,7 @@ use std::time::Duration;
 
 use ticketlock_core::record::{Change, Records};
 use ticketlock_core::sharding::ShardCount;
+use ticketlock_core::types::TicketId;
 
 use super::{
     AcquiredShard, BoxFuture, CommitCallback, CommitLimits, HistoryQuery, PastTicket, Role, Store, StoreError,
@@ -285,11 +286,15 @@ impl Store for JournalStore {
         Box::pin(async move { acquired.await.unwrap_or_else(|_| Err(writer_ended())) })
     }
 
+    fn take_ages(&self, shard: u32) -> Vec<(TicketId, Duration)> {
+        self.inbox.ages.lock().remove(&shard).unwrap_or_default()
+    }
+
     fn commit(&self, shard: u32, epoch: u64, changes: Vec<Change>, callback: CommitCallback) {
         // The caller encodes, so that the writer has its time for writing.
         let mut encoded = Vec::with_capacity(256);
         for change in &changes {
-            encode::encode_change(shard, change, &mut encoded);
+            encode::encode_change(shard, change, 0, &mut encoded);
         }
         self.inbox.push(WriterRequest::Commit {
             shard,

@@ -92,8 +92,8 @@ fn unknown(field: &str, value: impl std::fmt::Display) -> Unreadable {
     Unreadable::newer(format!("{field}: {value} is not known to this version"))
 }
 
-/// Removes the first change from `entry`, and returns it with its shard.
-pub(super) fn decode_change(entry: &mut &[u8]) -> Result<(u32, Change), Unreadable> {
+/// Removes the first change from `entry`, and returns it with its shard and its field `since`.
+pub(super) fn decode_change(entry: &mut &[u8]) -> Result<(u32, Change, u32), Unreadable> {
     let change = WireChange::decode_length_delimited(entry).map_err(Unreadable::new)?;
     let kind = change.kind.ok_or_else(|| unknown("change", "it"))?;
     let decoded = match kind {
@@ -114,7 +114,7 @@ pub(super) fn decode_change(entry: &mut &[u8]) -> Result<(u32, Change), Unreadab
         WireChangeKind::PutDelay(wire) => Change::PutDelay(delay_from_wire(wire)?),
         WireChangeKind::DeleteDelay(token) => Change::DeleteDelay(Token(token)),
     };
-    Ok((change.shard, decoded))
+    Ok((change.shard, decoded, change.since))
 }
 
 fn ticket_from_wire(wire: WireTicket) -> Result<TicketRecord, Unreadable> {

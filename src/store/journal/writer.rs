@@ -257,8 +257,7 @@ impl<D: JournalDriver> JournalWriter<D> {
                 if current != Some(&epoch) {
                     return callback.report(Err(StoreError::Fenced));
                 }
-                self.changes.extend_from_slice(&encoded);
-                self.live.add(shard, changes, &encoded);
+                self.live.add(shard, changes, &encoded, &mut self.changes);
                 replies.push(PendingReply::Commit(callback));
             }
             WriterRequest::Acquire { shard, reply } => {
@@ -269,6 +268,7 @@ impl<D: JournalDriver> JournalWriter<D> {
                 };
                 *epoch = number.max(*epoch + 1);
                 records.periods = self.newest.periods.clone();
+                self.inbox.ages.lock().insert(shard, self.live.ages(shard));
                 let acquired = AcquiredShard { epoch: *epoch, records };
                 replies.push(PendingReply::Acquire(reply, acquired));
             }

@@ -194,7 +194,7 @@ impl Shard {
         queue.find(|(_, ticket)| ticket.spec.newest).map(|(index, _)| index)
     }
 
-    fn end_unlocked(&mut self, index: TicketIndex, outcome: Outcome, step: &mut Step) {
+    pub(super) fn end_unlocked(&mut self, index: TicketIndex, outcome: Outcome, step: &mut Step) {
         let held = self.hold_time(index, step.now);
         self.push_to_claims(index, || Event::Unlocked, step);
         let released = KeyEventKind::Released {
@@ -296,6 +296,7 @@ impl Shard {
     pub(super) fn end_if_due(&mut self, index: TicketIndex, step: &mut Step) -> bool {
         match self.tickets[index].lost_reason(step.now) {
             Some(LostReason::NotAcked) => self.withdraw_grant(index, step),
+            Some(_) if self.tickets[index].is_manual => self.end_manual(index, "its time has ended".into(), step),
             Some(reason) => self.end_lost(index, reason, step),
             None => return false,
         }
@@ -311,6 +312,9 @@ impl Shard {
             self.live_requests.remove(claim.hash, index);
         }
         self.tickets_by_number.remove(&ticket.id.0);
+        if ticket.is_manual {
+            self.manual_tickets.remove(&index);
+        }
         if matches!(ticket.spec.mode, crate::types::Mode::Permits { .. }) {
             self.keys[ticket.key].permit_tickets -= 1;
         }

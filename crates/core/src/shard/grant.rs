@@ -111,7 +111,12 @@ impl Shard {
             token,
             since: now,
             waited,
-            lease_end: now.after(ticket.ttl),
+            min_hold_end: now.after(ticket.spec.min_hold),
+            lease_end: if ticket.is_manual {
+                Time::NEVER
+            } else {
+                now.after(ticket.ttl)
+            },
             max_hold_end,
             // A grant that did not have to wait is the answer to its request, so it needs no acknowledgement.
             ack_deadline: (is_on_session && !is_new).then_some(ack_deadline),
@@ -282,7 +287,7 @@ impl Shard {
             key.holders_by_owner.insert(owner, index);
         }
         key.holders.push_back(&mut self.tickets, index);
-        self.holder_count += 1;
+        self.holds.push_back(&mut self.tickets, index);
     }
 
     /// Returns the first hold of an owner.
@@ -311,7 +316,7 @@ impl Shard {
         if let Some(slot) = hold.permit_slot {
             self.keys[key].permit_slots.release(slot);
         }
-        self.holder_count -= 1;
+        self.holds.remove(&mut self.tickets, index);
         Some(hold)
     }
 }

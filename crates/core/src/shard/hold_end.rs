@@ -1,4 +1,4 @@
-//! The time and the reason of the end of a hold (rules T1 to T3, T5, G3). Timers, commands and views all ask [`Ticket::hold_end`].
+//! The time and the reason of the end of a hold (rules T1 to T3, T5, T8, G3). Timers, commands and views all ask [`Ticket::hold_end`].
 
 use core::time::Duration;
 
@@ -19,15 +19,17 @@ impl Ticket {
     #[inline]
     pub(super) fn hold_end(&self, now: Time) -> Option<HoldEnd> {
         let hold = self.hold.as_ref()?;
+        let fixed_end = if self.is_manual {
+            self.wait.timeout_at
+        } else {
+            hold.max_hold_end
+        };
         let last_claim = self.claims.iter().map(|claim| claim.end(hold)).max()?;
-        let (lease, ack) = (
-            last_claim.min(hold.max_hold_end),
-            hold.ack_deadline.unwrap_or(Time::NEVER),
-        );
+        let (lease, ack) = (last_claim.min(fixed_end), hold.ack_deadline.unwrap_or(Time::NEVER));
         let is_leased = |claim: &Claim| claim.spec.on_disconnect == OnDisconnect::Lease || claim.stream.is_some();
         let at = lease.min(ack).max(now);
         let reason = match at {
-            _ if hold.max_hold_end <= at => LostReason::MaxHold,
+            _ if fixed_end <= at => LostReason::MaxHold,
             _ if ack <= at => LostReason::NotAcked,
             _ if self.claims.iter().any(is_leased) => LostReason::Expired,
             _ => LostReason::Disconnected,

@@ -38,6 +38,13 @@ impl Shard {
             listed += key.queue.len() + key.holders.len();
             holders += key.holders.len();
         }
+        let tokens = self
+            .holds
+            .iter(&self.tickets)
+            .map(|(_, it)| it.hold.as_ref().map(|hold| hold.token));
+        assert!(tokens.is_sorted(), "the holds are not in the order of their grants");
+        let manual = self.tickets.iter().filter(|(_, it)| it.spec.is_manual());
+        assert!(manual.map(|(index, _)| index).eq(self.manual_tickets.iter().copied()));
         assert_eq!(self.keys_by_name.0.len(), self.keys.len());
         assert_eq!(self.page_of_keys("", None, usize::MAX).len(), self.keys.len());
         assert!(self.contended_keys.iter().all(|&key| self.keys.contains(key)));
@@ -46,7 +53,7 @@ impl Shard {
             self.tickets.len() as u64,
             "each ticket must be in exactly one list"
         );
-        assert_eq!(holders, self.holder_count);
+        assert_eq!(holders, self.holds.len());
         self.check_indexes();
     }
 

@@ -234,7 +234,10 @@ impl Shard {
         let Some(key) = self.find_key(&request.spec.key) else {
             return Ok(None);
         };
-        let Some(index) = self.find_holder(key, &request.spec.owner) else {
+        let Some(index) = self
+            .find_holder(key, &request.spec.owner)
+            .filter(|&it| !self.tickets[it].is_manual)
+        else {
             return Ok(None);
         };
         if self.end_if_due(index, step) {
@@ -341,7 +344,8 @@ impl Shard {
             claims: [new_claim(request, hash)].into(),
             wait: Wait::new(now, request.spec.wait_timeout, self.config.away_wait),
             hold: None,
-            links: crate::shard::ticket_list::Links::default(),
+            links: Default::default(),
+            is_manual: request.spec.is_manual(),
             seen_in: self.period,
             client_tickets: request.client_tickets.clone(),
             is_dirty: false,
@@ -357,6 +361,9 @@ impl Shard {
         }
         let (number, index) = (ticket.id.0, self.tickets.insert(ticket));
         self.tickets_by_number.insert(number, index);
+        if self.tickets[index].is_manual {
+            self.manual_tickets.insert(index);
+        }
         self.index_claims(index, 0);
         index
     }

@@ -13,7 +13,7 @@ impl Shard {
     pub(super) fn start_lock_delay(&mut self, index: TicketIndex, hold: &Hold, lock_delay: Duration, step: &mut Step) {
         let now = step.now;
         let ticket = &self.tickets[index];
-        let until = now.after(lock_delay).max(hold.since.after(ticket.spec.min_hold));
+        let until = now.after(lock_delay).max(hold.min_hold_end);
         if until <= now {
             return;
         }

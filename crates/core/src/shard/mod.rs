@@ -38,6 +38,8 @@
 //!   locked until `min_hold` has passed since the grant.
 //! - **T6** A client can ask that only its own messages keep its hold, because an open stream may only show that a proxy is alive.
 //! - **T7** An unlock on behalf of a dead client ends its request as a disconnect does, whatever its `on_disconnect` is.
+//! - **T8** A manual hold has no client. It waits like a connected request, and ends at a fixed time as if it was unlocked. Clients can
+//!   neither renew nor unlock it.
 //!
 //! Identity
 //! - **I1** The key, the owner and the request id identify a request. A retry attaches to the existing ticket, and its stream
@@ -56,10 +58,11 @@
 //! - `lease`: start and extension of leases (T1, T2, T6), and `hold_end`: when a hold ends, and why
 //! - `end`: the end of a hold or a wait (Q2, G4, G5, T7), and `disconnect`: that of a stream (T3)
 //! - `lock_delay`: ended holds that keep a key locked (T5)
+//! - `manual`: locks that are taken by hand (T8)
 //! - `ended_requests`: the memory of ended requests (I1)
 //! - `timers`: expired leases and other deadlines (T1 to T3)
 //! - `recover`: creation of a shard from its records (T4)
-//! - `view`: reads
+//! - `view`: reads, and `survey`: the longest holds and waits
 //! - `invariants`: checks for tests
 //!
 //! # Processing of a step
@@ -89,8 +92,10 @@ mod lease;
 mod lock;
 mod lock_delay;
 mod lookup;
+mod manual;
 mod recover;
 mod state;
+mod survey;
 #[cfg(test)]
 mod tests;
 mod ticket_list;
@@ -114,7 +119,11 @@ use crate::record::{ActivePeriod, Change, EndRecord};
 use crate::types::{LockSpec, StreamId, TicketId, Time, Token};
 use lookup::{HashIndex, UNSORTED_KEYS};
 use state::{Hold, Key, KeyIndex, Spares, Ticket, TicketIndex};
+use ticket_list::{ALL_HOLDS, TicketList};
 use timer_heap::TimerHeap;
+
+pub use manual::ManualChange;
+pub use survey::Survey;
 
 /// The state of all keys that belong to one shard. The [crate documentation](crate) explains how to use it.
 #[derive(Debug)]
@@ -156,7 +165,9 @@ pub struct Shard {
     period: ActivePeriod,
     /// The ticket that the current command has created. If it is granted within the same step, it did not have to wait.
     created_ticket: Option<TicketIndex>,
-    holder_count: u64,
+    /// All holders, in the order of their grants.
+    holds: TicketList<ALL_HOLDS>,
+    manual_tickets: BTreeSet<TicketIndex>,
     /// The time of the last step, to detect a clock that goes backwards.
     now: Time,
     /// The time of the last stall. Deadlines up to this time are not extended again (T1).
@@ -198,7 +209,7 @@ impl Shard {
         self.add_step(now, steps, |shard, step| Reply::Lock(shard.lock(request, step)))
     }
 
-    fn add_step(&mut self, now: Time, steps: &mut Step, run: impl FnOnce(&mut Self, &mut Step) -> Reply) -> Reply {
+    fn add_step<T>(&mut self, now: Time, steps: &mut Step, run: impl FnOnce(&mut Self, &mut Step) -> T) -> T {
         assert!(now >= self.now, "`now` is earlier than in the previous step");
         let (effects, leases) = (steps.effects.len(), steps.lease_starts.len());
         (steps.now, steps.grant_count) = (now, 0);
@@ -324,8 +335,8 @@ impl Shard {
     pub fn totals(&self) -> Totals {
         Totals {
             keys: self.keys.len() as u64,
-            holders: self.holder_count,
-            waiters: self.tickets.len() as u64 - self.holder_count,
+            holders: self.holds.len(),
+            waiters: self.tickets.len() as u64 - self.holds.len(),
         }
     }
 

@@ -19,10 +19,10 @@ use crate::config::Config;
 use crate::record::{ActivePeriod, ClaimRecord, HoldRecord, OutcomeRecord, Records, TicketRecord};
 use crate::shard::lookup::{HashIndex, UNSORTED_KEYS};
 use crate::shard::state::{Claim, Claims, Hold, Spares, Ticket, Wait};
-use crate::shard::ticket_list::Links;
+use crate::shard::ticket_list::TicketList;
 use crate::shard::timer_heap::TimerHeap;
 use crate::shard::{Shard, Step};
-use crate::types::{EventOptions, KeptBy, Mode, OnDisconnect, Time};
+use crate::types::{EventOptions, KeptBy, Mode, OnDisconnect, TicketId, Time};
 
 impl Shard {
     /// Creates a shard from the records in a store. For a new store, only `mark` and `base` are set.
@@ -55,7 +55,8 @@ impl Shard {
             base: records.base,
             period: records.periods.last().copied().unwrap_or_default(),
             created_ticket: None,
-            holder_count: 0,
+            holds: TicketList::default(),
+            manual_tickets: BTreeSet::new(),
             now,
             stall_handled_until: now,
             config,
@@ -89,6 +90,15 @@ impl Shard {
             shard.grant_backlog.push_back(key);
         }
         shard
+    }
+
+    /// Sets for how long a recovered ticket has held its lock, or has waited. Views and events show this time, and no rule uses it.
+    pub fn set_age(&mut self, ticket: TicketId, age: Duration) {
+        if let Some(&index) = self.tickets_by_number.get(&ticket.0) {
+            let Ticket { hold, wait, .. } = &mut *self.tickets[index];
+            let since = hold.as_mut().map_or(&mut wait.since, |hold| &mut hold.since);
+            *since = self.now.before(age).min(*since);
+        }
     }
 
     /// Connects an open stream to its ticket again. Returns false if the request has ended, or if another stream has already
@@ -157,7 +167,8 @@ impl Shard {
             claims,
             wait,
             hold,
-            links: Links::default(),
+            links: Default::default(),
+            is_manual: record.spec.is_manual(),
             seen_in: record.seen_in,
             client_tickets: None,
             is_dirty: false,
@@ -192,7 +203,7 @@ impl Shard {
         let held = promised > Time::default();
         let kept_until = match record.spec.on_disconnect {
             OnDisconnect::Grace(grace) => recovery.max(start.after(grace)).max(promised),
-            OnDisconnect::Lease if held => Time::NEVER,
+            OnDisconnect::Lease if held || record.spec.is_manual() => Time::NEVER,
             OnDisconnect::Release | OnDisconnect::Lease => recovery.max(promised),
         };
         Claim {
@@ -213,11 +224,13 @@ impl Shard {
             .max_hold
             .map_or(Time::NEVER, |max_hold| start.after(max_hold));
         let lease_end = start.after(ticket.ttl.max(record.longest_lease)).min(max_hold_end);
+        let is_manual = ticket.spec.is_manual();
         let ack_time = self.config.ack_timeout.max(self.config.recovery_grace);
         Hold {
             token: record.token,
             since: start,
-            lease_end,
+            min_hold_end: start.after(ticket.spec.min_hold),
+            lease_end: if is_manual { Time::NEVER } else { lease_end },
             promised_end: lease_end,
             longest_lease: record.longest_lease,
             max_hold_end,
@@ -225,7 +238,7 @@ impl Shard {
             previous_outcome: record.previous_outcome.clone(),
             outcome_last_ticket: record.unacked.then_some(ticket.ticket.0),
             permit_slot: record.permit_slot,
-            recovered: true,
+            recovered: !is_manual,
             ..Hold::default()
         }
     }

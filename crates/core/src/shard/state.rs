@@ -218,8 +218,9 @@ pub(crate) struct Ticket {
     pub wait: Wait,
     /// Only set for holders. It is boxed because most tickets of a long queue are waiters.
     pub hold: Option<Box<Hold>>,
-    /// The neighbours in the queue of the key, or in the list of its holders.
-    pub links: Links,
+    pub links: [Links; 2],
+    /// The same as [`LockSpec::is_manual`]. The hold then ends at `wait.timeout_at`, and has no lease (T8).
+    pub is_manual: bool,
     /// The latest active period in which the client has sent a message for this ticket, or was granted the lock (T4).
     pub seen_in: ActivePeriod,
     /// Counted by the caller, see [`LockRequest::client_tickets`](crate::command::LockRequest::client_tickets).
@@ -233,12 +234,12 @@ pub(crate) struct Ticket {
 impl Ticket {
     /// Returns true if `owner` is empty or the owner of the ticket. Requests without an owner only need the token.
     pub(crate) fn is_owned_by(&self, owner: &str) -> bool {
-        owner.is_empty() || *owner == *self.spec.owner
+        !self.is_manual && (owner.is_empty() || *owner == *self.spec.owner)
     }
 
-    /// Returns true if at least one claim has an open stream.
+    /// Returns true if at least one claim has an open stream, or the ticket needs none.
     pub(crate) fn is_connected(&self) -> bool {
-        self.claims.iter().any(|claim| claim.stream.is_some())
+        self.claims.iter().any(|claim| claim.stream.is_some()) || self.is_manual
     }
 
     pub(crate) fn record(&self) -> TicketRecord {
@@ -328,8 +329,9 @@ pub(crate) struct Wait {
 #[derive(Debug, Default)]
 pub(crate) struct Hold {
     pub token: Token,
-    /// The time of the grant, or of the last recovery.
+    /// The time of the grant. No rule uses it, because it comes from a wall clock after a recovery.
     pub since: Time,
+    pub min_hold_end: Time,
     /// The time that the ticket spent in the queue, or zero if it was granted immediately.
     pub waited: Duration,
     /// The end of the lease: the TTL after the grant was sent or the last renewal was received. It never moves backwards (T1).

@@ -7,7 +7,12 @@ use slab::Slab;
 
 use crate::shard::state::{Ticket, TicketIndex};
 
-/// The neighbours of a ticket in a list. A ticket is either in the queue of its key or in the list of holders, never in both.
+/// The index in [`Ticket::links`] for the queue or the holders of a key. A ticket is never in both.
+pub(crate) const OF_KEY: usize = 0;
+/// The index for the holders of the whole shard.
+pub(crate) const ALL_HOLDS: usize = 1;
+
+/// The neighbours of a ticket in a list.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Links {
     prev: Link,
@@ -32,15 +37,14 @@ impl Link {
     }
 }
 
-/// A list of tickets: the queue of a key, or its holders.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct TicketList {
+pub(crate) struct TicketList<const LINKS: usize = OF_KEY> {
     head: Link,
     tail: Link,
     len: u32,
 }
 
-impl TicketList {
+impl<const LINKS: usize> TicketList<LINKS> {
     pub(crate) fn len(&self) -> u64 {
         u64::from(self.len)
     }
@@ -65,20 +69,20 @@ impl TicketList {
         let mut cursor = self.head();
         while let Some(at) = cursor.filter(|at| tickets[*at].order < order) {
             before = Some(at);
-            cursor = tickets[at].links.next.get();
+            cursor = tickets[at].links[LINKS].next.get();
         }
         self.insert_after(tickets, before, index);
     }
 
     pub(crate) fn remove(&mut self, tickets: &mut Slab<Box<Ticket>>, index: TicketIndex) {
-        let links = core::mem::take(&mut tickets[index].links);
+        let links = core::mem::take(&mut tickets[index].links[LINKS]);
         let (prev, next) = (links.prev.get(), links.next.get());
         match prev {
-            Some(prev) => tickets[prev].links.next = links.next,
+            Some(prev) => tickets[prev].links[LINKS].next = links.next,
             None => self.head = links.next,
         }
         match next {
-            Some(next) => tickets[next].links.prev = links.prev,
+            Some(next) => tickets[next].links[LINKS].prev = links.prev,
             None => self.tail = links.prev,
         }
         self.len -= 1;
@@ -87,33 +91,35 @@ impl TicketList {
     pub(crate) fn iter<'a>(
         &self,
         tickets: &'a Slab<Box<Ticket>>,
-    ) -> impl Iterator<Item = (TicketIndex, &'a Ticket)> + use<'a> {
+    ) -> impl Iterator<Item = (TicketIndex, &'a Ticket)> + use<'a, LINKS> {
         let mut cursor = self.head();
         core::iter::from_fn(move || {
             let index = cursor?;
             let ticket: &Ticket = &tickets[index];
-            cursor = ticket.links.next.get();
+            cursor = ticket.links[LINKS].next.get();
             Some((index, ticket))
         })
     }
 
-    pub(crate) fn next(tickets: &Slab<Box<Ticket>>, index: TicketIndex) -> Option<TicketIndex> {
-        tickets[index].links.next.get()
-    }
-
     fn insert_after(&mut self, tickets: &mut Slab<Box<Ticket>>, before: Option<TicketIndex>, index: TicketIndex) {
         let next = match before {
-            Some(before) => core::mem::replace(&mut tickets[before].links.next, Link::to(Some(index))).get(),
+            Some(before) => core::mem::replace(&mut tickets[before].links[LINKS].next, Link::to(Some(index))).get(),
             None => core::mem::replace(&mut self.head, Link::to(Some(index))).get(),
         };
         match next {
-            Some(next) => tickets[next].links.prev = Link::to(Some(index)),
+            Some(next) => tickets[next].links[LINKS].prev = Link::to(Some(index)),
             None => self.tail = Link::to(Some(index)),
         }
-        tickets[index].links = Links {
+        tickets[index].links[LINKS] = Links {
             prev: Link::to(before),
             next: Link::to(next),
         };
         self.len += 1;
+    }
+}
+
+impl TicketList {
+    pub(crate) fn next(tickets: &Slab<Box<Ticket>>, index: TicketIndex) -> Option<TicketIndex> {
+        tickets[index].links[OF_KEY].next.get()
     }
 }

@@ -64,7 +64,7 @@ impl Shard {
     }
 
     /// Returns the duration of the longest current hold and of the longest current wait among the keys with these indexes, or
-    /// zero if there are none. Returns `None` after the last index, so that the caller can process a few keys at a time.
+    /// zero if there are none. Manual holds do not count. Returns `None` after the last index, so that the caller can process a few keys at a time.
     #[must_use]
     pub fn longest_hold_and_wait(&self, indexes: Range<usize>, now: Time) -> Option<(Duration, Duration)> {
         if indexes.start >= self.keys.capacity() {
@@ -72,11 +72,8 @@ impl Shard {
         }
         let (mut held, mut waited) = (Duration::ZERO, Duration::ZERO);
         for key in indexes.filter_map(|index| self.keys.get(index)) {
-            // Holders are sorted by token, and waiters by position, so the first ones are the oldest.
-            let hold = key.holders.head().and_then(|index| self.tickets[index].hold.as_ref());
-            held = held.max(hold.map_or(Duration::ZERO, |hold| now.since(hold.since)));
-            let wait = key.queue.head().map(|index| now.since(self.tickets[index].wait.since));
-            waited = waited.max(wait.unwrap_or_default());
+            held = held.max(self.hold_of(key, now).unwrap_or_default());
+            waited = waited.max(self.wait_of(key, now).unwrap_or_default());
         }
         Some((held, waited))
     }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use ticketlock_core::command::{Command, LockRequest, Reply};
 use ticketlock_core::output::{Effect, Event};
 use ticketlock_core::record::{ActivePeriod, Change, Records};
+use ticketlock_core::shard::ManualChange;
 use ticketlock_core::types::{LockSpec, RequestId, Stream, StreamId, StreamKind, TicketId, Time, Token};
 use ticketlock_core::{Config, Shard, Step};
 
@@ -83,6 +84,14 @@ impl ShardHarness {
             self.record_grant(&key, &owner, granted.token);
         }
         (reply, sent)
+    }
+
+    /// Changes the only manual hold of a key. Returns false if there is none, or several.
+    pub fn change_manual_hold(&mut self, key: &str, change: ManualChange) -> bool {
+        let mut step = Step::default();
+        let is_found = self.shard.change_manual_hold(key, None, change, self.now, &mut step);
+        self.commit_and_release(step);
+        is_found
     }
 
     /// Lets time pass. Each timer is handled at its deadline.

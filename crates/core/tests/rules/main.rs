@@ -10,10 +10,12 @@
 mod deadlocks;
 mod harness;
 mod invariants;
+mod manual;
 mod model;
 mod model_comparison;
 mod operations;
 mod script;
+mod survey;
 
 use proptest::test_runner::{Config, RngSeed};
 

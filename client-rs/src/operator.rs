@@ -1,0 +1,195 @@
+//! The actions of operators on locks. They use the unix socket of the server, or else the token of the client.
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use prost::Message;
+use ticketlock_proto::v1;
+
+use crate::client::{Client, Inner};
+use crate::types::ForceUnlockResult;
+use crate::{Error, convert};
+
+/// A lock that was taken by hand.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ManualHold {
+    /// Identifies it in [`Client::extend_hold`] and [`Client::release_hold`].
+    pub ticket: u64,
+    /// False if it waits in the queue, because the key is in use.
+    pub is_held: bool,
+    /// The end of the lock or the wait, according to the clock of the server.
+    pub until: SystemTime,
+}
+
+/// The paths of a call on the socket and on the port for clients. Servers up to 0.2 only have the first one.
+type CallPaths = [&'static str; 2];
+
+const FORCE_UNLOCK: CallPaths = [
+    "/ticketlock.v1.AdminService/ForceUnlock",
+    "/ticketlock.v1.OperatorService/ForceUnlock",
+];
+const CANCEL_TICKET: CallPaths = [
+    "/ticketlock.v1.AdminService/CancelTicket",
+    "/ticketlock.v1.OperatorService/CancelTicket",
+];
+const HOLD: CallPaths = ["/ticketlock.v1.OperatorService/Hold"; 2];
+const EXTEND_HOLD: CallPaths = ["/ticketlock.v1.OperatorService/ExtendHold"; 2];
+const RELEASE_HOLD: CallPaths = ["/ticketlock.v1.OperatorService/ReleaseHold"; 2];
+
+impl Inner {
+    /// Sends a call that takes effect at most once. `option` is refused if the server would ignore it.
+    async fn operate<Q, A>(&self, [local, remote]: CallPaths, request: Q, option: Option<&str>) -> Result<A, Error>
+    where
+        Q: Message + Clone + 'static,
+        A: Message + Default + 'static,
+    {
+        let socket = self.get_server_info().await?.admin_socket;
+        option.map(|option| self.check_server_knows(option)).transpose()?;
+        let error = match self.pool.admin_channel(&socket).await {
+            Ok(channel) => match channel
+                .unary(local, self.with_timeout(request.clone()))
+                .await
+                .map_err(Error::from)
+            {
+                Err(error) if error.reason() == "UNIMPLEMENTED" => error,
+                answer => return Ok(answer?.into_inner()),
+            },
+            Err(error) => error,
+        };
+        if self.transport.token.is_none() {
+            return Err(error);
+        }
+        let (channel, _) = self.pool.unary_channel()?;
+        Ok(channel.unary(remote, self.with_timeout(request)).await?.into_inner())
+    }
+}
+
+impl Client {
+    async fn operate<Q, A>(&self, paths: CallPaths, request: Q, option: Option<&'static str>) -> Result<A, Error>
+    where
+        Q: Message + Clone + 'static,
+        A: Message + Default + 'static,
+    {
+        let inner = Arc::clone(&self.inner);
+        self.inner
+            .background
+            .run(async move { inner.operate(paths, request, option).await })
+            .await
+    }
+
+    /// Removes a waiting ticket, and sends `reason` and `by` to its owner. Returns the name of the owner, or `None` if
+    /// the ticket does not wait for this key.
+    ///
+    /// # Errors
+    /// An error if an argument is malformed or the server does not respond.
+    pub async fn cancel_ticket(&self, key: &str, ticket: u64, reason: &str, by: &str) -> Result<Option<String>, Error> {
+        let request = v1::CancelTicketRequest {
+            key: key.to_owned(),
+            ticket,
+            reason: reason.to_owned(),
+            by: by.to_owned(),
+        };
+        let answer: v1::CancelTicketResponse = self.operate(CANCEL_TICKET, request, None).await?;
+        Ok(answer.cancelled.then_some(answer.owner))
+    }
+
+    /// Revokes a hold if `token` is its fencing token, and sends `reason` and `by` to the holder.
+    ///
+    /// # Errors
+    /// An error if an argument is malformed or the server does not respond. It is not an error if the key is held with
+    /// another token.
+    pub async fn force_unlock(
+        &self,
+        key: &str,
+        token: u64,
+        reason: &str,
+        by: &str,
+    ) -> Result<ForceUnlockResult, Error> {
+        self.revoke(key, token, reason, by, Duration::ZERO).await
+    }
+
+    /// As [`force_unlock`](Self::force_unlock), but the holder first has this time to release the lock. It receives
+    /// [`GuardEvent::ReleaseRequested`](crate::GuardEvent::ReleaseRequested).
+    ///
+    /// # Errors
+    /// The same errors as `force_unlock`.
+    pub async fn revoke(
+        &self,
+        key: &str,
+        token: u64,
+        reason: &str,
+        by: &str,
+        within: Duration,
+    ) -> Result<ForceUnlockResult, Error> {
+        let request = v1::ForceUnlockRequest {
+            key: key.to_owned(),
+            fencing_token: token,
+            reason: reason.to_owned(),
+            by: by.to_owned(),
+            within: Some(convert::duration_to_wire(within)),
+        };
+        let option = (!within.is_zero()).then_some("revoke");
+        convert::force_unlock(self.operate(FORCE_UNLOCK, request, option).await?)
+    }
+
+    /// Takes a lock by hand: exclusively, and for `duration` from now, at most 30 days, without a client that renews it. If the key is in
+    /// use, the request waits in its queue. Waiting clients see `reason` and `by`.
+    ///
+    /// # Errors
+    /// An error if an argument is malformed, the client may not do this, or the server does not respond.
+    pub async fn hold(&self, key: &str, duration: Duration, reason: &str, by: &str) -> Result<ManualHold, Error> {
+        let request = v1::HoldRequest {
+            key: key.to_owned(),
+            duration: Some(convert::duration_to_wire(duration)),
+            reason: reason.to_owned(),
+            by: by.to_owned(),
+        };
+        let answer: v1::HoldResponse = self.operate(HOLD, request, None).await?;
+        Ok(ManualHold {
+            ticket: answer.ticket,
+            is_held: answer.is_held,
+            until: convert::time(answer.until),
+        })
+    }
+
+    /// Lets a lock that was taken by hand end after `duration` from now. Without a ticket, it must be the only one of the key. Returns the
+    /// new end, or `None` if the lock was not found.
+    ///
+    /// # Errors
+    /// The same errors as [`hold`](Self::hold).
+    pub async fn extend_hold(
+        &self,
+        key: &str,
+        ticket: Option<u64>,
+        duration: Duration,
+        reason: &str,
+        by: &str,
+    ) -> Result<Option<SystemTime>, Error> {
+        let request = v1::ExtendHoldRequest {
+            key: key.to_owned(),
+            ticket: ticket.unwrap_or_default(),
+            duration: Some(convert::duration_to_wire(duration)),
+            reason: reason.to_owned(),
+            by: by.to_owned(),
+        };
+        let answer: v1::ExtendHoldResponse = self.operate(EXTEND_HOLD, request, None).await?;
+        Ok(answer.until.map(Some).map(convert::time))
+    }
+
+    /// Releases a lock that was taken by hand, or removes it from the queue. Without a ticket, it must be the only one of the key. Returns
+    /// false if the lock was not found.
+    ///
+    /// # Errors
+    /// The same errors as [`hold`](Self::hold).
+    pub async fn release_hold(&self, key: &str, ticket: Option<u64>, reason: &str, by: &str) -> Result<bool, Error> {
+        let request = v1::ReleaseHoldRequest {
+            key: key.to_owned(),
+            ticket: ticket.unwrap_or_default(),
+            reason: reason.to_owned(),
+            by: by.to_owned(),
+        };
+        let answer: v1::ReleaseHoldResponse = self.operate(RELEASE_HOLD, request, None).await?;
+        Ok(answer.released)
+    }
+}

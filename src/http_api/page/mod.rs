@@ -1,0 +1,52 @@
+//! The web page. Its files are joined into one document, so that it works below every path prefix.
+//!
+//! `text.js` formats values, `elements.js` builds and updates elements, `overview.js` and `report.js` are the two views, `actions.js`
+//! has the dialogs, and `main.js` loads the data.
+
+use std::sync::LazyLock;
+
+use axum::http::{HeaderName, header};
+use axum::response::{Html, IntoResponse};
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use ring::digest::{SHA256, digest};
+
+const STYLE: &str = include_str!("style.css");
+const SCRIPT: &str = concat!(
+    include_str!("text.js"),
+    include_str!("elements.js"),
+    include_str!("overview.js"),
+    include_str!("report.js"),
+    include_str!("actions.js"),
+    include_str!("main.js"),
+);
+
+/// The document, and the policy that only allows its own script and style.
+static PAGE: LazyLock<(String, String)> = LazyLock::new(|| {
+    // Browsers convert line ends before they compute the hash.
+    let [style, script] = [STYLE, SCRIPT].map(|text| text.replace("\r\n", "\n"));
+    let hash = |text: &str| BASE64_STANDARD.encode(digest(&SHA256, text.as_bytes()));
+    let policy = format!(
+        "default-src 'none'; style-src 'sha256-{}'; script-src 'sha256-{}'; connect-src 'self'; img-src data:; base-uri 'none'; \
+         form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'",
+        hash(&style),
+        hash(&script)
+    );
+    let document = include_str!("page.html").replace("/* style */", &style);
+    (document.replace("/* script */", &script), policy)
+});
+
+pub(super) async fn respond() -> impl IntoResponse {
+    let (document, policy) = &*PAGE;
+    let headers = [
+        (header::CONTENT_SECURITY_POLICY, policy.as_str()),
+        (header::CACHE_CONTROL, "no-cache"),
+        (header::REFERRER_POLICY, "same-origin"),
+        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+        // Other applications below the same host name cannot open this page and read the token from it.
+        (
+            HeaderName::from_static("cross-origin-opener-policy"),
+            "noopener-allow-popups",
+        ),
+    ];
+    (headers, Html(document.as_str()))
+}

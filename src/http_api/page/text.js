@@ -1,0 +1,72 @@
+// Converts values of the API into texts for people and shells.
+
+/** Converts a duration such as "75.5s" into a number. A missing one is zero. */
+const seconds = duration => parseFloat(duration ?? 0);
+
+/** Converts seconds into a text such as "1m 15s". */
+function age(length) {
+  if (length < 0.9995) return `${Math.round(length * 1000)}ms`;
+  const whole = Math.round(length);
+  const parts = [[whole / 86400, "d"], [whole / 3600 % 24, "h"], [whole / 60 % 60, "m"], [whole % 60, "s"]];
+  const first = parts.findIndex(([count]) => count >= 1);
+  return parts.slice(first, first + 2).filter(([count]) => count >= 1).map(([count, unit]) => Math.floor(count) + unit).join(" ");
+}
+
+/** Returns the local time, with the date unless it is today. */
+function clockTime(time) {
+  const date = new Date(time);
+  if (date.toDateString() === new Date().toDateString()) return date.toLocaleTimeString();
+  return date.toLocaleString([], { weekday: "short", day: "numeric", month: "short", hour: "numeric", minute: "2-digit" });
+}
+
+const count = number => Number(number).toLocaleString();
+
+/** Adds quotes and escapes to a key that could be taken for another one, as `ticketlock ls` does. */
+function shownKey(key) {
+  const ambiguous = /^[ "]| $| {2}|[\p{DI}\u2010-\u2015\u2028\u2029]|[a-z][\u0370-\u052f]|[\u0370-\u052f][a-z]/iu;
+  if (key === key.normalize("NFKC") && !ambiguous.test(key)) return key;
+  return JSON.stringify(key).replace(/[^ -~]| (?= )/gu, letter => `\\u{${letter.codePointAt(0).toString(16)}}`);
+}
+
+/** Escapes the characters with which a client could hide or reorder the text around its own. */
+const visible = text => text.replace(/[\p{Cc}\p{Bidi_Control}]/gu, letter => `\\u{${letter.codePointAt(0).toString(16)}}`);
+
+/** Only the server sets this address. */
+const isManual = client => client.address === "by hand";
+
+/** Describes a holder or waiter, for example "ann@web1 (./deploy.sh)". */
+function describe(client) {
+  const { command, reason } = client.metadata;
+  if (isManual(client)) return `${client.owner}: ${reason}`;
+  return command ? `${client.owner} (${command})` : client.owner;
+}
+
+function modeText({ mode, permits }) {
+  if (mode === "LOCK_MODE_PERMITS") return permits === 1 ? "1 permit" : `${permits} permits`;
+  return mode === "LOCK_MODE_SHARED" ? "shared" : "exclusive";
+}
+
+const END_REASONS = {
+  LOST_REASON_EXPIRED: "lost: the lease was not renewed",
+  LOST_REASON_DISCONNECTED: "lost: the client disconnected",
+  LOST_REASON_MAX_HOLD: "lost: reached its maximum time",
+  LOST_REASON_NOT_ACKED: "lost: the client did not confirm the grant",
+  REFUSED_REASON_WAIT_TIMEOUT: "gave up: waited too long",
+  REFUSED_REASON_REVOKED: "removed by an operator",
+  REFUSED_REASON_REPLACED: "replaced by a newer request",
+  OUTCOME_STATUS_SUCCESS: "succeeded",
+  OUTCOME_STATUS_FAILURE: "failed",
+  OUTCOME_STATUS_UNSPECIFIED: "released",
+};
+
+/** Describes the end of a hold or a wait. */
+function endText({ lost, refused, outcome }) {
+  if (lost?.reason === "LOST_REASON_REVOKED") return `taken away by ${lost.by || "an operator"}: ${lost.message}`;
+  const reason = lost?.reason ?? refused?.reason ?? outcome?.status;
+  if (!reason) return "granted";
+  const text = END_REASONS[reason] ?? reason.replace(/^[A-Z]+_[A-Z]+_/, "").toLowerCase().replaceAll("_", " ");
+  return outcome?.note ? `${text}: ${outcome.note}` : text;
+}
+
+/** Quotes an argument for a POSIX shell. */
+const quoted = text => /^[\w@%+:,./-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`;

@@ -1,0 +1,113 @@
+"""A server with an access file, its clients, and Chromium, for the tests of the web page."""
+
+import contextlib
+import hashlib
+import json
+import os
+import pathlib
+import shutil
+import subprocess
+import tempfile
+import unittest
+import urllib.request
+from typing import Any
+
+from playwright.sync_api import Browser, Locator, Page, expect, sync_playwright
+from processes import BOUND_SECONDS, Child, Server, binary
+
+# The token of each identity is its name with `-token`.
+PERMISSIONS = {
+    "anonymous": ["inspect"],
+    "ops": ["inspect", "revoke", "cancel", "hold"],
+    "team": ["acquire", "inspect", "check"],
+    "no-revoke": ["inspect", "cancel", "hold"],
+    "no-cancel": ["inspect", "revoke", "hold"],
+    "no-hold": ["inspect", "revoke", "cancel"],
+}
+expect.set_options(timeout=BOUND_SECONDS * 1000)
+
+
+class PageTest(unittest.TestCase):
+    """Each test has its own server and page. It fails if a script throws, breaks the security policy, or calls another host."""
+
+    browser: Browser
+
+    @classmethod
+    def setUpClass(cls) -> None:
+        playwright = sync_playwright().start()
+        cls.addClassCleanup(playwright.stop)
+        flags = ["--no-proxy-server", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"]
+        cls.browser = playwright.chromium.launch(executable_path=shutil.which("chromium"), args=flags)
+
+    def setUp(self) -> None:
+        self.stack = contextlib.ExitStack()
+        self.addCleanup(self.stack.close)
+        self.folder = pathlib.Path(self.stack.enter_context(tempfile.TemporaryDirectory()))
+        self.write_access()
+        (self.folder / "audit.log").touch()
+        self.start("--access", str(self.folder / "access.toml"), "--audit-log", str(self.folder / "audit.log"))
+        self.faults: list[str] = []
+        self.page = self.new_page()
+
+    def tearDown(self) -> None:
+        self.assertEqual(self.faults, [])
+
+    def write_access(self, expires: str = "2999-01-01", permissions: dict[str, list[str]] = PERMISSIONS) -> None:
+        text = ""
+        for identity, allowed in permissions.items():
+            text += f'[[rule]]\nidentity = "{identity}"\nallow = {json.dumps(allowed)}\n'
+            if identity != "anonymous":
+                digest = hashlib.sha256(f"{identity}-token".encode()).hexdigest()
+                text += f'[[token]]\nidentity = "{identity}"\nsha256 = "{digest}"\nexpires = {expires}\n'
+        (self.folder / "access.new").write_text(text)
+        (self.folder / "access.new").replace(self.folder / "access.toml")
+
+    def start(self, *flags: str, listen: str = "127.0.0.1:0") -> None:
+        self.server = self.stack.enter_context(Server(*flags, listen=listen))
+        self.url = f"http://{self.server.grpc}"
+        self.environment = {**os.environ, "TICKETLOCK_ENDPOINT": self.url, "TICKETLOCK_TOKEN": "team-token"}
+
+    def new_page(self, width: int = 1200, height: int = 760, **options: Any) -> Page:
+        context = self.browser.new_context(viewport={"width": width, "height": height}, locale="en-GB", **options)
+        self.stack.callback(context.close)
+        page = context.new_page()
+        page.on("pageerror", lambda error: self.faults.append(str(error)))
+        page.on("console", lambda message: self.faults.append(message.text) if "Policy" in message.text else None)
+        page.on("request", lambda request: None if request.url.startswith(self.url) else self.faults.append(request.url))
+        return page
+
+    def post(self, path: str, token: str = "team-token", **fields: object) -> Any:
+        headers = {"Authorization": f"Bearer {token}"}
+        request = urllib.request.Request(f"{self.url}/v1/{path}", json.dumps(fields).encode(), headers)
+        with urllib.request.urlopen(request, timeout=BOUND_SECONDS) as response:
+            return json.load(response)
+
+    def lock(self, key: str, owner: str, *flags: str, command: tuple[str, ...] = ("cat",), waits: bool = False) -> Child:
+        """Runs `ticketlock lock`, and returns when it holds the lock or waits. `cat` runs until the test ends."""
+        arguments = [binary("TICKETLOCK_BIN"), "lock", "-v", "--show-command", "--owner", owner, *flags, key, "--", *command]
+        child: Child = self.stack.enter_context(Child(*arguments, env=self.environment, stdin=subprocess.PIPE, cwd=self.folder))
+        assert child.process.stdin
+        self.stack.callback(child.process.stdin.close)
+        child.expect("waiting" if waits else "acquired")
+        return child
+
+    def audit_records(self) -> list[dict[str, Any]]:
+        return [json.loads(line) for line in (self.folder / "audit.log").read_text().splitlines()]
+
+    def sign_in(self, identity: str) -> None:
+        self.page.locator("#account").click()
+        self.page.get_by_label("Token", exact=True).fill(f"{identity}-token")
+        self.page.keyboard.press("Enter")
+        expect(self.page.locator("#account")).to_have_text(f"Sign out ({identity})")
+
+    def open_action(self, label: str, reason: str = "because") -> None:
+        self.page.locator("#view").get_by_role("button", name=label).click()
+        self.page.get_by_label("Reason").fill(reason)
+
+    def act(self, label: str, reason: str, result: str) -> None:
+        self.open_action(label, reason)
+        self.page.locator("#confirm").click()
+        expect(self.page.locator("#result")).to_contain_text(result)
+
+    def rows(self, title: str) -> Locator:
+        return self.page.get_by_role("table", name=title).locator("tbody tr")

@@ -1,0 +1,211 @@
+"""Tests the actions of the web page in Chromium, and who may perform them."""
+
+import datetime
+import functools
+import http.server
+import os
+import re
+import subprocess
+import threading
+import urllib.parse
+
+from page_site import PERMISSIONS, PageTest
+from playwright.sync_api import expect
+from processes import BOUND_SECONDS, binary
+
+ODD_TEXTS = ["<img src=x onerror=alert(1)>", "--a'b\" $(touch ran) `c` &d=#e%20+", "../v1//info?", "鍵 🔒 " + "w" * 150]
+
+
+class ActionsTest(PageTest):
+    def open_key(self, key: str = "web") -> None:
+        self.page.goto(f"{self.url}/#{urllib.parse.urlencode({'key': key})}")
+
+    def assert_recorded(self, operation: str, reason: str) -> None:
+        records = [str(record) for record in self.audit_records() if operation in record.values()]
+        self.assertTrue(any(f"'{reason}'" in record and "'identity': 'ops'" in record for record in records), records)
+
+    def test_ask_the_holder_to_finish(self) -> None:
+        holder = self.lock("web", "ann")
+        self.open_key()
+        self.sign_in("ops")
+        self.act("Ask to finish: team/ann", "urgent fix", "ann was asked to finish")
+        holder.expect("ops.*urgent fix")
+        self.page.reload()
+        expect(self.page.locator("#view")).to_contain_text("team/ann was asked by ops to finish, and loses the lock in ")
+        self.assert_recorded("ForceUnlock", "urgent fix")
+
+    def test_remove_a_waiter_and_take_the_lock_away(self) -> None:
+        holder, first, second = (self.lock("web", owner, waits=owner != "ann") for owner in ["ann", "bob", "eve"])
+        self.open_key()
+        self.sign_in("ops")
+        self.act("Remove: team/bob", "wrong branch", "bob was removed")
+        first.expect("wrong branch")
+        self.act("Take away: team/ann", "it hangs", "taken away from team/ann")
+        holder.expect("it hangs")
+        second.expect("acquired")
+        expect(self.rows("Recent holds").last).to_contain_text("taken away by ops: it hangs")
+        self.assert_recorded("CancelTicket", "wrong branch")
+        self.assert_recorded("ForceUnlock", "it hangs")
+
+    def test_a_dialog_does_not_hit_the_next_holder(self) -> None:
+        holder, _ = self.lock("web", "ann"), self.lock("web", "bob", waits=True)
+        self.open_key()
+        self.sign_in("ops")
+        self.open_action("Take away: team/ann")
+        holder.stop()
+        expect(self.page.locator("#verdict")).to_contain_text("Held by team/bob")
+        self.page.locator("#confirm").click()
+        expect(self.page.locator("#result")).to_contain_text("Nothing was changed")
+        expect(self.page.locator("#verdict")).to_contain_text("Held by team/bob")
+
+    def test_unblock_a_key_after_its_holder_was_lost(self) -> None:
+        self.post("lock", key="web", owner="ann", ttl="1s", lock_delay="60s")
+        self.open_key()
+        self.sign_in("ops")
+        self.act("Unblock", "the machine is off", "not blocked any more")
+        expect(self.page.locator("#verdict")).to_have_text("Free.")
+
+    def test_take_a_lock_by_hand_then_extend_and_release_it(self) -> None:
+        self.page = self.new_page(timezone_id="Asia/Tokyo")
+        self.open_key()
+        self.sign_in("ops")
+        self.act("Freeze", "the move", "The lock is held until")
+        waiter = self.lock("web", "ann", waits=True)
+        self.assertIn("the move", waiter.seen[-1])
+        day = datetime.date.today() + datetime.timedelta(days=10)
+        self.open_action("Extend", "a longer move")
+        self.page.get_by_label("Until").fill(f"{day}T18:00")
+        self.page.locator("#confirm").click()
+        expect(self.page.locator("#verdict")).to_contain_text("18:00: a longer move")
+        self.assertIn(f"{day}T09:00:0", str(self.audit_records()))
+        self.act("Release", "we are done", "The lock was released")
+        waiter.expect("acquired")
+        for operation, reason in [("Hold", "the move"), ("ExtendHold", "a longer move"), ("ReleaseHold", "we are done")]:
+            self.assert_recorded(operation, reason)
+
+    def test_each_action_needs_its_permission(self) -> None:
+        self.lock("web", "ann"), self.lock("web", "bob", waits=True)
+        self.post("hold", "ops-token", key="web", duration="600s", reason="the move")
+        records = self.audit_records()
+        needs = {"Ask to finish": "revoke", "Take away": "revoke", "Remove": "cancel"}
+        needs |= dict.fromkeys(["Freeze", "Extend", "Release"], "hold")
+        self.open_key()
+        for identity in ["anonymous", "team", "no-revoke", "no-cancel", "no-hold"]:
+            if identity != "anonymous":
+                self.page.reload()
+                self.sign_in(identity)
+            for label in (label for label, permission in needs.items() if permission not in PERMISSIONS[identity]):
+                with self.subTest(identity=identity, action=label):
+                    self.open_action(label)
+                    expect(self.page.locator("#refusal")).to_contain_text(f'the permission "{needs[label]}"')
+                    expect(self.page.locator("#confirm")).to_be_hidden()
+                    # The server must refuse it, too.
+                    self.page.locator("#confirm").evaluate("button => { button.hidden = false; button.click(); }")
+                    expect(self.page.locator("#action-problem")).to_contain_text(re.compile(f"(may not|permission) {needs[label]}"))
+                    self.page.keyboard.press("Escape")
+        self.assertEqual(self.audit_records(), records)
+        expect(self.rows("Queue")).to_have_count(2)
+
+    def test_an_expired_token_is_dropped(self) -> None:
+        self.lock("web", "ann")
+        self.open_key()
+        self.sign_in("ops")
+        self.open_action("Take away")
+        self.write_access(expires="2020-01-01")
+        expect(self.page.locator("#problem")).to_contain_text("Your token has expired")
+        expect(self.page.locator("#confirm")).to_be_hidden()
+        self.page.locator("#action-sign-in").click()
+        self.page.get_by_label("Token", exact=True).fill("ops-token")
+        self.page.keyboard.press("Enter")
+        expect(self.page.locator("#sign-in-problem")).to_contain_text("expired")
+
+    def test_locks_are_only_shown_to_those_who_may_inspect_them(self) -> None:
+        self.lock("web", "ann")
+        self.write_access(permissions={**PERMISSIONS, "anonymous": ["check"]})
+        self.page.goto(self.url)
+        expect(self.page.locator("#problem")).to_have_text("Sign in to see these locks.")
+        self.sign_in("ops")
+        expect(self.rows("All locks")).to_contain_text("ann")
+        self.assertNotIn("ops-token", self.page.url + self.page.content() + str(self.page.context.storage_state()))
+        self.assertEqual(self.page.evaluate("sessionStorage.length + document.querySelector('#token').value"), "0")
+        self.page.locator("#account").click()
+        expect(self.page.locator("#view")).to_be_empty()
+
+    def test_another_site_can_neither_act_nor_read(self) -> None:
+        self.open_key()
+        self.sign_in("ops")
+        site = http.server.ThreadingHTTPServer(("127.0.0.1", 0), functools.partial(Files, directory=str(self.folder)))
+        threading.Thread(target=site.serve_forever, daemon=True).start()
+        self.stack.callback(site.server_close)
+        self.stack.callback(site.shutdown)
+        (self.folder / "index.html").write_text(f'<iframe src="{self.url}"></iframe>')
+        other = self.page.context.new_page()
+        other.goto(f"http://127.0.0.1:{site.server_port}")
+        self.assertEqual(other.frames[1].locator("#view").count(), 0)
+        send = "([url, options]) => fetch(url, options).then(response => response.type, () => 'refused')"
+        hold = {"method": "POST", "body": '{"key": "web", "duration": "60s", "reason": "x"}'}
+        with other.expect_response("**/v1/hold") as sent:
+            other.evaluate(send, [f"{self.url}/v1/hold", {**hold, "mode": "no-cors", "credentials": "include"}])
+        self.assertEqual(sent.value.status, 403)
+        token = {"headers": {"authorization": "Bearer ops-token"}}
+        self.assertEqual(other.evaluate(send, [f"{self.url}/v1/hold", {**hold, **token}]), "refused")
+        self.assertEqual(other.evaluate(send, [f"{self.url}/v1/overview", {}]), "refused")
+        self.assertEqual(self.audit_records(), [])
+
+    def test_odd_names_stay_text(self) -> None:
+        self.page.goto(self.url)
+        self.sign_in("ops")
+        for text in ODD_TEXTS:
+            with self.subTest(text):
+                self.post("lock", key=text, owner=text, ttl="60s", metadata={"command": text + "\u202e"})
+                self.page.locator("#home").click()
+                self.rows("All locks").get_by_role("link", name=text).click()
+                expect(self.page.locator("h1")).to_have_text(text)
+                expect(self.rows("Holders")).to_contain_text(text + "\\u{202e}")
+                self.act("Take away", text, f"taken away from team/{text}")
+                expect(self.rows("Recent holds")).to_contain_text(f"taken away by ops: {text}")
+                self.assertEqual(self.page.evaluate("document.images.length + document.documentElement.scrollWidth"), 1200)
+        self.post("lock", key="e\u0301 ", owner="ann", ttl="60s")
+        self.page.locator("#home").click()
+        expect(self.rows("All locks")).to_contain_text('"e\\u{301} "')
+
+    def test_without_an_access_file_the_page_shows_commands_that_work(self) -> None:
+        self.start()
+        key = ODD_TEXTS[1]
+        self.post("lock", key=key, owner="ann", ttl="60s")
+        self.open_key(key)
+        self.environment["PATH"] = f"{os.path.dirname(binary('TICKETLOCK_BIN'))}:{os.environ['PATH']}"
+        steps = [("Ask to finish", "ann"), ("Take away", "Free."), ("Freeze", "0"), ("Extend", "1"), ("Release", "Free.")]
+        for label, then in steps:
+            self.open_action(label, f"{key} step {then}")
+            expect(self.page.locator("#refusal")).to_contain_text("only reads")
+            command = self.page.locator("#command").inner_text()
+            self.page.locator("#confirm").evaluate("button => { button.hidden = false; button.click(); }")
+            expect(self.page.locator("#action-problem")).to_contain_text("no access file")
+            self.page.keyboard.press("Escape")
+            subprocess.check_output(command, shell=True, env=self.environment, cwd=self.folder, input=b"", timeout=BOUND_SECONDS)
+            expect(self.page.locator("#verdict")).to_contain_text(f"step {then}" if then.isdigit() else then)
+        self.assertFalse((self.folder / "ran").exists())
+
+    def test_the_keyboard_is_enough(self) -> None:
+        self.lock("web", "ann")
+        self.page.goto(self.url)
+        keyboard = self.page.keyboard
+        for name, typed in [("Sign in", "ops-token"), ("web", ""), ("Take away: team/ann", "it hangs")]:
+            target = self.page.get_by_role("link" if name == "web" else "button", name=name, exact=True)
+            expect(target).to_be_visible()
+            for _ in range(30):
+                if not target.evaluate("it => it === document.activeElement"):
+                    keyboard.press("Tab")
+            # The focus stays while the page loads new data.
+            self.page.wait_for_event("requestfinished")
+            keyboard.press("Enter")
+            if typed:
+                keyboard.type(f"{typed}\n")
+                expect(self.page.get_by_role("dialog")).to_have_count(0)
+        expect(self.page.get_by_role("status")).to_contain_text("taken away from team/ann")
+
+
+class Files(http.server.SimpleHTTPRequestHandler):
+    def log_message(self, *_: object) -> None:
+        pass
