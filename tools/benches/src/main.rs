@@ -8,6 +8,7 @@ mod echo;
 mod etcd;
 mod file_store;
 mod mariadb;
+mod page;
 mod plot;
 mod postgres;
 mod process;

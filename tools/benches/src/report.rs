@@ -39,7 +39,10 @@ file: W1 plain streams / unary echo | file pairs/s, plain | echo unary/s | >= 0.
 file: CPU of a pair / of a unary echo | file cpu us/pair | echo cpu us/unary | <= 1.1
 file: W2 / (bidi-1 and one sync) | file hot key/s | bare bidi-1 and one sync, /s | >= 0.65
 file: W3 / (idle RTT + 1.5 syncs) | file hand-off us | bare idle RTT and 1.5 syncs us | <= 1.0
-file: W4 10,000 / 1,000 waiters | file drained/s of 10000 | file drained/s of 1000 | >= 0.8";
+file: W4 10,000 / 1,000 waiters | file drained/s of 10000 | file drained/s of 1000 | >= 0.8
+ms of the slowest view | slowest view ms | one | <= 200
+p99 of 1 worker with / without pages | p99 us of 1 with 10 pages | p99 us of 1 with 0 pages | <= 2.0
+p99 of 64 with / without pages | p99 us of 64 with 10 pages | p99 us of 64 with 0 pages | <= 2.0";
 
 impl Results {
     /// Adds a value that was measured in the current round.

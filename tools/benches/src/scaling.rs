@@ -46,7 +46,8 @@ pub async fn measure_clients(program: &Path, results: &mut Results) -> anyhow::R
     server.stop().await
 }
 
-/// A hundred clients acquire up to 1,000,000 locks, and renew them. Other clients lock and unlock at the same time.
+/// A hundred clients acquire up to 1,000,000 locks, and renew them. Other clients lock and unlock at the same time, and
+/// finally look at the web page.
 pub async fn measure_keys(program: &Path, duration: Duration, results: &mut Results) -> anyhow::Result<()> {
     let (server, endpoint) = start(program, "memory:", &[]).await?;
     // Each lock is renewed once in this time.
@@ -64,6 +65,7 @@ pub async fn measure_keys(program: &Path, duration: Duration, results: &mut Resu
         results.add(&format!("{name}: cpu us/pair of others"), cpu);
         results.add(&format!("{name}: of that, for renewals"), renewing * 1e6 / rate);
     }
+    crate::page::measure(program, &endpoint, &seconds, results).await?;
     server.stop().await
 }
 
