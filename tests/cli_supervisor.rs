@@ -136,15 +136,21 @@ fn run(name: &str, script: &str, reason: EndReason, number: usize) {
         EndReason::SupervisorKilled => signal(*descendants(wrapper).first().expect("the supervisor"), Signal::KILL),
         EndReason::OutOfMemory => {
             let score = |pid: u32| -> i32 {
-                let text = std::fs::read_to_string(format!("/proc/{pid}/oom_score")).expect("the process runs");
+                let text = std::fs::read_to_string(format!("/proc/{pid}/oom_score_adj")).expect("the process runs");
                 text.trim().parse().expect("a number")
             };
             let processes = descendants(wrapper);
             let [supervisor, command, ..] = processes.as_slice() else {
                 panic!("{processes:?}");
             };
-            assert!(
-                score(*supervisor) <= score(*command),
+            // Without the privilege for this, the kernel only compares the sizes of the processes.
+            let protect = ["-c", "{ echo -1000 > /proc/self/oom_score_adj; } 2> /dev/null"];
+            let status = std::process::Command::new("sh").args(protect).status();
+            let own = score(std::process::id());
+            let lowest = if status.expect("sh runs").success() { -1000 } else { own };
+            assert_eq!(
+                (score(*supervisor), score(*command)),
+                (lowest, own),
                 "the kernel must not kill the supervisor first"
             );
             signal(*command, Signal::KILL);

@@ -261,7 +261,8 @@ async fn a_shutdown_hands_over_at_once() {
     assert_eq!(info.reason, "NOT_ACTIVE");
     assert_eq!(info.metadata.get("active_server"), Some(&pair.endpoint(active)));
 
-    check_refused_backup(&mut client).await;
+    // The standby closes the connection after a refusal.
+    check_refused_backup(&mut connect(&pair.endpoint(standby)).await).await;
 
     // Draining the standby stops the standby.
     let drain = pair.server(standby).run(&["drain"]);

@@ -241,7 +241,7 @@ impl LiveRecords {
 mod tests {
     use std::sync::Arc;
 
-    use ticketlock_core::record::{ActivePeriod, TicketRecord};
+    use ticketlock_core::record::{ActivePeriod, ClaimRecord, TicketRecord};
     use ticketlock_core::sharding::ShardCount;
     use ticketlock_core::types::LockSpec;
 
@@ -249,12 +249,21 @@ mod tests {
     use super::*;
 
     fn put(ticket: u64) -> Change {
+        let (spec, ttl) = (
+            Arc::new(LockSpec::exclusive("k".repeat(100_000), "ann")),
+            Duration::from_secs(30),
+        );
         Change::PutTicket(Box::new(TicketRecord {
             ticket: TicketId(ticket),
             order: ticket,
-            spec: Arc::new(LockSpec::exclusive("k".repeat(100_000), "ann")),
-            ttl: Duration::from_secs(30),
-            claims: [].into_iter().collect(),
+            spec: Arc::clone(&spec),
+            ttl,
+            claims: [ClaimRecord {
+                spec,
+                attach_number: 0,
+                ttl,
+            }]
+            .into(),
             hold: None,
             seen_in: ActivePeriod::default(),
         }))
