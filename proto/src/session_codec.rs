@@ -2,7 +2,7 @@
 //!
 //! `prost` copies each call several times and each request id twice, which takes more instructions than the locking rules.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::mem::take;
 
 use prost::Message;
@@ -25,6 +25,8 @@ const SPARE_ITEMS_MAX: usize = 128;
 
 thread_local! {
     static SPARE_CALLS: Cell<Vec<SessionCall>> = const { Cell::new(Vec::new()) };
+    /// The calls that a shorter request has not needed.
+    static SURPLUS_CALLS: RefCell<Vec<SessionCall>> = const { RefCell::new(Vec::new()) };
     static SPARE_EVENTS: Cell<Vec<SessionEvent>> = const { Cell::new(Vec::new()) };
 }
 
@@ -57,12 +59,12 @@ pub(crate) fn decode_request(request: &mut SessionRequest, bytes: &[u8]) -> Opti
             return None;
         };
         if count == calls.len() {
-            calls.resize_with(count + 1, SessionCall::default);
+            calls.push(SURPLUS_CALLS.with_borrow_mut(Vec::pop).unwrap_or_default());
         }
         count += 1;
         decode_call(calls.get_mut(count - 1)?, bytes)
     })?;
-    calls.truncate(count);
+    SURPLUS_CALLS.with_borrow_mut(|surplus| surplus.extend(calls.drain(count..).take(SPARE_ITEMS_MAX - surplus.len())));
     calls.append(&mut request.calls);
     request.calls = calls;
     Some(())
@@ -106,7 +108,10 @@ fn lock_field(request: &mut LockRequest, field: Field<'_>) -> Option<()> {
         Bytes(1, key) => str::from_utf8(key).ok()?.clone_into(&mut request.key),
         Bytes(3, id) => id.clone_into(&mut request.request_id),
         Bytes(4, [0x10, mode @ ..0x80]) => request.attach.get_or_insert_default().mode = (*mode).into(),
+        Number(5, mode) => request.mode = mode as i32,
         Number(10, policy) => request.on_disconnect = policy as i32,
+        Number(12, policy) => request.same_owner = policy as i32,
+        Number(20, renews) => request.client_renews = renews != 0,
         _ => return None,
     }
     Some(())
@@ -193,7 +198,7 @@ fn merge<M: Message>(
     Some(())
 }
 
-/// Returns the first field and the rest, if its tag and its length have one byte each, or its number has at most 63 bits.
+/// Returns the first field and the rest, if its tag and its length have one byte each, or it is a number of at most 63 bits with a small tag.
 #[inline(always)]
 fn split_field(bytes: &[u8]) -> Option<(Field<'_>, &[u8])> {
     match *bytes {
@@ -201,7 +206,8 @@ fn split_field(bytes: &[u8]) -> Option<(Field<'_>, &[u8])> {
             let (content, rest) = rest.split_at_checked(length.into())?;
             Some((Bytes(key >> 3, content), rest))
         }
-        [key @ ..0x80, ref rest @ ..] if key & 7 == WireType::Varint as u8 => {
+        // The tags from 16 to 31 have a second byte.
+        [key @ 0x80..=0xff, 1, ref rest @ ..] | [key @ ..0x80, ref rest @ ..] if key & 7 == WireType::Varint as u8 => {
             let mut number = 0;
             for (index, &byte) in rest.iter().take(9).enumerate() {
                 number |= u64::from(byte & 0x7f) << (7 * index);
@@ -289,6 +295,7 @@ mod tests {
     fn requests_are_decoded_as_by_prost() {
         let (mut lock, mut unlock) = (LockRequest::default(), UnlockRequest::default());
         (lock.key, lock.request_id, lock.on_disconnect) = ("é/b".into(), vec![7; 16], 2);
+        (lock.mode, lock.same_owner, lock.client_renews) = (2, 1, true);
         (unlock.key, unlock.request_id, unlock.fencing_token) = ("a".into(), vec![8; 16], 1 << 50);
         lock.attach = Some(crate::v1::Attach { number: 0, mode: 1 });
         let long = LockRequest {

@@ -244,7 +244,11 @@ impl Caller {
     }
 
     /// Checks if the client has a permission for all keys that start with `prefix`.
+    #[inline]
     pub fn check(&self, permission: Permission, prefix: &str) -> Result<(), Failure> {
+        if self.is_unrestricted() {
+            return Ok(());
+        }
         let allowed = match permission {
             Permission::Acquire => Allowed::Acquire,
             Permission::Inspect => Allowed::Inspect,

@@ -25,6 +25,7 @@ pub(super) const REPLY_OVERHEAD_BYTES: usize = 4_096;
 const WAITERS_LIMIT_DEFAULT: usize = 10;
 
 /// Checks if the client may request the lock, and adds the client to the request.
+#[inline]
 pub(super) fn admit_lock(
     caller: &Caller,
     request: &mut LockRequest,
@@ -35,6 +36,7 @@ pub(super) fn admit_lock(
     connection.identify(request, config.trust_owners || caller.has_identity())
 }
 
+#[inline]
 pub(super) fn admit_unlock(caller: &Caller, unlock: &Unlock) -> Result<(), Failure> {
     caller.check(Permission::Acquire, &unlock.key)
 }
@@ -66,6 +68,7 @@ pub(super) fn admit_list(
 }
 
 /// Counts an event of a lock that is sent now.
+#[inline]
 pub(super) fn count_event(telemetry: &Telemetry, shard: u32, mode: Mode, ticket: TicketId, event: &Event) {
     match event {
         Event::Granted(_) => telemetry.record_handoff(shard, ticket),

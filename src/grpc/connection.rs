@@ -266,6 +266,7 @@ impl Connection {
 
     /// Adds this client to a request for a lock. Without authentication, anybody can state the name of a holder, so only clients on
     /// this machine may join its lock and receive its token, unless `trust_owners` is set.
+    #[inline]
     pub fn identify(&self, request: &mut LockRequest, trust_owners: bool) -> Result<(), Failure> {
         if request.spec.same_owner == SameOwner::Reenter && !self.is_local && !trust_owners {
             let problem = "REENTER is only allowed for clients on the machine of the server, because anybody could state the name of \

@@ -266,9 +266,15 @@ pub(super) fn text(
     bytes_min: usize,
     bytes_max: usize,
 ) -> Result<Arc<str>, Failure> {
-    // Checking bytes is much faster than decoding characters.
-    let is_printable = |all, byte| all & matches!(byte, b' '..=b'~');
-    if (bytes_min..=bytes_max).contains(&value.len()) && value.bytes().fold(true, is_printable) {
+    // Checking eight bytes at a time is much faster than decoding characters.
+    let is_printable = |bytes: &[u8]| bytes.iter().fold(true, |all, byte| all & matches!(byte, b' '..=b'~'));
+    let (words, rest) = value.as_bytes().as_chunks::<8>();
+    let is_plain = words.iter().all(|word| is_printable(word))
+        && value
+            .as_bytes()
+            .last_chunk::<8>()
+            .map_or_else(|| is_printable(rest), |word| is_printable(word));
+    if (bytes_min..=bytes_max).contains(&value.len()) && is_plain {
         return Ok(value.into());
     }
     let refuse = |problem: String| Failure::field(reason, field, problem).with("limit", bytes_max);
@@ -344,6 +350,7 @@ fn attach_only(value: i32) -> Result<bool, Failure> {
 }
 
 /// Validates a mode together with `permits` and `capacity`, which are only allowed for PERMITS.
+#[inline]
 fn mode(value: i32, permits: u32, capacity: u32, limits: &Limits) -> Result<Mode, Failure> {
     let refuse = |field: &'static str, problem: String| {
         Err(Failure::field(ErrorReason::InvalidPermits, field, problem).with("limit", limits.permits_max))

@@ -82,6 +82,7 @@ impl Statistics {
         }
     }
 
+    #[inline]
     pub(super) fn key_changed(&self, event: &KeyEvent) {
         let (lasted, reason, outcome) = match &event.kind {
             KeyEventKind::Released { held, outcome } if self.has_budget(*held) => (*held, None, outcome.clone()),
@@ -106,6 +107,7 @@ impl Statistics {
         });
     }
 
+    #[inline]
     fn has_budget(&self, lasted: Duration) -> bool {
         let found = self.budgets.iter().zip(BUDGETS).find(|(_, (below, _))| lasted < *below);
         // Only reads if the budget is used up, so that threads do not compete for it.

@@ -31,6 +31,7 @@ impl ShardCount {
 
     /// Returns the shard of a key, which is less than `self.get()`.
     #[must_use]
+    #[inline]
     pub fn shard_of(self, key: &str) -> u32 {
         fnv1a32(key.as_bytes()) & (self.0 - 1)
     }

@@ -171,6 +171,7 @@ impl EventQueue {
         }
     }
 
+    #[inline]
     pub(in crate::service) fn push_reply(&self, call: u64, reply: CallReply) {
         self.change(|unread| unread.items.push((call, SessionItem::Reply(reply))));
     }

@@ -357,6 +357,7 @@ impl Shard {
     }
 
     /// Calls [`Subscriber::record_grant`] for the grants of the latest step, if another server can take over.
+    #[inline]
     fn record_grants(&self, state: &mut ShardState) {
         if self.context.is_shared
             && let ShardPhase::Open(open) = &state.phase

@@ -61,6 +61,7 @@ impl Subscriber {
     }
 
     /// Sends an event to the client. Returns true if it is the last one of the stream.
+    #[inline]
     pub(super) fn send(&mut self, shard: u32, ticket: TicketId, event: Event) -> bool {
         self.is_confirmed = true;
         match &event {

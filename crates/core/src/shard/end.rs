@@ -93,6 +93,7 @@ impl Shard {
         UnlockReply::AlreadyReleased { ended_by }
     }
 
+    #[inline]
     fn release_claim(
         &mut self,
         index: TicketIndex,
@@ -293,6 +294,7 @@ impl Shard {
     }
 
     /// Ends a hold if it is over, even if no timer has fired yet (T1). Returns true in this case.
+    #[inline]
     pub(super) fn end_if_due(&mut self, index: TicketIndex, step: &mut Step) -> bool {
         match self.tickets[index].lost_reason(step.now) {
             Some(LostReason::NotAcked) => self.withdraw_grant(index, step),

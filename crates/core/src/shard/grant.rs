@@ -134,6 +134,7 @@ impl Shard {
     }
 
     /// Sends the current state of a hold to all of its streams.
+    #[inline]
     pub(super) fn push_granted(&mut self, index: TicketIndex, step: &mut Step) {
         let now = step.now;
         self.start_lease_on_release(index, step);
@@ -184,6 +185,7 @@ impl Shard {
     }
 
     /// Stores the outcome for the next holder, or deletes it if the queue is empty.
+    #[inline]
     pub(super) fn set_outcome(&mut self, key: KeyIndex, outcome: Option<(Outcome, u64)>, step: &mut Step) {
         let key = &mut self.keys[key];
         let outcome = outcome.filter(|_| !key.queue.is_empty());
@@ -278,6 +280,7 @@ impl Shard {
     }
 
     /// Adds a ticket with a hold to the holders of its key.
+    #[inline]
     pub(super) fn add_holder(&mut self, index: TicketIndex) {
         let ticket = &self.tickets[index];
         let (key, mode) = (&mut self.keys[ticket.key], ticket.spec.mode);
@@ -300,6 +303,7 @@ impl Shard {
     }
 
     /// Removes the hold from a ticket, which invalidates its token.
+    #[inline]
     pub(super) fn remove_hold(&mut self, index: TicketIndex) -> Option<Box<Hold>> {
         let ticket = &mut self.tickets[index];
         let hold = ticket.hold.take()?;

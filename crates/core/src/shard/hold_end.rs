@@ -44,6 +44,7 @@ impl Ticket {
     }
 
     /// Returns the remaining lease. If the server renews the lease itself, this is the full TTL.
+    #[inline]
     pub(super) fn lease_left(&self, now: Time) -> Duration {
         match self.hold_end(now).zip(self.hold.as_ref()) {
             None => Duration::ZERO,

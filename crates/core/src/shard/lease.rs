@@ -9,6 +9,7 @@ use crate::types::{KeptBy, StreamId, StreamKind, TicketId, Time};
 
 impl Shard {
     /// Limits what keeps the hold of a stream (T6). Call this directly after the command that has attached the stream to the ticket.
+    #[inline]
     pub fn set_kept_by(&mut self, ticket: TicketId, stream: StreamId, kept_by: KeptBy) {
         let Some(&index) = self.tickets_by_number.get(&ticket.0) else {
             return;

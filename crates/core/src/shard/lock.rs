@@ -132,6 +132,7 @@ impl Shard {
     }
 
     /// Returns the current state of a holder, for its streams.
+    #[inline]
     pub(super) fn granted_event(&self, index: TicketIndex, now: Time) -> Granted {
         let ticket = &self.tickets[index];
         let Some(hold) = &ticket.hold else {
@@ -274,6 +275,7 @@ impl Shard {
     }
 
     /// Returns the ticket and the claim of an earlier attempt, or an error if the request id was used for a different request (I1).
+    #[inline]
     fn find_retried(
         &mut self,
         identity: RequestIdentity<'_>,
@@ -354,6 +356,7 @@ impl Shard {
     }
 
     /// Adds a ticket, which the caller then adds to the queue or to the holders.
+    #[inline]
     pub(super) fn add_ticket(&mut self, ticket: Box<Ticket>) -> TicketIndex {
         if let Mode::Permits { capacity, .. } = ticket.spec.mode {
             self.keys[ticket.key].capacity = capacity;
@@ -387,6 +390,7 @@ impl Shard {
     }
 
     /// Lets retries and updates find the claims of a ticket, from the claim `first` on.
+    #[inline]
     fn index_claims(&mut self, index: TicketIndex, first: usize) {
         let ticket = &self.tickets[index];
         for claim in &ticket.claims[first..] {

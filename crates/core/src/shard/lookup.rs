@@ -59,6 +59,7 @@ impl Shard {
     }
 
     /// Returns the ticket of a request that waits or holds the lock, and the index of its claim.
+    #[inline]
     pub(super) fn find_request(&self, request: RequestIdentity<'_>) -> Option<(TicketIndex, usize)> {
         let id = request.id?;
         let is_same = |spec: &LockSpec| spec.request_id == Some(id) && (&*spec.key, &*spec.owner) == request.names;
@@ -82,6 +83,7 @@ impl Shard {
             .find(self.hash(name), |key| *self.keys[key].name == *name)
     }
 
+    #[inline]
     pub(super) fn get_or_create_key(&mut self, name: &Arc<str>) -> KeyIndex {
         let hash = self.hash(name);
         if let Some(key) = self.keys_by_name.find(hash, |key| self.keys[key].name == *name) {

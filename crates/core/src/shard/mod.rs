@@ -313,6 +313,7 @@ impl Shard {
 
     /// Returns the time at which [`Shard::expire_due`] must be called next. It is in the past if unfinished work is left.
     #[must_use]
+    #[inline]
     pub fn next_deadline(&self) -> Option<Time> {
         if !self.grant_backlog.is_empty() {
             return Some(self.now);
@@ -384,6 +385,7 @@ impl Shard {
         }
     }
 
+    #[inline]
     fn publish(&self, index: TicketIndex, kind: KeyEventKind, step: &mut Step) {
         let ticket = &self.tickets[index];
         let key = &self.keys[ticket.key];
@@ -397,6 +399,7 @@ impl Shard {
     }
 
     /// Returns the ticket that currently holds `key` with this token.
+    #[inline]
     fn find_hold(&self, key: &str, token: Token) -> Option<TicketIndex> {
         let index = *self.tickets_by_number.get(&token.0)?;
         let ticket = &self.tickets[index];

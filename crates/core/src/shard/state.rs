@@ -242,6 +242,7 @@ impl Ticket {
         self.claims.iter().any(|claim| claim.stream.is_some()) || self.is_manual
     }
 
+    #[inline]
     pub(crate) fn record(&self) -> TicketRecord {
         TicketRecord {
             ticket: self.id,

@@ -74,6 +74,7 @@ impl<const LINKS: usize> TicketList<LINKS> {
         self.insert_after(tickets, before, index);
     }
 
+    #[inline]
     pub(crate) fn remove(&mut self, tickets: &mut Slab<Box<Ticket>>, index: TicketIndex) {
         let links = core::mem::take(&mut tickets[index].links[LINKS]);
         let (prev, next) = (links.prev.get(), links.next.get());
@@ -101,6 +102,7 @@ impl<const LINKS: usize> TicketList<LINKS> {
         })
     }
 
+    #[inline]
     fn insert_after(&mut self, tickets: &mut Slab<Box<Ticket>>, before: Option<TicketIndex>, index: TicketIndex) {
         let next = match before {
             Some(before) => core::mem::replace(&mut tickets[before].links[LINKS].next, Link::to(Some(index))).get(),
