@@ -145,7 +145,7 @@ fn run(name: &str, script: &str, reason: EndReason, number: usize) {
             };
             // Without the privilege for this, the kernel only compares the sizes of the processes.
             let protect = ["-c", "{ echo -1000 > /proc/self/oom_score_adj; } 2> /dev/null"];
-            let status = std::process::Command::new("sh").args(protect).status();
+            let status = Command::new("sh").args(protect).status();
             let own = score(std::process::id());
             let lowest = if status.expect("sh runs").success() { -1000 } else { own };
             assert_eq!(
