@@ -36,7 +36,7 @@ DEFECTS = [
     ("expiry-early", "a lease lasts until its end", RULES + "hold_end.rs",
      "(_, None) => self.kept_until.max(hold.promised_end),", "(_, None) => self.kept_until,", CORE),
     ("stream-renews", "with client_renews, an open stream keeps no lock", RULES + "lease.rs",
-     "claim.kept_by = kept_by;", "let _ = (claim, kept_by);", CORE),
+     "claim.kept_by = kept_by;", "let _ = kept_by;", CORE),
     ("kill-unlocks", "the lock of a dead client ends as a loss", RULES + "end.rs",
      "if outcome.status == OutcomeStatus::Lost {", "if false {", CORE),
     ("min-hold-ignored", "min_hold keeps others out after an unlock", RULES + "end.rs",
