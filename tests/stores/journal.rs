@@ -38,6 +38,8 @@ struct JournalState {
     attempts: Vec<Vec<u8>>,
     faults: VecDeque<AppendFault>,
     active_time: Duration,
+    /// The time for loading the journal.
+    read_time: Duration,
 }
 
 /// A journal in memory, which several servers can use.
@@ -85,6 +87,16 @@ impl TestJournal {
         let store = JournalStore::start(self.clone(), options, Clock::new(), IdSource::seeded(seed));
         store.await.expect("the journal is readable")
     }
+
+    async fn start_service(&self, seed: u64) -> Service {
+        let config = Arc::new(ServerConfig {
+            shards: ShardCount::new(1).expect("a power of two"),
+            ..ServerConfig::default()
+        });
+        let (store, ids) = (Arc::new(self.start_server(seed).await), IdSource::seeded(seed));
+        let service = Service::start(store, config, Clock::new(), ids, Arc::new(NoObserver));
+        service.await.expect("the journal is readable")
+    }
 }
 
 impl JournalDriver for TestJournal {
@@ -123,6 +135,8 @@ impl JournalDriver for TestJournal {
     }
 
     async fn read(&self, from: u64) -> Result<Vec<Vec<u8>>, DriverError> {
+        let read_time = self.state().read_time;
+        sleep(read_time).await;
         let state = self.state();
         let entries = state.entries.iter().filter(|(id, _)| id.number >= from);
         Ok(entries.map(|(_, entry)| entry.clone()).collect())
@@ -297,23 +311,10 @@ async fn tokens_grow_although_entries_are_lost() {
 async fn restarts_do_not_keep_the_locks_of_dead_clients() {
     let ttl = Duration::from_secs(30);
     let journal = TestJournal::new(false);
-    let config = Arc::new(ServerConfig {
-        shards: ShardCount::new(1).expect("a power of two"),
-        ..ServerConfig::default()
-    });
-    let limit = ttl * 2 + config.core.recovery_grace;
+    let limit = ttl * 2 + ServerConfig::default().core.recovery_grace;
     let started = Instant::now();
     for seed in 1.. {
-        let store = Arc::new(journal.start_server(seed).await);
-        let (ids, observer) = (IdSource::seeded(seed), Arc::new(NoObserver));
-        let service = Service::start(
-            Arc::clone(&store) as Arc<dyn Store>,
-            Arc::clone(&config),
-            Clock::new(),
-            ids,
-            observer,
-        );
-        let service = service.await.expect("the journal is readable");
+        let service = journal.start_service(seed).await;
         if seed == 1 {
             let request = LockRequest::new(LockSpec::exclusive("k", "dead"), ttl);
             service.try_lock(request).await.expect("the lock is free");
@@ -325,7 +326,27 @@ async fn restarts_do_not_keep_the_locks_of_dead_clients() {
         }
         assert!(started.elapsed() < limit, "still held after {:?}", started.elapsed());
         // Without a graceful shutdown, which would write another entry.
-        store.close().await;
+        service.store().close().await;
     }
     assert!(started.elapsed() >= ttl);
+}
+
+/// Rule 7: no client can reach a server that loads its journal, so this time is not deducted from leases at the next start.
+#[tokio::test(start_paused = true)]
+async fn a_slow_start_does_not_shorten_leases() {
+    let journal = TestJournal::new(false);
+    let request = LockRequest::new(LockSpec::exclusive("k", "silent"), Duration::from_secs(30));
+    let service = journal.start_service(1).await;
+    service.try_lock(request).await.expect("the lock is free");
+    service.store().close().await;
+    let mut ends = Vec::new();
+    for (seed, read_time) in [(2, Duration::from_secs(10)), (3, Duration::ZERO)] {
+        journal.state().read_time = read_time;
+        let service = journal.start_service(seed).await;
+        sleep(Duration::from_secs(1)).await;
+        let view = service.get("k", 1, None).await.expect("the shard responds");
+        ends.extend(view.holders.iter().map(|holder| Instant::now() + holder.lease_left));
+        service.store().close().await;
+    }
+    assert!(ends.len() == 2 && ends.is_sorted(), "{ends:?}");
 }

@@ -114,7 +114,7 @@ impl<D: JournalDriver> JournalWriter<D> {
 
     /// Appends an entry after `before`, which makes this server the only writer, and loads the journal.
     pub(super) async fn take_over(&mut self, before: &EntryHeader) -> Result<(), DriverError> {
-        self.taken_over_at = self.clock.now();
+        self.serving_since = Time::NEVER;
         let periods = next_periods(&before.periods, before.active_time);
         self.newest = EntryHeader {
             active_time: periods.last().map_or(Duration::ZERO, |period| period.0),

@@ -74,8 +74,9 @@ pub(super) struct JournalWriter<D> {
     pub(super) live: LiveRecords,
     /// The epoch of each shard. Commits with other epochs are refused.
     pub(super) epochs: Vec<u64>,
-    /// The time at which this server has appended its first entry of the current active period.
-    pub(super) taken_over_at: Time,
+    /// The time at which the latest shard was acquired, or `NEVER` until then. Its leases start again at this time, so only the time
+    /// after it may be deducted from them at the next recovery (J7).
+    pub(super) serving_since: Time,
     /// The start of the current or last period in which this server was active.
     pub(super) active_since: Time,
     /// True if this server has stopped being active because the database did not respond.
@@ -110,7 +111,7 @@ impl<D: JournalDriver> JournalWriter<D> {
             live: LiveRecords::new(&newest),
             newest,
             epochs: Vec::new(),
-            taken_over_at: Time::default(),
+            serving_since: Time::NEVER,
             active_since: Time::default(),
             has_given_up: false,
             confirmed_at: Time::default(),
@@ -228,6 +229,9 @@ impl<D: JournalDriver> JournalWriter<D> {
             }
             return Err(stop);
         }
+        if replies.iter().any(|it| matches!(it, PendingReply::Acquire(..))) {
+            self.serving_since = self.clock.now();
+        }
         replies.into_iter().for_each(PendingReply::send);
         let used_bytes = self.live.journal_bytes();
         self.inbox.used_bytes.store(used_bytes, Ordering::Relaxed);
@@ -241,7 +245,7 @@ impl<D: JournalDriver> JournalWriter<D> {
     /// Returns the total time in which servers were active since the store was created.
     fn active_time(&self) -> Duration {
         let start = self.newest.periods.last().map_or(Duration::ZERO, |period| period.0);
-        start + self.clock.now().since(self.taken_over_at)
+        start + self.clock.now().since(self.serving_since)
     }
 
     fn add(&mut self, request: WriterRequest, number: u64, replies: &mut Vec<PendingReply>) {

@@ -372,10 +372,14 @@ impl DistributedLockInner {
         let Ok(holder) = self.locks.inspect(&self.key).await else {
             return false;
         };
-        let found = holder.filter(|holder| holder.token == hold.token).map(|holder| {
-            let until = sent + holder.left - holder.left / 50;
-            self.new_lease(hold, until, holder.left)
-        });
+        let found = match holder.filter(|holder| holder.token == hold.token).map(|it| it.left) {
+            // A server only promises a lease in its reply to a renewal. After a restart, it may keep less than a read has shown.
+            Some(left) if self.locks.store.is_server() => match self.locks.renew(&hold, left).await {
+                Ok(until) => until.map(|until| self.new_lease(hold, until, left)),
+                Err(_) => return false,
+            },
+            left => left.map(|left| self.new_lease(hold, sent + left - left / 50, left)),
+        };
         self.machine().update_uncertain_lease(number, found);
         true
     }
