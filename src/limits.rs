@@ -114,7 +114,7 @@ limits! {
     sessions_per_connection_max: u32 = 100_000;
     /// Maximum number of unread events of a watch. Beyond it, the watch starts again with the current state.
     watch_events_max: usize = 4_096;
-    /// Maximum number of requests that wait for the store, in each shard.
+    /// Maximum number of requests that wait for the store, in each shard. Renewals and unlocks have 100,000 more.
     held_per_shard_max: usize = 100_000;
 }
 

@@ -87,7 +87,7 @@ reasons! {
     TooManyStreams, "TOO_MANY_STREAMS", ResourceExhausted, "The connection has too many long-lived streams.";
     MessageTooLarge, "MESSAGE_TOO_LARGE", ResourceExhausted, "The request message is too large.";
     OutboxFull, "OUTBOX_FULL", ResourceExhausted, "The client does not read its events.";
-    ShardBusy, "SHARD_BUSY", ResourceExhausted, "Too many requests of the shard are waiting for a commit.";
+    ShardBusy, "SHARD_BUSY", ResourceExhausted, "The server gets more requests than its store can take. Existing locks can be renewed and released.";
     Overloaded, "OVERLOADED", ResourceExhausted, "The server is overloaded.";
     Unauthenticated, "UNAUTHENTICATED", Unauthenticated, "The credentials are missing or invalid.";
     PermissionDenied, "PERMISSION_DENIED", PermissionDenied, "The client is not allowed to do this.";
@@ -110,6 +110,7 @@ impl ErrorReason {
             Self::Draining => Some(Duration::from_secs(1)),
             Self::NotActive => Some(Duration::from_millis(400)),
             Self::StoreUnavailable => Some(Duration::from_millis(250)),
+            Self::ShardBusy => Some(Duration::from_millis(500)),
             Self::StoreFull => Some(Duration::from_secs(5)),
             _ => None,
         }
@@ -194,6 +195,10 @@ impl From<ServiceError> for Failure {
             ServiceError::StoreFull => Self::new(ErrorReason::StoreFull, message),
             ServiceError::Bug => Self::new(ErrorReason::Bug, message),
             ServiceError::Corrupt => Self::new(ErrorReason::Corrupt, message),
+            ServiceError::LimitReached {
+                reason: "SHARD_BUSY",
+                limit: 0,
+            } => Self::new(ErrorReason::ShardBusy, ErrorReason::ShardBusy.description()),
             ServiceError::LimitReached { reason, limit } => {
                 let reason = ErrorReason::from_name(reason).unwrap_or(ErrorReason::Overloaded);
                 let message = format!("{} The limit is {limit}.", reason.description());
@@ -260,7 +265,7 @@ mod tests {
     use super::{DOMAIN, ErrorReason, Failure, REASON_TRAILER};
     use crate::service::ServiceError;
 
-    /// Goal: each reason is converted to a status with its code, name and domain. Only UNAVAILABLE has a retry delay.
+    /// Goal: each reason is converted to a status with its code, name and domain. Only UNAVAILABLE and overload have a retry delay.
     #[test]
     fn all_reasons_are_converted() {
         let mut names = BTreeSet::new();
@@ -284,7 +289,7 @@ mod tests {
             assert_eq!(trailer, Some(reason.name()));
             assert_eq!(
                 details.retry_info().is_some(),
-                reason.code() == Code::Unavailable,
+                reason.code() == Code::Unavailable || reason == ErrorReason::ShardBusy,
                 "{reason:?}"
             );
         }

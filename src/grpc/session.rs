@@ -34,6 +34,8 @@ use crate::telemetry::{SessionCall, Telemetry};
 const STEPS_PER_TURN: usize = 128;
 /// A session yields earlier after this time, because some calls take longer than others.
 const TURN_MAX: Duration = Duration::from_millis(1);
+/// A session is behind its client if it had no chance to read all requests for this time.
+const BEHIND_AFTER: Duration = Duration::from_millis(250);
 /// The approximate maximum size of a message. Larger ones are split, so that buffers stay small, except for a single long event.
 const MESSAGE_BYTES: usize = 64 * 1024;
 /// The maximum capacity of `SessionResponses::items` that is kept between two messages.
@@ -55,6 +57,8 @@ pub struct SessionResponses {
     executed: usize,
     /// The calls and renewals since other tasks had their turn.
     steps: usize,
+    /// The time since which requests may be waiting, or `NEVER` if all were read.
+    unread_since: Time,
     buffer: ResponseBuffer,
     /// Reused, to avoid an allocation per message.
     items: Vec<(u64, SessionItem)>,
@@ -105,6 +109,7 @@ impl SessionResponses {
             calls: Vec::new(),
             executed: 0,
             steps: 0,
+            unread_since: Time::NEVER,
             buffer: ResponseBuffer::new(bytes_max),
             items: Vec::new(),
             stream,
@@ -116,8 +121,10 @@ impl SessionResponses {
     /// Executes the calls that have arrived and continues a heartbeat, up to a limit. An error ends the session.
     fn read_requests(&mut self, context: &mut Context<'_>) -> Result<(), Failure> {
         let (clock, limits) = (self.service.clock(), self.service.limits());
-        let turn_end = clock.now().after(TURN_MAX);
-        while self.steps < STEPS_PER_TURN && self.buffer.is_below_limit() && !self.session.is_busy() {
+        let now = clock.now();
+        let (turn_end, is_behind) = (now.after(TURN_MAX), now > self.unread_since.after(BEHIND_AFTER));
+        self.unread_since = self.unread_since.min(now);
+        while self.steps < STEPS_PER_TURN && self.buffer.is_below_limit() && !self.session.must_wait(is_behind) {
             // Reading the clock takes time, too.
             if self.steps % 8 == 7 && clock.now() > turn_end {
                 self.steps = STEPS_PER_TURN;
@@ -132,7 +139,10 @@ impl SessionResponses {
                 break;
             }
             match Pin::new(&mut self.requests).poll_next(context) {
-                Poll::Pending => break,
+                Poll::Pending => {
+                    self.unread_since = Time::NEVER;
+                    break;
+                }
                 Poll::Ready(Some(Ok(message))) => self.handle_message(message)?,
                 Poll::Ready(Some(Err(status))) => {
                     let reason = match status.code() {

@@ -17,6 +17,8 @@ pub(super) struct Problem {
     /// The message for people.
     pub detail: String,
     metadata: Value,
+    /// The whole seconds after which the request can be repeated.
+    retry_after: Option<u128>,
 }
 
 impl Problem {
@@ -31,6 +33,7 @@ impl Problem {
             reason: ErrorReason::Unimplemented.name().to_owned(),
             detail: format!("there is no page {path} on this port; {hint}"),
             metadata: Value::Null,
+            retry_after: None,
         }
     }
 
@@ -45,6 +48,7 @@ impl Problem {
             reason: ErrorReason::Unimplemented.name().to_owned(),
             detail: format!("{path} only supports {method}; /openapi.json describes the API"),
             metadata: Value::Null,
+            retry_after: None,
         }
     }
 
@@ -54,6 +58,7 @@ impl Problem {
             reason: ErrorReason::MessageTooLarge.name().to_owned(),
             detail: format!("the request is too large, the limit is {limit} bytes"),
             metadata: json!({ "limit": limit.to_string() }),
+            retry_after: None,
         }
     }
 
@@ -61,7 +66,9 @@ impl Problem {
     pub(super) fn with_body(&self, body: impl IntoResponse) -> Response {
         let challenge = (self.status == StatusCode::UNAUTHORIZED)
             .then_some([(header::WWW_AUTHENTICATE, "Bearer realm=\"ticketlock\"")]);
-        (self.status, [(REASON_TRAILER, self.reason.as_str())], challenge, body).into_response()
+        let retry = self.retry_after.map(|it| [(header::RETRY_AFTER, it.to_string())]);
+        let reason = [(REASON_TRAILER, self.reason.as_str())];
+        (self.status, reason, challenge, retry, body).into_response()
     }
 
     pub(super) fn to_json(&self) -> Value {
@@ -74,6 +81,7 @@ impl Problem {
 impl From<Status> for Problem {
     fn from(status: Status) -> Self {
         let details = status.get_details_error_info();
+        let delay = status.get_details_retry_info().and_then(|it| it.retry_delay);
         let reason = details
             .as_ref()
             .map_or(ErrorReason::MalformedRequest.name(), |it| &it.reason);
@@ -82,6 +90,7 @@ impl From<Status> for Problem {
             reason: reason.to_owned(),
             detail: status.message().to_owned(),
             metadata: json!(details.as_ref().map(|it| &it.metadata)),
+            retry_after: delay.map(|it| it.as_millis().div_ceil(1_000)),
         }
     }
 }

@@ -207,23 +207,27 @@ impl Service {
 
     /// Returns the state of a key, with at most `waiters_limit` waiters. If there is a `caller`, the result contains if it holds the key.
     pub async fn get(&self, key: &str, waiters_limit: usize, caller: Option<&str>) -> Result<KeyView, ServiceError> {
-        self.read(key, |rules, now| rules.get(key, waiters_limit, caller, now))
+        self.read(key, 0, |rules, now| rules.get(key, waiters_limit, caller, now))
             .await
     }
 
     /// Returns the state of a fencing token of a key.
     pub async fn check_token(&self, key: &str, token: Token) -> Result<TokenView, ServiceError> {
-        self.read(key, |rules, now| rules.check_token(key, token, now)).await
+        self.read(key, shard::RESERVED_STEPS, |rules, now| {
+            rules.check_token(key, token, now)
+        })
+        .await
     }
 
     async fn read<T: Send + 'static>(
         &self,
         key: &str,
+        reserved: usize,
         read: impl FnOnce(&Rules, Time) -> T,
     ) -> Result<T, ServiceError> {
         let (sender, value) = oneshot::channel();
         let reply = |result| drop(sender.send(result));
-        self.shards.for_key(key).read_for_client(read, reply);
+        self.shards.for_key(key).read_for_client(reserved, read, reply);
         value.await.unwrap_or(Err(ServiceError::StoreUnavailable))
     }
 
@@ -236,6 +240,7 @@ impl Service {
         for shard in self.shards.iter() {
             let (sender, reply) = oneshot::channel();
             shard.read_for_client(
+                0,
                 |rules, now| read(shard.number, rules, now),
                 |result| drop(sender.send(result)),
             );

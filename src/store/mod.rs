@@ -61,6 +61,12 @@ pub trait Store: Send + Sync + 'static {
         false
     }
 
+    /// True if so many changes wait that further ones would delay renewals and unlocks. The server refuses new requests then.
+    /// `unsent` is the number of changes that the caller could not pass to the store yet.
+    fn is_overloaded(&self, _unsent: usize) -> bool {
+        false
+    }
+
     /// Returns what the metrics show about the store.
     fn usage(&self) -> StoreUsage {
         StoreUsage::default()

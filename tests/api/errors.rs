@@ -252,7 +252,7 @@ async fn incomplete_requests_are_limited() {
 }
 
 /// Starts a server whose store can be made to fail.
-async fn start_server_with_faults(change: impl FnOnce(&mut ServerConfig)) -> (support::TestServer, Faults) {
+pub async fn start_server_with_faults(change: impl FnOnce(&mut ServerConfig)) -> (support::TestServer, Faults) {
     let config = config(change);
     let faults = Faults::default();
     let store = FaultyStore::new(MemoryStore::new([1; 16], config.shards, 1_000), faults.clone());

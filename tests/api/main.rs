@@ -12,6 +12,7 @@ mod limits;
 mod list;
 mod lock;
 mod operators;
+mod overload;
 mod proxied;
 mod reflection;
 mod session;

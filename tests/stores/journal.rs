@@ -8,12 +8,12 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use ticketlock::config::ServerConfig;
-use ticketlock::service::{Clock, IdSource, NoObserver, Service};
+use ticketlock::service::{Clock, IdSource, NoObserver, Service, ServiceError};
 use ticketlock::store::journal::{
     DriverError, EntryHeader, EntryId, JournalDriver, JournalOptions, JournalStore, StoreIdentity, first_entry,
 };
 use ticketlock::store::{CommitCallback, Role, Store, StoreError};
-use ticketlock_core::command::LockRequest;
+use ticketlock_core::command::{LockRequest, Renew, TryReply};
 use ticketlock_core::record::Change;
 use ticketlock_core::sharding::ShardCount;
 use ticketlock_core::types::LockSpec;
@@ -40,6 +40,8 @@ struct JournalState {
     active_time: Duration,
     /// The time for loading the journal.
     read_time: Duration,
+    /// The time for writing one byte.
+    byte_time: Duration,
 }
 
 /// A journal in memory, which several servers can use.
@@ -120,6 +122,10 @@ impl JournalDriver for TestJournal {
         };
         if matches!(fault, Some(AppendFault::Hanging)) {
             std::future::pending::<()>().await;
+        }
+        let write_time = self.state().byte_time * u32::try_from(entry.len()).expect("a small entry");
+        if !write_time.is_zero() {
+            sleep(write_time).await;
         }
         let mut state = self.state();
         let newest = state.entries.last().expect("at least the first entry").0;
@@ -349,4 +355,52 @@ async fn a_slow_start_does_not_shorten_leases() {
         service.store().close().await;
     }
     assert!(ends.len() == 2 && ends.is_sorted(), "{ends:?}");
+}
+
+/// A slow store gets ten times the requests that it can write. Only new ones are refused, renewals stay quick, and the store is kept busy.
+#[tokio::test(start_paused = true)]
+async fn overload_only_refuses_new_locks() {
+    let request = |key: String| LockRequest::new(LockSpec::exclusive(key, "owner"), Duration::from_secs(60));
+    let journal = TestJournal::new(true);
+    let service = journal.start_service(1).await;
+    while service.ready().is_err() {
+        tokio::task::yield_now().await;
+    }
+    let Ok(TryReply::Granted(grant)) = service.try_lock(request("held".to_owned())).await else {
+        panic!("the lock is free");
+    };
+    // A grant has about 100 bytes, so the store takes about 1,000 in a second.
+    journal.state().byte_time = Duration::from_micros(10);
+    let (started, mut requests) = (Instant::now(), Vec::new());
+    for number in 0..50_000 {
+        let (service, key, token) = (service.clone(), format!("load/{number}"), grant.token);
+        requests.push(tokio::spawn(async move {
+            sleep(Duration::from_micros(100) * number).await;
+            if number % 1_000 != 0 {
+                return service.try_lock(request(key)).await.map(drop);
+            }
+            let (key, owner, ttl, sent) = ("held".into(), "owner".into(), None, Instant::now());
+            let renewed = service.renew(vec![Renew { key, owner, token, ttl }]).await;
+            assert!(matches!(renewed.as_deref(), Ok([Some(_)])), "{renewed:?}");
+            assert!(sent.elapsed() < Duration::from_secs(3), "{:?}", sent.elapsed());
+            Ok(())
+        }));
+    }
+    let mut refused = 0;
+    for request in requests {
+        match request.await.expect("the renewals succeed") {
+            Ok(()) => {}
+            Err(ServiceError::LimitReached {
+                reason: "SHARD_BUSY", ..
+            }) => refused += 1,
+            Err(error) => panic!("{error}"),
+        }
+    }
+    assert!(refused > 30_000, "{refused}");
+    let written: usize = journal.state().attempts.iter().map(Vec::len).sum();
+    assert!(
+        written as f64 * 1e-5 > started.elapsed().as_secs_f64() * 0.9,
+        "{written}"
+    );
+    assert!(service.try_lock(request("later".to_owned())).await.is_ok());
 }

@@ -218,8 +218,8 @@ pub fn expect_error<T>(result: Result<T, Status>, expected: ErrorReason) -> Stat
     let hint = status.get_error_details().retry_info().is_some();
     assert_eq!(
         hint,
-        expected.code() == Code::Unavailable,
-        "{expected:?}: only unavailable servers send a retry delay"
+        expected.code() == Code::Unavailable || expected == ErrorReason::ShardBusy,
+        "{expected:?}: only unavailable and overloaded servers send a retry delay"
     );
     status
 }

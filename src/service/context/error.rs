@@ -36,6 +36,7 @@ pub enum ServiceError {
     LimitReached {
         /// The reason in the `ErrorInfo` of the gRPC status.
         reason: &'static str,
+        /// Zero if the limit is not a fixed number.
         limit: u64,
     },
 }

@@ -6,11 +6,12 @@
 //! Order: the events and replies of a step are released after its changes and those of all earlier steps are committed. Reads are
 //! steps without changes, so they also wait until everything that they have read is committed.
 //!
-//! Start with [`Shard::call`]. `commit` commits and releases steps. `recover` acquires the shard from the store and handles
+//! Start with [`Shard::call`]. `admission` refuses calls. `commit` commits and releases steps. `recover` acquires the shard from the store and handles
 //! failures. `timer` handles deadlines. `subscriber` and `watcher` receive events, and `event_queue` stores them until the client
 //! reads them. `watcher_index` finds the watches of a key.
 //! `deadlock` refuses requests that would never be granted. `state` contains the data of the shard.
 
+mod admission;
 mod commit;
 mod deadlock;
 mod event_queue;
@@ -53,6 +54,9 @@ pub use watcher::{WatchEvent, WatchKind};
 
 /// Bound: streams that are detached before other tasks can run.
 pub(super) const DETACHES_AT_ONCE: usize = 64;
+
+/// Bound: further steps that may wait for their commit, for the calls that protect holders or reduce the load.
+pub(super) const RESERVED_STEPS: usize = 100_000;
 
 /// The shard and the stream of a lock.
 pub(super) type LockAddress = (u32, StreamId);
@@ -106,11 +110,11 @@ impl Shard {
 
     pub(super) fn execute(self: &Arc<Self>, command: Command, then: AfterCommit) {
         let mut state = self.state.lock();
-        let request = match &command {
-            Command::Lock(request) | Command::TryLock(request) => Some(&**request),
-            _ => None,
+        let admitted = match &command {
+            Command::Lock(request) | Command::TryLock(request) => self.admit_lock(&mut state, request),
+            _ => self.admit(&mut state, RESERVED_STEPS),
         };
-        if let Err(error) = self.check_admission(&mut state, request) {
+        if let Err(error) = admitted {
             return then.fail(error);
         }
         self.apply(&mut state, Some(command), then);
@@ -136,7 +140,7 @@ impl Shard {
         };
         {
             let mut state = self.state.lock();
-            self.check_admission(&mut state, None)?;
+            self.admit(&mut state, RESERVED_STEPS)?;
             self.add_step(&mut state, run, AfterCommit::reply(|result| drop(sender.send(result))));
             self.advance(state);
         }
@@ -157,7 +161,7 @@ impl Shard {
         let mut subscriber = Box::new(Subscriber::new(stream, request, kept_by, queue, call));
         let mut state = self.state.lock();
         let then = AfterCommit::ReportRefusal(Arc::clone(queue), call);
-        if let Err(error) = self.check_admission(&mut state, Some(request)) {
+        if let Err(error) = self.admit_lock(&mut state, request) {
             return then.fail(error);
         }
         let lock = |rules: &mut Rules, now, steps: &mut Step| rules.lock_into(request, now, steps);
@@ -249,13 +253,14 @@ impl Shard {
         self.advance(state);
     }
 
-    /// As [`read`](Self::read), but refuses the call of a client if too many are waiting.
+    /// As [`read`](Self::read), but refuses the call of a client if too many are waiting, with `reserved` more than usual.
     pub(super) fn read_for_client<T: Send + 'static>(
         self: &Arc<Self>,
+        reserved: usize,
         read: impl FnOnce(&Rules, Time) -> T,
         reply: impl FnOnce(Result<T, ServiceError>) + Send + 'static,
     ) {
-        let accepted = self.check_admission(&mut self.state.lock(), None);
+        let accepted = self.admit(&mut self.state.lock(), reserved);
         match accepted {
             Ok(()) => self.read(read, |result| reply(result.map(|(value, _)| value))),
             Err(error) => reply(Err(error)),
@@ -288,32 +293,6 @@ impl Shard {
         let (sender, value) = oneshot::channel();
         self.read(read, |result| drop(sender.send(result.map(|(value, _)| value))));
         value.await.unwrap_or(Err(ServiceError::StoreUnavailable))
-    }
-
-    /// Returns an error if the server cannot accept a call at the moment, or a call with this request for a lock.
-    fn check_admission(&self, state: &mut ShardState, request: Option<&LockRequest>) -> Result<(), ServiceError> {
-        let (open, limits) = (state.open()?, self.context.limits.load());
-        // Bound: steps that wait for their commit. Detaches, heartbeats and timers ignore this limit.
-        if open.queue.steps.len() >= limits.held_per_shard_max {
-            return Err(ServiceError::limit("SHARD_BUSY", limits.held_per_shard_max));
-        }
-        let Some(request) = request else { return Ok(()) };
-        if self.context.is_draining() {
-            return Err(ServiceError::Draining);
-        }
-        let needs_ticket = || !request.attach_only && !open.rules.has_ticket(&request.spec);
-        if self.context.store.is_full() && needs_ticket() {
-            return Err(ServiceError::StoreFull);
-        }
-        // This request and the counter itself have a reference, too.
-        let tickets = request
-            .client_tickets
-            .as_ref()
-            .map_or(0, |it| Arc::strong_count(it).saturating_sub(2));
-        if tickets >= limits.tickets_per_address_max && needs_ticket() {
-            return Err(ServiceError::limit("TOO_MANY_LOCKS", limits.tickets_per_address_max));
-        }
-        Ok(())
     }
 
     /// Applies a command to the lock rules, or only expires what is due, and queues the step. Returns the reply, which must not be sent

@@ -42,6 +42,8 @@ pub struct Session {
 const PREPARED_MAX: usize = 1_000;
 /// Bound: calls of a session that wait for their commit. With more of them, the commits of other clients would take longer.
 const UNANSWERED_MAX: usize = 256;
+/// The same while the session catches up with its client.
+const CATCHING_UP_MAX: usize = 8_192;
 
 struct SessionLock {
     shard: u32,
@@ -100,7 +102,18 @@ impl Session {
     /// True if too many calls are waiting for their commit or their reply. No further ones should be executed until then.
     #[must_use]
     pub fn is_busy(&self) -> bool {
-        self.unanswered >= UNANSWERED_MAX || self.queue.prepared() >= PREPARED_MAX
+        self.must_wait(false)
+    }
+
+    /// As [`is_busy`](Self::is_busy), but a session with locks that `is_behind` goes on. Otherwise its heartbeats would wait behind
+    /// all requests for new locks that it has not read yet.
+    pub(crate) fn must_wait(&self, is_behind: bool) -> bool {
+        let limit = if is_behind && self.holding > 0 {
+            CATCHING_UP_MAX
+        } else {
+            UNANSWERED_MAX
+        };
+        self.unanswered >= limit || self.queue.prepared() >= PREPARED_MAX
     }
 
     /// True if this call has requested a lock that has not ended yet.
@@ -200,7 +213,7 @@ impl Session {
             Box::new((view, reservation))
         };
         let reply = move |result| queue.push_reply(call, CallReply::Get(result));
-        self.sessions.shards.for_key(key).read_for_client(read, reply);
+        self.sessions.shards.for_key(key).read_for_client(0, read, reply);
     }
 
     /// Reads a page of at most `limit` keys. The reply contains one more key if there is a next page. The session is busy until it

@@ -6,10 +6,11 @@ use std::time::Duration;
 use ticketlock_core::record::Change;
 use ticketlock_core::types::{TicketId, Time};
 
+use super::capacity::USUAL_CAPACITY;
 use super::driver::DriverError;
 use crate::clock::Clock;
 use crate::store::{AcquiredShard, CommitCallback, HistoryQuery, PastTicket, Role, StoreError};
-use crate::sync::{AtomicBool, AtomicU64, Mutex, Notify, Ordering, oneshot, watch};
+use crate::sync::{AtomicBool, AtomicU64, AtomicUsize, Mutex, Notify, Ordering, oneshot, watch};
 
 pub(super) enum WriterRequest {
     Commit {
@@ -29,6 +30,15 @@ pub(super) enum WriterRequest {
     Heartbeat,
 }
 
+impl WriterRequest {
+    pub(super) fn changes(&self) -> usize {
+        match self {
+            Self::Commit { changes, .. } => changes.len(),
+            _ => 0,
+        }
+    }
+}
+
 /// The state that a store shares with its writer.
 pub(super) struct Inbox {
     state: Mutex<InboxState>,
@@ -44,6 +54,9 @@ pub(super) struct Inbox {
     pub(super) ended: watch::Sender<bool>,
     /// True if there is no space for new locks.
     is_full: AtomicBool,
+    /// The number of changes that are not written yet, and of those that fit into an entry.
+    backlog: AtomicUsize,
+    pub(super) capacity: AtomicUsize,
     /// The size of the journal.
     pub(super) used_bytes: AtomicU64,
     /// The number of writes that were repeated because their result was unknown.
@@ -70,6 +83,8 @@ impl Inbox {
             ages: Mutex::default(),
             ended: watch::channel(false).0,
             is_full: AtomicBool::new(false),
+            backlog: AtomicUsize::new(0),
+            capacity: AtomicUsize::new(USUAL_CAPACITY),
             used_bytes: AtomicU64::new(0),
             repeated_writes: AtomicU64::new(0),
         }
@@ -82,6 +97,7 @@ impl Inbox {
             drop(state);
             return drop(request);
         }
+        self.backlog.fetch_add(request.changes(), Ordering::Relaxed);
         state.requests.push(request);
         // The writer only waits if there are no requests.
         if state.requests.len() == 1 {
@@ -141,6 +157,15 @@ impl Inbox {
             Some(error) => tracing::warn!(%error, "a standby server cannot read the journal"),
             None => tracing::info!("the store responds again"),
         }
+    }
+
+    /// Call this for all changes that were taken, when they are written or refused.
+    pub(super) fn finish(&self, changes: usize) {
+        self.backlog.fetch_sub(changes, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_overloaded(&self, unsent: usize) -> bool {
+        (self.backlog.load(Ordering::Relaxed) + unsent) / 2 >= self.capacity.load(Ordering::Relaxed)
     }
 
     pub(super) fn is_full(&self) -> bool {

@@ -6,6 +6,7 @@
 //!
 //! Invariant: an entry is only appended directly after the newest one, so two servers can never both write.
 
+mod capacity;
 mod driver;
 mod driver_checks;
 mod encode;
@@ -258,6 +259,10 @@ impl Store for JournalStore {
 
     fn is_full(&self) -> bool {
         self.inbox.is_full()
+    }
+
+    fn is_overloaded(&self, unsent: usize) -> bool {
+        self.inbox.is_overloaded(unsent)
     }
 
     fn usage(&self) -> StoreUsage {

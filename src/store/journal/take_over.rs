@@ -102,6 +102,7 @@ impl<D: JournalDriver> JournalWriter<D> {
                 return Err(Stop::Closed);
             }
             for request in requests.drain(..) {
+                self.inbox.finish(request.changes());
                 match request {
                     WriterRequest::Acquire { .. } => self.requests.push(request),
                     WriterRequest::Commit { callback, .. } => callback.report(Err(StoreError::NotActive)),

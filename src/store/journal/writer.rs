@@ -8,6 +8,7 @@ use std::time::Duration;
 use ticketlock_core::types::Time;
 
 use super::JournalOptions;
+use super::capacity::next_capacity;
 use super::driver::{DriverError, JournalDriver};
 use super::entry::{EntryHeader, EntryId};
 use super::inbox::{Inbox, WriterRequest};
@@ -169,8 +170,22 @@ impl<D: JournalDriver> JournalWriter<D> {
                     self.inbox.set_full(false);
                 }
             }
-            match self.write_entry(&mut requests, !is_open).await {
-                Err(stop) => return stop,
+            let capacity = self.inbox.capacity.load(Ordering::Relaxed);
+            let (mut count, mut changes) = (0, 0);
+            while let Some(request) = requests.get(count).filter(|_| changes < capacity) {
+                (count, changes) = (count + 1, changes + request.changes());
+            }
+            let (later, started) = (requests.split_off(count), self.clock.now());
+            let written = self.write_entry(&mut requests, !is_open).await;
+            let capacity = next_capacity(capacity, changes, self.clock.now().since(started));
+            self.inbox.capacity.store(capacity, Ordering::Relaxed);
+            self.inbox.finish(changes);
+            requests.extend(later);
+            match written {
+                Err(stop) => {
+                    self.inbox.finish(requests.iter().map(WriterRequest::changes).sum());
+                    return stop;
+                }
                 Ok(()) if !is_open => return Stop::Closed,
                 Ok(()) => {}
             }

@@ -1,0 +1,46 @@
+//! Decides which calls a shard accepts. Requests for new locks are refused first, so that holders can still renew and unlock.
+
+use std::sync::Arc;
+
+use ticketlock_core::command::LockRequest;
+
+use super::RESERVED_STEPS;
+use super::state::{Shard, ShardState};
+use crate::service::context::error::ServiceError;
+
+impl Shard {
+    /// Bound: steps that wait for their commit, with `reserved` more than the limit. Detaches, heartbeats and timers ignore it.
+    pub(super) fn admit(&self, state: &mut ShardState, reserved: usize) -> Result<(), ServiceError> {
+        let limit = self.context.limits.load().held_per_shard_max.saturating_add(reserved);
+        if state.open()?.queue.steps.len() >= limit {
+            return Err(ServiceError::limit("SHARD_BUSY", limit));
+        }
+        Ok(())
+    }
+
+    pub(super) fn admit_lock(&self, state: &mut ShardState, request: &LockRequest) -> Result<(), ServiceError> {
+        let (open, limits, store) = (state.open()?, self.context.limits.load(), &self.context.store);
+        if self.context.is_draining() {
+            return Err(ServiceError::Draining);
+        }
+        // This request and the counter itself have a reference, too.
+        let tickets = request.client_tickets.as_ref();
+        let tickets = tickets.map_or(0, |it| Arc::strong_count(it).saturating_sub(2));
+        let refusal = if store.is_full() {
+            ServiceError::StoreFull
+        } else if tickets >= limits.tickets_per_address_max {
+            ServiceError::limit("TOO_MANY_LOCKS", limits.tickets_per_address_max)
+        } else if open.queue.steps.len() >= limits.held_per_shard_max {
+            ServiceError::limit("SHARD_BUSY", limits.held_per_shard_max)
+        } else if store.is_overloaded(open.queue.output.changes.len()) {
+            ServiceError::limit("SHARD_BUSY", 0)
+        } else {
+            return Ok(());
+        };
+        // A client that reconnects keeps its lock or its position.
+        if request.attach_only || open.rules.has_ticket(&request.spec) {
+            return self.admit(state, RESERVED_STEPS);
+        }
+        Err(refusal)
+    }
+}

@@ -1,0 +1,61 @@
+//! Goal: while requests for new locks wait for a slow store, holders can renew and unlock.
+
+use ticketlock_proto::v1;
+use ticketlock_proto::v1::session_call::Call;
+use ticketlock_proto::v1::session_event::Event;
+
+use crate::errors::start_server_with_faults;
+use crate::support::test_session::{TestSession, lock_call, renew_call, unlock_call};
+use crate::support::{proto_duration, request};
+
+#[tokio::test]
+async fn a_busy_shard_only_refuses_new_locks() {
+    let (server, faults) = start_server_with_faults(|config| config.limits.held_per_shard_max = 1).await;
+    let mut session = TestSession::open(&mut server.locks().await, "a", 0).await;
+    session.send_calls([(1, lock_call("k"))]);
+    let token = session.next_grant(1).await.1.fencing_token;
+    faults.hold_commits(server.service.shards().shard_of("k"));
+    let calls = [
+        lock_call("k"),
+        renew_call("k", token),
+        unlock_call("k", token),
+        lock_call("k"),
+    ];
+    session.send_calls((2..).zip(calls));
+    let (5, _, Event::Error(error)) = session.next_event().await else {
+        panic!("the last call is refused at once");
+    };
+    assert!(error.reason == "SHARD_BUSY" && error.retry_after.is_some(), "{error:?}");
+    faults.release_all_commits();
+    let mut results = Vec::new();
+    while !matches!(results.last(), Some((4, _, _))) {
+        results.push(session.next_event().await);
+    }
+    assert!(
+        results.iter().any(|it| matches!(it, (3, _, Event::Renew(_)))),
+        "{results:?}"
+    );
+    assert!(!results.iter().any(|it| matches!(it.2, Event::Error(_))), "{results:?}");
+}
+
+/// A session reads a limited number of calls before their commit. If it stays behind its client, it goes on to the next heartbeat.
+#[tokio::test]
+async fn a_heartbeat_overtakes_requests_that_wait_for_the_store() {
+    let (server, faults) = start_server_with_faults(|_| {}).await;
+    let mut session = TestSession::open(&mut server.locks().await, "a", 0).await;
+    session.send_calls([(1, lock_call("k"))]);
+    session.next_grant(1).await;
+    let shards = server.service.shards();
+    assert_ne!(shards.shard_of("k"), shards.shard_of("stuck"));
+    faults.hold_commits(shards.shard_of("stuck"));
+    // Its refusal wakes the session, as the commits of a slow store would.
+    let timing_out = v1::LockRequest {
+        wait_timeout: proto_duration(1, 0),
+        ..request("k", "")
+    };
+    session.send_calls([(2, Call::Lock(timing_out))]);
+    session.send_calls((3..900).map(|id| (id, lock_call("stuck"))));
+    session.send_heartbeat();
+    assert!(session.next_heartbeat_done().await.not_renewed.is_empty());
+    faults.release_all_commits();
+}

@@ -1,0 +1,113 @@
+//! Goal: a server whose store gets ten times the load that it can take refuses new locks, and no holder loses its lock.
+//!
+//! A trigger slows PostgreSQL down. Half of the holders share their sessions with the load. With `TICKETLOCK_OVERLOAD=SECONDS`, this is
+//! a benchmark: it also runs with twice the load, and checks the throughput and the memory of the server.
+
+#![expect(clippy::expect_used, clippy::print_stderr, reason = "tests")]
+
+#[expect(dead_code, reason = "other test files use more of it")]
+mod cli_server;
+#[expect(dead_code, reason = "other test files use more of it")]
+#[path = "support/databases.rs"]
+mod databases;
+
+use std::time::Duration;
+
+use cli_server::ServerProcess;
+use databases::{Database, DatabaseKind, PASSWORD};
+use futures_util::future::{join_all, try_join_all};
+use ticketlock_client::{Client, Outcome};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, interval};
+
+const TTL: Duration = Duration::from_secs(10);
+const HOLDERS: usize = 1_000;
+/// The number of clients with holders. Half of them also send the load.
+const CLIENTS: usize = 8;
+const SLOW_DOWN: &str = "create function slow() returns trigger language plpgsql as \
+    'begin perform pg_sleep(length(new.data) / 100000.0); return new; end'; \
+    create trigger slow before insert on journal for each row execute function slow()";
+
+/// Locks and unlocks a key. Returns false if the server is overloaded.
+async fn lock_and_unlock(client: Client, key: String) -> bool {
+    match client.lock(key).no_wait().await {
+        Ok(guard) => guard.unlock(Outcome::default()).await.map(|_| true).expect("unlocked"),
+        Err(error) if error.reason() == "SHARD_BUSY" && error.retry_after().is_some() => false,
+        Err(error) => panic!("{error}"),
+    }
+}
+
+/// Returns the pairs per second of workers that wait for each reply, and so keep the store busy without overloading it.
+async fn normal_throughput(clients: &[Client], duration: Duration) -> f64 {
+    let started = Instant::now();
+    let workers = clients.iter().cycle().zip(0..100).map(|(client, number)| async move {
+        let mut pairs = 0;
+        while started.elapsed() < duration {
+            pairs += u32::from(lock_and_unlock(client.clone(), format!("load/{number:07}")).await);
+        }
+        pairs
+    });
+    f64::from(join_all(workers).await.into_iter().sum::<u32>()) / started.elapsed().as_secs_f64()
+}
+
+/// Starts this many pairs per second, without waiting for replies. Returns the pairs per second that succeed, and the number of refusals.
+async fn overload(clients: &[Client], rate: f64, duration: Duration) -> (f64, u32) {
+    let (started, mut ticks) = (Instant::now(), interval(Duration::from_secs_f64(1.0 / rate)));
+    let (mut requests, mut results) = (JoinSet::new(), Vec::new());
+    for (client, number) in clients.iter().cycle().zip(0_u32..) {
+        if ticks.tick().await > started + duration {
+            break;
+        }
+        requests.spawn(lock_and_unlock(client.clone(), format!("load/{number:07}")));
+        results.extend(std::iter::from_fn(|| requests.try_join_next()).map(|it| it.expect("no other error")));
+    }
+    results.extend(requests.join_all().await);
+    let count = |wanted| results.iter().map(|it| u32::from(*it == wanted)).sum::<u32>();
+    (f64::from(count(true)) / started.elapsed().as_secs_f64(), count(false))
+}
+
+fn peak_mebibytes(server: &ServerProcess) -> u64 {
+    let status = std::fs::read_to_string(format!("/proc/{}/status", server.child.id())).expect("the server runs");
+    let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
+    let peak = peak.and_then(|it| it.trim_end_matches("kB").trim().parse::<u64>().ok());
+    peak.expect("a number") / 1024
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn holders_keep_their_locks() {
+    let benchmark = std::env::var("TICKETLOCK_OVERLOAD").ok();
+    let benchmark = benchmark.map(|seconds| Duration::from_secs(seconds.parse().expect("a number")));
+    let database = Database::start(DatabaseKind::Postgres, None);
+    let store = format!("postgres://postgres:{PASSWORD}@127.0.0.1:{}/postgres", database.port);
+    let server = ServerProcess::start_with(&store, "127.0.0.1:0");
+    assert!(server.run(&["lock", "probe", "--", "true"]).status.success());
+    let connect = |number| {
+        Client::builder()
+            .endpoints([&server.endpoint])
+            .plain_streams(number == CLIENTS - 1)
+    };
+    let clients = try_join_all((0..CLIENTS).map(|number| connect(number).connect()));
+    let clients = clients.await.expect("connected");
+    let mut guards = Vec::new();
+    for (client, number) in clients.iter().cycle().zip(0..HOLDERS) {
+        guards.push(client.lock(format!("held/{number}")).ttl(TTL).await.expect("free"));
+    }
+    database.psql(SLOW_DOWN);
+    let (loading, _) = clients.split_at(CLIENTS / 2);
+    let normal = normal_throughput(loading, benchmark.unwrap_or(TTL / 3)).await;
+    let memory = peak_mebibytes(&server);
+    eprintln!("normal: {normal:.0} pairs/s, {memory} MiB");
+    for factor in benchmark.map(|_| 2.0).into_iter().chain([10.0]) {
+        let (throughput, refused) = overload(loading, normal * factor, benchmark.unwrap_or(TTL * 3 / 2)).await;
+        let (lost, peak) = (
+            guards.iter().filter(|it| !it.is_held()).count(),
+            peak_mebibytes(&server),
+        );
+        let percent = throughput / normal * 100.0;
+        eprintln!(
+            "{factor} times: {throughput:.0} pairs/s ({percent:.0} %), {refused} refused, {lost} lost, {peak} MiB"
+        );
+        assert!(lost == 0 && refused > 0);
+        assert!(benchmark.is_none() || (percent >= 80.0 && peak < memory + 64));
+    }
+}
