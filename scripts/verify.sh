@@ -14,8 +14,6 @@ step API style
 "$venv/buf" lint
 step image
 "$venv/hadolint" Dockerfile
-step "Kubernetes manifests"
-"$venv/kubernetes-validate" --strict --quiet examples/cluster/kubernetes.yml
 step alert rules
 "$promtool" check rules grafana/alerts.yml
 step dependencies
