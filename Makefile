@@ -3,6 +3,7 @@
 # test-long: runs the others: load, series of faults, the simulation and the checker of interleavings.
 # compatibility: builds the releases from the history, and tests their crates, clients and servers with this version.
 # test-databases: runs the tests of databases on MySQL, Valkey, Redis and PostgreSQL from conda-forge. Needs micromamba.
+# test-chart: checks the Helm chart, and starts servers with its arguments and files. Needs helm or micromamba.
 # lint:     runs the formatter, linters and type checkers. It changes no source files.
 # verify:   as lint, and checks documentation, API style and dependencies.
 # fix:      formats the code, and applies automatic fixes.
@@ -20,7 +21,7 @@ SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 TARGET := $(abspath $(or $(CARGO_TARGET_DIR),target))
 .DEFAULT_GOAL := help
-.PHONY: help run test test-long test-databases test-programs compatibility samples lint verify generate fix image package bench sim soak torture abuse defects
+.PHONY: help run test test-long test-databases test-chart test-programs compatibility samples lint verify generate fix image package bench sim soak torture abuse defects
 
 help:
 	@sed -n '/^#/!q; s/^# //p' Makefile
@@ -39,6 +40,10 @@ test-long: test-programs
 test-databases: test-programs
 	scripts/test-databases.sh
 	@echo "make test-databases: passed"
+
+test-chart:
+	scripts/test-chart.sh
+	@echo "make test-chart: passed"
 
 test-programs:
 	command -v python3 >/dev/null || scripts/prepare.sh test

@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
-# Installs the dependencies of `make test`, `lint`, `verify`, `image` or `bench`, or only the database servers. If they are installed, it
-# does nothing.
+# Installs the dependencies of `make test`, `test-chart`, `lint`, `verify`, `image` or `bench`, or only the database servers. If they are
+# installed, it does nothing.
 #
 # Only packages that must be installed in the system are installed with apt, which needs root. The packages of Prometheus, the
 # databases and the proxies would start services, so they are only unpacked in target/. Python packages are installed in a
 # virtual environment in the same folder.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-goal=${1:?"usage: prepare.sh test|servers|lint|verify|compatibility|image|package|bench"}
+goal=${1:?"usage: prepare.sh test|servers|chart|lint|verify|compatibility|image|package|bench"}
 target=${CARGO_TARGET_DIR:-target}
 tools=$target/tools
 venv=$target/venv
@@ -75,6 +75,16 @@ azurite() {
   cp crates/fencing/tests/azurite/{package.json,package-lock.json,.npmrc} "$folder"
   npm ci --prefix "$folder" --silent
   cp "$folder/package-lock.json" "$folder/installed.json"
+}
+
+# Installs Helm from conda-forge, unless it is in the PATH. Debian has no package for it.
+helm_program() {
+  if command -v helm >/dev/null || [ -x "$tools/helm/bin/helm" ]; then return; fi
+  if ! command -v micromamba >/dev/null; then
+    echo "prepare: the command 'helm' is missing. Install Helm 3 or 4, or micromamba, with which this script installs it in $tools." >&2
+    exit 1
+  fi
+  micromamba create --quiet --yes --prefix "$(realpath "$tools")/helm" --override-channels --channel conda-forge kubernetes-helm
 }
 
 typescript() {
@@ -155,6 +165,13 @@ case $goal in
   servers)
     servers
     ;;
+  chart)
+    helm_program
+    need openssl openssl
+    servers
+    prometheus
+    python scripts/requirements.txt
+    ;;
   lint)
     typescript
     if ! [ tools/lint/node_modules -nt tools/lint/package-lock.json ]; then npm ci --prefix tools/lint --silent --ignore-scripts; fi
@@ -192,7 +209,7 @@ case $goal in
     servers
     ;;
   *)
-    echo "prepare: unknown goal '$goal': expected test, servers, lint, verify, compatibility, image, package or bench" >&2
+    echo "prepare: unknown goal '$goal': expected test, servers, chart, lint, verify, compatibility, image, package or bench" >&2
     exit 2
     ;;
 esac
