@@ -35,7 +35,7 @@ class HttpTest(unittest.TestCase):
         for part in ['"status":"RENEW_STATUS_RENEWED"', '"held":true', '"result":"UNLOCK_RESULT_RELEASED"', 'data: {"granted"']:
             self.assertIn(part, done.stdout)
 
-    def test_the_original_design_works(self):
+    def test_the_short_calls_work(self):
         locked = self.post("/lock", key="layer", owner="node-1")
         self.assertEqual((locked["acquired"], locked["skip"], locked["error"]), (True, False, ""))
         refused = self.post("/lock", key="layer", owner="node-2", wait_timeout="0.01s")

@@ -1,10 +1,10 @@
 //! Checks rules of the code base that the compiler cannot check: dependencies between layers, use of the clock, the form of
-//! files, the consistency of documented names, and the table of requirements.
+//! files, the consistency of documented names, and the links and the length of the manual.
 //!
 //! The rules search for words in the text of the files and ignore comments. `rules_detect_violations` tests the rules themselves.
 
 mod modules;
-mod requirements;
+mod reference_counts;
 mod source_files;
 mod style;
 

@@ -61,13 +61,13 @@ pub struct BenchArgs {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Workload {
-    /// Each worker locks and unlocks its own key (W1).
+    /// Each worker locks and unlocks its own key.
     Pairs,
-    /// All workers lock and unlock the same key (W2).
+    /// All workers lock and unlock the same key.
     Hot,
-    /// Measures the time from an unlock until the next client has the lock, every 30 ms (W3).
+    /// Measures the time from an unlock until the next client has the lock, every 30 ms.
     Handoff,
-    /// Many clients wait for the same key, then acquire it one after the other (W4).
+    /// Many clients wait for the same key, then acquire it one after the other.
     Waiters,
     /// Like `pairs`, but one in ten operations uses a key that all workers share.
     Mixed,
