@@ -1,4 +1,7 @@
 //! The `LockService` of the API: validates requests, passes them to the service, and converts the results.
+//!
+//! One `Lock` stream reports everything from the ticket to the end of the hold, because a client could miss a loss
+//! between two calls.
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -3,6 +3,8 @@
 //! A session has no task of its own. When the gRPC library polls it for the next message, it first executes all calls that have
 //! arrived, so that each wake-up sends a single message. It stops after a limited amount of work, so that other clients get their
 //! turn. While a client does not read its events, its calls are not read either.
+//!
+//! Sessions avoid the headers, the memory and the HTTP/2 limit for resets that a stream for each lock costs.
 
 use std::pin::Pin;
 use std::sync::Arc;

@@ -2,6 +2,9 @@
 //!
 //! Each request is converted into a gRPC request to the same service. Validation, permissions and limits are therefore the same, and a new
 //! field works without changes here. The JSON format is that of Protocol Buffers, with the names of the `.proto` files.
+//!
+//! It uses the port for clients, so that TLS exists once and monitoring keeps its own thread. The page sends its token
+//! in a header, because browsers would also send a cookie to other applications with the same host name.
 
 mod codec;
 mod json;

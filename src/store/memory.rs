@@ -3,6 +3,8 @@
 //! It stores records because a shard may be acquired again by the same process, for example after a panic. The counter of each
 //! shard starts at `unix_seconds * 2^20`. So tokens are also greater than those of earlier processes, unless the wall clock was
 //! set back.
+//!
+//! Tokens also only increase if a shard has used fewer than 2^20 numbers per second on average.
 
 use ticketlock_core::record::Change;
 use ticketlock_core::sharding::ShardCount;

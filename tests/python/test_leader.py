@@ -1,4 +1,4 @@
-"""The three programs of docs/leader-election.md behave as its table says."""
+"""The two programs of docs/leader-election.md and the Rust example behave as its table says."""
 
 import contextlib
 import os
@@ -52,7 +52,6 @@ def check(command: list) -> None:
 
 class LeaderTest(unittest.TestCase):
     def test_sigterm_a_pause_and_a_silent_server(self) -> None:
-        self.assertEqual(PROGRAMS["rust"], (ROOT / "client-rs/examples/leader.rs").read_text())
         commands = [["sh", "-c", "exec " + PROGRAMS["sh"]], [sys.executable, "-c", PROGRAMS["python"]], [TARGET / "debug/examples/leader"]]
         with ThreadPoolExecutor() as threads:
             list(threads.map(check, commands))

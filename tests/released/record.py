@@ -1,4 +1,4 @@
-"""`record.py VERSION` builds a release, and writes its samples into the folder VERSION: see docs/testing.md."""
+"""`record.py VERSION` builds a release, and writes its samples into the folder VERSION: see CONTRIBUTING.md."""
 
 import hashlib
 import sys

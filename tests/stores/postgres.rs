@@ -1,4 +1,4 @@
-//! The results of the PostgreSQL driver, with a real server. docs/stores.md lists them.
+//! The results of the PostgreSQL driver, with a real server. docs/stores.md says how the server reacts.
 
 #![expect(clippy::expect_used, reason = "tests")]
 

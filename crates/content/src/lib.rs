@@ -42,13 +42,11 @@
 //! verifies the content. In this case, [`Node::delete`] only checks the node's own counts, so only delete resources
 //! that no other node uses.
 //!
-//! Three places for the counts were considered:
+//! Nodes without a common directory for counts can keep them in a separate process: see the feature `service`. The lock
+//! server has no counts, because it would need rules that depend on the content, and could not keep both consistent.
 //!
-//! - A: in the lock server, which would skip requests because of them. Not implemented, because the server would have
-//!   to store data that is not a lock and keep it consistent, with rules that depend on the content.
-//! - B: next to the content, as described above. This is the default.
-//! - C: in a separate service, for nodes that do not share a directory for counts. This is the feature `service`:
-//!   another process on another port that stores records and makes no decisions.
+//! A crash can leave content without a count, which the next pull finds by its digest and counts, or a count without
+//! content, which is no reason to skip a pull.
 //!
 //! Start with [`Node`] for the complete process, [`Writer`] for writing, and [`cluster_lock`] for locks without
 //! content.

@@ -6,6 +6,8 @@
 //! metadata would not change the version. The `If-Match` of a paused writer would then still match after a read of a
 //! later holder.
 //!
+//! Programs that read the object without this adapter have to skip its first 36 bytes.
+//!
 //! Invariant: an object is only replaced on the condition that it has not changed since it was read. So check and write
 //! are atomic, and the value of the record never decreases.
 

@@ -1,4 +1,8 @@
 //! Tests of guarded objects with a real server, and of the detection of stores without conditional writes.
+//!
+//! The server is Azurite, which compares the ETag and writes in one step; the S3 servers of moto and s3s do not. Two of
+//! its versions from the same millisecond have the same ETag once in 30,000 times. The tests have their own HTTP
+//! client, because `deny.toml` forbids the cryptography library that the client of `object_store` needs.
 
 #![expect(clippy::expect_used, reason = "tests")]
 

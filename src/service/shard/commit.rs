@@ -1,4 +1,7 @@
 //! Commits the changes of steps, and then releases their events and replies in their order.
+//!
+//! Stores report results at once, or later from any thread. A future for each commit would cost a wake-up, and polling
+//! it in a waker could deadlock. A journal keeps the order, so a shard starts its next commit without waiting.
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -1,11 +1,12 @@
-//! Reference counts as a separate service (option C), for nodes that do not share a directory for counts. Requires the
+//! Reference counts as a separate service, for nodes that do not share a directory for counts. Requires the
 //! feature `service`.
 //!
 //! [`serve`] makes any storage of counts available to other processes, usually a [`FileStorage`](crate::FileStorage).
 //! [`RemoteStorage`] is the client: a storage that a node uses with
 //! [`NodeBuilder::counts`](crate::NodeBuilder::counts). The service stores records and makes no decisions; the nodes
 //! apply the rules. It is independent of locks and of the lock server, but can run on the same machine. It has no
-//! authentication, so only the nodes should be able to reach its port.
+//! authentication, so only the nodes should be able to reach its port. While it is unavailable, nodes neither download nor
+//! delete anything.
 //!
 //! ```no_run
 //! # async fn f() -> Result<(), Box<dyn std::error::Error>> {

@@ -1,4 +1,7 @@
 //! The memory of requests that ended without an unlock. Retries receive the same answer for `request_memory` (rule I1).
+//!
+//! The exception is a request that left the queue because its client disconnected: a retry gets a new ticket at the
+//! tail.
 
 use crate::record::{Change, EndReason, EndRecord};
 use crate::shard::state::TicketIndex;

@@ -1,4 +1,7 @@
 //! Grants to waiters, skipped tickets and withdrawn grants (rules Q1, Q2, G2, G3, G5).
+//!
+//! After its `away_wait`, a disconnected client is passed even if its own request could not be granted yet. Otherwise,
+//! a try could be granted while a waiting request is not.
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;

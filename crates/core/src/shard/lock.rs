@@ -1,4 +1,6 @@
 //! New requests for a lock, and retries that attach to an existing ticket (rules Q1, Q5, I1, I2).
+//!
+//! A re-entry and an attach with a plain stream acknowledge a grant (G3), because their responses contain the token.
 
 use alloc::boxed::Box;
 use core::time::Duration;

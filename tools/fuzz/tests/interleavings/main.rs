@@ -5,6 +5,8 @@
 //! still, so timeouts cannot hide a request that would wait forever.
 //!
 //! Run the tests with `cargo test -p ticketlock-fuzz --features shuttle --test interleavings`.
+//!
+//! shuttle samples random and PCT schedules, because there are far too many to try them all, as loom would.
 
 #![expect(clippy::expect_used, clippy::print_stderr, reason = "tests")]
 
