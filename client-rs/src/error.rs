@@ -62,6 +62,8 @@ pub(crate) enum Recovery {
     RetryElsewhere,
     /// Sends the request again with the same id after a pause, if the server may know it. Otherwise, reports the error.
     RetryLater,
+    /// Sends the request again with the same id after the delay that the server requests, unless its wait ends before.
+    BackOff,
     /// Reports the loss of the lock and does not unlock, because another stream has taken over the request.
     GiveUp,
     /// Reports the error, unless the lock is held. Then the client tries again until the lease ends.
@@ -196,6 +198,15 @@ impl Error {
         }
     }
 
+    /// An additional value that the server has sent with the error, such as `partition` or `endpoints` for `WRONG_PARTITION`.
+    #[must_use]
+    pub fn metadata(&self, name: &str) -> Option<&str> {
+        match self {
+            Self::Failed(failure) => failure.metadata.get(name).map(String::as_str),
+            _ => None,
+        }
+    }
+
     /// Returns true if the server could not be reached, or could not process the request.
     #[must_use]
     pub fn is_unavailable(&self) -> bool {
@@ -213,6 +224,9 @@ impl Error {
         match self {
             Self::Failed(failure) if failure.kind == FailureKind::Aborted && !failure.is_transport() => {
                 Recovery::GiveUp
+            }
+            Self::Failed(failure) if failure.kind == FailureKind::Exhausted && failure.retry_after.is_some() => {
+                Recovery::BackOff
             }
             error if error.is_leaving() => Recovery::RetryElsewhere,
             error if error.is_retryable() => Recovery::RetryLater,

@@ -30,6 +30,8 @@ pub(crate) struct LockOptions {
     pub mode: Mode,
     pub ttl: Option<Duration>,
     pub wait: Option<Duration>,
+    /// The end of `wait` on the client's clock, counted from the first attempt.
+    pub deadline: Option<Duration>,
     /// `None` keeps a waiting ticket for the default grace period of the server, and a lock until its lease ends.
     pub on_disconnect: Option<OnDisconnect>,
     pub same_owner: SameOwner,
@@ -70,6 +72,12 @@ impl LockOptions {
         Ok(())
     }
 
+    /// Shortens `wait` to what is left of it for an attempt at the time `at`. It stays above zero, which means not to wait.
+    pub(crate) fn set_wait_from(&mut self, at: Duration) {
+        let left = |deadline: Duration| deadline.saturating_sub(at).max(Duration::from_millis(1));
+        self.wait = self.deadline.map(left);
+    }
+
     fn new(inner: &Inner, key: String) -> Self {
         Self {
             key,
@@ -78,6 +86,7 @@ impl LockOptions {
             mode: Mode::default(),
             ttl: None,
             wait: None,
+            deadline: None,
             on_disconnect: None,
             same_owner: SameOwner::default(),
             lock_delay: Duration::ZERO,
@@ -196,8 +205,8 @@ impl LockBuilder {
         Self { inner, options }
     }
 
-    /// Limits the whole call: both the wait in the queue and the wait for a server that does not respond. Default: no
-    /// limit.
+    /// Limits the whole call: the wait in the queue, and the wait for a server that does not respond or is overloaded.
+    /// Default: no limit.
     pub fn wait(mut self, longest: Duration) -> Self {
         self.options().wait = Some(longest);
         self
@@ -271,10 +280,12 @@ impl IntoFuture for LockBuilder {
     type Output = Result<Guard, Error>;
     type IntoFuture = LockFuture;
 
-    fn into_future(self) -> LockFuture {
+    fn into_future(mut self) -> LockFuture {
         Box::pin(async move {
             self.options.check(&self.inner)?;
-            let limit = self.options.wait.map(|wait| (self.inner.clock.now(), wait));
+            if let Some(wait) = self.options.wait {
+                self.options().deadline = Some(self.inner.clock.now().saturating_add(wait));
+            }
             let mut handle = session::request_lock(self.inner, self.options);
             loop {
                 match wait_for_grant(&handle).await {
@@ -283,7 +294,7 @@ impl IntoFuture for LockBuilder {
                     Err(Error::NotAcquired {
                         reason: RefusedReason::NotAcked | RefusedReason::Disconnected,
                         ..
-                    }) if !handle.options.has_chosen_id => handle = request_again(handle, limit),
+                    }) if !handle.options.has_chosen_id => handle = request_again(handle),
                     result => return Ok(Guard::new(handle, result?)),
                 }
             }
@@ -291,15 +302,12 @@ impl IntoFuture for LockBuilder {
     }
 }
 
-/// Repeats a request with a new id. `limit` contains the start of the first one, and its time limit.
-fn request_again(handle: LockHandle, limit: Option<(Duration, Duration)>) -> LockHandle {
+/// Repeats a request with a new id.
+fn request_again(handle: LockHandle) -> LockHandle {
     let (inner, mut options) = (Arc::clone(&handle.inner), LockOptions::clone(&handle.options));
     drop(handle);
     options.request_id = inner.request_id();
-    options.wait = limit.map(|(started, wait)| {
-        let waited = inner.clock.now().saturating_sub(started);
-        wait.saturating_sub(waited).max(Duration::from_millis(1))
-    });
+    options.set_wait_from(inner.clock.now());
     session::request_lock(inner, Arc::new(options))
 }
 

@@ -2,8 +2,11 @@ package ticketlock
 
 import (
 	"bytes"
+	"crypto/rand"
 	"io"
 	"time"
+
+	"google.golang.org/protobuf/types/known/durationpb"
 
 	pb "ticketlock/v1"
 )
@@ -36,6 +39,11 @@ func (l *Lock) follow() {
 	for l.held.Err() == nil {
 		retryAt := now() + retryPause
 		hasEvents, err := reader.readStream()
+		if isRefusedForNow(err) {
+			l.backOff(err, giveUpAt-extraTime)
+			unavailableAt = now() + l.client.timeout
+			continue
+		}
 		if hasEvents {
 			reader.mayBeUnlocked = err == io.EOF
 			unavailableAt = now() + l.client.timeout
@@ -46,6 +54,25 @@ func (l *Lock) follow() {
 		}
 		pause(l.held, retryAt-now())
 	}
+}
+
+// backOff waits until a refused request can be repeated. It ends the request if the wait for the lock would end before.
+func (l *Lock) backOff(err error, waitEnd time.Duration) {
+	// The random part keeps the clients from coming back together. Before Go 1.20, math/rand is the same in all processes. After an
+	// error, only this part is missing.
+	var random [1]byte
+	_, _ = rand.Read(random[:])
+	delay := retryDelay(err)
+	delay += delay / 512 * time.Duration(random[0])
+	if l.request.WaitTimeout != nil && l.FencingToken() == 0 {
+		left := waitEnd - now() - delay
+		if left <= 0 {
+			l.leave(fromGRPC(err))
+			return
+		}
+		l.request.WaitTimeout = durationpb.New(left)
+	}
+	pause(l.held, delay)
 }
 
 // readStream sends the request on a new stream, and handles its events. The error tells why the stream has ended.
@@ -72,6 +99,8 @@ func (r *eventReader) open() (stream pb.LockService_LockClient, first *pb.LockRe
 	}
 	if first, err = stream.Recv(); err == nil {
 		r.isKnown.Store(true)
+	} else if isRefusedForNow(err) {
+		r.refusals++
 	}
 	return stream, first, err
 }
@@ -127,7 +156,7 @@ func (r *eventReader) refusal(refused *pb.Refused) error {
 	} else if operator := refused.Obstacle.GetOperator(); operator != nil {
 		text += ": " + operator.By + ": " + operator.Message
 	}
-	return &Error{withoutPrefix(refused.Reason), text, ErrNotAcquired}
+	return &Error{Reason: withoutPrefix(refused.Reason), Message: text, kind: ErrNotAcquired}
 }
 
 // callBack runs a callback after the earlier ones. It can block without delaying the event of a loss.

@@ -26,6 +26,8 @@ type Lock struct {
 	stop, finish  context.CancelFunc
 	// Locked from the start of a stream until its first response.
 	opening sync.Mutex
+	// The number of attempts that the server has refused with a delay. They have changed nothing. Protected by opening.
+	refusals uint64
 	// True if a server has responded to the request.
 	isKnown atomic.Bool
 	grant   atomic.Pointer[pb.Granted]
@@ -105,14 +107,21 @@ func (l *Lock) unlock(outcome *pb.Outcome) (isFirst bool, err error) {
 	})
 	if l.Err() == nil && pause(l.running, l.client.timeout) {
 		problem := "no server has confirmed the release of " + l.Key() + "; the client tries until it is closed"
-		return isFirst, &Error{"UNAVAILABLE", problem, ErrUnavailable}
+		return isFirst, &Error{Reason: "UNAVAILABLE", Message: problem, kind: ErrUnavailable}
 	}
 	return isFirst, l.Err()
 }
 
 // leave releases the lock or leaves the queue in the background. After an error, the lock ends with its lease.
 func (l *Lock) leave(cause error) {
-	l.end(cause, func() { l.sendUnlock(nil, false) })
+	l.end(cause, func() {
+		l.opening.Lock()
+		mayBeKnown := l.request.Attach.Number > l.refusals
+		l.opening.Unlock()
+		if mayBeKnown {
+			l.sendUnlock(nil, false)
+		}
+	})
 }
 
 // end stops the renewals, and runs tellServer in the background. Only the first call has an effect, and returns true.
@@ -178,5 +187,5 @@ func (l *Lock) notHeld() error {
 }
 
 func (l *Lock) lost(reason, problem string) error {
-	return &Error{reason, "the lock " + l.Key() + " " + problem, ErrLockLost}
+	return &Error{Reason: reason, Message: "the lock " + l.Key() + " " + problem, kind: ErrLockLost}
 }

@@ -29,7 +29,7 @@
 //! NAME held true|false
 //! NAME unlocked
 //! NAME lost REASON               printed when the client notices it, and when the lock is released afterwards
-//! NAME failed TEXT               any other error
+//! NAME failed TEXT               any other error. For `lock`, it ends with `retry_after=MS field=TEXT`, from the details
 //! closed
 //! ```
 //!

@@ -14,8 +14,12 @@ mod environment;
 mod examples;
 mod kinds;
 mod load;
+mod overload;
 #[path = "../support/proxy.rs"]
 mod proxy;
+#[path = "../support/mod.rs"]
+#[expect(dead_code, reason = "other test files use more of it")]
+mod support;
 
 use std::time::{Duration, Instant};
 
@@ -25,6 +29,7 @@ use databases::{Database, DatabaseKind};
 use endings::*;
 use environment::*;
 use kinds::*;
+use overload::*;
 use proxy::{Link, start_proxy};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::sync::watch;
@@ -71,7 +76,10 @@ fn an_error_has_a_reason(language: Language) {
     let mut agent = Agent::start(language, &server.endpoint);
     agent.send(&format!("lock it {} 30000 -", "k".repeat(2_000)));
     let error = agent.expect("it", "failed");
-    assert!(error.contains("INVALID_KEY"), "{error}");
+    assert!(
+        error.contains("INVALID_KEY") && error.ends_with("retry_after=0 field=key"),
+        "{error}"
+    );
 }
 
 fn a_cancelled_request_leaves_the_queue(language: Language) {
@@ -259,6 +267,7 @@ test_clients!(rust: Rust, python: Python, typescript: TypeScript, java: Java, go
     locks_survive_a_lost_connection,
     locks_survive_a_restart,
     a_standby_takes_over,
+    an_overloaded_server_is_asked_again,
     a_lock_that_was_given_up_is_released,
     a_forgotten_lock_ends_with_its_program,
     the_system_has_authorities_and_a_proxy,

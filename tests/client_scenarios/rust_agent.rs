@@ -165,7 +165,11 @@ async fn lock(request: LockBuilder, name: String, states: States, cancelled: one
             }
         }
         Err(error @ Error::NotAcquired { .. }) => println!("{name} refused {}", error.reason()),
-        Err(error) => println!("{name} failed {error}"),
+        Err(error) => {
+            let delay = error.retry_after().unwrap_or_default().as_millis();
+            let field = error.metadata("field").unwrap_or_default();
+            println!("{name} failed {error} retry_after={delay} field={field}");
+        }
     }
 }
 

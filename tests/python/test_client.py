@@ -3,10 +3,13 @@
 import asyncio
 import inspect
 import pathlib
+import pickle
 import queue
 import subprocess
 import sys
+import tempfile
 import unittest
+from concurrent.futures import ThreadPoolExecutor
 
 import grpc
 from processes import BOUND_SECONDS, Server, binary
@@ -65,18 +68,29 @@ class ClientTest(unittest.TestCase):
         client.close()
         self.assertRaisesRegex(RuntimeError, "the client is closed", client.lock, "k")
 
+    def test_an_overloaded_server_is_asked_again(self) -> None:
+        """While one request waits for the disk, this server refuses all others."""
+        store = f"file:{self.enterContext(tempfile.TemporaryDirectory())}/store"
+        server = self.enterContext(Server("--shards", "1", "--held-per-shard-max", "1", store=store))
+        client, threads = self.enterContext(ticketlock.Client(server.grpc)), self.enterContext(ThreadPoolExecutor(8))
+        with self.assertRaises(ticketlock.Error) as raised:
+            list(threads.map(client.try_lock, (f"try/{number}" for number in range(1000))))
+        error = pickle.loads(pickle.dumps(raised.exception))
+        self.assertEqual((error.reason, error.retry_after, error.metadata["limit"]), ("SHARD_BUSY", 0.5, "1"))
+        self.assertTrue(all(lock.is_held for lock in threads.map(client.lock, "abcdefgh", timeout=BOUND_SECONDS)))
+
     def test_errors_of_grpcio_are_converted(self) -> None:
         server = self.enterContext(Server())
 
-        def check(kind: type, reason: str) -> None:
+        def check(kind: type, reason: str, field: str | None) -> None:
             with grpc.insecure_channel(server.grpc, [("grpc.enable_http_proxy", 0)]) as channel, self.assertRaises(grpc.RpcError) as raised:
                 channel.unary_unary("/ticketlock.v1.LockService/GetLock")(b"", timeout=BOUND_SECONDS)
             error = ticketlock.errors.from_grpc(raised.exception)
-            self.assertEqual((type(error), error.reason), (kind, reason))
+            self.assertEqual((type(error), error.reason, error.metadata.get("field")), (kind, reason, field))
 
-        check(ticketlock.Error, "INVALID_KEY")
+        check(ticketlock.Error, "INVALID_KEY", "key")
         server.stop()
-        check(ticketlock.Unavailable, "UNAVAILABLE")
+        check(ticketlock.Unavailable, "UNAVAILABLE", None)
 
     def test_a_response_arrives_despite_goaway(self) -> None:
         """A full server sends GOAWAY with its refusal, as a standby does. Their order varies."""

@@ -28,6 +28,12 @@ impl<C: LockObserver> SessionState<C> {
             self.finished_unlocks.push(unfinished);
             return false;
         };
+        if entry.is_backing_off && !entry.was_sent {
+            // The server does not know the request, and has enough to do.
+            self.locks.remove(&id);
+            self.finished_unlocks.push(unfinished);
+            return false;
+        }
         entry.is_unlocking = true;
         self.start_unlock(PendingUnlock {
             lock_id: id,

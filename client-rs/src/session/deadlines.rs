@@ -48,7 +48,7 @@ impl<C: LockObserver> SessionState<C> {
     }
 
     /// Does all work that is due at `now`, and returns the time of the next work.
-    pub(super) fn tick(&mut self, now: Duration, jitter: impl FnOnce() -> f64) -> Duration {
+    pub(super) fn tick(&mut self, now: Duration) -> Duration {
         while let Some(lock_id) = self.pop_due_renewal(now) {
             let entry = self.locks.get(&lock_id).filter(|entry| !entry.is_unlocking);
             // Include this deadline, because the next check of all locks may be later.
@@ -66,14 +66,17 @@ impl<C: LockObserver> SessionState<C> {
             if let Some(PendingCall::Unlock(unlock)) = self.pending_calls.remove(&id) {
                 self.send_unlock(id, &unlock);
                 self.pending_calls.insert(id, PendingCall::Unlock(unlock));
-            } else if let Some(entry) = self.locks.get(&id).filter(|entry| !entry.is_unlocking) {
-                self.send_lock_request(id, matches!(entry.phase, Phase::Held { .. }));
+            } else if let Some(entry) = self.locks.get_mut(&id).filter(|entry| !entry.is_unlocking) {
+                entry.is_backing_off = false;
+                let is_held = matches!(entry.phase, Phase::Held { .. });
+                self.send_lock_request(id, is_held);
             }
         }
         let has_expired = self.next_expiry.is_some_and(|at| at <= now);
         if self.next_heartbeat.is_none_or(|at| at <= now) || has_expired || !self.is_welcomed {
             // A single lock has no heartbeats to spread, and a random number costs a system call.
-            self.check_deadlines(now, if self.is_plain { 1.0 } else { jitter() });
+            let fraction = if self.is_plain { 0.0 } else { self.random_fraction() };
+            self.check_deadlines(now, 1.0 - 0.1 * fraction);
         }
         let next = self.next_heartbeat.unwrap_or(now + PAUSE_MAX);
         let planned = [self.next_renewal(), self.retries.first().copied()];

@@ -1,6 +1,7 @@
 //! The part of the state machine that handles the messages of the server.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use ticketlock_proto::session_codec::reuse_events;
@@ -363,6 +364,8 @@ impl<C: LockObserver> SessionState<C> {
             Recovery::GiveUp => return self.report_refusal_or_loss(id, error, LostReason::Superseded),
             // The current lease continues, and the request keeps its position in the queue.
             _ if is_held && !entry.is_unanswered => return self.schedule_retry(id, &error, now),
+            Recovery::BackOff if !is_held => return self.back_off(id, error, now),
+            Recovery::BackOff => return self.schedule_retry(id, &error, now),
             Recovery::RetryLater if is_held || entry.is_resumed => return self.schedule_retry(id, &error, now),
             Recovery::RetryLater | Recovery::Report => {}
         }
@@ -370,6 +373,26 @@ impl<C: LockObserver> SessionState<C> {
             self.abandon(id, now);
         }
         self.report_refusal(id, error);
+    }
+
+    /// Repeats a request that the server cannot accept now, or reports the error if the wait would end before. The pause is up to
+    /// 50 % longer than requested, so that the clients do not come back together.
+    fn back_off(&mut self, id: u64, error: Error, now: Duration) {
+        let delay = error.retry_after().unwrap_or(RETRY_PAUSE);
+        let at = now.saturating_add(delay.saturating_add((delay / 2).mul_f64(self.random_fraction())));
+        let Some(entry) = self.locks.get_mut(&id) else { return };
+        // The refused attempt has changed nothing, but the server may know an earlier one.
+        entry.was_sent = entry.is_resumed;
+        if entry.options.wait == Some(Duration::ZERO) || entry.options.deadline.is_some_and(|end| end <= at) {
+            if entry.was_sent {
+                self.abandon(id, now);
+            }
+            return self.report_refusal(id, error);
+        }
+        entry.is_backing_off = true;
+        Arc::make_mut(&mut entry.options).set_wait_from(at);
+        self.retries.insert((at, id));
+        self.has_earlier_deadline = true;
     }
 
     /// Schedules a call to be sent again after a pause.

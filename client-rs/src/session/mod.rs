@@ -75,7 +75,6 @@ impl LockObserver for StatusWriter {
 /// The locks that share a stream: all locks of a client, or a single lock with `plain_streams`.
 pub(crate) struct Session {
     clock: Arc<dyn Clock>,
-    random: Arc<dyn Random>,
     shared: Mutex<SharedState>,
     /// Starts the task of this session.
     task: Once,
@@ -95,9 +94,8 @@ impl Session {
     pub(crate) fn new(clock: Arc<dyn Clock>, random: Arc<dyn Random>, is_plain: bool) -> Arc<Self> {
         Arc::new(Self {
             clock,
-            random,
             shared: Mutex::new(SharedState {
-                state: SessionState::new(is_plain),
+                state: SessionState::new(random, is_plain),
                 request_waker: None,
             }),
             task: Once::new(),

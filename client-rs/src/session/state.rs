@@ -17,6 +17,7 @@ use super::unlocks::PendingUnlock;
 use crate::Error;
 use crate::lock::{LockOptions, OnSuspended};
 use crate::lock_status::{Grant, LockStatus};
+use crate::platform::Random;
 use crate::refusal::RefusedReason;
 use crate::types::{LostReason, OnDisconnect, Unlocked};
 
@@ -108,6 +109,7 @@ pub(super) struct SessionState<C: LockObserver> {
     /// The task must close the stream and open a new one.
     pub has_to_reconnect: bool,
     last_id: u64,
+    random: Arc<dyn Random>,
 }
 
 /// A lock that is requested or held.
@@ -129,6 +131,8 @@ pub(super) struct LockEntry<C> {
     pub was_sent: bool,
     /// The request was sent again on a later stream.
     pub is_resumed: bool,
+    /// The server has asked for a pause, so the request is not sent before its time in `retries`.
+    pub is_backing_off: bool,
     /// The number of the latest client message that the server had received when it reported the grant on this stream.
     /// A later heartbeat renews the lock. An earlier one did not include it.
     pub granted_as_of: Option<u64>,
@@ -168,7 +172,7 @@ pub(super) enum PendingCall<C: LockObserver> {
 }
 
 impl<C: LockObserver> SessionState<C> {
-    pub(super) fn new(is_plain: bool) -> Self {
+    pub(super) fn new(random: Arc<dyn Random>, is_plain: bool) -> Self {
         Self {
             locks: ById::default(),
             pending_calls: ById::default(),
@@ -199,7 +203,15 @@ impl<C: LockObserver> SessionState<C> {
             has_earlier_deadline: false,
             has_to_reconnect: false,
             last_id: 0,
+            random,
         }
+    }
+
+    /// Returns a random number from 0 to 1.
+    pub(super) fn random_fraction(&self) -> f64 {
+        let mut bytes = [0; 4];
+        self.random.fill(&mut bytes);
+        f64::from(u32::from_le_bytes(bytes)) / f64::from(u32::MAX)
     }
 
     /// Schedules the next `renew` call of a lock, and cancels the one that was scheduled before.
@@ -254,7 +266,9 @@ impl<C: LockObserver> SessionState<C> {
             // All requests are sent as soon as the server has sent `Welcome`.
             return;
         }
-        let Some(entry) = self.locks.get_mut(&id) else { return };
+        let Some(entry) = self.locks.get_mut(&id).filter(|entry| !entry.is_backing_off) else {
+            return;
+        };
         entry.was_sent = true;
         let mode = if must_exist {
             v1::AttachMode::Only
@@ -310,8 +324,9 @@ impl<C: LockObserver> SessionState<C> {
         self.first_sent = 1;
         self.outbox = Outbox::default();
         self.unacked_grants.clear();
-        // All requests are sent again on the new stream.
-        self.retries.clear();
+        // All other requests are sent again as soon as the new stream is open.
+        self.retries
+            .retain(|(_, id)| self.locks.get(id).is_some_and(|entry| entry.is_backing_off));
         self.is_heartbeat_due = false;
         self.stream_number
     }
@@ -414,6 +429,7 @@ impl<C: LockObserver> LockEntry<C> {
             has_expired: false,
             was_sent: false,
             is_resumed: false,
+            is_backing_off: false,
             granted_as_of: None,
             next_renewal: None,
         }

@@ -349,11 +349,6 @@ impl Session {
 
     /// Does all work that is due at `now`, and returns the time of the next work.
     fn tick(&self, now: Duration) -> Duration {
-        let jitter = || {
-            let mut bytes = [0; 4];
-            self.random.fill(&mut bytes);
-            1.0 - 0.1 * f64::from(u32::from_le_bytes(bytes)) / f64::from(u32::MAX)
-        };
-        self.update(|state| state.tick(now, jitter))
+        self.update(|state| state.tick(now))
     }
 }

@@ -12,12 +12,12 @@ use ticketlock_proto::v1::session_event::Event;
 use super::Session;
 use super::outbox::{self, Outbox, UnlockCall};
 use super::state::LockEntry;
-use crate::convert;
 use crate::lock::LockOptions;
 use crate::lock_status::{self, StatusReader};
-use crate::platform::{Clock, OsRandom};
+use crate::platform::{Clock, Random};
 use crate::refusal::RefusedReason;
 use crate::types::{LostReason, Mode, OnDisconnect, SameOwner};
+use crate::{Error, convert};
 
 const ID: u64 = 7;
 const TTL: Duration = Duration::from_secs(10);
@@ -31,6 +31,15 @@ impl Clock for ManualClock {
     }
 }
 
+/// Returns this byte every time.
+pub(super) struct FixedRandom(pub u8);
+
+impl Random for FixedRandom {
+    fn fill(&self, bytes: &mut [u8]) {
+        bytes.fill(self.0);
+    }
+}
+
 /// The options of a lock request without a time limit.
 pub(super) fn lock_options() -> LockOptions {
     LockOptions {
@@ -40,6 +49,7 @@ pub(super) fn lock_options() -> LockOptions {
         mode: Mode::default(),
         ttl: Some(TTL),
         wait: None,
+        deadline: None,
         on_disconnect: Some(OnDisconnect::Grace(TTL)),
         same_owner: SameOwner::default(),
         lock_delay: Duration::ZERO,
@@ -63,10 +73,14 @@ struct TestSession {
 
 impl TestSession {
     fn new() -> Self {
+        Self::with_options(lock_options())
+    }
+
+    fn with_options(options: LockOptions) -> Self {
         let clock = Arc::<ManualClock>::default();
-        let session = Session::new(Arc::clone(&clock) as Arc<_>, Arc::new(OsRandom), false);
+        let session = Session::new(Arc::clone(&clock) as Arc<_>, Arc::new(FixedRandom(u8::MAX)), false);
         let (writer, status) = lock_status::channel();
-        let entry = LockEntry::new(Arc::new(lock_options()), writer, false);
+        let entry = LockEntry::new(Arc::new(options), writer, false);
         session.update(|state| drop(state.locks.insert(ID, entry)));
         Self { clock, session, status }
     }
@@ -133,6 +147,31 @@ impl TestSession {
             heartbeat: Some(done),
             ..v1::SessionResponse::default()
         });
+    }
+
+    /// Refuses the lock request like an overloaded server, with this delay in seconds.
+    fn receive_refusal(&self, delay: Option<u64>) {
+        let error = v1::SessionError {
+            code: tonic::Code::ResourceExhausted.into(),
+            reason: "SHARD_BUSY".to_owned(),
+            retry_after: delay.map(|it| convert::duration_to_wire(Duration::from_secs(it))),
+            ..v1::SessionError::default()
+        };
+        self.receive_event(0, Event::Error(error));
+    }
+
+    /// Returns the calls that the client sends at this second.
+    fn calls_at(&self, second: u64) -> Vec<Call> {
+        let now = Duration::from_secs(second);
+        *self.clock.0.lock().unwrap_or_else(PoisonError::into_inner) = now;
+        self.session.update(|state| state.tick(now));
+        let message = self.session.update(|state| state.next_message(now));
+        let calls = outbox::decode(&message.unwrap_or_default()).calls;
+        calls.into_iter().filter_map(|it| it.call).collect()
+    }
+
+    fn error(&self) -> Option<Error> {
+        self.status.grant().now_or_never()?.err()
     }
 
     /// The time until which the client counts the lock as held.
@@ -227,6 +266,59 @@ fn a_grant_that_was_revoked_is_refused() {
     let answer = client.status.grant().now_or_never().expect("answered");
     let reason = answer.err().map(|error| error.reason().to_owned());
     assert_eq!(reason.as_deref(), Some(RefusedReason::Revoked.as_str()));
+}
+
+/// The random source adds the maximum, so a delay of 2 s results in a pause of 3 s.
+#[test]
+fn a_refused_request_is_repeated_until_its_wait_would_end() {
+    let wait = Some(Duration::from_secs(8));
+    let client = TestSession::with_options(LockOptions {
+        wait,
+        deadline: wait,
+        ..lock_options()
+    });
+    let check = |second, left| {
+        let calls = client.calls_at(second);
+        let left = Some(convert::duration_to_wire(Duration::from_secs(left)));
+        let is_expected = |it: &v1::LockRequest| it.request_id == [1; 16] && it.wait_timeout == left;
+        assert!(matches!(&*calls, [Call::Lock(it)] if is_expected(it)), "{calls:?}");
+    };
+    client.connect(0);
+    check(0, 8);
+    client.receive_refusal(Some(2));
+    assert_eq!(client.calls_at(2), []);
+    check(3, 5);
+    client.receive_refusal(Some(2));
+    client.session.on_stream_lost();
+    client.connect(4);
+    assert_eq!(client.calls_at(5), [], "a new stream does not shorten the pause");
+    check(6, 2);
+    client.receive_refusal(Some(2));
+    let error = client.error().expect("the wait would end before the next attempt");
+    assert_eq!(error.retry_after(), Some(Duration::from_secs(2)));
+    assert_eq!(client.calls_at(9), [], "there is nothing to unlock");
+}
+
+#[test]
+fn a_refusal_without_a_delay_is_reported() {
+    let client = TestSession::new();
+    client.connect(0);
+    client.receive_refusal(None);
+    assert_eq!(client.error().expect("refused").reason(), "SHARD_BUSY");
+}
+
+#[test]
+fn a_refused_request_is_unlocked_if_the_server_may_know_it() {
+    let client = TestSession::with_options(LockOptions {
+        wait: Some(Duration::ZERO),
+        ..lock_options()
+    });
+    client.connect(0);
+    client.session.on_stream_lost();
+    client.connect(1);
+    client.receive_refusal(Some(2));
+    assert!(client.error().is_some());
+    assert!(matches!(*client.calls_at(1), [Call::Lock(_), Call::Unlock(_)]));
 }
 
 /// The outbox writes the numbers of the fields itself, so compare each of them with the generated types.

@@ -96,7 +96,8 @@ class Agent:
         except ticketlock.LockLost as error:
             report(name, "lost", error.reason)
         except ticketlock.Error as error:
-            report(name, "failed", error)
+            delay = round((error.retry_after or 0) * 1000)
+            report(name, "failed", error, f"retry_after={delay} field={error.metadata.get('field', '')}")
 
 
 async def main():

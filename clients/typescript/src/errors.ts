@@ -2,14 +2,24 @@
 
 import { Metadata, status, type ServiceError } from "@grpc/grpc-js";
 
+import { readDetails, type ErrorDetails } from "./details.js";
+
 /** A failed request. */
 export class TicketlockError extends Error {
+  /** Additional values, such as `partition` and `endpoints` for `WRONG_PARTITION`. */
+  readonly metadata: Readonly<Record<string, string>>;
+  /** The pause before a retry, if the server requests one. */
+  readonly retryAfterMs: number | undefined;
+
   constructor(
     readonly reason: string,
     message: string,
+    { metadata = {}, retryAfterMs }: ErrorDetails = {},
   ) {
     super(message ? `${reason}: ${message}` : reason);
     this.name = new.target.name;
+    this.metadata = metadata;
+    this.retryAfterMs = retryAfterMs;
   }
 }
 
@@ -47,5 +57,12 @@ export function fromGrpc(error: ServiceError): Error {
     return error;
   }
   const reason = error.metadata?.get("ticketlock-reason")[0]?.toString() ?? status[error.code] ?? "UNKNOWN";
-  return isTransient(error) ? new Unavailable(reason, error.details) : new TicketlockError(reason, error.details);
+  return new (isTransient(error) ? Unavailable : TicketlockError)(reason, error.details, readDetails(error));
+}
+
+/** Returns the pause after which a request can be repeated, if the server has refused it for the moment. */
+export function backOffMs(error: ServiceError): number | undefined {
+  const delay = error.code === status.RESOURCE_EXHAUSTED && !isTransient(error) ? readDetails(error).retryAfterMs : undefined;
+  // The random part keeps the clients from coming back together.
+  return delay === undefined ? undefined : delay * (1 + Math.random() / 2);
 }

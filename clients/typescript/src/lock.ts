@@ -6,6 +6,7 @@ import { inspect } from "node:util";
 import { status, type ServiceError } from "@grpc/grpc-js";
 
 import {
+  toDuration,
   toMilliseconds,
   toOutcome,
   type LockRequest,
@@ -15,7 +16,7 @@ import {
   type UnlockResponse,
 } from "./api.js";
 import { CALL_MS, clock, CLOCK_MS, CONNECT_MS, LEASE_PART, LEAVE_MS, RETRY_MS, type Client } from "./client.js";
-import { closed, endedEarly, fromGrpc, isTransient, LockLost, NotAcquired, TicketlockError, Unavailable } from "./errors.js";
+import { backOffMs, closed, endedEarly, fromGrpc, isTransient, LockLost, NotAcquired, TicketlockError, Unavailable } from "./errors.js";
 import { endsWithin, keepAlive, keepAliveForListeners, sleep } from "./liveness.js";
 import { toRequest, type LockOptions } from "./options.js";
 
@@ -49,6 +50,8 @@ export class Lock {
   private ttlMs: number;
   private expiryReason = "EXPIRED";
   private storeId = "";
+  /** The number of attempts that the server has refused with a delay. They have changed nothing. */
+  private refusals = 0;
   private stream: LockStream | undefined;
   /** Ends when the server knows the latest request, or does not respond. */
   private responded: Promise<unknown> = Promise.resolve();
@@ -162,8 +165,10 @@ export class Lock {
   leave(): void {
     if (!this.isStopped) {
       this.grant(closed());
-      // After an error, the lock ends with its lease, or the request with its connection.
-      endsWithin(this.startRelease(undefined), LEAVE_MS).catch(() => undefined);
+      if (this.request.attach.number > this.refusals) {
+        // After an error, the lock ends with its lease, or the request with its connection.
+        endsWithin(this.startRelease(undefined), LEAVE_MS).catch(() => undefined);
+      }
       this.end();
     }
   }
@@ -172,7 +177,7 @@ export class Lock {
   async follow(): Promise<void> {
     let unavailableAt = clock() + Math.min(CONNECT_MS, this.client.timeoutMs);
     const { wait_timeout: waitTimeout } = this.request;
-    const giveUpAt = waitTimeout ? clock() + toMilliseconds(waitTimeout) + EXTRA_MS : Infinity;
+    const waitEnd = waitTimeout ? clock() + toMilliseconds(waitTimeout) : Infinity;
     while (!this.isStopped) {
       this.request.attach.number += 1;
       const [current, channel] = this.client.channel();
@@ -202,6 +207,14 @@ export class Lock {
           return;
         }
         const error = cause as ServiceError;
+        const pauseMs = backOffMs(error);
+        if (pauseMs !== undefined) {
+          if (!(await this.backOff(pauseMs, waitEnd))) {
+            return this.grant(fromGrpc(error));
+          }
+          unavailableAt = Infinity;
+          continue;
+        }
         unavailableAt = Math.min(unavailableAt, clock() + this.client.timeoutMs);
         // A lock that is already held only depends on its renewals.
         if (!isTransient(error) && !this.fencingToken) {
@@ -210,12 +223,26 @@ export class Lock {
         // If a proxy ends a stream that has worked, the address is probably still the right one.
         const isReset = hasEvents && [status.CANCELLED, status.INTERNAL, status.UNKNOWN].includes(error.code);
         await this.client.failOver(current, error, isReset);
-        if (clock() > Math.min(unavailableAt, giveUpAt) && !this.fencingToken) {
+        if (clock() > Math.min(unavailableAt, waitEnd + EXTRA_MS) && !this.fencingToken) {
           return this.grant(fromGrpc(error));
         }
       }
       await sleep(retryAt - clock());
     }
+  }
+
+  /** Waits until a refused request can be repeated. Returns false at once if the wait for the lock would end before. */
+  private async backOff(pauseMs: number, waitEnd: number): Promise<boolean> {
+    this.refusals += 1;
+    if (waitEnd < Infinity && !this.fencingToken) {
+      const leftMs = Math.floor(waitEnd - clock() - pauseMs);
+      if (leftMs <= 0) {
+        return false;
+      }
+      this.request.wait_timeout = toDuration(leftMs);
+    }
+    await sleep(pauseMs);
+    return true;
   }
 
   /** Extends the lease, and keeps doing so unless the application does. */

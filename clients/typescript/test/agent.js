@@ -96,7 +96,7 @@ function onError(name, error) {
   } else if (error instanceof NotAcquired || error instanceof LockLost) {
     console.log(`${name} ${error instanceof LockLost ? "lost" : "refused"} ${error.reason}`);
   } else {
-    console.log(`${name} failed ${error}`);
+    console.log(`${name} failed ${error} retry_after=${error.retryAfterMs ?? 0} field=${error.metadata?.field ?? ""}`);
   }
 }
 

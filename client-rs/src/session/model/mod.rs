@@ -19,7 +19,7 @@ use std::time::Duration;
 use ticketlock_proto::v1;
 
 use super::state::{LockObserver, SessionState};
-use super::tests::lock_options;
+use super::tests::{FixedRandom, lock_options};
 use crate::Error;
 use crate::lock::LockOptions;
 use crate::lock_status::{Grant, LockStatus};
@@ -172,7 +172,7 @@ impl SimulatedClient {
             self.state.acknowledge();
         }
         if std::mem::take(&mut self.state.has_earlier_deadline) || self.next_tick <= clock {
-            self.next_tick = self.state.tick(clock, || 1.0);
+            self.next_tick = self.state.tick(clock);
         }
         if std::mem::take(&mut self.state.has_to_reconnect) {
             return self.disconnect(now, random);
@@ -225,7 +225,7 @@ impl Simulation {
     fn new(seed: u64) -> Self {
         let client = |number| SimulatedClient {
             number,
-            state: SessionState::new(false),
+            state: SessionState::new(Arc::new(FixedRandom(0)), false),
             // The clocks differ by at most 1 %.
             clock_loss_per_mille: [0, 5, 10][number],
             to_server: Vec::new(),

@@ -167,6 +167,9 @@ func report(name string, err error, event ...any) {
 		event = []any{"refused", details.Reason}
 	case errors.Is(err, ticketlock.ErrLockLost):
 		event = []any{"lost", details.Reason}
+	case details != nil:
+		values := fmt.Sprintf("retry_after=%d field=%s", details.RetryAfter.Milliseconds(), details.Metadata()["field"])
+		event = []any{"failed", err, values}
 	case err != nil:
 		event = []any{"failed", err}
 	}

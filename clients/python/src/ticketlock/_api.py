@@ -4,7 +4,7 @@ versions of protobuf."""
 from __future__ import annotations
 
 from importlib import resources
-from typing import Any
+from typing import Any, NamedTuple
 
 from google.protobuf.descriptor_pb2 import FileDescriptorSet
 from google.protobuf.descriptor_pool import DescriptorPool
@@ -61,12 +61,28 @@ def method(name: str) -> tuple[str, Any]:
     return f"/{service.full_name}/{name}", GetMessageClass(service.methods_by_name[name].output_type)
 
 
-def error_reason(status: bytes) -> str | None:
-    """Returns the reason in a `google.rpc.Status` if it comes from a Ticketlock server."""
+class ErrorDetails(NamedTuple):
+    """The content of the `google.rpc.ErrorInfo` and `RetryInfo` of an error."""
+
+    reason: str
+    metadata: dict[str, str]
+    retry_after: float | None
+
+
+def error_details(status: bytes) -> ErrorDetails | None:
+    """Reads a `google.rpc.Status` if it comes from a Ticketlock server."""
 
     def fields(message: bytes, number: int) -> list[bytes]:
         return [field.data for field in UnknownFieldSet(Empty.FromString(message)) if field.field_number == number]
 
-    # The numbers are those of `Status.details`, `Any.value`, `ErrorInfo.domain` and `ErrorInfo.reason`.
-    details = (value for detail in fields(status, 3) for value in fields(detail, 2))
-    return next((reason.decode() for it in details if fields(it, 2) == [b"ticketlock"] for reason in fields(it, 1)), None)
+    def text(message: bytes, number: int) -> str:
+        return b"".join(fields(message, number)).decode()
+
+    # The numbers are those of `Status.details`, `Any.type_url` and `Any.value`.
+    details = {text(it, 1).rpartition("/")[2]: value for it in fields(status, 3) for value in fields(it, 2)}
+    # `ErrorInfo` has the fields reason, domain and metadata. The only field of `RetryInfo` is the delay.
+    info, delays = details.get("google.rpc.ErrorInfo", b""), fields(details.get("google.rpc.RetryInfo", b""), 1)
+    if text(info, 2) != "ticketlock":
+        return None
+    metadata = {text(entry, 1): text(entry, 2) for entry in fields(info, 3)}
+    return ErrorDetails(text(info, 1), metadata, seconds(Duration.FromString(delays[0])) if delays else None)

@@ -45,7 +45,7 @@ class Connection(Channel):  # type: ignore[misc, unused-ignore]
 
     def __init__(self, endpoint: SplitResult, settings: Settings) -> None:
         tls = settings.tls() if endpoint.scheme == "https" else None
-        super().__init__(endpoint.hostname, endpoint.port, ssl=tls, config=_PINGS, status_details_codec=_ReasonCodec())
+        super().__init__(endpoint.hostname, endpoint.port, ssl=tls, config=_PINGS, status_details_codec=_DetailsCodec())
         self._endpoint, self._settings, self._process = endpoint, settings, _process.current()
         # The peer has sent GOAWAY: calls in progress continue, but new ones need another connection.
         self.is_draining = False
@@ -83,10 +83,12 @@ class Connection(Channel):  # type: ignore[misc, unused-ignore]
                 with _time_limit(stream):
                     await stream.recv_trailing_metadata()
         except GRPCError as error:
-            reason = error.details or (stream.trailing_metadata and stream.trailing_metadata.get("ticketlock-reason"))
+            details = error.details
+            reason = details.reason if details else (stream.trailing_metadata and stream.trailing_metadata.get("ticketlock-reason"))
             # An error without a reason comes from a proxy or the network, whatever its code.
             is_transient = not reason or error.status in (Status.UNAVAILABLE, Status.DEADLINE_EXCEEDED, Status.INTERNAL)
-            raise (Unavailable if is_transient else Error)(str(reason or error.status.name), error.message or "") from None
+            kind = Unavailable if is_transient else Error
+            raise kind(str(reason or error.status.name), error.message or "")._with_details(details) from None
         except asyncio.TimeoutError:
             raise Unavailable("DEADLINE_EXCEEDED", f"{self._endpoint.netloc} does not respond") from None
         except Exception as error:
@@ -152,11 +154,11 @@ def _time_limit(stream: Any) -> Iterator[None]:
         timer.cancel()
 
 
-class _ReasonCodec(StatusDetailsCodecBase):  # type: ignore[misc, unused-ignore]
-    """Reads the reason from the details of an error. The library drops the other trailers if the stream is reset after them."""
+class _DetailsCodec(StatusDetailsCodecBase):  # type: ignore[misc, unused-ignore]
+    """Reads the details of an error. The library drops the other trailers if the stream is reset after them."""
 
     def encode(self, status: Status, message: str | None, details: Any) -> bytes:
         raise NotImplementedError("a client sends no errors")
 
-    def decode(self, status: Status, message: str | None, data: bytes) -> str | None:
-        return _api.error_reason(data)
+    def decode(self, status: Status, message: str | None, data: bytes) -> _api.ErrorDetails | None:
+        return _api.error_details(data)

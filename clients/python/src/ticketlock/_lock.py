@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import logging
 import math
+import random
 from collections.abc import Callable, Mapping
 from types import TracebackType
 from typing import Any, TypeVar
@@ -29,6 +30,8 @@ _RENEW_SECONDS = 0.05
 _CANCEL_SECONDS = 1.0
 # The time in which the reason of a loss can still arrive after a refused renewal.
 _REASON_SECONDS = 1.0
+# Unlike the default generator, this one does not depend on a seed of the application.
+_random = random.SystemRandom()
 
 
 class Lock:
@@ -55,6 +58,8 @@ class Lock:
         # The stream has ended without an error or a last event. Either another program has released the lock, or a proxy has ended the
         # stream. The next stream tells which.
         self._may_be_unlocked = False
+        # The number of attempts that the server has refused with a delay. They have changed nothing.
+        self._refusals = 0
         self._following: asyncio.Task[None] | None = None
         self._renewing: asyncio.Task[None] | None = None
         self._releasing: asyncio.Task[None] | None = None
@@ -177,7 +182,8 @@ class Lock:
         """Releases the lock or leaves the queue in the background."""
         if self._ended.done() or self._releasing:
             return
-        self._start_release(None)
+        if self._request.attach.number > self._refusals:
+            self._start_release(None)
         self._end(None)
         if not self._granted.done():
             self._granted.set_exception(closed())
@@ -237,14 +243,16 @@ class Lock:
     async def _follow(self) -> None:
         """Reads the events of the request until it has ended. After a lost connection, the same request continues."""
         unavailable_at = clock() + min(_CONNECT_SECONDS, self._calls.timeout)
-        give_up_at = math.inf
-        if self._request.HasField("wait_timeout"):
-            give_up_at = clock() + self._request.wait_timeout.ToTimedelta().total_seconds() + _EXTRA_SECONDS
+        wait_end = clock() + _api.seconds(self._request.wait_timeout) if self._request.HasField("wait_timeout") else math.inf
         while not self._is_stopped:
             route, retry_at = self._calls.servers.route(), clock() + RETRY_SECONDS
             has_events, error = await self._read_stream(route)
             if self._is_stopped:
                 return
+            if error.retry_after is not None and not isinstance(error, Unavailable):
+                await self._back_off(error, error.retry_after, wait_end)
+                unavailable_at = math.inf
+                continue
             # A lock that is already held only depends on its renewals.
             if not isinstance(error, Unavailable) and not self._granted.done():
                 raise error
@@ -252,9 +260,20 @@ class Lock:
             is_reset = has_events and error.reason in ("CANCELLED", "INTERNAL", "UNKNOWN")
             self._calls.servers.fail_over(route, error.reason, keep_address=is_reset)
             unavailable_at = min(math.inf if has_events else unavailable_at, clock() + self._calls.timeout)
-            if clock() > min(unavailable_at, give_up_at) and not self._granted.done():
+            if clock() > min(unavailable_at, wait_end + _EXTRA_SECONDS) and not self._granted.done():
                 raise error
             await asyncio.sleep(max(0.0, retry_at - clock()))
+
+    async def _back_off(self, error: Error, delay: float, wait_end: float) -> None:
+        """Waits until a refused request can be repeated. Raises the error if the wait for the lock would end before."""
+        self._refusals += 1
+        # The random part keeps the clients from coming back together.
+        pause = delay * _random.uniform(1, 1.5)
+        if wait_end < math.inf and not self._granted.done():
+            if (left := wait_end - clock() - pause) <= 0:
+                raise error
+            self._request.wait_timeout.CopyFrom(_api.duration(left))
+        await asyncio.sleep(pause)
 
     async def _read_stream(self, route: Route) -> tuple[bool, Error]:
         """Sends the request on a new stream, and handles its events. Returns whether there were any, and why the stream has ended."""

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+from ticketlock import _api
+
 
 class Error(Exception):
     """A failed request."""
@@ -11,7 +13,16 @@ class Error(Exception):
     def __init__(self, reason: str, message: str) -> None:
         super().__init__(f"{reason}: {message}" if message else reason)
         self.reason = reason
+        # Additional values, such as `partition` and `endpoints` for `WRONG_PARTITION`.
+        self.metadata: dict[str, str] = {}
+        # The pause in seconds before a retry, if the server requests one.
+        self.retry_after: float | None = None
         self._message = message
+
+    def _with_details(self, details: _api.ErrorDetails | None) -> Error:
+        if details:
+            self.metadata, self.retry_after = details.metadata, details.retry_after
+        return self
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Lets `multiprocessing` and Celery pass the error to another process."""
@@ -33,6 +44,7 @@ class LockLost(Error):
 def from_grpc(error: Any) -> Error:
     """Converts the error of a call that the application has made with grpcio, such as a `grpc.aio.AioRpcError`."""
     code = error.code().name
-    reason = dict(error.trailing_metadata() or ()).get("ticketlock-reason", code)
+    trailers = dict(error.trailing_metadata() or ())
+    reason, details = trailers.get("ticketlock-reason", code), _api.error_details(trailers.get("grpc-status-details-bin", b""))
     kind = Unavailable if code in ("UNAVAILABLE", "DEADLINE_EXCEEDED", "INTERNAL") else Error
-    return kind(str(reason), error.details() or "")
+    return kind(str(reason), error.details() or "")._with_details(details)

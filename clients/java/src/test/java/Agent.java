@@ -96,7 +96,10 @@ final class Agent {
             print(name, "cancelled");
         } catch (NotAcquiredException error) {
             print(name, "refused " + error.reason());
-        } catch (TicketlockException | IllegalStateException error) {
+        } catch (TicketlockException error) {
+            print(name, "failed " + error.getMessage() + " retry_after=" + error.retryAfter().orElse(Duration.ZERO).toMillis()
+                    + " field=" + error.metadata().getOrDefault("field", ""));
+        } catch (IllegalStateException error) {
             print(name, "failed " + error.getMessage());
         }
     }

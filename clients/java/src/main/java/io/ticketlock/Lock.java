@@ -21,6 +21,7 @@ import io.ticketlock.v1.UnlockResponse;
 import io.ticketlock.v1.UnlockResult;
 import java.security.SecureRandom;
 import java.time.Duration;
+import java.util.Optional;
 import java.util.OptionalInt;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
@@ -72,6 +73,8 @@ public final class Lock implements AutoCloseable {
     private long unavailableAt;
     /** The same for a request with a wait timeout, even if it was connected before. */
     private long giveUpAt = Long.MAX_VALUE;
+    /** The number of attempts that the server has refused with a delay. They have changed nothing. */
+    private long refusals;
     private volatile OptionalInt slot = OptionalInt.empty();
 
     Lock(Client client, LockOptions options, LockRequest.Builder request) {
@@ -234,9 +237,15 @@ public final class Lock implements AutoCloseable {
      */
     void leave() {
         if (!lease.isStopped && stream != null) {
-            startRelease(Outcome.getDefaultInstance());
+            releaseIfKnown();
             end(null);
             granted.completeExceptionally(new IllegalStateException("the client is closed"));
+        }
+    }
+
+    private void releaseIfKnown() {
+        if (request.getAttach().getNumber() > refusals) {
+            startRelease(Outcome.getDefaultInstance());
         }
     }
 
@@ -328,6 +337,11 @@ public final class Lock implements AutoCloseable {
         if (lease.isStopped) {
             return;
         }
+        Optional<Duration> delay = TicketlockException.backOffDelay(error);
+        if (delay.isPresent()) {
+            backOff(error, delay.get());
+            return;
+        }
         // A lock that is already held only depends on its renewals.
         if (!TicketlockException.isTransient(error) && !granted.isDone()) {
             granted.completeExceptionally(TicketlockException.fromGrpc(error));
@@ -342,6 +356,24 @@ public final class Lock implements AutoCloseable {
             unavailableAt = Math.min(unavailableAt, now + client.timeoutMs);
             client.executor.schedule(this::follow, retryAt - now, TimeUnit.MILLISECONDS);
         }
+    }
+
+    /** Repeats a refused request after a pause, or reports the error if the wait for the lock would end before. */
+    private void backOff(Throwable error, Duration delay) {
+        refusals++;
+        unavailableAt = Long.MAX_VALUE;
+        // The random part keeps the clients from coming back together.
+        long pauseMs = (long) Math.ceil(delay.toMillis() * (1 + RANDOM.nextDouble() / 2));
+        if (request.hasWaitTimeout() && !granted.isDone()) {
+            long leftMs = giveUpAt - EXTRA_MS - Clock.millis() - pauseMs;
+            if (leftMs <= 0) {
+                releaseIfKnown();
+                granted.completeExceptionally(TicketlockException.fromGrpc(error));
+                return;
+            }
+            request.setWaitTimeout(Messages.toProto(Duration.ofMillis(leftMs)));
+        }
+        client.executor.schedule(this::follow, pauseMs, TimeUnit.MILLISECONDS);
     }
 
     private void onCompleted(Servers.Route route) {

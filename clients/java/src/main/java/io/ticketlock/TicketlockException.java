@@ -3,7 +3,10 @@ package io.ticketlock;
 import io.grpc.Metadata;
 import io.grpc.Status;
 import java.nio.charset.StandardCharsets;
+import java.time.Duration;
 import java.util.EnumSet;
+import java.util.Map;
+import java.util.Optional;
 import java.util.Set;
 
 /** A failed request. */
@@ -16,6 +19,7 @@ public class TicketlockException extends RuntimeException {
             EnumSet.of(Status.Code.UNAVAILABLE, Status.Code.DEADLINE_EXCEEDED, Status.Code.INTERNAL);
 
     private final String reason;
+    private ErrorDetails details = ErrorDetails.NONE;
 
     TicketlockException(String reason, String message) {
         super(reason + ": " + message);
@@ -25,6 +29,22 @@ public class TicketlockException extends RuntimeException {
     /** The name of the error for programs, such as {@code WAIT_TIMEOUT}. docs/errors.md of the server lists them. */
     public String reason() {
         return reason;
+    }
+
+    /** Additional values, such as {@code partition} and {@code endpoints} for {@code WRONG_PARTITION}. */
+    public Map<String, String> metadata() {
+        return details.metadata();
+    }
+
+    /** The pause before a retry, if the server requests one. */
+    public Optional<Duration> retryAfter() {
+        return Optional.ofNullable(details.retryAfter());
+    }
+
+    /** Returns the requested pause if the server has refused a request for the moment. */
+    static Optional<Duration> backOffDelay(Throwable error) {
+        boolean isRefused = Status.fromThrowable(error).getCode() == Status.Code.RESOURCE_EXHAUSTED && !isTransient(error);
+        return isRefused ? fromGrpc(error).retryAfter() : Optional.empty();
     }
 
     /** Returns true if the same request can succeed later, or at another server. */
@@ -52,6 +72,7 @@ public class TicketlockException extends RuntimeException {
         String text = cause == null || cause.getMessage() == null ? status.getDescription() : cause.getMessage();
         TicketlockException result =
                 isTransient(error) ? new UnavailableException(reason, text) : new TicketlockException(reason, text);
+        result.details = ErrorDetails.parse(trailers == null ? null : trailers.get(DETAILS));
         result.initCause(error);
         return result;
     }
