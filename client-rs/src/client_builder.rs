@@ -2,12 +2,15 @@
 
 use std::fmt;
 use std::path::PathBuf;
+use std::pin::pin;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures_util::future::select;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
+use tokio::time::sleep;
 
 use crate::Error;
 use crate::client::{Client, Inner};
@@ -220,22 +223,17 @@ impl ClientBuilder {
         check_owner(&owner)?;
         self.transport.tls.check_files()?;
         let (transport, dial) = (self.transport.clone(), self.dial.clone());
-        let (clock, retry_for) = (Arc::clone(&self.clock), self.retry_for);
+        let retry_for = self.retry_for;
         let connecting = async move {
-            let end = clock.now().saturating_add(retry_for);
+            let deadline = sleep(retry_for);
             let mut pool = Pool::connect(&urls, &transport, dial.clone()).await;
-            while pool.as_ref().is_err_and(Error::is_retryable) {
-                let left = end.saturating_sub(clock.now());
-                if left <= RETRY_PAUSE {
-                    break;
+            let retries = async {
+                while pool.as_ref().is_err_and(Error::is_retryable) {
+                    sleep(RETRY_PAUSE).await;
+                    pool = Pool::connect(&urls, &transport, dial.clone()).await;
                 }
-                tokio::time::sleep(RETRY_PAUSE).await;
-                let attempt = Pool::connect(&urls, &transport, dial.clone());
-                match tokio::time::timeout(left - RETRY_PAUSE, attempt).await {
-                    Ok(next) => pool = next,
-                    Err(_) => break,
-                }
-            }
+            };
+            select(pin!(retries), pin!(deadline)).await;
             pool
         };
         let pool = Arc::new(background.run(connecting).await?);

@@ -4,6 +4,7 @@
 //! The pool fails over to the next endpoint itself, because tonic's balanced channel would treat a dead endpoint as ready.
 
 use std::collections::VecDeque;
+use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
@@ -22,10 +23,6 @@ use crate::token::Channel;
 
 /// Bound: locks on one connection. Proxies allow 100 streams, and renewals and unlocks need some of them.
 const LOCKS_PER_CHANNEL: usize = 80;
-/// The message for an endpoint at which a standby server responds.
-const STANDBY: &str = "this is a standby server";
-/// The same, if the standby knows no active server.
-const NO_ACTIVE_SERVER: &str = "this is a standby server, and no server is active; their store may be unavailable";
 /// If an endpoint has not answered within this time, the next one is asked, too.
 const NEXT_ENDPOINT_AFTER: Duration = Duration::from_millis(300);
 /// The time between two searches for a server.
@@ -48,6 +45,7 @@ pub(crate) struct Pool {
     search_lock: tokio::sync::Mutex<()>,
 }
 
+#[derive(Default)]
 struct PoolState {
     /// In the order in which they are tried.
     servers: Vec<KnownServer>,
@@ -68,21 +66,50 @@ struct PoolState {
     is_first_release: bool,
 }
 
-struct PooledChannel {
-    channel: Channel,
-    /// Each lock on this channel has a clone, so the reference count shows their number.
+/// Each clone reserves capacity for the stream of one lock, until it is dropped.
+#[derive(Clone)]
+pub(crate) struct PooledChannel {
+    pub channel: Channel,
+    /// The reference count shows the number of clones.
     usage: Arc<()>,
 }
 
-/// A channel with capacity that is reserved for the stream of one lock. Dropping this releases the capacity.
-pub(crate) struct ReservedChannel {
-    pub channel: Channel,
-    pub generation: u64,
-    _usage: Arc<()>,
+/// One round of questions to all endpoints.
+struct Search {
+    generation: u64,
+    servers: Vec<KnownServer>,
+    /// The indexes of the servers to ask, in this order.
+    unasked: VecDeque<usize>,
+    /// The indexes of the servers that were asked, and have not answered yet.
+    unanswered: Vec<usize>,
+    failures: Vec<ConnectFailure>,
+    redirects_left: usize,
+    /// A standby has answered. It may take over soon.
+    has_standby: bool,
 }
 
-fn is_standby(failure: &ConnectFailure) -> bool {
-    [STANDBY, NO_ACTIVE_SERVER].contains(&failure.message.as_str())
+impl Search {
+    fn new(state: &PoolState, from: usize) -> Self {
+        let count = state.servers.len();
+        Self {
+            generation: state.generation,
+            servers: state.servers.clone(),
+            unasked: (0..count).map(|step| (from + step) % count).collect(),
+            unanswered: Vec::new(),
+            failures: Vec::new(),
+            redirects_left: REDIRECTS_MAX,
+            has_standby: false,
+        }
+    }
+
+    fn add_failure(&mut self, index: usize, message: String, is_retryable: bool) {
+        self.failures
+            .extend(self.servers.get(index).map(|server| ConnectFailure {
+                endpoint: server.url.clone(),
+                message,
+                is_retryable,
+            }));
+    }
 }
 
 impl PoolState {
@@ -111,13 +138,17 @@ impl PoolState {
         }
         self.index = index;
         self.generation += 1;
-        self.finished_searches += 1;
-        self.last_error = None;
+        self.finish_search(None);
         self.channels = vec![PooledChannel {
             channel,
             usage: Arc::new(()),
         }];
         Ok(())
+    }
+
+    fn finish_search(&mut self, error: Option<Error>) {
+        self.finished_searches += 1;
+        self.last_error = error;
     }
 }
 
@@ -130,14 +161,7 @@ impl Pool {
     ) -> Result<Self, Error> {
         let state = PoolState {
             servers: servers(urls, transport, dial.as_ref())?,
-            index: 0,
-            generation: 0,
-            channels: Vec::new(),
-            finished_searches: 0,
-            last_error: None,
-            is_pausing: false,
-            store: None,
-            is_first_release: false,
+            ..PoolState::default()
         };
         let pool = Self {
             dial,
@@ -156,34 +180,17 @@ impl Pool {
         Ok((pooled.channel.clone(), state.generation))
     }
 
-    /// Reserves capacity for one more lock, on a new channel if necessary.
-    pub(crate) fn reserve_channel(&self) -> Result<ReservedChannel, Error> {
+    /// Reserves capacity for one more lock, on a new channel if necessary. Also returns the generation.
+    pub(crate) fn reserve_channel(&self) -> Result<(PooledChannel, u64), Error> {
         let mut state = self.state();
-        let generation = state.generation;
         // The pool itself has one clone, so the count is one more than the number of locks.
-        let free = state
-            .channels
-            .iter()
-            .find(|it| Arc::strong_count(&it.usage) <= LOCKS_PER_CHANNEL);
-        if let Some(pooled) = free {
-            return Ok(ReservedChannel {
-                channel: pooled.channel.clone(),
-                generation,
-                _usage: Arc::clone(&pooled.usage),
-            });
+        let has_room = |it: &&PooledChannel| Arc::strong_count(&it.usage) <= LOCKS_PER_CHANNEL;
+        if let Some(pooled) = state.channels.iter().find(has_room) {
+            return Ok((pooled.clone(), state.generation));
         }
-        let server = state.servers.get(state.index).ok_or(Error::Closed)?;
-        let channel = Channel::new(server.connect_lazily(), self.transport.token.clone());
-        let usage = Arc::new(());
-        state.channels.push(PooledChannel {
-            channel: channel.clone(),
-            usage: Arc::clone(&usage),
-        });
-        Ok(ReservedChannel {
-            channel,
-            generation,
-            _usage: usage,
-        })
+        let pooled = self.lazy_channel(state.servers.get(state.index).ok_or(Error::Closed)?);
+        state.channels.push(pooled.clone());
+        Ok((pooled, state.generation))
     }
 
     /// Searches for a server, starting with the next endpoint. Does nothing if another caller has found one since
@@ -259,105 +266,88 @@ impl Pool {
     }
 
     /// Searches for the active server, starting with the endpoint of index `from`. If there are only standby servers, one of them is
-    /// about to take over, so this repeats the search until the connect timeout is over.
+    /// about to take over, so this repeats the search. Takes at most the connect timeout.
     async fn find_server(&self, from: usize) -> Result<(), Error> {
-        let mut timeout = std::pin::pin!(sleep(self.transport.connect_timeout));
+        let mut deadline = pin!(sleep(self.transport.connect_timeout));
+        let mut failures = Vec::new();
         loop {
-            let error = match self.try_endpoints(from).await {
-                Ok(()) => return Ok(()),
-                Err(error) => error,
+            let mut search = Search::new(&self.state(), from);
+            let is_in_time = tokio::select! {
+                biased;
+                is_found = self.ask_servers(&mut search) => if is_found { return Ok(()) } else { true },
+                () = &mut deadline => false,
             };
-            let may_take_over = matches!(&error, Error::Connect(failures) if failures.iter().any(is_standby));
-            if !may_take_over {
+            for index in std::mem::take(&mut search.unanswered) {
+                search.add_failure(index, "no answer in time".to_owned(), true);
+            }
+            // A round that the deadline has cut short says less than the one before.
+            if is_in_time || failures.is_empty() {
+                failures = search.failures;
+            }
+            let error = Error::Connect(failures.clone());
+            self.state().finish_search(Some(error.clone()));
+            if !is_in_time || !search.has_standby {
                 return Err(error);
             }
-            tokio::select! {
-                biased;
-                () = &mut timeout => return Err(error),
-                () = sleep(SEARCH_PAUSE) => {}
-            }
+            sleep(SEARCH_PAUSE).await;
         }
     }
 
-    /// Asks all endpoints, starting with index `from`, until one belongs to the active server. If an endpoint does not answer soon, the next
-    /// one is asked, too. Takes at most the connect timeout.
-    async fn try_endpoints(&self, from: usize) -> Result<(), Error> {
-        let (mut servers, generation) = {
-            let state = self.state();
-            (state.servers.clone(), state.generation)
-        };
-        let mut indexes: VecDeque<usize> = (0..servers.len()).map(|step| (from + step) % servers.len()).collect();
-        let (mut failures, mut redirects) = (Vec::new(), REDIRECTS_MAX);
-        let (mut probes, mut unanswered) = (FuturesUnordered::new(), Vec::new());
-        let mut timeout = std::pin::pin!(sleep(self.transport.connect_timeout));
+    /// Asks the endpoints until one belongs to the active server. If an endpoint does not answer soon, the next one is asked, too.
+    async fn ask_servers(&self, search: &mut Search) -> bool {
+        let mut probes = FuturesUnordered::new();
         loop {
-            if let Some(index) = indexes.pop_front()
-                && let Some(server) = servers.get(index).cloned()
+            if let Some(index) = search.unasked.pop_front()
+                && let Some(server) = search.servers.get(index).cloned()
             {
-                unanswered.push((index, server.url.clone()));
-                probes.push(async move { (index, probe(&server, &self.transport).await, server.url) });
+                search.unanswered.push(index);
+                probes.push(async move { (index, probe(&server, &self.transport).await) });
             }
-            if probes.is_empty() {
-                break;
-            }
-            // A standby may take over soon, so it has to be asked again.
-            let is_done = indexes.is_empty() && failures.iter().any(is_standby);
-            let (index, answer, url) = tokio::select! {
-                biased;
-                Some(answer) = probes.next() => answer,
-                () = sleep(NEXT_ENDPOINT_AFTER) => if is_done { break } else { continue },
-                () = &mut timeout => break,
+            let (index, answer) = match timeout(NEXT_ENDPOINT_AFTER, probes.next()).await {
+                Ok(Some(answer)) => answer,
+                // Keep waiting, unless a standby has to be asked again.
+                Err(_) if !search.unasked.is_empty() || !search.has_standby => continue,
+                _ => return false,
             };
-            unanswered.retain(|(it, _)| *it != index);
-            let (message, is_retryable) = match answer {
+            search.unanswered.retain(|it| *it != index);
+            match answer {
                 Ok((_, info)) if !info.active && !self.transport.accepts_standby => {
-                    // Ask the active server next.
-                    let active = self.add_server(generation, &mut servers, &info.active_server);
-                    let is_asked = |index| unanswered.iter().any(|(it, _)| *it == index);
-                    if let Some(active) = active.filter(|active| redirects > 0 && !is_asked(*active)) {
-                        redirects -= 1;
-                        indexes.retain(|index| *index != active);
-                        indexes.push_front(active);
-                    }
-                    let is_leaderless = info.active_server.is_empty();
-                    (if is_leaderless { NO_ACTIVE_SERVER } else { STANDBY }.to_owned(), true)
+                    self.on_standby(search, index, &info.active_server);
                 }
-                Ok((channel, info)) => match self.state().switch_to(generation, index, channel, info) {
-                    Ok(()) => return Ok(()),
-                    Err(message) => (message, true),
+                Ok((channel, info)) => match self.state().switch_to(search.generation, index, channel, info) {
+                    Ok(()) => return true,
+                    Err(message) => search.add_failure(index, message, true),
                 },
-                Err(failure) => failure,
-            };
-            failures.push(ConnectFailure {
-                endpoint: url,
-                message,
-                is_retryable,
-            });
+                Err((message, is_retryable)) => search.add_failure(index, message, is_retryable),
+            }
         }
-        let unanswered = unanswered.into_iter().map(|(_, endpoint)| ConnectFailure {
-            endpoint,
-            message: "no answer in time".to_owned(),
-            is_retryable: true,
-        });
-        let error = Error::Connect(failures.into_iter().chain(unanswered).collect());
-        let mut state = self.state();
-        state.finished_searches += 1;
-        state.last_error = Some(error.clone());
-        Err(error)
     }
 
-    /// Returns the index of the active server, whose address a standby server has reported. Adds the server if it is new.
-    fn add_server(&self, generation: u64, servers: &mut Vec<KnownServer>, url: &str) -> Option<usize> {
-        if let Some(index) = servers.iter().position(|server| server.url == url) {
-            return Some(index);
+    /// Lets the search continue with the active server that a standby has named. Adds that server if it is new.
+    fn on_standby(&self, search: &mut Search, standby: usize, active_url: &str) {
+        let detail = match active_url {
+            "" => ", and no server is active; their store may be unavailable",
+            _ => "",
+        };
+        search.add_failure(standby, format!("this is a standby server{detail}"), true);
+        search.has_standby = true;
+        let known = search.servers.iter().position(|server| server.url == active_url);
+        let active = known.unwrap_or(search.servers.len());
+        if known.is_none() {
+            let Ok(added) = server(active_url, &self.transport, self.dial.as_ref()) else {
+                return;
+            };
+            let mut state = self.state();
+            if state.generation == search.generation {
+                state.servers.push(added.clone());
+            }
+            search.servers.push(added);
         }
-        let added = server(url, &self.transport, self.dial.as_ref()).ok()?;
-        let mut state = self.state();
-        if state.generation == generation {
-            state.servers.push(added.clone());
+        if search.redirects_left > 0 && !search.unanswered.contains(&active) {
+            search.redirects_left -= 1;
+            search.unasked.retain(|index| *index != active);
+            search.unasked.push_front(active);
         }
-        servers.push(added);
-        Some(servers.len() - 1)
     }
 
     /// Checks the current server while there are others. A server that hangs closes no connections, but its clients must continue
@@ -385,7 +375,7 @@ impl Pool {
             return false;
         };
         let mut service = LockServiceClient::new(channel);
-        let mut reply = std::pin::pin!(service.get_server_info(v1::GetServerInfoRequest {}));
+        let mut reply = pin!(service.get_server_info(v1::GetServerInfoRequest {}));
         // An error is an answer, too. Those who use the connection handle it.
         if timeout(ANSWER_TIMEOUT, &mut reply).await.is_ok() {
             return false;

@@ -21,7 +21,7 @@ use super::state::SessionState;
 use super::task::RequestStream;
 use super::{Session, outbox};
 use crate::client::Inner;
-use crate::pool::ReservedChannel;
+use crate::pool::PooledChannel;
 use crate::{Error, convert};
 
 /// The time limit for reading the rest of a stream whose lock has ended.
@@ -30,7 +30,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// The `Lock` stream, and the channel that is reserved for it.
 struct LockStream {
     events: Streaming<v1::LockResponse>,
-    _channel: ReservedChannel,
+    _channel: PooledChannel,
 }
 
 /// The response to a lock request.
@@ -259,7 +259,7 @@ async fn open(inner: Arc<Inner>, mut request: v1::LockRequest) -> Result<LockRep
     }
     let mut retries = 0;
     loop {
-        let reserved = inner.pool.reserve_channel()?;
+        let (reserved, generation) = inner.pool.reserve_channel()?;
         if let Some(attach) = &mut request.attach {
             attach.number = inner.next_attach_number();
         }
@@ -282,11 +282,7 @@ async fn open(inner: Arc<Inner>, mut request: v1::LockRequest) -> Result<LockRep
                 }
                 Err(status) => Error::from(status),
             };
-        if !inner
-            .pool
-            .prepare_retry(&error, reserved.generation, &mut retries)
-            .await?
-        {
+        if !inner.pool.prepare_retry(&error, generation, &mut retries).await? {
             return Err(error);
         }
     }

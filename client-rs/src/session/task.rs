@@ -260,7 +260,7 @@ impl Drop for SessionTask {
 async fn open(inner: &Arc<Inner>, session: &Arc<Session>) -> Result<Streaming<v1::SessionResponse>, Error> {
     let mut retries = 0;
     loop {
-        let reserved = inner.pool.reserve_channel()?;
+        let (reserved, generation) = inner.pool.reserve_channel()?;
         let hello = v1::Hello {
             owner: inner.owner.clone(),
             attach: inner.next_attach_number(),
@@ -281,11 +281,7 @@ async fn open(inner: &Arc<Inner>, session: &Arc<Session>) -> Result<Streaming<v1
             Err(_) => Error::stream_ended(),
         };
         // The failed stream has not sent any request, so the error of a search is more useful.
-        if !inner
-            .pool
-            .prepare_retry(&error, reserved.generation, &mut retries)
-            .await?
-        {
+        if !inner.pool.prepare_retry(&error, generation, &mut retries).await? {
             inner.pool.set_error(Some(error.clone()));
             return Err(error);
         }
