@@ -13,6 +13,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::client::{Client, Inner};
 use crate::explanation::Explanation;
+use crate::pool::PooledChannel;
 use crate::token::Channel;
 use crate::types::{Drained, Holder, LockInfo, Outcome, RenewResult, ServerInfo, TokenCheck, UnlockResult};
 use crate::watch_events::{PastEvent, WatchEvent};
@@ -33,14 +34,11 @@ impl Inner {
         let mut retries = 0;
         loop {
             let (channel, generation) = self.pool.unary_channel()?;
-            let mut message = Request::new(request.clone());
-            message.set_timeout(self.call_timeout);
+            let message = self.with_timeout(request.clone());
             // The server applies the timeout in the message. This one covers a server that ignores it.
-            let answer = tokio::time::timeout(self.call_timeout + self.call_timeout / 4, call(channel, message)).await;
-            let error = match answer {
-                Ok(Ok(response)) => return Ok(response.into_inner()),
-                Ok(Err(status)) => Error::from(status),
-                Err(_) => Error::from(Status::deadline_exceeded("the server did not respond in time")),
+            let error = match answer_within(self.call_timeout + self.call_timeout / 4, call(channel, message)).await {
+                Ok(answer) => return Ok(answer),
+                Err(error) => error,
             };
             // Not the error of a failed search, because the server may have processed the request.
             if !matches!(
@@ -48,6 +46,28 @@ impl Inner {
                 Ok(true)
             ) {
                 return Err(error);
+            }
+        }
+    }
+
+    /// Opens a stream with `call`, and waits for at most `limit` for its start. If the connection fails, it tries once more, on the
+    /// next endpoint if there is one. This sets no gRPC deadline, which a proxy would apply to the whole stream.
+    pub(crate) async fn open_stream<A, F: Future<Output = Result<Response<A>, Status>>>(
+        &self,
+        limit: Duration,
+        call: impl Fn(Channel) -> F,
+    ) -> Result<(A, PooledChannel), Error> {
+        let mut retries = 0;
+        loop {
+            let (reserved, generation) = self.pool.reserve_channel()?;
+            match answer_within(limit, call(reserved.channel.clone())).await {
+                Ok(stream) => {
+                    self.pool.set_error(None);
+                    return Ok((stream, reserved));
+                }
+                // If the search fails, its error is more useful.
+                Err(error) if self.pool.prepare_retry(&error, generation, &mut retries).await? => {}
+                Err(error) => return Err(error),
             }
         }
     }
@@ -97,6 +117,14 @@ impl Inner {
     }
 }
 
+async fn answer_within<A>(
+    limit: Duration,
+    call: impl Future<Output = Result<Response<A>, Status>>,
+) -> Result<A, Error> {
+    let late = |_| Status::deadline_exceeded("the server did not respond in time");
+    Ok(tokio::time::timeout(limit, call).await.map_err(late)??.into_inner())
+}
+
 impl Client {
     /// Runs a call in the client's own runtime.
     async fn run<T, F>(&self, call: impl FnOnce(Arc<Inner>) -> F) -> Result<T, Error>
@@ -105,6 +133,16 @@ impl Client {
         F: Future<Output = Result<T, Error>> + Send + 'static,
     {
         self.inner.background.run(call(Arc::clone(&self.inner))).await
+    }
+
+    /// Sends a request from the client's own runtime.
+    async fn unary<Q, A, F>(&self, request: Q, call: fn(Channel, Request<Q>) -> F) -> Result<A, Error>
+    where
+        Q: Clone + Send + 'static,
+        A: Send + 'static,
+        F: Future<Output = Result<Response<A>, Status>> + Send + 'static,
+    {
+        self.run(|inner| async move { inner.unary(request, call).await }).await
     }
 
     /// Extends the lease of a hold. The token is sufficient, so any client can do this. Without `ttl`, the lease keeps
@@ -164,11 +202,8 @@ impl Client {
             key: key.to_owned(),
             fencing_token: token,
         };
-        self.run(|inner| async move {
-            let call = |channel, request| async move { LockServiceClient::new(channel).check_token(request).await };
-            Ok(convert::token_check(inner.unary(request, call).await?))
-        })
-        .await
+        let call = |channel, request| async move { LockServiceClient::new(channel).check_token(request).await };
+        Ok(convert::token_check(self.unary(request, call).await?))
     }
 
     /// Returns the state of a key. A free key has no holders and no waiters.
@@ -193,12 +228,9 @@ impl Client {
             owner: self.inner.owner.clone(),
             waiters_limit,
         };
-        self.run(|inner| async move {
-            let call = |channel, request| async move { LockServiceClient::new(channel).get_lock(request).await };
-            let answer: v1::GetLockResponse = inner.unary(request, call).await?;
-            Ok(convert::lock_info(answer.lock.unwrap_or_default()))
-        })
-        .await
+        let call = |channel, request| async move { LockServiceClient::new(channel).get_lock(request).await };
+        let answer: v1::GetLockResponse = self.unary(request, call).await?;
+        Ok(convert::lock_info(answer.lock.unwrap_or_default()))
     }
 
     /// Explains why requests for a key wait: who holds it, for which keys the holders wait themselves, and so on.
@@ -207,11 +239,8 @@ impl Client {
     /// An error if the key is malformed or the server does not respond.
     pub async fn explain_wait(&self, key: &str) -> Result<Explanation, Error> {
         let request = v1::ExplainWaitRequest { key: key.to_owned() };
-        self.run(|inner| async move {
-            let call = |channel, request| async move { LockServiceClient::new(channel).explain_wait(request).await };
-            Ok(convert::explanation(inner.unary(request, call).await?))
-        })
-        .await
+        let call = |channel, request| async move { LockServiceClient::new(channel).explain_wait(request).await };
+        Ok(convert::explanation(self.unary(request, call).await?))
     }
 
     /// Returns the latest locks and waits of a key that have ended, the latest first. The server keeps a limited number of them.
@@ -223,12 +252,9 @@ impl Client {
             key: key.to_owned(),
             ..Default::default()
         };
-        self.run(|inner| async move {
-            let call = |channel, request| async move { LockServiceClient::new(channel).get_history(request).await };
-            let answer: v1::GetHistoryResponse = inner.unary(request, call).await?;
-            Ok(answer.events.into_iter().map(convert::past_event).collect())
-        })
-        .await
+        let call = |channel, request| async move { LockServiceClient::new(channel).get_history(request).await };
+        let answer: v1::GetHistoryResponse = self.unary(request, call).await?;
+        Ok(answer.events.into_iter().map(convert::past_event).collect())
     }
 
     /// Returns all keys under `prefix` that have holders or waiters, in byte order. The server reads the keys in pages,
@@ -246,19 +272,16 @@ impl Client {
             page_size,
             ..v1::ListLocksRequest::default()
         };
-        self.run(|inner| async move {
-            let mut found = Vec::new();
-            loop {
-                let call = |channel, request| async move { LockServiceClient::new(channel).list_locks(request).await };
-                let page: v1::ListLocksResponse = inner.unary(request.clone(), call).await?;
-                found.extend(page.locks.into_iter().map(convert::lock_info));
-                if page.next_page_token.is_empty() {
-                    return Ok(found);
-                }
-                request.page_token = page.next_page_token;
+        let mut found = Vec::new();
+        loop {
+            let call = |channel, request| async move { LockServiceClient::new(channel).list_locks(request).await };
+            let page: v1::ListLocksResponse = self.unary(request.clone(), call).await?;
+            found.extend(page.locks.into_iter().map(convert::lock_info));
+            if page.next_page_token.is_empty() {
+                return Ok(found);
             }
-        })
-        .await
+            request.page_token = page.next_page_token;
+        }
     }
 
     /// Returns a snapshot of the keys under `prefix`, followed by their changes.
@@ -270,15 +293,12 @@ impl Client {
             prefix: prefix.to_owned(),
             keepalive: true,
         };
-        self.run(|inner| async move {
-            // Without the deadline of the call, which a proxy would apply to the whole stream.
-            let call = |channel, request: Request<v1::WatchLocksRequest>| async move {
-                LockServiceClient::new(channel).watch_locks(request.into_inner()).await
-            };
-            let events = inner.unary(request, call).await?;
-            Ok(Watch { events })
-        })
-        .await
+        // Without the deadline of the call, which a proxy would apply to the whole stream.
+        let call = |channel, request: Request<v1::WatchLocksRequest>| async move {
+            LockServiceClient::new(channel).watch_locks(request.into_inner()).await
+        };
+        let events = self.unary(request, call).await?;
+        Ok(Watch { events })
     }
 
     /// Returns the URL of the server that this client uses at the moment.
@@ -340,12 +360,9 @@ impl Client {
     /// # Errors
     /// An error if the server does not respond.
     pub async fn health(&self) -> Result<bool, Error> {
-        self.run(|inner| async move {
-            let call = |channel: Channel, request| channel.unary("/grpc.health.v1.Health/Check", request);
-            let answer: HealthCheckResponse = inner.unary(HealthCheckRequest::default(), call).await?;
-            Ok(answer.status == HEALTH_SERVING)
-        })
-        .await
+        let call = |channel: Channel, request| channel.unary("/grpc.health.v1.Health/Check", request);
+        let answer: HealthCheckResponse = self.unary(HealthCheckRequest::default(), call).await?;
+        Ok(answer.status == HEALTH_SERVING)
     }
 }
 

@@ -250,42 +250,23 @@ async fn next_reply(opening: &mut Option<OpenFuture>) -> Result<LockReply, Error
     }
 }
 
-/// Requests a lock. If the connection fails, it tries once more, on the next endpoint if there is one.
-async fn open(inner: Arc<Inner>, mut request: v1::LockRequest) -> Result<LockReply, Error> {
+/// Requests a lock on a new stream, or without one if it needs none.
+async fn open(inner: Arc<Inner>, request: v1::LockRequest) -> Result<LockReply, Error> {
     let mode = request.attach.map(|it| it.mode());
     let does_not_wait = request.wait_timeout.is_some_and(|it| convert::duration(it).is_zero());
     if does_not_wait && request.on_disconnect() == v1::OnDisconnect::Lease && mode != Some(v1::AttachMode::Only) {
         return Ok(LockReply::Answer(try_lock(&inner, request).await));
     }
-    let mut retries = 0;
-    loop {
-        let (reserved, generation) = inner.pool.reserve_channel()?;
-        if let Some(attach) = &mut request.attach {
-            attach.number = inner.next_attach_number();
-        }
-        let mut service = LockServiceClient::new(reserved.channel.clone());
-        // A holder sends no renewals until this call is answered. A gRPC deadline would let a proxy end the whole stream.
-        let limit = if mode == Some(v1::AttachMode::Only) {
-            inner.call_timeout
-        } else {
-            Duration::MAX
-        };
-        let response = timeout(limit, service.lock(request.clone())).await;
-        let error =
-            match response.unwrap_or_else(|_| Err(Status::deadline_exceeded("the server did not respond in time"))) {
-                Ok(response) => {
-                    inner.pool.set_error(None);
-                    return Ok(LockReply::Stream(LockStream {
-                        events: response.into_inner(),
-                        _channel: reserved,
-                    }));
-                }
-                Err(status) => Error::from(status),
-            };
-        if !inner.pool.prepare_retry(&error, generation, &mut retries).await? {
-            return Err(error);
-        }
-    }
+    // A holder sends no renewals until this call is answered.
+    let is_held = mode == Some(v1::AttachMode::Only);
+    let limit = if is_held { inner.call_timeout } else { Duration::MAX };
+    let call = |channel| {
+        let mut request = request.clone();
+        request.attach.get_or_insert_default().number = inner.next_attach_number();
+        async move { LockServiceClient::new(channel).lock(request).await }
+    };
+    let (events, _channel) = inner.open_stream(limit, call).await?;
+    Ok(LockReply::Stream(LockStream { events, _channel }))
 }
 
 /// Acquires a lock without a stream. The grant is the response to a call, so its lease is guaranteed immediately.

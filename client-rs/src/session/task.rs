@@ -9,7 +9,7 @@ use futures_util::future::{Fuse, FusedFuture as _, FutureExt as _};
 use ticketlock_proto::fields::Fields;
 use ticketlock_proto::task_group::yield_turn;
 use ticketlock_proto::v1;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use tokio_stream::Stream;
 use tonic::Streaming;
 
@@ -18,6 +18,7 @@ use super::plain_streams::PlainTransport;
 use super::state::SessionState;
 use super::unlocks::unlock_call;
 use crate::client::Inner;
+use crate::token::Channel;
 use crate::types::{LostReason, Outcome};
 use crate::{Error, runtime};
 
@@ -256,36 +257,21 @@ impl Drop for SessionTask {
     }
 }
 
-/// Opens a stream. If the connection fails, it tries once more, on the next endpoint if there is one.
+/// Opens the stream of a session.
 async fn open(inner: &Arc<Inner>, session: &Arc<Session>) -> Result<Streaming<v1::SessionResponse>, Error> {
-    let mut retries = 0;
-    loop {
-        let (reserved, generation) = inner.pool.reserve_channel()?;
+    let call = |channel: Channel| {
         let hello = v1::Hello {
             owner: inner.owner.clone(),
             attach: inner.next_attach_number(),
         };
-        let stream_number = session.update(|state| state.begin_stream(hello));
-        let requests = RequestStream {
+        channel.session(RequestStream {
             session: Arc::clone(session),
-            stream_number,
+            stream_number: session.update(|state| state.begin_stream(hello)),
             has_yielded: false,
-        };
-        let opening = reserved.channel.clone().session(requests);
-        let error = match timeout(inner.transport.connect_timeout, opening).await {
-            Ok(Ok(responses)) => {
-                inner.pool.set_error(None);
-                return Ok(responses.into_inner());
-            }
-            Ok(Err(status)) => Error::from(status),
-            Err(_) => Error::stream_ended(),
-        };
-        // The failed stream has not sent any request, so the error of a search is more useful.
-        if !inner.pool.prepare_retry(&error, generation, &mut retries).await? {
-            inner.pool.set_error(Some(error.clone()));
-            return Err(error);
-        }
-    }
+        })
+    };
+    let opened = inner.open_stream(inner.transport.connect_timeout, call).await;
+    Ok(opened.inspect_err(|error| inner.pool.set_error(Some(error.clone())))?.0)
 }
 
 /// The stream of messages for the server. Each message contains everything that is ready.
