@@ -11,82 +11,23 @@ use ticketlock_proto::v1::admin_service_client::AdminServiceClient;
 use ticketlock_proto::v1::lock_service_client::LockServiceClient;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::client::{Client, Inner};
+use crate::client::Client;
 use crate::explanation::Explanation;
-use crate::pool::PooledChannel;
+use crate::inner::Inner;
 use crate::token::Channel;
 use crate::types::{Drained, Holder, LockInfo, Outcome, RenewResult, ServerInfo, TokenCheck, UnlockResult};
 use crate::watch_events::{PastEvent, WatchEvent};
-use crate::{Error, convert, first_release};
+use crate::{Error, convert, probe};
 
 impl Inner {
-    /// Sends `request` with `call`, limited by the call timeout of the client. If the connection fails, it sends the
-    /// request once more, to the next endpoint if there is one.
-    pub(crate) async fn unary<Q, A, F>(
-        &self,
-        request: Q,
-        call: impl Fn(Channel, Request<Q>) -> F + Send,
-    ) -> Result<A, Error>
-    where
-        Q: Clone + Send,
-        F: Future<Output = Result<Response<A>, Status>> + Send,
-    {
-        let mut retries = 0;
-        loop {
-            let (channel, generation) = self.pool.unary_channel()?;
-            let message = self.with_timeout(request.clone());
-            // The server applies the timeout in the message. This one covers a server that ignores it.
-            let error = match answer_within(self.call_timeout + self.call_timeout / 4, call(channel, message)).await {
-                Ok(answer) => return Ok(answer),
-                Err(error) => error,
-            };
-            // Not the error of a failed search, because the server may have processed the request.
-            if !matches!(
-                self.pool.prepare_retry(&error, generation, &mut retries).await,
-                Ok(true)
-            ) {
-                return Err(error);
-            }
-        }
-    }
-
-    /// Opens a stream with `call`, and waits for at most `limit` for its start. If the connection fails, it tries once more, on the
-    /// next endpoint if there is one. This sets no gRPC deadline, which a proxy would apply to the whole stream.
-    pub(crate) async fn open_stream<A, F: Future<Output = Result<Response<A>, Status>>>(
-        &self,
-        limit: Duration,
-        call: impl Fn(Channel) -> F,
-    ) -> Result<(A, PooledChannel), Error> {
-        let mut retries = 0;
-        loop {
-            let (reserved, generation) = self.pool.reserve_channel()?;
-            match answer_within(limit, call(reserved.channel.clone())).await {
-                Ok(stream) => {
-                    self.pool.set_error(None);
-                    return Ok((stream, reserved));
-                }
-                // If the search fails, its error is more useful.
-                Err(error) if self.pool.prepare_retry(&error, generation, &mut retries).await? => {}
-                Err(error) => return Err(error),
-            }
-        }
-    }
-
     pub(crate) async fn get_server_info(&self) -> Result<v1::GetServerInfoResponse, Error> {
-        self.unary(v1::GetServerInfoRequest {}, first_release::server_info)
-            .await
+        self.unary(v1::GetServerInfoRequest {}, probe::server_info).await
     }
 
     /// Connects to the current server as an operator.
     async fn admin_channel(&self) -> Result<Channel, Error> {
         let socket = self.get_server_info().await?.admin_socket;
         self.pool.admin_channel(&socket).await
-    }
-
-    pub(crate) fn with_timeout<Q>(&self, message: Q) -> Request<Q> {
-        let mut request = Request::new(message);
-        request.set_timeout(self.call_timeout);
-        request
     }
 
     /// Ends the hold or the wait that `request` names.
@@ -115,14 +56,6 @@ impl Inner {
         let call = |channel, request| async move { LockServiceClient::new(channel).renew(request).await };
         convert::renew(self.unary(request, call).await?.results.first().copied())
     }
-}
-
-async fn answer_within<A>(
-    limit: Duration,
-    call: impl Future<Output = Result<Response<A>, Status>>,
-) -> Result<A, Error> {
-    let late = |_| Status::deadline_exceeded("the server did not respond in time");
-    Ok(tokio::time::timeout(limit, call).await.map_err(late)??.into_inner())
 }
 
 impl Client {

@@ -1,20 +1,17 @@
-//! The client, and the state that its guards share with it.
+//! The client, and its methods that request locks.
 
 use std::fmt;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::sync::watch;
 
 use crate::Error;
 use crate::client_builder::ClientBuilder;
-use crate::connector::TransportOptions;
 use crate::guard::Guard;
+use crate::inner::Inner;
 use crate::lock::{LockBuilder, TryLockBuilder};
-use crate::platform::{Clock, Dial, Random};
-use crate::pool::Pool;
-use crate::runtime::Background;
 use crate::session::{self, Session};
 use crate::types::{Outcome, Unlocked};
 
@@ -29,60 +26,6 @@ impl fmt::Debug for Client {
         f.debug_struct("Client")
             .field("owner", &self.inner.owner)
             .finish_non_exhaustive()
-    }
-}
-
-/// The state that a client, its clones and its guards share.
-pub(crate) struct Inner {
-    pub pool: Arc<Pool>,
-    pub owner: String,
-    pub background: Arc<Background>,
-    pub clock: Arc<dyn Clock>,
-    pub random: Arc<dyn Random>,
-    pub transport: TransportOptions,
-    pub dial: Option<Dial>,
-    pub call_timeout: Duration,
-    /// The number of unlocks that are not finished yet. [`Client::flush`] waits until it is zero.
-    pub unfinished_unlocks: watch::Sender<usize>,
-    /// Random request ids that are not used yet.
-    pub unused_request_ids: Mutex<Vec<[u8; 16]>>,
-    /// Each lock has its own stream, instead of one session for all locks.
-    pub plain_streams: bool,
-    /// The session of all locks. With `plain_streams` it has no locks, and only records that the client is closed.
-    pub session: Arc<Session>,
-    /// The sessions of the single locks, if `plain_streams` is set.
-    pub plain_sessions: Mutex<Vec<Weak<Session>>>,
-    /// The number of the latest stream. If several streams attach to one request, the server uses the one with the
-    /// highest number.
-    pub last_attach_number: AtomicU64,
-}
-
-impl Inner {
-    pub(crate) fn request_id(&self) -> [u8; 16] {
-        let mut unused_request_ids = self.unused_request_ids.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(id) = unused_request_ids.pop() {
-            return id;
-        }
-        // Generate many ids at once, because each call to the operating system costs as much as the rest of a request.
-        let mut bytes = [0; 16 * 256];
-        self.random.fill(&mut bytes);
-        unused_request_ids.extend(bytes.as_chunks().0);
-        unused_request_ids.pop().unwrap_or_default()
-    }
-
-    pub(crate) fn plain_sessions(&self) -> MutexGuard<'_, Vec<Weak<Session>>> {
-        // No code panics while it holds this lock, so the value in a poisoned lock is still consistent.
-        self.plain_sessions.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(crate) fn next_attach_number(&self) -> u64 {
-        self.last_attach_number.fetch_add(1, Ordering::Relaxed) + 1
-    }
-}
-
-impl Drop for Inner {
-    fn drop(&mut self) {
-        self.session.end_when_idle();
     }
 }
 

@@ -13,9 +13,10 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use crate::Error;
-use crate::client::{Client, Inner};
+use crate::client::Client;
 use crate::clock::BootClock;
 use crate::connector::TransportOptions;
+use crate::inner::Inner;
 use crate::platform::{Clock, Dial, OsRandom, Random};
 use crate::pool::Pool;
 use crate::runtime::Background;

@@ -1,11 +1,6 @@
 //! Keeps servers and programs of version 0.1 working.
 
-use ticketlock_proto::v1;
-use ticketlock_proto::v1::lock_service_client::LockServiceClient;
-use tonic::{Code, Request, Response, Status};
-
-use crate::client::Inner;
-use crate::token::Channel;
+use crate::inner::Inner;
 use crate::{Error, LockBuilder, LockFuture, LockState};
 
 /// The name of [`LockState`] in version 0.1.
@@ -21,24 +16,6 @@ impl LockBuilder {
     #[deprecated(note = "use `report_contention`")]
     pub fn tell_contention(self) -> Self {
         self.report_contention()
-    }
-}
-
-/// Calls `GetServerInfo`, which version 0.1 has in another service.
-pub(crate) async fn server_info(
-    channel: Channel,
-    request: Request<v1::GetServerInfoRequest>,
-) -> Result<Response<v1::GetServerInfoResponse>, Status> {
-    match LockServiceClient::new(channel.clone()).get_server_info(request).await {
-        Err(status) if status.code() == Code::Unimplemented => {
-            let request = Request::new(v1::GetServerInfoRequest {});
-            let answer = channel
-                .unary("/ticketlock.v1.AdminService/GetServerInfo", request)
-                .await;
-            // That version has no standby servers.
-            Ok(answer?.map(|info| v1::GetServerInfoResponse { active: true, ..info }))
-        }
-        answer => answer,
     }
 }
 

@@ -2,44 +2,12 @@
 
 use std::fmt;
 use std::future::Future;
-use std::sync::Arc;
 use std::time::Duration;
 
 use crate::Error;
-use crate::client::Inner;
-use crate::lock::LockOptions;
 use crate::lock_status::{Grant, LockStatus, StatusReader};
-use crate::session::{Session, UnfinishedUnlock};
+use crate::session::handle::LockHandle;
 use crate::types::{LockState, LostReason, Outcome, ReleaseRequest, Unlocked};
-
-/// The caller's side of a lock request, while it waits and while it holds the lock. Dropping it unlocks.
-pub(crate) struct LockHandle {
-    pub inner: Arc<Inner>,
-    pub options: Arc<LockOptions>,
-    pub status: StatusReader,
-    /// The session that the request belongs to.
-    pub session: Arc<Session>,
-    /// The id of the request within the session.
-    pub id: u64,
-    /// The lock was unlocked, or left to its lease, so dropping this does not unlock.
-    pub is_ended: bool,
-}
-
-impl LockHandle {
-    /// Starts the unlock. Returns false if the lock has ended already, or is being unlocked.
-    fn unlock(&self, outcome: Outcome) -> bool {
-        let unfinished = UnfinishedUnlock::new(&self.inner);
-        self.session.unlock(self.id, outcome, unfinished)
-    }
-}
-
-impl Drop for LockHandle {
-    fn drop(&mut self) {
-        if !self.is_ended {
-            self.unlock(Outcome::default());
-        }
-    }
-}
 
 /// A lock that is held. The client renews its lease in the background. Dropping the guard unlocks in the background.
 ///

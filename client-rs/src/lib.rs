@@ -50,7 +50,9 @@ mod error;
 mod explanation;
 mod first_release;
 mod guard;
+mod inner;
 mod lock;
+mod lock_options;
 mod lock_status;
 mod operator;
 #[doc(hidden)]

@@ -1,105 +1,36 @@
 //! The builders for lock requests, and the futures that wait for the grant.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::future::{Future, IntoFuture};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::client::Inner;
-use crate::guard::{Guard, LockHandle};
+use crate::Error;
+use crate::guard::Guard;
+use crate::inner::Inner;
+use crate::lock_options::LockOptions;
 use crate::lock_status::Grant;
 use crate::refusal::RefusedReason;
+use crate::session::handle::{LockHandle, request_lock};
 use crate::types::{Mode, OnDisconnect, Queued, SameOwner};
-use crate::{Error, session};
-
-/// Called with each update of the queue position.
-pub(crate) type OnQueued = Arc<dyn Fn(Queued) + Send + Sync>;
-
-/// Called when the connection to the server is lost during the wait.
-pub(crate) type OnSuspended = Arc<dyn Fn() + Send + Sync>;
-
-/// The key and the options of a lock request.
-#[derive(Clone)]
-pub(crate) struct LockOptions {
-    pub key: String,
-    pub request_id: [u8; 16],
-    /// Other processes may repeat the request with this id, so the client must not replace it.
-    pub has_chosen_id: bool,
-    pub mode: Mode,
-    pub ttl: Option<Duration>,
-    pub wait: Option<Duration>,
-    /// The end of `wait` on the client's clock, counted from the first attempt.
-    pub deadline: Option<Duration>,
-    /// `None` keeps a waiting ticket for the default grace period of the server, and a lock until its lease ends.
-    pub on_disconnect: Option<OnDisconnect>,
-    pub same_owner: SameOwner,
-    pub lock_delay: Duration,
-    pub max_hold: Option<Duration>,
-    pub min_hold: Duration,
-    pub newest: bool,
-    pub detect_deadlock: bool,
-    pub metadata: BTreeMap<String, String>,
-    pub on_queued: Option<OnQueued>,
-    pub on_suspended: Option<OnSuspended>,
-    pub report_contention: bool,
-}
 
 /// A working server responds to a request within this time after the wait timeout.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
-/// Bound: the text bytes of a request, so that it always fits into a message. The server accepts up to 1,792
-/// bytes.
-const TEXT_BYTES_MAX: usize = 2_800;
 
-impl LockOptions {
-    fn check(&self, inner: &Inner) -> Result<(), Error> {
-        if self.newest || !self.min_hold.is_zero() {
-            let option = if self.newest { "newest" } else { "min_hold" };
-            inner.check_server_knows(option)?;
-        }
-        self.check_size(&inner.owner)
+fn new_options(inner: &Inner, key: String) -> LockOptions {
+    LockOptions {
+        key,
+        request_id: inner.request_id(),
+        ..LockOptions::default()
     }
+}
 
-    /// Rejects a request that does not fit into a message, because it would end the stream that all locks share.
-    fn check_size(&self, owner: &str) -> Result<(), Error> {
-        let metadata: usize = self.metadata.iter().map(|(name, value)| name.len() + value.len()).sum();
-        let bytes = self.key.len() + owner.len() + metadata;
-        if bytes > TEXT_BYTES_MAX {
-            let problem = format!("key, owner and metadata: {bytes} bytes, the limit is {TEXT_BYTES_MAX} bytes");
-            return Err(Error::Argument(problem));
-        }
-        Ok(())
+fn check_options(inner: &Inner, options: &LockOptions) -> Result<(), Error> {
+    if options.newest || !options.min_hold.is_zero() {
+        inner.check_server_knows(if options.newest { "newest" } else { "min_hold" })?;
     }
-
-    /// Shortens `wait` to what is left of it for an attempt at the time `at`. It stays above zero, which means not to wait.
-    pub(crate) fn set_wait_from(&mut self, at: Duration) {
-        let left = |deadline: Duration| deadline.saturating_sub(at).max(Duration::from_millis(1));
-        self.wait = self.deadline.map(left);
-    }
-
-    fn new(inner: &Inner, key: String) -> Self {
-        Self {
-            key,
-            request_id: inner.request_id(),
-            has_chosen_id: false,
-            mode: Mode::default(),
-            ttl: None,
-            wait: None,
-            deadline: None,
-            on_disconnect: None,
-            same_owner: SameOwner::default(),
-            lock_delay: Duration::ZERO,
-            max_hold: None,
-            min_hold: Duration::ZERO,
-            newest: false,
-            detect_deadlock: false,
-            metadata: BTreeMap::new(),
-            on_queued: None,
-            on_suspended: None,
-            report_contention: false,
-        }
-    }
+    options.check_size(&inner.owner)
 }
 
 /// A request for a lock that waits in the queue. Await it to get the guard. Dropping the future leaves the queue.
@@ -201,7 +132,7 @@ shared_options!(TryLockBuilder);
 
 impl LockBuilder {
     pub(crate) fn new(inner: Arc<Inner>, key: String) -> Self {
-        let options = Arc::new(LockOptions::new(&inner, key));
+        let options = Arc::new(new_options(&inner, key));
         Self { inner, options }
     }
 
@@ -264,7 +195,7 @@ impl LockBuilder {
 
 impl TryLockBuilder {
     pub(crate) fn new(inner: Arc<Inner>, key: String) -> Self {
-        let mut options = LockOptions::new(&inner, key);
+        let mut options = new_options(&inner, key);
         // There is no stream that could end, so this is the only possible policy.
         options.on_disconnect = Some(OnDisconnect::Lease);
         options.wait = Some(Duration::ZERO);
@@ -282,11 +213,11 @@ impl IntoFuture for LockBuilder {
 
     fn into_future(mut self) -> LockFuture {
         Box::pin(async move {
-            self.options.check(&self.inner)?;
+            check_options(&self.inner, &self.options)?;
             if let Some(wait) = self.options.wait {
                 self.options().deadline = Some(self.inner.clock.now().saturating_add(wait));
             }
-            let mut handle = session::request_lock(self.inner, self.options);
+            let mut handle = request_lock(self.inner, self.options);
             loop {
                 match wait_for_grant(&handle).await {
                     // The server has removed the request, because this process was paused when it was granted the lock, or did not
@@ -308,7 +239,7 @@ fn request_again(handle: LockHandle) -> LockHandle {
     drop(handle);
     options.request_id = inner.request_id();
     options.set_wait_from(inner.clock.now());
-    session::request_lock(inner, Arc::new(options))
+    request_lock(inner, Arc::new(options))
 }
 
 impl IntoFuture for TryLockBuilder {
@@ -317,8 +248,8 @@ impl IntoFuture for TryLockBuilder {
 
     fn into_future(self) -> LockFuture {
         Box::pin(async move {
-            self.options.check(&self.inner)?;
-            let handle = session::request_lock(self.inner, self.options);
+            check_options(&self.inner, &self.options)?;
+            let handle = request_lock(self.inner, self.options);
             let grant = wait_for_grant(&handle).await?;
             Ok(Guard::new(handle, grant))
         })

@@ -6,7 +6,8 @@ use std::time::{Duration, SystemTime};
 use prost::Message;
 use ticketlock_proto::v1;
 
-use crate::client::{Client, Inner};
+use crate::client::Client;
+use crate::inner::Inner;
 use crate::types::ForceUnlockResult;
 use crate::{Error, convert};
 

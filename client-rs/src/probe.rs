@@ -1,11 +1,11 @@
 //! Asks an endpoint for information about its server, and explains why that has failed.
 
 use ticketlock_proto::v1;
-use tonic::Request;
+use ticketlock_proto::v1::lock_service_client::LockServiceClient;
+use tonic::{Code, Request, Response, Status};
 
 use crate::connector::{HTTPS, KnownServer, TransportOptions, root_cause};
 use crate::error::Error;
-use crate::first_release::server_info;
 use crate::token::Channel;
 
 /// Opens a new connection, and proves that it leads to a Ticketlock server. An error contains its message, and true if a retry can help.
@@ -38,4 +38,22 @@ pub(crate) async fn probe(
         format!("{error}. The server may require a certificate of the client")
     };
     Err((message, error.is_retryable()))
+}
+
+/// Calls `GetServerInfo`, which version 0.1 has in another service.
+pub(crate) async fn server_info(
+    channel: Channel,
+    request: Request<v1::GetServerInfoRequest>,
+) -> Result<Response<v1::GetServerInfoResponse>, Status> {
+    match LockServiceClient::new(channel.clone()).get_server_info(request).await {
+        Err(status) if status.code() == Code::Unimplemented => {
+            let request = Request::new(v1::GetServerInfoRequest {});
+            let answer = channel
+                .unary("/ticketlock.v1.AdminService/GetServerInfo", request)
+                .await;
+            // That version has no standby servers.
+            Ok(answer?.map(|info| v1::GetServerInfoResponse { active: true, ..info }))
+        }
+        answer => answer,
+    }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::state::{LockEntry, LockObserver, SessionState, ids_in_order};
 use super::unlocks::PendingUnlock;
 use crate::Error;
-use crate::lock::LockOptions;
+use crate::lock_options::LockOptions;
 use crate::types::{LostReason, Outcome};
 
 impl<C: LockObserver> SessionState<C> {

@@ -11,7 +11,7 @@ use ticketlock_proto::v1::session_event::Event;
 use super::state::{LockEntry, LockObserver, PendingCall, Phase, SessionState, ids_in_order};
 use super::unlocks::PendingUnlock;
 use crate::error::Recovery;
-use crate::lock::OnQueued;
+use crate::lock_options::OnQueued;
 use crate::lock_status::Grant;
 use crate::types::{LostReason, Outcome, Queued, ReleaseRequest, RenewResult, UnlockResult, Unlocked};
 use crate::{Error, convert};

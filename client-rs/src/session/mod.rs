@@ -2,12 +2,13 @@
 //!
 //! [`state`] is the state machine. It uses no clock, tasks or sockets. [`api`] contains the operations of callers,
 //! [`events`] handles the messages of the server, [`unlocks`] repeats unlocks, [`deadlines`] does what is due, and
-//! [`outbox`] encodes the calls. A [`Session`] connects the state machine to the callers. [`task`] connects it to the server, over one bidirectional
-//! stream, or over one stream for each lock ([`plain_streams`]).
+//! [`outbox`] encodes the calls. A [`Session`] connects the state machine to the callers, and [`handle`] starts their requests.
+//! [`task`] connects it to the server, over one bidirectional stream, or over one stream for each lock ([`plain_streams`]).
 
 mod api;
 mod deadlines;
 mod events;
+pub(crate) mod handle;
 #[cfg(test)]
 mod model;
 mod outbox;
@@ -23,13 +24,11 @@ use std::task::Waker;
 
 use tokio::sync::Notify;
 
-use crate::client::Inner;
-use crate::guard::LockHandle;
-use crate::lock::LockOptions;
+use crate::Error;
+use crate::inner::Inner;
 use crate::lock_status::{Grant, LockStatus, StatusWriter};
 use crate::platform::{Clock, Random};
 use crate::types::{Outcome, Unlocked};
-use crate::{Error, lock_status};
 
 use state::{LockObserver, SessionState};
 
@@ -183,46 +182,5 @@ pub(crate) fn unlock_all(inner: &Arc<Inner>) {
     let plain = std::mem::take(&mut *inner.plain_sessions());
     for session in plain.iter().filter_map(Weak::upgrade) {
         session.unlock_all(inner);
-    }
-}
-
-/// Returns the session for a new lock: the shared one, or a new one with `plain_streams`.
-fn session_for_lock(inner: &Arc<Inner>) -> Arc<Session> {
-    if !inner.plain_streams {
-        return Arc::clone(&inner.session);
-    }
-    let session = Session::new(Arc::clone(&inner.clock), Arc::clone(&inner.random), true);
-    let mut all = inner.plain_sessions();
-    if all.len() == all.capacity() {
-        all.retain(|it| it.strong_count() > 0);
-        let room = all.len() + 16;
-        all.reserve(room);
-    }
-    all.push(Arc::downgrade(&session));
-    drop(all);
-    // Order: check this after the session was added to the list. If the client is closed later, it finds the session
-    // there.
-    if inner.session.shared().state.rejects_locks {
-        session.unlock_all(inner);
-    }
-    session
-}
-
-/// Requests a lock. The first request of a session starts its task.
-pub(crate) fn request_lock(inner: Arc<Inner>, options: Arc<LockOptions>) -> LockHandle {
-    let (writer, status) = lock_status::channel();
-    let session = session_for_lock(&inner);
-    let id = session.update(|state| state.request(Arc::clone(&options), writer));
-    if id.is_some() {
-        session.task.call_once(|| task::start(&inner, &session));
-    }
-    LockHandle {
-        inner,
-        options,
-        status,
-        session,
-        // Ids start at 1, so 0 does not belong to any lock.
-        id: id.unwrap_or_default(),
-        is_ended: false,
     }
 }

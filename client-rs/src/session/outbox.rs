@@ -7,7 +7,7 @@ use ticketlock_proto::fields::Fields;
 use ticketlock_proto::v1;
 
 use crate::convert;
-use crate::lock::LockOptions;
+use crate::lock_options::LockOptions;
 
 /// Bound: the number of calls in one message.
 const CALLS_MAX: usize = 1_000;

@@ -20,7 +20,7 @@ use tonic::{Status, Streaming};
 use super::state::SessionState;
 use super::task::RequestStream;
 use super::{Session, outbox};
-use crate::client::Inner;
+use crate::inner::Inner;
 use crate::pool::PooledChannel;
 use crate::{Error, convert};
 

@@ -15,7 +15,7 @@ use ticketlock_proto::v1;
 use super::outbox::Outbox;
 use super::unlocks::PendingUnlock;
 use crate::Error;
-use crate::lock::{LockOptions, OnSuspended};
+use crate::lock_options::{LockOptions, OnSuspended};
 use crate::lock_status::{Grant, LockStatus};
 use crate::platform::Random;
 use crate::refusal::RefusedReason;

@@ -17,7 +17,7 @@ use super::Session;
 use super::plain_streams::PlainTransport;
 use super::state::SessionState;
 use super::unlocks::unlock_call;
-use crate::client::Inner;
+use crate::inner::Inner;
 use crate::token::Channel;
 use crate::types::{LostReason, Outcome};
 use crate::{Error, runtime};

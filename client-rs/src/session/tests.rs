@@ -1,6 +1,5 @@
 //! Goal: a session counts a lock as held only while the server guarantees its lease, after each kind of message.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -12,7 +11,7 @@ use ticketlock_proto::v1::session_event::Event;
 use super::Session;
 use super::outbox::{self, Outbox, UnlockCall};
 use super::state::LockEntry;
-use crate::lock::LockOptions;
+use crate::lock_options::LockOptions;
 use crate::lock_status::{self, StatusReader};
 use crate::platform::{Clock, Random};
 use crate::refusal::RefusedReason;
@@ -45,22 +44,9 @@ pub(super) fn lock_options() -> LockOptions {
     LockOptions {
         key: "k".to_owned(),
         request_id: [1; 16],
-        has_chosen_id: false,
-        mode: Mode::default(),
         ttl: Some(TTL),
-        wait: None,
-        deadline: None,
         on_disconnect: Some(OnDisconnect::Grace(TTL)),
-        same_owner: SameOwner::default(),
-        lock_delay: Duration::ZERO,
-        max_hold: None,
-        min_hold: Duration::ZERO,
-        newest: false,
-        detect_deadlock: false,
-        metadata: BTreeMap::new(),
-        on_queued: None,
-        on_suspended: None,
-        report_contention: false,
+        ..LockOptions::default()
     }
 }
 

@@ -21,7 +21,7 @@ use ticketlock_proto::v1;
 use super::state::{LockObserver, SessionState};
 use super::tests::{FixedRandom, lock_options};
 use crate::Error;
-use crate::lock::LockOptions;
+use crate::lock_options::LockOptions;
 use crate::lock_status::{Grant, LockStatus};
 use crate::types::{OnDisconnect, Outcome, Unlocked};
 use server::SimulatedServer;

@@ -1,0 +1,79 @@
+//! Starts a lock request in a session, and ends it when the caller drops it.
+
+use std::sync::Arc;
+
+use super::{Session, UnfinishedUnlock, task};
+use crate::inner::Inner;
+use crate::lock_options::LockOptions;
+use crate::lock_status::{self, StatusReader};
+use crate::types::Outcome;
+
+/// The caller's side of a lock request, while it waits and while it holds the lock. Dropping it unlocks.
+pub(crate) struct LockHandle {
+    pub inner: Arc<Inner>,
+    pub options: Arc<LockOptions>,
+    pub status: StatusReader,
+    /// The session that the request belongs to.
+    pub session: Arc<Session>,
+    /// The id of the request within the session.
+    pub id: u64,
+    /// The lock was unlocked, or left to its lease, so dropping this does not unlock.
+    pub is_ended: bool,
+}
+
+impl LockHandle {
+    /// Starts the unlock. Returns false if the lock has ended already, or is being unlocked.
+    pub(crate) fn unlock(&self, outcome: Outcome) -> bool {
+        let unfinished = UnfinishedUnlock::new(&self.inner);
+        self.session.unlock(self.id, outcome, unfinished)
+    }
+}
+
+impl Drop for LockHandle {
+    fn drop(&mut self) {
+        if !self.is_ended {
+            self.unlock(Outcome::default());
+        }
+    }
+}
+
+/// Returns the session for a new lock: the shared one, or a new one with `plain_streams`.
+fn session_for_lock(inner: &Arc<Inner>) -> Arc<Session> {
+    if !inner.plain_streams {
+        return Arc::clone(&inner.session);
+    }
+    let session = Session::new(Arc::clone(&inner.clock), Arc::clone(&inner.random), true);
+    let mut all = inner.plain_sessions();
+    if all.len() == all.capacity() {
+        all.retain(|it| it.strong_count() > 0);
+        let room = all.len() + 16;
+        all.reserve(room);
+    }
+    all.push(Arc::downgrade(&session));
+    drop(all);
+    // Order: check this after the session was added to the list. If the client is closed later, it finds the session
+    // there.
+    if inner.session.shared().state.rejects_locks {
+        session.unlock_all(inner);
+    }
+    session
+}
+
+/// Requests a lock. The first request of a session starts its task.
+pub(crate) fn request_lock(inner: Arc<Inner>, options: Arc<LockOptions>) -> LockHandle {
+    let (writer, status) = lock_status::channel();
+    let session = session_for_lock(&inner);
+    let id = session.update(|state| state.request(Arc::clone(&options), writer));
+    if id.is_some() {
+        session.task.call_once(|| task::start(&inner, &session));
+    }
+    LockHandle {
+        inner,
+        options,
+        status,
+        session,
+        // Ids start at 1, so 0 does not belong to any lock.
+        id: id.unwrap_or_default(),
+        is_ended: false,
+    }
+}
