@@ -1,28 +1,45 @@
 //! Goal: a request that cannot succeed fails within its time limit, with an error that describes the problem. If the client gives
 //! up a request, it also ends on the server.
 
+use std::net::SocketAddr;
+use std::path::Path;
 use std::process::Stdio;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ticketlock::ServerConfig;
-use ticketlock::grpc::Server;
-use ticketlock::service::IdSource;
 use ticketlock::store::MemoryStore;
 use ticketlock_client::{Client, Error, LockEventKind, LostReason, OnDisconnect, Outcome, Unlocked};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::net::TcpListener;
-use tokio::task::JoinSet;
+use tokio::task::{JoinHandle, JoinSet};
 use tonic::service::Routes;
 
 use crate::proxy::{Link, start_proxy};
-use crate::sessions::{client, open_file_store, serve, serve_on, until};
+use crate::sessions::{client, open_file_store, serve, serve_at, serve_on, until};
 
 /// Opens a port that accepts connections, but never responds. Returns its URL, too.
 async fn unresponsive_server() -> (TcpListener, String) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let url = format!("http://{}", listener.local_addr().expect("an address"));
     (listener, url)
+}
+
+async fn connect(endpoints: &[String]) -> Client {
+    let builder = Client::builder().endpoints(endpoints);
+    builder.connect().await.expect("connected")
+}
+
+/// Shuts a server down, and starts it again with the same address and file store.
+async fn restart(client: &Client, ended: JoinHandle<()>, address: SocketAddr, dir: &Path) {
+    client.drain("restart", "test").await.expect("answered");
+    ended.await.expect("no panic");
+    serve_at(address, open_file_store(dir).await).await;
+}
+
+async fn has_no_holders(client: &Client) -> bool {
+    let locks = client.list("").await.expect("answered");
+    locks.iter().all(|it| it.holders.is_empty())
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -93,16 +110,7 @@ async fn a_wait_survives_a_restart_of_the_server_and_ends_in_time() {
     let started = Instant::now();
     let waiting = tokio::spawn(async move { waiting_client.lock("k").wait(Duration::from_secs(3)).await });
     until(&mut events, LockEventKind::Queued, "waiter").await;
-    holder.drain("restart", "test").await.expect("answered");
-    ended.await.expect("no panic");
-    let listener = TcpListener::bind(address).await.expect("the same port");
-    let server = Server::start(
-        open_file_store(dir.path()).await,
-        ServerConfig::default(),
-        IdSource::system(),
-    );
-    let server = server.await.expect("it starts");
-    tokio::spawn(async move { server.run(listener, None, std::future::pending()).await });
+    restart(&holder, ended, address, dir.path()).await;
     let error = waiting.await.expect("no panic").expect_err("still held");
     assert_eq!(error.reason(), "WAIT_TIMEOUT", "{error}");
     assert!((3..6).contains(&started.elapsed().as_secs()), "{:?}", started.elapsed());
@@ -117,14 +125,7 @@ async fn a_rejected_outcome_does_not_keep_the_lock() {
         let unlocked = guard.unlock(Outcome::failure(note)).await.expect("answered");
         assert_eq!(unlocked, Unlocked::Unlocked);
     }
-    assert!(
-        client
-            .list("")
-            .await
-            .expect("answered")
-            .iter()
-            .all(|it| it.holders.is_empty())
-    );
+    assert!(has_no_holders(&client).await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -135,11 +136,7 @@ async fn two_stores_never_grant_the_same_lock() {
     let other = Arc::new(MemoryStore::new([2; 16], config.shards, 1));
     let (second, _running) = serve_on(other).await;
     let urls = [format!("http://{first}"), format!("http://{second}")];
-    let client = Client::builder()
-        .endpoints(urls.clone())
-        .connect()
-        .await
-        .expect("connected");
+    let client = connect(&urls).await;
     client.drain("the end", "test").await.expect("answered");
     ended.await.expect("no panic");
     let error = client
@@ -168,29 +165,14 @@ async fn thousands_of_long_keys_survive_a_restart() {
         .into_iter()
         .map(|guard| guard.expect("granted"))
         .collect();
-    many.drain("restart", "test").await.expect("answered");
-    ended.await.expect("no panic");
-    let listener = TcpListener::bind(address).await.expect("the same port");
-    let server = Server::start(
-        open_file_store(dir.path()).await,
-        ServerConfig::default(),
-        IdSource::system(),
-    );
-    let server = server.await.expect("it starts");
-    tokio::spawn(async move { server.run(listener, None, std::future::pending()).await });
+    restart(&many, ended, address, dir.path()).await;
     for guard in guards {
         assert_eq!(
             guard.unlock(Outcome::success()).await.expect("answered"),
             Unlocked::Unlocked
         );
     }
-    assert!(
-        many.list("")
-            .await
-            .expect("answered")
-            .iter()
-            .all(|it| it.holders.is_empty())
-    );
+    assert!(has_no_holders(&many).await);
     let too_large = many
         .lock("k".repeat(100_000))
         .await
@@ -277,11 +259,7 @@ async fn a_command_that_could_not_start_in_time_waits_again() {
 async fn a_forgotten_connection_is_replaced() {
     let (proxy, link) = start_proxy(serve().await).await;
     let endpoints = [format!("http://{proxy}"), "http://127.0.0.1:1".to_owned()];
-    let client = Client::builder()
-        .endpoints(endpoints)
-        .connect()
-        .await
-        .expect("connected");
+    let client = connect(&endpoints).await;
     let guard = client.lock("k").await.expect("free");
     link.send_replace(Link::Forgotten);
     assert_eq!(
@@ -296,11 +274,7 @@ async fn a_short_pause_closes_no_connection() {
     let (proxy, link) = start_proxy(serve().await).await;
     let (other, endpoint) = unresponsive_server().await;
     let endpoints = [format!("http://{proxy}"), endpoint];
-    let client = Client::builder()
-        .endpoints(endpoints)
-        .connect()
-        .await
-        .expect("connected");
+    let client = connect(&endpoints).await;
     let guard = client
         .lock("k")
         .on_disconnect(OnDisconnect::Release)

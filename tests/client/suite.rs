@@ -31,7 +31,11 @@ pub(crate) async fn serve() -> SocketAddr {
 
 /// Starts a server with this store. The returned task ends with the server.
 pub(crate) async fn serve_on(store: Arc<dyn Store>) -> (SocketAddr, JoinHandle<()>) {
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    serve_at(([127, 0, 0, 1], 0).into(), store).await
+}
+
+pub(crate) async fn serve_at(address: SocketAddr, store: Arc<dyn Store>) -> (SocketAddr, JoinHandle<()>) {
+    let listener = TcpListener::bind(address).await.expect("a port");
     let address = listener.local_addr().expect("an address");
     let server = Server::start(store, ServerConfig::default(), IdSource::system())
         .await
