@@ -9,7 +9,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.instance }} does not respond"
-          description: "No lock can be acquired, renewed or released. Holders lose their locks when their leases end."
+          description: "Unless a standby takes over, no lock can be acquired, renewed or released. Holders lose their locks when their leases end."
       - alert: TicketlockMissing
         expr: absent(up{job="ticketlock"})
         for: 5m

@@ -20,6 +20,7 @@ JOURNAL = ["-p", "ticketlock", "--test", "stores", "journal::"]
 CLIENT = ["-p", "ticketlock-client", "--lib"]
 MODEL = [*CLIENT, "model"]
 API = ["-p", "ticketlock", "--test", "api"]
+PARTITIONS = ["-p", "ticketlock", "--test", "partitions"]
 
 RULES = "crates/core/src/shard/"
 SHARD = "src/service/shard/"
@@ -80,6 +81,16 @@ DEFECTS = [
      "mark => mark + MARK_JUMP + ids.draw() % MARK_JUMP,", "mark => mark.max(ids.draw() % 2),", JOURNAL),
     ("dead-client-kept", "restarts do not extend the lease of a dead client", RULES + "recover.rs",
      "now.before(time_between(&records.periods, period))", "now.before(time_between(&records.periods, period) / 1_000_000)", JOURNAL),
+    ("start-deducted", "a slow start does not shorten leases", "src/store/journal/writer.rs",
+     "self.serving_since = self.clock.now();", "self.serving_since = self.clock.now().before(Duration::from_secs(9));", JOURNAL),
+    ("overload-unnoticed", "renewals do not wait long behind new locks", SHARD + "admission.rs",
+     "} else if store.is_overloaded(", "} else if false && store.is_overloaded(", JOURNAL),
+    ("moving-granted", "a prefix that is being moved takes no new locks", SHARD + "admission.rs",
+     " && it.moving_to.is_none()", "", [*PARTITIONS, "commands"]),
+    ("moved-early", "a prefix is only moved when it is unused", "src/service/partition.rs",
+     "Some((false, last_token))", "Some((_, last_token))", [*PARTITIONS, "commands"]),
+    ("moved-tokens", "tokens grow over a move", SHARD + "admission.rs",
+     "rules.continue_after(assignment.last_token);", "rules.continue_after(0);", [*PARTITIONS, "in_postgres"]),
     ("store-changed", "a client notices another store", SESSION + "events.rs",
      "if is_new_store && entry.was_sent {", "if false && is_new_store && entry.was_sent {", CLIENT),
     ("clock-drift", "clocks may differ by 1 %", SESSION + "state.rs",

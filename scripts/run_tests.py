@@ -29,7 +29,7 @@ CARGO_TEST += ["--features", "ticketlock-proto/generate"]
 TIMEOUT_SECONDS = 1800
 
 # Programs of `make test-long`: load, series of faults, many random cases, and further builds.
-LONG = """cli_verify *failovers overload recovery wire_session_* outside recipes/lib history/linearizability fuzz/* sim/*
+LONG = """cli_verify *failovers overload partitions recovery wire_session_* outside recipes/lib history/linearizability fuzz/* sim/*
     test_alerts test_connections test_dashboard test_kill_points test_pause""".split()
 # The tests with this name in these programs belong to `make test-long`, too.
 LOAD_TESTS, WITH_LOAD_TESTS = "ten_thousand", ["api", "sessions"]

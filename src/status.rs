@@ -10,12 +10,20 @@ use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt};
 
-use crate::service::ServiceError;
+use crate::service::{PREFIX_MOVING, ServiceError};
 
 /// The domain in the `ErrorInfo` of all errors.
 pub const DOMAIN: &str = "ticketlock";
 /// The name of the trailer that contains the reason as plain text.
 pub const REASON_TRAILER: &str = "ticketlock-reason";
+
+/// The reasons that are newer than [`ErrorReason`], to which no variants can be added. Such an error has the nearest older reason, and
+/// its own in this entry of its metadata.
+const LATER_REASON: &str = "reason";
+pub(crate) const LATER_REASONS: [(&str, Code); 2] = [
+    ("WRONG_PARTITION", Code::FailedPrecondition),
+    ("PREFIX_MOVING", Code::ResourceExhausted),
+];
 
 /// Declares [`ErrorReason`]. Each line contains the variant, the name in `ErrorInfo`, the gRPC code, and the description.
 macro_rules! reasons {
@@ -156,27 +164,47 @@ impl Failure {
     pub fn field(reason: ErrorReason, field: &'static str, problem: impl std::fmt::Display) -> Self {
         Self::new(reason, format!("{field}: {problem}")).with("field", field)
     }
+
+    /// Creates the error for a key of another partition, which has servers at these addresses.
+    pub(crate) fn wrong_partition(key: &str, partition: &str, addresses: &[String]) -> Self {
+        let endpoints = addresses.join(",");
+        let message = match endpoints.as_str() {
+            "" => format!(
+                "{key:?} belongs to the partition {partition}, but no server has partition={partition} in --store"
+            ),
+            _ => format!("{key:?} belongs to the partition {partition}; use its servers: {endpoints}"),
+        };
+        let failure = Self::new(ErrorReason::InvalidKey, message).with(LATER_REASON, "WRONG_PARTITION");
+        failure.with("partition", partition).with("endpoints", endpoints)
+    }
+
+    /// The reason in `ErrorInfo` and the gRPC code, as clients receive them.
+    pub(crate) fn name_and_code(&self) -> (&'static str, Code) {
+        let later = self.metadata.iter().find(|(name, _)| *name == LATER_REASON);
+        let later = later.and_then(|(_, reason)| LATER_REASONS.into_iter().find(|(name, _)| name == reason));
+        later.unwrap_or((self.reason.name(), self.reason.code()))
+    }
 }
 
 impl From<Failure> for Status {
     fn from(failure: Failure) -> Self {
-        let mut details = ErrorDetails::new();
+        let (mut details, (name, code)) = (ErrorDetails::new(), failure.name_and_code());
         let metadata: Vec<(String, String)> = failure
             .metadata
             .iter()
             .map(|(name, value)| ((*name).to_owned(), value.clone()))
             .collect();
         details.set_error_info(
-            failure.reason.name(),
+            name,
             DOMAIN,
             metadata.into_iter().collect::<std::collections::HashMap<_, _>>(),
         );
         if let Some(delay) = failure.reason.retry_after() {
             details.set_retry_info(Some(delay));
         }
-        let mut status = Self::with_error_details(failure.reason.code(), failure.message, details);
+        let mut status = Self::with_error_details(code, failure.message, details);
         // Some languages have no library to decode the details.
-        let reason = MetadataValue::from_static(failure.reason.name());
+        let reason = MetadataValue::from_static(name);
         status.metadata_mut().insert(REASON_TRAILER, reason);
         status
     }
@@ -199,6 +227,12 @@ impl From<ServiceError> for Failure {
                 reason: "SHARD_BUSY",
                 limit: 0,
             } => Self::new(ErrorReason::ShardBusy, ErrorReason::ShardBusy.description()),
+            ServiceError::LimitReached {
+                reason: PREFIX_MOVING, ..
+            } => {
+                let message = "the key is being moved to another partition, and takes no new locks until its holders have finished";
+                Self::new(ErrorReason::ShardBusy, message).with(LATER_REASON, PREFIX_MOVING)
+            }
             ServiceError::LimitReached { reason, limit } => {
                 let reason = ErrorReason::from_name(reason).unwrap_or(ErrorReason::Overloaded);
                 let message = format!("{} The limit is {limit}.", reason.description());

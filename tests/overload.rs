@@ -1,4 +1,5 @@
-//! Goal: a server whose store gets ten times the load that it can take refuses new locks, and no holder loses its lock.
+//! Goal: a server whose store gets ten times the load that it can take refuses new locks, and no holder loses its lock. Another
+//! partition in the same database goes on.
 //!
 //! A trigger slows PostgreSQL down. Half of the holders share their sessions with the load. With `TICKETLOCK_OVERLOAD=SECONDS`, this is
 //! a benchmark: it also runs with twice the load, and checks the throughput and the memory of the server.
@@ -17,6 +18,7 @@ use cli_server::ServerProcess;
 use databases::{Database, DatabaseKind, PASSWORD};
 use futures_util::future::{join_all, try_join_all};
 use ticketlock_client::{Client, Outcome};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, interval};
 
@@ -66,6 +68,17 @@ async fn overload(clients: &[Client], rate: f64, duration: Duration) -> (f64, u3
     (f64::from(count(true)) / started.elapsed().as_secs_f64(), count(false))
 }
 
+/// Uses another partition in the same database until the sender of `is_over` is dropped.
+async fn slowest_pair(client: Client, is_over: watch::Receiver<()>) -> Duration {
+    let (mut ticks, mut slowest) = (interval(Duration::from_millis(100)), Duration::ZERO);
+    while is_over.has_changed().is_ok() {
+        let started = ticks.tick().await;
+        assert!(lock_and_unlock(client.clone(), "other/k".to_owned()).await);
+        slowest = slowest.max(started.elapsed());
+    }
+    slowest
+}
+
 fn peak_mebibytes(server: &ServerProcess) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{}/status", server.child.id())).expect("the server runs");
     let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
@@ -79,8 +92,19 @@ async fn holders_keep_their_locks() {
     let benchmark = benchmark.map(|seconds| Duration::from_secs(seconds.parse().expect("a number")));
     let database = Database::start(DatabaseKind::Postgres, None);
     let store = format!("postgres://postgres:{PASSWORD}@127.0.0.1:{}/postgres", database.port);
-    let server = ServerProcess::start_with(&store, "127.0.0.1:0");
-    assert!(server.run(&["lock", "probe", "--", "true"]).status.success());
+    let start = |name| ServerProcess::start_with(&format!("{store}?partition={name}"), "127.0.0.1:0");
+    let (server, other) = (start("default"), start("other"));
+    assert!(
+        server
+            .run(&["move", "other/", "other", "--store", &store])
+            .status
+            .success()
+    );
+    let neighbour = Client::builder()
+        .endpoints([&other.endpoint])
+        .connect()
+        .await
+        .expect("connected");
     let connect = |number| {
         Client::builder()
             .endpoints([&server.endpoint])
@@ -97,6 +121,8 @@ async fn holders_keep_their_locks() {
     let normal = normal_throughput(loading, benchmark.unwrap_or(TTL / 3)).await;
     let memory = peak_mebibytes(&server);
     eprintln!("normal: {normal:.0} pairs/s, {memory} MiB");
+    let (running, is_over) = watch::channel(());
+    let neighbour = tokio::spawn(slowest_pair(neighbour, is_over));
     for factor in benchmark.map(|_| 2.0).into_iter().chain([10.0]) {
         let (throughput, refused) = overload(loading, normal * factor, benchmark.unwrap_or(TTL * 3 / 2)).await;
         let (lost, peak) = (
@@ -110,4 +136,9 @@ async fn holders_keep_their_locks() {
         assert!(lost == 0 && refused > 0);
         assert!(benchmark.is_none() || (percent >= 80.0 && peak < memory + 64));
     }
+    drop(running);
+    eprintln!(
+        "slowest pair of the other partition: {:?}",
+        neighbour.await.expect("never refused")
+    );
 }

@@ -11,6 +11,7 @@ use super::args::{LockArgs, OnLost};
 use super::cleanup::OpenRequest;
 use super::connections::ConnectionTracker;
 use super::output::{printable, short_duration};
+use super::partitions::Redirects;
 use super::shown_command::without_values;
 use super::supervised_command::SupervisedCommand;
 use super::waiting::WaitReporter;
@@ -60,7 +61,8 @@ pub async fn connect(args: &LockArgs, connections: &ConnectionTracker, started: 
     result
 }
 
-/// Requests the lock, and does it again in two cases:
+/// Requests the lock, and does it again in three cases:
+/// - The key belongs to another partition.
 /// - The server stops before it has accepted the request. This is only repeated for a short time, in which the server may be restarted or
 ///   replaced. With a time limit, the client does this itself.
 /// - The lock or the ticket is lost before the command can start, for example because this process was paused.
@@ -70,6 +72,7 @@ pub async fn acquire_soon(
     mut command: Option<&mut SupervisedCommand>,
     started: Duration,
 ) -> Result<Guard, Error> {
+    let mut redirects = Redirects::default();
     loop {
         let may_retry = args.wait.is_none() && !args.no_wait && BootClock.now() < started + CONNECT_TIMEOUT_MAX;
         let wait = args.wait.map(|wait| wait.saturating_sub(BootClock.now() - started));
@@ -100,6 +103,11 @@ pub async fn acquire_soon(
             }) => {}
             Err(error) if may_retry && error.is_unavailable() && error.reason() != "STORE_FULL" => {
                 sleep(RETRY_PAUSE).await;
+            }
+            Err(error) => {
+                let (endpoints, pause) = redirects.follow(&error).ok_or(error)?;
+                client.set_endpoints(endpoints)?;
+                sleep(pause).await;
             }
             result => return result,
         }

@@ -28,7 +28,7 @@ pub struct ManualArgs {
     #[arg(short, long, default_value = "table")]
     output: Format,
     #[command(flatten)]
-    connection: ConnectionArgs,
+    pub connection: ConnectionArgs,
 }
 
 #[derive(Debug, clap::Args)]
@@ -41,7 +41,7 @@ pub struct HoldArgs {
     #[arg(long = "for", value_name = "DURATION", value_parser = parse_positive)]
     duration: Duration,
     #[command(flatten)]
-    manual: ManualArgs,
+    pub manual: ManualArgs,
 }
 
 #[derive(Debug, clap::Args)]
@@ -51,7 +51,7 @@ pub struct ExtendArgs {
     #[arg(long = "for", value_name = "DURATION", value_parser = parse_positive)]
     duration: Duration,
     #[command(flatten)]
-    target: ReleaseArgs,
+    pub target: ReleaseArgs,
 }
 
 #[derive(Debug, clap::Args)]
@@ -61,7 +61,7 @@ pub struct ReleaseArgs {
     #[arg(long)]
     ticket: Option<u64>,
     #[command(flatten)]
-    manual: ManualArgs,
+    pub manual: ManualArgs,
 }
 
 pub async fn hold(HoldArgs { duration, manual }: HoldArgs) -> anyhow::Result<ExitCode> {

@@ -17,6 +17,7 @@ mod key_completion;
 mod lock;
 mod new_token;
 mod output;
+mod partitions;
 mod processes;
 mod query;
 mod serve;
@@ -74,36 +75,56 @@ pub fn main() -> ExitCode {
             return ExitCode::from(exit::USAGE);
         }
     }
-    let result = match args.command {
-        Command::Serve(serve) => block_on(serve::run(*serve, settings)),
-        Command::Lock(lock) => block_on(lock::run(lock, settings.is_default("endpoint"))),
-        Command::Renew(renew) => block_on(token::renew(renew)),
-        Command::Unlock(unlock) => block_on(token::unlock(unlock)),
-        Command::ForceUnlock(force) => block_on(token::force_unlock(force)),
-        Command::Wait(wait) => block_on(waiting::wait_until_free(wait)),
-        Command::Revoke(revoke) => block_on(token::revoke(revoke)),
-        Command::Cancel(cancel) => block_on(token::cancel(cancel)),
-        Command::Hold(hold) => block_on(hold::hold(hold)),
-        Command::Extend(extend) => block_on(hold::extend(extend)),
-        Command::Release(release) => block_on(hold::release(release)),
-        Command::Ls(ls) => block_on(query::ls(ls)),
-        Command::Show(show) => block_on(query::show(show)),
-        Command::Why(why) => block_on(why::run(why)),
-        Command::History(history) => block_on(history::run(history)),
-        Command::Watch(watch) => block_on(watch::run(watch)),
-        Command::Drain(drain) => block_on(drain::run(drain)),
+    block_on(run_in_partition(args.command, settings)).unwrap_or_else(report_error)
+}
+
+/// Runs a command. If its key belongs to another partition, runs it again with the servers of that one.
+async fn run_in_partition(command: Command, settings: Settings) -> anyhow::Result<ExitCode> {
+    let (mut result, mut redirects) = (run(command, settings).await, partitions::Redirects::default());
+    while let Some(error) = result.as_ref().err().and_then(|error| error.downcast_ref())
+        && let Some((endpoints, pause)) = redirects.follow(error)
+        && let Ok((mut args, settings)) = Settings::read(std::env::args_os().collect())
+        && let Some(server) = args.command.server_mut()
+    {
+        server.endpoint = endpoints;
+        tokio::time::sleep(pause).await;
+        result = run(args.command, settings).await;
+    }
+    result
+}
+
+async fn run(command: Command, settings: Settings) -> anyhow::Result<ExitCode> {
+    match command {
+        Command::Serve(serve) => serve::run(*serve, settings).await,
+        Command::Lock(lock) => lock::run(lock, settings.is_default("endpoint")).await,
+        Command::Renew(renew) => token::renew(renew).await,
+        Command::Unlock(unlock) => token::unlock(unlock).await,
+        Command::ForceUnlock(force) => token::force_unlock(force).await,
+        Command::Wait(wait) => waiting::wait_until_free(wait).await,
+        Command::Revoke(revoke) => token::revoke(revoke).await,
+        Command::Cancel(cancel) => token::cancel(cancel).await,
+        Command::Hold(hold) => hold::hold(hold).await,
+        Command::Extend(extend) => hold::extend(extend).await,
+        Command::Release(release) => hold::release(release).await,
+        Command::Ls(ls) => query::ls(ls).await,
+        Command::Show(show) => query::show(show).await,
+        Command::Why(why) => why::run(why).await,
+        Command::History(history) => history::run(history).await,
+        Command::Watch(watch) => watch::run(watch).await,
+        Command::Drain(drain) => drain::run(drain).await,
         Command::NewToken(token) => new_token::run(&token),
-        Command::Backup(backup) => block_on(store::backup(backup)),
-        Command::Restore(restore) => block_on(store::restore(restore)),
-        Command::Inspect(inspect) => block_on(store::inspect(inspect)),
-        Command::Bench(bench) => block_on(bench::run(bench)),
-        Command::Verify(verify) => block_on(verify::run(verify)),
-        Command::Health(health) => block_on(query::health(health)),
+        Command::Backup(backup) => store::backup(backup).await,
+        Command::Restore(restore) => store::restore(restore).await,
+        Command::Inspect(inspect) => store::inspect(inspect).await,
+        Command::Partitions(list) => partitions::list(list).await,
+        Command::Move(args) => partitions::move_prefix(args).await,
+        Command::Bench(bench) => bench::run(bench).await,
+        Command::Verify(verify) => verify::run(verify).await,
+        Command::Health(health) => query::health(health).await,
         Command::Version { output } => version(output),
         Command::Completions { shell } => completions::print_script(shell),
         Command::Man { dir } => completions::write_manual_pages(&dir),
-    };
-    result.unwrap_or_else(report_error)
+    }
 }
 
 fn report_error(error: anyhow::Error) -> ExitCode {

@@ -6,20 +6,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::json;
-use ticketlock_client::Client;
 use ticketlock_client::platform::{BootClock, OsRandom, Random as _};
+use ticketlock_client::{Client, Error};
 use ticketlock_verify::{CheckReport, LoadClient, Recorder, Worker, Workload};
 use tokio::sync::{RwLock, watch};
 use tokio::task::JoinSet;
-use tokio::time::{MissedTickBehavior, interval, timeout};
+use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use super::output::{Format, print_json};
+use super::partitions::Redirects;
 use super::server_args::CredentialArgs;
 use super::signals::{ForwardedSignals, exit_code};
 use super::values::{parse_positive, parse_ttl};
 
 /// Interval between two checks of the recorded events. No request is in progress during a check.
 const CHECK_EVERY: Duration = Duration::from_secs(10);
+/// Interval between two checks if the keys are being moved to another partition.
+const PROBE_EVERY: Duration = Duration::from_millis(500);
 
 #[derive(Debug, clap::Args)]
 #[command(
@@ -27,7 +30,7 @@ const CHECK_EVERY: Duration = Duration::from_secs(10);
     ticketlock verify --for 10m --workers 100 --rate 5000 -o json\n\n\
     It checks mutual exclusion, increasing fencing tokens, the order of the queue, that locks are held until their leases end, that \
     acknowledged changes are not lost, and that repeated requests have one effect. Meanwhile, you can kill and restart the server, \
-    pause it, or cut its connections.\n\n\
+    pause it, cut its connections, or move --prefix to another partition.\n\n\
     Exit status: 0 all guarantees were kept, 1 a violation was found. With `serve --store memory:`, each restart of the server is a \
     violation. Ctrl-C ends the test early, with its report."
 )]
@@ -77,14 +80,16 @@ pub async fn run(args: VerifyArgs) -> anyhow::Result<ExitCode> {
     print_progress(&format!("seed {seed}"));
     let recorder = Arc::new(Recorder::new(Arc::new(BootClock)));
     let clients = connect_clients(&args, &recorder).await?;
-    let mut lock_holders = JoinSet::new();
-    for (number, client) in clients.iter().enumerate() {
-        let (client, key) = (Arc::clone(client), format!("{}held/{number}", args.prefix).into());
-        lock_holders.spawn(async move { client.hold_lock(&key).await });
-    }
     let mut ended = end_after(args.duration)?;
     // Workers hold a read lock during each request, so that a check can wait until none is in progress.
     let requests_lock = Arc::new(RwLock::new(()));
+    let holding = hold_locks(
+        clients.clone(),
+        args.prefix.clone(),
+        Arc::clone(&requests_lock),
+        ended.clone(),
+    );
+    let holding = tokio::spawn(holding);
     let workload = Arc::new(Workload {
         key_prefix: args.prefix.clone(),
         keys_per_mode: args.keys,
@@ -111,15 +116,65 @@ pub async fn run(args: VerifyArgs) -> anyhow::Result<ExitCode> {
     while let Some(done) = workers.join_next().await {
         done?;
     }
-    clients.iter().for_each(|client| client.stop());
-    while let Some(done) = lock_holders.join_next().await {
-        done?;
-    }
+    holding.await??;
     total.add(print_violations(recorder.check_and_reset(true)));
     for client in &clients {
         client.client().flush().await;
     }
     print_result(&args, &total, seed, recorder.now())
+}
+
+/// Holds one lock with each client until the test has ended. If the keys are moved to another partition, releases these locks, and lets
+/// the clients follow.
+async fn hold_locks(
+    clients: Vec<Arc<LoadClient>>,
+    prefix: String,
+    requests_lock: Arc<RwLock<()>>,
+    mut ended: watch::Receiver<bool>,
+) -> anyhow::Result<()> {
+    let mut holders = JoinSet::new();
+    for prober in clients.iter().cycle() {
+        let probe = async {
+            sleep(if holders.is_empty() {
+                PROBE_EVERY / 10
+            } else {
+                PROBE_EVERY
+            })
+            .await;
+            prober
+                .client()
+                .try_lock(format!("{prefix}probe"))
+                .ttl(PROBE_EVERY)
+                .await
+        };
+        let error = tokio::select! {
+            biased;
+            _ = ended.wait_for(|ended| *ended) => Some(Error::Closed),
+            probed = probe => probed.err(),
+        };
+        let has_ended = matches!(error, Some(Error::Closed));
+        let is_moved = |error: &Error| ["PREFIX_MOVING", "WRONG_PARTITION"].contains(&error.reason());
+        if has_ended || error.as_ref().is_some_and(is_moved) {
+            clients.iter().take(holders.len()).for_each(|client| client.stop());
+            std::mem::take(&mut holders).join_all().await;
+        } else if holders.is_empty() {
+            for (number, client) in clients.iter().cloned().enumerate() {
+                let key = format!("{prefix}held/{number}").into();
+                holders.spawn(async move { client.hold_lock(&key).await });
+            }
+        }
+        if has_ended {
+            break;
+        } else if let Some((endpoints, _)) = error.and_then(|error| Redirects::default().follow(&error)) {
+            // A repeated unlock must not reach a partition that has never seen its token.
+            let _no_requests = requests_lock.write().await;
+            print_progress(&format!("continuing with the partition at {}", endpoints.join(",")));
+            for client in &clients {
+                client.client().set_endpoints(&endpoints)?;
+            }
+        }
+    }
+    Ok(())
 }
 
 async fn connect_clients(args: &VerifyArgs, recorder: &Arc<Recorder>) -> anyhow::Result<Vec<Arc<LoadClient>>> {

@@ -16,6 +16,7 @@ use tonic::{Request, Response, Status};
 
 use super::admin_requests::{self, OperatorRequest};
 use super::audit::{AuditLog, AuditedOperation};
+use super::calls::check_partition;
 use super::requests::revoke_within;
 use super::responses;
 use crate::service::{Clock, Service};
@@ -61,6 +62,7 @@ impl AdminApi {
     ) -> Result<v1::ForceUnlockResponse, Failure> {
         let limits = self.service.limits();
         let force = admin_requests::force_request(request.get_ref(), &limits)?;
+        check_partition(&self.service, &force.key, |_, _, _| false)?;
         let within = revoke_within(request.get_ref().within.as_ref(), &limits)?;
         let operation = self
             .audit_log
@@ -94,6 +96,7 @@ impl AdminApi {
             by,
             reason,
         } = admin_requests::cancel_request(request.get_ref(), &self.service.limits())?;
+        check_partition(&self.service, &key, |_, _, _| false)?;
         let details = json!({ "key": *key, "ticket": ticket.0, "by": *by, "reason": *reason });
         let operation = self.audit_log.start(request, "CancelTicket", details)?;
         let owner = self.service.cancel_ticket(key, ticket, by, reason).await;

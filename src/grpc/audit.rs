@@ -113,7 +113,7 @@ impl AuditedOperation<'_> {
     pub fn end<T>(self, result: Result<T, Failure>, describe: impl FnOnce(&T) -> Value) -> Result<T, Failure> {
         let described = match &result {
             Ok(result) => describe(result),
-            Err(failure) => json!({ "error": failure.reason.name() }),
+            Err(failure) => json!({ "error": failure.name_and_code().0 }),
         };
         // The operation has already been performed.
         if let Err(error) = self.log.write(json!({ "number": self.number, "result": described })) {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use ticketlock_core::command::{LockRequest, Unlock, UnlockReply};
 use ticketlock_core::output::{Event, KeyView};
+use ticketlock_core::partition::{Assignment, PrefixOwner};
 use ticketlock_core::types::{Mode, Outcome, OutcomeStatus, RefusedReason, TicketId};
 use ticketlock_proto::v1;
 
@@ -12,8 +13,8 @@ use super::connection::Connection;
 use super::requests::{self, ValidatedRenewal};
 use super::responses;
 use crate::access::{Caller, Permission};
-use crate::config::ServerConfig;
 use crate::limits::Limits;
+use crate::service::Service;
 use crate::status::Failure;
 use crate::telemetry::{Renewal, Telemetry};
 
@@ -24,44 +25,100 @@ pub(super) const REPLY_OVERHEAD_BYTES: usize = 4_096;
 /// The default of `ListLocksRequest.waiters_limit`.
 const WAITERS_LIMIT_DEFAULT: usize = 10;
 
+/// Checks that the client has a permission for a key, and that the key belongs to this server.
+#[inline]
+pub(super) fn check_key(service: &Service, caller: &Caller, permission: Permission, key: &str) -> Result<(), Failure> {
+    caller.check(permission, key)?;
+    check_partition(service, key, |_, _, _| false)
+}
+
+/// The same for a list or a watch. It is only refused if its prefix is not empty, and all its keys belong to other partitions.
+pub(super) fn check_prefix(service: &Service, caller: &Caller, prefix: &str) -> Result<(), Failure> {
+    caller.check(Permission::Inspect, prefix)?;
+    check_partition(service, prefix, |own, assignment, _| {
+        prefix.is_empty() || assignment.has_keys(own, prefix)
+    })
+}
+
+/// Refuses a key of another partition, unless `is_exempt` returns true for the name of this one and the owner of the key.
+#[inline]
+pub(super) fn check_partition(
+    service: &Service,
+    key: &str,
+    is_exempt: impl FnOnce(&str, &Assignment, &PrefixOwner) -> bool,
+) -> Result<(), Failure> {
+    let Some(partition) = service.store().partition() else {
+        return Ok(());
+    };
+    let (own, assignment) = (partition.name(), &partition.known().assignment);
+    match assignment.find(key) {
+        Some((_, owner)) if owner.partition != own && !is_exempt(own, assignment, owner) => {
+            // Only the active server follows the assignment.
+            service.check_active()?;
+            let addresses = assignment.addresses.get(&owner.partition).map(Vec::as_slice);
+            Err(Failure::wrong_partition(
+                key,
+                &owner.partition,
+                addresses.unwrap_or_default(),
+            ))
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Checks if the client may request the lock, and adds the client to the request.
 #[inline]
 pub(super) fn admit_lock(
+    service: &Service,
     caller: &Caller,
     request: &mut LockRequest,
     connection: &Connection,
-    config: &ServerConfig,
 ) -> Result<(), Failure> {
     caller.check(Permission::Acquire, &request.spec.key)?;
-    connection.identify(request, config.trust_owners || caller.has_identity())
+    // The next owner of a key lets clients wait for it.
+    check_partition(service, &request.spec.key, |own, _, owner| {
+        owner.moving_to.as_deref() == Some(own)
+    })?;
+    connection.identify(request, service.config().trust_owners || caller.has_identity())
 }
 
 #[inline]
-pub(super) fn admit_unlock(caller: &Caller, unlock: &Unlock) -> Result<(), Failure> {
-    caller.check(Permission::Acquire, &unlock.key)
+pub(super) fn admit_unlock(service: &Service, caller: &Caller, unlock: &Unlock) -> Result<(), Failure> {
+    check_key(service, caller, Permission::Acquire, &unlock.key)
 }
 
-pub(super) fn admit_renewal(caller: &Caller, renewal: &ValidatedRenewal) -> Result<(), Failure> {
+pub(super) fn admit_renewal(service: &Service, caller: &Caller, renewal: &ValidatedRenewal) -> Result<(), Failure> {
     match renewal {
-        ValidatedRenewal::Valid(renew) => caller.check(Permission::Acquire, &renew.key),
+        ValidatedRenewal::Valid(renew) => check_key(service, caller, Permission::Acquire, &renew.key),
         ValidatedRenewal::InvalidTtl => Ok(()),
     }
 }
 
 /// Returns the maximum number of waiters in the reply.
-pub(super) fn admit_get(caller: &Caller, request: &v1::GetLockRequest, limits: &Limits) -> Result<usize, Failure> {
-    caller.check(Permission::Inspect, &requests::key(&request.key, limits)?)?;
+pub(super) fn admit_get(
+    service: &Service,
+    caller: &Caller,
+    request: &v1::GetLockRequest,
+    limits: &Limits,
+) -> Result<usize, Failure> {
+    check_key(
+        service,
+        caller,
+        Permission::Inspect,
+        &requests::key(&request.key, limits)?,
+    )?;
     requests::result_limit("waiters_limit", request.waiters_limit, limits.page_default, limits)
 }
 
 /// Returns the prefix, and the maximum numbers of keys and of waiters per key.
 pub(super) fn admit_list(
+    service: &Service,
     caller: &Caller,
     request: &v1::ListLocksRequest,
     limits: &Limits,
 ) -> Result<(Arc<str>, usize, usize), Failure> {
     let prefix = requests::prefix(&request.prefix, limits)?;
-    caller.check(Permission::Inspect, &prefix)?;
+    check_prefix(service, caller, &prefix)?;
     let keys = requests::result_limit("page_size", request.page_size, limits.page_default, limits)?;
     let waiters = requests::result_limit("waiters_limit", request.waiters_limit, WAITERS_LIMIT_DEFAULT, limits)?;
     Ok((prefix, keys, waiters))

@@ -60,7 +60,7 @@ impl LockApi {
 
     /// Adds the client to a request for a lock, and checks if it may acquire the key.
     fn identify(&self, connection: &Connection, caller: &Caller, request: &mut LockRequest) -> Result<(), Failure> {
-        calls::admit_lock(caller, request, connection, self.service.config())?;
+        calls::admit_lock(&self.service, caller, request, connection)?;
         if !caller.is_unrestricted() {
             let owner = caller.full_owner(&request.spec.owner, self.service.limits().owner_bytes_max)?;
             Arc::make_mut(&mut request.spec).owner = owner;
@@ -141,7 +141,7 @@ impl LockApi {
     async fn release(&self, request: Request<v1::UnlockRequest>) -> Result<v1::UnlockResponse, Failure> {
         let caller = caller_of(&request);
         let mut unlock = requests::unlock_request(request.into_inner(), &self.service.limits())?;
-        calls::admit_unlock(&caller, &unlock)?;
+        calls::admit_unlock(&self.service, &caller, &unlock)?;
         unlock.owner = self
             .full_owner(&caller, &unlock.key, unlock.token, unlock.owner)
             .await?;
@@ -157,7 +157,7 @@ impl LockApi {
         let items = requests::renew_request(request.into_inner(), &self.service.limits())?;
         let mut renewals = Vec::new();
         for item in &items {
-            calls::admit_renewal(&caller, item)?;
+            calls::admit_renewal(&self.service, &caller, item)?;
             if let ValidatedRenewal::Valid(renew) = item {
                 let stated = Arc::clone(&renew.owner);
                 let owner = self.full_owner(&caller, &renew.key, Some(renew.token), stated).await?;
@@ -176,7 +176,7 @@ impl LockApi {
     async fn read_key(&self, request: Request<v1::GetLockRequest>) -> Result<v1::GetLockResponse, Failure> {
         let (limits, caller) = (&self.service.limits(), caller_of(&request));
         let request = request.into_inner();
-        let waiters_limit = calls::admit_get(&caller, &request, limits)?;
+        let waiters_limit = calls::admit_get(&self.service, &caller, &request, limits)?;
         let owner = if request.owner.is_empty() {
             None
         } else {
@@ -191,7 +191,7 @@ impl LockApi {
     async fn explain_key(&self, request: Request<v1::ExplainWaitRequest>) -> Result<v1::ExplainWaitResponse, Failure> {
         let (limits, caller) = (self.service.limits(), caller_of(&request));
         let key = requests::key(&request.get_ref().key, &limits)?;
-        caller.check(Permission::Inspect, &key)?;
+        calls::check_key(&self.service, &caller, Permission::Inspect, &key)?;
         let is_visible = |key: &str| caller.check(Permission::Inspect, key).is_ok();
         let explanation = self.service.explain_wait(&key, is_visible).await?;
         Ok(responses::explanation(explanation, limits.reply_bytes_max))
@@ -203,7 +203,10 @@ impl LockApi {
         let prefix = requests::prefix(&request.prefix, &limits)?;
         let key = (!request.key.is_empty()).then(|| requests::key(&request.key, &limits));
         let key = key.transpose()?;
-        caller.check(Permission::Inspect, key.as_ref().unwrap_or(&prefix))?;
+        match &key {
+            Some(key) => calls::check_key(&self.service, &caller, Permission::Inspect, key)?,
+            None => calls::check_prefix(&self.service, &caller, &prefix)?,
+        }
         let limit = requests::result_limit("limit", request.limit, limits.page_default, &limits)?;
         let past = self.service.history(key, prefix, limit).await?;
         Ok(responses::history(past, limits.reply_bytes_max))
@@ -216,7 +219,7 @@ impl LockApi {
         let caller = caller_of(&request);
         let request = request.into_inner();
         let key = requests::key(&request.key, &self.service.limits())?;
-        caller.check(Permission::Check, &key)?;
+        calls::check_key(&self.service, &caller, Permission::Check, &key)?;
         let token = requests::token("fencing_token", request.fencing_token)?;
         Ok(responses::checked_token(self.service.check_token(&key, token).await?))
     }
@@ -253,7 +256,7 @@ impl LockApi {
     async fn read_page(&self, request: Request<v1::ListLocksRequest>) -> Result<v1::ListLocksResponse, Failure> {
         let (limits, caller) = (&self.service.limits(), caller_of(&request));
         let request = request.into_inner();
-        let (prefix, page_size, waiters_limit) = calls::admit_list(&caller, &request, limits)?;
+        let (prefix, page_size, waiters_limit) = calls::admit_list(&self.service, &caller, &request, limits)?;
         if request.most_contended {
             return self.read_most_contended(&prefix, page_size, waiters_limit).await;
         }
@@ -306,7 +309,7 @@ impl LockApi {
     fn open_watch(&self, request: &Request<v1::WatchLocksRequest>) -> Result<WatchResponses, Failure> {
         let limits = &self.stream_limits(request);
         let prefix = requests::prefix(&request.get_ref().prefix, limits)?;
-        caller_of(request).check(Permission::Inspect, &prefix)?;
+        calls::check_prefix(&self.service, &caller_of(request), &prefix)?;
         let stream = CountedStream::for_watch(&connection_of(request)?, &self.telemetry, limits)?;
         let bytes_max = limits.reply_bytes_max.saturating_sub(REPLY_OVERHEAD_BYTES);
         let mut responses = WatchResponses::new(self.service.watch(prefix)?, stream, bytes_max);

@@ -11,6 +11,7 @@ use tonic::{Request, Response, Status};
 
 use super::admin::AdminApi;
 use super::admin_requests::operator_text;
+use super::calls::check_partition;
 use super::lock::caller_of;
 use super::overview::ReportSources;
 use super::{requests, responses};
@@ -53,6 +54,7 @@ impl OperatorApi {
             self.authorize(request, Action::Hold, key, by)?,
             self.admin.service.limits(),
         );
+        check_partition(&self.admin.service, key, |_, _, _| false)?;
         Ok(ManualRequest {
             key: key.into(),
             by: operator_text("by", &by, 0, &limits)?,

@@ -132,7 +132,7 @@ impl ReportSources<'_> {
     pub(super) async fn key_report(&self, key: &str) -> Result<v1::GetKeyReportResponse, Failure> {
         let limits = self.service.limits();
         let key = requests::key(key, &limits)?;
-        self.caller.check(Permission::Inspect, &key)?;
+        super::calls::check_key(self.service, &self.caller, Permission::Inspect, &key)?;
         let mut view = self.service.get(&key, TICKETS_MAX, None).await?;
         self.service.pace_reads(view.holders.len() + view.waiters.len()).await;
         // The history also has the waits without a grant, and short holds that the statistics have left out.

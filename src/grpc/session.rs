@@ -254,26 +254,26 @@ impl SessionResponses {
                 let mut request = requests::take_lock(session_owner(identity, &request.owner)?, request, limits)?;
                 request.attach_number = identity.attach;
                 let connection = self.stream.connection();
-                calls::admit_lock(&self.caller, &mut request, connection, self.service.config())?;
+                calls::admit_lock(&self.service, &self.caller, &mut request, connection)?;
                 check_limits(&self.session, limits)?;
                 self.session.lock_with_kind(StreamKind::Session, kept_by, id, request);
             }
             Some(Call::Unlock(request)) => {
                 let owner = session_owner(identity, &request.owner)?;
                 let unlock = requests::take_unlock(owner, request, limits)?;
-                calls::admit_unlock(&self.caller, &unlock)?;
+                calls::admit_unlock(&self.service, &self.caller, &unlock)?;
                 self.session.unlock(id, unlock);
             }
             Some(Call::Renew(item)) => {
                 let renewal = requests::renew_item(&identity.owner, item, limits)?;
-                calls::admit_renewal(&self.caller, &renewal)?;
+                calls::admit_renewal(&self.service, &self.caller, &renewal)?;
                 match renewal {
                     requests::ValidatedRenewal::Valid(renew) => self.session.renew(id, renew),
                     _ => self.send_event(id, 0, CallEvent::Renew(calls::invalid_ttl_result(&self.telemetry))),
                 }
             }
             Some(Call::Get(request)) => {
-                let waiters = calls::admit_get(&self.caller, request, limits)?;
+                let waiters = calls::admit_get(&self.service, &self.caller, request, limits)?;
                 self.session.get(id, &request.key, waiters, &identity.owner);
             }
             Some(Call::List(request)) if request.most_contended => {
@@ -281,7 +281,7 @@ impl SessionResponses {
                 return Err(Failure::field(ErrorReason::Unimplemented, "most_contended", problem));
             }
             Some(Call::List(request)) => {
-                let (prefix, page, waiters) = calls::admit_list(&self.caller, request, limits)?;
+                let (prefix, page, waiters) = calls::admit_list(&self.service, &self.caller, request, limits)?;
                 let after = requests::page_token(&request.page_token, limits)?;
                 // Bound: waiters per page. So the page may be shorter than requested.
                 let page = page.min((WAITERS_PER_READ / waiters.max(1)).max(1));
@@ -296,9 +296,10 @@ impl SessionResponses {
     }
 
     fn send_error(&mut self, id: u64, failure: Failure) {
-        self.telemetry.count_failure(failure.reason);
+        let (reason, _) = failure.name_and_code();
+        self.telemetry.count_error(reason);
         self.telemetry
-            .log_refusal(self.stream.client(), failure.reason.name(), &failure.message);
+            .log_refusal(self.stream.client(), reason, &failure.message);
         self.send_event(id, 0, CallEvent::Error(session_responses::session_error(failure)));
     }
 

@@ -195,13 +195,14 @@ pub fn lock_event(ticket: TicketId, event: Event, caller: &Caller) -> Option<Cal
 /// Converts the error of a call, which does not end the session.
 #[must_use]
 pub fn session_error(failure: Failure) -> v1::SessionError {
+    let (reason, code) = failure.name_and_code();
     let metadata = failure
         .metadata
         .into_iter()
         .map(|(name, value)| (name.to_owned(), value));
     v1::SessionError {
-        code: failure.reason.code().into(),
-        reason: failure.reason.name().to_owned(),
+        code: code.into(),
+        reason: reason.to_owned(),
         message: failure.message,
         metadata: metadata.collect(),
         retry_after: failure.reason.retry_after().and_then(responses::duration_field),

@@ -6,6 +6,7 @@
 //! | how a command is applied, committed and answered | `shard/` |
 //! | what a client sees of its locks | `streams/` |
 //! | locks that are taken by hand | `manual` |
+//! | how a prefix is moved to another partition | `partition` |
 //! | how a server stops | `shutdown` |
 //! | what happens if another server is active | `standby` |
 //!
@@ -17,6 +18,7 @@
 
 mod context;
 mod manual;
+mod partition;
 mod shard;
 mod shutdown;
 mod standby;
@@ -40,6 +42,7 @@ use crate::sync::{Notify, oneshot};
 
 pub use crate::clock::{Clock, unix_seconds};
 pub use crate::random::IdSource;
+pub(crate) use context::error::PREFIX_MOVING;
 pub use context::error::ServiceError;
 pub use context::observer::{NoObserver, Observer};
 pub use shard::{CallReply, Explanation, HeartbeatResult, SessionItem, WatchEvent, WatchKind};
@@ -95,12 +98,16 @@ impl Service {
         if context.store.is_persistent() {
             context.spawn(standby::send_heartbeats(Arc::clone(&shards)));
         }
-        Ok(Self {
+        let service = Self {
             sessions,
             shards,
             boot_id,
             drain_requested: Arc::default(),
-        })
+        };
+        if context.store.partition().is_some() {
+            context.spawn(service.clone().follow_assignment());
+        }
+        Ok(service)
     }
 
     /// Requests a lock, or attaches to an earlier request with the same id. If this future or its stream is dropped, the stream

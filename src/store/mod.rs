@@ -80,6 +80,11 @@ pub trait Store: Send + Sync + 'static {
         None
     }
 
+    /// Returns the partition of this server if it only owns a part of the keys.
+    fn partition(&self) -> Option<&journal::Partition> {
+        None
+    }
+
     /// Returns the present reason why a standby server cannot use the store, if there is one.
     fn problem(&self) -> Option<String> {
         None

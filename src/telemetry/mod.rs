@@ -166,13 +166,17 @@ impl Telemetry {
     /// Counts the error of a call, and converts it into a gRPC status.
     #[must_use]
     pub fn failure_status(&self, failure: Failure) -> Status {
-        self.count_failure(failure.reason);
+        self.count_error(failure.name_and_code().0);
         failure.into()
     }
 
     /// Counts an error by its reason.
     pub fn count_failure(&self, reason: ErrorReason) {
-        self.recorder.counter(&names::ERRORS, &[reason.name()]).increment(1);
+        self.count_error(reason.name());
+    }
+
+    pub(crate) fn count_error(&self, reason: &'static str) {
+        self.recorder.counter(&names::ERRORS, &[reason]).increment(1);
     }
 
     /// Counts a lock request that ended without a grant.

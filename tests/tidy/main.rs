@@ -84,6 +84,7 @@ const LAYERS: &[BannedWords] = &[
             "src/cli/drain.rs",
             "src/cli/new_token.rs",
             "src/cli/output.rs",
+            "src/cli/partitions.rs",
             "src/cli/serve.rs",
             "src/cli/store.rs",
             "src/cli/values.rs",
@@ -365,7 +366,9 @@ fn error_reasons_are_documented() {
     let status = read("src/status.rs");
     let (_, table) = status.split_once("reasons! {").expect("a table of reasons");
     let (table, _) = table.split_once("\n}").expect("its end");
-    let code: BTreeSet<&str> = table.lines().filter_map(|row| row.split('"').nth(1)).collect();
+    let (_, later) = status.split_once("const LATER_REASONS").expect("a second table");
+    let rows = table.lines().chain(later.lines().take_while(|row| *row != "];"));
+    let code: BTreeSet<&str> = rows.filter_map(|row| row.split('"').nth(1)).collect();
     let page = read("docs/errors.md");
     let documented = page
         .lines()

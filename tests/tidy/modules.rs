@@ -1,4 +1,4 @@
-//! Goal: there are no cyclic dependencies between the folders of the server, and only small ones between files.
+//! Goal: there are no cyclic dependencies between the folders of the server, and only small ones between the files of any crate.
 //!
 //! `cargo test --test tidy folders -- --nocapture` prints the dependencies of all folders.
 
@@ -63,11 +63,11 @@ fn parse_path(text: &str, prefix: &[String], found: &mut Vec<Vec<String>>) -> us
     }
 }
 
-fn read_modules() -> Modules {
+fn read_modules(root: &str) -> Modules {
     let mut sources = source_files(".rs");
-    sources.retain(|source| source.path.starts_with("src/"));
+    sources.retain(|source| source.path.starts_with(root));
     let name = |source: &SourceFile| {
-        let path = source.path.trim_start_matches("src/").trim_end_matches(".rs");
+        let path = source.path.trim_start_matches(root).trim_end_matches(".rs");
         path.trim_end_matches("/mod").replace('/', "::")
     };
     let names: BTreeSet<String> = sources.iter().map(name).collect();
@@ -93,7 +93,7 @@ fn read_modules() -> Modules {
             used.extend(module.filter(|it| *it != own && *it != "lib" && *it != "main"));
         }
         // Each file in `src` counts as a folder, and all folders of the command line count as one.
-        let folder = match source.path.trim_start_matches("src/").rsplit_once('/') {
+        let folder = match source.path.trim_start_matches(root).rsplit_once('/') {
             None => own.clone(),
             Some((folder, _)) if folder.starts_with("cli") => "cli".to_owned(),
             Some((folder, _)) => folder.to_owned(),
@@ -132,7 +132,7 @@ fn cycles(graph: &BTreeMap<String, BTreeSet<String>>) -> BTreeSet<BTreeSet<Strin
 
 #[test]
 fn folders_depend_in_one_direction() {
-    let modules = read_modules();
+    let modules = read_modules("src/");
     let mut folders: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for (folder, used) in modules.values() {
         let used = used
@@ -150,14 +150,21 @@ fn folders_depend_in_one_direction() {
             used.iter().cloned().collect::<Vec<_>>().join(", ")
         );
     }
-    let files = modules.into_iter().map(|(name, (_, used))| (name, used)).collect();
-    for cycle in cycles(&files) {
-        println!("cycle of {}: {cycle:?}", cycle.len());
-        assert!(
-            cycle.len() <= CYCLE_FILES_MAX,
-            "{} files depend on each other, and the limit is {CYCLE_FILES_MAX}: {cycle:?}",
-            cycle.len()
-        );
-    }
     assert_eq!(cycles(&folders), BTreeSet::new(), "folders depend on each other");
+}
+
+#[test]
+fn cycles_of_files_are_small() {
+    let sources = source_files(".rs");
+    let roots = sources.iter().filter_map(|source| source.path.strip_suffix("lib.rs"));
+    let mut large = Vec::new();
+    for root in roots {
+        let files = read_modules(root).into_iter().map(|(name, (_, used))| (name, used));
+        let cycles = cycles(&files.collect()).into_iter();
+        large.extend(cycles.filter(|it| it.len() > CYCLE_FILES_MAX).map(|it| (root, it)));
+    }
+    assert!(
+        large.is_empty(),
+        "more than {CYCLE_FILES_MAX} files depend on each other: {large:?}"
+    );
 }

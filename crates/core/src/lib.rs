@@ -11,6 +11,7 @@
 //! - A [`Command`] is a request from a client, a stream or an operator ([`command`]).
 //! - A [`Step`] is the result of a command or of expired timers: the [`Reply`], the changes to persist ([`record`]), and the
 //!   events to send ([`output`]).
+//! - An [`Assignment`](partition::Assignment) divides the keys among several active servers ([`partition`]).
 //!
 //! # How to use a shard
 //!
@@ -36,6 +37,7 @@ pub mod command;
 pub mod config;
 pub mod deadlock;
 pub mod output;
+pub mod partition;
 pub mod record;
 pub mod shard;
 pub mod sharding;

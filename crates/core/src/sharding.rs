@@ -18,6 +18,9 @@ pub fn fnv1a32(bytes: &[u8]) -> u32 {
 pub struct ShardCount(u32);
 
 impl ShardCount {
+    /// A single shard for all keys.
+    pub const ONE: Self = Self(1);
+
     /// Returns `None` if `count` is not a valid number of shards.
     #[must_use]
     pub fn new(count: u32) -> Option<Self> {

@@ -11,6 +11,7 @@ use clap::{ArgAction, Parser, Subcommand, ValueEnum};
 
 use clap_complete::engine::ArgValueCompleter;
 
+use super::hold::{ExtendArgs, HoldArgs, ReleaseArgs};
 use super::key_completion::{self, complete_keys};
 use super::output::Format;
 use super::server_args::{ConnectionArgs, ServerArgs};
@@ -60,11 +61,11 @@ pub enum Command {
     /// Remove a waiting client from the queue.
     Cancel(CancelArgs),
     /// Take a lock by hand, with a reason and an end.
-    Hold(super::hold::HoldArgs),
+    Hold(HoldArgs),
     /// Set a new end for a lock that was taken with `hold`.
-    Extend(super::hold::ExtendArgs),
+    Extend(ExtendArgs),
     /// Release a lock that was taken with `hold`.
-    Release(super::hold::ReleaseArgs),
+    Release(ReleaseArgs),
     /// Stop a server gracefully. With the file store, its locks and queues are kept for the next start.
     Drain(DrainArgs),
     /// Create a token for a client of a server with `--access`.
@@ -75,6 +76,10 @@ pub enum Command {
     Restore(RestoreArgs),
     /// Check a store, and list its contents. A directory must not be in use by a server.
     Inspect(InspectArgs),
+    /// List the partitions of a database, with their servers and their keys.
+    Partitions(super::partitions::PartitionsArgs),
+    /// Move the keys with a prefix to another partition.
+    Move(super::partitions::MoveArgs),
     /// Measure the throughput and latency of a server.
     Bench(super::bench::BenchArgs),
     /// Check the guarantees of a running server under load.
@@ -99,6 +104,30 @@ pub enum Command {
         /// Directory for the pages. It is created if necessary.
         dir: PathBuf,
     },
+}
+
+impl Command {
+    /// Returns the server of a command that can be repeated on another partition. `lock` and `verify` follow their keys themselves.
+    pub fn server_mut(&mut self) -> Option<&mut ServerArgs> {
+        match self {
+            Self::Wait(WaitArgs { server, .. })
+            | Self::Ls(LsArgs { server, .. })
+            | Self::Why(WhyArgs { server, .. })
+            | Self::History(HistoryArgs { server, .. }) => Some(server),
+            Self::Renew(RenewArgs { connection, .. })
+            | Self::Unlock(UnlockArgs { connection, .. })
+            | Self::Show(ShowArgs { connection, .. })
+            | Self::Watch(WatchArgs { connection, .. })
+            | Self::ForceUnlock(ForceUnlockArgs { connection, .. })
+            | Self::Revoke(RevokeArgs { connection, .. })
+            | Self::Cancel(CancelArgs { connection, .. }) => Some(&mut connection.server),
+            Self::Hold(HoldArgs { manual, .. }) | Self::Release(ReleaseArgs { manual, .. }) => {
+                Some(&mut manual.connection.server)
+            }
+            Self::Extend(extend) => Some(&mut extend.target.manual.connection.server),
+            _ => None,
+        }
+    }
 }
 
 #[derive(Debug, clap::Args)]

@@ -82,10 +82,10 @@ pub struct ServeArgs {
     pub audit_log: Option<PathBuf>,
     /// Storage for the locks. file:DIR keeps them in a directory. postgres://USER:PASSWORD@HOST/DATABASE keeps them in a database that
     /// several servers can use: one of them is active, and another one takes over if it fails. etcd://HOST:PORT,… does the same with
-    /// an etcd cluster. memory: loses them when the server stops.
+    /// an etcd cluster. With ?partition=NAME, both can have several active servers: see docs/scaling.md. memory: loses them when the server stops.
     #[arg(long, env = "TICKETLOCK_STORE", hide_env_values = true, default_value = "file:ticketlock-data", value_parser = parse_store)]
     pub store: StoreUrl,
-    /// Number of partitions of the store, which work in parallel: a power of two from 1 to 1024. It cannot be changed after the
+    /// Number of shards of the store, which work in parallel: a power of two from 1 to 1024. It cannot be changed after the
     /// store was created.
     #[arg(long, env = "TICKETLOCK_SHARDS", default_value = "32", value_parser = parse_shards)]
     pub shards: u32,

@@ -6,6 +6,9 @@ use ticketlock_core::command::Refusal;
 
 use crate::store::StoreError;
 
+/// The reason of [`ServiceError::LimitReached`] while a key gets no new tickets, because it is moved to another partition.
+pub(crate) const PREFIX_MOVING: &str = "PREFIX_MOVING";
+
 /// The error of a call to the service.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ServiceError {

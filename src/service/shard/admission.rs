@@ -5,8 +5,9 @@ use std::sync::Arc;
 use ticketlock_core::command::LockRequest;
 
 use super::RESERVED_STEPS;
-use super::state::{Shard, ShardState};
-use crate::service::context::error::ServiceError;
+use super::state::{Rules, Shard, ShardState};
+use crate::service::context::error::{PREFIX_MOVING, ServiceError};
+use crate::store::journal::Partition;
 
 impl Shard {
     /// Bound: steps that wait for their commit, with `reserved` more than the limit. Detaches, heartbeats and timers ignore it.
@@ -26,7 +27,12 @@ impl Shard {
         // This request and the counter itself have a reference, too.
         let tickets = request.client_tickets.as_ref();
         let tickets = tickets.map_or(0, |it| Arc::strong_count(it).saturating_sub(2));
-        let refusal = if store.is_full() {
+        let refusal = if store
+            .partition()
+            .is_some_and(|it| !prepare_key(it, &request.spec.key, &mut open.rules))
+        {
+            ServiceError::limit(PREFIX_MOVING, 0)
+        } else if store.is_full() {
             ServiceError::StoreFull
         } else if tickets >= limits.tickets_per_address_max {
             ServiceError::limit("TOO_MANY_LOCKS", limits.tickets_per_address_max)
@@ -43,4 +49,12 @@ impl Shard {
         }
         Err(refusal)
     }
+}
+
+/// Returns true if the partition may create tickets for a key, and makes their tokens greater than those of earlier owners (P2, P3).
+fn prepare_key(partition: &Partition, key: &str, rules: &mut Rules) -> bool {
+    let assignment = &partition.known().assignment;
+    rules.continue_after(assignment.last_token);
+    let owner = assignment.find(key);
+    owner.is_some_and(|(_, it)| it.partition == partition.name() && it.moving_to.is_none())
 }

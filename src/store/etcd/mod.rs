@@ -8,6 +8,7 @@ mod url;
 
 use std::time::Duration;
 
+use ticketlock_core::partition::DEFAULT_PARTITION;
 use ticketlock_core::sharding::ShardCount;
 use ticketlock_etcd::{
     COMPARE_CREATE, COMPARE_GREATER, Client, Compare, Config, DeleteRangeRequest, Error, MemberStatus, Operation,
@@ -17,7 +18,8 @@ use ticketlock_etcd::{
 use crate::clock::Clock;
 use crate::random::IdSource;
 use crate::store::journal::{
-    DriverError, EntryHeader, EntryId, JournalContent, JournalDriver, JournalStore, StoreIdentity, first_entry,
+    ASSIGNMENT_MARK, DriverError, EntryHeader, EntryId, JournalContent, JournalDriver, JournalStore, Partition,
+    StoreIdentity, first_entry,
 };
 use crate::sync::{AtomicU64, Handle, Mutex, Ordering};
 use reserve::Reserve;
@@ -55,7 +57,20 @@ pub async fn open(
         .await?;
     // The connections belong to the runtime in which they are first used, and the journal has its own.
     *driver.client.lock() = None;
-    JournalStore::start_shared(driver, ("etcd", durability), address, shards, clock, ids).await
+    let mut own = None;
+    if !driver.partition.is_empty() {
+        EtcdDriver::of(url, Some(ASSIGNMENT_MARK))?
+            .create(&Partition::first_entry(ids))
+            .await?;
+        own = Some(partition(url)?);
+    }
+    JournalStore::start_partition(own, driver, ("etcd", durability), address, shards, clock, ids).await
+}
+
+/// Prepares the use of the assignment of keys in a cluster, for the partition that the URL names.
+pub fn partition(url: &str) -> Result<Partition, DriverError> {
+    let name = EtcdDriver::new(url)?.partition;
+    Ok(Partition::new(&name, EtcdDriver::of(url, Some(ASSIGNMENT_MARK))?))
 }
 
 /// Creates a journal with this entry in a cluster without one.
@@ -87,6 +102,8 @@ enum KeyKind {
 pub struct EtcdDriver {
     config: Config,
     prefix: String,
+    /// Empty if there are no partitions.
+    partition: String,
     compacts: bool,
     client: Mutex<Option<Client>>,
     /// The revision of the last compaction, and the size of the entries since then.
@@ -98,17 +115,25 @@ pub struct EtcdDriver {
 impl EtcdDriver {
     /// Prepares the use of the cluster at this URL. Connections are opened when they are needed.
     pub fn new(url: &str) -> Result<Self, DriverError> {
+        Self::of(url, None)
+    }
+
+    /// `partition` replaces the one in the URL.
+    fn of(url: &str, partition: Option<&str>) -> Result<Self, DriverError> {
         let invalid = |problem| DriverError::Failed(format!("the URL of the etcd store is invalid: {problem}"));
-        let ClusterUrl {
-            config,
-            prefix,
-            compacts,
-        } = ClusterUrl::parse(url).map_err(invalid)?;
+        let url = ClusterUrl::parse(url).map_err(invalid)?;
+        let partition = partition.unwrap_or(&url.partition).to_owned();
+        let prefix = match partition.as_str() {
+            "" | DEFAULT_PARTITION => url.prefix,
+            ASSIGNMENT_MARK => format!("{}partitions/", url.prefix),
+            name => format!("{}partition/{name}/", url.prefix),
+        };
         Ok(Self {
-            reserve: Reserve::new(&config, &prefix, compacts),
-            config,
+            reserve: Reserve::new(&url.config, &prefix, url.compacts),
+            config: url.config,
             prefix,
-            compacts,
+            partition,
+            compacts: url.compacts,
             client: Mutex::default(),
             compacted: AtomicU64::new(0),
             bytes: AtomicU64::new(0),
@@ -353,7 +378,7 @@ impl JournalDriver for EtcdDriver {
     async fn newest(&self) -> Result<EntryHeader, DriverError> {
         let missing = || DriverError::Failed(format!("there is no store with the prefix {}", self.prefix));
         let header = self.read_newest().await?.ok_or_else(missing)?;
-        Ok(EntryHeader::decode(&header)?.0)
+        Ok(EntryHeader::decode_for(&self.partition, &header)?)
     }
 
     async fn append(&self, id: EntryId, entry: &[u8], after: EntryId) -> Result<(), DriverError> {

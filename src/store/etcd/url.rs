@@ -3,12 +3,23 @@
 use ticketlock_etcd::{Config, Tls};
 use ticketlock_input::{pem, read_password};
 
-const PARAMETERS: [&str; 5] = ["prefix=", "password_file=", "tls=on", "ca_file=", "compact=off"];
+use crate::store::journal::Partition;
+
+const PARAMETERS: [&str; 6] = [
+    "prefix=",
+    "partition=",
+    "password_file=",
+    "tls=on",
+    "ca_file=",
+    "compact=off",
+];
 
 /// The cluster that a URL describes.
 pub(super) struct ClusterUrl {
     pub(super) config: Config,
     pub(super) prefix: String,
+    /// Empty if there are no partitions.
+    pub(super) partition: String,
     pub(super) compacts: bool,
 }
 
@@ -28,9 +39,11 @@ impl ClusterUrl {
         let (name, password) = user.split_once(':').unwrap_or((user, ""));
         let mut password = password.to_owned();
         let (mut prefix, mut compacts, mut tls) = ("ticketlock/".to_owned(), true, None);
+        let mut partition = String::new();
         for (parameter, number) in parameters.split('&').filter(|it| !it.is_empty()).zip(1..) {
             match parameter.split_once('=').unwrap_or((parameter, "")) {
                 ("prefix", name) if !name.is_empty() => name.clone_into(&mut prefix),
+                ("partition", name) => partition = Partition::check_name(name).map(|()| name.to_owned())?,
                 ("password_file", path) => {
                     let bytes = read_password(path.as_ref()).map_err(|error| format!("password_file={error}"))?;
                     let text = String::from_utf8(bytes).map_err(|_| format!("{parameter}: not a text in UTF-8"))?;
@@ -59,6 +72,7 @@ impl ClusterUrl {
         Ok(Self {
             config,
             prefix,
+            partition,
             compacts,
         })
     }

@@ -4,23 +4,39 @@
 
 use std::time::Duration;
 
-/// The intended duration of an entry under overload. It must be well below the time after which a standby takes over.
+/// The intended duration of an entry under overload. Compaction can triple it, and a standby takes over after two seconds.
 const ENTRY_TIME: Duration = Duration::from_millis(300);
-/// Entries that take less time, or have fewer changes, mostly show the latency of the store and not its throughput.
+/// With this, a store with a long latency still writes many changes at once.
+const ENTRY_CHANGES_MIN: usize = 256;
+/// Entries that take less time, or have fewer changes, show the latency of the store rather than its throughput.
 const SLOW_TIME: Duration = Duration::from_millis(100);
 const SLOW_CHANGES: usize = 64;
-/// The capacity of a store that was not slow recently, so that it accepts a burst after a quiet time.
-pub(super) const USUAL_CAPACITY: usize = 1_024;
-/// The lowest capacity. With it, a store with a long latency still writes many changes at once.
-const CAPACITY_MIN: usize = 256;
+/// A store accepts a burst of this size after a quiet time, unless it is known to be slow.
+pub(super) const BURST_CHANGES: usize = 2_048;
 
-/// Returns the capacity after an entry with this number of changes has taken this time.
-pub(super) fn next_capacity(capacity: usize, changes: usize, took: Duration) -> usize {
-    let measured = changes as u128 * ENTRY_TIME.as_micros() / took.as_micros().max(1);
-    let measured = usize::try_from(measured).unwrap_or(usize::MAX);
-    match (took >= SLOW_TIME, changes >= SLOW_CHANGES) {
-        (true, true) => measured.max(CAPACITY_MIN),
-        (true, false) => capacity.min(USUAL_CAPACITY),
-        (false, _) => measured.max(capacity.saturating_mul(2).min(USUAL_CAPACITY)),
+#[derive(Default)]
+pub(super) struct Capacity {
+    /// The changes that fit into [`ENTRY_TIME`], at the speed of the latest entry.
+    measured: usize,
+    /// True if the latest entry with many changes was slow.
+    is_slow: bool,
+}
+
+impl Capacity {
+    pub(super) fn record(&mut self, changes: usize, took: Duration) {
+        let measured = changes as u128 * ENTRY_TIME.as_micros() / took.as_micros().max(1);
+        self.measured = usize::try_from(measured).unwrap_or(usize::MAX);
+        if changes >= SLOW_CHANGES {
+            self.is_slow = took >= SLOW_TIME;
+        }
+    }
+
+    pub(super) fn entry_max(&self) -> usize {
+        self.measured.max(ENTRY_CHANGES_MIN)
+    }
+
+    pub(super) fn backlog_max(&self) -> usize {
+        let burst = if self.is_slow { 0 } else { BURST_CHANGES };
+        self.entry_max().saturating_mul(2).max(burst)
     }
 }

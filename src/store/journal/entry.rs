@@ -14,6 +14,8 @@ use super::record_format::{Unreadable, period_from_wire, period_to_wire};
 /// The format of new entries. A server only reads entries whose `format` is not greater, so raise it only if earlier versions must not
 /// read an entry. New optional fields do not require that.
 pub(super) const FORMAT: u32 = 1;
+/// The format of the entries of a partition. A server that does not know partitions would grant the keys of the others.
+const PARTITION_FORMAT: u32 = 2;
 /// The size of the checksum at the end of an entry.
 const CHECKSUM_BYTES: usize = 4;
 
@@ -95,13 +97,35 @@ struct WireHeader {
     periods: Vec<u64>,
     #[prost(uint64, tag = "12")]
     unix_seconds: u64,
+    #[prost(string, tag = "13")]
+    partition: String,
 }
 
 impl EntryHeader {
+    /// Returns the header of the first entry of a new journal.
+    pub(super) fn first(store: StoreIdentity) -> Self {
+        Self {
+            id: EntryId::default(),
+            low: 0,
+            store,
+            address: String::new(),
+            is_shutdown: true,
+            active_time: Duration::ZERO,
+            periods: Vec::new(),
+            unix_seconds: 0,
+        }
+    }
+
     /// Writes an entry with these changes into `entry`, which is cleared first.
     pub(super) fn encode(&self, changes: &[u8], entry: &mut Vec<u8>) {
+        self.encode_for("", changes, entry);
+    }
+
+    /// As [`encode`](Self::encode), but only the servers of `partition` can take over after this entry, unless it is empty.
+    pub(super) fn encode_for(&self, partition: &str, changes: &[u8], entry: &mut Vec<u8>) {
         let header = WireHeader {
-            format: FORMAT,
+            format: format_of(partition),
+            partition: partition.to_owned(),
             number: self.id.number,
             writer: self.id.writer.to_vec(),
             low: self.low,
@@ -123,13 +147,26 @@ impl EntryHeader {
     }
 
     /// Reads the header at the start of an entry, which may be incomplete. Returns the rest of `entry`.
-    pub fn decode(mut entry: &[u8]) -> Result<(Self, &[u8]), Unreadable> {
+    pub fn decode(entry: &[u8]) -> Result<(Self, &[u8]), Unreadable> {
+        Self::decode_with_partition(entry).map(|(header, _, rest)| (header, rest))
+    }
+
+    /// Reads the header of the newest entry for a server of `partition`, which is empty if there are no partitions.
+    pub(in crate::store) fn decode_for(partition: &str, entry: &[u8]) -> Result<Self, Unreadable> {
+        let (header, found, _) = Self::decode_with_partition(entry)?;
+        if found.is_empty() || found == partition {
+            return Ok(header);
+        }
+        Err(Unreadable::newer(format!(
+            "it belongs to the partition {found}: use partition={found} in the URL, and the same prefix= for all partitions"
+        )))
+    }
+
+    fn decode_with_partition(mut entry: &[u8]) -> Result<(Self, String, &[u8]), Unreadable> {
         let header = WireHeader::decode_length_delimited(&mut entry).map_err(Unreadable::new)?;
-        if header.format > FORMAT {
-            let problem = format!(
-                "it uses format {}, but this version only reads format {FORMAT}",
-                header.format
-            );
+        let (found, known) = (header.format, format_of(&header.partition));
+        if found > known {
+            let problem = format!("it uses format {found}, but this version only reads format {known}");
             return Err(Unreadable::newer(problem));
         }
         let id =
@@ -152,8 +189,12 @@ impl EntryHeader {
             periods: header.periods.into_iter().map(period_from_wire).collect(),
             unix_seconds: header.unix_seconds,
         };
-        Ok((decoded, entry))
+        Ok((decoded, header.partition, entry))
     }
+}
+
+fn format_of(partition: &str) -> u32 {
+    if partition.is_empty() { FORMAT } else { PARTITION_FORMAT }
 }
 
 /// Checks a complete entry. Returns its header and its changes.

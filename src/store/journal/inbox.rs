@@ -6,7 +6,7 @@ use std::time::Duration;
 use ticketlock_core::record::Change;
 use ticketlock_core::types::{TicketId, Time};
 
-use super::capacity::USUAL_CAPACITY;
+use super::capacity::BURST_CHANGES;
 use super::driver::DriverError;
 use crate::clock::Clock;
 use crate::store::{AcquiredShard, CommitCallback, HistoryQuery, PastTicket, Role, StoreError};
@@ -54,9 +54,9 @@ pub(super) struct Inbox {
     pub(super) ended: watch::Sender<bool>,
     /// True if there is no space for new locks.
     is_full: AtomicBool,
-    /// The number of changes that are not written yet, and of those that fit into an entry.
+    /// The number of changes that are not written yet, and the number from which the store is overloaded.
     backlog: AtomicUsize,
-    pub(super) capacity: AtomicUsize,
+    pub(super) backlog_max: AtomicUsize,
     /// The size of the journal.
     pub(super) used_bytes: AtomicU64,
     /// The number of writes that were repeated because their result was unknown.
@@ -84,7 +84,7 @@ impl Inbox {
             ended: watch::channel(false).0,
             is_full: AtomicBool::new(false),
             backlog: AtomicUsize::new(0),
-            capacity: AtomicUsize::new(USUAL_CAPACITY),
+            backlog_max: AtomicUsize::new(BURST_CHANGES),
             used_bytes: AtomicU64::new(0),
             repeated_writes: AtomicU64::new(0),
         }
@@ -165,7 +165,7 @@ impl Inbox {
     }
 
     pub(super) fn is_overloaded(&self, unsent: usize) -> bool {
-        (self.backlog.load(Ordering::Relaxed) + unsent) / 2 >= self.capacity.load(Ordering::Relaxed)
+        self.backlog.load(Ordering::Relaxed) + unsent >= self.backlog_max.load(Ordering::Relaxed)
     }
 
     pub(super) fn is_full(&self) -> bool {

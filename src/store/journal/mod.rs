@@ -14,6 +14,7 @@ mod entry;
 mod inbox;
 mod live;
 mod messages;
+mod partition;
 mod record_format;
 mod take_over;
 mod writer;
@@ -41,6 +42,8 @@ pub use driver::{DriverError, JournalDriver};
 pub use driver_checks::check_driver;
 pub use encode::fuzz_record;
 pub use entry::{EntryHeader, EntryId, StoreIdentity};
+pub(super) use partition::ASSIGNMENT_MARK;
+pub use partition::{AssignmentVersion, Partition};
 pub use record_format::Unreadable;
 
 /// Properties of a journal store that depend on the driver or on the server.
@@ -64,6 +67,7 @@ pub struct JournalStore {
     identity: StoreIdentity,
     inbox: Arc<Inbox>,
     is_shared: bool,
+    partition: Option<Arc<Partition>>,
     free_bytes: Box<dyn Fn() -> Option<u64> + Send + Sync>,
     writer: Option<JoinHandle<()>>,
 }
@@ -77,10 +81,20 @@ impl JournalStore {
         clock: Clock,
         ids: IdSource,
     ) -> Result<Self, DriverError> {
+        Self::start_in(None, driver, options, clock, ids).await
+    }
+
+    async fn start_in(
+        partition: Option<Arc<Partition>>,
+        driver: impl JournalDriver,
+        options: JournalOptions,
+        clock: Clock,
+        ids: IdSource,
+    ) -> Result<Self, DriverError> {
         let (driver, inbox) = (Arc::new(driver), Arc::new(Inbox::new()));
         let (sender, started) = oneshot::channel();
         let (writer_driver, writer_inbox) = (Arc::clone(&driver), Arc::clone(&inbox));
-        let writer_options = options.clone();
+        let (writer_options, writer_partition) = (options.clone(), partition.clone());
         let run = async move {
             let newest = match writer_driver.newest().await {
                 Ok(newest) => newest,
@@ -89,7 +103,13 @@ impl JournalStore {
             let (identity, is_shared) = (newest.store, writer_driver.is_shared());
             let mut writer =
                 JournalWriter::new(writer_driver, writer_inbox, clock, ids, &writer_options, newest.clone());
-            if !is_shared && let Err(error) = writer.take_over(&newest).await {
+            writer.partition = writer_partition;
+            let started = match &writer.partition {
+                Some(partition) => partition.add_server(&writer.address, false).await,
+                None if is_shared => Ok(()),
+                None => writer.take_over(&newest).await,
+            };
+            if let Err(error) = started {
                 return drop(sender.send(Err(error)));
             }
             let _ = sender.send(Ok(identity));
@@ -111,6 +131,7 @@ impl JournalStore {
             identity,
             inbox,
             is_shared,
+            partition,
             free_bytes: Box::new(move || driver.upgrade()?.free_bytes()),
             writer,
         })
@@ -125,6 +146,19 @@ impl JournalStore {
         clock: Clock,
         ids: &IdSource,
     ) -> Result<Self, DriverError> {
+        Self::start_partition(None, driver, properties, address, shards, clock, ids).await
+    }
+
+    /// As [`start_shared`](Self::start_shared), but the journal only contains the keys of `partition`, if there is one.
+    pub(super) async fn start_partition(
+        partition: Option<Partition>,
+        driver: impl JournalDriver,
+        properties: (&'static str, &'static str),
+        address: String,
+        shards: ShardCount,
+        clock: Clock,
+        ids: &IdSource,
+    ) -> Result<Self, DriverError> {
         let options = JournalOptions {
             name: properties.0,
             durability: properties.1,
@@ -132,7 +166,7 @@ impl JournalStore {
             unix_seconds,
             has_thread: true,
         };
-        let store = Self::start(driver, options, clock, ids.clone()).await?;
+        let store = Self::start_in(partition.map(Arc::new), driver, options, clock, ids.clone()).await?;
         let recorded = store.identity.shards;
         if recorded == shards {
             return Ok(store);
@@ -177,18 +211,8 @@ impl Drop for JournalStore {
 /// Returns the first entry of a new journal.
 #[must_use]
 pub fn first_entry(store: StoreIdentity, changes: &[u8]) -> Vec<u8> {
-    let header = EntryHeader {
-        id: EntryId::default(),
-        low: 0,
-        store,
-        address: String::new(),
-        is_shutdown: true,
-        active_time: Duration::ZERO,
-        periods: Vec::new(),
-        unix_seconds: 0,
-    };
     let mut entry = Vec::new();
-    header.encode(changes, &mut entry);
+    EntryHeader::first(store).encode(changes, &mut entry);
     entry
 }
 
@@ -275,6 +299,10 @@ impl Store for JournalStore {
 
     fn role(&self) -> Option<watch::Receiver<Role>> {
         self.is_shared.then(|| self.inbox.role.subscribe())
+    }
+
+    fn partition(&self) -> Option<&Partition> {
+        self.partition.as_deref()
     }
 
     fn problem(&self) -> Option<String> {

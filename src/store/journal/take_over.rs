@@ -11,7 +11,7 @@ use super::driver::{DriverError, JournalDriver};
 use super::entry::{EntryHeader, EntryId};
 use super::inbox::WriterRequest;
 use super::live::LiveRecords;
-use super::writer::{JournalWriter, SILENCE_MAX, Stop};
+use super::writer::{JournalWriter, SILENCE_MAX, Stop, name_of};
 use crate::store::{Role, StoreError};
 
 /// The interval at which a standby server looks for new entries, and at which the active server appends them.
@@ -40,7 +40,8 @@ impl<D: JournalDriver> JournalWriter<D> {
                         0 if newest.id.number == 0 => tracing::info!("new store"),
                         locks => tracing::info!(locks, "existing store"),
                     }
-                    tracing::info!(?took, previous = newest.address, "this server is active now");
+                    let partition = self.partition.as_ref().map(|it| it.name());
+                    tracing::info!(?took, previous = newest.address, partition, "this server is active now");
                     self.active_since = self.clock.now();
                     self.inbox.set_role(Role::Active);
                     return Ok(());
@@ -141,10 +142,16 @@ impl<D: JournalDriver> JournalWriter<D> {
         Ok(())
     }
 
-    /// Loads the journal. Continues to append entries, so that no other server takes over in the meantime.
+    /// Loads the assignment and the journal. Continues to append entries, so that no other server takes over in the meantime.
     async fn load(&mut self) -> Result<LiveRecords, DriverError> {
         let (driver, newest) = (std::sync::Arc::clone(&self.driver), self.newest.clone());
-        let mut load = std::pin::pin!(load_records(&*driver, &newest));
+        let partition = self.partition.clone();
+        let mut load = std::pin::pin!(async {
+            if let Some(partition) = partition {
+                partition.add_server(&newest.address, true).await?;
+            }
+            load_records(&*driver, &newest).await
+        });
         let mut appended = Vec::new();
         let mut live = loop {
             tokio::select! {
@@ -166,7 +173,8 @@ impl<D: JournalDriver> JournalWriter<D> {
     /// Appends an entry without changes. Returns its size.
     async fn append_empty(&mut self, after: EntryId) -> Result<usize, DriverError> {
         let mut entry = Vec::new();
-        self.newest.encode(&[], &mut entry);
+        self.newest
+            .encode_for(name_of(self.partition.as_ref()), &[], &mut entry);
         loop {
             let mut appended = Err(DriverError::Unknown(format!("no response within {APPEND_TIMEOUT:?}")));
             let deadline = if self.driver.is_shared() {

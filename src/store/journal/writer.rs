@@ -8,11 +8,12 @@ use std::time::Duration;
 use ticketlock_core::types::Time;
 
 use super::JournalOptions;
-use super::capacity::next_capacity;
+use super::capacity::Capacity;
 use super::driver::{DriverError, JournalDriver};
 use super::entry::{EntryHeader, EntryId};
 use super::inbox::{Inbox, WriterRequest};
 use super::live::LiveRecords;
+use super::partition::Partition;
 use crate::clock::Clock;
 use crate::random::IdSource;
 use crate::store::{AcquiredShard, CommitCallback, Role, StoreError};
@@ -70,6 +71,7 @@ pub(super) struct JournalWriter<D> {
     pub(super) unix_seconds: fn() -> u64,
     /// The address at which clients reach this server.
     pub(super) address: String,
+    pub(super) partition: Option<Arc<Partition>>,
     /// The header of the newest entry.
     pub(super) newest: EntryHeader,
     pub(super) live: LiveRecords,
@@ -84,6 +86,7 @@ pub(super) struct JournalWriter<D> {
     pub(super) has_given_up: bool,
     /// The time at which the last entry was confirmed.
     confirmed_at: Time,
+    capacity: Capacity,
     /// The size of the entries since old ones were last deleted.
     untrimmed_bytes: usize,
     /// The requests and the buffers of an entry are reused to avoid allocations.
@@ -109,6 +112,7 @@ impl<D: JournalDriver> JournalWriter<D> {
             ids,
             unix_seconds: options.unix_seconds,
             address: options.address.clone(),
+            partition: None,
             live: LiveRecords::new(&newest),
             newest,
             epochs: Vec::new(),
@@ -116,6 +120,7 @@ impl<D: JournalDriver> JournalWriter<D> {
             active_since: Time::default(),
             has_given_up: false,
             confirmed_at: Time::default(),
+            capacity: Capacity::default(),
             untrimmed_bytes: 0,
             requests: Vec::new(),
             changes: Vec::new(),
@@ -170,15 +175,16 @@ impl<D: JournalDriver> JournalWriter<D> {
                     self.inbox.set_full(false);
                 }
             }
-            let capacity = self.inbox.capacity.load(Ordering::Relaxed);
             let (mut count, mut changes) = (0, 0);
-            while let Some(request) = requests.get(count).filter(|_| changes < capacity) {
+            while let Some(request) = requests.get(count).filter(|_| changes < self.capacity.entry_max()) {
                 (count, changes) = (count + 1, changes + request.changes());
             }
             let (later, started) = (requests.split_off(count), self.clock.now());
             let written = self.write_entry(&mut requests, !is_open).await;
-            let capacity = next_capacity(capacity, changes, self.clock.now().since(started));
-            self.inbox.capacity.store(capacity, Ordering::Relaxed);
+            self.capacity.record(changes, self.clock.now().since(started));
+            self.inbox
+                .backlog_max
+                .store(self.capacity.backlog_max(), Ordering::Relaxed);
             self.inbox.finish(changes);
             requests.extend(later);
             match written {
@@ -230,7 +236,7 @@ impl<D: JournalDriver> JournalWriter<D> {
             unix_seconds,
             ..self.newest.clone()
         };
-        header.encode(&self.changes, &mut self.entry);
+        header.encode_for(name_of(self.partition.as_ref()), &self.changes, &mut self.entry);
         self.live.finish_entry(self.entry.len());
         self.untrimmed_bytes += self.entry.len();
         let earlier_low = self.newest.low;
@@ -310,7 +316,7 @@ impl<D: JournalDriver> JournalWriter<D> {
         while is_repeated {
             let mut next = self.newest.clone();
             next.id.number += 1;
-            next.encode(&[], &mut self.entry);
+            next.encode_for(name_of(self.partition.as_ref()), &[], &mut self.entry);
             self.live.start_entry(next.id.number, next.unix_seconds);
             self.live.finish_entry(self.entry.len());
             is_repeated = self.append(next.id).await?;
@@ -363,4 +369,8 @@ impl<D: JournalDriver> JournalWriter<D> {
         self.confirmed_at = self.clock.now();
         Ok(is_repeated)
     }
+}
+
+pub(super) fn name_of(partition: Option<&Arc<Partition>>) -> &str {
+    partition.map_or("", |it| it.name())
 }

@@ -6,7 +6,7 @@ use ticketlock_postgres::{ConnectErrorKind, Connection, Connector, Settings};
 use tokio_postgres::AsyncMessage;
 use tokio_postgres::error::Severity;
 
-use crate::store::journal::DriverError;
+use crate::store::journal::{DriverError, Partition};
 
 /// The settings of each connection. Locks of other sessions must not delay the journal, and [`has_warning`] needs the warnings.
 const SESSION: &str = "set synchronous_commit = on; set lock_timeout = '1s'; set client_min_messages = warning; \
@@ -17,11 +17,13 @@ pub(super) struct DatabaseUrl {
     connector: Connector,
     /// The start of the table's name, which can include a schema. It allows several journals in one database.
     pub(super) prefix: String,
+    /// Empty if there are no partitions.
+    pub(super) partition: String,
 }
 
 impl DatabaseUrl {
     pub(super) fn parse(url: &str) -> Result<Self, DriverError> {
-        let mut settings = Settings::parse(url, &["prefix"]).map_err(invalid_url)?;
+        let mut settings = Settings::parse(url, &["prefix", "partition"]).map_err(invalid_url)?;
         settings.read_environment();
         settings.set_default("application_name", "ticketlock");
         let prefix = settings.text("prefix").unwrap_or_default();
@@ -31,8 +33,17 @@ impl DatabaseUrl {
                 "prefix may only contain a-z, 0-9 and _, and a dot after a schema",
             ));
         }
+        let partition = settings.text("partition");
+        partition
+            .as_deref()
+            .map_or(Ok(()), Partition::check_name)
+            .map_err(invalid_url)?;
         let connector = Connector::new(&settings).map_err(invalid_url)?;
-        Ok(Self { connector, prefix })
+        Ok(Self {
+            connector,
+            prefix,
+            partition: partition.unwrap_or_default(),
+        })
     }
 
     /// Opens a connection. Its statements must never be cancelled: the database would report a cancelled wait for a replica as a success.

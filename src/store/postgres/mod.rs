@@ -8,6 +8,7 @@ mod connection;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ticketlock_core::partition::DEFAULT_PARTITION;
 use ticketlock_core::sharding::ShardCount;
 use ticketlock_postgres::{Connection, describe, warn_about_second_table};
 use tokio_postgres::Statement;
@@ -16,7 +17,8 @@ use tokio_postgres::error::SqlState;
 use crate::clock::Clock;
 use crate::random::IdSource;
 use crate::store::journal::{
-    DriverError, EntryHeader, EntryId, JournalContent, JournalDriver, JournalStore, StoreIdentity, first_entry,
+    ASSIGNMENT_MARK, DriverError, EntryHeader, EntryId, JournalContent, JournalDriver, JournalStore, Partition,
+    StoreIdentity, first_entry,
 };
 use crate::sync::{AtomicBool, Handle, Mutex, Ordering};
 use connection::{DatabaseUrl, has_warning};
@@ -49,7 +51,20 @@ pub async fn open(
         .create(&first_entry(StoreIdentity::new(shards, ids), &[]))
         .await?;
     let properties = ("postgres", driver.durability().await?);
-    JournalStore::start_shared(driver, properties, address, shards, clock, ids).await
+    let mut own = None;
+    if !driver.database.partition.is_empty() {
+        PostgresDriver::for_assignment(url)?
+            .create(&Partition::first_entry(ids))
+            .await?;
+        own = Some(partition(url)?);
+    }
+    JournalStore::start_partition(own, driver, properties, address, shards, clock, ids).await
+}
+
+/// Prepares the use of the assignment of keys in a database, for the partition that the URL names.
+pub fn partition(url: &str) -> Result<Partition, DriverError> {
+    let name = DatabaseUrl::parse(url)?.partition;
+    Ok(Partition::new(&name, PostgresDriver::for_assignment(url)?))
 }
 
 /// Creates a journal with this entry in a database without one.
@@ -95,12 +110,22 @@ impl PostgresDriver {
     pub fn new(url: &str) -> Result<Self, DriverError> {
         let database = DatabaseUrl::parse(url)?;
         Ok(Self {
-            table: format!("{}journal", database.prefix),
+            table: match database.partition.as_str() {
+                "" | DEFAULT_PARTITION => format!("{}journal", database.prefix),
+                name => format!("{}partition_{}_journal", database.prefix, name.replace('-', "_")),
+            },
             database,
             writes: Mutex::default(),
             reads: Mutex::default(),
             is_unconfirmed: AtomicBool::new(false),
         })
+    }
+
+    fn for_assignment(url: &str) -> Result<Self, DriverError> {
+        let mut driver = Self::new(url)?;
+        driver.table = format!("{}partitions", driver.database.prefix);
+        ASSIGNMENT_MARK.clone_into(&mut driver.database.partition);
+        Ok(driver)
     }
 
     /// Creates the table with its first entry. Returns false if it exists already.
@@ -218,7 +243,7 @@ impl JournalDriver for PostgresDriver {
         let newest = newest
             .first()
             .ok_or_else(|| DriverError::Damaged(format!("the table {table} is empty")))?;
-        Ok(EntryHeader::decode(newest)?.0)
+        Ok(EntryHeader::decode_for(&self.database.partition, newest)?)
     }
 
     async fn append(&self, id: EntryId, entry: &[u8], after: EntryId) -> Result<(), DriverError> {

@@ -4,6 +4,7 @@
 
 mod setup;
 
+use std::process::Command;
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
@@ -74,4 +75,27 @@ async fn with_postgres() -> Result {
 #[tokio::test(flavor = "multi_thread")]
 async fn with_etcd() -> Result {
     check(DatabaseKind::Etcd).await
+}
+
+/// A server of 0.2 would grant the keys of all partitions, so it must not start with the journal of one.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_partition_is_left_alone() -> Result {
+    for kind in [DatabaseKind::Postgres, DatabaseKind::Etcd] {
+        let database = Database::start(kind, None);
+        let url = store_url(&database).expect("a URL");
+        let separator = if url.contains('?') { '&' } else { '?' };
+        let mut server = RunningServer::start(&ticketlock(), &format!("{url}{separator}partition=default"));
+        Client::connect(&server.endpoint).await?.list("").await?;
+        kill_process(Pid::from_child(&server.process), Signal::TERM)?;
+        server.process.wait()?;
+        let mut old = Command::new(built("releases/0.2/ticketlock"));
+        let old = old
+            .args(["serve", "--listen=127.0.0.1:0", "--http=off", "--store", &url])
+            .output()?;
+        assert!(
+            String::from_utf8_lossy(&old.stderr).contains("format 2") && !old.status.success(),
+            "{old:?}"
+        );
+    }
+    Ok(())
 }

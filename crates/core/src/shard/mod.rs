@@ -157,6 +157,8 @@ pub struct Shard {
     spare_holds: Spares<Hold>,
     /// The last number that was used for a ticket, token or record.
     counter: u64,
+    /// The counter skips the numbers up to this one.
+    numbers_after: u64,
     /// The highest number that may be used. A change raises it before a higher number is used (G2).
     mark: u64,
     /// The number at which the counter of this store started. Only greater numbers were ever issued.
@@ -332,6 +334,17 @@ impl Shard {
         self.find_request(self.identity_of(spec)).is_some()
     }
 
+    /// No ticket or token of this shard is greater than this number.
+    #[must_use]
+    pub fn last_number(&self) -> u64 {
+        self.counter
+    }
+
+    /// Makes all further tickets and tokens greater than `number`, because another shard has assigned it to one of the keys (P3).
+    pub fn continue_after(&mut self, number: u64) {
+        self.numbers_after = self.numbers_after.max(number);
+    }
+
     #[must_use]
     pub fn totals(&self) -> Totals {
         Totals {
@@ -363,7 +376,7 @@ impl Shard {
 
     /// Returns a new number for a ticket, token or record. If necessary, the step raises the mark first (G2).
     fn next_number(&mut self, step: &mut Step) -> u64 {
-        self.counter += 1;
+        self.counter = self.counter.max(self.numbers_after) + 1;
         // Bound: clients may store these numbers as doubles, which are exact up to this limit.
         assert!(self.counter < 1 << 53, "the shard has used all numbers below 2^53");
         if self.counter > self.mark {

@@ -51,6 +51,7 @@ impl Shard {
             spare_tickets: Spares::new(),
             spare_holds: Spares::new(),
             counter: records.mark,
+            numbers_after: 0,
             mark: records.mark,
             base: records.base,
             period: records.periods.last().copied().unwrap_or_default(),

@@ -1,0 +1,150 @@
+//! The assignment of keys to partitions, and the steps in which a prefix is moved.
+//!
+//! Invariants:
+//! - P1: each key has exactly one owner, that of its longest prefix in the assignment.
+//! - P2: only [`Assignment::hand_over`] changes the owner of a key. Its owner calls this when the prefix accepts no new tickets and has
+//!   none left.
+//! - P3: the tokens of the new owner are greater than [`Assignment::last_token`], and so than all earlier tokens of the key.
+
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::ops::Bound;
+
+use crate::Shard;
+
+/// The partition that owns all keys at first.
+pub const DEFAULT_PARTITION: &str = "default";
+/// Bound: prefixes in an assignment.
+pub const PREFIXES_MAX: usize = 1_000;
+/// Bound: addresses of a partition. Those of servers that were replaced are dropped in the end.
+const ADDRESSES_MAX: usize = 5;
+
+/// The owners of all keys.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Assignment {
+    /// Contains the empty prefix, unless the assignment was not read yet.
+    pub prefixes: BTreeMap<String, PrefixOwner>,
+    /// The addresses of the servers of each partition, beginning with the one that became active last.
+    pub addresses: BTreeMap<String, Vec<String>>,
+    /// No partition has assigned a greater token to a key that it has handed over.
+    pub last_token: u64,
+}
+
+/// The partition that owns the keys of a prefix.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PrefixOwner {
+    pub partition: String,
+    /// The next owner. Until then, the keys get no new tickets.
+    pub moving_to: Option<String>,
+}
+
+impl PrefixOwner {
+    #[must_use]
+    pub fn new(partition: String, moving_to: Option<String>) -> Self {
+        Self { partition, moving_to }
+    }
+}
+
+/// The reason why a move cannot start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum MoveRefusal {
+    /// No server of the next owner was ever started.
+    UnknownTarget,
+    /// No server of the present owner was ever started as a partition.
+    UnknownOwner,
+    /// The prefix is a part of a shorter one that is being moved.
+    InsideOfMove,
+    TooManyPrefixes,
+}
+
+impl Assignment {
+    /// Returns the assignment in which [`DEFAULT_PARTITION`] owns all keys.
+    #[must_use]
+    pub fn initial() -> Self {
+        Self {
+            prefixes: [(String::new(), PrefixOwner::new(DEFAULT_PARTITION.into(), None))].into(),
+            ..Self::default()
+        }
+    }
+
+    /// Returns the longest prefix of a key, and its owner (P1).
+    #[must_use]
+    pub fn find(&self, mut key: &str) -> Option<(&str, &PrefixOwner)> {
+        loop {
+            let range = (Bound::Unbounded, Bound::Included(key));
+            let (prefix, owner) = self.prefixes.range::<str, _>(range).next_back()?;
+            if key.starts_with(prefix.as_str()) {
+                return Some((prefix, owner));
+            }
+            // A matching prefix comes before this one, so it is a part of what this one has in common with the key.
+            let mut pairs = key.char_indices().zip(prefix.chars());
+            key = key.get(..pairs.find(|((_, own), other)| own != other)?.0.0)?;
+        }
+    }
+
+    /// Returns true if a partition owns any key that begins with `prefix`.
+    #[must_use]
+    pub fn has_keys(&self, partition: &str, prefix: &str) -> bool {
+        let longer = self.prefixes.iter().filter(|(it, _)| it.starts_with(prefix));
+        let mut owners = longer.map(|(_, owner)| owner).chain(self.find(prefix).map(|it| it.1));
+        owners.any(|owner| owner.partition == partition)
+    }
+
+    /// Records a server of a partition that has started, or has become active.
+    pub fn add_server(&mut self, partition: &str, address: &str, is_active: bool) {
+        self.addresses.values_mut().for_each(|it| it.retain(|it| it != address));
+        let addresses = self.addresses.entry(partition.into()).or_default();
+        addresses.insert(usize::from(!is_active).min(addresses.len()), address.into());
+        addresses.truncate(ADDRESSES_MAX);
+    }
+
+    /// Starts to move a prefix, or changes the target of its move. If the target is its owner, this cancels the move.
+    ///
+    /// # Errors
+    /// The reason why nothing was changed.
+    pub fn start_move(&mut self, prefix: &str, target: &str) -> Result<(), MoveRefusal> {
+        let (found, owner) = self.find(prefix).ok_or(MoveRefusal::UnknownOwner)?;
+        if !self.addresses.contains_key(target) {
+            return Err(MoveRefusal::UnknownTarget);
+        } else if !self.addresses.contains_key(&owner.partition) {
+            return Err(MoveRefusal::UnknownOwner);
+        } else if found != prefix && owner.moving_to.is_some() {
+            return Err(MoveRefusal::InsideOfMove);
+        } else if found != prefix && self.prefixes.len() >= PREFIXES_MAX {
+            return Err(MoveRefusal::TooManyPrefixes);
+        }
+        let moving_to = (owner.partition != target).then(|| target.into());
+        let owner = PrefixOwner::new(owner.partition.clone(), moving_to);
+        self.prefixes.insert(prefix.into(), owner);
+        Ok(())
+    }
+
+    /// Returns true if a shard has a holder, a waiter or a lock delay whose longest prefix is `prefix`.
+    #[must_use]
+    pub fn is_in_use(&self, prefix: &str, shard: &Shard) -> bool {
+        let mut after = None::<String>;
+        while let Some(key) = shard.next_key(prefix, after.as_deref()) {
+            match self.find(key) {
+                // Skips the other keys of the longer prefix.
+                Some((longer, _)) if longer != prefix => after = Some(format!("{longer}{}", char::MAX).max(key.into())),
+                _ => return true,
+            }
+        }
+        false
+    }
+
+    /// Completes the move of a prefix (P2). `last_token` is the greatest number that its owner has assigned.
+    pub fn hand_over(&mut self, prefix: &str, last_token: u64) {
+        if let Some(owner) = self.prefixes.get_mut(prefix)
+            && let Some(target) = owner.moving_to.take()
+        {
+            owner.partition = target;
+            self.last_token = self.last_token.max(last_token);
+        }
+    }
+}

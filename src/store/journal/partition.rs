@@ -1,0 +1,254 @@
+//! The assignment of keys to partitions, as the database keeps it. [`ticketlock_core::partition`] contains its rules.
+//!
+//! It is a journal of its own, in which each entry contains the whole assignment. So a change only succeeds if it is based on the newest
+//! version, and needs nothing from a database but its [`JournalDriver`].
+//!
+//! Order: a server changes the assignment after each take-over, and before it opens a shard. So it knows all moves that have started, and
+//! the earlier active server cannot hand over a prefix any more.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use arc_swap::{ArcSwap, Guard};
+use prost::Message;
+use ticketlock_core::partition::{Assignment, PrefixOwner};
+use ticketlock_core::sharding::ShardCount;
+
+use super::driver::{DriverError, JournalDriver};
+use super::entry::{EntryHeader, EntryId, StoreIdentity, check_entry};
+use super::record_format::Unreadable;
+use crate::clock::Clock;
+use crate::random::IdSource;
+use crate::store::BoxFuture;
+
+/// Marks the entries of the assignment in the place of the name of a partition, so that no server takes them for its journal.
+pub(in crate::store) const ASSIGNMENT_MARK: &str = "(the assignment)";
+/// The timeout for reading or writing the assignment, including a new connection.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
+/// A change is repeated for this time if other changes come first, or if the database does not respond.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+
+/// One partition, and what it knows about the assignment.
+pub struct Partition {
+    name: String,
+    journal: Box<dyn AssignmentJournal>,
+    known: ArcSwap<AssignmentVersion>,
+    clock: Clock,
+    ids: IdSource,
+}
+
+/// The content of one entry.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct AssignmentVersion {
+    pub assignment: Assignment,
+    header: EntryHeader,
+}
+
+impl Partition {
+    /// `journal` contains the assignment. The partition owns no keys until it has read it.
+    pub(in crate::store) fn new(name: &str, journal: impl JournalDriver) -> Self {
+        let ids = IdSource::system();
+        Self {
+            name: name.to_owned(),
+            journal: Box::new(journal),
+            known: ArcSwap::from_pointee(AssignmentVersion::first(Assignment::default(), &ids)),
+            clock: Clock::new(),
+            ids,
+        }
+    }
+
+    /// Checks the parameter `partition` of a URL.
+    pub(in crate::store) fn check_name(name: &str) -> Result<(), &'static str> {
+        let is_plain = name
+            .bytes()
+            .all(|it| matches!(it, b'a'..=b'z' | b'0'..=b'9' | b'_' | b'-'));
+        let is_valid = is_plain && (1..=24).contains(&name.len());
+        is_valid
+            .then_some(())
+            .ok_or("partition must have 1 to 24 of the characters a-z, 0-9, - and _")
+    }
+
+    /// Returns the entry with which the assignment is created.
+    pub(in crate::store) fn first_entry(ids: &IdSource) -> Vec<u8> {
+        AssignmentVersion::first(Assignment::initial(), ids).encode()
+    }
+
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Returns the newest version that was read or written.
+    #[must_use]
+    pub fn known(&self) -> Guard<Arc<AssignmentVersion>> {
+        self.known.load()
+    }
+
+    /// Reads the assignment from the database. When this returns, [`known`](Self::known) returns this version or a newer one.
+    pub async fn read(&self) -> Result<Arc<AssignmentVersion>, DriverError> {
+        let read = self
+            .request(self.journal.read_if_changed(self.known.load_full()))
+            .await?;
+        self.known.rcu(|known| {
+            let is_older = read.header.store == known.header.store && read.header.id.number < known.header.id.number;
+            Arc::clone(if is_older { known } else { &read })
+        });
+        Ok(read)
+    }
+
+    /// Changes the newest version, unless `change` fails. It may be called again, also after its change was stored.
+    pub async fn change<E>(
+        &self,
+        change: impl Fn(&mut Assignment) -> Result<(), E>,
+    ) -> Result<Result<(), E>, DriverError> {
+        let deadline = self.clock.now().after(CHANGE_TIMEOUT);
+        loop {
+            let attempt = async {
+                let read = self.read().await?;
+                let mut assignment = read.assignment.clone();
+                match change(&mut assignment) {
+                    Ok(()) => self.replace(&read, assignment).await.map(Ok),
+                    refused => Ok(refused),
+                }
+            };
+            match attempt.await {
+                Err(DriverError::Taken | DriverError::Unknown(_)) if self.clock.now() < deadline => {}
+                result => return result,
+            }
+            self.clock.sleep(self.ids.jitter(RETRY_PAUSE)).await;
+        }
+    }
+
+    /// Stores a new version if `before` is still the newest one. Otherwise the error is [`DriverError::Taken`].
+    pub(crate) async fn replace(&self, before: &AssignmentVersion, assignment: Assignment) -> Result<(), DriverError> {
+        let mut header = before.header.clone();
+        (header.low, header.id.number) = (header.id.number + 1, header.id.number + 1);
+        header.id.writer = self.ids.draw_id();
+        let next = AssignmentVersion { assignment, header };
+        self.request(self.journal.write(&next, before.header.id)).await?;
+        self.known.store(Arc::new(next));
+        Ok(())
+    }
+
+    /// Records the address of a server that has started, or has taken over.
+    pub(super) async fn add_server(&self, address: &str, is_active: bool) -> Result<(), DriverError> {
+        let add = |assignment: &mut Assignment| {
+            assignment.add_server(&self.name, address, is_active);
+            Ok(())
+        };
+        self.change(add).await?
+    }
+
+    async fn request<T>(&self, request: BoxFuture<'_, Result<T, DriverError>>) -> Result<T, DriverError> {
+        let mut result = Err(DriverError::Unknown(format!("no response within {REQUEST_TIMEOUT:?}")));
+        let deadline = self.clock.now().after(REQUEST_TIMEOUT);
+        self.clock.run_until(deadline, async { result = request.await }).await;
+        result
+    }
+}
+
+/// The use of a [`JournalDriver`] for the assignment. A driver cannot be a trait object itself.
+trait AssignmentJournal: Send + Sync {
+    fn read_if_changed(
+        &self,
+        known: Arc<AssignmentVersion>,
+    ) -> BoxFuture<'_, Result<Arc<AssignmentVersion>, DriverError>>;
+    fn write<'a>(&'a self, next: &'a AssignmentVersion, after: EntryId) -> BoxFuture<'a, Result<(), DriverError>>;
+}
+
+impl<D: JournalDriver> AssignmentJournal for D {
+    fn read_if_changed(
+        &self,
+        known: Arc<AssignmentVersion>,
+    ) -> BoxFuture<'_, Result<Arc<AssignmentVersion>, DriverError>> {
+        Box::pin(async move {
+            let newest = self.newest().await?;
+            if newest == known.header {
+                return Ok(known);
+            }
+            let entry = self.read(newest.id.number).await?.pop();
+            let entry = entry.ok_or_else(|| DriverError::Unknown("the assignment is missing".to_owned()))?;
+            Ok(Arc::new(AssignmentVersion::decode(&entry)?))
+        })
+    }
+
+    fn write<'a>(&'a self, next: &'a AssignmentVersion, after: EntryId) -> BoxFuture<'a, Result<(), DriverError>> {
+        Box::pin(async move {
+            let id = next.header.id;
+            self.append(id, &next.encode(), after).await?;
+            self.trim(id.number, id).await;
+            Ok(())
+        })
+    }
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct WireAssignment {
+    #[prost(message, repeated, tag = "1")]
+    prefixes: Vec<WirePrefix>,
+    #[prost(message, repeated, tag = "2")]
+    partitions: Vec<WirePartition>,
+    #[prost(uint64, tag = "3")]
+    last_token: u64,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct WirePrefix {
+    #[prost(string, tag = "1")]
+    prefix: String,
+    #[prost(string, tag = "2")]
+    partition: String,
+    #[prost(string, optional, tag = "3")]
+    moving_to: Option<String>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct WirePartition {
+    #[prost(string, tag = "1")]
+    name: String,
+    #[prost(string, repeated, tag = "2")]
+    addresses: Vec<String>,
+}
+
+impl AssignmentVersion {
+    fn first(assignment: Assignment, ids: &IdSource) -> Self {
+        let header = EntryHeader::first(StoreIdentity::new(ShardCount::ONE, ids));
+        Self { assignment, header }
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        let assignment = self.assignment.clone();
+        let prefixes = assignment.prefixes.into_iter().map(|(prefix, owner)| WirePrefix {
+            prefix,
+            partition: owner.partition,
+            moving_to: owner.moving_to,
+        });
+        let partitions = assignment.addresses.into_iter();
+        let wire = WireAssignment {
+            prefixes: prefixes.collect(),
+            partitions: partitions
+                .map(|(name, addresses)| WirePartition { name, addresses })
+                .collect(),
+            last_token: assignment.last_token,
+        };
+        let mut entry = Vec::new();
+        self.header
+            .encode_for(ASSIGNMENT_MARK, &wire.encode_to_vec(), &mut entry);
+        entry
+    }
+
+    fn decode(entry: &[u8]) -> Result<Self, Unreadable> {
+        let (header, content) = check_entry(entry)?;
+        let wire = WireAssignment::decode(content).map_err(Unreadable::new)?;
+        let mut assignment = Assignment::default();
+        let prefixes = wire.prefixes.into_iter();
+        assignment.prefixes = prefixes
+            .map(|it| (it.prefix, PrefixOwner::new(it.partition, it.moving_to)))
+            .collect();
+        assignment.addresses = wire.partitions.into_iter().map(|it| (it.name, it.addresses)).collect();
+        assignment.last_token = wire.last_token;
+        Ok(Self { assignment, header })
+    }
+}

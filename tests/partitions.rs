@@ -1,0 +1,340 @@
+//! Goal: several partitions with standbys share a PostgreSQL database or an etcd cluster. No key ever has two owners, while servers are
+//! killed and prefixes are moved.
+
+#![expect(clippy::expect_used, clippy::indexing_slicing, reason = "tests")]
+
+#[expect(dead_code, reason = "other test files use more of it")]
+mod cli_server;
+#[expect(dead_code, reason = "other test files use more of it")]
+#[path = "support/databases.rs"]
+mod databases;
+
+use std::io::{BufRead as _, BufReader};
+use std::process::{Child, Command, Output, Stdio};
+
+use cli_server::{BINARY, ServerProcess, exit_code};
+use databases::{Database, DatabaseKind, PASSWORD, free_port};
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
+use ticketlock_client::{Client, Error};
+
+const NAMES: [&str; 3] = ["default", "orders", "eu-west"];
+
+/// Three partitions with two servers each. Commands only know the servers of the first one.
+struct Partitions {
+    store: String,
+    servers: Vec<[ServerProcess; 2]>,
+}
+
+impl Partitions {
+    /// `store` ends with `?` or `&`.
+    fn start(store: String) -> Self {
+        let start =
+            |name| [(); 2].map(|()| ServerProcess::start_with(&format!("{store}partition={name}"), "127.0.0.1:0"));
+        let servers = NAMES.into_iter().map(start).collect();
+        Self { store, servers }
+    }
+
+    fn endpoints(&self, partition: usize) -> [String; 2] {
+        self.servers[partition].each_ref().map(|it| it.endpoint.clone())
+    }
+
+    fn command(&self, line: &str) -> Command {
+        let mut command = self.servers[0][0].command(&line.split(' ').collect::<Vec<_>>());
+        command.env("TICKETLOCK_ENDPOINT", self.endpoints(0).join(","));
+        command.env("TICKETLOCK_STORE", format!("{}partition=orders", self.store));
+        command.stdout(Stdio::piped()).stderr(Stdio::piped());
+        command
+    }
+
+    /// Checks the exit status of a command, and returns its output and its messages.
+    fn run(&self, line: &str, status: i32) -> String {
+        let output = self.command(line).output().expect("the process runs");
+        assert_eq!(exit_code(&output), status, "{line}: {output:?}");
+        text_of(&output)
+    }
+
+    fn json(&self, line: &str) -> Value {
+        let output = self
+            .command(&format!("{line} -o json"))
+            .output()
+            .expect("the process runs");
+        serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{line}: {output:?}"))
+    }
+
+    /// Acquires a lock, checks which partition grants it, and returns its token.
+    fn lock(&self, key: &str, partition: usize) -> u64 {
+        let grant = self.json(&format!("lock {key} --detach --ttl 10m --wait 60s"));
+        assert!(
+            self.endpoints(partition).iter().any(|it| grant["server"] == *it),
+            "{grant}"
+        );
+        grant["fencing_token"].as_u64().expect("a token")
+    }
+
+    /// Kills the active server of a partition, starts it again, and waits until one of the two is active.
+    fn kill_active(&mut self, partition: usize) {
+        let health = format!("health --endpoint {}", self.endpoints(partition).join(","));
+        let active = self.json(&health);
+        let mut servers = self.servers[partition].iter_mut();
+        let server = servers
+            .find(|it| active["server"] == it.endpoint)
+            .expect("one of the two");
+        server
+            .child
+            .kill()
+            .and_then(|()| server.child.wait())
+            .expect("the process ends");
+        let store = format!("{}partition={}", self.store, NAMES[partition]);
+        *server = ServerProcess::start_with(&store, server.endpoint.trim_start_matches("http://"));
+        while !self
+            .command(&health)
+            .output()
+            .expect("the process runs")
+            .status
+            .success()
+        {}
+    }
+
+    /// Starts to move a prefix, and waits until its owner refuses new locks.
+    fn start_move(&self, prefix: &str, partition: usize) -> Child {
+        let moving = self.command(&format!("move {prefix} {}", NAMES[partition])).spawn();
+        while !text_of(
+            &self
+                .command(&format!("lock {prefix}new --no-wait true"))
+                .output()
+                .expect("it runs"),
+        )
+        .contains("PREFIX_MOVING")
+        {}
+        moving.expect("it starts")
+    }
+
+    fn start_load(&self, prefix: &str) -> Load {
+        let verify = self
+            .command(&format!(
+                "verify --prefix {prefix} --for 1h --ttl 4s --rate 100 --workers 8"
+            ))
+            .spawn();
+        Load(verify.expect("it starts"))
+    }
+
+    /// Waits until the load was granted further locks, in the partition that owns the prefix now.
+    fn wait_for_grants(&self, prefix: &str) {
+        let mut watch = Load(
+            self.command(&format!("watch {prefix}one/ -o json"))
+                .spawn()
+                .expect("it starts"),
+        );
+        let lines = BufReader::new(watch.0.stdout.take().expect("piped")).lines();
+        let grants = lines.map_while(Result::ok).filter(|line| line.contains("granted"));
+        assert_eq!(grants.take(50).count(), 50);
+    }
+}
+
+/// A process that is killed if the test fails.
+struct Load(Child);
+
+impl Load {
+    /// Ends `ticketlock verify`, which fails if it has observed a violated guarantee.
+    fn finish(mut self) {
+        kill_process(Pid::from_child(&self.0), Signal::TERM).expect("the process runs");
+        let messages = std::io::read_to_string(self.0.stderr.take().expect("piped"));
+        assert!(self.0.wait().expect("it ends").success(), "{messages:?}");
+    }
+}
+
+impl Drop for Load {
+    fn drop(&mut self) {
+        let _ = self.0.kill().and_then(|()| self.0.wait());
+    }
+}
+
+fn text_of(output: &Output) -> String {
+    String::from_utf8_lossy(&[&output.stdout[..], &output.stderr[..]].concat()).into_owned()
+}
+
+fn postgres() -> (Database, String) {
+    let database = Database::start(DatabaseKind::Postgres, None);
+    let store = format!("postgres://postgres:{PASSWORD}@127.0.0.1:{}/postgres?", database.port);
+    (database, store)
+}
+
+fn three_etcd_nodes() -> (Vec<Database>, String) {
+    let peers = ["a", "b", "c"].map(|name| (name, format!("http://127.0.0.1:{}", free_port())));
+    let cluster = peers.each_ref().map(|(name, url)| format!("{name}={url}")).join(",");
+    // No node is ready before there are two of them.
+    let starting = peers.map(|(name, url)| {
+        let options = format!(
+            "--name {name} --listen-peer-urls {url} --initial-advertise-peer-urls {url} --initial-cluster {cluster}"
+        );
+        std::thread::spawn(move || Database::start_with(DatabaseKind::Etcd, &options.split(' ').collect::<Vec<_>>()))
+    });
+    let nodes = Vec::from(starting.map(|it| it.join().expect("the node starts")));
+    let addresses: Vec<_> = nodes.iter().map(|it| format!("127.0.0.1:{}", it.port)).collect();
+    (nodes, format!("etcd://{}?", addresses.join(",")))
+}
+
+fn check_kills_and_moves(store: String) {
+    let mut partitions = Partitions::start(store);
+    partitions.run("move orders/ orders", 0);
+    partitions.run("move eu/ eu-west", 0);
+    let loads = ["other/", "orders/", "eu/", "moved/"].map(|prefix| partitions.start_load(prefix));
+    partitions.wait_for_grants("moved/");
+    partitions.kill_active(1);
+
+    // The command and the owner are killed halfway. The new active server of the owner has higher tokens than the target.
+    let holder = partitions.lock("moved/k", 0);
+    drop(Load(partitions.start_move("moved/", 1)));
+    partitions.kill_active(0);
+    let highest = partitions.lock("other/k", 0);
+    assert!(
+        partitions
+            .run("lock moved/new --no-wait true", 75)
+            .contains("PREFIX_MOVING")
+    );
+    partitions.run(&format!("renew moved/k --token {holder}"), 0);
+    partitions.run(&format!("unlock moved/k --token {holder}"), 0);
+    let next = partitions.lock("moved/k", 1);
+    assert!(next > highest && highest > holder, "{holder}, {highest}, {next}");
+    partitions.wait_for_grants("moved/");
+
+    // The target is killed during a move.
+    let mut moving = Load(partitions.start_move("moved/", 2));
+    partitions.kill_active(2);
+    partitions.run(&format!("unlock moved/k --token {next}"), 0);
+    assert!(moving.0.wait().expect("it ends").success());
+    assert!(partitions.lock("moved/k", 2) > next);
+    partitions.wait_for_grants("moved/");
+
+    // Nobody waits for a partition without a working server.
+    let signal = |signal| {
+        let pids = partitions.servers[1].iter().map(|it| Pid::from_child(&it.child));
+        pids.for_each(|pid| kill_process(pid, signal).expect("the process runs"));
+    };
+    signal(Signal::STOP);
+    partitions.run("move late/ eu-west", 0);
+    ["other/", "eu/"]
+        .into_iter()
+        .for_each(|prefix| partitions.wait_for_grants(prefix));
+    signal(Signal::CONT);
+    partitions.wait_for_grants("orders/");
+    loads.into_iter().for_each(Load::finish);
+}
+
+#[test]
+fn kills_and_moves_in_postgres() {
+    let (_database, store) = postgres();
+    check_kills_and_moves(store);
+}
+
+#[test]
+fn kills_and_moves_in_etcd() {
+    let (_nodes, store) = three_etcd_nodes();
+    check_kills_and_moves(store);
+}
+
+/// Applications get the partition and its servers with the error, and all commands go there.
+#[tokio::test]
+async fn commands_follow_a_key() {
+    let (_database, store) = postgres();
+    let partitions = Partitions::start(store);
+    partitions.run("move orders/ orders", 0);
+    partitions.run("move orders/eu/ eu-west", 0);
+    let client = Client::builder().endpoints(partitions.endpoints(0)).connect().await;
+    let Err(Error::Failed(failure)) = client.expect("connected").lock("orders/eu/1").await else {
+        panic!("the key belongs to another partition");
+    };
+    assert_eq!(
+        (&*failure.reason, &*failure.metadata["partition"]),
+        ("WRONG_PARTITION", "eu-west")
+    );
+    assert!(
+        partitions
+            .endpoints(2)
+            .iter()
+            .all(|it| failure.message.contains(it) && failure.metadata["endpoints"].contains(it))
+    );
+
+    let token = partitions.lock("orders/1", 1);
+    for line in [
+        "show orders/1",
+        "why orders/1",
+        "ls orders/",
+        "renew orders/1 --token TOKEN",
+    ] {
+        let shown = partitions.run(&line.replace("TOKEN", &token.to_string()), 0);
+        assert!(
+            shown.contains("orders/1") || shown.contains(&token.to_string()),
+            "{line}: {shown}"
+        );
+    }
+    assert!(!partitions.run("ls", 0).contains("orders/1"));
+    partitions.run("wait orders/1 --wait 100ms", 75);
+    partitions.run(&format!("force-unlock orders/1 --token {token} --reason test --yes"), 0);
+    assert!(partitions.run("history orders/1", 0).contains(&token.to_string()));
+    for line in ["hold orders/1 --for 1h", "extend orders/1 --for 2h"] {
+        partitions.run(&format!("{line} --reason test"), 0);
+    }
+
+    // Only the locks of the prefix itself delay its move, which can be cancelled.
+    partitions.lock("orders/eu/1", 2);
+    drop(Load(partitions.start_move("orders/", 0)));
+    partitions.run("move orders/ default --wait 1s", 75);
+    assert_eq!(partitions.json("partitions")["prefixes"][1]["moving_to"], "default");
+    assert!(partitions.run("move orders/us/ eu-west", 64).contains("being moved"));
+    partitions.run("move orders/ orders", 0);
+    partitions.run("lock orders/2 --no-wait true", 0);
+    partitions.run("release orders/1 --reason test", 0);
+    partitions.run("move orders/ eu-west", 0);
+    partitions.run("move orders/ default", 0);
+    assert!(
+        partitions
+            .run("move orders/ odrers", 64)
+            .contains("default, eu-west, orders")
+    );
+    assert!(partitions.run("partitions", 0).contains("\n  orders/eu/\n"));
+}
+
+/// An existing store becomes the partition `default` with its locks. No configuration lets another server grant its keys.
+#[test]
+fn the_configuration_cannot_take_keys() {
+    let (_database, store) = postgres();
+    let run = |line: &str, parameters: &str| {
+        let store = format!("{store}{parameters}");
+        let output = Command::new(BINARY)
+            .args(line.split(' '))
+            .env("TICKETLOCK_STORE", store)
+            .output();
+        output
+            .map(|it| (exit_code(&it), text_of(&it)))
+            .expect("the process runs")
+    };
+    let whole = ServerProcess::start_with(&store, "127.0.0.1:0");
+    assert!(whole.run(&["lock", "k", "--detach", "--ttl", "10m"]).status.success());
+    assert!(run("partitions", "").1.contains("found no partitions"));
+    let second = ServerProcess::start_with(&format!("{store}partition=a-b"), "127.0.0.1:0");
+    assert!(text_of(&second.run(&["lock", "k", "true"])).contains("no server has partition=default"));
+    assert!(
+        run("move k a-b", "")
+            .1
+            .contains("start its servers with partition=default")
+    );
+
+    let first = whole.stop_and_restart(&format!("{store}partition=default"));
+    assert_eq!(exit_code(&first.run(&["lock", "k", "--no-wait", "true"])), 75);
+    for (parameters, problem) in [
+        ("", "partition=default"),
+        ("prefix=partition_a_b_", "partition=a-b"),
+        ("prefix=partition_a_b_&partition=default", "partition=a-b"),
+        ("partition=a_b", "partition=a-b"),
+        ("partition=", "1 to 24"),
+        ("partition=a%3Bb", "1 to 24"),
+    ] {
+        let (status, message) = run("serve --listen 127.0.0.1:0 --http off", parameters);
+        assert!(
+            status == 78 && message.contains(problem),
+            "{parameters}: {status} {message}"
+        );
+    }
+}
