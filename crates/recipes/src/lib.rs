@@ -32,6 +32,7 @@ pub mod format;
 mod guard;
 pub mod leased;
 mod lock_config;
+mod lock_provider;
 pub mod locker;
 mod locker_config;
 mod locks;

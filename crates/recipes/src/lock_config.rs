@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::lock_provider::{LockProvider, ProviderError, ProviderLockOptions, StoreLockProvider};
 use crate::locker_config::check_ttl;
-use crate::provider::{LockProvider, ProviderError, ProviderLockOptions, StoreLockProvider};
 use crate::stores::{BackendType, ConfigError, Stores};
 use crate::stores_config::StoresConfig;
 use crate::workflow::WorkflowLockProvider;

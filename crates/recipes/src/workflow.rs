@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::clock::random_bytes;
-use crate::provider::{LockProvider, ProviderError, ProviderLockOptions};
+use crate::lock_provider::{LockProvider, ProviderError, ProviderLockOptions};
 use crate::request::host_name;
 
 /// The settings for one kind of workflow lock.
