@@ -17,6 +17,9 @@ use databases::{Database, DatabaseKind, PASSWORD, free_port};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use ticketlock_client::{Client, Error};
+use ticketlock_proto::v1;
+use ticketlock_proto::v1::lock_service_client::LockServiceClient;
+use tonic::transport::Endpoint;
 
 const NAMES: [&str; 3] = ["default", "orders", "eu-west"];
 
@@ -136,9 +139,8 @@ impl Partitions {
 struct Load(Child);
 
 impl Load {
-    /// Ends `ticketlock verify`, which fails if it has observed a violated guarantee.
+    /// Waits for `ticketlock verify`, which fails if it has observed a violated guarantee.
     fn finish(mut self) {
-        kill_process(Pid::from_child(&self.0), Signal::TERM).expect("the process runs");
         let messages = std::io::read_to_string(self.0.stderr.take().expect("piped"));
         assert!(self.0.wait().expect("it ends").success(), "{messages:?}");
     }
@@ -219,6 +221,9 @@ fn check_kills_and_moves(store: String) {
         .for_each(|prefix| partitions.wait_for_grants(prefix));
     signal(Signal::CONT);
     partitions.wait_for_grants("orders/");
+    for load in &loads {
+        kill_process(Pid::from_child(&load.0), Signal::TERM).expect("the process runs");
+    }
     loads.into_iter().for_each(Load::finish);
 }
 
@@ -269,15 +274,44 @@ async fn commands_follow_a_key() {
             "{line}: {shown}"
         );
     }
+    let renew = |key: &str| v1::RenewItem {
+        key: key.to_owned(),
+        fencing_token: token,
+        ttl: None,
+    };
+    let items = vec![renew("other"), renew("orders/1")];
+    let active = partitions.json(&format!("health --endpoint {}", partitions.endpoints(1).join(",")));
+    let endpoint = Endpoint::from_shared(active["server"].as_str().expect("a URL").to_owned());
+    let stub = endpoint.expect("a URL").connect().await.map(LockServiceClient::new);
+    let renewed = stub
+        .expect("connected")
+        .renew(v1::RenewRequest {
+            items,
+            ..Default::default()
+        })
+        .await;
+    let results = renewed.expect("a result for each item").into_inner().results;
+    assert_eq!(
+        [results[0].status(), results[1].status()],
+        [v1::RenewStatus::NotHeld, v1::RenewStatus::Renewed]
+    );
     assert!(!partitions.run("ls", 0).contains("orders/1"));
     partitions.run("wait orders/1 --wait 100ms", 75);
     partitions.run(&format!("force-unlock orders/1 --token {token} --reason test --yes"), 0);
     assert!(partitions.run("history orders/1", 0).contains(&token.to_string()));
-    for line in ["hold orders/1 --for 1h", "extend orders/1 --for 2h"] {
+    for line in ["hold orders/1 --for 1h", "extend orders/1 --for 2h", "release orders/1"] {
         partitions.run(&format!("{line} --reason test"), 0);
     }
+}
 
-    // Only the locks of the prefix itself delay its move, which can be cancelled.
+/// Only the locks of the prefix itself delay its move, which can be cancelled.
+#[test]
+fn moves_can_be_cancelled_and_watched() {
+    let (_database, store) = postgres();
+    let partitions = Partitions::start(store);
+    partitions.run("move orders/ orders", 0);
+    partitions.run("move orders/eu/ eu-west", 0);
+    partitions.run("hold orders/1 --for 1h --reason test", 0);
     partitions.lock("orders/eu/1", 2);
     drop(Load(partitions.start_move("orders/", 0)));
     partitions.run("move orders/ default --wait 1s", 75);
@@ -286,8 +320,16 @@ async fn commands_follow_a_key() {
     partitions.run("move orders/ orders", 0);
     partitions.run("lock orders/2 --no-wait true", 0);
     partitions.run("release orders/1 --reason test", 0);
-    partitions.run("move orders/ eu-west", 0);
+    let mut watch = Load(partitions.command("watch orders/ -o json").spawn().expect("it starts"));
+    let mut events = BufReader::new(watch.0.stdout.take().expect("piped"))
+        .lines()
+        .map_while(Result::ok);
+    let token = partitions.lock("orders/3", 1);
+    assert!(events.any(|line| line.contains("orders/3")));
+    partitions.run(&format!("unlock orders/3 --token {token}"), 0);
     partitions.run("move orders/ default", 0);
+    partitions.lock("orders/4", 0);
+    assert!(events.any(|line| line.contains("orders/4")), "the watch follows");
     assert!(
         partitions
             .run("move orders/ odrers", 64)
@@ -299,7 +341,7 @@ async fn commands_follow_a_key() {
 /// An existing store becomes the partition `default` with its locks. No configuration lets another server grant its keys.
 #[test]
 fn the_configuration_cannot_take_keys() {
-    let (_database, store) = postgres();
+    let (database, store) = postgres();
     let run = |line: &str, parameters: &str| {
         let store = format!("{store}{parameters}");
         let output = Command::new(BINARY)
@@ -335,6 +377,20 @@ fn the_configuration_cannot_take_keys() {
         assert!(
             status == 78 && message.contains(problem),
             "{parameters}: {status} {message}"
+        );
+    }
+
+    // Neither does a journal that was lost, or restored from a backup.
+    let backup = database.data.with_file_name("backup").display().to_string();
+    assert!(first.run(&["backup", &backup]).status.success());
+    drop(first);
+    for restored_as in [None, Some(""), Some("partition=default")] {
+        database.psql("drop table journal");
+        assert!(restored_as.is_none_or(|parameters| run(&format!("restore {backup} {store}{parameters}"), "").0 == 0));
+        let (status, message) = run("serve --listen 127.0.0.1:0 --http off", "");
+        assert!(
+            status == 78 && message.contains("partition=default"),
+            "{restored_as:?}: {status} {message}"
         );
     }
 }

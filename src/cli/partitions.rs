@@ -121,11 +121,18 @@ pub async fn move_prefix(args: MoveArgs) -> anyhow::Result<ExitCode> {
         .await
         .context("the move may have started: see `ticketlock partitions`")?;
     started.map_err(|refusal| Error::Argument(printable(&describe(refusal, &args, &before))))?;
-    let owner = || partition.known().assignment.prefixes.get(prefix).cloned();
+    let owner = || {
+        partition
+            .known()
+            .assignment
+            .find(prefix)
+            .map(|(_, owner)| owner.clone())
+    };
     let moving = || owner().filter(|it| it.moving_to.as_ref() == Some(target));
     if let Some(source) = moving().map(|it| it.partition) {
         print_message(&format!(
-            "waiting until the locks of {prefix:?} in the partition {source} have ended; `ticketlock ls` shows them"
+            "waiting until the locks of {prefix:?} in the partition {source} have ended; `ticketlock ls` shows them. \
+             Its active server completes the move, so it must be running with partition={source}"
         ));
     }
     let moved = async {
@@ -168,8 +175,14 @@ fn describe(refusal: MoveRefusal, args: &MoveArgs, assignment: &Assignment) -> S
             )
         }
         MoveRefusal::InsideOfMove => format!("the keys are being moved with {shorter:?}; wait until that is complete"),
-        _ => format!("the limit of {PREFIXES_MAX} prefixes is reached; move one of `ticketlock partitions`"),
+        _ => {
+            format!("the limit of {PREFIXES_MAX} prefixes is reached; move one back to the owner of its shorter prefix")
+        }
     }
+}
+
+pub fn is_moving(error: &Error) -> bool {
+    error.reason() == "PREFIX_MOVING"
 }
 
 /// Counts how often a command has followed its key to another partition.

@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use super::output::{Format, print_json};
-use super::partitions::Redirects;
+use super::partitions::{Redirects, is_moving};
 use super::server_args::CredentialArgs;
 use super::signals::{ForwardedSignals, exit_code};
 use super::values::{parse_positive, parse_ttl};
@@ -153,7 +153,7 @@ async fn hold_locks(
             probed = probe => probed.err(),
         };
         let has_ended = matches!(error, Some(Error::Closed));
-        let is_moved = |error: &Error| ["PREFIX_MOVING", "WRONG_PARTITION"].contains(&error.reason());
+        let is_moved = |error: &Error| is_moving(error) || error.reason() == "WRONG_PARTITION";
         if has_ended || error.as_ref().is_some_and(is_moved) {
             clients.iter().take(holders.len()).for_each(|client| client.stop());
             std::mem::take(&mut holders).join_all().await;

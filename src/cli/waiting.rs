@@ -13,6 +13,7 @@ use tokio::time::{sleep, timeout};
 
 use super::args;
 use super::output::{Format, print_json, printable, short_duration};
+use super::partitions::is_moving;
 use super::{connect_without_owner, exit, print_message};
 
 /// Interval between two lines if standard error is not a terminal.
@@ -75,9 +76,11 @@ impl<'a> WaitReporter<'a> {
 
     /// Prints the progress until the future is dropped.
     pub async fn run(&mut self) {
+        let started = BootClock.now();
         loop {
             let now = *self.progress.borrow_and_update();
-            if now != Progress::Requested && !self.quiet {
+            let is_late = BootClock.now() >= started + REFRESH_EVERY && (self.updates_line || self.verbose);
+            if (now != Progress::Requested || is_late) && !self.quiet {
                 self.first_shown.get_or_insert_with(|| BootClock.now());
                 let text = format!("waiting for {}: {}", printable(self.key), self.describe(now).await);
                 if self.updates_line {
@@ -89,14 +92,22 @@ impl<'a> WaitReporter<'a> {
             }
             let updates_line = self.updates_line;
             let has_changed = |new: &Progress| discriminant(new) != discriminant(&now) || updates_line && *new != now;
-            let pause = if updates_line { REFRESH_EVERY } else { PRINT_EVERY };
+            let pause = if updates_line || (now == Progress::Requested && !is_late) {
+                REFRESH_EVERY
+            } else {
+                PRINT_EVERY
+            };
             let _ = timeout(pause, self.progress.wait_for(has_changed)).await;
         }
     }
 
     async fn describe(&self, progress: Progress) -> String {
-        let Progress::Queued(queued) = progress else {
-            return "the connection to the server is lost, reconnecting".to_owned();
+        let queued = match progress {
+            Progress::Requested => {
+                return "not accepted yet: the server is overloaded, or the key is being moved".to_owned();
+            }
+            Progress::Suspended => return "the connection to the server is lost, reconnecting".to_owned(),
+            Progress::Queued(queued) => queued,
         };
         let cause = match describe_current_holders(self.client, self.key).await {
             Some(holders) => holders,
@@ -218,7 +229,7 @@ pub async fn wait_until_free(args: args::WaitArgs) -> anyhow::Result<ExitCode> {
                 Ok(true) => return Ok(()),
                 // The server has stopped. Locks can survive that, so continue to wait.
                 Ok(false) => {}
-                Err(error) if error.is_unavailable() => {}
+                Err(error) if error.is_unavailable() || is_moving(&error) => {}
                 Err(error) => return Err(error),
             }
             sleep(RETRY_PAUSE).await;

@@ -13,6 +13,7 @@ use super::args::WatchArgs;
 use super::output::{
     Format, info_json, mode_json, mode_text, outcome_json, pair, pairs, print_json, print_line, printable, shown_key,
 };
+use super::partitions::is_moving;
 use super::waiting::RETRY_PAUSE;
 use super::{connect, print_message};
 
@@ -24,6 +25,8 @@ pub async fn run(args: WatchArgs) -> anyhow::Result<ExitCode> {
         match print_events(&client, &args, &mut is_connected).await {
             Ok(()) => {}
             Err(error) if error.downcast_ref::<Error>().is_some_and(Error::is_unavailable) => {}
+            // The next attempt learns the partition that owns the keys now.
+            Err(error) if error.downcast_ref::<Error>().is_some_and(is_moving) => continue,
             Err(error) => return Err(error),
         }
         if is_connected {

@@ -157,7 +157,11 @@ impl LockApi {
         let items = requests::renew_request(request.into_inner(), &self.service.limits())?;
         let mut renewals = Vec::new();
         for item in &items {
-            calls::admit_renewal(&self.service, &caller, item)?;
+            match calls::admit_renewal(&self.service, &caller, item) {
+                // The key of another partition is not held here. It must not cost the client its other locks.
+                Err(failure) if items.len() > 1 && failure.reason == ErrorReason::InvalidKey => {}
+                admitted => admitted?,
+            }
             if let ValidatedRenewal::Valid(renew) = item {
                 let stated = Arc::clone(&renew.owner);
                 let owner = self.full_owner(&caller, &renew.key, Some(renew.token), stated).await?;

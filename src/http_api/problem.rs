@@ -86,7 +86,10 @@ impl From<Status> for Problem {
             .as_ref()
             .map_or(ErrorReason::MalformedRequest.name(), |it| &it.reason);
         Self {
-            status: http_status(status.code()),
+            status: match reason {
+                "WRONG_PARTITION" => StatusCode::MISDIRECTED_REQUEST,
+                _ => http_status(status.code()),
+            },
             reason: reason.to_owned(),
             detail: status.message().to_owned(),
             metadata: json!(details.as_ref().map(|it| &it.metadata)),

@@ -1,8 +1,9 @@
 //! Follows the assignment of keys to partitions, and hands over the prefixes that an operator moves to another one.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use super::Service;
+use super::{PREFIX_MOVING, Service, ServiceError};
 use crate::store::journal::Partition;
 
 /// The interval at which the active server reads the assignment.
@@ -10,11 +11,24 @@ const READ_INTERVAL: Duration = Duration::from_millis(400);
 
 impl Service {
     pub(super) async fn follow_assignment(self) {
+        let mut earlier = None;
         while let Some(partition) = self.store().partition().filter(|_| !self.shards.context.is_closed()) {
             if self.check_active().is_ok()
                 && let Err(error) = self.hand_over_unused(partition).await
             {
                 tracing::debug!(%error, "the assignment of the partitions is read again later");
+            }
+            let known = Arc::clone(&partition.known());
+            if earlier
+                .replace(Arc::clone(&known))
+                .is_none_or(|it| !Arc::ptr_eq(&it, &known))
+            {
+                let is_moved =
+                    |prefix: &str| !prefix.is_empty() && !known.assignment.has_keys(partition.name(), prefix);
+                // Each shard knows all watches.
+                self.shards
+                    .get(0)
+                    .end_watches(is_moved, &ServiceError::limit(PREFIX_MOVING, 0));
             }
             self.clock().sleep(READ_INTERVAL).await;
         }

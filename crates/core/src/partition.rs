@@ -97,6 +97,10 @@ impl Assignment {
 
     /// Records a server of a partition that has started, or has become active.
     pub fn add_server(&mut self, partition: &str, address: &str, is_active: bool) {
+        let is_listed = |addresses: &Vec<String>| addresses.iter().any(|it| it == address);
+        if !is_active && self.addresses.get(partition).is_some_and(is_listed) {
+            return;
+        }
         self.addresses.values_mut().for_each(|it| it.retain(|it| it != address));
         let addresses = self.addresses.entry(partition.into()).or_default();
         addresses.insert(usize::from(!is_active).min(addresses.len()), address.into());
@@ -120,8 +124,16 @@ impl Assignment {
         }
         let moving_to = (owner.partition != target).then(|| target.into());
         let owner = PrefixOwner::new(owner.partition.clone(), moving_to);
-        self.prefixes.insert(prefix.into(), owner);
+        self.set_owner(prefix, owner);
         Ok(())
+    }
+
+    /// A prefix is only kept if its owner differs from that of the shorter one.
+    fn set_owner(&mut self, prefix: &str, owner: PrefixOwner) {
+        self.prefixes.remove(prefix);
+        if owner.moving_to.is_some() || self.find(prefix).is_none_or(|(_, shorter)| *shorter != owner) {
+            self.prefixes.insert(prefix.into(), owner);
+        }
     }
 
     /// Returns true if a shard has a holder, a waiter or a lock delay whose longest prefix is `prefix`.
@@ -140,10 +152,8 @@ impl Assignment {
 
     /// Completes the move of a prefix (P2). `last_token` is the greatest number that its owner has assigned.
     pub fn hand_over(&mut self, prefix: &str, last_token: u64) {
-        if let Some(owner) = self.prefixes.get_mut(prefix)
-            && let Some(target) = owner.moving_to.take()
-        {
-            owner.partition = target;
+        if let Some(target) = self.prefixes.get(prefix).and_then(|owner| owner.moving_to.clone()) {
+            self.set_owner(prefix, PrefixOwner::new(target, None));
             self.last_token = self.last_token.max(last_token);
         }
     }

@@ -361,6 +361,12 @@ impl Shard {
         self.state.lock().watchers.remove(watcher);
     }
 
+    pub(super) fn end_watches(&self, ends: impl Fn(&str) -> bool, error: &ServiceError) {
+        let state = self.state.lock();
+        let ending = state.watchers.iter().filter(|it| ends(&it.prefix));
+        ending.for_each(|it| it.end(error.clone()));
+    }
+
     fn notify_stream_ended(&self) {
         if self.context.is_draining() {
             self.context.stream_ended.notify_waiters();

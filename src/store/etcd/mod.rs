@@ -19,7 +19,7 @@ use crate::clock::Clock;
 use crate::random::IdSource;
 use crate::store::journal::{
     ASSIGNMENT_MARK, DriverError, EntryHeader, EntryId, JournalContent, JournalDriver, JournalStore, Partition,
-    StoreIdentity, first_entry,
+    StoreIdentity, entry_for, first_entry,
 };
 use crate::sync::{AtomicU64, Handle, Mutex, Ordering};
 use reserve::Reserve;
@@ -57,14 +57,21 @@ pub async fn open(
         .await?;
     // The connections belong to the runtime in which they are first used, and the journal has its own.
     *driver.client.lock() = None;
-    let mut own = None;
     if !driver.partition.is_empty() {
         EtcdDriver::of(url, Some(ASSIGNMENT_MARK))?
             .create(&Partition::first_entry(ids))
             .await?;
-        own = Some(partition(url)?);
     }
-    JournalStore::start_partition(own, driver, ("etcd", durability), address, shards, clock, ids).await
+    JournalStore::start_partition(
+        Some(partition(url)?),
+        driver,
+        ("etcd", durability),
+        address,
+        shards,
+        clock,
+        ids,
+    )
+    .await
 }
 
 /// Prepares the use of the assignment of keys in a cluster, for the partition that the URL names.
@@ -77,7 +84,7 @@ pub fn partition(url: &str) -> Result<Partition, DriverError> {
 pub async fn create(url: &str, first_entry: &[u8]) -> Result<(), DriverError> {
     let driver = EtcdDriver::new(url)?;
     driver.check_cluster().await?;
-    if driver.create(first_entry).await? {
+    if driver.create(&entry_for(&driver.partition, first_entry)?).await? {
         return Ok(());
     }
     let prefix = &driver.prefix;

@@ -158,7 +158,7 @@ impl EntryHeader {
             return Ok(header);
         }
         Err(Unreadable::newer(format!(
-            "it belongs to the partition {found}: use partition={found} in the URL, and the same prefix= for all partitions"
+            "the journal belongs to the partition {found}: use partition={found} in the URL, and the same prefix= for all partitions"
         )))
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use ticketlock_core::record::Change;
 use ticketlock_core::types::{TicketId, Time};
 
-use super::capacity::BURST_CHANGES;
+use super::capacity::{CHANGE_BYTES, FIRST_BACKLOG_BYTES};
 use super::driver::DriverError;
 use crate::clock::Clock;
 use crate::store::{AcquiredShard, CommitCallback, HistoryQuery, PastTicket, Role, StoreError};
@@ -31,9 +31,9 @@ pub(super) enum WriterRequest {
 }
 
 impl WriterRequest {
-    pub(super) fn changes(&self) -> usize {
+    pub(super) fn bytes(&self) -> usize {
         match self {
-            Self::Commit { changes, .. } => changes.len(),
+            Self::Commit { encoded, .. } => encoded.len(),
             _ => 0,
         }
     }
@@ -54,7 +54,7 @@ pub(super) struct Inbox {
     pub(super) ended: watch::Sender<bool>,
     /// True if there is no space for new locks.
     is_full: AtomicBool,
-    /// The number of changes that are not written yet, and the number from which the store is overloaded.
+    /// The size of the changes that are not written yet, and the size from which the store is overloaded.
     backlog: AtomicUsize,
     pub(super) backlog_max: AtomicUsize,
     /// The size of the journal.
@@ -84,7 +84,7 @@ impl Inbox {
             ended: watch::channel(false).0,
             is_full: AtomicBool::new(false),
             backlog: AtomicUsize::new(0),
-            backlog_max: AtomicUsize::new(BURST_CHANGES),
+            backlog_max: AtomicUsize::new(FIRST_BACKLOG_BYTES),
             used_bytes: AtomicU64::new(0),
             repeated_writes: AtomicU64::new(0),
         }
@@ -97,7 +97,7 @@ impl Inbox {
             drop(state);
             return drop(request);
         }
-        self.backlog.fetch_add(request.changes(), Ordering::Relaxed);
+        self.backlog.fetch_add(request.bytes(), Ordering::Relaxed);
         state.requests.push(request);
         // The writer only waits if there are no requests.
         if state.requests.len() == 1 {
@@ -160,12 +160,12 @@ impl Inbox {
     }
 
     /// Call this for all changes that were taken, when they are written or refused.
-    pub(super) fn finish(&self, changes: usize) {
-        self.backlog.fetch_sub(changes, Ordering::Relaxed);
+    pub(super) fn finish(&self, bytes: usize) {
+        self.backlog.fetch_sub(bytes, Ordering::Relaxed);
     }
 
     pub(super) fn is_overloaded(&self, unsent: usize) -> bool {
-        self.backlog.load(Ordering::Relaxed) + unsent >= self.backlog_max.load(Ordering::Relaxed)
+        self.backlog.load(Ordering::Relaxed) + unsent * CHANGE_BYTES >= self.backlog_max.load(Ordering::Relaxed)
     }
 
     pub(super) fn is_full(&self) -> bool {

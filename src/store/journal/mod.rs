@@ -85,7 +85,7 @@ impl JournalStore {
     }
 
     async fn start_in(
-        partition: Option<Arc<Partition>>,
+        assignment: Option<Arc<Partition>>,
         driver: impl JournalDriver,
         options: JournalOptions,
         clock: Clock,
@@ -94,6 +94,7 @@ impl JournalStore {
         let (driver, inbox) = (Arc::new(driver), Arc::new(Inbox::new()));
         let (sender, started) = oneshot::channel();
         let (writer_driver, writer_inbox) = (Arc::clone(&driver), Arc::clone(&inbox));
+        let partition = assignment.clone().filter(|it| !it.name().is_empty());
         let (writer_options, writer_partition) = (options.clone(), partition.clone());
         let run = async move {
             let newest = match writer_driver.newest().await {
@@ -104,10 +105,10 @@ impl JournalStore {
             let mut writer =
                 JournalWriter::new(writer_driver, writer_inbox, clock, ids, &writer_options, newest.clone());
             writer.partition = writer_partition;
-            let started = match &writer.partition {
-                Some(partition) => partition.add_server(&writer.address, false).await,
-                None if is_shared => Ok(()),
-                None => writer.take_over(&newest).await,
+            let started = match assignment {
+                Some(it) if it.name().is_empty() && newest.id.number == 0 => it.check_unused().await,
+                _ if is_shared => Ok(()),
+                _ => writer.take_over(&newest).await,
             };
             if let Err(error) = started {
                 return drop(sender.send(Err(error)));
@@ -149,7 +150,7 @@ impl JournalStore {
         Self::start_partition(None, driver, properties, address, shards, clock, ids).await
     }
 
-    /// As [`start_shared`](Self::start_shared), but the journal only contains the keys of `partition`, if there is one.
+    /// As [`start_shared`](Self::start_shared), but the journal only contains the keys of `partition`, unless its name is empty.
     pub(super) async fn start_partition(
         partition: Option<Partition>,
         driver: impl JournalDriver,
@@ -169,6 +170,9 @@ impl JournalStore {
         let store = Self::start_in(partition.map(Arc::new), driver, options, clock, ids.clone()).await?;
         let recorded = store.identity.shards;
         if recorded == shards {
+            if let Some(partition) = &store.partition {
+                partition.add_server(&store.options.address, false).await?;
+            }
             return Ok(store);
         }
         let recorded = recorded.get();
@@ -229,6 +233,14 @@ pub fn restored_entry(backup: &[u8], ids: &IdSource) -> Result<(StoreIdentity, V
     let mut entry = Vec::new();
     header.encode(changes, &mut entry);
     Ok((header.store, entry))
+}
+
+/// Returns the first entry of a journal, which only the servers of `partition` can use.
+pub(super) fn entry_for(partition: &str, first_entry: &[u8]) -> Result<Vec<u8>, Unreadable> {
+    let (header, changes) = entry::check_entry(first_entry)?;
+    let mut entry = Vec::new();
+    header.encode_for(partition, changes, &mut entry);
+    Ok(entry)
 }
 
 /// The content of a journal that no server uses.

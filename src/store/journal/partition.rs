@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use arc_swap::{ArcSwap, Guard};
 use prost::Message;
-use ticketlock_core::partition::{Assignment, PrefixOwner};
+use ticketlock_core::partition::{Assignment, DEFAULT_PARTITION, PrefixOwner};
 use ticketlock_core::sharding::ShardCount;
 
 use super::driver::{DriverError, JournalDriver};
@@ -88,14 +88,7 @@ impl Partition {
 
     /// Reads the assignment from the database. When this returns, [`known`](Self::known) returns this version or a newer one.
     pub async fn read(&self) -> Result<Arc<AssignmentVersion>, DriverError> {
-        let read = self
-            .request(self.journal.read_if_changed(self.known.load_full()))
-            .await?;
-        self.known.rcu(|known| {
-            let is_older = read.header.store == known.header.store && read.header.id.number < known.header.id.number;
-            Arc::clone(if is_older { known } else { &read })
-        });
-        Ok(read)
+        self.request(self.journal.read_if_changed(self.known.load_full())).await
     }
 
     /// Changes the newest version, unless `change` fails. It may be called again, also after its change was stored.
@@ -127,9 +120,7 @@ impl Partition {
         (header.low, header.id.number) = (header.id.number + 1, header.id.number + 1);
         header.id.writer = self.ids.draw_id();
         let next = AssignmentVersion { assignment, header };
-        self.request(self.journal.write(&next, before.header.id)).await?;
-        self.known.store(Arc::new(next));
-        Ok(())
+        self.request(self.journal.write(next, before.header.id)).await.map(drop)
     }
 
     /// Records the address of a server that has started, or has taken over.
@@ -141,28 +132,49 @@ impl Partition {
         self.change(add).await?
     }
 
-    async fn request<T>(&self, request: BoxFuture<'_, Result<T, DriverError>>) -> Result<T, DriverError> {
+    /// Refuses a server without a partition if the database has several. Call this if its journal is new, and so has no mark.
+    pub(super) async fn check_unused(&self) -> Result<(), DriverError> {
+        match self.read().await {
+            Ok(read) if read.assignment.addresses.contains_key(DEFAULT_PARTITION) => Err(DriverError::Failed(
+                "the database has partitions: add partition=default to the URL, or use another prefix=".to_owned(),
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    /// Waits for a read or a write, and makes its result the known version.
+    async fn request(&self, request: VersionFuture<'_>) -> VersionResult {
         let mut result = Err(DriverError::Unknown(format!("no response within {REQUEST_TIMEOUT:?}")));
-        let deadline = self.clock.now().after(REQUEST_TIMEOUT);
-        self.clock.run_until(deadline, async { result = request.await }).await;
+        let work = async { result = make_known(&self.known, request).await };
+        self.clock
+            .run_until(self.clock.now().after(REQUEST_TIMEOUT), work)
+            .await;
         result
     }
 }
 
+/// Invariant: a late response never replaces a newer version. Otherwise, a lower number means that the database has lost entries.
+async fn make_known(known: &ArcSwap<AssignmentVersion>, request: VersionFuture<'_>) -> VersionResult {
+    let at_start = known.load_full();
+    let result = request.await?;
+    known.rcu(|known| {
+        let is_late = !Arc::ptr_eq(known, &at_start) && known.header.id.number > result.header.id.number;
+        Arc::clone(if is_late { known } else { &result })
+    });
+    Ok(result)
+}
+
+type VersionResult = Result<Arc<AssignmentVersion>, DriverError>;
+type VersionFuture<'a> = BoxFuture<'a, VersionResult>;
+
 /// The use of a [`JournalDriver`] for the assignment. A driver cannot be a trait object itself.
 trait AssignmentJournal: Send + Sync {
-    fn read_if_changed(
-        &self,
-        known: Arc<AssignmentVersion>,
-    ) -> BoxFuture<'_, Result<Arc<AssignmentVersion>, DriverError>>;
-    fn write<'a>(&'a self, next: &'a AssignmentVersion, after: EntryId) -> BoxFuture<'a, Result<(), DriverError>>;
+    fn read_if_changed(&self, known: Arc<AssignmentVersion>) -> VersionFuture<'_>;
+    fn write(&self, next: AssignmentVersion, after: EntryId) -> VersionFuture<'_>;
 }
 
 impl<D: JournalDriver> AssignmentJournal for D {
-    fn read_if_changed(
-        &self,
-        known: Arc<AssignmentVersion>,
-    ) -> BoxFuture<'_, Result<Arc<AssignmentVersion>, DriverError>> {
+    fn read_if_changed(&self, known: Arc<AssignmentVersion>) -> VersionFuture<'_> {
         Box::pin(async move {
             let newest = self.newest().await?;
             if newest == known.header {
@@ -174,12 +186,12 @@ impl<D: JournalDriver> AssignmentJournal for D {
         })
     }
 
-    fn write<'a>(&'a self, next: &'a AssignmentVersion, after: EntryId) -> BoxFuture<'a, Result<(), DriverError>> {
+    fn write(&self, next: AssignmentVersion, after: EntryId) -> VersionFuture<'_> {
         Box::pin(async move {
             let id = next.header.id;
             self.append(id, &next.encode(), after).await?;
             self.trim(id.number, id).await;
-            Ok(())
+            Ok(Arc::new(next))
         })
     }
 }
@@ -250,5 +262,38 @@ impl AssignmentVersion {
         assignment.addresses = wire.partitions.into_iter().map(|it| (it.name, it.addresses)).collect();
         assignment.last_token = wire.last_token;
         Ok(Self { assignment, header })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sync::oneshot;
+
+    /// Goal: a response that was delayed over a take-over does not bring back keys that were handed over in the meantime.
+    #[tokio::test]
+    async fn a_late_response_is_not_known() -> Result<(), DriverError> {
+        let known = ArcSwap::from_pointee(AssignmentVersion::first(Assignment::initial(), &IdSource::seeded(1)));
+        let version = |number| {
+            let mut version = AssignmentVersion::clone(&known.load());
+            version.header.id.number = number;
+            Ok(Arc::new(version))
+        };
+        let (deliver, delivered) = oneshot::channel::<()>();
+        let late = make_known(
+            &known,
+            Box::pin(async {
+                let _ = delivered.await;
+                version(1)
+            }),
+        );
+        let newer = async {
+            let result = make_known(&known, Box::pin(async { version(2) })).await;
+            drop(deliver);
+            result
+        };
+        tokio::try_join!(biased; late, newer)?;
+        assert_eq!(known.load().header.id.number, 2);
+        Ok(())
     }
 }

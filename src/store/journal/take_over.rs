@@ -103,7 +103,7 @@ impl<D: JournalDriver> JournalWriter<D> {
                 return Err(Stop::Closed);
             }
             for request in requests.drain(..) {
-                self.inbox.finish(request.changes());
+                self.inbox.finish(request.bytes());
                 match request {
                     WriterRequest::Acquire { .. } => self.requests.push(request),
                     WriterRequest::Commit { callback, .. } => callback.report(Err(StoreError::NotActive)),

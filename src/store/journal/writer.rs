@@ -120,7 +120,7 @@ impl<D: JournalDriver> JournalWriter<D> {
             active_since: Time::default(),
             has_given_up: false,
             confirmed_at: Time::default(),
-            capacity: Capacity::default(),
+            capacity: Capacity::new(),
             untrimmed_bytes: 0,
             requests: Vec::new(),
             changes: Vec::new(),
@@ -175,21 +175,17 @@ impl<D: JournalDriver> JournalWriter<D> {
                     self.inbox.set_full(false);
                 }
             }
-            let (mut count, mut changes) = (0, 0);
-            while let Some(request) = requests.get(count).filter(|_| changes < self.capacity.entry_max()) {
-                (count, changes) = (count + 1, changes + request.changes());
+            let (mut count, mut bytes) = (0, 0);
+            while let Some(request) = requests.get(count).filter(|_| bytes < self.capacity.entry_bytes) {
+                (count, bytes) = (count + 1, bytes + request.bytes());
             }
-            let (later, started) = (requests.split_off(count), self.clock.now());
+            let later = requests.split_off(count);
             let written = self.write_entry(&mut requests, !is_open).await;
-            self.capacity.record(changes, self.clock.now().since(started));
-            self.inbox
-                .backlog_max
-                .store(self.capacity.backlog_max(), Ordering::Relaxed);
-            self.inbox.finish(changes);
+            self.inbox.finish(bytes);
             requests.extend(later);
             match written {
                 Err(stop) => {
-                    self.inbox.finish(requests.iter().map(WriterRequest::changes).sum());
+                    self.inbox.finish(requests.iter().map(WriterRequest::bytes).sum());
                     return stop;
                 }
                 Ok(()) if !is_open => return Stop::Closed,
@@ -239,7 +235,7 @@ impl<D: JournalDriver> JournalWriter<D> {
         header.encode_for(name_of(self.partition.as_ref()), &self.changes, &mut self.entry);
         self.live.finish_entry(self.entry.len());
         self.untrimmed_bytes += self.entry.len();
-        let earlier_low = self.newest.low;
+        let (earlier_low, bytes, started) = (self.newest.low, self.entry.len(), self.clock.now());
         if let Err(stop) = self.append_and_confirm(header).await {
             // Clients must not take the errors for a result of their requests.
             self.inbox.set_role(Role::Standby {
@@ -250,6 +246,10 @@ impl<D: JournalDriver> JournalWriter<D> {
             }
             return Err(stop);
         }
+        self.capacity.record(bytes, self.clock.now().since(started));
+        self.inbox
+            .backlog_max
+            .store(self.capacity.backlog_bytes, Ordering::Relaxed);
         if replies.iter().any(|it| matches!(it, PendingReply::Acquire(..))) {
             self.serving_since = self.clock.now();
         }

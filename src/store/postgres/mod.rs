@@ -18,7 +18,7 @@ use crate::clock::Clock;
 use crate::random::IdSource;
 use crate::store::journal::{
     ASSIGNMENT_MARK, DriverError, EntryHeader, EntryId, JournalContent, JournalDriver, JournalStore, Partition,
-    StoreIdentity, first_entry,
+    StoreIdentity, entry_for, first_entry,
 };
 use crate::sync::{AtomicBool, Handle, Mutex, Ordering};
 use connection::{DatabaseUrl, has_warning};
@@ -51,14 +51,12 @@ pub async fn open(
         .create(&first_entry(StoreIdentity::new(shards, ids), &[]))
         .await?;
     let properties = ("postgres", driver.durability().await?);
-    let mut own = None;
     if !driver.database.partition.is_empty() {
         PostgresDriver::for_assignment(url)?
             .create(&Partition::first_entry(ids))
             .await?;
-        own = Some(partition(url)?);
     }
-    JournalStore::start_partition(own, driver, properties, address, shards, clock, ids).await
+    JournalStore::start_partition(Some(partition(url)?), driver, properties, address, shards, clock, ids).await
 }
 
 /// Prepares the use of the assignment of keys in a database, for the partition that the URL names.
@@ -70,7 +68,10 @@ pub fn partition(url: &str) -> Result<Partition, DriverError> {
 /// Creates a journal with this entry in a database without one.
 pub async fn create(url: &str, first_entry: &[u8]) -> Result<(), DriverError> {
     let driver = PostgresDriver::new(url)?;
-    if driver.create(first_entry).await? {
+    if driver
+        .create(&entry_for(&driver.database.partition, first_entry)?)
+        .await?
+    {
         return Ok(());
     }
     let table = &driver.table;
@@ -123,7 +124,7 @@ impl PostgresDriver {
 
     fn for_assignment(url: &str) -> Result<Self, DriverError> {
         let mut driver = Self::new(url)?;
-        driver.table = format!("{}partitions", driver.database.prefix);
+        driver.table = format!("{}journal_partitions", driver.database.prefix);
         ASSIGNMENT_MARK.clone_into(&mut driver.database.partition);
         Ok(driver)
     }

@@ -50,6 +50,7 @@ fn only_the_hand_over_changes_the_owner() {
     for target in ["next", "default"] {
         assert_eq!(assignment.start_move("a/", target), Ok(()));
     }
+    assert_eq!(assignment.prefixes.len(), 1, "a cancelled move leaves nothing behind");
     assignment.hand_over("a/", 7);
     assert_eq!(assignment.start_move("a/", "next"), Ok(()));
     assert_eq!(assignment.start_move("a/b/", "default"), Err(MoveRefusal::InsideOfMove));
