@@ -196,7 +196,7 @@ impl Shard {
     }
 
     pub(super) fn end_unlocked(&mut self, index: TicketIndex, outcome: Outcome, step: &mut Step) {
-        let held = self.hold_time(index, step.now);
+        let held = step.now.since(self.tickets[index].hold().since);
         self.push_to_claims(index, || Event::Unlocked, step);
         let released = KeyEventKind::Released {
             held,
@@ -205,10 +205,9 @@ impl Shard {
         self.publish(index, released, step);
         let key = self.tickets[index].key;
         self.update_mean_hold(key, held);
-        if let Some(hold) = self.remove_hold(index) {
-            self.start_lock_delay(index, &hold, Duration::ZERO, step);
-            self.spare_holds.keep(hold);
-        }
+        let hold = self.remove_hold(index);
+        self.start_lock_delay(index, &hold, Duration::ZERO, step);
+        self.spare_holds.keep(hold);
         let last_ticket = self.counter;
         let end = TicketEnd {
             lasted: held,
@@ -223,11 +222,9 @@ impl Shard {
     /// Ends a hold without an unlock: informs its streams (G4), starts its lock delay (T5), and remembers the end for retries
     /// (I1).
     pub(super) fn end_lost(&mut self, index: TicketIndex, reason: LostReason, step: &mut Step) {
-        let now = step.now;
-        let held = self.hold_time(index, now);
         let ticket = &self.tickets[index];
         let (key, lock_delay) = (ticket.key, ticket.spec.lock_delay);
-        let token = ticket.hold.as_ref().map(|hold| hold.token).unwrap_or_default();
+        let (token, held) = (ticket.hold().token, step.now.since(ticket.hold().since));
         let event = |reason| Event::Lost { token, reason };
         self.push_to_claims(index, || event(reason.clone()), step);
         let kind = |reason| KeyEventKind::Lost { reason, held };
@@ -252,9 +249,7 @@ impl Shard {
             let kept = self.keys[key].outcome.clone();
             self.set_outcome(key, kept, step);
         } else {
-            if let Some(hold) = hold {
-                self.start_lock_delay(index, &hold, lock_delay, step);
-            }
+            self.start_lock_delay(index, &hold, lock_delay, step);
             let lost = Outcome {
                 status: OutcomeStatus::Lost,
                 note,
@@ -338,14 +333,6 @@ impl Shard {
             self.timers.cancel(Timer::Key(key));
             self.remove_key(key);
         }
-    }
-
-    fn hold_time(&self, index: TicketIndex, now: Time) -> Duration {
-        self.tickets[index]
-            .hold
-            .as_ref()
-            .map(|hold| now.since(hold.since))
-            .unwrap_or_default()
     }
 
     /// Updates the moving average. The new hold has a weight of one eighth.

@@ -247,7 +247,7 @@ impl Shard {
         }
         self.publish(index, KeyEventKind::Withdrawn, step);
         self.restore_outcome(index, step);
-        let withdrawn_token = self.remove_hold(index).map(|hold| hold.token).unwrap_or_default();
+        let withdrawn_token = self.remove_hold(index).token;
         let wait = &mut self.tickets[index].wait;
         wait.withdrawn_token = withdrawn_token;
         wait.withdrawal_count += 1;
@@ -288,8 +288,8 @@ impl Shard {
         let ticket = &self.tickets[index];
         let (key, mode) = (&mut self.keys[ticket.key], ticket.spec.mode);
         key.occupied.add(mode);
-        if let Some(hold) = ticket.hold.as_ref().filter(|_| mode != Mode::Exclusive) {
-            let owner = (ticket.spec.owner.clone(), hold.token);
+        if mode != Mode::Exclusive {
+            let owner = (ticket.spec.owner.clone(), ticket.hold().token);
             key.holders_by_owner.insert(owner, index);
         }
         key.holders.push_back(&mut self.tickets, index);
@@ -307,23 +307,22 @@ impl Shard {
 
     /// Removes the hold from a ticket, which invalidates its token.
     #[inline]
-    pub(super) fn remove_hold(&mut self, index: TicketIndex) -> Option<Box<Hold>> {
+    pub(super) fn remove_hold(&mut self, index: TicketIndex) -> Box<Hold> {
         let ticket = &mut self.tickets[index];
-        let hold = ticket.hold.take()?;
-        let (key, mode, id) = (ticket.key, ticket.spec.mode, ticket.id);
+        let hold = ticket.hold.take().expect("the ticket is waiting and has no hold");
+        let (key, mode) = (&mut self.keys[ticket.key], ticket.spec.mode);
         if mode != Mode::Exclusive {
-            let owner = (ticket.spec.owner.clone(), hold.token);
-            self.keys[key].holders_by_owner.remove(&owner);
+            key.holders_by_owner.remove(&(ticket.spec.owner.clone(), hold.token));
         }
-        if hold.token.0 != id.0 {
+        if hold.token.0 != ticket.id.0 {
             self.tickets_by_number.remove(&hold.token.0);
         }
-        self.keys[key].holders.remove(&mut self.tickets, index);
-        self.keys[key].occupied.remove(mode);
+        key.occupied.remove(mode);
         if let Some(slot) = hold.permit_slot {
-            self.keys[key].permit_slots.release(slot);
+            key.permit_slots.release(slot);
         }
+        key.holders.remove(&mut self.tickets, index);
         self.holds.remove(&mut self.tickets, index);
-        Some(hold)
+        hold
     }
 }

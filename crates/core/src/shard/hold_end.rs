@@ -15,16 +15,21 @@ pub(super) struct HoldEnd {
 }
 
 impl Ticket {
-    /// Returns `None` for a waiter. Of several reasons that apply now, `max_hold` comes first, and the lease last.
+    /// Only call this for a holder. Of several reasons that apply now, `max_hold` comes first, and the lease last.
     #[inline]
-    pub(super) fn hold_end(&self, now: Time) -> Option<HoldEnd> {
-        let hold = self.hold.as_ref()?;
+    pub(super) fn hold_end(&self, now: Time) -> HoldEnd {
+        let hold = self.hold();
         let fixed_end = if self.is_manual {
             self.wait.timeout_at
         } else {
             hold.max_hold_end
         };
-        let last_claim = self.claims.iter().map(|claim| claim.end(hold)).max()?;
+        let last_claim = self
+            .claims
+            .iter()
+            .map(|claim| claim.end(hold))
+            .max()
+            .unwrap_or_default();
         let (lease, ack) = (last_claim.min(fixed_end), hold.ack_deadline.unwrap_or(Time::NEVER));
         let is_leased = |claim: &Claim| claim.spec.on_disconnect == OnDisconnect::Lease || claim.stream.is_some();
         let at = lease.min(ack).max(now);
@@ -35,33 +40,32 @@ impl Ticket {
             _ => LostReason::Disconnected,
         };
         let at = if hold.unsent_grants > 0 { Time::NEVER } else { at };
-        Some(HoldEnd { at, reason, lease })
+        HoldEnd { at, reason, lease }
     }
 
     /// Returns the reason why the hold is over at `now`, or `None` if it is not over.
     pub(super) fn lost_reason(&self, now: Time) -> Option<LostReason> {
-        self.hold_end(now).filter(|end| end.at <= now).map(|end| end.reason)
+        let end = self.hold.is_some().then(|| self.hold_end(now))?;
+        (end.at <= now).then_some(end.reason)
     }
 
     /// Returns the remaining lease. If the server renews the lease itself, this is the full TTL.
     #[inline]
     pub(super) fn lease_left(&self, now: Time) -> Duration {
-        match self.hold_end(now).zip(self.hold.as_ref()) {
-            None => Duration::ZERO,
-            Some((end, _)) if self.claims.iter().any(Claim::is_kept_by_stream) => self.ttl.min(end.lease.since(now)),
-            Some((end, hold)) if end.lease == Time::NEVER => hold.lease_end.since(now),
-            Some((end, _)) => end.lease.since(now),
+        match self.hold_end(now).lease {
+            end if self.claims.iter().any(Claim::is_kept_by_stream) => self.ttl.min(end.since(now)),
+            Time::NEVER => self.hold().lease_end.since(now),
+            end => end.since(now),
         }
     }
 
     /// Returns the time of the `Expiring` event, if a client has requested it: when a third of the lease is left.
     pub(super) fn expiring_at(&self, now: Time) -> Time {
-        let is_requested = self.claims.iter().any(|claim| claim.events.expiring);
-        let hold = self.hold.as_ref().filter(|hold| is_requested && !hold.is_expiring_sent);
-        let end = hold
-            .and_then(|_| self.hold_end(now))
-            .filter(|end| end.lease != Time::NEVER);
-        end.map_or(Time::NEVER, |end| end.lease.before(self.ttl / 3))
+        let is_wanted = self.claims.iter().any(|claim| claim.events.expiring) && !self.hold().is_expiring_sent;
+        match is_wanted.then(|| self.hold_end(now).lease) {
+            None | Some(Time::NEVER) => Time::NEVER,
+            Some(end) => end.before(self.ttl / 3),
+        }
     }
 }
 

@@ -38,10 +38,7 @@ impl Shard {
             listed += key.queue.len() + key.holders.len();
             holders += key.holders.len();
         }
-        let tokens = self
-            .holds
-            .iter(&self.tickets)
-            .map(|(_, it)| it.hold.as_ref().map(|hold| hold.token));
+        let tokens = self.holds.iter(&self.tickets).map(|(_, it)| it.token());
         assert!(tokens.is_sorted(), "the holds are not in the order of their grants");
         let manual = self.tickets.iter().filter(|(_, it)| it.spec.is_manual());
         assert!(manual.map(|(index, _)| index).eq(self.manual_tickets.iter().copied()));

@@ -3,7 +3,6 @@
 use core::time::Duration;
 
 use crate::command::Renew;
-use crate::shard::state::Hold;
 use crate::shard::{Shard, Step};
 use crate::types::{KeptBy, StreamId, StreamKind, TicketId, Time};
 
@@ -56,8 +55,7 @@ impl Shard {
             return None;
         }
         let now = step.now;
-        let is_unacked = |hold: &Hold| hold.ack_deadline.is_some();
-        if !acknowledges && self.tickets[index].hold.as_deref().is_some_and(is_unacked) {
+        if !acknowledges && self.tickets[index].hold().ack_deadline.is_some() {
             return None;
         }
         let ticket = &mut self.tickets[index];

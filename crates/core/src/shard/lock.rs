@@ -137,18 +137,12 @@ impl Shard {
     #[inline]
     pub(super) fn granted_event(&self, index: TicketIndex, now: Time) -> Granted {
         let ticket = &self.tickets[index];
-        let Some(hold) = &ticket.hold else {
-            unreachable!("the ticket is waiting and has no grant")
-        };
-        let lowest = self.keys[ticket.key]
-            .holders
-            .head()
-            .and_then(|head| self.tickets[head].hold.as_ref());
+        let hold = ticket.hold();
         let left = hold.max_hold_end.since(now);
         Granted {
             ticket: ticket.id,
             token: hold.token,
-            lowest_valid: lowest.map_or(hold.token, |lowest| lowest.token),
+            lowest_valid: self.lowest_token(&self.keys[ticket.key]).unwrap_or(hold.token),
             ttl: ticket.lease_left(now),
             claims: u32::try_from(ticket.claims.len()).unwrap_or(u32::MAX),
             waited: hold.waited,
@@ -248,7 +242,7 @@ impl Shard {
         }
         let ticket = &self.tickets[index];
         if request.spec.same_owner == SameOwner::Refuse {
-            let token = ticket.hold.as_ref().map(|hold| hold.token).unwrap_or_default();
+            let token = ticket.hold().token;
             return Err(Refusal::LockBySelf { token });
         }
         if ticket.spec.mode != request.spec.mode {

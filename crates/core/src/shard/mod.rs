@@ -406,7 +406,7 @@ impl Shard {
             kind,
             spec: ticket.spec.clone(),
             ticket: ticket.id,
-            token: ticket.hold.as_ref().map(|hold| hold.token),
+            token: ticket.token(),
             waiters: key.queue.len(),
         }));
     }
@@ -416,7 +416,6 @@ impl Shard {
     fn find_hold(&self, key: &str, token: Token) -> Option<TicketIndex> {
         let index = *self.tickets_by_number.get(&token.0)?;
         let ticket = &self.tickets[index];
-        let held = ticket.hold.as_ref().is_some_and(|hold| hold.token == token);
-        (held && *self.keys[ticket.key].name == *key).then_some(index)
+        (ticket.token() == Some(token) && *self.keys[ticket.key].name == *key).then_some(index)
     }
 }

@@ -232,6 +232,17 @@ pub(crate) struct Ticket {
 }
 
 impl Ticket {
+    /// Only call this for a holder.
+    #[inline]
+    pub(crate) fn hold(&self) -> &Hold {
+        self.hold.as_ref().expect("the ticket is waiting and has no hold")
+    }
+
+    /// Returns `None` for a waiter.
+    pub(crate) fn token(&self) -> Option<Token> {
+        self.hold.as_ref().map(|hold| hold.token)
+    }
+
     /// Returns true if `owner` is empty or the owner of the ticket. Requests without an owner only need the token.
     pub(crate) fn is_owned_by(&self, owner: &str) -> bool {
         !self.is_manual && (owner.is_empty() || *owner == *self.spec.owner)

@@ -3,7 +3,7 @@
 
 use crate::output::Event;
 use crate::record::Change;
-use crate::shard::state::{KeyIndex, TicketIndex};
+use crate::shard::state::{Claim, KeyIndex, TicketIndex};
 use crate::shard::timer_heap::Timer;
 use crate::shard::{Shard, Step};
 use crate::types::{OnDisconnect, RefusedReason, Time};
@@ -65,7 +65,7 @@ impl Shard {
     fn extend_lease(&mut self, index: TicketIndex, now: Time) {
         let ticket = &mut self.tickets[index];
         let extended_end = now.after(ticket.ttl / 2);
-        let is_over = ticket.hold_end(now).is_some_and(|end| end.lease <= now);
+        let is_over = ticket.hold.is_some() && ticket.hold_end(now).lease <= now;
         let Some(hold) = &mut ticket.hold else { return };
         if is_over {
             hold.lease_end = hold.lease_end.max(extended_end);
@@ -106,8 +106,7 @@ impl Shard {
     fn handle_hold_timer(&mut self, index: TicketIndex, step: &mut Step) {
         let now = step.now;
         // The lease starts when the grant is sent, which sets a new timer.
-        let is_unsent = self.tickets[index].hold.as_ref().is_some_and(|it| it.unsent_grants > 0);
-        if is_unsent || self.end_if_due(index, step) {
+        if self.tickets[index].hold().unsent_grants > 0 || self.end_if_due(index, step) {
             return;
         }
         // A claim may have ended while other claims keep the hold.
@@ -125,11 +124,8 @@ impl Shard {
 
     fn find_ended_claim(&self, index: TicketIndex, now: Time) -> Option<usize> {
         let ticket = &self.tickets[index];
-        let hold = ticket.hold.as_ref()?;
-        ticket
-            .claims
-            .iter()
-            .position(|claim| claim.stream.is_none() && claim.end(hold) <= now)
+        let has_ended = |claim: &Claim| claim.stream.is_none() && claim.end(ticket.hold()) <= now;
+        ticket.claims.iter().position(has_ended)
     }
 
     fn handle_key_timer(&mut self, key: KeyIndex, step: &mut Step) {
@@ -246,8 +242,7 @@ impl Shard {
             return Time::NEVER;
         }
         let claims = away.map(|claim| claim.end(hold)).min().unwrap_or(Time::NEVER);
-        let end = ticket.hold_end(now).map_or(Time::NEVER, |end| end.at);
-        end.min(claims).min(ticket.expiring_at(now))
+        ticket.hold_end(now).at.min(claims).min(ticket.expiring_at(now))
     }
 
     pub(super) fn arm_key_timer(&mut self, key: KeyIndex) {

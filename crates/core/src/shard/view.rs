@@ -42,11 +42,15 @@ impl Shard {
     /// Returns the state of a fencing token of a key.
     #[must_use]
     pub fn check_token(&self, key: &str, token: Token, now: Time) -> TokenView {
-        let lowest = self.find_key(key).and_then(|key| self.keys[key].holders.head());
         TokenView {
             holder: self.find_hold(key, token).map(|index| self.holder_view(index, now)),
-            lowest_valid: lowest.and_then(|index| Some(self.tickets[index].hold.as_ref()?.token)),
+            lowest_valid: self.find_key(key).and_then(|key| self.lowest_token(&self.keys[key])),
         }
+    }
+
+    #[inline]
+    pub(super) fn lowest_token(&self, key: &Key) -> Option<Token> {
+        self.tickets[key.holders.head()?].token()
     }
 
     /// Returns at most `limit` keys that start with `prefix` and are greater than `after`, in byte order.
@@ -170,9 +174,7 @@ impl Shard {
 
     pub(super) fn holder_view(&self, index: TicketIndex, now: Time) -> HolderView {
         let ticket = &self.tickets[index];
-        let Some(hold) = &ticket.hold else {
-            unreachable!("the ticket is waiting and has no hold")
-        };
+        let hold = ticket.hold();
         HolderView {
             spec: ticket.spec.clone(),
             ticket: ticket.id,
