@@ -59,15 +59,13 @@ impl Shard {
     fn next_grantable(&mut self, key: KeyIndex, now: Time) -> Option<(TicketIndex, Vec<TicketIndex>)> {
         let mut skipped = Vec::new();
         let mut started = 0;
-        let mut cursor = self.keys[key]
-            .queue
-            .head()
-            .filter(|_| self.keys[key].occupied.exclusive == 0);
+        let occupied = self.keys[key].occupied;
+        let mut cursor = self.keys[key].queue.head().filter(|_| occupied.exclusive == 0);
         while let Some(index) = cursor {
             let ticket = &mut self.tickets[index];
             // A `TryLock` has no stream, but its client is connected.
             if ticket.is_connected() || self.created_ticket == Some(index) {
-                return (started == 0 && self.keys[key].admits(ticket.spec.mode)).then_some((index, skipped));
+                return (started == 0 && occupied.admits(ticket.spec.mode)).then_some((index, skipped));
             }
             match ticket.wait.skip_at {
                 None if started == 0 && ticket.wait.away_wait_left.is_zero() => {

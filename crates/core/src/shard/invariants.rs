@@ -130,7 +130,10 @@ impl Shard {
             return;
         };
         if head.is_connected() {
-            assert!(!key.admits(head.spec.mode), "the first waiter could be granted");
+            assert!(
+                !key.occupied.admits(head.spec.mode),
+                "the first waiter could be granted"
+            );
         } else {
             let waited_for =
                 head.wait.skip_at.is_some() && self.timers.position(Timer::Ticket(head.id, index)).is_some();

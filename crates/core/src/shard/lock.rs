@@ -10,7 +10,7 @@ use crate::output::{Event, Granted, KeyEventKind, Obstacle, Queued, WaitReason};
 use crate::record::EndReason;
 use crate::shard::lock_delay::lock_delay_left;
 use crate::shard::lookup::RequestIdentity;
-use crate::shard::state::{Claim, Key, KeyIndex, Ticket, TicketIndex, Wait};
+use crate::shard::state::{Claim, KeyIndex, Ticket, TicketIndex, Wait};
 use crate::shard::{Shard, Step};
 use crate::types::{KeptBy, Mode, OnDisconnect, RefusedReason, SameOwner, StreamKind, TicketId, Time};
 
@@ -99,9 +99,10 @@ impl Shard {
     /// waiters.
     pub(super) fn find_obstacle(&self, key: &str, mode: Mode, now: Time) -> Option<Obstacle> {
         let key = &self.keys[self.find_key(key)?];
-        if !key.admits(mode) {
-            let holder = key.holders.head().filter(|_| self.is_blocked_by_holders(key, mode));
-            return Some(match holder {
+        if !key.occupied.admits(mode) {
+            let mut held = key.occupied;
+            key.lock_delays.iter().for_each(|delay| held.remove(delay.mode));
+            return Some(match key.holders.head().filter(|_| !held.admits(mode)) {
                 Some(index) => Obstacle::Holder(self.holder_view(index, now)),
                 None => Obstacle::LockDelay {
                     left: lock_delay_left(key, now),
@@ -293,15 +294,11 @@ impl Shard {
 
     /// Returns an error if the key has permit tickets with a different capacity.
     fn check_capacity(&self, request: &LockRequest) -> Result<(), Refusal> {
-        let Mode::Permits { capacity, .. } = request.spec.mode else {
-            return Ok(());
-        };
-        let Some(key) = self.find_key(&request.spec.key) else {
-            return Ok(());
-        };
-        let key = &self.keys[key];
-        if key.permit_tickets > 0 && key.capacity != capacity {
-            return Err(Refusal::CapacityMismatch { capacity: key.capacity });
+        if let Mode::Permits { capacity, .. } = request.spec.mode
+            && let Some(key) = self.find_key(&request.spec.key)
+            && let Some(other) = self.keys[key].capacity().filter(|other| *other != capacity)
+        {
+            return Err(Refusal::CapacityMismatch { capacity: other });
         }
         Ok(())
     }
@@ -365,24 +362,6 @@ impl Shard {
         }
         self.index_claims(index, 0);
         index
-    }
-
-    /// For a mode that the key does not admit: returns true if holders are in the way, and false if only lock delays are.
-    fn is_blocked_by_holders(&self, key: &Key, mode: Mode) -> bool {
-        if key.lock_delays.is_empty() {
-            return true;
-        }
-        let mut occupied = key.occupied;
-        key.lock_delays.iter().for_each(|delay| occupied.remove(delay.mode));
-        match mode {
-            Mode::Exclusive => true,
-            Mode::Shared => occupied.exclusive > 0 || occupied.permits > 0,
-            Mode::Permits { permits, .. } => {
-                occupied.exclusive > 0
-                    || occupied.shared > 0
-                    || occupied.permits + u64::from(permits) > u64::from(key.capacity)
-            }
-        }
     }
 
     /// Lets retries and updates find the claims of a ticket, from the claim `first` on.

@@ -183,7 +183,7 @@ impl Shard {
             Some(token) => {
                 assert!(token.0 <= self.mark, "a token exceeds the mark");
                 assert!(
-                    self.keys[key].admits(record.spec.mode),
+                    self.keys[key].occupied.admits(record.spec.mode),
                     "the holders of a key are incompatible"
                 );
                 self.tickets_by_number.insert(token.0, index);

@@ -78,22 +78,9 @@ impl Key {
         }
     }
 
-    /// Returns true if `mode` is compatible with all current holders and lock delays.
-    pub(crate) fn admits(&self, mode: Mode) -> bool {
-        match mode {
-            Mode::Exclusive => self.occupied.exclusive == 0 && self.occupied.shared == 0 && self.occupied.permits == 0,
-            Mode::Shared => self.occupied.exclusive == 0 && self.occupied.permits == 0,
-            Mode::Permits { permits, capacity } => {
-                let capacity = if self.permit_tickets > 0 {
-                    self.capacity
-                } else {
-                    capacity
-                };
-                self.occupied.exclusive == 0
-                    && self.occupied.shared == 0
-                    && self.occupied.permits + u64::from(permits) <= u64::from(capacity)
-            }
-        }
+    /// Returns the capacity, if the key has permit tickets.
+    pub(crate) fn capacity(&self) -> Option<u32> {
+        (self.permit_tickets > 0).then_some(self.capacity)
     }
 
     /// Returns true if the key can be removed (Q4).
@@ -114,6 +101,17 @@ pub(crate) struct Occupancy {
 }
 
 impl Occupancy {
+    /// Returns true if `mode` is compatible with all that is occupied. All permit tickets of a key have the same capacity.
+    pub(crate) fn admits(&self, mode: Mode) -> bool {
+        match mode {
+            Mode::Exclusive => self.exclusive == 0 && self.shared == 0 && self.permits == 0,
+            Mode::Shared => self.exclusive == 0 && self.permits == 0,
+            Mode::Permits { permits, capacity } => {
+                self.exclusive == 0 && self.shared == 0 && self.permits + u64::from(permits) <= u64::from(capacity)
+            }
+        }
+    }
+
     pub(crate) fn add(&mut self, mode: Mode) {
         match mode {
             Mode::Exclusive => self.exclusive += 1,

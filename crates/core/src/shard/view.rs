@@ -161,7 +161,7 @@ impl Shard {
                 .map(|((index, _), position)| self.waiter_view(index, position, now))
                 .collect(),
             waiters_total: key.queue.len(),
-            capacity: (key.permit_tickets > 0).then_some(key.capacity),
+            capacity: key.capacity(),
             lock_delay_left: (!key.lock_delays.is_empty()).then(|| lock_delay_left(key, now)),
             lock_delay_token: key
                 .lock_delays
