@@ -75,7 +75,7 @@ impl Shard {
             by_owner,
             "the index of owners contains an ended hold"
         );
-        key.lock_delays.iter().for_each(|delay| occupied.add(delay.mode));
+        key.lock_delays.iter().for_each(|(delay, _)| occupied.add(delay.mode));
         assert_eq!(occupied, key.occupied);
         let holders = key
             .holders
@@ -83,7 +83,7 @@ impl Shard {
             .filter_map(|(_, ticket)| ticket.hold.as_ref());
         let slots: Vec<u32> = holders
             .filter_map(|hold| hold.permit_slot)
-            .chain(key.lock_delays.iter().filter_map(|delay| delay.permit_slot))
+            .chain(key.lock_delays.iter().filter_map(|(delay, _)| delay.permit_slot))
             .collect();
         let distinct: BTreeSet<&u32> = slots.iter().collect();
         assert_eq!(distinct.len(), slots.len(), "two holders have the same permit slot");

@@ -8,7 +8,6 @@ use core::time::Duration;
 use crate::command::{LockRequest, Refusal, TryReply};
 use crate::output::{Event, Granted, KeyEventKind, Obstacle, Queued, WaitReason};
 use crate::record::EndReason;
-use crate::shard::lock_delay::lock_delay_left;
 use crate::shard::lookup::RequestIdentity;
 use crate::shard::state::{Claim, KeyIndex, Ticket, TicketIndex, Wait};
 use crate::shard::{Shard, Step};
@@ -101,11 +100,11 @@ impl Shard {
         let key = &self.keys[self.find_key(key)?];
         if !key.occupied.admits(mode) {
             let mut held = key.occupied;
-            key.lock_delays.iter().for_each(|delay| held.remove(delay.mode));
+            key.lock_delays.iter().for_each(|(delay, _)| held.remove(delay.mode));
             return Some(match key.holders.head().filter(|_| !held.admits(mode)) {
                 Some(index) => Obstacle::Holder(self.holder_view(index, now)),
                 None => Obstacle::LockDelay {
-                    left: lock_delay_left(key, now),
+                    left: key.last_lock_delay(now).map(|(_, left)| left).unwrap_or_default(),
                 },
             });
         }

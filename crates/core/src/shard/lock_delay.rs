@@ -4,7 +4,7 @@ use alloc::sync::Arc;
 use core::time::Duration;
 
 use crate::record::{Change, DelayRecord};
-use crate::shard::state::{Hold, Key, KeyIndex, LockDelay, TicketIndex};
+use crate::shard::state::{Hold, Key, KeyIndex, TicketIndex};
 use crate::shard::{Shard, Step};
 use crate::types::{Time, Token};
 
@@ -26,49 +26,52 @@ impl Shard {
             duration: until.since(now),
             started_in: self.period,
         };
-        let key = ticket.key;
-        self.add_lock_delay(key, &record, now);
-        step.changes.push(Change::PutDelay(record));
+        step.changes.push(Change::PutDelay(record.clone()));
+        self.add_lock_delay(ticket.key, record, now);
     }
 
-    pub(super) fn add_lock_delay(&mut self, key_index: KeyIndex, record: &DelayRecord, start: Time) {
+    pub(super) fn add_lock_delay(&mut self, key_index: KeyIndex, record: DelayRecord, start: Time) {
         let key = &mut self.keys[key_index];
         key.occupied.add(record.mode);
         if let Some(slot) = record.permit_slot {
             key.permit_slots.reserve(slot);
         }
-        key.lock_delays.push(LockDelay {
-            token: record.token,
-            owner: record.owner.clone(),
-            mode: record.mode,
-            permit_slot: record.permit_slot,
-            until: start.after(record.duration),
-        });
+        let until = start.after(record.duration);
+        key.lock_delays.push((record, until));
         self.arm_key_timer(key_index);
     }
 
     /// Ends the lock delay that the hold with this token has left behind (T5). Returns the owner of that hold.
     pub(super) fn end_lock_delay(&mut self, key: &str, token: Token, step: &mut Step) -> Option<Arc<str>> {
-        let key_index = self.find_key(key)?;
-        let key = &mut self.keys[key_index];
-        let position = key.lock_delays.iter().position(|delay| delay.token == token)?;
-        let delay = key.lock_delays.remove(position);
-        step.changes.push(Change::DeleteDelay(token));
-        key.occupied.remove(delay.mode);
-        delay
-            .permit_slot
-            .into_iter()
-            .for_each(|slot| key.permit_slots.release(slot));
-        self.grant_or_remove_key(key_index, false, step);
-        Some(delay.owner)
+        let key = self.find_key(key)?;
+        let owner = self.keys[key].end_lock_delays(|it, _| it == token, step)?;
+        self.grant_or_remove_key(key, false, step);
+        Some(owner)
     }
 }
 
-/// Returns the time until the last lock delay of the key ends.
-pub(super) fn lock_delay_left(key: &Key, now: Time) -> Duration {
-    key.lock_delays
-        .iter()
-        .map(|delay| delay.until.since(now))
-        .max()
-        .unwrap_or_default()
+impl Key {
+    /// Ends the lock delays that `is_over` selects by their token and their end. Returns the owner of the last of them.
+    pub(super) fn end_lock_delays(
+        &mut self,
+        is_over: impl Fn(Token, Time) -> bool,
+        step: &mut Step,
+    ) -> Option<Arc<str>> {
+        let mut owner = None;
+        for (delay, _) in self.lock_delays.extract_if(.., |(it, until)| is_over(it.token, *until)) {
+            step.changes.push(Change::DeleteDelay(delay.token));
+            self.occupied.remove(delay.mode);
+            if let Some(slot) = delay.permit_slot {
+                self.permit_slots.release(slot);
+            }
+            owner = Some(delay.owner);
+        }
+        owner
+    }
+
+    /// Returns the token of the lock delay that ends last, and the time until then.
+    pub(super) fn last_lock_delay(&self, now: Time) -> Option<(Token, Duration)> {
+        let (delay, until) = self.lock_delays.iter().max_by_key(|(_, until)| *until)?;
+        Some((delay.token, until.since(now)))
+    }
 }

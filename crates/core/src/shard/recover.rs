@@ -75,9 +75,9 @@ impl Shard {
                 shard.keys[key].outcome = Some((outcome, last_ticket));
             }
         }
-        for delay in &records.delays {
-            let key = shard.get_or_create_key(&delay.key);
-            shard.add_lock_delay(key, delay, start_of(delay.started_in));
+        for delay in records.delays {
+            let (key, start) = (shard.get_or_create_key(&delay.key), start_of(delay.started_in));
+            shard.add_lock_delay(key, delay, start);
         }
         let mut ends = records.ends;
         ends.sort_by_key(|end| end.number);

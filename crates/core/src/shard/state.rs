@@ -8,7 +8,7 @@ use core::time::Duration;
 
 use smallvec::SmallVec;
 
-use crate::record::{ActivePeriod, ClaimRecord, HoldRecord, TicketRecord};
+use crate::record::{ActivePeriod, ClaimRecord, DelayRecord, HoldRecord, TicketRecord};
 use crate::shard::ticket_list::{Links, TicketList};
 use crate::types::{EventOptions, KeptBy, LockSpec, Mode, Outcome, Stream, TicketId, Time, Token};
 
@@ -31,8 +31,8 @@ pub(crate) struct Key {
     pub holders_by_owner: BTreeMap<(Arc<str>, Token), TicketIndex>,
     /// The sum of what all holders and lock delays occupy, so that a grant does not have to iterate over them.
     pub occupied: Occupancy,
-    /// The modes that ended holds still occupy (T5).
-    pub lock_delays: Vec<LockDelay>,
+    /// The ended holds that still occupy their modes, because of their `lock_delay` or `min_hold`, and the end of each delay (T5).
+    pub lock_delays: Vec<(DelayRecord, Time)>,
     /// The capacity of all permit tickets of the key. Only valid while `permit_tickets` is not zero.
     pub capacity: u32,
     /// The number of waiters and holders in the mode `Permits`.
@@ -157,19 +157,6 @@ impl PermitSlots {
     pub(crate) fn release(&mut self, slot: u32) {
         self.free.insert(slot);
     }
-}
-
-/// Keeps the mode of an ended hold occupied, because of its `lock_delay` or `min_hold` (T5).
-#[derive(Debug)]
-pub(crate) struct LockDelay {
-    /// The token of the ended hold.
-    pub token: Token,
-    /// The owner of the ended hold.
-    pub owner: Arc<str>,
-    pub mode: Mode,
-    pub permit_slot: Option<u32>,
-    /// The time at which the delay ends.
-    pub until: Time,
 }
 
 /// A few boxes whose values are not needed any more, so that most locks need no new ones.

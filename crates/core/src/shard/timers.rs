@@ -2,7 +2,6 @@
 //! fires.
 
 use crate::output::Event;
-use crate::record::Change;
 use crate::shard::state::{Claim, KeyIndex, TicketIndex};
 use crate::shard::timer_heap::Timer;
 use crate::shard::{Shard, Step};
@@ -131,21 +130,7 @@ impl Shard {
     fn handle_key_timer(&mut self, key: KeyIndex, step: &mut Step) {
         let now = step.now;
         let state = &mut self.keys[key];
-        let mut has_ended = false;
-        let (occupied, permit_slots) = (&mut state.occupied, &mut state.permit_slots);
-        state.lock_delays.retain(|delay| {
-            let is_over = delay.until <= now;
-            if is_over {
-                step.changes.push(Change::DeleteDelay(delay.token));
-                occupied.remove(delay.mode);
-                delay
-                    .permit_slot
-                    .into_iter()
-                    .for_each(|slot| permit_slots.release(slot));
-                has_ended = true;
-            }
-            !is_over
-        });
+        let has_ended = state.end_lock_delays(|_, until| until <= now, step).is_some();
         if state.next_update_at.is_some_and(|at| at <= now) {
             self.push_updates(key, step);
         }
@@ -246,7 +231,7 @@ impl Shard {
     }
 
     pub(super) fn arm_key_timer(&mut self, key: KeyIndex) {
-        let lock_delays = self.keys[key].lock_delays.iter().map(|delay| delay.until);
+        let lock_delays = self.keys[key].lock_delays.iter().map(|(_, until)| *until);
         let deadline = lock_delays.chain(self.keys[key].next_update_at).min();
         self.timers.arm(Timer::Key(key), deadline.unwrap_or(Time::NEVER));
     }

@@ -8,7 +8,6 @@ use core::time::Duration;
 use crate::deadlock::{BlockedRequest, BlockingHolder};
 use crate::output::{HolderView, KeyView, TokenView, WaiterView};
 use crate::shard::Shard;
-use crate::shard::lock_delay::lock_delay_left;
 use crate::shard::state::{Key, TicketIndex};
 use crate::types::{Mode, TicketId, Time, Token};
 
@@ -147,14 +146,11 @@ impl Shard {
 
     fn key_view(&self, key: &Key, waiters_limit: usize, now: Time) -> KeyView {
         let queue = key.queue.iter(&self.tickets).take(waiters_limit).zip(0..);
+        let holders = key.holders.iter(&self.tickets).take(HOLDERS_MAX);
+        let (lock_delay_token, lock_delay_left) = key.last_lock_delay(now).unzip();
         KeyView {
             key: key.name.clone(),
-            holders: key
-                .holders
-                .iter(&self.tickets)
-                .take(HOLDERS_MAX)
-                .map(|(index, _)| self.holder_view(index, now))
-                .collect(),
+            holders: holders.map(|(index, _)| self.holder_view(index, now)).collect(),
             holders_total: key.holders.len(),
             is_held_by_caller: false,
             waiters: queue
@@ -162,12 +158,8 @@ impl Shard {
                 .collect(),
             waiters_total: key.queue.len(),
             capacity: key.capacity(),
-            lock_delay_left: (!key.lock_delays.is_empty()).then(|| lock_delay_left(key, now)),
-            lock_delay_token: key
-                .lock_delays
-                .iter()
-                .max_by_key(|delay| delay.until)
-                .map(|delay| delay.token),
+            lock_delay_left,
+            lock_delay_token,
             pending_outcome: key.outcome.as_ref().map(|(outcome, _)| outcome.clone()),
         }
     }
