@@ -208,15 +208,12 @@ impl Shard {
         let hold = self.remove_hold(index);
         self.start_lock_delay(index, &hold, Duration::ZERO, step);
         self.spare_holds.keep(hold);
-        let last_ticket = self.counter;
         let end = TicketEnd {
             lasted: held,
             reason: None,
             outcome: outcome.clone(),
         };
-        self.set_outcome(key, Some((outcome, last_ticket)), step);
-        self.remove_ticket(index, end, step);
-        self.grant_or_remove_key(key, true, step);
+        self.finish_hold(index, end, Some((outcome, self.counter)), step);
     }
 
     /// Ends a hold without an unlock: informs its streams (G4), starts its lock delay (T5), and remembers the end for retries
@@ -229,34 +226,32 @@ impl Shard {
         self.push_to_claims(index, || event(reason.clone()), step);
         let kind = |reason| KeyEventKind::Lost { reason, held };
         self.publish(index, kind(reason.clone()), step);
-        // A withdrawn grant causes no lock delay, and the next holder receives the outcome that was meant for this one.
-        let is_withdrawn = reason == LostReason::NotAcked;
+        let end = EndReason::Lost(reason.clone());
+        self.remember_ends(index, Some(token), &end, step);
+        let hold = self.remove_hold(index);
+        let end = TicketEnd {
+            lasted: held,
+            reason: Some(end),
+            outcome: Outcome::default(),
+        };
         let note = String::from(match &reason {
             LostReason::Expired => "the lease has ended",
             LostReason::Disconnected => "the client has disconnected",
             LostReason::Revoked { message, .. } => &**message,
             LostReason::MaxHold => "the maximum duration of the hold was reached",
-            LostReason::NotAcked => "",
+            // A withdrawn grant causes no lock delay, and the next holder receives the outcome that was meant for this one.
+            LostReason::NotAcked => return self.finish_hold(index, end, self.keys[key].outcome.clone(), step),
         });
-        let end = TicketEnd {
-            lasted: held,
-            reason: Some(EndReason::Lost(reason.clone())),
-            outcome: Outcome::default(),
-        };
-        self.remember_ends(index, Some(token), &EndReason::Lost(reason), step);
-        let hold = self.remove_hold(index);
-        if is_withdrawn {
-            let kept = self.keys[key].outcome.clone();
-            self.set_outcome(key, kept, step);
-        } else {
-            self.start_lock_delay(index, &hold, lock_delay, step);
-            let lost = Outcome {
-                status: OutcomeStatus::Lost,
-                note,
-            };
-            let last_ticket = self.counter;
-            self.set_outcome(key, Some((lost, last_ticket)), step);
-        }
+        self.start_lock_delay(index, &hold, lock_delay, step);
+        let status = OutcomeStatus::Lost;
+        self.finish_hold(index, end, Some((Outcome { status, note }, self.counter)), step);
+    }
+
+    /// Removes the ticket of an ended hold, and grants the lock to the next ones. The outcome is only kept if somebody waits (G5).
+    #[inline]
+    fn finish_hold(&mut self, index: TicketIndex, end: TicketEnd, outcome: Option<(Outcome, u64)>, step: &mut Step) {
+        let key = self.tickets[index].key;
+        self.set_outcome(key, outcome.filter(|_| !self.keys[key].queue.is_empty()), step);
         self.remove_ticket(index, end, step);
         self.grant_or_remove_key(key, true, step);
     }

@@ -93,7 +93,7 @@ impl Shard {
         let is_new = self.created_ticket == Some(index);
         self.keys[key].queue.remove(&mut self.tickets, index);
         let token = self.assign_token(index, is_new, step);
-        let (previous_outcome, outcome_last_ticket) = self.take_outcome(key, self.tickets[index].id.0, step);
+        let (previous_outcome, outcome_last_ticket) = self.take_outcome(key, self.tickets[index].id.0, step).unzip();
         let ack_deadline = now.after(self.config.ack_timeout);
         let is_permits = matches!(self.tickets[index].spec.mode, Mode::Permits { .. });
         let permit_slot = is_permits.then(|| self.keys[key].permit_slots.take_lowest());
@@ -121,7 +121,7 @@ impl Shard {
             max_hold_end,
             // A grant that did not have to wait is the answer to its request, so it needs no acknowledgement.
             ack_deadline: (is_on_session && !is_new).then_some(ack_deadline),
-            previous_outcome,
+            previous_outcome: previous_outcome.unwrap_or_default(),
             outcome_last_ticket,
             permit_slot,
             ..Hold::default()
@@ -168,28 +168,18 @@ impl Shard {
 
     /// Returns the outcome for a new holder, if its ticket was already in the queue when the previous hold ended (G5). When the
     /// queue becomes empty, the outcome is deleted, because nobody is left to receive it.
-    fn take_outcome(&mut self, key: KeyIndex, number: u64, step: &mut Step) -> (Outcome, Option<u64>) {
+    fn take_outcome(&mut self, key: KeyIndex, number: u64, step: &mut Step) -> Option<(Outcome, u64)> {
         let key = &mut self.keys[key];
-        let is_last = key.queue.is_empty();
-        let Some((outcome, last_ticket)) = key
-            .outcome
-            .take_if(|(_, last_ticket)| is_last || number <= *last_ticket)
-        else {
-            return (Outcome::default(), None);
-        };
+        let may_receive = |(_, last_ticket): &(Outcome, u64)| number <= *last_ticket;
+        let outcome = key.outcome.take_if(|it| key.queue.is_empty() || may_receive(it))?;
         step.changes.push(Change::DeleteOutcome(key.name.clone()));
-        if number <= last_ticket {
-            (outcome, Some(last_ticket))
-        } else {
-            (Outcome::default(), None)
-        }
+        Some(outcome).filter(may_receive)
     }
 
-    /// Stores the outcome for the next holder, or deletes it if the queue is empty.
+    /// Stores or deletes the outcome for the next holder.
     #[inline]
     pub(super) fn set_outcome(&mut self, key: KeyIndex, outcome: Option<(Outcome, u64)>, step: &mut Step) {
         let key = &mut self.keys[key];
-        let outcome = outcome.filter(|_| !key.queue.is_empty());
         if let Some((outcome, last_ticket)) = &outcome {
             let record = OutcomeRecord {
                 key: key.name.clone(),
@@ -238,13 +228,17 @@ impl Shard {
         let in_grace = |claim: &Claim| claim.kept_until > step.now && claim.kept_until != Time::NEVER;
         let is_replaced = ticket.spec.newest && self.newest_waiter(&ticket.spec.key).is_some();
         let may_return = !is_replaced && !ticket.is_connected() && ticket.claims.iter().any(in_grace);
+        // The outcome goes back to the key, unless the key has a newer one.
+        if let Some(last_ticket) = ticket.hold().outcome_last_ticket
+            && self.keys[key].outcome.is_none()
+        {
+            self.set_outcome(key, Some((ticket.hold().previous_outcome.clone(), last_ticket)), step);
+        }
         if !may_return {
-            self.restore_outcome(index, step);
             self.end_lost(index, LostReason::NotAcked, step);
             return;
         }
         self.publish(index, KeyEventKind::Withdrawn, step);
-        self.restore_outcome(index, step);
         let withdrawn_token = self.remove_hold(index).token;
         let wait = &mut self.tickets[index].wait;
         wait.withdrawn_token = withdrawn_token;
@@ -257,27 +251,6 @@ impl Shard {
         }
         self.arm_ticket_timer(index, step.now);
         self.grant_waiters(key, true, step);
-    }
-
-    /// Moves the outcome from an unacknowledged grant back to the key, unless the key has a newer one.
-    fn restore_outcome(&mut self, index: TicketIndex, step: &mut Step) {
-        let ticket = &mut self.tickets[index];
-        let key = ticket.key;
-        let Some(hold) = &mut ticket.hold else { return };
-        let Some(last_ticket) = hold.outcome_last_ticket.take() else {
-            return;
-        };
-        let outcome = core::mem::take(&mut hold.previous_outcome);
-        if self.keys[key].outcome.is_none() {
-            let name = self.keys[key].name.clone();
-            let record = OutcomeRecord {
-                key: name,
-                outcome: outcome.clone(),
-                last_ticket,
-            };
-            step.changes.push(Change::PutOutcome(record));
-            self.keys[key].outcome = Some((outcome, last_ticket));
-        }
     }
 
     /// Adds a ticket with a hold to the holders of its key.

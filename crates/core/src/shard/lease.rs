@@ -75,9 +75,6 @@ impl Shard {
         hold.recovered = false;
         let left = hold.lease_end.since(now);
         let is_first_ack = hold.ack_deadline.take().is_some();
-        if is_first_ack {
-            hold.outcome_last_ticket = None;
-        }
         let is_first_sign = core::mem::replace(&mut ticket.seen_in, self.period) != self.period;
         if new_ttl.is_some() || is_first_ack || is_first_sign {
             self.mark_dirty(index);

@@ -187,7 +187,6 @@ impl Shard {
             }
             if request.stream.is_some_and(|stream| stream.kind == StreamKind::Plain) {
                 record_changes |= hold.ack_deadline.take().is_some();
-                hold.outcome_last_ticket = None;
             }
         }
         self.count_subscriber(key, was_subscribed, is_subscribed);
@@ -262,7 +261,6 @@ impl Shard {
             hold.lease_end = hold.lease_end.max(step.now.after(ttl));
             // The client receives this grant as the answer to its request, so it needs no acknowledgement (G3).
             hold.ack_deadline = None;
-            hold.outcome_last_ticket = None;
         }
         self.index_claims(index, self.tickets[index].claims.len() - 1);
         self.mark_dirty(index);

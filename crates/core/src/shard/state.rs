@@ -352,8 +352,7 @@ pub(crate) struct Hold {
     pub sent_waiters: u64,
     /// The outcome that the `Granted` event contains (G5).
     pub previous_outcome: Outcome,
-    /// The highest ticket that may receive `previous_outcome`, until the grant is acknowledged. If the grant is withdrawn, the
-    /// next holder receives the outcome.
+    /// The highest ticket that may receive `previous_outcome`. If the grant is withdrawn, the next holder receives the outcome.
     pub outcome_last_ticket: Option<u64>,
     /// For permits: the number that no other holder of the key has (G6).
     pub permit_slot: Option<u32>,
