@@ -119,9 +119,8 @@ impl Shard {
         let claim = ticket.claims.remove(claim_index);
         let ttl = ticket.claims.iter().map(|claim| claim.ttl).max();
         ticket.set_ttl(ttl.unwrap_or(ticket.ttl));
-        let key = ticket.key;
+        self.keys[ticket.key].update_subscribers -= u32::from(claim.wants_updates());
         self.live_requests.remove(claim.hash, index);
-        self.count_subscriber(key, claim.wants_updates(), false);
         self.mark_dirty(index);
         self.arm_ticket_timer(index, now);
         claim
@@ -300,7 +299,7 @@ impl Shard {
         let mut ticket = self.tickets.remove(index);
         self.timers.cancel(Timer::Ticket(ticket.id, index));
         for claim in &ticket.claims {
-            self.count_subscriber(ticket.key, claim.wants_updates(), false);
+            self.keys[ticket.key].update_subscribers -= u32::from(claim.wants_updates());
             self.live_requests.remove(claim.hash, index);
         }
         self.tickets_by_number.remove(&ticket.id.0);

@@ -11,7 +11,9 @@ use crate::record::EndReason;
 use crate::shard::lookup::RequestIdentity;
 use crate::shard::state::{Claim, KeyIndex, Ticket, TicketIndex, Wait};
 use crate::shard::{Shard, Step};
-use crate::types::{KeptBy, Mode, OnDisconnect, RefusedReason, SameOwner, StreamKind, TicketId, Time};
+use crate::types::{
+    EventOptions, KeptBy, Mode, OnDisconnect, RefusedReason, SameOwner, Stream, StreamKind, TicketId, Time,
+};
 
 impl Shard {
     /// Returns the ticket whose events the stream receives from now on, or `None` if the stream has already received its last
@@ -156,62 +158,69 @@ impl Shard {
     fn attach(
         &mut self,
         index: TicketIndex,
-        claim: usize,
+        claim_index: usize,
         request: &LockRequest,
         step: &mut Step,
     ) -> Result<(), Refusal> {
-        let now = step.now;
-        let ticket = &mut self.tickets[index];
-        let ttl = ticket.ttl;
-        let (id, key) = (ticket.id, ticket.key);
-        let claim = &mut ticket.claims[claim];
+        let ticket = &mut *self.tickets[index];
+        let claim = &mut ticket.claims[claim_index];
         if request.attach_number < claim.attach_number {
             return Err(Refusal::Superseded);
         }
         let mut record_changes = request.attach_number > claim.attach_number || ticket.seen_in != self.period;
         ticket.seen_in = self.period;
         claim.attach_number = request.attach_number;
-        let earlier_stream = core::mem::replace(&mut claim.stream, request.stream);
-        let was_subscribed = claim.wants_updates();
-        claim.events = request.events;
-        let is_subscribed = claim.wants_updates();
-        claim.kept_until = Time::NEVER;
         claim.kept_by = KeptBy::default();
-        ticket.wait.reconnect(now);
-        let is_lease = claim.spec.on_disconnect == OnDisconnect::Lease;
         if let Some(hold) = &mut ticket.hold {
-            hold.recovered = false;
-            if !is_lease {
+            if claim.spec.on_disconnect != OnDisconnect::Lease {
                 // The server answers the retry with the grant, so the client may measure its lease from this message (T2).
-                hold.lease_end = hold.lease_end.max(now.after(ttl));
+                hold.lease_end = hold.lease_end.max(step.now.after(ticket.ttl));
             }
             if request.stream.is_some_and(|stream| stream.kind == StreamKind::Plain) {
                 record_changes |= hold.ack_deadline.take().is_some();
             }
         }
-        self.count_subscriber(key, was_subscribed, is_subscribed);
-        if let Some(earlier_stream) = earlier_stream {
-            Self::push_event(step, earlier_stream.id, id, Event::Superseded);
-        }
         if record_changes {
             self.mark_dirty(index);
         }
-        self.arm_ticket_timer(index, now);
-        self.push_state(index, step);
+        self.connect(index, claim_index, request.stream, request.events, step);
         Ok(())
     }
 
-    /// Sends the current state of a ticket to its streams. A waiter is first granted the lock, if possible.
-    pub(super) fn push_state(&mut self, index: TicketIndex, step: &mut Step) {
+    /// Replaces the stream of a claim, and sends the current state of the ticket to its streams. A waiter is first granted the lock,
+    /// if possible.
+    pub(super) fn connect(
+        &mut self,
+        index: TicketIndex,
+        claim: usize,
+        stream: Option<Stream>,
+        events: EventOptions,
+        step: &mut Step,
+    ) {
+        let ticket = &mut self.tickets[index];
+        let (key, claim) = (ticket.key, &mut ticket.claims[claim]);
+        if let Some(earlier) = core::mem::replace(&mut claim.stream, stream) {
+            Self::push_event(step, earlier.id, ticket.id, Event::Superseded);
+        }
+        self.keys[key].update_subscribers -= u32::from(claim.wants_updates());
+        claim.events = events;
+        self.keys[key].update_subscribers += u32::from(claim.wants_updates());
+        claim.kept_until = Time::NEVER;
+        // The ticket keeps the unused part of its `away_wait` for the next disconnect.
+        if let Some(until) = ticket.wait.skip_at.take() {
+            ticket.wait.away_wait_left = ticket.wait.away_wait_left.min(until.since(step.now));
+        }
+        ticket.hold.iter_mut().for_each(|hold| hold.recovered = false);
+        self.arm_ticket_timer(index, step.now);
         if self.tickets[index].hold.is_some() {
             self.push_granted(index, step);
             return;
         }
         // The disconnect of this client may have been the only reason for not granting the lock. In this case, `grant_waiters`
         // sends the event.
-        self.grant_waiters(self.tickets[index].key, false, step);
+        self.grant_waiters(key, false, step);
         if self.tickets[index].hold.is_none() {
-            let queue = self.keys[self.tickets[index].key].queue.iter(&self.tickets);
+            let queue = self.keys[key].queue.iter(&self.tickets);
             self.push_queued(index, queue.take_while(|(at, _)| *at != index).count() as u64, step);
         }
     }
@@ -409,13 +418,6 @@ impl Wait {
             timeout_at: timeout.map_or(Time::NEVER, |timeout| now.after(timeout)),
             away_wait_left: away_wait,
             ..Self::default()
-        }
-    }
-
-    /// Ends a disconnect. The ticket keeps the unused part of its `away_wait` for the next one.
-    pub(super) fn reconnect(&mut self, now: Time) {
-        if let Some(until) = self.skip_at.take() {
-            self.away_wait_left = self.away_wait_left.min(until.since(now));
         }
     }
 }

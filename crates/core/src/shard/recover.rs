@@ -109,21 +109,11 @@ impl Shard {
         let Some(index) = found.filter(|index| self.tickets[*index].id == reattach.ticket) else {
             return false;
         };
-        let ticket = &mut self.tickets[index];
-        let key = ticket.key;
-        let free = |claim: &&mut Claim| claim.spec.request_id == reattach.request_id && claim.stream.is_none();
-        let Some(claim) = ticket.claims.iter_mut().find(free) else {
+        let is_free = |claim: &Claim| claim.spec.request_id == reattach.request_id && claim.stream.is_none();
+        let Some(claim_index) = self.tickets[index].claims.iter().position(is_free) else {
             return false;
         };
-        claim.stream = Some(reattach.stream);
-        claim.events = reattach.events;
-        claim.kept_until = Time::NEVER;
-        let is_subscribed = claim.wants_updates();
-        ticket.wait.reconnect(step.now);
-        ticket.hold.iter_mut().for_each(|hold| hold.recovered = false);
-        self.count_subscriber(key, false, is_subscribed);
-        self.arm_ticket_timer(index, step.now);
-        self.push_state(index, step);
+        self.connect(index, claim_index, Some(reattach.stream), reattach.events, step);
         true
     }
 

@@ -202,11 +202,6 @@ impl Shard {
         self.arm_key_timer(key);
     }
 
-    pub(super) fn count_subscriber(&mut self, key: KeyIndex, was_subscribed: bool, is_subscribed: bool) {
-        let count = &mut self.keys[key].update_subscribers;
-        *count = *count + u32::from(is_subscribed) - u32::from(was_subscribed);
-    }
-
     /// Makes sure that a timer fires no later than the next deadline of the ticket. If the existing timer is earlier, it stays as
     /// it is, and is set again when it fires.
     pub(super) fn arm_ticket_timer(&mut self, index: TicketIndex, now: Time) {
