@@ -167,12 +167,9 @@ impl Shard {
         by: Obstacle,
         step: &mut Step,
     ) -> Option<Arc<str>> {
-        let index = *self.tickets_by_number.get(&ticket.0)?;
-        let found = &self.tickets[index];
-        if found.id != ticket || found.hold.is_some() || *self.keys[found.key].name != *key {
-            return None;
-        }
-        let owner = found.spec.owner.clone();
+        let found = self.find_ticket(key, ticket);
+        let index = found.filter(|&index| self.tickets[index].hold.is_none())?;
+        let owner = self.tickets[index].spec.owner.clone();
         self.end_wait_by(index, reason, Some(by), step);
         Some(owner)
     }

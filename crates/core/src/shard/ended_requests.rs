@@ -6,26 +6,25 @@
 use crate::record::{Change, EndReason, EndRecord};
 use crate::shard::state::TicketIndex;
 use crate::shard::{Shard, Step};
-use crate::types::{RequestId, Time, Token};
+use crate::types::{Time, Token};
 
 impl Shard {
     /// Remembers the end of all claims on a ticket. Only the record of the first one contains the token.
     pub(super) fn remember_ends(&mut self, index: TicketIndex, token: Option<Token>, end: &EndReason, step: &mut Step) {
-        let mut token = token;
         for claim_index in 0..self.tickets[index].claims.len() {
-            let id = self.tickets[index].claims[claim_index].spec.request_id;
-            self.remember_end(index, id, token.take(), end.clone(), step);
+            self.remember_end(index, claim_index, token.filter(|_| claim_index == 0), end, step);
         }
     }
 
     pub(super) fn remember_end(
         &mut self,
         index: TicketIndex,
-        id: Option<RequestId>,
+        claim_index: usize,
         token: Option<Token>,
-        end: EndReason,
+        end: &EndReason,
         step: &mut Step,
     ) {
+        let id = self.tickets[index].claims[claim_index].spec.request_id;
         if id.is_none() && token.is_none() {
             return;
         }
@@ -35,14 +34,13 @@ impl Shard {
         }
         let number = self.next_number(step);
         let ticket = &self.tickets[index];
-        let key = self.keys[ticket.key].name.clone();
         let record = EndRecord {
             number,
-            key,
+            key: self.keys[ticket.key].name.clone(),
             owner: ticket.spec.owner.clone(),
             request_id: id,
             token,
-            end,
+            end: end.clone(),
         };
         step.changes.push(Change::PutEnd(record.clone()));
         self.index_end(record, step.now);

@@ -411,6 +411,13 @@ impl Shard {
         }));
     }
 
+    /// Returns the waiter or holder of `key` with this ticket number.
+    fn find_ticket(&self, key: &str, id: TicketId) -> Option<TicketIndex> {
+        let index = *self.tickets_by_number.get(&id.0)?;
+        let ticket = &self.tickets[index];
+        (ticket.id == id && *self.keys[ticket.key].name == *key).then_some(index)
+    }
+
     /// Returns the ticket that currently holds `key` with this token.
     #[inline]
     fn find_hold(&self, key: &str, token: Token) -> Option<TicketIndex> {
