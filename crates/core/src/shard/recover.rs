@@ -16,9 +16,9 @@ use slab::Slab;
 
 use crate::command::Reattach;
 use crate::config::Config;
-use crate::record::{ActivePeriod, ClaimRecord, HoldRecord, OutcomeRecord, Records, TicketRecord};
+use crate::record::{ActivePeriod, ClaimRecord, HoldRecord, Records, TicketRecord};
 use crate::shard::lookup::{HashIndex, UNSORTED_KEYS};
-use crate::shard::state::{Claim, Claims, Hold, Spares, Ticket, Wait};
+use crate::shard::state::{Claim, Hold, Spares, Ticket, Wait};
 use crate::shard::ticket_list::TicketList;
 use crate::shard::timer_heap::TimerHeap;
 use crate::shard::{Shard, Step};
@@ -31,7 +31,7 @@ impl Shard {
     /// Panics if the records contradict each other, for example if the holders of a key are incompatible or a number exceeds the
     /// mark.
     #[must_use]
-    pub fn recover(config: Config, records: Records, now: Time) -> Self {
+    pub fn recover(config: Config, mut records: Records, now: Time) -> Self {
         let hasher = || FixedState::with_seed(config.hash_seed);
         let mut shard = Self {
             keys_by_name: HashIndex::default(),
@@ -64,31 +64,29 @@ impl Shard {
         };
         // The time at which time spans start for a client that was last seen in this period.
         let start_of = |period| now.before(time_between(&records.periods, period));
-        shard.recover_tickets(records.tickets, start_of);
-        for OutcomeRecord {
-            key,
-            outcome,
-            last_ticket,
-        } in records.outcomes
-        {
-            if let Some(key) = shard.find_key(&key) {
-                shard.keys[key].outcome = Some((outcome, last_ticket));
+        // Holders by token, and then waiters by position.
+        let position = |record: &TicketRecord| record.hold.as_ref().map_or((1, record.order), |hold| (0, hold.token.0));
+        records.tickets.sort_by_key(position);
+        for record in records.tickets {
+            shard.recover_ticket(&record, start_of(record.seen_in));
+        }
+        for record in records.outcomes {
+            if let Some(key) = shard.find_key(&record.key) {
+                shard.keys[key].outcome = Some((record.outcome, record.last_ticket));
             }
         }
         for delay in records.delays {
             let (key, start) = (shard.get_or_create_key(&delay.key), start_of(delay.started_in));
             shard.add_lock_delay(key, delay, start);
         }
-        let mut ends = records.ends;
-        ends.sort_by_key(|end| end.number);
-        for end in ends {
+        records.ends.sort_by_key(|end| end.number);
+        for end in records.ends {
             shard.index_end(end, now);
         }
         // A key may have waiters but no holder. Its first waiter is granted in the next step.
-        let keys: Vec<_> = shard.keys.iter().map(|(key, _)| key).collect();
-        for key in keys {
-            shard.keys[key].is_in_backlog = true;
-            shard.grant_backlog.push_back(key);
+        for (index, key) in &mut shard.keys {
+            key.is_in_backlog = true;
+            shard.grant_backlog.push_back(index);
         }
         shard
     }
@@ -117,16 +115,7 @@ impl Shard {
         true
     }
 
-    fn recover_tickets(&mut self, mut records: Vec<TicketRecord>, start_of: impl Fn(ActivePeriod) -> Time) {
-        // Holders by token, and then waiters by position.
-        records.sort_by_key(|record| record.hold.as_ref().map_or((1, record.order), |hold| (0, hold.token.0)));
-        for record in records {
-            let start = start_of(record.seen_in);
-            self.recover_ticket(record, start);
-        }
-    }
-
-    fn recover_ticket(&mut self, record: TicketRecord, start: Time) {
+    fn recover_ticket(&mut self, record: &TicketRecord, start: Time) {
         assert!(
             record.ticket.0 <= self.mark && record.order <= self.mark,
             "a ticket number exceeds the mark"
@@ -134,30 +123,20 @@ impl Shard {
         let key = self.get_or_create_key(&record.spec.key);
         let hold = record.hold.as_ref();
         let promised = hold.map_or(Time::default(), |hold| start.after(record.ttl.max(hold.longest_lease)));
-        let claims: Claims = record
-            .claims
-            .iter()
-            .map(|claim| self.recover_claim(claim, promised, start))
-            .collect();
-        assert!(!claims.is_empty(), "a ticket has no claim");
-        let hold = record
-            .hold
-            .as_ref()
-            .map(|hold| Box::new(self.recover_hold(hold, &record, start)));
+        let claims = record.claims.iter().map(|it| self.recover_claim(it, promised, start));
+        assert!(!record.claims.is_empty(), "a ticket has no claim");
         let mut wait = Wait::new(start, record.spec.wait_timeout, self.config.away_wait);
         // After a recovery, the queue waits for disconnected clients until `recovery_grace` is over (Q2).
         wait.skip_at = Some(start.after(self.config.recovery_grace));
-        let token = hold.as_ref().map(|hold| hold.token);
-        let permit_slot = hold.as_ref().and_then(|hold| hold.permit_slot);
         let index = self.add_ticket(Box::new(Ticket {
             id: record.ticket,
             order: record.order,
             key,
             spec: record.spec.clone(),
             ttl: record.ttl,
-            claims,
+            claims: claims.collect(),
             wait,
-            hold,
+            hold: hold.map(|hold| Box::new(self.recover_hold(hold, record, start))),
             links: Default::default(),
             is_manual: record.spec.is_manual(),
             seen_in: record.seen_in,
@@ -165,24 +144,19 @@ impl Shard {
             is_dirty: false,
             is_stored: true,
         }));
-        if let (Mode::Permits { capacity, .. }, Some(slot)) = (record.spec.mode, permit_slot) {
-            assert!(slot < capacity, "a permit slot is not below the capacity");
-            self.keys[key].permit_slots.reserve(slot);
-        }
-        match token {
-            Some(token) => {
-                assert!(token.0 <= self.mark, "a token exceeds the mark");
-                assert!(
-                    self.keys[key].occupied.admits(record.spec.mode),
-                    "the holders of a key are incompatible"
-                );
-                self.tickets_by_number.insert(token.0, index);
-                self.add_holder(index);
+        if let Some(hold) = hold {
+            if let (Mode::Permits { capacity, .. }, Some(slot)) = (record.spec.mode, hold.permit_slot) {
+                assert!(slot < capacity, "a permit slot is not below the capacity");
+                self.keys[key].permit_slots.reserve(slot);
             }
-            None => {
-                self.keys[key].queue.push_back(&mut self.tickets, index);
-                self.update_contended_keys(key);
-            }
+            assert!(hold.token.0 <= self.mark, "a token exceeds the mark");
+            let is_compatible = self.keys[key].occupied.admits(record.spec.mode);
+            assert!(is_compatible, "the holders of a key are incompatible");
+            self.tickets_by_number.insert(hold.token.0, index);
+            self.add_holder(index);
+        } else {
+            self.keys[key].queue.push_back(&mut self.tickets, index);
+            self.update_contended_keys(key);
         }
         self.arm_ticket_timer(index, self.now);
     }
@@ -210,10 +184,7 @@ impl Shard {
     }
 
     fn recover_hold(&self, record: &HoldRecord, ticket: &TicketRecord, start: Time) -> Hold {
-        let max_hold_end = ticket
-            .spec
-            .max_hold
-            .map_or(Time::NEVER, |max_hold| start.after(max_hold));
+        let max_hold_end = ticket.spec.max_hold.map_or(Time::NEVER, |it| start.after(it));
         let lease_end = start.after(ticket.ttl.max(record.longest_lease)).min(max_hold_end);
         let is_manual = ticket.spec.is_manual();
         let ack_time = self.config.ack_timeout.max(self.config.recovery_grace);
