@@ -26,7 +26,7 @@ impl Shard {
         claim.stream = None;
         match (claim.kept_until <= now, hold.is_some()) {
             (true, true) => self.end_lost_claim(index, claim_index, step),
-            (true, false) => self.end_wait(index, RefusedReason::Disconnected, step),
+            (true, false) => self.end_wait(index, RefusedReason::Disconnected, None, step),
             (false, true) => self.arm_ticket_timer(index, now),
             (false, false) => {
                 self.arm_ticket_timer(index, now);
@@ -53,13 +53,12 @@ impl Shard {
 impl Claim {
     /// Returns the time until which the claim is kept if its stream ends now (T3, T6).
     fn kept_after_detach(&self, hold: Option<&Hold>, cause: DetachCause, now: Time) -> Time {
-        let is_on_session = self.stream.is_some_and(|stream| stream.kind == StreamKind::Session);
         let promised_end = |hold: &Hold| match hold.ack_deadline {
             // Until the grant is acknowledged, the client may only rely on it for `ack_timeout` (G3).
             Some(deadline) => deadline,
             // Every lease on a session is the answer to a message, so the client may rely on it. On a plain stream, this is only
             // true for renewals by the client (T2).
-            None if is_on_session => hold.promised_end.max(hold.lease_end),
+            None if self.has_stream(StreamKind::Session) => hold.promised_end.max(hold.lease_end),
             None => hold.promised_end,
         };
         match (self.spec.on_disconnect, hold) {

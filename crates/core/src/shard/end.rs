@@ -46,7 +46,7 @@ impl Shard {
             Some((index, _))
                 if self.tickets[index].hold.is_none() && self.tickets[index].wait.withdrawn_token == token =>
             {
-                self.end_wait(index, RefusedReason::Cancelled, step);
+                self.end_wait(index, RefusedReason::Cancelled, None, step);
                 let ended_by = Some(LostReason::NotAcked);
                 UnlockReply::AlreadyReleased { ended_by }
             }
@@ -57,10 +57,8 @@ impl Shard {
     fn unlock_by_request_id(&mut self, unlock: Unlock, step: &mut Step) -> UnlockReply {
         let identity = self.identity(&unlock.key, &unlock.owner, unlock.request_id);
         let Some((index, claim_index)) = self.find_request(identity) else {
-            return match self.find_end(identity).map(|record| &record.end) {
-                Some(EndReason::Lost(reason)) => UnlockReply::AlreadyReleased {
-                    ended_by: Some(reason.clone()),
-                },
+            return match self.find_end(identity).map(|record| record.end.clone()) {
+                Some(EndReason::Lost(reason)) => UnlockReply::AlreadyReleased { ended_by: Some(reason) },
                 Some(EndReason::Refused(RefusedReason::Cancelled)) => UnlockReply::Cancelled,
                 Some(EndReason::Refused(_)) | None => UnlockReply::NotFound,
             };
@@ -70,7 +68,7 @@ impl Shard {
                 OutcomeStatus::Lost => RefusedReason::Disconnected,
                 _ => RefusedReason::Cancelled,
             };
-            self.end_wait(index, reason, step);
+            self.end_wait(index, reason, None, step);
             return UnlockReply::Cancelled;
         }
         let reason = self.tickets[index].lost_reason(step.now);
@@ -170,7 +168,7 @@ impl Shard {
         let found = self.find_ticket(key, ticket);
         let index = found.filter(|&index| self.tickets[index].hold.is_none())?;
         let owner = self.tickets[index].spec.owner.clone();
-        self.end_wait_by(index, reason, Some(by), step);
+        self.end_wait(index, reason, Some(by), step);
         Some(owner)
     }
 
@@ -181,7 +179,7 @@ impl Shard {
                 by: newer.owner.clone(),
                 message: Arc::from(""),
             };
-            self.end_wait_by(index, RefusedReason::Replaced, Some(by), step);
+            self.end_wait(index, RefusedReason::Replaced, Some(by), step);
         }
     }
 
@@ -253,13 +251,15 @@ impl Shard {
     }
 
     /// Removes a waiter from the queue. It cannot be granted afterwards, because its ticket no longer exists.
-    pub(super) fn end_wait(&mut self, index: TicketIndex, reason: RefusedReason, step: &mut Step) {
-        self.end_wait_by(index, reason, None, step);
-    }
-
-    fn end_wait_by(&mut self, index: TicketIndex, reason: RefusedReason, obstacle: Option<Obstacle>, step: &mut Step) {
+    pub(super) fn end_wait(
+        &mut self,
+        index: TicketIndex,
+        reason: RefusedReason,
+        by: Option<Obstacle>,
+        step: &mut Step,
+    ) {
         let key = self.tickets[index].key;
-        let by = obstacle.clone();
+        let obstacle = by.clone();
         let event = Event::Refused { reason, obstacle };
         self.push_to_claims(index, || event.clone(), step);
         self.keys[key].queue.remove(&mut self.tickets, index);

@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 
 use crate::output::{Event, KeyEventKind};
 use crate::record::{Change, OutcomeRecord};
-use crate::shard::state::{Claim, Hold, KeyIndex, TicketIndex};
+use crate::shard::state::{Claim, Hold, KeyIndex, Ticket, TicketIndex};
 use crate::shard::ticket_list::TicketList;
 use crate::shard::{Shard, Step};
 use crate::types::{LostReason, Mode, Outcome, StreamKind, Time, Token};
@@ -98,20 +98,13 @@ impl Shard {
         let is_permits = matches!(self.tickets[index].spec.mode, Mode::Permits { .. });
         let permit_slot = is_permits.then(|| self.keys[key].permit_slots.take_lowest());
         let ticket = &mut self.tickets[index];
-        let is_on_session = ticket
-            .claims
-            .iter()
-            .any(|claim| claim.stream.is_some_and(|stream| stream.kind == StreamKind::Session));
+        let is_on_session = ticket.claims.iter().any(|claim| claim.has_stream(StreamKind::Session));
         let max_hold_end = ticket.spec.max_hold.map_or(Time::NEVER, |max_hold| now.after(max_hold));
-        let waited = if is_new {
-            core::time::Duration::ZERO
-        } else {
-            now.since(ticket.wait.since)
-        };
+        let waited = (!is_new).then(|| now.since(ticket.wait.since));
         ticket.hold = Some(self.spare_holds.boxed(Hold {
             token,
             since: now,
-            waited,
+            waited: waited.unwrap_or_default(),
             min_hold_end: now.after(ticket.spec.min_hold),
             lease_end: if ticket.is_manual {
                 Time::NEVER
@@ -129,7 +122,6 @@ impl Shard {
         ticket.seen_in = self.period;
         self.add_holder(index);
         self.push_granted(index, step);
-        let waited = (!is_new).then_some(waited);
         self.publish(index, KeyEventKind::Granted { waited, handoff }, step);
         self.mark_dirty(index);
     }
@@ -195,12 +187,10 @@ impl Shard {
 
     /// Counts that the queue has skipped the ticket. The second time, the ticket moves to the tail (Q2).
     fn skip_ticket(&mut self, index: TicketIndex, step: &mut Step) {
-        let wait = &mut self.tickets[index].wait;
+        let Ticket { key, wait, .. } = &mut *self.tickets[index];
         wait.skip_count += 1;
         if wait.skip_count >= 2 {
-            self.keys[self.tickets[index].key]
-                .queue
-                .remove(&mut self.tickets, index);
+            self.keys[*key].queue.remove(&mut self.tickets, index);
             self.move_to_tail(index, step);
         }
     }
@@ -268,8 +258,8 @@ impl Shard {
     }
 
     /// Returns the first hold of an owner.
-    pub(super) fn find_holder(&self, key: KeyIndex, owner: &Arc<str>) -> Option<TicketIndex> {
-        let key = &self.keys[key];
+    pub(super) fn find_holder(&self, key: &str, owner: &Arc<str>) -> Option<TicketIndex> {
+        let key = &self.keys[self.find_key(key)?];
         let holders = key.holders_by_owner.range((owner.clone(), Token::default())..);
         let shared = holders.map(|(_, index)| *index).next();
         let index = shared.or(key.holders.head())?;

@@ -83,6 +83,6 @@ impl Claim {
     fn is_kept_by_stream(&self) -> bool {
         self.kept_by == KeptBy::StreamAndGrace
             && self.spec.on_disconnect != OnDisconnect::Lease
-            && self.stream.is_some_and(|stream| stream.kind == StreamKind::Plain)
+            && self.has_stream(StreamKind::Plain)
     }
 }

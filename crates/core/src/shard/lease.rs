@@ -17,7 +17,7 @@ impl Shard {
         if let Some(claim) = claims.find(|claim| claim.stream.is_some_and(|it| it.id == stream)) {
             claim.kept_by = kept_by;
             // The server never renews a lease on a session, so its end stays the same.
-            if claim.stream.is_some_and(|it| it.kind == StreamKind::Plain) {
+            if claim.has_stream(StreamKind::Plain) {
                 self.arm_ticket_timer(index, self.now);
             }
         }

@@ -19,6 +19,7 @@ impl Shard {
     /// Returns the ticket whose events the stream receives from now on, or `None` if the stream has already received its last
     /// event.
     pub(super) fn lock(&mut self, request: &LockRequest, step: &mut Step) -> Result<Option<TicketId>, Refusal> {
+        let refused = |reason, obstacle| Event::Refused { reason, obstacle };
         let identity = self.identity_of(&request.spec);
         if let Some((index, claim_index)) = self.find_retried(identity, request, step)? {
             self.attach(index, claim_index, request, step)?;
@@ -28,16 +29,12 @@ impl Shard {
             let token = record.token.unwrap_or_default();
             let event = match record.end.clone() {
                 EndReason::Lost(reason) => Event::Lost { token, reason },
-                EndReason::Refused(reason) => Event::Refused { reason, obstacle: None },
+                EndReason::Refused(reason) => refused(reason, None),
             };
             return Ok(push_final_event(request, event, step));
         }
         if request.attach_only {
-            let event = Event::Refused {
-                reason: RefusedReason::NotHeld,
-                obstacle: None,
-            };
-            return Ok(push_final_event(request, event, step));
+            return Ok(push_final_event(request, refused(RefusedReason::NotHeld, None), step));
         }
         if let Some(index) = self.reenter(request, identity.hash, step)? {
             let granted = self.granted_event(index, step.now);
@@ -51,10 +48,7 @@ impl Shard {
         if request.spec.wait_timeout == Some(Duration::ZERO)
             && let Some(obstacle) = self.find_obstacle(&request.spec.key, request.spec.mode, step.now)
         {
-            let event = Event::Refused {
-                reason: RefusedReason::WouldWait,
-                obstacle: Some(obstacle),
-            };
+            let event = refused(RefusedReason::WouldWait, Some(obstacle));
             return Ok(push_final_event(request, event, step));
         }
         if request.spec.newest {
@@ -66,10 +60,8 @@ impl Shard {
 
     /// Grants the lock if `lock` would not have to wait, and refuses it otherwise (Q5).
     pub(super) fn try_lock(&mut self, request: &LockRequest, step: &mut Step) -> Result<TryReply, Refusal> {
-        let would_wait = |obstacle| TryReply::Refused {
-            reason: RefusedReason::WouldWait,
-            obstacle,
-        };
+        let refused = |reason, obstacle| TryReply::Refused { reason, obstacle };
+        let would_wait = |obstacle| refused(RefusedReason::WouldWait, obstacle);
         let identity = self.identity_of(&request.spec);
         if let Some((index, _)) = self.find_retried(identity, request, step)? {
             return Ok(match self.tickets[index].hold {
@@ -78,8 +70,7 @@ impl Shard {
             });
         }
         if self.find_end(identity).is_some() {
-            let reason = RefusedReason::NotHeld;
-            return Ok(TryReply::Refused { reason, obstacle: None });
+            return Ok(refused(RefusedReason::NotHeld, None));
         }
         if let Some(index) = self.reenter(request, identity.hash, step)? {
             return Ok(TryReply::Granted(self.granted_event(index, step.now)));
@@ -236,13 +227,8 @@ impl Shard {
         if request.spec.same_owner == SameOwner::Wait {
             return Ok(None);
         }
-        let Some(key) = self.find_key(&request.spec.key) else {
-            return Ok(None);
-        };
-        let Some(index) = self
-            .find_holder(key, &request.spec.owner)
-            .filter(|&it| !self.tickets[it].is_manual)
-        else {
+        let holder = self.find_holder(&request.spec.key, &request.spec.owner);
+        let Some(index) = holder.filter(|&it| !self.tickets[it].is_manual) else {
             return Ok(None);
         };
         if self.end_if_due(index, step) {
@@ -263,11 +249,10 @@ impl Shard {
         }
         let ticket = &mut self.tickets[index];
         ticket.ttl = ticket.ttl.max(request.ttl);
-        let ttl = ticket.ttl;
         ticket.claims.push(new_claim(request, hash));
         ticket.seen_in = self.period;
         if let Some(hold) = &mut ticket.hold {
-            hold.lease_end = hold.lease_end.max(step.now.after(ttl));
+            hold.lease_end = hold.lease_end.max(step.now.after(ticket.ttl));
             // The client receives this grant as the answer to its request, so it needs no acknowledgement (G3).
             hold.ack_deadline = None;
         }

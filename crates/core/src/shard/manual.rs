@@ -45,7 +45,7 @@ impl Shard {
                 ManualChange::Release(note) if shard.tickets[index].hold.is_some() => {
                     shard.end_manual(index, note, step)
                 }
-                ManualChange::Release(_) => shard.end_wait(index, RefusedReason::Cancelled, step),
+                ManualChange::Release(_) => shard.end_wait(index, RefusedReason::Cancelled, None, step),
             }
             true
         })

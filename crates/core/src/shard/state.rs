@@ -10,7 +10,7 @@ use smallvec::SmallVec;
 
 use crate::record::{ActivePeriod, ClaimRecord, DelayRecord, HoldRecord, TicketRecord};
 use crate::shard::ticket_list::{Links, TicketList};
-use crate::types::{EventOptions, KeptBy, LockSpec, Mode, Outcome, Stream, TicketId, Time, Token};
+use crate::types::{EventOptions, KeptBy, LockSpec, Mode, Outcome, Stream, StreamKind, TicketId, Time, Token};
 
 /// The index of a ticket in [`Shard::tickets`](super::Shard).
 pub(crate) type TicketIndex = usize;
@@ -293,6 +293,10 @@ impl Claim {
             attach_number: self.attach_number,
             ttl: self.ttl,
         }
+    }
+
+    pub(crate) fn has_stream(&self, kind: StreamKind) -> bool {
+        self.stream.is_some_and(|stream| stream.kind == kind)
     }
 
     pub(crate) fn wants_updates(&self) -> bool {

@@ -88,13 +88,13 @@ impl Shard {
         let ticket = &self.tickets[index];
         let key = ticket.key;
         if ticket.wait.timeout_at <= now {
-            self.end_wait(index, RefusedReason::WaitTimeout, step);
+            self.end_wait(index, RefusedReason::WaitTimeout, None, step);
         } else if ticket
             .claims
             .iter()
             .all(|claim| claim.stream.is_none() && claim.kept_until <= now)
         {
-            self.end_wait(index, RefusedReason::Disconnected, step);
+            self.end_wait(index, RefusedReason::Disconnected, None, step);
         } else {
             // The queue may have waited long enough for this client, so that the next ticket can be granted.
             self.arm_ticket_timer(index, now);

@@ -28,7 +28,7 @@ impl Shard {
     pub fn get(&self, key: &str, waiters_limit: usize, caller: Option<&str>, now: Time) -> KeyView {
         match self.find_key(key) {
             Some(index) => KeyView {
-                is_held_by_caller: caller.is_some_and(|caller| self.find_holder(index, &caller.into()).is_some()),
+                is_held_by_caller: caller.is_some_and(|caller| self.find_holder(key, &caller.into()).is_some()),
                 ..self.key_view(&self.keys[index], waiters_limit, now)
             },
             None => KeyView {
