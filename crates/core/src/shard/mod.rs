@@ -116,7 +116,7 @@ use crate::command::{Command, LockRequest, Reply};
 use crate::config::Config;
 use crate::output::{Effect, Event, KeyEvent, KeyEventKind, Step};
 use crate::record::{ActivePeriod, Change, EndRecord};
-use crate::types::{LockSpec, StreamId, TicketId, Time, Token};
+use crate::types::{EventOptions, LockSpec, StreamId, TicketId, Time, Token};
 use lookup::{HashIndex, UNSORTED_KEYS};
 use state::{Hold, Key, KeyIndex, Spares, Ticket, TicketIndex};
 use ticket_list::{ALL_HOLDS, TicketList};
@@ -392,8 +392,20 @@ impl Shard {
 
     /// Adds an event to the step for every stream that follows the ticket.
     fn push_to_claims(&self, index: TicketIndex, event: impl Fn() -> Event, step: &mut Step) {
+        self.push_to_subscribers(index, event, |_| true, step);
+    }
+
+    /// As `push_to_claims`, for the streams that have requested the event.
+    fn push_to_subscribers(
+        &self,
+        index: TicketIndex,
+        event: impl Fn() -> Event,
+        is_subscribed: impl Fn(EventOptions) -> bool,
+        step: &mut Step,
+    ) {
         let ticket = &self.tickets[index];
-        for stream in ticket.claims.iter().filter_map(|claim| claim.stream) {
+        let claims = ticket.claims.iter().filter(|claim| is_subscribed(claim.events));
+        for stream in claims.filter_map(|claim| claim.stream) {
             Self::push_event(step, stream.id, ticket.id, event());
         }
     }

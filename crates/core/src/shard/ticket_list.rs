@@ -26,10 +26,7 @@ struct Link(u32);
 impl Link {
     fn to(index: Option<TicketIndex>) -> Self {
         let link = index.map_or(0, |index| index + 1);
-        match u32::try_from(link) {
-            Ok(link) => Self(link),
-            Err(_) => panic!("a shard cannot have more than 2^32 - 1 tickets"),
-        }
+        Self(u32::try_from(link).expect("a shard cannot have more than 2^32 - 1 tickets"))
     }
 
     fn get(self) -> Option<TicketIndex> {
@@ -64,13 +61,8 @@ impl<const LINKS: usize> TicketList<LINKS> {
     /// Inserts the ticket before the first one with a larger `order`. Tickets that return to the queue belong near its head, so
     /// this only iterates over a few tickets.
     pub(crate) fn insert_by_order(&mut self, tickets: &mut Slab<Box<Ticket>>, index: TicketIndex) {
-        let order: u64 = tickets[index].order;
-        let mut before = None;
-        let mut cursor = self.head();
-        while let Some(at) = cursor.filter(|at| tickets[*at].order < order) {
-            before = Some(at);
-            cursor = tickets[at].links[LINKS].next.get();
-        }
+        let ahead = self.iter(tickets).take_while(|(_, it)| it.order < tickets[index].order);
+        let before = ahead.last().map(|(index, _)| index);
         self.insert_after(tickets, before, index);
     }
 

@@ -3,6 +3,7 @@
 
 use crate::output::Event;
 use crate::shard::state::{Claim, KeyIndex, TicketIndex};
+use crate::shard::ticket_list::TicketList;
 use crate::shard::timer_heap::Timer;
 use crate::shard::{Shard, Step};
 use crate::types::{OnDisconnect, RefusedReason, Time};
@@ -22,7 +23,8 @@ impl Shard {
             }
             self.timers.cancel(timer);
             match timer {
-                Timer::Ticket(_, index) => self.handle_ticket_timer(index, step),
+                Timer::Ticket(_, index) if self.tickets[index].hold.is_some() => self.handle_hold_timer(index, step),
+                Timer::Ticket(_, index) => self.handle_wait_timer(index, step),
                 Timer::Key(key) => self.handle_key_timer(key, step),
             }
         }
@@ -79,21 +81,13 @@ impl Shard {
         }
     }
 
-    fn handle_ticket_timer(&mut self, index: TicketIndex, step: &mut Step) {
-        let now = step.now;
-        if self.tickets[index].hold.is_some() {
-            self.handle_hold_timer(index, step);
-            return;
-        }
-        let ticket = &self.tickets[index];
+    fn handle_wait_timer(&mut self, index: TicketIndex, step: &mut Step) {
+        let (now, ticket) = (step.now, &self.tickets[index]);
         let key = ticket.key;
+        let is_gone = |claim: &Claim| claim.stream.is_none() && claim.kept_until <= now;
         if ticket.wait.timeout_at <= now {
             self.end_wait(index, RefusedReason::WaitTimeout, None, step);
-        } else if ticket
-            .claims
-            .iter()
-            .all(|claim| claim.stream.is_none() && claim.kept_until <= now)
-        {
+        } else if ticket.claims.iter().all(is_gone) {
             self.end_wait(index, RefusedReason::Disconnected, None, step);
         } else {
             // The queue may have waited long enough for this client, so that the next ticket can be granted.
@@ -116,7 +110,7 @@ impl Shard {
         if ticket.expiring_at(now) <= now {
             let left = ticket.lease_left(now);
             ticket.hold.iter_mut().for_each(|hold| hold.is_expiring_sent = true);
-            self.push_to_subscribers(index, &Event::Expiring { left }, |events| events.expiring, step);
+            self.push_to_subscribers(index, || Event::Expiring { left }, |events| events.expiring, step);
         }
         self.arm_ticket_timer(index, now);
     }
@@ -147,43 +141,23 @@ impl Shard {
         state.next_update_at = None;
         state.last_update_at = Some(step.now);
         let (queue, holders) = (state.queue, state.holders);
-        let mut position = 0;
-        let mut cursor = queue.head();
+        let (mut cursor, mut position) = (queue.head(), 0);
         while let Some(index) = cursor {
-            cursor = crate::shard::ticket_list::TicketList::next(&self.tickets, index);
-            if self.tickets[index].wait.sent_position != position {
-                self.tickets[index].wait.sent_position = position;
-                let event = Event::Queued(self.queued_event(index, position));
-                self.push_to_subscribers(index, &event, |events| events.queue_updates, step);
+            if core::mem::replace(&mut self.tickets[index].wait.sent_position, position) != position {
+                let event = || Event::Queued(self.queued_event(index, position));
+                self.push_to_subscribers(index, event, |events| events.queue_updates, step);
             }
-            position += 1;
+            (cursor, position) = (TicketList::next(&self.tickets, index), position + 1);
         }
-        let waiters = queue.len();
-        let mut cursor = holders.head();
+        let (mut cursor, waiters) = (holders.head(), queue.len());
         while let Some(index) = cursor {
-            cursor = crate::shard::ticket_list::TicketList::next(&self.tickets, index);
-            let previous = self.tickets[index]
-                .hold
-                .as_mut()
-                .map(|hold| core::mem::replace(&mut hold.sent_waiters, waiters));
-            if waiters > 0 && previous != Some(waiters) {
-                self.push_to_subscribers(index, &Event::Contended { waiters }, |events| events.contended, step);
+            if let Some(hold) = &mut self.tickets[index].hold
+                && core::mem::replace(&mut hold.sent_waiters, waiters) != waiters
+                && waiters > 0
+            {
+                self.push_to_subscribers(index, || Event::Contended { waiters }, |events| events.contended, step);
             }
-        }
-    }
-
-    fn push_to_subscribers(
-        &self,
-        index: TicketIndex,
-        event: &Event,
-        is_subscribed: impl Fn(&crate::types::EventOptions) -> bool,
-        step: &mut Step,
-    ) {
-        let ticket = &self.tickets[index];
-        for claim in ticket.claims.iter().filter(|claim| is_subscribed(&claim.events)) {
-            if let Some(stream) = claim.stream {
-                Self::push_event(step, stream.id, ticket.id, event.clone());
-            }
+            cursor = TicketList::next(&self.tickets, index);
         }
     }
 
