@@ -35,6 +35,9 @@ impl Shard {
                 !key.queue.is_empty(),
                 "`contended_keys` does not match the queue"
             );
+            let tickets = key.queue.iter(&self.tickets).chain(key.holders.iter(&self.tickets));
+            let permits = tickets.filter(|(_, ticket)| matches!(ticket.spec.mode, Mode::Permits { .. }));
+            assert_eq!(permits.count(), key.permit_tickets as usize);
             listed += key.queue.len() + key.holders.len();
             holders += key.holders.len();
         }
@@ -57,9 +60,10 @@ impl Shard {
     /// The holders are compatible and sorted by token, and `occupied` is their sum (G2). Their permit slots are unique (G6).
     fn check_holders(&self, key: &Key) {
         let mut occupied = Occupancy::default();
-        let (mut last, mut by_owner) = (Token::default(), 0);
+        let (mut last, mut by_owner, mut slots) = (Token::default(), 0, Vec::<u32>::new());
         for (index, ticket) in key.holders.iter(&self.tickets) {
-            let hold = ticket.hold.as_ref().expect("a holder must have a hold");
+            let hold = ticket.hold();
+            slots.extend(hold.permit_slot);
             assert!(hold.token > last, "the holders are not sorted by token");
             last = hold.token;
             assert_eq!(self.tickets_by_number.get(&hold.token.0), Some(&index));
@@ -77,22 +81,9 @@ impl Shard {
         );
         key.lock_delays.iter().for_each(|(delay, _)| occupied.add(delay.mode));
         assert_eq!(occupied, key.occupied);
-        let holders = key
-            .holders
-            .iter(&self.tickets)
-            .filter_map(|(_, ticket)| ticket.hold.as_ref());
-        let slots: Vec<u32> = holders
-            .filter_map(|hold| hold.permit_slot)
-            .chain(key.lock_delays.iter().filter_map(|(delay, _)| delay.permit_slot))
-            .collect();
+        slots.extend(key.lock_delays.iter().filter_map(|(delay, _)| delay.permit_slot));
         let distinct: BTreeSet<&u32> = slots.iter().collect();
         assert_eq!(distinct.len(), slots.len(), "two holders have the same permit slot");
-        if key.permit_tickets > 0 && key.lock_delays.is_empty() {
-            assert!(
-                slots.iter().all(|slot| *slot < key.capacity),
-                "a permit slot is not below the capacity"
-            );
-        }
         assert!(
             occupied.exclusive <= 1 && (occupied.exclusive == 0 || occupied.shared + occupied.permits == 0),
             "an exclusive holder is not the only one"
@@ -101,9 +92,13 @@ impl Shard {
             occupied.shared == 0 || occupied.permits == 0,
             "there are both shared holders and permit holders"
         );
-        if key.permit_tickets > 0 && key.lock_delays.is_empty() {
+        if let Some(capacity) = key.capacity().filter(|_| key.lock_delays.is_empty()) {
             assert!(
-                occupied.permits <= u64::from(key.capacity),
+                slots.iter().all(|slot| *slot < capacity),
+                "a permit slot is not below the capacity"
+            );
+            assert!(
+                occupied.permits <= u64::from(capacity),
                 "the permits exceed the capacity"
             );
         }
@@ -149,11 +144,7 @@ impl Shard {
             assert!(ticket.hold.is_some() || ticket.claims.len() == 1 || ticket.wait.since <= self.now);
             assert_eq!(self.tickets_by_number.get(&ticket.id.0), Some(&index));
             numbers += usize::from(ticket.hold.as_ref().is_some_and(|hold| hold.token.0 != ticket.id.0));
-            requests += ticket
-                .claims
-                .iter()
-                .filter(|claim| claim.spec.request_id.is_some())
-                .count();
+            requests += ticket.claims.iter().filter_map(|claim| claim.spec.request_id).count();
         }
         assert_eq!(
             numbers,
@@ -178,12 +169,5 @@ impl Shard {
             "too many ends are remembered"
         );
         assert!(self.ended_requests.0.len() <= self.ends.len() && self.ended_tokens.len() <= self.ends.len());
-        for (_, key) in &self.keys {
-            let permits = key.queue.iter(&self.tickets).chain(key.holders.iter(&self.tickets));
-            let permits = permits
-                .filter(|(_, ticket)| matches!(ticket.spec.mode, Mode::Permits { .. }))
-                .count();
-            assert_eq!(permits, key.permit_tickets as usize);
-        }
     }
 }

@@ -53,8 +53,9 @@ impl Shard {
         }
         if !is_complete {
             let (searched, has_prefix) = (keys_max * INDEX_FACTOR, |key: &&Key| key.name.starts_with(prefix));
-            let oldest = self.client_holds(now).take(searched);
-            let mut oldest: Vec<_> = oldest.filter(|it| has_prefix(&it.1)).collect();
+            let holds = self.holds.iter(&self.tickets);
+            let holds = holds.filter_map(|(_, ticket)| Some((client_hold(ticket, now)?, &self.keys[ticket.key])));
+            let mut oldest: Vec<_> = holds.take(searched).filter(|it| has_prefix(&it.1)).collect();
             // The holders of a shared key count once.
             oldest.sort_by_key(|(held, key)| (key.hash, core::cmp::Reverse(*held)));
             oldest.dedup_by_key(|(_, key)| &key.name);
@@ -83,12 +84,6 @@ impl Shard {
     #[must_use]
     pub fn held_for(&self, key: &str, now: Time) -> Option<Duration> {
         self.hold_of(&self.keys[self.find_key(key)?], now)
-    }
-
-    /// Returns the holds of clients with their keys, the oldest first.
-    fn client_holds(&self, now: Time) -> impl Iterator<Item = (Duration, &Key)> {
-        let holds = self.holds.iter(&self.tickets);
-        holds.filter_map(move |(_, ticket)| Some((client_hold(ticket, now)?, &self.keys[ticket.key])))
     }
 
     /// Holders are sorted by token, so the first one is the oldest.

@@ -14,25 +14,22 @@ use crate::types::{
 };
 use crate::{Config, Shard};
 
-fn lock(owner: &str, stream: u64) -> Command {
-    lock_on(owner, stream, StreamKind::Plain, 0)
+fn new_shard(now: Time) -> Shard {
+    Shard::recover(Config::default(), Records::default(), now)
 }
 
-fn lock_on(owner: &str, stream: u64, kind: StreamKind, attach_number: u64) -> Command {
-    Command::Lock(Box::new(LockRequest {
-        attach_number,
-        stream: Some(Stream {
-            id: StreamId(stream),
-            kind,
-        }),
-        ..LockRequest::new(
-            LockSpec {
-                request_id: Some(RequestId([7; 16])),
-                ..LockSpec::exclusive("a", owner)
-            },
-            Duration::from_secs(30),
-        )
-    }))
+fn request(owner: &str, stream: u64, kind: StreamKind) -> Box<LockRequest> {
+    let mut spec = LockSpec::exclusive("a", owner);
+    spec.request_id = Some(RequestId([7; 16]));
+    let id = StreamId(stream);
+    Box::new(LockRequest {
+        stream: Some(Stream { id, kind }),
+        ..LockRequest::new(spec, Duration::from_secs(30))
+    })
+}
+
+fn lock(owner: &str, stream: u64) -> Command {
+    Command::Lock(request(owner, stream, StreamKind::Plain))
 }
 
 /// Returns the streams and tokens of all `Granted` events in a step.
@@ -71,13 +68,15 @@ fn unlock(owner: &str, token: Token) -> Command {
 /// was left before. The simulation found this defect.
 #[test]
 fn a_repeated_grant_is_kept_while_its_commit_takes_long() {
-    let mut shard = Shard::recover(Config::default(), Records::default(), Time(1));
+    let mut shard = new_shard(Time(1));
     let at = |millis: u64| Time(millis * 1_000_000);
     apply(&mut shard, lock("x", 1), at(1));
-    apply(&mut shard, lock_on("y", 2, StreamKind::Session, 0), at(2));
+    apply(&mut shard, Command::Lock(request("y", 2, StreamKind::Session)), at(2));
     let (_, granted) = apply(&mut shard, unlock("x", Token(1)), at(3));
     let token = granted.first().map(|(_, token)| *token).unwrap_or_default();
-    let repeated = shard.apply(lock_on("y", 3, StreamKind::Session, 1), at(1_000));
+    let mut retry = request("y", 3, StreamKind::Session);
+    retry.attach_number = 1;
+    let repeated = shard.apply(Command::Lock(retry), at(1_000));
     let other = shard.expire_due(at(1_500));
     shard.release(repeated, || at(1_800), |_| {});
     shard.release(other, || at(1_800), |_| {});
@@ -90,11 +89,9 @@ fn a_repeated_grant_is_kept_while_its_commit_takes_long() {
 /// The duration of a commit counts towards `max_hold`, for both the client and the server.
 #[test]
 fn a_late_commit_shortens_the_grant_of_a_bounded_hold() {
-    let mut shard = Shard::recover(Config::default(), Records::default(), Time(1));
+    let mut shard = new_shard(Time(1));
     let at = |seconds: u64| Time(seconds * 1_000_000_000);
-    let Command::Lock(mut request) = lock("x", 1) else {
-        unreachable!("it is a lock")
-    };
+    let mut request = request("x", 1, StreamKind::Plain);
     Arc::make_mut(&mut request.spec).max_hold = Some(Duration::from_secs(10));
     let step = shard.apply(Command::Lock(request), at(1));
     let mut received = None;
@@ -118,7 +115,7 @@ fn a_late_commit_shortens_the_grant_of_a_bounded_hold() {
 /// A step is small, even if many leases with many claims expire at the same time.
 #[test]
 fn a_step_is_small_however_much_expires() {
-    let mut shard = Shard::recover(Config::default(), Records::default(), Time(1));
+    let mut shard = new_shard(Time(1));
     for number in 0..3_000_u32 {
         let spec = LockSpec {
             request_id: Some(RequestId(u128::from(number).to_be_bytes())),
@@ -141,7 +138,7 @@ fn a_step_is_small_however_much_expires() {
 /// Three clients request a lock. Each unlock grants the next one with a greater token, and nothing is left in the end.
 #[test]
 fn grants_in_order_and_leaves_nothing() {
-    let mut shard = Shard::recover(Config::default(), Records::default(), Time(1));
+    let mut shard = new_shard(Time(1));
     let mut granted = Vec::new();
     for (owner, stream) in [("x", 1), ("y", 2), ("z", 3)] {
         granted.extend(apply(&mut shard, lock(owner, stream), Time(2)).1);
@@ -162,12 +159,10 @@ fn grants_in_order_and_leaves_nothing() {
 /// Goal: a reader of a key with thousands of holders only gets a part of them, but learns whether it holds the key, and if a token is valid.
 #[test]
 fn a_view_of_many_holders_is_small() {
-    let mut shard = Shard::recover(Config::default(), Records::default(), Time::default());
+    let mut shard = new_shard(Time::default());
     let mut tokens = Vec::new();
     for number in 0..3_000 {
-        let Command::Lock(mut request) = lock(&alloc::format!("owner {number}"), number) else {
-            unreachable!()
-        };
+        let mut request = request(&alloc::format!("owner {number}"), number, StreamKind::Plain);
         Arc::make_mut(&mut request.spec).mode = Mode::Shared;
         Arc::make_mut(&mut request.spec).request_id = None;
         let step = shard.apply(Command::Lock(request), Time::default());
@@ -189,10 +184,7 @@ fn a_view_of_many_holders_is_small() {
 /// Only the newest keys of a shard are not sorted yet. Pages combine both kinds, also after keys were removed and added.
 #[test]
 fn pages_of_many_keys_are_complete_and_sorted() {
-    let (mut shard, mut keys) = (
-        Shard::recover(Config::default(), Records::default(), Time(0)),
-        Vec::new(),
-    );
+    let (mut shard, mut keys) = (new_shard(Time(0)), Vec::new());
     for number in 0..400 {
         let key: Arc<str> = (number * 7_919 % 1_000).to_string().into();
         let mut spec = LockSpec::exclusive(key.clone(), "owner");
