@@ -42,7 +42,7 @@ async fn lock_and_unlock(client: Client, key: String) -> bool {
 /// Returns the pairs per second of workers that wait for each reply, and so keep the store busy without overloading it.
 async fn normal_throughput(clients: &[Client], duration: Duration) -> f64 {
     let started = Instant::now();
-    let workers = clients.iter().cycle().zip(0..100).map(|(client, number)| async move {
+    let workers = clients.iter().cycle().zip(0..200).map(|(client, number)| async move {
         let mut pairs = 0;
         while started.elapsed() < duration {
             pairs += u32::from(lock_and_unlock(client.clone(), format!("load/{number:07}")).await);
