@@ -15,7 +15,7 @@ mod databases;
 use std::time::Duration;
 
 use cli_server::ServerProcess;
-use databases::{Database, DatabaseKind, PASSWORD};
+use databases::{Database, DatabaseKind};
 use futures_util::future::{join_all, try_join_all};
 use ticketlock_client::{Client, Outcome};
 use tokio::sync::watch;
@@ -91,7 +91,7 @@ async fn holders_keep_their_locks() {
     let benchmark = std::env::var("TICKETLOCK_OVERLOAD").ok();
     let benchmark = benchmark.map(|seconds| Duration::from_secs(seconds.parse().expect("a number")));
     let database = Database::start(DatabaseKind::Postgres, None);
-    let store = format!("postgres://postgres:{PASSWORD}@127.0.0.1:{}/postgres", database.port);
+    let store = database.postgres_url();
     let start = |name| ServerProcess::start_with(&format!("{store}?partition={name}"), "127.0.0.1:0");
     let (server, other) = (start("default"), start("other"));
     assert!(

@@ -13,7 +13,7 @@ use std::io::{BufRead as _, BufReader};
 use std::process::{Child, Command, Output, Stdio};
 
 use cli_server::{BINARY, ServerProcess, exit_code};
-use databases::{Database, DatabaseKind, PASSWORD, free_port};
+use databases::{Database, DatabaseKind, free_port};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use ticketlock_client::{Client, Error};
@@ -158,7 +158,7 @@ fn text_of(output: &Output) -> String {
 
 fn postgres() -> (Database, String) {
     let database = Database::start(DatabaseKind::Postgres, None);
-    let store = format!("postgres://postgres:{PASSWORD}@127.0.0.1:{}/postgres?", database.port);
+    let store = database.postgres_url() + "?";
     (database, store)
 }
 

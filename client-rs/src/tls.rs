@@ -94,9 +94,14 @@ impl ClientTls {
         Ok(Box::new(connected.map_err(
             |error| match error.get_ref().and_then(|cause| cause.downcast_ref()) {
                 Some(rustls::Error::InvalidMessage(_)) => io::Error::other("the server does not use TLS: try http"),
-                Some(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
-                    io::Error::other(format!("{error}. Name the file of its certificate authority (--ca)"))
-                }
+                // The signature is wrong if another authority has the same name, such as `localhost`.
+                Some(rustls::Error::InvalidCertificate(
+                    CertificateError::UnknownIssuer
+                    | CertificateError::BadSignature
+                    | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. },
+                )) => io::Error::other(
+                    "invalid peer certificate: UnknownIssuer. Name the file of its certificate authority (--ca)",
+                ),
                 _ => error,
             },
         )?))

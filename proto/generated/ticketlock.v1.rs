@@ -99,8 +99,8 @@ pub struct LockRequest {
     #[prost(message, optional, tag = "17")]
     pub events: ::core::option::Option<EventOptions>,
     /// The lock blocks others for at least this time after the grant, up to 24 h, even if it is unlocked or lost earlier. Use it for
-    /// a job that several hosts start at almost the same time, and that only one of them has to run. It also applies after a
-    /// restart of the server. Default 0.
+    /// a job that several hosts start at almost the same time, and that only one of them has to run. A restart of the server
+    /// starts this time again. Default 0.
     #[prost(message, optional, tag = "18")]
     pub min_hold: ::core::option::Option<::prost_types::Duration>,
     /// Only the newest request waits: while this one is in the queue, a newer request for the same key that also sets this field

@@ -16,7 +16,8 @@ pub fn wait_for(what: &str, condition: impl Fn() -> bool) {
 }
 
 impl Database {
-    fn postgres_url(&self) -> String {
+    /// The URL of a PostgreSQL database.
+    pub fn postgres_url(&self) -> String {
         format!("postgres://postgres:{PASSWORD}@127.0.0.1:{}/postgres", self.port)
     }
 

@@ -105,7 +105,7 @@ impl Settings {
                     None if self.is_ambiguous || self.values.contains_key("password") => {
                         format!("parameter {number} is not supported: remove it; {ENCODING}")
                     }
-                    None => format!("the parameter {name:?} is not supported: remove it"),
+                    None => format!("the parameter {name:?} is not supported: correct or remove it"),
                 }));
             }
             let entry = self.values.entry(name.to_owned()).or_default();
