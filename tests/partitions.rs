@@ -315,6 +315,8 @@ fn moves_can_be_cancelled_and_watched() {
     partitions.lock("orders/eu/1", 2);
     drop(Load(partitions.start_move("orders/", 0)));
     partitions.run("move orders/ default --wait 1s", 75);
+    let at_owner = format!("lock orders/2 -n --endpoint {} true", partitions.endpoints(1).join(","));
+    while !text_of(&partitions.command(&at_owner).output().expect("it runs")).contains("PREFIX_MOVING") {}
     assert_eq!(partitions.json("partitions")["prefixes"][1]["moving_to"], "default");
     assert!(partitions.run("move orders/us/ eu-west", 64).contains("being moved"));
     partitions.run("move orders/ orders", 0);
