@@ -447,6 +447,16 @@ impl Pool {
         self.state().last_error.clone()
     }
 
+    /// Returns the error of a search that has just failed.
+    pub(crate) fn check_reachable(&self) -> Result<(), Error> {
+        let state = self.state();
+        state
+            .last_error
+            .clone()
+            .filter(|_| state.is_pausing)
+            .map_or(Ok(()), Err)
+    }
+
     /// The URLs of the endpoints, as given by the user.
     pub(crate) fn urls(&self) -> Vec<String> {
         self.state().servers.iter().map(|server| server.url.clone()).collect()

@@ -149,7 +149,11 @@ impl PlainTransport {
                 let request = v1::UnlockRequest { owner, ..request };
                 self.calls.push(Box::pin(async move {
                     let call = |channel, request| async move { LockServiceClient::new(channel).unlock(request).await };
-                    let answer = inner.unary(request, call).await;
+                    // Each request that has failed during an outage repeats its unlock. They must not all try to connect.
+                    let answer = match inner.pool.check_reachable() {
+                        Ok(()) => inner.unary(request, call).await,
+                        Err(error) => Err(error),
+                    };
                     (id, number, Some(answer.map(Event::Unlock)))
                 }));
             }

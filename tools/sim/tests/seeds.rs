@@ -25,3 +25,9 @@ fn guarantees_are_kept_under_faults() {
 fn a_seed_always_gives_the_same_run() {
     assert!(run_seeds(&["1000..1020", "--twice"]));
 }
+
+/// A client with plain streams cannot connect for ten seconds. It would use up its ports if each of its unlocks tried to connect.
+#[test]
+fn an_outage_causes_few_connections() {
+    assert!(run_seeds(&["7481"]));
+}
