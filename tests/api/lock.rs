@@ -355,7 +355,10 @@ async fn ten_thousand_cancelled_requests_affect_nobody_else() {
     let mut next = lock(&mut other, request("k", "b")).await.expect("in the queue");
     queued(&mut next).await;
 
-    let storm = server.locks().await;
+    // The client's h2 counts late frames of dropped streams as errors, and would close its connection after 1,024 of them.
+    let endpoint = tonic::transport::Endpoint::from_shared(server.endpoint.clone()).expect("an address");
+    let channel = endpoint.http2_max_local_error_reset_streams(usize::MAX).connect().await;
+    let storm = v1::lock_service_client::LockServiceClient::new(channel.expect("connects"));
     let mut refused = 0;
     for _ in 0..ROUNDS {
         let waits = (0..AT_ONCE).map(|_| {
