@@ -1,5 +1,5 @@
 //! Checks rules of the code base that the compiler cannot check: dependencies between layers, use of the clock, the form of
-//! files, the consistency of documented names, and the links and the length of the manual.
+//! files, the consistency of documented names, and the links of the manual.
 //!
 //! The rules search for words in the text of the files and ignore comments. `rules_detect_violations` tests the rules themselves.
 

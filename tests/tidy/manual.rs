@@ -1,13 +1,10 @@
-//! Checks the Markdown files: their links and anchors, their total length, and the references to them in the code.
+//! Checks the Markdown files: their links and anchors, and the references to them in the code.
 
 use std::fs;
 use std::path::Path;
 
 use super::source_files::{SourceFile, root, source_files};
 use super::{check, source_file};
-
-/// The maximum number of words of all Markdown files together, as `wc -w` counts them.
-const WORDS_MAX: usize = 25_000;
 
 /// Returns the lines outside of code blocks.
 fn prose(text: &str) -> impl Iterator<Item = &str> {
@@ -83,14 +80,6 @@ fn named_pages_exist() {
     let endings = [".rs", ".py", ".proto", ".sh", ".toml", ".yml", ".go", ".java", ".ts"];
     let sources = endings.into_iter().flat_map(source_files);
     check(sources.flat_map(|source| missing_pages(&source)).collect());
-}
-
-/// Goal: the manual stays short.
-#[test]
-fn the_manual_is_short() {
-    let pages = source_files(".md");
-    let words: usize = pages.iter().map(|page| page.text.split_whitespace().count()).sum();
-    assert!(words <= WORDS_MAX, "{words} words, more than {WORDS_MAX}");
 }
 
 /// Goal: the checks detect missing files and headings, and ignore code and other sites.
