@@ -118,6 +118,13 @@ clients() {
   clients/go/build.sh "$target/clients/go"
 }
 
+# Builds grpcurl for the examples of the manual. Debian has no package for it, and later versions need a newer Go than Debian's.
+grpcurl() {
+  if [ -x "$tools/bin/grpcurl" ]; then return; fi
+  # Without optimisations, the build takes less time.
+  GOBIN=$(realpath "$tools")/bin CGO_ENABLED=0 go install -gcflags='all=-N -l' github.com/fullstorydev/grpcurl/cmd/grpcurl@v1.8.9
+}
+
 # python REQUIREMENTS: installs the packages of a requirements file in the virtual environment.
 python() {
   need python3 python3
@@ -159,6 +166,8 @@ case $goal in
     unpack proxies . nginx haproxy
     azurite
     clients
+    need grpc_cpp_plugin protobuf-compiler-grpc
+    grpcurl
     prometheus
     python tests/python/requirements.txt
     ;;

@@ -11,6 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from agents import ROOT, TARGET, wait_for
+from manual import blocks
 from processes import Child
 
 PACKAGES, NIGHTS = TARGET / "package", 20
@@ -21,10 +22,6 @@ def shell(script: str, *prefix: str, folder: Path = ROOT) -> str:
     done = subprocess.run(command, cwd=folder, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=300)
     assert done.returncode == 0, f"{script}\n{done.stdout}{done.stderr}"
     return done.stdout + done.stderr
-
-
-def blocks(page: str, language: str) -> list[str]:
-    return re.findall(rf"```{language}\n(.*?)```", (ROOT / "docs" / page).read_text(), re.DOTALL)
 
 
 class Host:
@@ -79,7 +76,7 @@ class PackagesTest(unittest.TestCase):
         return name
 
     def test_a_nightly_job_runs_once(self) -> None:
-        on_server, on_others, everywhere, job = blocks("several-hosts.md", "sh")
+        on_server, on_others, everywhere, job = blocks("docs/several-hosts.md", "sh")
         server, *others = hosts = [Host(self, number) for number in (1, 2, 3)]
         server.run(on_server)
         self.assertIn("its own server", others[0].run("apt install -y ./ticketlock_*.deb"))
@@ -114,7 +111,7 @@ class PackagesTest(unittest.TestCase):
 
     def test_the_wheel_runs_a_job_and_a_server_for_pytest(self) -> None:
         job = '\n\ndef test_a_job(ticketlock_server):\n    assert os.system("venv/bin/ticketlock lock job -- touch done") == 0\n'
-        (self.folder / "test_app.py").write_text("import os\n" + blocks("install.md", "python")[0] + job)
+        (self.folder / "test_app.py").write_text("import os\n" + blocks("docs/install.md", "python")[0] + job)
         shutil.copytree(ROOT / "clients/python", self.folder / "client")
         script = f"'{sys.executable}' -m venv venv; venv/bin/pip install '{PACKAGES}'/*.whl ./client pytest; venv/bin/pytest test_app.py"
         self.assertIn("2 passed", shell(script + "; test -e done", folder=self.folder))

@@ -1,8 +1,7 @@
-"""Tests the HTTP API as docs/http.md describes it, and its OpenAPI description."""
+"""Tests the HTTP API and its OpenAPI description. test_manual.py runs the examples of docs/http.md."""
 
 import json
 import pathlib
-import re
 import subprocess
 import sys
 import tempfile
@@ -12,7 +11,6 @@ import urllib.request
 
 from processes import BOUND_SECONDS, Server
 
-DOCUMENT = pathlib.Path(__file__).parents[2] / "docs/http.md"
 CHECKS = "not_a_server_error,status_code_conformance,content_type_conformance,response_schema_conformance"
 
 
@@ -27,13 +25,6 @@ class HttpTest(unittest.TestCase):
         request = urllib.request.Request(self.url + path, json.dumps(fields).encode(), method="POST")
         with urllib.request.urlopen(request, timeout=BOUND_SECONDS) as response:
             return json.load(response)
-
-    def test_the_examples_work(self):
-        examples = "".join(re.findall(r"```sh\n(.*?)```", DOCUMENT.read_text(encoding="utf-8"), re.DOTALL))
-        script = "set -e\n" + examples.replace("http://localhost:8476", self.url)
-        done = subprocess.run(["bash", "-c", script], stdout=subprocess.PIPE, text=True, timeout=BOUND_SECONDS, check=True)
-        for part in ['"status":"RENEW_STATUS_RENEWED"', '"held":true', '"result":"UNLOCK_RESULT_RELEASED"', 'data: {"granted"']:
-            self.assertIn(part, done.stdout)
 
     def test_the_short_calls_work(self):
         locked = self.post("/lock", key="layer", owner="node-1")
