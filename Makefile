@@ -7,7 +7,7 @@
 # lint:     runs the formatter, linters and type checkers. It changes no source files.
 # verify:   as lint, and checks documentation, API style and dependencies.
 # fix:      formats the code, and applies automatic fixes.
-# generate: generates the Rust code of the .proto files.
+# generate: generates the code of the .proto files and the OpenAPI description, and copies files into the packages that need them.
 # package:  builds and tests two Debian packages, a wheel and an archive with the program.
 # bench:    runs the benchmarks of the locking rules, and compares the server with Redis, MariaDB, PostgreSQL, etcd and a plain gRPC service.
 # sim:      runs the simulation with SEEDS=A..B, or with a single seed.
@@ -95,6 +95,10 @@ defects:
 
 generate:
 	UPDATE_GENERATED=1 cargo check --locked -p ticketlock-proto --features generate
+	UPDATE_GENERATED=1 cargo test --locked --lib openapi
+	cp proto/generated/descriptors.bin clients/python/src/ticketlock/
+	cp grafana/alerts.yml packaging/helm/ticketlock/files/
+	cp grafana/dashboards/ticketlock.json packaging/helm/ticketlock/files/dashboard.json
 	UPDATE_GENERATED=1 clients/go/build.sh $(TARGET)/clients/go
 
 fix:

@@ -347,10 +347,10 @@ pub struct Operator {
 /// the client has to renew the lease.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TryLockRequest {
-    /// See `key` in LockRequest.
+    /// See `key` in LockRequest. Required.
     #[prost(string, tag = "1")]
     pub key: ::prost::alloc::string::String,
-    /// See `owner` in LockRequest.
+    /// See `owner` in LockRequest. Required.
     #[prost(string, tag = "2")]
     pub owner: ::prost::alloc::string::String,
     /// See `request_id` in LockRequest. If the request is repeated before the lease ends, the response contains the same grant.
@@ -452,17 +452,17 @@ pub struct RenewRequest {
     /// The owner of all these locks. Optional, because the fencing tokens are sufficient.
     #[prost(string, tag = "1")]
     pub owner: ::prost::alloc::string::String,
-    /// The locks to renew, 1 to 1,000.
+    /// The locks to renew, 1 to 1,000. Required.
     #[prost(message, repeated, tag = "2")]
     pub items: ::prost::alloc::vec::Vec<RenewItem>,
 }
 /// A lock whose lease is to be renewed.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RenewItem {
-    /// The key of the lock.
+    /// The key of the lock. Required.
     #[prost(string, tag = "1")]
     pub key: ::prost::alloc::string::String,
-    /// The fencing token of the lock.
+    /// The fencing token of the lock. Required.
     #[prost(uint64, tag = "2")]
     pub fencing_token: u64,
     /// The new length of the lease, counted from now. If absent, the length stays the same. A shorter length never makes the current
@@ -1419,6 +1419,11 @@ pub struct Hello {
     /// The `attach.number` for all locks of the session. Increase it for each session that this client opens. Default 0.
     #[prost(uint64, tag = "2")]
     pub attach: u64,
+    /// For clients that can be too busy to acknowledge a grant within `Welcome.ack_timeout`: the server waits this much longer, but
+    /// only while the stream is open, and not beyond the lease of the lock. The client must not rely on the lock during this time.
+    /// Default 0.
+    #[prost(message, optional, tag = "3")]
+    pub ack_patience: ::core::option::Option<::prost_types::Duration>,
 }
 /// A call on a session.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1500,6 +1505,9 @@ pub struct Welcome {
     /// The maximum number of calls per message.
     #[prost(uint32, tag = "7")]
     pub calls_max: u32,
+    /// The `ack_patience` of `Hello`, at most the longest lease. Absent if `Hello` had none, or if the server does not support it.
+    #[prost(message, optional, tag = "8")]
+    pub ack_patience: ::core::option::Option<::prost_types::Duration>,
 }
 /// The response to a heartbeat. It renews each lock whose grant the server had sent before it received the heartbeat, that is,
 /// whose `SessionEvent.as_of` is smaller than `as_of`. Except for the locks that are listed here, the new lease is as long as in

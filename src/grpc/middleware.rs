@@ -1,4 +1,4 @@
-//! Middleware for all calls: measures their latency, limits buffers, logs refused requests, and adds missing error reasons.
+//! Middleware for all calls: measures their latency, limits buffers and time, logs refused requests, and adds missing error reasons.
 //!
 //! The gRPC library rejects some requests itself, for example if they are too large, cannot be decoded, or belong to an unknown
 //! call. Its statuses contain no details, but clients need a reason to decide by.
@@ -14,6 +14,7 @@ use tonic::{Code, Status};
 use tower::{Layer, Service};
 
 use super::connection::{Connection, RequestConnection};
+use super::deadline::Deadline;
 use super::forwarded::is_from_other_site;
 use super::session_requests::limit_session;
 use super::unread::{LimitedBody, LimitedRequest};
@@ -27,6 +28,7 @@ use crate::telemetry::{Rpc, Telemetry};
 /// The second call does not exist, and the load balancers of AWS expect to be told so.
 const HEALTH_CHECKS: [&str; 2] = ["/grpc.health.v1.Health/Check", "/AWS.ALB/healthcheck"];
 
+const ACCEPTED_ENCODINGS: &str = "grpc-accept-encoding";
 const OPERATOR_CALLS: &str = "/ticketlock.v1.OperatorService/";
 
 /// Wraps services in an [`ObservedService`].
@@ -110,9 +112,13 @@ where
                 _ => Body::new(LimitedRequest::new(body, Arc::clone(connection), unread_max)),
             });
         }
+        let deadline = Deadline::of(request.headers(), self.locks.clock(), &telemetry);
         let responding = self.inner.call(request);
         Box::pin(async move {
-            let response = responding.await?;
+            let response = match deadline {
+                Some(deadline) => deadline.limit(responding).await?,
+                None => responding.await?,
+            };
             let error = Status::from_header_map(response.headers()).filter(|status| status.code() != Code::Ok);
             let Some(status) = error else {
                 telemetry.record_request(rpc, Code::Ok, started);
@@ -131,7 +137,7 @@ where
             let code = failure.as_ref().map_or(status.code(), |failure| failure.reason.code());
             telemetry.record_request(rpc, code, started);
             let response = match failure {
-                Some(failure) => telemetry.failure_status(failure).into_http(),
+                Some(failure) => replace_status(&response, telemetry.failure_status(failure)),
                 None => response,
             };
             let reason = response
@@ -192,6 +198,15 @@ fn identify(access: Option<&Arc<Access>>, request: &http::Request<Body>, rpc: Rp
         return Err(Failure::new(ErrorReason::PermissionDenied, text));
     }
     Ok(caller)
+}
+
+/// Returns a response with another status. After a refused compression, it still names the encodings that the client can use.
+fn replace_status(earlier: &http::Response<Body>, status: Status) -> http::Response<Body> {
+    let mut response = status.into_http();
+    if let Some(encodings) = earlier.headers().get(ACCEPTED_ENCODINGS) {
+        response.headers_mut().insert(ACCEPTED_ENCODINGS, encodings.clone());
+    }
+    response
 }
 
 /// Returns the reason for an error status without details. `None` if the status is complete, as those of the health and

@@ -10,6 +10,7 @@ pub mod admin_socket;
 pub mod audit;
 mod calls;
 pub mod connection;
+mod deadline;
 mod forwarded;
 pub mod lock;
 pub mod middleware;

@@ -168,6 +168,7 @@ pub fn welcome(service: &Service, limits: &Limits) -> v1::Welcome {
         locks_max: limits.locks_per_connection_max,
         waiters_max: limits.waiters_per_connection_max,
         calls_max: u32::try_from(limits.page_max).unwrap_or(u32::MAX),
+        ack_patience: None,
     }
 }
 

@@ -9,13 +9,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::header::{CONNECTION, HeaderValue};
-use http::{HeaderMap, Request, Response, Uri, Version};
+use http::{Request, Response, Uri, Version};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use ticketlock_proto::task_group::TaskGroup;
 use ticketlock_proto::v1::lock_service_server::LockServiceServer;
-use tonic::Status;
 use tonic::body::Body;
 use tonic::service::Routes;
 use tonic::transport::server::Connected as _;
@@ -117,25 +116,21 @@ impl Transport {
         connection: RequestConnection,
         refused: Arc<Notify>,
     ) -> impl Future<Output = Result<Response<Body>, Infallible>> + use<> {
-        let (version, timeout) = (request.version(), grpc_timeout(request.headers()));
+        let version = request.version();
         let is_over_limit = connection.0.refusal().is_some();
         request.extensions_mut().insert(connection);
         // The name of this call in version 0.1. A method in the .proto file would break implementations of the service.
         if request.uri().path() == "/ticketlock.v1.AdminService/GetServerInfo" {
             *request.uri_mut() = Uri::from_static("/ticketlock.v1.LockService/GetServerInfo");
         }
-        let (clock, is_for_locks) = (self.service.clock(), request.uri().path().starts_with(LOCK_CALLS));
+        let is_for_locks = request.uri().path().starts_with(LOCK_CALLS);
         // Both are always ready.
         let responding = match &self.locks {
             Some(locks) if is_for_locks => locks.clone().call(request.map(Body::new)),
             _ => self.routes.clone().call(request.map(Body::new)),
         };
         async move {
-            let mut response = tokio::select! {
-                biased;
-                response = responding => response?,
-                () = clock.sleep(timeout.unwrap_or_default()), if timeout.is_some() => Status::cancelled("Timeout expired").into_http(),
-            };
+            let mut response = responding.await?;
             let reason = response.headers().get(REASON_TRAILER);
             if is_over_limit || reason.is_some_and(|reason| reason == ErrorReason::NotActive.name()) {
                 if version < Version::HTTP_2 {
@@ -182,20 +177,4 @@ fn http_settings(config: &ServerConfig, task: TaskGroup) -> Builder<TaskGroup> {
         .max_pending_accept_reset_streams(PENDING_RESETS_MAX)
         .max_local_error_reset_streams(LOCAL_ERROR_RESETS_MAX);
     http
-}
-
-/// Returns the time for which a gRPC client waits for the response. An invalid value is ignored.
-fn grpc_timeout(headers: &HeaderMap) -> Option<Duration> {
-    let text = headers.get("grpc-timeout")?.to_str().ok()?;
-    let (count, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
-    let unit = match unit {
-        "H" => Duration::from_secs(3600),
-        "M" => Duration::from_secs(60),
-        "S" => Duration::from_secs(1),
-        "m" => Duration::from_millis(1),
-        "u" => Duration::from_micros(1),
-        "n" => Duration::from_nanos(1),
-        _ => return None,
-    };
-    unit.checked_mul(count.parse().ok()?)
 }

@@ -20,9 +20,12 @@ pub(super) fn describe(types: &DescriptorPool) -> Value {
         } else {
             "post"
         };
-        add_schema(&method.input(), &mut schemas);
-        add_schema(&method.output(), &mut schemas);
         paths.insert(route.path.replace("{*", "{"), json!({ name: operation(route, method) }));
+        add_schema(&method.output(), false, &mut schemas);
+    }
+    // A message that occurs in both directions is described as a request, which requires fewer fields.
+    for method in ROUTES.iter().filter_map(|route| find_method(types, route.call)) {
+        add_schema(&method.input(), true, &mut schemas);
     }
     schemas.insert("Problem".to_owned(), problem_schema());
     json!({
@@ -77,7 +80,7 @@ fn operation(route: &Route, method: &MethodDescriptor) -> Value {
         operation["responses"]["409"] = refused;
     }
     if route.method == MethodFilter::POST {
-        let schema = json!({ "schema": reference(&method.input()) });
+        let schema = json!({ "schema": reference(&method.input()), "example": example(&method.input()) });
         operation["requestBody"] = json!({ "required": true, "content": { "application/json": schema } });
     } else {
         let request = method.input();
@@ -88,35 +91,72 @@ fn operation(route: &Route, method: &MethodDescriptor) -> Value {
 
 fn parameter(route: &Route, field: &FieldDescriptor) -> Value {
     let is_in_path = route.path.contains(&format!("{{*{}}}", field.name()));
-    json!({
+    let mut parameter = json!({
         "name": field.name(),
         "in": if is_in_path { "path" } else { "query" },
-        "required": is_in_path,
-        "description": comment(&field.parent_message().parent_file(), field.path()),
+        "required": is_in_path || is_required(field),
+        "description": field_comment(field),
         "schema": field_schema(field),
+    });
+    if let Some(value) = field_example(field) {
+        parameter["example"] = value;
+    }
+    parameter
+}
+
+/// Returns a request that the server accepts.
+fn example(request: &MessageDescriptor) -> Value {
+    let named = |field: FieldDescriptor| Some((field.name().to_owned(), field_example(&field)?));
+    request.fields().filter_map(named).collect::<Map<_, _>>().into()
+}
+
+/// Returns a value for each required field, and for the few others that most requests need.
+fn field_example(field: &FieldDescriptor) -> Option<Value> {
+    Some(match (field.name(), field.kind()) {
+        ("key", _) => json!("deploy/web"),
+        ("prefix", _) => json!("deploy/"),
+        ("fencing_token", _) => json!("1885200000000001"),
+        ("ttl", _) => json!("30s"),
+        ("wait_timeout", _) => json!("5s"),
+        _ if !is_required(field) => return None,
+        ("owner", _) => json!("ann@web1"),
+        ("ticket", _) => json!("1885200000000002"),
+        ("duration", _) => json!("3600s"),
+        ("reason", _) => json!("the release is postponed"),
+        (_, Kind::Message(item)) if field.is_list() => json!([example(&item)]),
+        _ => return None,
     })
 }
 
-/// Adds the schema of a message, and those of its fields.
-fn add_schema(message: &MessageDescriptor, schemas: &mut Map<String, Value>) {
-    if schemas.contains_key(message.name()) || message.is_map_entry() {
-        return;
-    }
-    schemas.insert(message.name().to_owned(), Value::Null);
-    let mut properties = Map::new();
+/// Returns true if a request must contain the field. Protocol Buffers can only say so in a comment.
+fn is_required(field: &FieldDescriptor) -> bool {
+    field_comment(field).contains(" Required.")
+}
+
+fn field_comment(field: &FieldDescriptor) -> String {
+    comment(&field.parent_message().parent_file(), field.path())
+}
+
+/// Adds the schema of a message, and those of its fields. A response contains all fields for which zero is the same as no value.
+fn add_schema(message: &MessageDescriptor, is_request: bool, schemas: &mut Map<String, Value>) {
+    let (mut properties, mut required) = (Map::new(), Vec::new());
     for field in message.fields() {
         let mut schema = field_schema(&field);
-        schema["description"] = comment(&message.parent_file(), field.path()).into();
+        schema["description"] = field_comment(&field).into();
         properties.insert(field.name().to_owned(), schema);
+        if is_required(&field) || !(is_request || field.supports_presence()) {
+            required.push(field.name().to_owned());
+        }
         if let Kind::Message(inner) = field.kind()
-            && !is_well_known(&inner)
+            && !(is_well_known(&inner) || inner.is_map_entry())
         {
-            add_schema(&inner, schemas);
+            add_schema(&inner, is_request, schemas);
         }
     }
     let schema = json!({
         "type": "object",
         "description": comment(&message.parent_file(), message.path()),
+        "required": required,
         "properties": properties,
         "additionalProperties": false,
     });
@@ -177,4 +217,30 @@ fn comment(file: &FileDescriptor, path: &[i32]) -> String {
     let location = info.and_then(|info| info.location.iter().find(|location| location.path == path));
     let lines = location.map(|location| location.leading_comments()).unwrap_or_default();
     lines.split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+    use std::{env, fs};
+
+    use super::*;
+
+    /// Goal: the file in the manual is the description that the server returns.
+    #[test]
+    fn the_file_is_up_to_date() {
+        let types = DescriptorPool::decode(ticketlock_proto::FILE_DESCRIPTOR_SET).expect("valid");
+        let (mut description, path) = (describe(&types), Path::new("docs/openapi.json"));
+        // Tools that read a file need a complete address.
+        description["servers"] = json!([{ "url": "http://localhost:8476" }]);
+        if env::var_os("UPDATE_GENERATED").is_some() {
+            description.sort_all_objects();
+            fs::write(path, format!("{description:#}\n")).expect("written");
+        }
+        let file: Value = serde_json::from_slice(&fs::read(path).expect("the file")).expect("JSON");
+        assert!(
+            file == description,
+            "docs/openapi.json is out of date: run `make generate`"
+        );
+    }
 }

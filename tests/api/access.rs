@@ -63,7 +63,7 @@ async fn request_on_session(locks: &mut LockClient, identity: Option<&str>, key:
     };
     let hello = v1::Hello {
         owner: "a".into(),
-        attach: 0,
+        ..v1::Hello::default()
     };
     let message = v1::SessionRequest {
         number: 1,

@@ -30,19 +30,19 @@ use crate::support::{
 /// The tests that cause the other reasons.
 const TESTS: &str = concat!(
     include_str!("errors.rs"),
+    include_str!("headers.rs"),
     include_str!("invalid.rs"),
     include_str!("list.rs"),
     include_str!("session.rs"),
 );
 
-/// The reasons that these tests do not cause: clients observe their deadlines themselves, `access` tests authentication,
+/// The reasons that these tests do not cause: `access` tests authentication,
 /// `service_faults` tests `Bug`, `src/grpc/connection/tests.rs` tests `PermissionDenied`, and `standby` tests `NotActive`.
 const UNTESTED: &[ErrorReason] = &[
     ErrorReason::Bug,
     ErrorReason::NotActive,
     ErrorReason::Unauthenticated,
     ErrorReason::PermissionDenied,
-    ErrorReason::DeadlineExceeded,
 ];
 
 /// Goal: no reason is without a test that causes it.

@@ -6,6 +6,7 @@
 mod access;
 mod deadlock;
 mod errors;
+mod headers;
 mod http;
 mod invalid;
 mod limits;

@@ -64,6 +64,19 @@ async fn resolves_duration() {
     assert!(file.message_type.iter().any(|message| message.name() == "Duration"));
 }
 
+/// Goal: tools can print the reason of an error, which is in a type that no .proto file imports.
+#[tokio::test]
+async fn resolves_error_details() {
+    let server = start_server(ServerConfig::default()).await;
+    for name in ["google.rpc.ErrorInfo", "google.rpc.RetryInfo"] {
+        let answer = ask(&server, MessageRequest::FileContainingSymbol(name.into())).await;
+        assert!(
+            matches!(answer, MessageResponse::FileDescriptorResponse(_)),
+            "{answer:?}"
+        );
+    }
+}
+
 /// Goal: the server also supports the older version v1alpha of the reflection protocol.
 #[tokio::test]
 async fn answers_v1alpha() {

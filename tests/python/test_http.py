@@ -57,6 +57,25 @@ class HttpTest(unittest.TestCase):
         with urllib.request.urlopen(own, timeout=BOUND_SECONDS) as response:
             self.assertTrue(json.load(response)["acquired"])
 
+    def test_the_examples_of_the_description_work_and_need_their_required_fields(self):
+        with urllib.request.urlopen(self.url + "/openapi.json", timeout=BOUND_SECONDS) as response:
+            description = json.load(response)
+
+        def status(path, body):
+            try:
+                with urllib.request.urlopen(self.url + path, json.dumps(body).encode(), timeout=BOUND_SECONDS) as response:
+                    return response.status
+            except urllib.error.HTTPError as error:
+                return error.code
+
+        for path in ["/v1/lock", "/v1/try-lock", "/v1/renew", "/v1/unlock", "/v1/check-token"]:
+            content = description["paths"][path]["post"]["requestBody"]["content"]["application/json"]
+            required = description["components"]["schemas"][content["schema"]["$ref"].split("/")[-1]]["required"]
+            example = content["example"] | ({"key": path} if "key" in required else {})
+            self.assertEqual((status(path, example), bool(required)), (200, True), path)
+            for name in required:
+                self.assertEqual(status(path, {key: value for key, value in example.items() if key != name}), 400, (path, name))
+
     def test_responses_match_the_description(self):
         schemathesis = pathlib.Path(sys.executable).with_name("schemathesis")
         run = [schemathesis, "run", f"{self.url}/openapi.json", "--url", self.url, "--exclude-path", "/v1/watch", "--checks", CHECKS]

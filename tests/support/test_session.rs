@@ -27,11 +27,19 @@ pub struct TestSession {
 impl TestSession {
     /// Sends `Hello` and waits for `Welcome`.
     pub async fn open(locks: &mut LockClient, owner: &str, attach: u64) -> Self {
+        let hello = v1::Hello {
+            owner: owner.to_owned(),
+            attach,
+            ..v1::Hello::default()
+        };
+        Self::open_with(locks, hello).await
+    }
+
+    pub async fn open_with(locks: &mut LockClient, hello: v1::Hello) -> Self {
         let (requests, inbox) = mpsc::unbounded_channel();
-        let owner = owner.to_owned();
         let hello = v1::SessionRequest {
             number: 1,
-            hello: Some(v1::Hello { owner, attach }),
+            hello: Some(hello),
             ..v1::SessionRequest::default()
         };
         requests.send(hello).expect("open");

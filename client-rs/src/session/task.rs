@@ -263,6 +263,7 @@ async fn open(inner: &Arc<Inner>, session: &Arc<Session>) -> Result<Streaming<v1
         let hello = v1::Hello {
             owner: inner.owner.clone(),
             attach: inner.next_attach_number(),
+            ..v1::Hello::default()
         };
         channel.session(RequestStream {
             session: Arc::clone(session),

@@ -1,1 +1,159 @@
-../../../../grafana/alerts.yml
+# Alert rules for Prometheus. alerts_test.yml contains their unit tests. docs/operations.md explains how to handle each alert.
+groups:
+  - name: ticketlock
+    rules:
+      - alert: TicketlockDown
+        expr: up{job="ticketlock"} == 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} does not respond"
+          description: "Unless a standby takes over, no lock can be acquired, renewed or released. Holders lose their locks when their leases end."
+      - alert: TicketlockMissing
+        expr: absent(up{job="ticketlock"})
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Prometheus monitors no Ticketlock server"
+          description: "The scrape job `ticketlock` has no target, so no other alert can fire."
+      - alert: TicketlockNoActiveServer
+        expr: max by (job) (ticketlock_active) < 1
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: "All servers of {{ $labels.job }} are standbys"
+          description: "No lock can be acquired, renewed or released. The servers probably cannot reach their database."
+      - alert: TicketlockDiskFull
+        expr: min by (job, instance) (ticketlock_accepts_new_locks) == 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is full"
+          description: "New locks are refused. Existing locks can still be renewed and released."
+      - alert: TicketlockDiskNearlyFull
+        expr: min by (job, instance) (ticketlock_store_free_bytes) < 256 * 1024 * 1024
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Only {{ $value | humanize1024 }}B are free on the disk of {{ $labels.instance }}"
+          description: "If the disk is full, new locks are refused."
+      # While the same lock is the oldest one, its age increases by 120 seconds in two minutes.
+      - alert: TicketlockHeldTooLong
+        expr: max by (job, instance) (delta(ticketlock_oldest_hold_seconds[2m])) > 110
+        for: 4h
+        labels:
+          severity: warning
+        annotations:
+          summary: "A lock on {{ $labels.instance }} has been held for more than 4 hours"
+          description: "`ticketlock ls` shows who holds it."
+      - alert: TicketlockWaitingTooLong
+        expr: max by (job, instance) (delta(ticketlock_oldest_wait_seconds[2m])) > 110
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: "A client of {{ $labels.instance }} has been waiting for a lock for more than an hour"
+          description: "`ticketlock ls` shows which locks have waiters, and who holds them."
+      - alert: TicketlockNotReady
+        expr: min by (job, instance) (ticketlock_ready and ticketlock_active == 1) < 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} does not accept requests"
+          description: "A shard does not respond, the disk is full, or the server is shutting down. /readyz on its HTTP port returns the reason."
+      - alert: TicketlockBrokenInvariant
+        expr: sum by (job, instance) (increase(ticketlock_panics_total[10m])) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} has violated an invariant"
+          description: "The server has restored the shard from its records. This is a bug: please report it with the log."
+      - alert: TicketlockStoreFailures
+        expr: sum by (job, instance, kind) (rate(ticketlock_store_failures_total[5m])) > 0
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The store of {{ $labels.instance }} fails: {{ $labels.kind }}"
+          description: "Shards do not respond until the store works again. Clients keep their locks until their leases end."
+      - alert: TicketlockSlowDatabase
+        expr: sum by (job, instance) (rate(ticketlock_store_repeated_writes_total[5m])) > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The database of {{ $labels.instance }} does not confirm all writes"
+          description: "Locks are delayed. If the database does not respond for two seconds, a standby takes over."
+      - alert: TicketlockFrequentTakeovers
+        expr: sum by (job) (increase(ticketlock_takeovers_total[1h])) > 5
+        labels:
+          severity: warning
+        annotations:
+          summary: "The servers of {{ $labels.job }} replace each other again and again"
+          description: "Each take-over interrupts the service for about two seconds."
+      - alert: TicketlockLosses
+        expr: >-
+          sum by (job, instance) (rate(ticketlock_losses_total{reason=~"expired|not_acked|max_hold"}[5m]))
+          > 0.05 * sum by (job, instance) (rate(ticketlock_acquisitions_total{outcome="granted"}[5m]))
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "More than 5% of the locks on {{ $labels.instance }} are lost"
+          description: "Clients do not renew their locks in time, or exceed max_hold. They may have continued to work after losing their locks."
+      - alert: TicketlockDeadlocks
+        expr: sum by (job, instance) (increase(ticketlock_acquisitions_total{outcome="deadlock"}[10m])) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "Clients of {{ $labels.instance }} have caused a deadlock"
+          description: "They acquire the same locks in different orders. The server has refused one of their requests."
+      - alert: TicketlockSlowHandoff
+        expr: >-
+          histogram_quantile(0.99, sum by (job, instance, le) (rate(ticketlock_handoff_seconds_bucket[5m]))) > 0.1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} needs {{ $value | humanizeDuration }} (p99) to pass a lock to the next client"
+          description: "The server or its store is overloaded. Check the commit latency and the busiest shards on the dashboard."
+      - alert: TicketlockConnectionsRefused
+        expr: sum by (job, instance) (rate(ticketlock_connections_refused_total[5m])) > 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} refuses connections"
+          description: "The maximum number of connections is open. Each client process should use a single connection."
+      - alert: TicketlockRefusals
+        expr: >-
+          sum by (job, instance, reason) (rate(ticketlock_errors_total{reason!~"INVALID_.*|LOCK_BY_SELF|SUPERSEDED|DRAINING"}[5m]))
+          > 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} refuses requests: {{ $labels.reason }}"
+          description: "More than one request per second fails. docs/errors.md explains the reason."
+      - alert: TicketlockFileDescriptors
+        expr: >-
+          max by (job, instance) (process_open_fds{job="ticketlock"} / process_max_fds{job="ticketlock"}) > 0.8
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its file descriptors"
+          description: "Beyond the limit, the server cannot accept new connections."
+      - alert: TicketlockLogLinesDropped
+        expr: sum by (job, instance) (increase(ticketlock_log_lines_dropped_total[10m])) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} drops log lines"
+          description: "Its standard error is not read fast enough. Locks are not affected."

@@ -214,6 +214,7 @@ fn sessions() -> Vec<Seed> {
         hello: Some(Hello {
             owner: "x".into(),
             attach: 1,
+            ..Hello::default()
         }),
         ..SessionRequest::default()
     };

@@ -1,0 +1,30 @@
+//! Goal: packages contain copies of shared files, because Git for Windows and Flux do not follow symbolic links.
+
+use std::fs;
+
+use crate::source_files::root;
+
+/// The originals and their copies.
+const COPIES: [(&str, &str); 3] = [
+    (
+        "proto/generated/descriptors.bin",
+        "clients/python/src/ticketlock/descriptors.bin",
+    ),
+    ("grafana/alerts.yml", "packaging/helm/ticketlock/files/alerts.yml"),
+    (
+        "grafana/dashboards/ticketlock.json",
+        "packaging/helm/ticketlock/files/dashboard.json",
+    ),
+];
+
+#[test]
+fn copies_are_files_and_up_to_date() {
+    let content = |path| fs::read(root().join(path)).expect(path);
+    for (original, copy) in COPIES {
+        assert!(!root().join(copy).is_symlink(), "{copy} is a symbolic link");
+        assert!(
+            content(original) == content(copy),
+            "{copy} is out of date: run `make generate`"
+        );
+    }
+}
