@@ -58,6 +58,13 @@ impl Fields {
         self.varint(tag << 3 | 2).with_length(fields)
     }
 
+    /// Appends the fields that are set in a message of the same type.
+    #[inline]
+    pub fn merge(&mut self, message: &impl prost::Message) -> &mut Self {
+        message.encode_raw(&mut self.0);
+        self
+    }
+
     /// Appends fields with their length in front of them.
     #[inline]
     pub fn with_length(&mut self, fields: impl FnOnce(&mut Self) -> &mut Self) -> &mut Self {

@@ -1,4 +1,6 @@
 //! The calls that are not sent yet. Each is encoded where it is made, into the message that will contain it.
+//!
+//! Only the fields that each call has are written by their numbers, which saves copies. `prost` writes all others.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -38,32 +40,10 @@ impl Outbox {
 
     /// Adds a `LockRequest`, which requests the lock or resumes an earlier request.
     pub(super) fn lock(&mut self, id: u64, options: &LockOptions, attach: v1::AttachMode) {
-        let (mode, permits, capacity) = convert::mode_to_wire(options.mode);
-        let policy = options.on_disconnect.map(convert::on_disconnect_to_wire);
-        let (on_disconnect, grace) = policy.unwrap_or((v1::OnDisconnect::Grace.into(), None));
-        let optional = |duration: Option<Duration>| duration.map(convert::duration_to_wire);
-        let non_zero = |duration: Duration| optional(Some(duration).filter(|it| !it.is_zero()));
         self.add(id, 2, |it| {
             it.text(1, &options.key).bytes(3, Some(&options.request_id));
             it.message(4, |it| it.signed(2, i32::from(attach)));
-            it.signed(5, mode).number(6, permits).number(7, capacity);
-            it.duration(8, optional(options.ttl));
-            it.duration(9, optional(options.wait));
-            it.signed(10, on_disconnect).duration(11, grace);
-            it.signed(12, convert::same_owner_to_wire(options.same_owner));
-            it.number(13, options.detect_deadlock);
-            it.duration(14, non_zero(options.lock_delay));
-            it.duration(15, optional(options.max_hold));
-            for (name, value) in &options.metadata {
-                it.message(16, |it| it.text(1, name).text(2, value));
-            }
-            let (queue_updates, contended) = (options.on_queued.is_some(), options.report_contention);
-            if queue_updates || contended {
-                it.message(17, |it| it.number(1, queue_updates).number(2, contended));
-            }
-            it.duration(18, non_zero(options.min_hold));
-            let client_renews = true;
-            it.number(19, options.newest).number(20, client_renews)
+            it.merge(&further_options(options))
         });
     }
 
@@ -72,10 +52,14 @@ impl Outbox {
         self.add(id, 3, |it| {
             it.text(1, &options.key).number(3, call.fencing_token);
             it.bytes(4, Some(&options.request_id));
-            if let Some(outcome) = &call.outcome {
-                it.message(5, |it| it.signed(1, outcome.status).text(2, &outcome.note));
+            if call.outcome.is_none() && !call.abandoned {
+                return it;
             }
-            it.number(6, call.abandoned)
+            it.merge(&v1::UnlockRequest {
+                outcome: call.outcome.clone(),
+                abandoned: call.abandoned,
+                ..v1::UnlockRequest::default()
+            })
         });
     }
 
@@ -94,6 +78,39 @@ impl Outbox {
             fields.message(5, |it| it.number(1, id).message(tag, request));
             *calls += 1;
         }
+    }
+}
+
+/// Returns the fields of a lock request that [`Outbox::lock`] does not write itself.
+#[inline]
+fn further_options(options: &LockOptions) -> v1::LockRequest {
+    let (mode, permits, capacity) = convert::mode_to_wire(options.mode);
+    let policy = options.on_disconnect.map(convert::on_disconnect_to_wire);
+    let (on_disconnect, grace) = policy.unwrap_or((v1::OnDisconnect::Grace.into(), None));
+    let non_zero = |duration: Duration| (!duration.is_zero()).then(|| convert::duration_to_wire(duration));
+    let events = v1::EventOptions {
+        queue_updates: options.on_queued.is_some(),
+        contended: options.report_contention,
+        ..v1::EventOptions::default()
+    };
+    v1::LockRequest {
+        mode,
+        permits,
+        capacity,
+        ttl: options.ttl.map(convert::duration_to_wire),
+        wait_timeout: options.wait.map(convert::duration_to_wire),
+        on_disconnect,
+        grace,
+        same_owner: convert::same_owner_to_wire(options.same_owner),
+        detect_deadlock: options.detect_deadlock,
+        lock_delay: non_zero(options.lock_delay),
+        max_hold: options.max_hold.map(convert::duration_to_wire),
+        metadata: options.metadata.clone().into_iter().collect(),
+        events: (events != v1::EventOptions::default()).then_some(events),
+        min_hold: non_zero(options.min_hold),
+        newest: options.newest,
+        client_renews: true,
+        ..v1::LockRequest::default()
     }
 }
 
