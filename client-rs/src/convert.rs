@@ -253,6 +253,15 @@ fn holder(wire: v1::Holder, capacity: u32) -> Holder {
     }
 }
 
+impl Holder {
+    /// Returns true if an operator has taken the lock by hand, so that it has no client.
+    #[must_use]
+    pub fn is_manual(&self) -> bool {
+        // The server sends this instead of a network address.
+        self.address == "by hand"
+    }
+}
+
 fn waiter(wire: v1::Waiter, capacity: u32) -> Waiter {
     let mode = mode(wire.mode(), wire.permits, capacity);
     Waiter {

@@ -203,9 +203,7 @@ pub fn describe_holders(holders: &[Holder]) -> String {
     let command = metadata("command")
         .map(|command| format!(" ({command})"))
         .unwrap_or_default();
-    let manual = metadata("until")
-        .zip(metadata("reason"))
-        .filter(|_| first.address == "by hand");
+    let manual = metadata("until").zip(metadata("reason")).filter(|_| first.is_manual());
     let manual = manual
         .map(|(until, reason)| format!(", until {until}: {reason}"))
         .unwrap_or_default();

@@ -20,7 +20,7 @@ use super::calls::check_partition;
 use super::requests::revoke_within;
 use super::responses;
 use crate::service::{Clock, Service};
-use crate::status::{ErrorReason, Failure};
+use crate::status::{ApiError, ErrorReason, Failure};
 use crate::store::StoreError;
 use crate::sync::Mutex;
 use crate::telemetry::Telemetry;
@@ -59,7 +59,7 @@ impl AdminApi {
     pub(super) async fn revoke_lock(
         &self,
         request: &Request<v1::ForceUnlockRequest>,
-    ) -> Result<v1::ForceUnlockResponse, Failure> {
+    ) -> Result<v1::ForceUnlockResponse, ApiError> {
         let limits = self.service.limits();
         let force = admin_requests::force_request(request.get_ref(), &limits)?;
         check_partition(&self.service, &force.key, |_, _, _| false)?;
@@ -89,7 +89,7 @@ impl AdminApi {
     pub(super) async fn remove_ticket(
         &self,
         request: &Request<v1::CancelTicketRequest>,
-    ) -> Result<v1::CancelTicketResponse, Failure> {
+    ) -> Result<v1::CancelTicketResponse, ApiError> {
         let OperatorRequest {
             key,
             target: ticket,
@@ -147,10 +147,10 @@ impl AdminApi {
     }
 
     /// Converts a result into a response or a status, and counts failures.
-    pub(super) fn respond<T>(&self, result: Result<T, Failure>) -> Result<Response<T>, Status> {
+    pub(super) fn respond<T>(&self, result: Result<T, impl Into<ApiError>>) -> Result<Response<T>, Status> {
         result
             .map(Response::new)
-            .map_err(|failure| self.telemetry.failure_status(failure))
+            .map_err(|error| self.telemetry.error_status(error.into()))
     }
 }
 

@@ -13,7 +13,7 @@ use tonic::Request;
 use super::connection::RequestConnection;
 use crate::access::Caller;
 use crate::clock::timestamp;
-use crate::status::{ErrorReason, Failure};
+use crate::status::{ApiError, ErrorReason, Failure};
 use crate::text::printable_json;
 
 /// The destination of the records.
@@ -113,7 +113,7 @@ impl AuditedOperation<'_> {
     pub fn end<T>(self, result: Result<T, Failure>, describe: impl FnOnce(&T) -> Value) -> Result<T, Failure> {
         let described = match &result {
             Ok(result) => describe(result),
-            Err(failure) => json!({ "error": failure.name_and_code().0 }),
+            Err(failure) => json!({ "error": ApiError::from(failure.clone()).reason.name() }),
         };
         // The operation has already been performed.
         if let Err(error) = self.log.write(json!({ "number": self.number, "result": described })) {

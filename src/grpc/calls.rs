@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ticketlock_core::command::{LockRequest, Unlock, UnlockReply};
+use ticketlock_core::options::{RequestOptions, WithOptions};
 use ticketlock_core::output::{Event, KeyView};
 use ticketlock_core::partition::{Assignment, PrefixOwner};
 use ticketlock_core::types::{Mode, Outcome, OutcomeStatus, RefusedReason, TicketId};
@@ -15,7 +16,7 @@ use super::responses;
 use crate::access::{Caller, Permission};
 use crate::limits::Limits;
 use crate::service::Service;
-use crate::status::Failure;
+use crate::status::{ApiError, ErrorReason, Failure};
 use crate::telemetry::{Renewal, Telemetry};
 
 /// The approximate number of waiters that are read at once for a page.
@@ -27,13 +28,13 @@ const WAITERS_LIMIT_DEFAULT: usize = 10;
 
 /// Checks that the client has a permission for a key, and that the key belongs to this server.
 #[inline]
-pub(super) fn check_key(service: &Service, caller: &Caller, permission: Permission, key: &str) -> Result<(), Failure> {
+pub(super) fn check_key(service: &Service, caller: &Caller, permission: Permission, key: &str) -> Result<(), ApiError> {
     caller.check(permission, key)?;
     check_partition(service, key, |_, _, _| false)
 }
 
 /// The same for a list or a watch. It is only refused if its prefix is not empty, and all its keys belong to other partitions.
-pub(super) fn check_prefix(service: &Service, caller: &Caller, prefix: &str) -> Result<(), Failure> {
+pub(super) fn check_prefix(service: &Service, caller: &Caller, prefix: &str) -> Result<(), ApiError> {
     caller.check(Permission::Inspect, prefix)?;
     check_partition(service, prefix, |own, assignment, _| {
         prefix.is_empty() || assignment.has_keys(own, prefix)
@@ -46,7 +47,7 @@ pub(super) fn check_partition(
     service: &Service,
     key: &str,
     is_exempt: impl FnOnce(&str, &Assignment, &PrefixOwner) -> bool,
-) -> Result<(), Failure> {
+) -> Result<(), ApiError> {
     let Some(partition) = service.store().partition() else {
         return Ok(());
     };
@@ -56,7 +57,7 @@ pub(super) fn check_partition(
             // Only the active server follows the assignment.
             service.check_active()?;
             let addresses = assignment.addresses.get(&owner.partition).map(Vec::as_slice);
-            Err(Failure::wrong_partition(
+            Err(ApiError::wrong_partition(
                 key,
                 &owner.partition,
                 addresses.unwrap_or_default(),
@@ -71,23 +72,35 @@ pub(super) fn check_partition(
 pub(super) fn admit_lock(
     service: &Service,
     caller: &Caller,
-    request: &mut LockRequest,
+    request: &mut WithOptions<LockRequest>,
     connection: &Connection,
-) -> Result<(), Failure> {
+) -> Result<(), ApiError> {
     caller.check(Permission::Acquire, &request.spec.key)?;
     // The next owner of a key lets clients wait for it.
     check_partition(service, &request.spec.key, |own, _, owner| {
         owner.moving_to.as_deref() == Some(own)
     })?;
-    connection.identify(request, service.config().trust_owners || caller.has_identity())
+    check_options(service, &request.options)?;
+    Ok(connection.identify(request, service.config().trust_owners || caller.has_identity())?)
+}
+
+/// Refuses options that the store would forget at a restart.
+#[inline]
+pub(super) fn check_options(service: &Service, options: &RequestOptions) -> Result<(), Failure> {
+    if options.lasting() == RequestOptions::default() || service.store().can_keep(options) {
+        return Ok(());
+    }
+    let (store, way_out) = (service.store().name(), "use a server with another store");
+    let text = format!("the {store} store cannot keep this kind of lock across a restart; {way_out}");
+    Err(Failure::new(ErrorReason::Unimplemented, text))
 }
 
 #[inline]
-pub(super) fn admit_unlock(service: &Service, caller: &Caller, unlock: &Unlock) -> Result<(), Failure> {
+pub(super) fn admit_unlock(service: &Service, caller: &Caller, unlock: &Unlock) -> Result<(), ApiError> {
     check_key(service, caller, Permission::Acquire, &unlock.key)
 }
 
-pub(super) fn admit_renewal(service: &Service, caller: &Caller, renewal: &ValidatedRenewal) -> Result<(), Failure> {
+pub(super) fn admit_renewal(service: &Service, caller: &Caller, renewal: &ValidatedRenewal) -> Result<(), ApiError> {
     match renewal {
         ValidatedRenewal::Valid(renew) => check_key(service, caller, Permission::Acquire, &renew.key),
         ValidatedRenewal::InvalidTtl => Ok(()),
@@ -100,14 +113,19 @@ pub(super) fn admit_get(
     caller: &Caller,
     request: &v1::GetLockRequest,
     limits: &Limits,
-) -> Result<usize, Failure> {
+) -> Result<usize, ApiError> {
     check_key(
         service,
         caller,
         Permission::Inspect,
         &requests::key(&request.key, limits)?,
     )?;
-    requests::result_limit("waiters_limit", request.waiters_limit, limits.page_default, limits)
+    Ok(requests::result_limit(
+        "waiters_limit",
+        request.waiters_limit,
+        limits.page_default,
+        limits,
+    )?)
 }
 
 /// Returns the prefix, and the maximum numbers of keys and of waiters per key.
@@ -116,7 +134,7 @@ pub(super) fn admit_list(
     caller: &Caller,
     request: &v1::ListLocksRequest,
     limits: &Limits,
-) -> Result<(Arc<str>, usize, usize), Failure> {
+) -> Result<(Arc<str>, usize, usize), ApiError> {
     let prefix = requests::prefix(&request.prefix, limits)?;
     check_prefix(service, caller, &prefix)?;
     let keys = requests::result_limit("page_size", request.page_size, limits.page_default, limits)?;

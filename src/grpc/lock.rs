@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use prost::Message as _;
 use ticketlock_core::command::{LockRequest, Renew, TryReply};
+use ticketlock_core::options::WithOptions;
 use ticketlock_core::types::Token;
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::lock_service_server::LockService;
@@ -26,7 +27,7 @@ use crate::access::{Caller, Permission};
 use crate::http_api::FromHttpApi;
 use crate::limits::Limits;
 use crate::service::{DetachProbe, Service};
-use crate::status::{ErrorReason, Failure};
+use crate::status::{ApiError, ErrorReason, Failure, Reason};
 use crate::telemetry::Telemetry;
 
 /// The maximum number of keys that are read at once for a page.
@@ -52,14 +53,19 @@ impl LockApi {
     }
 
     /// Converts a result into a response or a status, and counts failures.
-    fn respond<T>(&self, result: Result<T, Failure>) -> Result<Response<T>, Status> {
+    fn respond<T>(&self, result: Result<T, ApiError>) -> Result<Response<T>, Status> {
         result
             .map(Response::new)
-            .map_err(|failure| self.telemetry.failure_status(failure))
+            .map_err(|error| self.telemetry.error_status(error))
     }
 
     /// Adds the client to a request for a lock, and checks if it may acquire the key.
-    fn identify(&self, connection: &Connection, caller: &Caller, request: &mut LockRequest) -> Result<(), Failure> {
+    fn identify(
+        &self,
+        connection: &Connection,
+        caller: &Caller,
+        request: &mut WithOptions<LockRequest>,
+    ) -> Result<(), ApiError> {
         calls::admit_lock(&self.service, caller, request, connection)?;
         if !caller.is_unrestricted() {
             let owner = caller.full_owner(&request.spec.owner, self.service.limits().owner_bytes_max)?;
@@ -75,7 +81,7 @@ impl LockApi {
         key: &str,
         token: Option<Token>,
         stated: Arc<str>,
-    ) -> Result<Arc<str>, Failure> {
+    ) -> Result<Arc<str>, ApiError> {
         if caller.is_unrestricted() {
             return Ok(stated);
         }
@@ -85,23 +91,23 @@ impl LockApi {
                 return Ok(Arc::clone(&holder.spec.owner));
             }
         }
-        caller.full_owner(&stated, self.service.limits().owner_bytes_max)
+        Ok(caller.full_owner(&stated, self.service.limits().owner_bytes_max)?)
     }
 
     /// Requests a lock, and returns the stream of its events.
-    async fn open_lock(&self, request: Request<v1::LockRequest>) -> Result<LockResponses, Failure> {
+    async fn open_lock(&self, request: Request<v1::LockRequest>) -> Result<LockResponses, ApiError> {
         let (connection, caller) = (connection_of(&request)?, caller_of(&request));
         // Simple gRPC clients get as few empty messages as the usual timeout of 60 s allows, because they may not read them.
         let is_reading = request.get_ref().client_renews || request.extensions().get::<FromHttpApi>().is_some();
         let quiet_max = self.service.config().quiet_max() * if is_reading { 1 } else { 2 };
-        let (kept_by, limits) = (requests::kept_by(request.get_ref()), self.stream_limits(&request));
-        let mut request = requests::lock_request(request.into_inner(), &limits)?;
+        let limits = self.stream_limits(&request);
+        let mut request = requests::lock_with_options(request.into_inner(), &limits)?;
         self.identify(&connection, &caller, &mut request)?;
         let stream = CountedStream::for_lock(&connection, &self.telemetry, &limits)?;
         let shard = self.service.shards().shard_of(&request.spec.key);
         let mode = request.spec.mode;
         let probe: DetachProbe = Arc::new(move || connection.detach_cause());
-        let events = self.service.lock_kept_by(request, kept_by, probe).await?;
+        let events = self.service.lock_with_options(request, probe).await?;
         let mut responses = LockResponses::new(events, self.service.store_id(), (shard, mode), stream, caller);
         responses.quiet = QuietTimer::new(self.service.clock(), quiet_max);
         Ok(responses)
@@ -118,13 +124,16 @@ impl LockApi {
     }
 
     /// Acquires a lock at once, or returns the reason why that is not possible.
-    async fn acquire_now(&self, request: Request<v1::TryLockRequest>) -> Result<v1::TryLockResponse, Failure> {
+    async fn acquire_now(&self, request: Request<v1::TryLockRequest>) -> Result<v1::TryLockResponse, ApiError> {
         use v1::try_lock_response::Result as Answer;
         let (connection, caller) = (connection_of(&request)?, caller_of(&request));
-        let mut request = requests::try_lock_request(request.into_inner(), &self.service.limits())?;
+        let mut request = WithOptions::from(requests::try_lock_request(
+            request.into_inner(),
+            &self.service.limits(),
+        )?);
         self.identify(&connection, &caller, &mut request)?;
         let mode = request.spec.mode;
-        let answer = match self.service.try_lock(request).await? {
+        let answer = match self.service.try_lock_with_options(request).await? {
             TryReply::Granted(grant) => Answer::Granted(responses::granted(grant)),
             TryReply::Refused { reason, obstacle } => {
                 self.telemetry.count_refusal(mode, reason);
@@ -138,28 +147,28 @@ impl LockApi {
     }
 
     /// Releases a lock, or cancels a waiting request.
-    async fn release(&self, request: Request<v1::UnlockRequest>) -> Result<v1::UnlockResponse, Failure> {
+    async fn release(&self, request: Request<v1::UnlockRequest>) -> Result<v1::UnlockResponse, ApiError> {
         let caller = caller_of(&request);
-        let mut unlock = requests::unlock_request(request.into_inner(), &self.service.limits())?;
+        let mut unlock = requests::unlock_with_options(request.into_inner(), &self.service.limits())?;
         calls::admit_unlock(&self.service, &caller, &unlock)?;
         unlock.owner = self
-            .full_owner(&caller, &unlock.key, unlock.token, unlock.owner)
+            .full_owner(&caller, &unlock.key, unlock.token, Arc::clone(&unlock.owner))
             .await?;
         Ok(calls::unlock_result(
             &self.telemetry,
-            &self.service.unlock(unlock).await?,
+            &self.service.unlock_with_options(unlock).await?,
         ))
     }
 
     /// Renews several leases, with a result for each. Items with an invalid `ttl` do not reach the service.
-    async fn renew_leases(&self, request: Request<v1::RenewRequest>) -> Result<v1::RenewResponse, Failure> {
+    async fn renew_leases(&self, request: Request<v1::RenewRequest>) -> Result<v1::RenewResponse, ApiError> {
         let caller = caller_of(&request);
         let items = requests::renew_request(request.into_inner(), &self.service.limits())?;
         let mut renewals = Vec::new();
         for item in &items {
             match calls::admit_renewal(&self.service, &caller, item) {
                 // The key of another partition is not held here. It must not cost the client its other locks.
-                Err(failure) if items.len() > 1 && failure.reason == ErrorReason::InvalidKey => {}
+                Err(error) if items.len() > 1 && error.reason == Reason::WrongPartition => {}
                 admitted => admitted?,
             }
             if let ValidatedRenewal::Valid(renew) = item {
@@ -177,7 +186,7 @@ impl LockApi {
         Ok(v1::RenewResponse { results })
     }
 
-    async fn read_key(&self, request: Request<v1::GetLockRequest>) -> Result<v1::GetLockResponse, Failure> {
+    async fn read_key(&self, request: Request<v1::GetLockRequest>) -> Result<v1::GetLockResponse, ApiError> {
         let (limits, caller) = (&self.service.limits(), caller_of(&request));
         let request = request.into_inner();
         let waiters_limit = calls::admit_get(&self.service, &caller, &request, limits)?;
@@ -192,7 +201,7 @@ impl LockApi {
     }
 
     /// Explains why requests for a key wait. Only names keys that the client may inspect.
-    async fn explain_key(&self, request: Request<v1::ExplainWaitRequest>) -> Result<v1::ExplainWaitResponse, Failure> {
+    async fn explain_key(&self, request: Request<v1::ExplainWaitRequest>) -> Result<v1::ExplainWaitResponse, ApiError> {
         let (limits, caller) = (self.service.limits(), caller_of(&request));
         let key = requests::key(&request.get_ref().key, &limits)?;
         calls::check_key(&self.service, &caller, Permission::Inspect, &key)?;
@@ -201,7 +210,7 @@ impl LockApi {
         Ok(responses::explanation(explanation, limits.reply_bytes_max))
     }
 
-    async fn read_history(&self, request: Request<v1::GetHistoryRequest>) -> Result<v1::GetHistoryResponse, Failure> {
+    async fn read_history(&self, request: Request<v1::GetHistoryRequest>) -> Result<v1::GetHistoryResponse, ApiError> {
         let (limits, caller) = (self.service.limits(), caller_of(&request));
         let request = request.into_inner();
         let prefix = requests::prefix(&request.prefix, &limits)?;
@@ -219,7 +228,7 @@ impl LockApi {
     async fn read_token_status(
         &self,
         request: Request<v1::CheckTokenRequest>,
-    ) -> Result<v1::CheckTokenResponse, Failure> {
+    ) -> Result<v1::CheckTokenResponse, ApiError> {
         let caller = caller_of(&request);
         let request = request.into_inner();
         let key = requests::key(&request.key, &self.service.limits())?;
@@ -234,7 +243,7 @@ impl LockApi {
         prefix: &str,
         limit: usize,
         waiters_limit: usize,
-    ) -> Result<v1::ListLocksResponse, Failure> {
+    ) -> Result<v1::ListLocksResponse, ApiError> {
         // Bound: waiters in a reply. So there may be fewer of them than requested.
         let waiters_limit = waiters_limit.min(WAITERS_PER_READ / limit.max(1));
         let mut bytes_left = self
@@ -257,7 +266,7 @@ impl LockApi {
     }
 
     /// Reads a page with as many keys as requested, or as fit into a reply.
-    async fn read_page(&self, request: Request<v1::ListLocksRequest>) -> Result<v1::ListLocksResponse, Failure> {
+    async fn read_page(&self, request: Request<v1::ListLocksRequest>) -> Result<v1::ListLocksResponse, ApiError> {
         let (limits, caller) = (&self.service.limits(), caller_of(&request));
         let request = request.into_inner();
         let (prefix, page_size, waiters_limit) = calls::admit_list(&self.service, &caller, &request, limits)?;
@@ -293,7 +302,7 @@ impl LockApi {
         }
     }
 
-    fn open_session(&self, request: Request<Streaming<v1::SessionRequest>>) -> Result<SessionResponses, Failure> {
+    fn open_session(&self, request: Request<Streaming<v1::SessionRequest>>) -> Result<SessionResponses, ApiError> {
         let connection = connection_of(&request)?;
         let stream = CountedStream::for_session(&connection, &self.telemetry, &self.service.limits())?;
         self.service.check_active()?;
@@ -310,7 +319,7 @@ impl LockApi {
         ))
     }
 
-    fn open_watch(&self, request: &Request<v1::WatchLocksRequest>) -> Result<WatchResponses, Failure> {
+    fn open_watch(&self, request: &Request<v1::WatchLocksRequest>) -> Result<WatchResponses, ApiError> {
         let limits = &self.stream_limits(request);
         let prefix = requests::prefix(&request.get_ref().prefix, limits)?;
         calls::check_prefix(&self.service, &caller_of(request), &prefix)?;
@@ -414,6 +423,6 @@ impl LockService for LockApi {
                 .filter(|_| connection.is_local() || is_own_address(connection.address()));
             server_info(&self.service, admin_socket)
         });
-        self.respond(info)
+        self.respond(info.map_err(ApiError::from))
     }
 }

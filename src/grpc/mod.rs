@@ -23,6 +23,8 @@ pub mod responses;
 pub mod server;
 pub mod server_info;
 pub mod session;
+mod session_protocol;
+mod session_reader;
 mod session_requests;
 pub mod session_responses;
 pub mod streams;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::json;
+use ticketlock_core::options::RequestOptions;
 use ticketlock_core::types::TicketId;
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::operator_service_server::OperatorService;
@@ -11,14 +12,14 @@ use tonic::{Request, Response, Status};
 
 use super::admin::AdminApi;
 use super::admin_requests::operator_text;
-use super::calls::check_partition;
+use super::calls::{check_options, check_partition};
 use super::lock::caller_of;
 use super::overview::ReportSources;
 use super::{requests, responses};
 use crate::access::Action;
 use crate::clock::ManualEnd;
 use crate::http_api::FromHttpApi;
-use crate::status::Failure;
+use crate::status::{ApiError, Failure};
 
 /// Implements the calls of `OperatorService`.
 pub(super) struct OperatorApi {
@@ -49,7 +50,7 @@ impl OperatorApi {
         })
     }
 
-    fn manual_request<T>(&self, request: &Request<T>, [key, reason, by]: [&str; 3]) -> Result<ManualRequest, Failure> {
+    fn manual_request<T>(&self, request: &Request<T>, [key, reason, by]: [&str; 3]) -> Result<ManualRequest, ApiError> {
         let (by, limits) = (
             self.authorize(request, Action::Hold, key, by)?,
             self.admin.service.limits(),
@@ -62,26 +63,32 @@ impl OperatorApi {
         })
     }
 
-    async fn revoke(&self, mut request: Request<v1::ForceUnlockRequest>) -> Result<v1::ForceUnlockResponse, Failure> {
+    async fn revoke(&self, mut request: Request<v1::ForceUnlockRequest>) -> Result<v1::ForceUnlockResponse, ApiError> {
         let fields = request.get_ref();
         request.get_mut().by = self.authorize(&request, Action::Revoke, &fields.key, &fields.by)?;
         self.admin.revoke_lock(&request).await
     }
 
-    async fn cancel(&self, mut request: Request<v1::CancelTicketRequest>) -> Result<v1::CancelTicketResponse, Failure> {
+    async fn cancel(
+        &self,
+        mut request: Request<v1::CancelTicketRequest>,
+    ) -> Result<v1::CancelTicketResponse, ApiError> {
         let fields = request.get_ref();
         request.get_mut().by = self.authorize(&request, Action::Cancel, &fields.key, &fields.by)?;
         self.admin.remove_ticket(&request).await
     }
 
-    async fn take_by_hand(&self, request: &Request<v1::HoldRequest>) -> Result<v1::HoldResponse, Failure> {
+    async fn take_by_hand(&self, request: &Request<v1::HoldRequest>) -> Result<v1::HoldResponse, ApiError> {
         let (fields, service) = (request.get_ref(), &self.admin.service);
         let ManualRequest { key, by, reason } =
             self.manual_request(request, [&fields.key, &fields.reason, &fields.by])?;
         let end = manual_end(fields.duration.as_ref())?;
+        let mut options = RequestOptions::default();
+        options.is_manual = true;
+        check_options(service, &options)?;
         let details = json!({ "key": *key, "by": *by, "reason": *reason, "until": end.to_string() });
         let operation = self.admin.audit_log.start(request, "Hold", details)?;
-        let ticket = service.hold(Arc::clone(&key), &by, &reason, end).await;
+        let ticket = service.hold(Arc::clone(&key), &by, &reason, end, options).await;
         let ticket = operation.end(ticket.map_err(Failure::from), |ticket| json!({ "ticket": ticket.0 }))?;
         // An error would hide that the request exists.
         let view = service.get(&key, 0, None).await.unwrap_or_default();
@@ -92,7 +99,7 @@ impl OperatorApi {
         })
     }
 
-    async fn extend(&self, request: &Request<v1::ExtendHoldRequest>) -> Result<v1::ExtendHoldResponse, Failure> {
+    async fn extend(&self, request: &Request<v1::ExtendHoldRequest>) -> Result<v1::ExtendHoldResponse, ApiError> {
         let fields = request.get_ref();
         let manual = self.manual_request(request, [&fields.key, &fields.reason, &fields.by])?;
         let end = manual_end(fields.duration.as_ref())?;
@@ -101,7 +108,7 @@ impl OperatorApi {
         Ok(v1::ExtendHoldResponse { until })
     }
 
-    async fn release(&self, request: &Request<v1::ReleaseHoldRequest>) -> Result<v1::ReleaseHoldResponse, Failure> {
+    async fn release(&self, request: &Request<v1::ReleaseHoldRequest>) -> Result<v1::ReleaseHoldResponse, ApiError> {
         let fields = request.get_ref();
         let manual = self.manual_request(request, [&fields.key, &fields.reason, &fields.by])?;
         let released = self.change(request, manual, fields.ticket, None).await?;

@@ -19,7 +19,7 @@ use super::{requests, responses};
 use crate::access::{Action, Caller, Permission};
 use crate::clock::unix_seconds;
 use crate::service::{Service, ServiceError};
-use crate::status::Failure;
+use crate::status::ApiError;
 use crate::telemetry::statistics::{PastSpan, Statistics};
 
 /// Bound: entries of each list of an overview.
@@ -39,7 +39,7 @@ pub(super) struct ReportSources<'a> {
 }
 
 impl ReportSources<'_> {
-    pub(super) async fn overview(&self, request: &v1::GetOverviewRequest) -> Result<v1::GetOverviewResponse, Failure> {
+    pub(super) async fn overview(&self, request: &v1::GetOverviewRequest) -> Result<v1::GetOverviewResponse, ApiError> {
         let limits = self.service.limits();
         let prefix = requests::prefix(&request.prefix, &limits)?;
         self.caller.check(Permission::Inspect, &prefix)?;
@@ -108,7 +108,7 @@ impl ReportSources<'_> {
 
     fn summary(&self, view: &KeyView) -> v1::KeySummary {
         let usual = self.statistics.read(&view.key, |it| it.usual).flatten();
-        let of_client = view.holders.first().filter(|it| !it.spec.is_manual());
+        let of_client = view.holders.first().filter(|it| !it.spec.stored_options().is_manual);
         let permits = view
             .holders
             .iter()
@@ -129,7 +129,7 @@ impl ReportSources<'_> {
         }
     }
 
-    pub(super) async fn key_report(&self, key: &str) -> Result<v1::GetKeyReportResponse, Failure> {
+    pub(super) async fn key_report(&self, key: &str) -> Result<v1::GetKeyReportResponse, ApiError> {
         let limits = self.service.limits();
         let key = requests::key(key, &limits)?;
         super::calls::check_key(self.service, &self.caller, Permission::Inspect, &key)?;

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ticketlock_core::command::{self, Renew, Unlock};
+use ticketlock_core::options::{RequestOptions, WithOptions};
 use ticketlock_core::types::{
     EventOptions, KeptBy, LockSpec, Mode, OnDisconnect, Outcome, OutcomeStatus, RequestId, SameOwner, TicketId, Token,
 };
@@ -19,15 +20,22 @@ use crate::limits::Limits;
 use crate::status::{ErrorReason, Failure};
 use durations::{duration_in_range, lock_delay, max_hold, min_hold, ttl, wait_timeout};
 
-pub(super) use durations::required_duration;
 pub use durations::revoke_within;
+pub(super) use durations::{ack_patience, required_duration};
 
 /// Tickets and tokens are less than this, so that languages that only have floating-point numbers can represent them.
 const NUMBERS_END: u64 = 1 << 53;
 
-/// Validates and converts a `Lock` request.
+/// Validates and converts a `Lock` request, without its [`RequestOptions`].
 pub fn lock_request(request: v1::LockRequest, limits: &Limits) -> Result<command::LockRequest, Failure> {
-    lock_request_for(owner(&request.owner, limits)?, request, limits)
+    Ok(lock_with_options(request, limits)?.request)
+}
+
+pub(super) fn lock_with_options(
+    mut request: v1::LockRequest,
+    limits: &Limits,
+) -> Result<WithOptions<command::LockRequest>, Failure> {
+    take_lock(owner(&request.owner, limits)?, &mut request, limits)
 }
 
 /// Same as [`lock_request`], with an owner that is already validated. `request.owner` is ignored.
@@ -36,15 +44,15 @@ pub fn lock_request_for(
     mut request: v1::LockRequest,
     limits: &Limits,
 ) -> Result<command::LockRequest, Failure> {
-    take_lock(owner, &mut request, limits)
+    Ok(take_lock(owner, &mut request, limits)?.request)
 }
 
-/// Same as [`lock_request_for`], for a message whose memory is reused.
+/// Same as [`lock_request_for`], with its options, for a message whose memory is reused.
 pub(super) fn take_lock(
     owner: Arc<str>,
     request: &mut v1::LockRequest,
     limits: &Limits,
-) -> Result<command::LockRequest, Failure> {
+) -> Result<WithOptions<command::LockRequest>, Failure> {
     let attach = request.attach.unwrap_or_default();
     let attach_only = attach_only(attach.mode)?;
     let events = request.events.unwrap_or_default();
@@ -63,7 +71,9 @@ pub(super) fn take_lock(
         metadata: metadata(&mut request.metadata, limits)?,
         client: None,
     };
-    Ok(command::LockRequest {
+    let mut options = RequestOptions::default();
+    options.kept_by = kept_by(request);
+    let request = command::LockRequest {
         spec: Arc::new(spec),
         attach_number: attach.number,
         attach_only,
@@ -76,11 +86,12 @@ pub(super) fn take_lock(
             contended: events.contended,
             expiring: events.expiring,
         },
-    })
+    };
+    Ok(request.with(options))
 }
 
 /// Returns what keeps the lock of a request besides the renewals of its client.
-pub(super) fn kept_by(request: &v1::LockRequest) -> KeptBy {
+fn kept_by(request: &v1::LockRequest) -> KeptBy {
     match (request.client_renews, request.grace) {
         (false, _) => KeptBy::StreamAndGrace,
         (true, Some(_)) => KeptBy::Grace,
@@ -111,26 +122,33 @@ pub fn try_lock_request(mut request: v1::TryLockRequest, limits: &Limits) -> Res
 
 /// Validates and converts an `Unlock` request. It must contain a fencing token, a request id, or both.
 pub fn unlock_request(request: v1::UnlockRequest, limits: &Limits) -> Result<Unlock, Failure> {
+    unlock_with_options(request, limits).map(Unlock::from)
+}
+
+pub(super) fn unlock_with_options(
+    mut request: v1::UnlockRequest,
+    limits: &Limits,
+) -> Result<WithOptions<Unlock>, Failure> {
     // Without a request id, the missing token is the problem, and not the owner.
     let owner = if request.fencing_token == 0 && !request.request_id.is_empty() {
         owner(&request.owner, limits)?
     } else {
         optional_owner(&request.owner, limits)?
     };
-    unlock_request_for(owner, request, limits)
+    take_unlock(owner, &mut request, limits)
 }
 
 /// Same as [`unlock_request`], with an owner that is already validated. `request.owner` is ignored.
 pub fn unlock_request_for(owner: Arc<str>, mut request: v1::UnlockRequest, limits: &Limits) -> Result<Unlock, Failure> {
-    take_unlock(owner, &mut request, limits)
+    take_unlock(owner, &mut request, limits).map(Unlock::from)
 }
 
-/// Same as [`unlock_request_for`], for a message whose memory is reused.
+/// Same as [`unlock_request_for`], with its options, for a message whose memory is reused.
 pub(super) fn take_unlock(
     owner: Arc<str>,
     request: &mut v1::UnlockRequest,
     limits: &Limits,
-) -> Result<Unlock, Failure> {
+) -> Result<WithOptions<Unlock>, Failure> {
     let key = key(&request.key, limits)?;
     let request_id = request_id(&request.request_id)?;
     let token = match (request.fencing_token, request_id) {
@@ -141,21 +159,19 @@ pub(super) fn take_unlock(
         (0, Some(_)) => None,
         (token, _) => Some(Token(number_in_range("fencing_token", token)?)),
     };
-    let outcome = if request.abandoned {
-        Outcome {
-            status: OutcomeStatus::Lost,
-            note: String::new(),
-        }
-    } else {
-        outcome(request.outcome.take().unwrap_or_default(), limits)?
-    };
-    Ok(Unlock {
+    let mut options = RequestOptions::default();
+    options.is_abandoned = request.abandoned;
+    // The outcome of an abandoned lock is only meant for older servers.
+    let outcome = request.outcome.take().filter(|_| !request.abandoned);
+    let outcome = self::outcome(outcome.unwrap_or_default(), limits)?;
+    let unlock = Unlock {
         key,
         owner,
         token,
         request_id,
         outcome,
-    })
+    };
+    Ok(unlock.with(options))
 }
 
 /// A validated item of a `Renew` request.

@@ -15,7 +15,7 @@ use super::responses;
 use crate::access::Caller;
 use crate::limits::Limits;
 use crate::service::{HeartbeatResult, Service};
-use crate::status::Failure;
+use crate::status::{ApiError, Failure};
 
 /// The maximum time between two heartbeats of a client, regardless of its locks.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
@@ -196,17 +196,18 @@ pub fn lock_event(ticket: TicketId, event: Event, caller: &Caller) -> Option<Cal
 /// Converts the error of a call, which does not end the session.
 #[must_use]
 pub fn session_error(failure: Failure) -> v1::SessionError {
-    let (reason, code) = failure.name_and_code();
-    let metadata = failure
-        .metadata
-        .into_iter()
-        .map(|(name, value)| (name.to_owned(), value));
+    call_error(failure.into())
+}
+
+pub(super) fn call_error(error: ApiError) -> v1::SessionError {
+    let retry_after = error.retry_after().and_then(responses::duration_field);
+    let metadata = error.metadata.into_iter().map(|(name, value)| (name.to_owned(), value));
     v1::SessionError {
-        code: code.into(),
-        reason: reason.to_owned(),
-        message: failure.message,
+        code: error.reason.code().into(),
+        reason: error.reason.name().to_owned(),
+        message: error.message,
         metadata: metadata.collect(),
-        retry_after: failure.reason.retry_after().and_then(responses::duration_field),
+        retry_after,
     }
 }
 

@@ -231,7 +231,7 @@ impl LockResponses {
     /// Ends the stream with an error status.
     fn fail(&mut self, error: ServiceError) -> Status {
         self.has_ended = true;
-        self.stream.telemetry.failure_status(Failure::from(error))
+        self.stream.telemetry.error_status(error.into())
     }
 }
 
@@ -275,7 +275,7 @@ impl Stream for WatchResponses {
         let this = self.get_mut();
         let next = Pin::new(&mut this.events).poll_next(context).map(|event| match event {
             None => None,
-            Some(Err(error)) => Some(Err(this.stream.telemetry.failure_status(Failure::from(error)))),
+            Some(Err(error)) => Some(Err(this.stream.telemetry.error_status(error.into()))),
             Some(Ok(event)) => Some(Ok(responses::watch_response(event, this.bytes_max))),
         });
         this.quiet.or_empty(next, context)

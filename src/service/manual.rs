@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use ticketlock_core::command::{Command, LockRequest, Reply};
+use ticketlock_core::options::RequestOptions;
 use ticketlock_core::shard::ManualChange;
 use ticketlock_core::types::{LockSpec, OnDisconnect, TicketId};
 
@@ -10,23 +11,29 @@ use super::{Service, ServiceError};
 use crate::clock::{ManualEnd, UNTIL_METADATA};
 
 impl Service {
-    /// Returns the ticket, which may have to wait.
+    /// Returns the ticket, which may have to wait. The options include `is_manual`.
     pub(crate) async fn hold(
         &self,
         key: Arc<str>,
         by: &str,
         reason: &str,
         end: ManualEnd,
+        options: RequestOptions,
     ) -> Result<TicketId, ServiceError> {
         let spec = LockSpec {
             wait_timeout: Some(end.left),
             on_disconnect: OnDisconnect::Lease,
             metadata: metadata(reason, end),
-            client: Some(LockSpec::MANUAL_CLIENT.into()),
             ..LockSpec::exclusive(key, format!("{by} (by hand)"))
         };
-        let (shard, request) = (self.shards.for_key(&spec.key), LockRequest::new(spec, end.left));
-        match shard.call_and_wait(Command::Lock(Box::new(request))).await? {
+        let (shard, request) = (
+            self.shards.for_key(&spec.key),
+            LockRequest::new(spec, end.left).with(options),
+        );
+        match shard
+            .call_and_wait(request.map(|it| Command::Lock(Box::new(it))))
+            .await?
+        {
             Reply::Lock(Ok(Some(ticket))) => Ok(ticket),
             Reply::Lock(Err(refusal)) => Err(ServiceError::Refused(refusal)),
             _ => Err(ServiceError::Bug),

@@ -29,10 +29,11 @@ use std::time::Duration;
 
 use arc_swap::Guard;
 use ticketlock_core::command::{ForceReply, LockRequest, Renew, Reply, TryReply, Unlock, UnlockReply};
+use ticketlock_core::options::WithOptions;
 use ticketlock_core::output::{KeyView, Obstacle, TokenView};
 use ticketlock_core::shard::Totals;
 use ticketlock_core::sharding::ShardCount;
-use ticketlock_core::types::{KeptBy, RefusedReason, TicketId, Time, Token};
+use ticketlock_core::types::{RefusedReason, TicketId, Time, Token};
 use ticketlock_core::{Command, Shard as Rules};
 
 use crate::config::ServerConfig;
@@ -42,7 +43,6 @@ use crate::sync::{Notify, oneshot};
 
 pub use crate::clock::{Clock, unix_seconds};
 pub use crate::random::IdSource;
-pub(crate) use context::error::PREFIX_MOVING;
 pub use context::error::ServiceError;
 pub use context::observer::{NoObserver, Observer};
 pub use shard::{CallReply, Explanation, HeartbeatResult, SessionItem, WatchEvent, WatchKind};
@@ -113,16 +113,15 @@ impl Service {
     /// Requests a lock, or attaches to an earlier request with the same id. If this future or its stream is dropped, the stream
     /// ends and the `on_disconnect` policy applies.
     pub async fn lock(&self, request: LockRequest, probe: DetachProbe) -> Result<LockStream, ServiceError> {
-        self.lock_kept_by(request, KeptBy::default(), probe).await
+        self.lock_with_options(request.into(), probe).await
     }
 
-    pub(crate) async fn lock_kept_by(
+    pub(crate) async fn lock_with_options(
         &self,
-        request: LockRequest,
-        kept_by: KeptBy,
+        request: WithOptions<LockRequest>,
         probe: DetachProbe,
     ) -> Result<LockStream, ServiceError> {
-        LockStream::open(&self.sessions, request, kept_by, probe).await
+        LockStream::open(&self.sessions, request, probe).await
     }
 
     /// Opens a session, which has no locks at first.
@@ -132,10 +131,20 @@ impl Service {
     }
 
     /// Acquires the lock if that is possible at once. Otherwise the reply contains the obstacle, for example the holder.
-    pub async fn try_lock(&self, mut request: LockRequest) -> Result<TryReply, ServiceError> {
+    pub async fn try_lock(&self, request: LockRequest) -> Result<TryReply, ServiceError> {
+        self.try_lock_with_options(request.into()).await
+    }
+
+    pub(crate) async fn try_lock_with_options(
+        &self,
+        mut request: WithOptions<LockRequest>,
+    ) -> Result<TryReply, ServiceError> {
         request.stream = None;
         let shard = self.shards.for_key(&request.spec.key);
-        match shard.call_and_wait(Command::TryLock(Box::new(request))).await? {
+        match shard
+            .call_and_wait(request.map(|it| Command::TryLock(Box::new(it))))
+            .await?
+        {
             Reply::TryLock(reply) => reply.map_err(ServiceError::Refused),
             _ => Err(ServiceError::Bug),
         }
@@ -143,8 +152,12 @@ impl Service {
 
     /// Unlocks a key or cancels a waiting request.
     pub async fn unlock(&self, unlock: Unlock) -> Result<UnlockReply, ServiceError> {
+        self.unlock_with_options(unlock.into()).await
+    }
+
+    pub(crate) async fn unlock_with_options(&self, unlock: WithOptions<Unlock>) -> Result<UnlockReply, ServiceError> {
         let shard = self.shards.for_key(&unlock.key);
-        match shard.call_and_wait(Command::Unlock(unlock)).await? {
+        match shard.call_and_wait(unlock.map(Command::Unlock)).await? {
             Reply::Unlock(reply) => reply.map_err(ServiceError::Refused),
             _ => Err(ServiceError::Bug),
         }

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{PREFIX_MOVING, Service, ServiceError};
+use super::context::error::PREFIX_MOVING;
+use super::{Service, ServiceError};
 use crate::store::journal::Partition;
 
 /// The interval at which the active server reads the assignment.

@@ -15,6 +15,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ticketlock_core::options::RequestOptions;
 use ticketlock_core::record::{Change, EndReason, Records, TicketEnd};
 use ticketlock_core::types::{LockSpec, LostReason, TicketId, Token};
 
@@ -65,6 +66,11 @@ pub trait Store: Send + Sync + 'static {
     /// `unsent` is the number of changes that the caller could not pass to the store yet.
     fn is_overloaded(&self, _unsent: usize) -> bool {
         false
+    }
+
+    /// Returns false if the records of this store would lose a lasting option. The server refuses such a request.
+    fn can_keep(&self, options: &RequestOptions) -> bool {
+        options.fit_into_records()
     }
 
     /// Returns what the metrics show about the store.
@@ -198,8 +204,7 @@ pub struct AcquiredShard {
 
 /// Reports the result of a commit. If it is dropped, the result counts as unknown.
 ///
-/// A store may call it at once or later, and from any thread. The store must not hold any of its own locks then, because the
-/// shard continues its work on this thread, and may start the next commit.
+/// A store may call it at once or later, and from any thread.
 #[must_use = "dropping it reports an unknown result"]
 pub struct CommitCallback(Option<ReportFn>);
 
@@ -284,30 +289,36 @@ pub fn change_bytes(change: &Change) -> usize {
     /// The size of all numbers and lengths of a record.
     const RECORD_OVERHEAD: usize = 128;
     /// The size of all numbers of a claim.
-    const CLAIM_BYTES: usize = 64;
+    const CLAIM_BYTES: usize = 32;
     let text = match change {
         Change::Mark(_) | Change::DeleteEnd(_) | Change::DeleteDelay(_) => 0,
-        Change::DeleteTicket(_, end) => {
-            let by = match &end.reason {
-                Some(EndReason::Lost(LostReason::Revoked { by, message })) => by.len() + message.len(),
-                _ => 0,
-            };
-            end.outcome.note.len() + by
-        }
+        Change::DeleteTicket(_, end) => end.outcome.note.len() + end.reason.as_ref().map_or(0, reason_bytes),
         Change::PutTicket(ticket) => {
-            let spec = &ticket.spec;
-            let metadata: usize = spec
-                .metadata
-                .iter()
-                .map(|(name, value)| name.len() + value.len() + 16)
-                .sum();
+            // Each re-entry has its own request.
+            let reentries = ticket.claims.iter().filter(|it| !Arc::ptr_eq(&it.spec, &ticket.spec));
+            let requests = spec_bytes(&ticket.spec) + reentries.map(|it| spec_bytes(&it.spec)).sum::<usize>();
             let note = ticket.hold.as_ref().map_or(0, |hold| hold.previous_outcome.note.len());
-            spec.key.len() + spec.owner.len() + metadata + note + ticket.claims.len() * CLAIM_BYTES
+            requests + note + ticket.claims.len() * CLAIM_BYTES
         }
-        Change::PutEnd(end) => end.key.len() + end.owner.len() + RECORD_OVERHEAD * 8,
+        Change::PutEnd(end) => end.key.len() + end.owner.len() + reason_bytes(&end.end),
         Change::PutOutcome(outcome) => outcome.key.len() + outcome.outcome.note.len(),
         Change::DeleteOutcome(key) => key.len(),
         Change::PutDelay(delay) => delay.key.len() + delay.owner.len(),
     };
     RECORD_OVERHEAD + text
+}
+
+fn spec_bytes(spec: &LockSpec) -> usize {
+    /// The size of the request id, and of all numbers and lengths.
+    const SPEC_OVERHEAD: usize = 128;
+    let metadata = spec.metadata.iter().map(|(name, value)| name.len() + value.len() + 16);
+    let client = spec.client.as_deref().map_or(0, str::len);
+    SPEC_OVERHEAD + spec.key.len() + spec.owner.len() + client + metadata.sum::<usize>()
+}
+
+fn reason_bytes(reason: &EndReason) -> usize {
+    match reason {
+        EndReason::Lost(LostReason::Revoked { by, message }) => by.len() + message.len(),
+        _ => 0,
+    }
 }

@@ -19,7 +19,7 @@ use ticketlock_core::types::{Mode, RefusedReason, TicketId, Time};
 use tonic::{Code, Status};
 
 use crate::service::{Clock, Service};
-use crate::status::{ErrorReason, Failure};
+use crate::status::{ApiError, ErrorReason, Failure, Reason};
 use crate::sync::{AtomicU64, DashMap, Ordering};
 pub use labels::{Renewal, Rpc, SessionCall};
 use labels::{UNLOCK_LABELS, code_label, mode_label, refused_label};
@@ -166,17 +166,21 @@ impl Telemetry {
     /// Counts the error of a call, and converts it into a gRPC status.
     #[must_use]
     pub fn failure_status(&self, failure: Failure) -> Status {
-        self.count_error(failure.name_and_code().0);
-        failure.into()
+        self.error_status(failure.into())
+    }
+
+    pub(crate) fn error_status(&self, error: ApiError) -> Status {
+        self.count_error(error.reason);
+        error.into()
     }
 
     /// Counts an error by its reason.
     pub fn count_failure(&self, reason: ErrorReason) {
-        self.count_error(reason.name());
+        self.count_error(reason.into());
     }
 
-    pub(crate) fn count_error(&self, reason: &'static str) {
-        self.recorder.counter(&names::ERRORS, &[reason]).increment(1);
+    pub(crate) fn count_error(&self, reason: Reason) {
+        self.recorder.counter(&names::ERRORS, &[reason.name()]).increment(1);
     }
 
     /// Counts a lock request that ended without a grant.

@@ -5,7 +5,7 @@ use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
 
 use super::histograms::Histograms;
 use super::names::{self, Metric, MetricKind};
-use crate::status::{ErrorReason, LATER_REASONS};
+use crate::status::Reason;
 
 /// Required to register a series, but ignored by the exporter.
 const METADATA: Metadata<'static> = Metadata::new(module_path!(), Level::INFO, None);
@@ -67,9 +67,8 @@ impl Recorder {
             self.counter(&names::STORE_FAILURES, &[kind]).increment(0);
         }
         self.counter(&names::TAKEOVERS, &[]).increment(0);
-        let reasons = ErrorReason::ALL.iter().map(|reason| reason.name());
-        for reason in reasons.chain(LATER_REASONS.map(|(name, _)| name)) {
-            self.counter(&names::ERRORS, &[reason]).increment(0);
+        for reason in Reason::ALL {
+            self.counter(&names::ERRORS, &[reason.name()]).increment(0);
         }
     }
 

@@ -188,7 +188,7 @@ impl KeyStatistics {
             unix_seconds: past.unix_seconds,
             ticket: past.ticket,
             owner: Arc::clone(&past.spec.owner),
-            is_manual: past.spec.is_manual(),
+            is_manual: past.spec.stored_options().is_manual,
             end: past.end.clone(),
         };
         spans.insert(position, span);

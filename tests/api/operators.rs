@@ -3,10 +3,13 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 
+use ticketlock::config::AdminAccess;
 use ticketlock::grpc::ErrorReason;
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::admin_service_client::AdminServiceClient;
+use ticketlock_proto::v1::operator_service_client::OperatorServiceClient;
 
+use crate::errors::start_server_with_faults;
 use crate::support::{self, config, expect_error, granted, hold, lock, request, start_server};
 
 fn force(key: &str, token: u64) -> v1::ForceUnlockRequest {
@@ -121,4 +124,21 @@ async fn operations_without_record_are_refused() {
     assert_eq!(status, v1::TokenStatus::Valid);
     let mut other = lock(&mut locks, request("other", "a")).await.expect("taken");
     granted(&mut other).await;
+}
+
+/// Goal: a request with an option that the store cannot keep is refused and leaves nothing behind. Other requests work.
+#[tokio::test]
+async fn an_option_that_the_store_cannot_keep_is_refused() {
+    let (server, faults) = start_server_with_faults(|config| config.admin = AdminAccess::AllClients).await;
+    let mut operator = OperatorServiceClient::new(server.channel().await);
+    let by_hand = |key: &str| v1::HoldRequest {
+        key: key.into(),
+        duration: support::proto_duration(60, 0),
+        reason: "maintenance".into(),
+        by: "ann".into(),
+    };
+    assert!(operator.hold(by_hand("kept")).await.expect("taken").get_ref().is_held);
+    faults.lose_options();
+    expect_error(operator.hold(by_hand("k")).await, ErrorReason::Unimplemented);
+    drop(hold(&mut server.locks().await, "k", "client").await);
 }

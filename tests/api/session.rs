@@ -46,6 +46,42 @@ async fn a_lock_and_its_unlock() {
     server.until_empty().await;
 }
 
+/// Goal: a session that has asked for patience keeps its grant while that of another session, which came later, is withdrawn.
+#[tokio::test]
+async fn a_session_can_ask_for_more_time_to_acknowledge() {
+    let server = start_server(config(|config| {
+        config.core.ack_timeout = std::time::Duration::from_millis(50)
+    }))
+    .await;
+    let mut locks = server.locks().await;
+    let hello = v1::Hello {
+        owner: "busy".into(),
+        attach: 0,
+        ack_patience: proto_duration(1_000_000, 0),
+    };
+    let mut sessions = [
+        TestSession::open_with(&mut locks, hello).await,
+        TestSession::open(&mut locks, "other", 0).await,
+    ];
+    assert_eq!(
+        sessions.each_ref().map(|it| it.welcome.ack_patience),
+        [proto_duration(24 * 3600, 0), None]
+    );
+    let mut tokens = Vec::new();
+    for (session, key) in sessions.iter_mut().zip(["a", "b"]) {
+        let (stream, token) = hold(&mut locks, key, "holder").await;
+        session.send_calls([(1, lock_call(key))]);
+        assert!(matches!(session.next_event().await, (1, _, Event::Queued(_))));
+        locks.unlock(unlock(key, "holder", token)).await.expect("answered");
+        tokens.push(session.next_grant(1).await.1.fencing_token);
+        drop(stream);
+    }
+    let [mut busy, mut other] = sessions;
+    assert!(matches!(other.next_event().await, (1, _, Event::Lost(_))));
+    busy.send_calls([(2, renew_call("a", tokens.remove(0)))]);
+    assert!(matches!(busy.next_event().await, (2, _, Event::Renew(it)) if it.status() == v1::RenewStatus::Renewed));
+}
+
 /// Goal: after a wait, a session must acknowledge its grant. If it does not, it loses the lock after the ack timeout, and the
 /// next waiter gets it.
 #[tokio::test]

@@ -118,7 +118,11 @@ async fn heartbeats_are_processed_in_parts() {
             request(&format!("k{call}"), "a", u8::try_from(call).expect("small")),
         );
     }
-    assert_eq!(available_items(&mut session).len(), 5);
+    let mut grants = Vec::new();
+    while grants.len() < 5 {
+        tokio::task::yield_now().await;
+        grants.extend(available_items(&mut session));
+    }
     session.received(2);
     (0..100).for_each(|_| session.heartbeat());
     let parts: Vec<usize> = (0..4).map(|_| session.renew_next(2)).collect();

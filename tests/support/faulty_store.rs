@@ -11,6 +11,7 @@ use ticketlock::store::{
     AcquiredShard, BoxFuture, CommitCallback, CommitLimits, HistoryQuery, PastTicket, Role, Store, StoreError,
 };
 use ticketlock::sync::{Handle, Mutex, Notify, watch};
+use ticketlock_core::options::RequestOptions;
 use ticketlock_core::record::{Change, Records};
 
 /// Wraps a store, and simulates the failures that are set by [`Faults`].
@@ -58,6 +59,7 @@ struct FaultPlan {
     keeps_commit_order: bool,
     /// Shard acquisitions return no records, and the mark of a new store.
     forgets_records: bool,
+    loses_options: bool,
     commits_seen: u64,
     acquires_seen: u64,
 }
@@ -127,6 +129,11 @@ impl Faults {
             .lock()
             .acquire_errors
             .extend(std::iter::repeat_n(error.clone(), count));
+    }
+
+    /// Makes the store say that it keeps no options of requests.
+    pub fn lose_options(&self) {
+        self.plan.lock().loses_options = true;
     }
 
     /// Sets the result of [`Store::is_full`].
@@ -223,6 +230,10 @@ impl<S: Store> Store for FaultyStore<S> {
 
     fn is_full(&self) -> bool {
         self.faults.plan.lock().is_full || self.inner.is_full()
+    }
+
+    fn can_keep(&self, options: &RequestOptions) -> bool {
+        !self.faults.plan.lock().loses_options && self.inner.can_keep(options)
     }
 
     fn acquire_shard(&self, shard: u32) -> BoxFuture<'_, Result<AcquiredShard, StoreError>> {

@@ -364,17 +364,18 @@ fn metrics_are_documented_and_shown() {
 /// Goal: `docs/errors.md` contains all error reasons.
 #[test]
 fn error_reasons_are_documented() {
-    let status = read("src/status.rs");
-    let (_, table) = status.split_once("reasons! {").expect("a table of reasons");
-    let (table, _) = table.split_once("\n}").expect("its end");
-    let (_, later) = status.split_once("const LATER_REASONS").expect("a second table");
-    let rows = table.lines().chain(later.lines().take_while(|row| *row != "];"));
-    let code: BTreeSet<&str> = rows.filter_map(|row| row.split('"').nth(1)).collect();
+    let reasons = read("src/status/reason.rs");
+    let (_, table) = reasons.split_once("\nreasons! {").expect("a table of reasons");
+    let code: BTreeSet<&str> = table.lines().filter_map(|row| row.split('"').nth(1)).collect();
     let page = read("docs/errors.md");
     let documented = page
         .lines()
         .filter_map(|row| row.strip_prefix("| `")?.split('`').next());
-    assert_eq!(code, documented.collect(), "left: src/status.rs, right: docs/errors.md");
+    assert_eq!(
+        code,
+        documented.collect(),
+        "left: src/status/reason.rs, right: docs/errors.md"
+    );
 }
 
 /// Returns true if a query contains the metric, possibly with a suffix of a histogram.

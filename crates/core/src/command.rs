@@ -116,8 +116,8 @@ pub struct Unlock {
     pub owner: Arc<str>,
     pub token: Option<Token>,
     pub request_id: Option<RequestId>,
-    /// The result of the work, which the next holder receives (G5). The status `Lost` reports that the client has died: its
-    /// request ends as after a disconnect (T7).
+    /// The result of the work, which the next holder receives (G5). In an unlock without options, the status `Lost` stands for
+    /// [`is_abandoned`](crate::options::RequestOptions::is_abandoned).
     pub outcome: Outcome,
 }
 

@@ -8,7 +8,7 @@
 //!
 //! - A [`Shard`] contains the queues and holders of all keys that hash to it ([`sharding`]). Shards are independent of each
 //!   other.
-//! - A [`Command`] is a request from a client, a stream or an operator ([`command`]).
+//! - A [`Command`] is a request from a client, a stream or an operator ([`command`]). It can have further [`options`].
 //! - A [`Step`] is the result of a command or of expired timers: the [`Reply`], the changes to persist ([`record`]), and the
 //!   events to send ([`output`]).
 //! - An [`Assignment`](partition::Assignment) divides the keys among several active servers ([`partition`]).
@@ -36,6 +36,7 @@ extern crate alloc;
 pub mod command;
 pub mod config;
 pub mod deadlock;
+pub mod options;
 pub mod output;
 pub mod partition;
 pub mod record;

@@ -205,16 +205,6 @@ pub struct LockSpec {
 }
 
 impl LockSpec {
-    /// The `client` of a manual hold (T8). No network address has this form.
-    pub const MANUAL_CLIENT: &str = "by hand";
-
-    /// Returns true if an operator has taken the lock by hand (T8).
-    #[must_use]
-    #[inline]
-    pub fn is_manual(&self) -> bool {
-        self.client.as_deref() == Some(Self::MANUAL_CLIENT)
-    }
-
     /// Creates an exclusive request without request id, limits or other options.
     #[must_use]
     pub fn exclusive(key: impl Into<Arc<str>>, owner: impl Into<Arc<str>>) -> Self {

@@ -41,6 +41,12 @@ pub(super) fn min_hold(value: Option<&prost_types::Duration>, limits: &Limits) -
     Ok(least.transpose()?.unwrap_or_default())
 }
 
+/// Validates `Hello.ack_patience`, and shortens it to the longest lease.
+pub(in crate::grpc) fn ack_patience(value: &prost_types::Duration, limits: &Limits) -> Result<Duration, Failure> {
+    let range = Duration::ZERO..=Duration::MAX;
+    Ok(duration_in_range(ErrorReason::InvalidSession, "hello.ack_patience", value, &range)?.min(limits.ttl_max))
+}
+
 /// Validates the time that a holder has to release its lock.
 pub fn revoke_within(value: Option<&prost_types::Duration>, limits: &Limits) -> Result<Duration, Failure> {
     let range = Duration::ZERO..=limits.ttl_max;

@@ -6,18 +6,20 @@
 //! Order: the events and replies of a step are released after its changes and those of all earlier steps are committed. Reads are
 //! steps without changes, so they also wait until everything that they have read is committed.
 //!
-//! Start with [`Shard::call`]. `admission` refuses calls. `commit` commits and releases steps. `recover` acquires the shard from the store and handles
-//! failures. `timer` handles deadlines. `subscriber` and `watcher` receive events, and `event_queue` stores them until the client
-//! reads them. `watcher_index` finds the watches of a key.
-//! `deadlock` refuses requests that would never be granted. `state` contains the data of the shard.
+//! Start with [`Shard::call`]. `admission` refuses calls. Steps wait in `commit_queue`, `commit` passes them to the store, and `release`
+//! sends their events and replies. `recover` acquires the shard from the store and handles failures. `timer` handles deadlines.
+//! `subscriber` and `watcher` receive events, and `event_queue` stores them until the client reads them. `watcher_index` finds the
+//! watches of a key. `deadlock` refuses requests that would never be granted. `state` contains the data of the shard.
 
 mod admission;
 mod commit;
+mod commit_queue;
 mod deadlock;
 mod event_queue;
 mod explain;
 mod list;
 mod recover;
+mod release;
 mod state;
 mod subscriber;
 mod timer;
@@ -29,19 +31,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ticketlock_core::command::{Command, LockRequest, Renew, Reply};
+use ticketlock_core::options::WithOptions;
 use ticketlock_core::output::Step;
 use ticketlock_core::shard::Totals;
 use ticketlock_core::sharding::ShardCount;
-use ticketlock_core::types::{DetachCause, KeptBy, StreamId, Time};
+use ticketlock_core::types::{DetachCause, StreamId, Time};
 
 use crate::service::context::Context;
 use crate::service::context::error::ServiceError;
 use crate::sync::oneshot;
-use commit::QueuedStep;
-use state::{CommittedReply, OpenShard, Rules, ShardFailure, ShardPhase, ShardState, panic_message};
+use commit_queue::{CommittedReply, QueuedStep};
+use state::{OpenShard, Rules, ShardFailure, ShardPhase, ShardState, panic_message};
 use subscriber::Subscriber;
 
-pub(super) use commit::AfterCommit;
+pub(super) use commit_queue::AfterCommit;
 pub use event_queue::{CallReply, HeartbeatResult, SessionItem};
 pub(super) use event_queue::{EventQueue, PendingHeartbeat};
 pub use explain::Explanation;
@@ -69,8 +72,8 @@ pub(super) struct Shards {
 
 impl Shards {
     pub(super) fn new(context: Arc<Context>) -> Self {
-        let durable = Arc::default();
-        let shard = |number| Arc::new(Shard::new(number, Arc::clone(&context), Arc::clone(&durable)));
+        let results = Arc::default();
+        let shard = |number| Arc::new(Shard::new(number, Arc::clone(&context), Arc::clone(&results)));
         let all = (0..context.config.shards.get()).map(shard).collect();
         Self { context, all }
     }
@@ -102,27 +105,33 @@ impl Shard {
     /// must not call it.
     pub(super) fn call(
         self: &Arc<Self>,
-        command: Command,
+        command: impl Into<WithOptions<Command>>,
         reply: impl FnOnce(Result<Reply, ServiceError>) + Send + 'static,
     ) {
-        self.execute(command, AfterCommit::reply(|result| reply(result.map(|it| it.0))));
+        self.execute(
+            command.into(),
+            AfterCommit::reply(|result| reply(result.map(|it| it.0))),
+        );
     }
 
-    pub(super) fn execute(self: &Arc<Self>, command: Command, then: AfterCommit) {
+    pub(super) fn execute(self: &Arc<Self>, command: WithOptions<Command>, then: AfterCommit) {
         let mut state = self.state.lock();
-        let admitted = match &command {
+        let admitted = match &command.request {
             Command::Lock(request) | Command::TryLock(request) => self.admit_lock(&mut state, request),
             _ => self.admit(&mut state, RESERVED_STEPS),
         };
         if let Err(error) = admitted {
             return then.fail(error);
         }
-        self.apply(&mut state, Some(command), then);
+        self.apply(&mut state, command, then);
         self.advance(state);
     }
 
     /// As [`call`](Self::call), but waits for the reply. If the future is dropped, the command is executed nevertheless.
-    pub(super) async fn call_and_wait(self: &Arc<Self>, command: Command) -> Result<Reply, ServiceError> {
+    pub(super) async fn call_and_wait(
+        self: &Arc<Self>,
+        command: impl Into<WithOptions<Command>>,
+    ) -> Result<Reply, ServiceError> {
         let (sender, reply) = oneshot::channel();
         self.call(command, |result| drop(sender.send(result)));
         reply.await.unwrap_or(Err(ServiceError::StoreUnavailable))
@@ -152,24 +161,20 @@ impl Shard {
     /// The shard keeps the stream as a subscriber until its last event, or until [`detach`](Self::detach).
     pub(super) fn request_lock(
         self: &Arc<Self>,
-        request: &LockRequest,
-        kept_by: KeptBy,
+        request: &WithOptions<LockRequest>,
         queue: &Arc<EventQueue>,
         call: u64,
     ) {
         let Some(stream) = request.stream else { return };
-        let mut subscriber = Box::new(Subscriber::new(stream, request, kept_by, queue, call));
+        let mut subscriber = Box::new(Subscriber::new(stream, request, queue, call));
         let mut state = self.state.lock();
         let then = AfterCommit::ReportRefusal(Arc::clone(queue), call);
         if let Err(error) = self.admit_lock(&mut state, request) {
             return then.fail(error);
         }
-        let lock = |rules: &mut Rules, now, steps: &mut Step| rules.lock_into(request, now, steps);
+        let lock = |rules: &mut Rules, now, steps: &mut Step| rules.lock_with_options(request, now, steps);
         if let Some(&Reply::Lock(Ok(ticket))) = self.add_step(&mut state, lock, then) {
             subscriber.ticket = ticket;
-            if let (Some(ticket), Ok(open)) = (ticket, state.open()) {
-                open.rules.set_kept_by(ticket, stream.id, kept_by);
-            }
             if request.detect_deadlock
                 && let Some(ticket) = ticket
             {
@@ -198,7 +203,7 @@ impl Shard {
         }
         let command = subscriber.detach(ticket, cause);
         // If this or the commit fails, recovery repeats the detach, because `subscriber.detached` is set.
-        self.apply(&mut state, Some(command), AfterCommit::RemoveSubscriber(stream));
+        self.apply(&mut state, command, AfterCommit::RemoveSubscriber(stream));
         self.advance(state);
     }
 
@@ -247,7 +252,7 @@ impl Shard {
         };
         self.apply(
             &mut state,
-            Some(Command::Heartbeat(renewals)),
+            Command::Heartbeat(renewals).into(),
             AfterCommit::reply(reply),
         );
         self.advance(state);
@@ -295,15 +300,19 @@ impl Shard {
         value.await.unwrap_or(Err(ServiceError::StoreUnavailable))
     }
 
-    /// Applies a command to the lock rules, or only expires what is due, and queues the step. Returns the reply, which must not be sent
+    /// Applies a command to the lock rules, and queues the step. Returns the reply, which must not be sent
     /// yet, or `None` if `then` has received an error. If the rules panic, which is a bug, the shard is recovered from the store.
     fn apply<'a>(
         self: &Arc<Self>,
         state: &'a mut ShardState,
-        command: Option<Command>,
+        command: WithOptions<Command>,
         then: AfterCommit,
     ) -> Option<&'a Reply> {
-        self.add_step(state, |rules, now, steps| rules.apply_into(command, now, steps), then)
+        self.add_step(
+            state,
+            |rules, now, steps| rules.apply_with_options(command, now, steps),
+            then,
+        )
     }
 
     fn add_step<'a>(

@@ -11,7 +11,7 @@ use std::time::Duration;
 use ticketlock_core::command::Reply;
 use ticketlock_core::types::{StreamId, Time};
 
-use super::commit::{AfterCommit, CommitQueue};
+use super::commit_queue::{AfterCommit, CommitQueue};
 use super::state::{HighestSeen, OpenShard, Rules, Shard, ShardFailure, ShardPhase, ShardState, panic_message};
 use super::subscriber::Subscriber;
 use super::watcher::HistoryPosition;
@@ -156,16 +156,13 @@ impl Shard {
                 continue;
             };
             let detach = detached.map(|cause| subscriber.detach(ticket, cause));
-            let (command, kept_by) = (subscriber.reattach(ticket), subscriber.kept_by);
-            let Some(reply) = self.apply(state, Some(command), AfterCommit::Nothing) else {
+            let command = subscriber.reattach(ticket);
+            let Some(reply) = self.apply(state, command, AfterCommit::Nothing) else {
                 return;
             };
             let has_ticket = *reply == Reply::Reattach(true);
-            if let Ok(open) = state.open() {
-                open.rules.set_kept_by(ticket, stream, kept_by);
-            }
             match detach {
-                Some(_) => _ = self.apply(state, detach, AfterCommit::RemoveSubscriber(stream)),
+                Some(detach) => _ = self.apply(state, detach, AfterCommit::RemoveSubscriber(stream)),
                 None if has_ticket => {}
                 None => {
                     if let Some(subscriber) = state.subscribers.remove(&stream) {
@@ -267,7 +264,7 @@ impl Shard {
     pub(in crate::service) async fn until_committed(&self) {
         loop {
             let committed = self.committed.notified();
-            if !matches!(&self.state.lock().phase, ShardPhase::Open(open) if !open.queue.commits.is_empty()) {
+            if !matches!(&self.state.lock().phase, ShardPhase::Open(open) if open.queue.is_committing()) {
                 return;
             }
             committed.await;

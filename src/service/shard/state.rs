@@ -2,11 +2,11 @@
 
 use std::any::Any;
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use ticketlock_core::types::{StreamId, Time};
 
-use super::commit::{CommitQueue, DurableCommits};
+use super::commit_queue::CommitQueue;
 use super::subscriber::Subscriber;
 use super::watcher::HistoryPosition;
 use super::watcher_index::WatcherIndex;
@@ -18,13 +18,14 @@ use crate::sync::{Mutex, Notify};
 /// The lock rules of one shard, from `ticketlock-core`. [`Shard`] adds storage, timers and streams.
 pub(super) type Rules = ticketlock_core::Shard;
 
-/// A reply that was released after its commit, with the position of the shard at that time.
-pub(in crate::service) type CommittedReply<T> = Result<(T, HistoryPosition), ServiceError>;
+/// The results that the store has reported, with the shard and the number of each commit.
+pub(super) type CommitResults = Mutex<Vec<(Weak<Shard>, u64, Result<(), StoreError>)>>;
 
 pub(in crate::service) struct Shard {
     pub(in crate::service) number: u32,
     pub(super) context: Arc<Context>,
-    pub(super) durable: Arc<DurableCommits>,
+    /// Shared by all shards.
+    pub(super) commit_results: Arc<CommitResults>,
     pub(super) state: Mutex<ShardState>,
     /// Wakes the timer if there is an earlier deadline, or if the shard was opened or closed.
     pub(super) timer_wakeup: Notify,
@@ -37,11 +38,8 @@ pub(super) struct ShardState {
     /// The lock streams that receive events of this shard. They are boxed because a map keeps its size when it is empty again.
     pub(super) subscribers: HashMap<StreamId, Box<Subscriber>, foldhash::fast::FixedState>,
     pub(super) watchers: WatcherIndex,
-    /// True while a thread commits and releases steps. Other threads only add steps to the queue.
-    pub(super) is_advancing: bool,
-    /// The number of the latest commit that has begun, and that of the latest one that is durable.
+    /// The number of the latest commit that has begun.
     pub(super) last_commit: u64,
-    pub(super) durable_commit: u64,
     /// The number of consecutive failures. It determines the delay before the next attempt to acquire the shard.
     pub(super) failures: u32,
     /// Used to detect a store that has lost committed changes.
@@ -88,7 +86,7 @@ impl ShardState {
 }
 
 impl Shard {
-    pub(super) fn new(number: u32, context: Arc<Context>, durable: Arc<DurableCommits>) -> Self {
+    pub(super) fn new(number: u32, context: Arc<Context>, commit_results: Arc<CommitResults>) -> Self {
         let state = ShardState {
             phase: ShardPhase::Recovering {
                 since: context.clock.now(),
@@ -96,9 +94,7 @@ impl Shard {
             },
             subscribers: HashMap::default(),
             watchers: WatcherIndex::default(),
-            is_advancing: false,
             last_commit: 0,
-            durable_commit: 0,
             failures: 0,
             seen: HighestSeen::default(),
             keeps_tickets: false,
@@ -106,7 +102,7 @@ impl Shard {
         Self {
             number,
             context,
-            durable,
+            commit_results,
             state: Mutex::new(state),
             timer_wakeup: Notify::new(),
             committed: Notify::new(),

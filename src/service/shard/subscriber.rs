@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ticketlock_core::command::{Command, LockRequest, Reattach};
+use ticketlock_core::options::{RequestOptions, WithOptions};
 use ticketlock_core::output::Event;
-use ticketlock_core::types::{DetachCause, EventOptions, KeptBy, LockSpec, OnDisconnect, Stream, TicketId, Token};
+use ticketlock_core::types::{DetachCause, EventOptions, LockSpec, OnDisconnect, Stream, TicketId, Token};
 
 use super::event_queue::{CallReply, EventQueue, LatestEvents, SessionItem};
 use crate::service::context::error::ServiceError;
@@ -16,7 +17,7 @@ pub(super) struct Subscriber {
     stream: Stream,
     spec: Arc<LockSpec>,
     events: EventOptions,
-    pub(super) kept_by: KeptBy,
+    options: RequestOptions,
     queue: Arc<EventQueue>,
     /// The call of the client that requested the lock. All items in the queue have this number.
     pub(super) call: u64,
@@ -36,18 +37,12 @@ pub(super) struct Subscriber {
 }
 
 impl Subscriber {
-    pub(super) fn new(
-        stream: Stream,
-        request: &LockRequest,
-        kept_by: KeptBy,
-        queue: &Arc<EventQueue>,
-        call: u64,
-    ) -> Self {
+    pub(super) fn new(stream: Stream, request: &WithOptions<LockRequest>, queue: &Arc<EventQueue>, call: u64) -> Self {
         Self {
             stream,
             spec: Arc::clone(&request.spec),
             events: request.events,
-            kept_by,
+            options: request.options.clone(),
             queue: Arc::clone(queue),
             call,
             latest: LatestEvents::default(),
@@ -126,22 +121,24 @@ impl Subscriber {
     }
 
     /// The command that attaches the stream to its ticket after a recovery.
-    pub(super) fn reattach(&self, ticket: TicketId) -> Command {
-        Command::Reattach(Reattach {
+    pub(super) fn reattach(&self, ticket: TicketId) -> WithOptions<Command> {
+        let mut command = WithOptions::from(Command::Reattach(Reattach {
             ticket,
             request_id: self.spec.request_id,
             stream: self.stream,
             events: self.events,
-        })
+        }));
+        command.options = self.options.clone();
+        command
     }
 
-    pub(super) fn detach(&self, ticket: TicketId, cause: DetachCause) -> Command {
-        Command::Detach {
+    pub(super) fn detach(&self, ticket: TicketId, cause: DetachCause) -> WithOptions<Command> {
+        WithOptions::from(Command::Detach {
             key: Arc::clone(&self.spec.key),
             ticket,
             stream: self.stream.id,
             cause,
-        }
+        })
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ticketlock_core::types::Time;
 
-use super::commit::AfterCommit;
+use super::commit_queue::AfterCommit;
 use super::state::{Shard, ShardPhase, ShardState};
 
 /// After a stall of the server (T1), the timer pauses for this time. So renewals that have arrived during the stall are applied
@@ -64,7 +64,11 @@ impl Shard {
         if !has_paused && now.since(deadline) > self.context.config.core.stall_threshold {
             return TimerAction::PauseAfterStall;
         }
-        self.apply(&mut state, None, AfterCommit::Nothing);
+        self.add_step(
+            &mut state,
+            |rules, now, steps| rules.apply_into(None, now, steps),
+            AfterCommit::Nothing,
+        );
         self.advance(state);
         TimerAction::Continue
     }

@@ -8,8 +8,9 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use ticketlock_core::command::LockRequest;
+use ticketlock_core::options::WithOptions;
 use ticketlock_core::output::Event;
-use ticketlock_core::types::{KeptBy, StreamKind, TicketId};
+use ticketlock_core::types::{StreamKind, TicketId};
 
 use super::{DetachProbe, Session, Sessions};
 use crate::service::context::error::ServiceError;
@@ -43,12 +44,11 @@ impl LockStream {
     /// Requests a lock, or attaches to an earlier request with the same id. Waits until this is committed.
     pub(in crate::service) async fn open(
         sessions: &Arc<Sessions>,
-        request: LockRequest,
-        kept_by: KeptBy,
+        request: WithOptions<LockRequest>,
         probe: DetachProbe,
     ) -> Result<Self, ServiceError> {
         let mut session = Session::open(sessions, probe);
-        session.lock_with_kind(StreamKind::Plain, kept_by, 1, request);
+        session.lock_with_kind(StreamKind::Plain, 1, request);
         let mut stream = Self {
             session,
             unread: VecDeque::new(),

@@ -9,8 +9,9 @@ use std::task::{Context, Poll};
 
 use ticketlock_core::Shard as Rules;
 use ticketlock_core::command::{Command, LockRequest, Renew, Reply, Unlock};
+use ticketlock_core::options::WithOptions;
 use ticketlock_core::output::Event;
-use ticketlock_core::types::{KeptBy, Stream, StreamId, StreamKind};
+use ticketlock_core::types::{Stream, StreamId, StreamKind};
 
 use super::{DetachProbe, Sessions};
 use crate::service::context::error::ServiceError;
@@ -125,10 +126,10 @@ impl Session {
     /// Requests a lock, or attaches to an earlier request with the same id. All events of the lock contain the number of this
     /// call.
     pub fn lock(&mut self, call: u64, request: LockRequest) {
-        self.lock_with_kind(StreamKind::Session, KeptBy::default(), call, request);
+        self.lock_with_kind(StreamKind::Session, call, request.into());
     }
 
-    pub(crate) fn lock_with_kind(&mut self, kind: StreamKind, kept_by: KeptBy, call: u64, mut request: LockRequest) {
+    pub(crate) fn lock_with_kind(&mut self, kind: StreamKind, call: u64, mut request: WithOptions<LockRequest>) {
         let shards = &self.sessions.shards;
         let stream = StreamId(shards.context.next_id());
         request.stream = Some(Stream { id: stream, kind });
@@ -142,7 +143,7 @@ impl Session {
         };
         self.unanswered += 1;
         self.locks.insert(call, lock);
-        shard.request_lock(&request, kept_by, &self.queue, call);
+        shard.request_lock(&request, &self.queue, call);
         if request.detect_deadlock {
             shards.refuse_deadlock(&request.spec.owner);
         }
@@ -150,10 +151,14 @@ impl Session {
 
     /// Unlocks a key or cancels a waiting request.
     pub fn unlock(&mut self, call: u64, unlock: Unlock) {
+        self.unlock_with_options(call, unlock.into());
+    }
+
+    pub(crate) fn unlock_with_options(&mut self, call: u64, unlock: WithOptions<Unlock>) {
         self.unanswered += 1;
         let queue = Arc::clone(&self.queue);
         let shard = self.sessions.shards.for_key(&unlock.key);
-        shard.execute(Command::Unlock(unlock), AfterCommit::ReportUnlock(queue, call));
+        shard.execute(unlock.map(Command::Unlock), AfterCommit::ReportUnlock(queue, call));
     }
 
     /// Renews a lease, which also acknowledges the grant.

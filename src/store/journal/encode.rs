@@ -143,3 +143,122 @@ fn code_of<T: PartialEq>(codes: &[(u32, T)], value: &T) -> u32 {
 fn nanos(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use ticketlock_core::record::{
+        ActivePeriod, ClaimRecord, DelayRecord, EndRecord, HoldRecord, OutcomeRecord, TicketEnd,
+    };
+    use ticketlock_core::types::{OutcomeStatus, SameOwner, TicketId, Token};
+
+    use super::*;
+    use crate::store::change_bytes;
+
+    const LONG: Duration = Duration::MAX;
+    const MODE: Mode = Mode::Permits {
+        permits: u32::MAX,
+        capacity: u32::MAX,
+    };
+
+    /// Returns a ticket with the greatest numbers, whose claims all have their own request.
+    fn ticket(claims: u8, text: &Arc<str>, outcome: &Outcome) -> TicketRecord {
+        let spec = |id| {
+            Arc::new(LockSpec {
+                request_id: Some(RequestId([id; 16])),
+                mode: MODE,
+                wait_timeout: Some(LONG),
+                on_disconnect: OnDisconnect::Grace(LONG),
+                same_owner: SameOwner::Reenter,
+                lock_delay: LONG,
+                max_hold: Some(LONG),
+                min_hold: LONG,
+                newest: true,
+                metadata: vec![(text.to_string(), text.to_string()); text.len() / 100].into(),
+                client: Some(Arc::clone(text)),
+                ..LockSpec::exclusive(Arc::clone(text), Arc::clone(text))
+            })
+        };
+        let claim = |spec| ClaimRecord {
+            spec,
+            attach_number: u64::MAX,
+            ttl: LONG,
+        };
+        let first = spec(0);
+        TicketRecord {
+            ticket: TicketId(u64::MAX),
+            order: u64::MAX,
+            spec: Arc::clone(&first),
+            ttl: LONG,
+            claims: [first].into_iter().chain((1..claims).map(spec)).map(claim).collect(),
+            hold: Some(Box::new(HoldRecord {
+                token: Token(u64::MAX),
+                unacked: true,
+                longest_lease: LONG,
+                previous_outcome: outcome.clone(),
+                permit_slot: Some(u32::MAX),
+            })),
+            seen_in: ActivePeriod(LONG),
+        }
+    }
+
+    /// Goal: no change is larger than `change_bytes` says, also with re-entries that have much metadata.
+    #[test]
+    fn the_estimated_size_is_an_upper_bound() {
+        for text in [1, 200, 1_000].map(|length| Arc::<str>::from("x".repeat(length))) {
+            let (key, owner, token) = (|| Arc::clone(&text), || Arc::clone(&text), Token(u64::MAX));
+            let outcome = Outcome {
+                status: OutcomeStatus::Lost,
+                note: text.to_string(),
+            };
+            let end = EndReason::Lost(LostReason::Revoked {
+                by: owner(),
+                message: owner(),
+            });
+            let changes = [
+                Change::Mark(u64::MAX),
+                Change::PutTicket(Box::new(ticket(1, &text, &outcome))),
+                Change::PutTicket(Box::new(ticket(200, &text, &outcome))),
+                Change::DeleteTicket(
+                    TicketId(u64::MAX),
+                    TicketEnd {
+                        lasted: LONG,
+                        reason: Some(end.clone()),
+                        outcome: outcome.clone(),
+                    },
+                ),
+                Change::PutEnd(EndRecord {
+                    number: u64::MAX,
+                    key: key(),
+                    owner: owner(),
+                    request_id: Some(RequestId([1; 16])),
+                    token: Some(token),
+                    end,
+                }),
+                Change::PutOutcome(OutcomeRecord {
+                    key: key(),
+                    outcome,
+                    last_ticket: u64::MAX,
+                }),
+                Change::DeleteOutcome(key()),
+                Change::PutDelay(DelayRecord {
+                    token,
+                    key: key(),
+                    owner: owner(),
+                    mode: MODE,
+                    permit_slot: Some(u32::MAX),
+                    duration: LONG,
+                    started_in: ActivePeriod(LONG),
+                }),
+            ];
+            for (number, change) in changes.iter().enumerate() {
+                let (size, estimate) = (
+                    encode_change(u32::MAX, change, u32::MAX, &mut Vec::new()),
+                    change_bytes(change),
+                );
+                assert!(size <= estimate, "change {number} has {size} bytes, not {estimate}");
+            }
+        }
+    }
+}

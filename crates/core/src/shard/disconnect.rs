@@ -62,7 +62,9 @@ impl Claim {
             None => hold.promised_end,
         };
         match (self.spec.on_disconnect, hold) {
-            (OnDisconnect::Grace(_), Some(hold)) if self.kept_by == KeptBy::Nothing && hold.ack_deadline.is_none() => {
+            (OnDisconnect::Grace(_), Some(hold))
+                if self.options.kept_by == KeptBy::Nothing && hold.ack_deadline.is_none() =>
+            {
                 promised_end(hold).max(hold.lease_end)
             }
             (OnDisconnect::Grace(grace), Some(hold)) => promised_end(hold).max(now.after(grace)),

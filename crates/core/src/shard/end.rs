@@ -5,6 +5,7 @@ use alloc::sync::Arc;
 use core::time::Duration;
 
 use crate::command::{ForceReply, Refusal, Unlock, UnlockReply};
+use crate::options::WithOptions;
 use crate::output::{Event, KeyEventKind, Obstacle};
 use crate::record::{Change, EndReason, TicketEnd};
 use crate::shard::state::{Claim, KeyIndex, TicketIndex};
@@ -13,7 +14,7 @@ use crate::shard::{Shard, Step};
 use crate::types::{LockSpec, LostReason, Outcome, OutcomeStatus, RefusedReason, TicketId, Time, Token};
 
 impl Shard {
-    pub(super) fn unlock(&mut self, unlock: Unlock, step: &mut Step) -> Result<UnlockReply, Refusal> {
+    pub(super) fn unlock(&mut self, unlock: WithOptions<Unlock>, step: &mut Step) -> Result<UnlockReply, Refusal> {
         let Some(token) = unlock.token else {
             return Ok(self.unlock_by_request_id(unlock, step));
         };
@@ -36,7 +37,7 @@ impl Shard {
         let Some(claim_index) = claim_index else {
             return Ok(UnlockReply::AlreadyReleased { ended_by: None });
         };
-        Ok(self.release_claim(index, claim_index, unlock.outcome, step))
+        Ok(self.release_claim(index, claim_index, unlock, step))
     }
 
     /// After a grant was withdrawn (G3), its ticket may be in the queue again. It leaves the queue if the unlock contains both the
@@ -54,7 +55,7 @@ impl Shard {
         }
     }
 
-    fn unlock_by_request_id(&mut self, unlock: Unlock, step: &mut Step) -> UnlockReply {
+    fn unlock_by_request_id(&mut self, unlock: WithOptions<Unlock>, step: &mut Step) -> UnlockReply {
         let identity = self.identity(&unlock.key, &unlock.owner, unlock.request_id);
         let Some((index, claim_index)) = self.find_request(identity) else {
             return match self.find_end(identity).map(|record| record.end.clone()) {
@@ -64,9 +65,10 @@ impl Shard {
             };
         };
         if self.tickets[index].hold.is_none() {
-            let reason = match unlock.outcome.status {
-                OutcomeStatus::Lost => RefusedReason::Disconnected,
-                _ => RefusedReason::Cancelled,
+            let reason = if unlock.options.is_abandoned {
+                RefusedReason::Disconnected
+            } else {
+                RefusedReason::Cancelled
             };
             self.end_wait(index, reason, None, step);
             return UnlockReply::Cancelled;
@@ -75,7 +77,7 @@ impl Shard {
         if self.end_if_due(index, step) {
             return UnlockReply::AlreadyReleased { ended_by: reason };
         }
-        self.release_claim(index, claim_index, unlock.outcome, step)
+        self.release_claim(index, claim_index, unlock, step)
     }
 
     /// Returns the reply for a token that is not valid now: its hold has ended, or it was never issued.
@@ -96,14 +98,14 @@ impl Shard {
         &mut self,
         index: TicketIndex,
         claim_index: usize,
-        outcome: Outcome,
+        unlock: WithOptions<Unlock>,
         step: &mut Step,
     ) -> UnlockReply {
         let claims = u32::try_from(self.tickets[index].claims.len() - 1).unwrap_or(u32::MAX);
-        if outcome.status == OutcomeStatus::Lost {
+        if unlock.options.is_abandoned {
             self.end_lost_claim(index, claim_index, step);
         } else if claims == 0 {
-            self.end_unlocked(index, outcome, step);
+            self.end_unlocked(index, unlock.request.outcome, step);
         } else if let Some(stream) = self.remove_claim(index, claim_index, step.now).stream {
             Self::push_event(step, stream.id, self.tickets[index].id, Event::Unlocked);
         }

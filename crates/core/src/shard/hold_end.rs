@@ -30,7 +30,10 @@ impl Ticket {
             .map(|claim| claim.end(hold))
             .max()
             .unwrap_or_default();
-        let (lease, ack) = (last_claim.min(fixed_end), hold.ack_deadline.unwrap_or(Time::NEVER));
+        let lease = last_claim.min(fixed_end);
+        let ack = hold
+            .ack_deadline
+            .map_or(Time::NEVER, |deadline| self.withdrawal_at(deadline, lease));
         let is_leased = |claim: &Claim| claim.spec.on_disconnect == OnDisconnect::Lease || claim.stream.is_some();
         let at = lease.min(ack).max(now);
         let reason = match at {
@@ -41,6 +44,13 @@ impl Ticket {
         };
         let at = if hold.unsent_grants > 0 { Time::NEVER } else { at };
         HoldEnd { at, reason, lease }
+    }
+
+    /// Returns the time at which a grant is withdrawn if it was not acknowledged by `deadline` (G3).
+    fn withdrawal_at(&self, deadline: Time, lease: Time) -> Time {
+        let connected = self.claims.iter().filter(|claim| claim.stream.is_some());
+        let patience = connected.map(|claim| claim.options.ack_patience).max();
+        deadline.after(patience.unwrap_or_default()).min(lease).max(deadline)
     }
 
     /// Returns the reason why the hold is over at `now`, or `None` if it is not over.
@@ -81,7 +91,7 @@ impl Claim {
 
     /// Returns true if the server itself renews the lease, because a plain stream is not known to be dead (T3).
     fn is_kept_by_stream(&self) -> bool {
-        self.kept_by == KeptBy::StreamAndGrace
+        self.options.kept_by == KeptBy::StreamAndGrace
             && self.spec.on_disconnect != OnDisconnect::Lease
             && self.has_stream(StreamKind::Plain)
     }

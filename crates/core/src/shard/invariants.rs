@@ -43,7 +43,7 @@ impl Shard {
         }
         let tokens = self.holds.iter(&self.tickets).map(|(_, it)| it.token());
         assert!(tokens.is_sorted(), "the holds are not in the order of their grants");
-        let manual = self.tickets.iter().filter(|(_, it)| it.spec.is_manual());
+        let manual = self.tickets.iter().filter(|(_, it)| it.spec.stored_options().is_manual);
         assert!(manual.map(|(index, _)| index).eq(self.manual_tickets.iter().copied()));
         assert_eq!(self.keys_by_name.0.len(), self.keys.len());
         assert_eq!(self.page_of_keys("", None, usize::MAX).len(), self.keys.len());

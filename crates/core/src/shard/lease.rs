@@ -4,22 +4,18 @@ use core::time::Duration;
 
 use crate::command::Renew;
 use crate::shard::{Shard, Step};
-use crate::types::{KeptBy, StreamId, StreamKind, TicketId, Time};
+use crate::types::{KeptBy, StreamId, TicketId, Time};
 
 impl Shard {
-    /// Limits what keeps the hold of a stream (T6). Call this directly after the command that has attached the stream to the ticket.
-    #[inline]
+    /// Changes the option `kept_by` of a stream that is attached to a ticket (T6).
     pub fn set_kept_by(&mut self, ticket: TicketId, stream: StreamId, kept_by: KeptBy) {
         let Some(&index) = self.tickets_by_number.get(&ticket.0) else {
             return;
         };
         let mut claims = self.tickets[index].claims.iter_mut();
         if let Some(claim) = claims.find(|claim| claim.stream.is_some_and(|it| it.id == stream)) {
-            claim.kept_by = kept_by;
-            // The server never renews a lease on a session, so its end stays the same.
-            if claim.has_stream(StreamKind::Plain) {
-                self.arm_ticket_timer(index, self.now);
-            }
+            claim.options.kept_by = kept_by;
+            self.arm_ticket_timer(index, self.now);
         }
     }
 

@@ -6,19 +6,20 @@ use alloc::boxed::Box;
 use core::time::Duration;
 
 use crate::command::{LockRequest, Refusal, TryReply};
+use crate::options::{RequestOptions, WithOptions};
 use crate::output::{Event, Granted, KeyEventKind, Obstacle, Queued, WaitReason};
 use crate::record::EndReason;
 use crate::shard::lookup::RequestIdentity;
 use crate::shard::state::{Claim, KeyIndex, Ticket, TicketIndex, Wait};
 use crate::shard::{Shard, Step};
-use crate::types::{
-    EventOptions, KeptBy, Mode, OnDisconnect, RefusedReason, SameOwner, Stream, StreamKind, TicketId, Time,
-};
+use crate::types::{EventOptions, Mode, OnDisconnect, RefusedReason, SameOwner, Stream, StreamKind, TicketId, Time};
+
+type Request = WithOptions<LockRequest>;
 
 impl Shard {
     /// Returns the ticket whose events the stream receives from now on, or `None` if the stream has already received its last
     /// event.
-    pub(super) fn lock(&mut self, request: &LockRequest, step: &mut Step) -> Result<Option<TicketId>, Refusal> {
+    pub(super) fn lock(&mut self, request: &Request, step: &mut Step) -> Result<Option<TicketId>, Refusal> {
         let refused = |reason, obstacle| Event::Refused { reason, obstacle };
         let identity = self.identity_of(&request.spec);
         if let Some((index, claim_index)) = self.find_retried(identity, request, step)? {
@@ -59,7 +60,7 @@ impl Shard {
     }
 
     /// Grants the lock if `lock` would not have to wait, and refuses it otherwise (Q5).
-    pub(super) fn try_lock(&mut self, request: &LockRequest, step: &mut Step) -> Result<TryReply, Refusal> {
+    pub(super) fn try_lock(&mut self, request: &Request, step: &mut Step) -> Result<TryReply, Refusal> {
         let refused = |reason, obstacle| TryReply::Refused { reason, obstacle };
         let would_wait = |obstacle| refused(RefusedReason::WouldWait, obstacle);
         let identity = self.identity_of(&request.spec);
@@ -150,7 +151,7 @@ impl Shard {
         &mut self,
         index: TicketIndex,
         claim_index: usize,
-        request: &LockRequest,
+        request: &Request,
         step: &mut Step,
     ) -> Result<(), Refusal> {
         let ticket = &mut *self.tickets[index];
@@ -161,7 +162,6 @@ impl Shard {
         let mut record_changes = request.attach_number > claim.attach_number || ticket.seen_in != self.period;
         ticket.seen_in = self.period;
         claim.attach_number = request.attach_number;
-        claim.kept_by = KeptBy::default();
         if let Some(hold) = &mut ticket.hold {
             if claim.spec.on_disconnect != OnDisconnect::Lease {
                 // The server answers the retry with the grant, so the client may measure its lease from this message (T2).
@@ -174,7 +174,8 @@ impl Shard {
         if record_changes {
             self.mark_dirty(index);
         }
-        self.connect(index, claim_index, request.stream, request.events, step);
+        let options = request.options.clone();
+        self.connect(index, claim_index, request.stream, request.events, options, step);
         Ok(())
     }
 
@@ -186,6 +187,7 @@ impl Shard {
         claim: usize,
         stream: Option<Stream>,
         events: EventOptions,
+        options: RequestOptions,
         step: &mut Step,
     ) {
         let ticket = &mut self.tickets[index];
@@ -194,7 +196,7 @@ impl Shard {
             Self::push_event(step, earlier.id, ticket.id, Event::Superseded);
         }
         self.keys[key].update_subscribers -= u32::from(claim.wants_updates());
-        claim.events = events;
+        (claim.events, claim.options) = (events, options);
         self.keys[key].update_subscribers += u32::from(claim.wants_updates());
         claim.kept_until = Time::NEVER;
         // The ticket keeps the unused part of its `away_wait` for the next disconnect.
@@ -223,7 +225,7 @@ impl Shard {
 
     /// Applies the `same_owner` policy if the owner already holds the key (I2). Returns the ticket if the request has joined the
     /// hold.
-    fn reenter(&mut self, request: &LockRequest, hash: u64, step: &mut Step) -> Result<Option<TicketIndex>, Refusal> {
+    fn reenter(&mut self, request: &Request, hash: u64, step: &mut Step) -> Result<Option<TicketIndex>, Refusal> {
         if request.spec.same_owner == SameOwner::Wait {
             return Ok(None);
         }
@@ -267,7 +269,7 @@ impl Shard {
     fn find_retried(
         &mut self,
         identity: RequestIdentity<'_>,
-        request: &LockRequest,
+        request: &Request,
         step: &mut Step,
     ) -> Result<Option<(TicketIndex, usize)>, Refusal> {
         // A retry must not revive a hold that is over, although its timer has not fired yet (T1).
@@ -284,7 +286,7 @@ impl Shard {
     }
 
     /// Returns an error if the key has permit tickets with a different capacity.
-    fn check_capacity(&self, request: &LockRequest) -> Result<(), Refusal> {
+    fn check_capacity(&self, request: &Request) -> Result<(), Refusal> {
         if let Mode::Permits { capacity, .. } = request.spec.mode
             && let Some(key) = self.find_key(&request.spec.key)
             && let Some(other) = self.keys[key].capacity().filter(|other| *other != capacity)
@@ -296,7 +298,7 @@ impl Shard {
 
     /// Adds a new ticket to the tail of the queue, and grants all tickets that can be granted. If the new one has to wait, its
     /// stream receives its position.
-    fn enqueue(&mut self, request: &LockRequest, hash: u64, step: &mut Step) -> Result<TicketIndex, Refusal> {
+    fn enqueue(&mut self, request: &Request, hash: u64, step: &mut Step) -> Result<TicketIndex, Refusal> {
         let (key, limit) = (self.get_or_create_key(&request.spec.key), self.config.waiters_max);
         // Bound: the number of waiters per key.
         if self.keys[key].queue.len() >= u64::from(limit) && !self.keys[key].is_idle() {
@@ -320,7 +322,7 @@ impl Shard {
         Ok(index)
     }
 
-    fn new_ticket(&self, request: &LockRequest, hash: u64, number: u64, key: KeyIndex, now: Time) -> Ticket {
+    fn new_ticket(&self, request: &Request, hash: u64, number: u64, key: KeyIndex, now: Time) -> Ticket {
         Ticket {
             id: TicketId(number),
             order: number,
@@ -331,7 +333,7 @@ impl Shard {
             wait: Wait::new(now, request.spec.wait_timeout, self.config.away_wait),
             hold: None,
             links: Default::default(),
-            is_manual: request.spec.is_manual(),
+            is_manual: request.options.is_manual,
             seen_in: self.period,
             client_tickets: request.client_tickets.clone(),
             is_dirty: false,
@@ -376,14 +378,14 @@ impl Ticket {
 }
 
 /// Sends the only event that this stream receives. Returns `None`, because the stream follows no ticket.
-fn push_final_event(request: &LockRequest, event: Event, step: &mut Step) -> Option<TicketId> {
+fn push_final_event(request: &Request, event: Event, step: &mut Step) -> Option<TicketId> {
     if let Some(stream) = request.stream {
         Shard::push_event(step, stream.id, TicketId::default(), event);
     }
     None
 }
 
-fn new_claim(request: &LockRequest, hash: u64) -> Claim {
+fn new_claim(request: &Request, hash: u64) -> Claim {
     Claim {
         hash,
         spec: request.spec.clone(),
@@ -392,7 +394,7 @@ fn new_claim(request: &LockRequest, hash: u64) -> Claim {
         ttl: request.ttl,
         events: request.events,
         kept_until: Time::NEVER,
-        kept_by: KeptBy::default(),
+        options: request.options.clone(),
     }
 }
 

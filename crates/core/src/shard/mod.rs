@@ -21,7 +21,8 @@
 //! - **G2** The holders of a key are always compatible. Each hold has its own fencing token, and the tokens of a key strictly
 //!   increase, also across restarts.
 //! - **G3** On a session, the client must acknowledge a grant that it had to wait for within `ack_timeout`, and may only rely on
-//!   it for this time until then. A grant that is not acknowledged is withdrawn, and the next ticket is granted.
+//!   it for this time until then. A grant that is not acknowledged is withdrawn, and the next ticket is granted. While the
+//!   stream is open, the withdrawal waits for the client's `ack_patience`, but not beyond the lease.
 //! - **G4** A client whose hold ends without its own unlock receives the reason, if it can be reached.
 //! - **G5** The outcome of a hold goes to the next holder, provided that its ticket was already in the queue when the hold ended.
 //! - **G6** Each holder of permits has a number (`permit_slot`) below the capacity that no other holder of the key has.
@@ -114,6 +115,7 @@ use slab::Slab;
 
 use crate::command::{Command, LockRequest, Reply};
 use crate::config::Config;
+use crate::options::WithOptions;
 use crate::output::{Effect, Event, KeyEvent, KeyEventKind, Step};
 use crate::record::{ActivePeriod, Change, EndRecord};
 use crate::types::{EventOptions, LockSpec, StreamId, TicketId, Time, Token};
@@ -201,13 +203,24 @@ impl Shard {
     /// As [`Shard::apply`], or as [`Shard::expire_due`] without a command, but appends the step to earlier ones. The caller removes the
     /// changes that it commits, and then calls [`Shard::release_next`] once for each step.
     pub fn apply_into(&mut self, command: Option<Command>, now: Time, steps: &mut Step) -> Reply {
-        self.add_step(now, steps, |shard, step| {
-            command.map_or(Reply::Done, |command| shard.run_command(command, step))
-        })
+        match command {
+            Some(command) => self.apply_with_options(command.into(), now, steps),
+            None => self.add_step(now, steps, |_, _| Reply::Done),
+        }
+    }
+
+    /// As [`Shard::apply_into`], for a command with options.
+    pub fn apply_with_options(&mut self, command: WithOptions<Command>, now: Time, steps: &mut Step) -> Reply {
+        self.add_step(now, steps, |shard, step| shard.run_command(command, step))
     }
 
     /// As [`Shard::apply_into`] with [`Command::Lock`], for a request that is not boxed.
     pub fn lock_into(&mut self, request: &LockRequest, now: Time, steps: &mut Step) -> Reply {
+        self.lock_with_options(&request.clone().into(), now, steps)
+    }
+
+    /// As [`Shard::lock_into`], for a request with options.
+    pub fn lock_with_options(&mut self, request: &WithOptions<LockRequest>, now: Time, steps: &mut Step) -> Reply {
         self.add_step(now, steps, |shard, step| Reply::Lock(shard.lock(request, step)))
     }
 
@@ -228,16 +241,16 @@ impl Shard {
         reply
     }
 
-    fn run_command(&mut self, command: Command, step: &mut Step) -> Reply {
-        match command {
-            Command::Lock(request) => Reply::Lock(self.lock(&request, step)),
-            Command::TryLock(request) => Reply::TryLock(self.try_lock(&request, step)),
-            Command::Unlock(unlock) => Reply::Unlock(self.unlock(unlock, step)),
+    fn run_command(&mut self, WithOptions { request, options }: WithOptions<Command>, step: &mut Step) -> Reply {
+        match request {
+            Command::Lock(request) => Reply::Lock(self.lock(&request.with(options), step)),
+            Command::TryLock(request) => Reply::TryLock(self.try_lock(&request.with(options), step)),
+            Command::Unlock(unlock) => Reply::Unlock(self.unlock(unlock.with(options), step)),
             Command::Renew(renew) => Reply::Renew(self.renew(&renew, true, step)),
             Command::Heartbeat(holds) => {
                 Reply::Heartbeat(holds.iter().map(|renew| self.renew(renew, false, step)).collect())
             }
-            Command::Reattach(reattach) => Reply::Reattach(self.reattach(&reattach, step)),
+            Command::Reattach(reattach) => Reply::Reattach(self.reattach(&reattach, options, step)),
             Command::Detach {
                 key,
                 ticket,

@@ -16,13 +16,14 @@ use slab::Slab;
 
 use crate::command::Reattach;
 use crate::config::Config;
+use crate::options::RequestOptions;
 use crate::record::{ActivePeriod, ClaimRecord, HoldRecord, Records, TicketRecord};
 use crate::shard::lookup::{HashIndex, UNSORTED_KEYS};
 use crate::shard::state::{Claim, Hold, Spares, Ticket, Wait};
 use crate::shard::ticket_list::TicketList;
 use crate::shard::timer_heap::TimerHeap;
 use crate::shard::{Shard, Step};
-use crate::types::{EventOptions, KeptBy, Mode, OnDisconnect, TicketId, Time};
+use crate::types::{EventOptions, Mode, OnDisconnect, TicketId, Time};
 
 impl Shard {
     /// Creates a shard from the records in a store. For a new store, only `mark` and `base` are set.
@@ -102,7 +103,7 @@ impl Shard {
 
     /// Connects an open stream to its ticket again. Returns false if the request has ended, or if another stream has already
     /// replaced this one.
-    pub(super) fn reattach(&mut self, reattach: &Reattach, step: &mut Step) -> bool {
+    pub(super) fn reattach(&mut self, reattach: &Reattach, options: RequestOptions, step: &mut Step) -> bool {
         let found = self.tickets_by_number.get(&reattach.ticket.0).copied();
         let Some(index) = found.filter(|index| self.tickets[*index].id == reattach.ticket) else {
             return false;
@@ -111,7 +112,14 @@ impl Shard {
         let Some(claim_index) = self.tickets[index].claims.iter().position(is_free) else {
             return false;
         };
-        self.connect(index, claim_index, Some(reattach.stream), reattach.events, step);
+        self.connect(
+            index,
+            claim_index,
+            Some(reattach.stream),
+            reattach.events,
+            options,
+            step,
+        );
         true
     }
 
@@ -138,7 +146,7 @@ impl Shard {
             wait,
             hold: hold.map(|hold| Box::new(self.recover_hold(hold, record, start))),
             links: Default::default(),
-            is_manual: record.spec.is_manual(),
+            is_manual: record.spec.stored_options().is_manual,
             seen_in: record.seen_in,
             client_tickets: None,
             is_dirty: false,
@@ -165,10 +173,10 @@ impl Shard {
     /// the client may rely on an earlier lease. A LEASE hold only depends on its lease.
     fn recover_claim(&self, record: &ClaimRecord, promised: Time, start: Time) -> Claim {
         let recovery = start.after(self.config.recovery_grace);
-        let held = promised > Time::default();
+        let (held, options) = (promised > Time::default(), record.spec.stored_options());
         let kept_until = match record.spec.on_disconnect {
             OnDisconnect::Grace(grace) => recovery.max(start.after(grace)).max(promised),
-            OnDisconnect::Lease if held || record.spec.is_manual() => Time::NEVER,
+            OnDisconnect::Lease if held || options.is_manual => Time::NEVER,
             OnDisconnect::Release | OnDisconnect::Lease => recovery.max(promised),
         };
         Claim {
@@ -179,14 +187,14 @@ impl Shard {
             ttl: record.ttl,
             events: EventOptions::default(),
             kept_until,
-            kept_by: KeptBy::default(),
+            options,
         }
     }
 
     fn recover_hold(&self, record: &HoldRecord, ticket: &TicketRecord, start: Time) -> Hold {
         let max_hold_end = ticket.spec.max_hold.map_or(Time::NEVER, |it| start.after(it));
         let lease_end = start.after(ticket.ttl.max(record.longest_lease)).min(max_hold_end);
-        let is_manual = ticket.spec.is_manual();
+        let is_manual = ticket.spec.stored_options().is_manual;
         let ack_time = self.config.ack_timeout.max(self.config.recovery_grace);
         Hold {
             token: record.token,

@@ -8,9 +8,10 @@ use core::time::Duration;
 
 use smallvec::SmallVec;
 
+use crate::options::RequestOptions;
 use crate::record::{ActivePeriod, ClaimRecord, DelayRecord, HoldRecord, TicketRecord};
 use crate::shard::ticket_list::{Links, TicketList};
-use crate::types::{EventOptions, KeptBy, LockSpec, Mode, Outcome, Stream, StreamKind, TicketId, Time, Token};
+use crate::types::{EventOptions, LockSpec, Mode, Outcome, Stream, StreamKind, TicketId, Time, Token};
 
 /// The index of a ticket in [`Shard::tickets`](super::Shard).
 pub(crate) type TicketIndex = usize;
@@ -204,7 +205,7 @@ pub(crate) struct Ticket {
     /// Only set for holders. It is boxed because most tickets of a long queue are waiters.
     pub hold: Option<Box<Hold>>,
     pub links: [Links; 2],
-    /// The same as [`LockSpec::is_manual`]. The hold then ends at `wait.timeout_at`, and has no lease (T8).
+    /// The option of the request that created the ticket. The hold then ends at `wait.timeout_at`, and has no lease (T8).
     pub is_manual: bool,
     /// The latest active period in which the client has sent a message for this ticket, or was granted the lock (T4).
     pub seen_in: ActivePeriod,
@@ -282,8 +283,8 @@ pub(crate) struct Claim {
     /// For a claim without a stream, the time until which it is kept. `NEVER` for a claim with a stream, and for a hold with the
     /// policy LEASE.
     pub kept_until: Time,
-    /// Set for each stream, and not stored.
-    pub kept_by: KeptBy,
+    /// Set for each stream.
+    pub options: RequestOptions,
 }
 
 impl Claim {

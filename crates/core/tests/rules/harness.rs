@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ticketlock_core::command::{Command, LockRequest, Reply};
+use ticketlock_core::options::WithOptions;
 use ticketlock_core::output::{Effect, Event};
 use ticketlock_core::record::{ActivePeriod, Change, Records};
 use ticketlock_core::shard::ManualChange;
@@ -67,15 +68,16 @@ impl ShardHarness {
     }
 
     /// Applies a command, commits its changes, and releases the step.
-    pub fn apply(&mut self, command: Command) -> (Reply, Vec<SentEvent>) {
-        let (key, owner, stream) = match &command {
+    pub fn apply(&mut self, command: impl Into<WithOptions<Command>>) -> (Reply, Vec<SentEvent>) {
+        let command = command.into();
+        let (key, owner, stream) = match &command.request {
             Command::Lock(request) | Command::TryLock(request) => {
                 (request.spec.key.clone(), request.spec.owner.clone(), request.stream)
             }
             _ => (Arc::from(""), Arc::from(""), None),
         };
-        let step = self.shard.apply(command, self.now);
-        let reply = step.reply.clone();
+        let mut step = Step::default();
+        let reply = self.shard.apply_with_options(command, self.now, &mut step);
         if let (Reply::Lock(Ok(Some(ticket))), Some(stream)) = (&reply, stream) {
             self.streams.insert(stream.id.0, (key.clone(), *ticket));
         }

@@ -14,6 +14,7 @@ mod manual;
 mod model;
 mod model_comparison;
 mod operations;
+mod options;
 mod partitions;
 mod script;
 mod survey;

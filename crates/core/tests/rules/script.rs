@@ -8,7 +8,7 @@
 //! - `lock` and `try` request a lock: `shared` or `permits=1 of=3`, `ttl=`, `wait=` (wait timeout), `on=` (`release`, `lease` or
 //!   a grace period), `id=` (request id), `attach=` (attach number), `only`, `reenter` or `refuse`, `delay=` (lock delay), `max=`
 //!   and `min=` (duration of the hold), `newest`, `events` (all optional events), `session` (the kind of the stream), `kept=`
-//!   (`grace` or `nothing`: what keeps the hold besides renewals).
+//!   (`grace` or `nothing`: what keeps the hold besides renewals), `patience=` (further time to acknowledge).
 //! - `unlock`, `renew`, `ack` (the same as `renew`) and `beat` (a heartbeat) refer to a hold by `token=` or `id=`.
 //! - `close` ends the stream, and `cut` makes the client unreachable.
 //!
@@ -26,6 +26,7 @@ use std::time::Duration;
 
 use ticketlock_core::Config;
 use ticketlock_core::command::{Command, LockRequest, Reattach, Renew, Reply, TryReply, Unlock};
+use ticketlock_core::options::WithOptions;
 use ticketlock_core::output::{Event, Obstacle};
 use ticketlock_core::types::{
     DetachCause, EventOptions, KeptBy, LockSpec, Mode, OnDisconnect, Outcome, OutcomeStatus, RefusedReason, SameOwner,
@@ -213,15 +214,7 @@ impl ExampleRunner {
             },
             _ => return self.run_test_command(command_name, name, &key),
         };
-        let (reply, sent) = self.harness.apply(command);
-        if let Reply::Lock(Ok(Some(ticket))) = reply {
-            let kept_by = match options.text("kept", "") {
-                "grace" => KeptBy::Grace,
-                "nothing" => KeptBy::Nothing,
-                _ => KeptBy::StreamAndGrace,
-            };
-            self.harness.shard.set_kept_by(ticket, self.streams[name].id, kept_by);
-        }
+        let (reply, sent) = self.harness.apply(with_options(command, &options));
         let mut lines: Vec<String> = reply_text(reply).into_iter().collect();
         lines.extend(self.event_lines(sent));
         lines
@@ -358,6 +351,17 @@ fn outcome(options: &Arguments<'_>) -> Outcome {
         status,
         note: options.text("note", "").to_owned(),
     }
+}
+
+fn with_options(command: Command, arguments: &Arguments<'_>) -> WithOptions<Command> {
+    let mut command = WithOptions::from(command);
+    command.options.ack_patience = arguments.duration("patience").unwrap_or_default();
+    command.options.kept_by = match arguments.text("kept", "") {
+        "grace" => KeptBy::Grace,
+        "nothing" => KeptBy::Nothing,
+        _ => KeptBy::StreamAndGrace,
+    };
+    command
 }
 
 fn lock_request(name: &str, options: &Arguments<'_>) -> LockRequest {

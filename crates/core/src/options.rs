@@ -1,0 +1,165 @@
+//! The options for which the released types of requests have no field. All further options belong here.
+
+use alloc::boxed::Box;
+use alloc::string::String;
+use alloc::sync::Arc;
+use core::ops::{Deref, DerefMut};
+use core::time::Duration;
+
+use crate::command::{Command, LockRequest, Unlock};
+use crate::types::{KeptBy, LockSpec, Outcome, OutcomeStatus};
+
+/// The options of a request. Each claim keeps those of the request that was last attached to it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RequestOptions {
+    /// For a lock: an operator takes it, without a client (T8).
+    pub is_manual: bool,
+    /// For a lock: what keeps the hold besides the renewals of its client (T6).
+    pub kept_by: KeptBy,
+    /// For a lock on a session: the further time to acknowledge its grant, as long as the stream is open (G3).
+    pub ack_patience: Duration,
+    /// For an unlock: the client has died or lost the lock, so its request ends as after a disconnect (T7).
+    pub is_abandoned: bool,
+}
+
+impl RequestOptions {
+    /// Returns the options that must survive a restart. The others end with the stream, or with the command.
+    #[must_use]
+    pub fn lasting(&self) -> Self {
+        Self {
+            is_manual: self.is_manual,
+            ..Self::default()
+        }
+    }
+
+    /// Returns true if a [`LockSpec`] can represent all lasting options, so that each store keeps them.
+    #[must_use]
+    pub fn fit_into_records(&self) -> bool {
+        let mut spec = Arc::new(LockSpec::exclusive("", ""));
+        self.store_in(&mut spec);
+        spec.stored_options() == self.lasting()
+    }
+
+    fn store_in(&self, spec: &mut Arc<LockSpec>) {
+        if self.is_manual {
+            Arc::make_mut(spec).client = Some(LockSpec::MANUAL_CLIENT.into());
+        }
+    }
+}
+
+/// The stored format of options. Records, views and events all contain this form.
+impl LockSpec {
+    /// The `client` in the record of a manual hold (T8). No network address has this form.
+    pub const MANUAL_CLIENT: &str = "by hand";
+
+    /// Returns the lasting options of the request.
+    #[must_use]
+    #[inline]
+    pub fn stored_options(&self) -> RequestOptions {
+        RequestOptions {
+            is_manual: self.client.as_deref() == Some(Self::MANUAL_CLIENT),
+            ..RequestOptions::default()
+        }
+    }
+
+    /// Returns true if an operator has taken the lock by hand (T8).
+    #[must_use]
+    #[inline]
+    pub fn is_manual(&self) -> bool {
+        self.stored_options().is_manual
+    }
+}
+
+/// A request together with its options. `From` converts a request without them, as earlier releases have sent it.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct WithOptions<T> {
+    pub request: T,
+    pub options: RequestOptions,
+}
+
+impl<T> WithOptions<T> {
+    /// Converts the request, usually into a [`Command`], and keeps the options.
+    #[inline]
+    pub fn map<U>(self, convert: impl FnOnce(T) -> U) -> WithOptions<U> {
+        WithOptions {
+            request: convert(self.request),
+            options: self.options,
+        }
+    }
+}
+
+impl<T> Deref for WithOptions<T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        &self.request
+    }
+}
+
+impl<T> DerefMut for WithOptions<T> {
+    fn deref_mut(&mut self) -> &mut T {
+        &mut self.request
+    }
+}
+
+impl LockRequest {
+    /// Adds options, and writes the lasting ones to the `spec`.
+    #[must_use]
+    #[inline]
+    pub fn with(mut self, options: RequestOptions) -> WithOptions<Self> {
+        options.store_in(&mut self.spec);
+        WithOptions { request: self, options }
+    }
+}
+
+impl Unlock {
+    /// Adds options, of which only `is_abandoned` applies to an unlock.
+    #[must_use]
+    #[inline]
+    pub fn with(self, options: RequestOptions) -> WithOptions<Self> {
+        WithOptions { request: self, options }
+    }
+}
+
+impl From<LockRequest> for WithOptions<LockRequest> {
+    fn from(request: LockRequest) -> Self {
+        let options = request.spec.stored_options();
+        Self { request, options }
+    }
+}
+
+impl From<Unlock> for WithOptions<Unlock> {
+    fn from(unlock: Unlock) -> Self {
+        let is_abandoned = unlock.outcome.status == OutcomeStatus::Lost;
+        unlock.with(RequestOptions {
+            is_abandoned,
+            ..RequestOptions::default()
+        })
+    }
+}
+
+impl From<WithOptions<Unlock>> for Unlock {
+    fn from(WithOptions { mut request, options }: WithOptions<Self>) -> Self {
+        if options.is_abandoned {
+            let (status, note) = (OutcomeStatus::Lost, String::new());
+            request.outcome = Outcome { status, note };
+        }
+        request
+    }
+}
+
+impl From<Command> for WithOptions<Command> {
+    fn from(command: Command) -> Self {
+        match command {
+            Command::Lock(request) => WithOptions::from(*request).map(|it| Command::Lock(Box::new(it))),
+            Command::TryLock(request) => WithOptions::from(*request).map(|it| Command::TryLock(Box::new(it))),
+            Command::Unlock(unlock) => WithOptions::from(unlock).map(Command::Unlock),
+            request => Self {
+                request,
+                options: RequestOptions::default(),
+            },
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! The steps of a shard that wait for their commit, and the commits that contain them.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use ticketlock_core::command::Reply;
+use ticketlock_core::output::Step;
+use ticketlock_core::record::Change;
+use ticketlock_core::types::{StreamId, Time};
+
+use super::event_queue::{CallReply, EventQueue};
+use super::watcher::HistoryPosition;
+use crate::clock::Clock;
+use crate::service::context::error::ServiceError;
+use crate::store::{CommitLimits, change_bytes};
+
+/// A reply that was released after its commit, with the position of the shard at that time.
+pub(in crate::service) type CommittedReply<T> = Result<(T, HistoryPosition), ServiceError>;
+
+/// The remaining work after a step was committed and its events were sent. The shard is locked at that time.
+pub(in crate::service) enum AfterCommit {
+    /// Call this function with the reply, or with an error if the commit failed.
+    Reply(Box<dyn FnOnce(CommittedReply<Reply>) + Send>),
+    /// Report to this call of a client if its lock request was refused. Otherwise the events of the step contain the result.
+    ReportRefusal(Arc<EventQueue>, u64),
+    ReportUnlock(Arc<EventQueue>, u64),
+    /// Remove the subscriber of a stream that has ended.
+    RemoveSubscriber(StreamId),
+    Nothing,
+}
+
+impl AfterCommit {
+    pub(super) fn reply(reply: impl FnOnce(CommittedReply<Reply>) + Send + 'static) -> Self {
+        Self::Reply(Box::new(reply))
+    }
+
+    pub(super) fn fail(self, error: ServiceError) {
+        match self {
+            Self::Reply(reply) => reply(Err(error)),
+            Self::ReportRefusal(queue, call) => queue.push_reply(call, CallReply::Refused(error)),
+            Self::ReportUnlock(queue, call) => queue.push_reply(call, CallReply::Unlock(Err(error))),
+            Self::RemoveSubscriber(_) | Self::Nothing => {}
+        }
+    }
+}
+
+pub(super) struct QueuedStep {
+    /// `None` for a read, which is not a step of the rules.
+    pub(super) reply: Option<Reply>,
+    pub(super) changes: usize,
+    pub(super) then: AfterCommit,
+}
+
+/// The steps that are not released yet, in their order.
+#[derive(Default)]
+pub(super) struct CommitQueue {
+    pub(super) steps: VecDeque<QueuedStep>,
+    /// The events of all steps, and the changes that the store does not have yet.
+    pub(super) output: Step,
+    /// The commits in progress, which contain the first steps, and their total size.
+    commits: VecDeque<Commit>,
+    in_progress: CommitSize,
+}
+
+#[derive(Clone, Copy, Default)]
+pub(super) struct CommitSize {
+    pub(super) steps: usize,
+    pub(super) changes: usize,
+    bytes: usize,
+}
+
+pub(super) struct Commit {
+    number: u64,
+    pub(super) size: CommitSize,
+    pub(super) mark: u64,
+    pub(super) began: Time,
+}
+
+impl CommitQueue {
+    pub(super) fn is_committing(&self) -> bool {
+        !self.commits.is_empty()
+    }
+
+    /// Returns true if the commit with this number is in progress.
+    pub(super) fn has_commit(&self, number: u64) -> bool {
+        self.commits.front().is_some_and(|oldest| oldest.number <= number)
+    }
+
+    /// Lets all further steps, which must have no changes, be released with the latest commit. Returns false if there is none.
+    pub(super) fn join_latest_commit(&mut self) -> bool {
+        let Some(latest) = self.commits.back_mut() else {
+            return false;
+        };
+        latest.size.steps += self.steps.len() - self.in_progress.steps;
+        self.in_progress.steps = self.steps.len();
+        true
+    }
+
+    /// Starts a commit, and returns its changes. Bound: all commits in progress fit into `limits`, but a step is never split.
+    pub(super) fn begin_commit(&mut self, number: u64, limits: CommitLimits, clock: Clock) -> Option<Vec<Change>> {
+        let (mut size, mut changes) = (CommitSize::default(), self.output.changes.iter());
+        for step in self.steps.range(self.in_progress.steps..) {
+            let bytes: usize = changes.by_ref().take(step.changes).map(change_bytes).sum();
+            let all = self.in_progress;
+            let fits = all.changes + step.changes <= limits.changes_max && all.bytes + bytes <= limits.bytes_max;
+            if all.steps > 0 && !fits {
+                break;
+            }
+            size.add_step(step.changes, bytes);
+            self.in_progress.add_step(step.changes, bytes);
+        }
+        let changes: Vec<_> = (size.steps > 0).then(|| self.output.changes.drain(..size.changes).collect())?;
+        self.commits.push_back(Commit {
+            number,
+            size,
+            mark: highest_mark(&changes),
+            began: clock.now(),
+        });
+        Some(changes)
+    }
+
+    /// Removes the oldest commit if it is durable.
+    pub(super) fn end_commit(&mut self, durable: u64) -> Option<Commit> {
+        self.commits.front().filter(|it| it.number <= durable)?;
+        let commit = self.commits.pop_front()?;
+        self.in_progress.steps -= commit.size.steps;
+        self.in_progress.changes -= commit.size.changes;
+        self.in_progress.bytes -= commit.size.bytes;
+        Some(commit)
+    }
+}
+
+impl CommitSize {
+    fn add_step(&mut self, changes: usize, bytes: usize) {
+        self.steps += 1;
+        self.changes += changes;
+        self.bytes += bytes;
+    }
+}
+
+pub(super) fn highest_mark(changes: &[Change]) -> u64 {
+    let mark = |change: &Change| if let Change::Mark(mark) = change { *mark } else { 0 };
+    changes.iter().map(mark).max().unwrap_or(0)
+}

@@ -1,0 +1,373 @@
+//! Converts errors to gRPC statuses. No other module of the server does this.
+//!
+//! Each error status contains a `google.rpc.ErrorInfo` with the domain `ticketlock` and a reason, which clients should use to
+//! handle the error. If the request can be repeated unchanged, the status also contains a `google.rpc.RetryInfo`.
+
+mod reason;
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use ticketlock_core::command::Refusal;
+use tonic::Status;
+use tonic::metadata::MetadataValue;
+use tonic_types::{ErrorDetails, StatusExt};
+
+use crate::service::ServiceError;
+
+pub use reason::ErrorReason;
+pub(crate) use reason::Reason;
+
+/// The domain in the `ErrorInfo` of all errors.
+pub const DOMAIN: &str = "ticketlock";
+/// The name of the trailer that contains the reason as plain text.
+pub const REASON_TRAILER: &str = "ticketlock-reason";
+/// Errors whose reason is not one of [`ErrorReason`] also name it in this entry of their metadata.
+const REASON_METADATA: &str = "reason";
+
+/// An error that is returned to the client as a gRPC status.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Failure {
+    pub reason: ErrorReason,
+    /// A text for users, which contains the field, the problem and the limit.
+    pub message: String,
+    /// Additional values for programs, for example the limit.
+    pub metadata: Vec<(&'static str, String)>,
+}
+
+impl Failure {
+    /// Creates an error without metadata.
+    #[must_use]
+    pub fn new(reason: ErrorReason, message: impl Into<String>) -> Self {
+        Self {
+            reason,
+            message: message.into(),
+            metadata: Vec::new(),
+        }
+    }
+
+    /// Adds an entry to the metadata.
+    #[must_use]
+    pub fn with(mut self, name: &'static str, value: impl ToString) -> Self {
+        self.metadata.push((name, value.to_string()));
+        self
+    }
+
+    /// Creates an error for a field with an invalid value.
+    #[must_use]
+    pub fn field(reason: ErrorReason, field: &'static str, problem: impl std::fmt::Display) -> Self {
+        Self::new(reason, format!("{field}: {problem}")).with("field", field)
+    }
+}
+
+/// An error with any reason. [`Failure`] is its released form.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ApiError {
+    pub reason: Reason,
+    pub message: String,
+    pub metadata: Vec<(&'static str, String)>,
+}
+
+impl ApiError {
+    /// Creates an error whose reason is not one of [`ErrorReason`].
+    fn later(reason: Reason, message: impl Into<String>) -> Self {
+        let metadata = vec![(REASON_METADATA, reason.name().to_owned())];
+        Self {
+            reason,
+            message: message.into(),
+            metadata,
+        }
+    }
+
+    /// Creates the error for a key of another partition, which has servers at these addresses.
+    pub(crate) fn wrong_partition(key: &str, partition: &str, addresses: &[String]) -> Self {
+        let endpoints = addresses.join(",");
+        let message = match endpoints.as_str() {
+            "" => format!(
+                "{key:?} belongs to the partition {partition}, but no server has partition={partition} in --store"
+            ),
+            _ => format!("{key:?} belongs to the partition {partition}; use its servers: {endpoints}"),
+        };
+        let mut error = Self::later(Reason::WrongPartition, message);
+        error
+            .metadata
+            .extend([("partition", partition.to_owned()), ("endpoints", endpoints)]);
+        error
+    }
+
+    pub(crate) fn retry_after(&self) -> Option<Duration> {
+        self.reason.released().retry_after()
+    }
+}
+
+impl From<Failure> for ApiError {
+    fn from(
+        Failure {
+            reason,
+            message,
+            metadata,
+        }: Failure,
+    ) -> Self {
+        let named = metadata.iter().find(|(name, _)| *name == REASON_METADATA);
+        let named = named.and_then(|(_, name)| Reason::from_name(name));
+        Self {
+            reason: named.unwrap_or(reason.into()),
+            message,
+            metadata,
+        }
+    }
+}
+
+impl From<ApiError> for Failure {
+    fn from(
+        ApiError {
+            reason,
+            message,
+            metadata,
+        }: ApiError,
+    ) -> Self {
+        Self {
+            reason: reason.released(),
+            message,
+            metadata,
+        }
+    }
+}
+
+impl From<ApiError> for Status {
+    fn from(error: ApiError) -> Self {
+        let (mut details, name, retry_after) = (ErrorDetails::new(), error.reason.name(), error.retry_after());
+        let metadata = error.metadata.into_iter().map(|(name, value)| (name.to_owned(), value));
+        details.set_error_info(name, DOMAIN, metadata.collect::<HashMap<_, _>>());
+        if retry_after.is_some() {
+            details.set_retry_info(retry_after);
+        }
+        let mut status = Self::with_error_details(error.reason.code(), error.message, details);
+        // Some languages have no library to decode the details.
+        status
+            .metadata_mut()
+            .insert(REASON_TRAILER, MetadataValue::from_static(name));
+        status
+    }
+}
+
+impl From<Failure> for Status {
+    fn from(failure: Failure) -> Self {
+        ApiError::from(failure).into()
+    }
+}
+
+impl From<ServiceError> for ApiError {
+    fn from(error: ServiceError) -> Self {
+        let message = error.to_string();
+        Self::from(match error {
+            ServiceError::Refused(refusal) => refusal.into(),
+            ServiceError::Draining => Failure::new(ErrorReason::Draining, message),
+            ServiceError::NotActive(address) => {
+                Failure::new(ErrorReason::NotActive, message).with("active_server", address)
+            }
+            ServiceError::StoreUnavailable => Failure::new(ErrorReason::StoreUnavailable, message),
+            ServiceError::StoreFull => Failure::new(ErrorReason::StoreFull, message),
+            ServiceError::Bug => Failure::new(ErrorReason::Bug, message),
+            ServiceError::Corrupt => Failure::new(ErrorReason::Corrupt, message),
+            ServiceError::LimitReached { reason, limit } => return limit_reached(reason, limit),
+        })
+    }
+}
+
+impl From<ServiceError> for Failure {
+    fn from(error: ServiceError) -> Self {
+        ApiError::from(error).into()
+    }
+}
+
+fn limit_reached(name: &str, limit: u64) -> ApiError {
+    match Reason::from_name(name).unwrap_or(ErrorReason::Overloaded.into()) {
+        Reason::PrefixMoving => {
+            let message =
+                "the key is being moved to another partition, and takes no new locks until its holders have finished";
+            ApiError::later(Reason::PrefixMoving, message)
+        }
+        Reason::Released(reason @ ErrorReason::ShardBusy) if limit == 0 => {
+            Failure::new(reason, reason.description()).into()
+        }
+        reason => {
+            let reason = reason.released();
+            let failure = Failure::new(reason, format!("{} The limit is {limit}.", reason.description()));
+            failure.with("limit", limit).with("limit_name", reason.name()).into()
+        }
+    }
+}
+
+impl From<Refusal> for Failure {
+    fn from(refusal: Refusal) -> Self {
+        match refusal {
+            Refusal::LockBySelf { token } => Self::new(
+                ErrorReason::LockBySelf,
+                "the owner already holds the key, and same_owner is REFUSE",
+            )
+            .with("fencing_token", token),
+            Refusal::CapacityMismatch { capacity } => Self::new(
+                ErrorReason::CapacityMismatch,
+                format!("capacity: the key is in use with another capacity, so it must be {capacity}. It can change when nobody holds the key or waits for it; \
+                     during a deployment, give the new version a new key, such as KEY/v2 (both capacities apply until the old jobs end)"),
+            )
+            .with("capacity", capacity),
+            Refusal::ModeMismatch => Self::new(
+                ErrorReason::ModeMismatch,
+                "mode: the owner already holds the key with another mode or number of permits",
+            ),
+            Refusal::RequestIdReused => Self::new(
+                ErrorReason::RequestIdReused,
+                "request_id: was already used for a request with another mode, permits, capacity or same_owner",
+            ),
+            Refusal::RequestIdRequired => Self::new(
+                ErrorReason::RequestIdRequired,
+                "request_id: missing; this owner has acquired the lock several times, so specify which of its requests to unlock",
+            ),
+            Refusal::QueueFull { limit } => Self::new(
+                ErrorReason::QueueFull,
+                format!("the limit of {limit} waiting requests per key is reached"),
+            )
+            .with("limit", limit),
+            Refusal::TooManyClaims { limit } => Self::new(
+                ErrorReason::TooManyClaims,
+                format!("the limit of {limit} claims per lock is reached"),
+            )
+            .with("limit", limit),
+            Refusal::Superseded => Self::new(
+                ErrorReason::Superseded,
+                "a newer stream of the same request has replaced this one",
+            ),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use ticketlock_core::command::Refusal;
+    use tonic::{Code, Status};
+    use tonic_types::StatusExt;
+
+    use super::{ApiError, DOMAIN, ErrorReason, Failure, REASON_TRAILER};
+    use crate::service::ServiceError;
+
+    /// Goal: each reason is converted to a status with its code, name and domain. Only UNAVAILABLE and overload have a retry delay.
+    #[test]
+    fn all_reasons_are_converted() {
+        let mut names = BTreeSet::new();
+        for &reason in ErrorReason::ALL {
+            assert!(
+                names.insert(reason.name()),
+                "{reason:?}: another reason has the same name"
+            );
+            assert_eq!(ErrorReason::from_name(reason.name()), Some(reason));
+            let status = Status::from(Failure::new(reason, "text").with("limit", 5));
+            assert_eq!(status.code(), reason.code(), "{reason:?}");
+            assert_ne!(status.code(), Code::Ok, "{reason:?}");
+            let details = status.get_error_details();
+            let info = details.error_info().expect("ErrorInfo");
+            assert_eq!((info.reason.as_str(), info.domain.as_str()), (reason.name(), DOMAIN));
+            assert_eq!(info.metadata.get("limit").map(String::as_str), Some("5"));
+            let trailer = status
+                .metadata()
+                .get(REASON_TRAILER)
+                .and_then(|value| value.to_str().ok());
+            assert_eq!(trailer, Some(reason.name()));
+            assert_eq!(
+                details.retry_info().is_some(),
+                reason.code() == Code::Unavailable || reason == ErrorReason::ShardBusy,
+                "{reason:?}"
+            );
+        }
+    }
+
+    /// Goal: an error with a later reason is sent in the same way after it has had the released form.
+    #[test]
+    fn later_reasons_survive_the_released_form() {
+        let moving = ServiceError::LimitReached {
+            reason: "PREFIX_MOVING",
+            limit: 0,
+        };
+        for (error, nearest, code) in [
+            (
+                ApiError::wrong_partition("k", "p", &[]),
+                ErrorReason::InvalidKey,
+                Code::FailedPrecondition,
+            ),
+            (moving.into(), ErrorReason::ShardBusy, Code::ResourceExhausted),
+        ] {
+            let released = Failure::from(error.clone());
+            assert_eq!((released.reason, ApiError::from(released.clone())), (nearest, error));
+            assert_eq!(Status::from(released).code(), code);
+        }
+    }
+
+    /// Goal: the codes of published reasons do not change.
+    #[test]
+    fn published_codes_are_stable() {
+        for (name, code) in [
+            ("INVALID_KEY", Code::InvalidArgument),
+            ("INVALID_TTL", Code::InvalidArgument),
+            ("LOCK_BY_SELF", Code::AlreadyExists),
+            ("CAPACITY_MISMATCH", Code::FailedPrecondition),
+            ("MODE_MISMATCH", Code::FailedPrecondition),
+            ("REQUEST_ID_REUSED", Code::AlreadyExists),
+            ("QUEUE_FULL", Code::ResourceExhausted),
+            ("TOO_MANY_LOCKS", Code::ResourceExhausted),
+            ("TOO_MANY_STREAMS", Code::ResourceExhausted),
+            ("UNAUTHENTICATED", Code::Unauthenticated),
+            ("PERMISSION_DENIED", Code::PermissionDenied),
+            ("DRAINING", Code::Unavailable),
+            ("STORE_UNAVAILABLE", Code::Unavailable),
+            ("STORE_FULL", Code::Unavailable),
+            ("SUPERSEDED", Code::Aborted),
+            ("BUG", Code::Internal),
+            ("CORRUPT", Code::DataLoss),
+        ] {
+            assert_eq!(
+                ErrorReason::from_name(name).map(ErrorReason::code),
+                Some(code),
+                "{name}"
+            );
+        }
+    }
+
+    /// Goal: each refusal of the rules and each error of the service has a different reason.
+    #[test]
+    fn reasons_of_errors_are_distinct() {
+        let refusals = [
+            Refusal::LockBySelf {
+                token: ticketlock_core::types::Token(7),
+            },
+            Refusal::CapacityMismatch { capacity: 3 },
+            Refusal::ModeMismatch,
+            Refusal::RequestIdReused,
+            Refusal::RequestIdRequired,
+            Refusal::QueueFull { limit: 1 },
+            Refusal::TooManyClaims { limit: 1 },
+            Refusal::Superseded,
+        ];
+        let failures = [
+            ServiceError::Draining,
+            ServiceError::NotActive("http://10.0.0.2:8476".into()),
+            ServiceError::StoreUnavailable,
+            ServiceError::StoreFull,
+            ServiceError::Bug,
+            ServiceError::Corrupt,
+            ServiceError::LimitReached {
+                reason: "OVERLOADED",
+                limit: 1,
+            },
+        ];
+        let errors = refusals.into_iter().map(ServiceError::Refused).chain(failures);
+        let reasons: Vec<ErrorReason> = errors.map(|error| Failure::from(error).reason).collect();
+        assert_eq!(
+            reasons.iter().collect::<BTreeSet<_>>().len(),
+            reasons.len(),
+            "{reasons:?}"
+        );
+    }
+}

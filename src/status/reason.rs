@@ -1,0 +1,157 @@
+//! The reasons of errors. The released [`ErrorReason`] can get no further variants, so the server uses [`Reason`].
+
+use std::time::Duration;
+
+use tonic::Code;
+
+/// Declares both enums. Each line contains the variant, the name in `ErrorInfo`, and the gRPC code. A released reason then has its
+/// description. A later one has the nearest released reason, whose retry delay it shares.
+macro_rules! reasons {
+    (
+        released { $($variant:ident, $name:literal, $code:ident, $doc:literal;)+ }
+        later { $($later:ident, $later_name:literal, $later_code:ident, $nearest:ident;)+ }
+    ) => {
+        /// The reason of an error status.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+        pub enum ErrorReason {
+            $(#[doc = $doc] $variant,)+
+        }
+
+        impl ErrorReason {
+            /// All reasons, in the order of their declaration.
+            pub const ALL: &'static [Self] = &[$(Self::$variant,)+];
+
+            /// The name of the reason in `ErrorInfo`.
+            #[must_use]
+            pub const fn name(self) -> &'static str {
+                match self { $(Self::$variant => $name,)+ }
+            }
+
+            /// A sentence that explains the reason.
+            #[must_use]
+            pub const fn description(self) -> &'static str {
+                match self { $(Self::$variant => $doc,)+ }
+            }
+
+            /// The gRPC code of all errors with this reason.
+            #[must_use]
+            pub const fn code(self) -> Code {
+                match self { $(Self::$variant => Code::$code,)+ }
+            }
+        }
+
+        /// Any reason that this server sends.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub(crate) enum Reason {
+            Released(ErrorReason),
+            $($later,)+
+        }
+
+        impl Reason {
+            pub(crate) const ALL: &'static [Self] = &[$(Self::Released(ErrorReason::$variant),)+ $(Self::$later,)+];
+
+            pub(crate) const fn name(self) -> &'static str {
+                match self { Self::Released(it) => it.name(), $(Self::$later => $later_name,)+ }
+            }
+
+            pub(crate) const fn code(self) -> Code {
+                match self { Self::Released(it) => it.code(), $(Self::$later => Code::$later_code,)+ }
+            }
+
+            /// The reason for programs that use the released types.
+            pub(crate) const fn released(self) -> ErrorReason {
+                match self { Self::Released(it) => it, $(Self::$later => ErrorReason::$nearest,)+ }
+            }
+        }
+    };
+}
+
+reasons! {
+    released {
+        InvalidKey, "INVALID_KEY", InvalidArgument, "The key is missing or too long, is not valid UTF-8, or contains control characters.";
+        InvalidOwner, "INVALID_OWNER", InvalidArgument, "The owner is missing or too long, or contains control characters.";
+        InvalidRequestId, "INVALID_REQUEST_ID", InvalidArgument, "The request id is neither empty nor 16 bytes long.";
+        InvalidAttach, "INVALID_ATTACH", InvalidArgument, "The attach mode is unknown, or the attach number is too large.";
+        InvalidMode, "INVALID_MODE", InvalidArgument, "The lock mode is unknown.";
+        InvalidPermits, "INVALID_PERMITS", InvalidArgument, "The permits or the capacity are out of range, or were set without the mode PERMITS.";
+        InvalidTtl, "INVALID_TTL", InvalidArgument, "The TTL is out of range.";
+        InvalidWaitTimeout, "INVALID_WAIT_TIMEOUT", InvalidArgument, "The wait timeout is negative, or is not a valid duration.";
+        InvalidOnDisconnect, "INVALID_ON_DISCONNECT", InvalidArgument, "The `on_disconnect` policy is unknown.";
+        InvalidGrace, "INVALID_GRACE", InvalidArgument, "The grace period is out of range, or was set without the policy GRACE.";
+        InvalidSameOwner, "INVALID_SAME_OWNER", InvalidArgument, "The `same_owner` policy is unknown.";
+        InvalidLockDelay, "INVALID_LOCK_DELAY", InvalidArgument, "The `lock_delay` is out of range.";
+        InvalidMaxHold, "INVALID_MAX_HOLD", InvalidArgument, "The `max_hold` is out of range.";
+        InvalidMinHold, "INVALID_MIN_HOLD", InvalidArgument, "The `min_hold` is out of range.";
+        InvalidMetadata, "INVALID_METADATA", InvalidArgument, "The metadata is too large.";
+        InvalidToken, "INVALID_TOKEN", InvalidArgument, "The fencing token is missing or too large.";
+        InvalidOutcome, "INVALID_OUTCOME", InvalidArgument, "The status of the outcome is unknown or LOST, or its note is too long.";
+        InvalidItems, "INVALID_ITEMS", InvalidArgument, "The request contains no items, or too many.";
+        InvalidPage, "INVALID_PAGE", InvalidArgument, "The page size, the limit of waiters or the page token is out of range.";
+        InvalidPrefix, "INVALID_PREFIX", InvalidArgument, "The prefix is longer than a key may be, or contains control characters.";
+        InvalidSession, "INVALID_SESSION", InvalidArgument, "A message of a session is invalid: its number, its `Hello`, or the id or content of a call.";
+        InvalidReason, "INVALID_REASON", InvalidArgument, "The name or the reason of the operator is missing or too long.";
+        MalformedRequest, "MALFORMED_REQUEST", InvalidArgument, "The request is not a valid Protocol Buffers message of this call.";
+        LockBySelf, "LOCK_BY_SELF", AlreadyExists, "The owner already holds the key, and `same_owner` is REFUSE.";
+        RequestIdReused, "REQUEST_ID_REUSED", AlreadyExists, "The request id was already used for a different request.";
+        CapacityMismatch, "CAPACITY_MISMATCH", FailedPrecondition, "The key is in use with another capacity.";
+        ModeMismatch, "MODE_MISMATCH", FailedPrecondition, "The owner already holds the key with another mode or number of permits.";
+        RequestIdRequired, "REQUEST_ID_REQUIRED", FailedPrecondition, "The lock has several claims, and the unlock does not contain the request id of one.";
+        QueueFull, "QUEUE_FULL", ResourceExhausted, "Too many requests are waiting for the key.";
+        TooManyClaims, "TOO_MANY_CLAIMS", ResourceExhausted, "The lock has too many claims.";
+        TooManyLocks, "TOO_MANY_LOCKS", ResourceExhausted, "The connection holds too many locks, or the clients with the same address have too many locks and waiters.";
+        TooManyWaiters, "TOO_MANY_WAITERS", ResourceExhausted, "Too many requests of the connection are waiting.";
+        TooManyStreams, "TOO_MANY_STREAMS", ResourceExhausted, "The connection has too many long-lived streams.";
+        MessageTooLarge, "MESSAGE_TOO_LARGE", ResourceExhausted, "The request message is too large.";
+        OutboxFull, "OUTBOX_FULL", ResourceExhausted, "The client does not read its events.";
+        ShardBusy, "SHARD_BUSY", ResourceExhausted, "The server gets more requests than its store can take. Existing locks can be renewed and released.";
+        Overloaded, "OVERLOADED", ResourceExhausted, "The server is overloaded.";
+        Unauthenticated, "UNAUTHENTICATED", Unauthenticated, "The credentials are missing or invalid.";
+        PermissionDenied, "PERMISSION_DENIED", PermissionDenied, "The client is not allowed to do this.";
+        Draining, "DRAINING", Unavailable, "The server is shutting down.";
+        NotActive, "NOT_ACTIVE", Unavailable, "This server is a standby. The metadata contains the address of the active server.";
+        StoreUnavailable, "STORE_UNAVAILABLE", Unavailable, "The store is unavailable. The request can be repeated safely with the same request id.";
+        StoreFull, "STORE_FULL", Unavailable, "The store of the server is full, so it accepts no new locks. Existing locks can be renewed and released.";
+        Superseded, "SUPERSEDED", Aborted, "A newer stream of the same request has replaced this one.";
+        DeadlineExceeded, "DEADLINE_EXCEEDED", DeadlineExceeded, "The deadline of the call has passed.";
+        Unimplemented, "UNIMPLEMENTED", Unimplemented, "This server does not support the field or the call.";
+        Bug, "BUG", Internal, "The server has a bug: an invariant was violated.";
+        Corrupt, "CORRUPT", DataLoss, "The stored records of the shard cannot be read.";
+    }
+    later {
+        WrongPartition, "WRONG_PARTITION", FailedPrecondition, InvalidKey;
+        PrefixMoving, "PREFIX_MOVING", ResourceExhausted, ShardBusy;
+    }
+}
+
+impl ErrorReason {
+    /// The delay after which the request can be repeated unchanged, or `None` if there is no recommended delay.
+    #[must_use]
+    pub const fn retry_after(self) -> Option<Duration> {
+        match self {
+            Self::Draining => Some(Duration::from_secs(1)),
+            Self::NotActive => Some(Duration::from_millis(400)),
+            Self::StoreUnavailable => Some(Duration::from_millis(250)),
+            Self::ShardBusy => Some(Duration::from_millis(500)),
+            Self::StoreFull => Some(Duration::from_secs(5)),
+            _ => None,
+        }
+    }
+
+    /// Returns the reason with this name, or `None` if there is none.
+    #[must_use]
+    pub fn from_name(name: &str) -> Option<Self> {
+        Self::ALL.iter().copied().find(|reason| reason.name() == name)
+    }
+}
+
+impl Reason {
+    pub(crate) fn from_name(name: &str) -> Option<Self> {
+        Self::ALL.iter().copied().find(|reason| reason.name() == name)
+    }
+}
+
+impl From<ErrorReason> for Reason {
+    fn from(reason: ErrorReason) -> Self {
+        Self::Released(reason)
+    }
+}
