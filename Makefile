@@ -75,12 +75,12 @@ sim:
 soak:
 	cargo build --release --locked --features jemalloc --bin ticketlock
 	scripts/soak.py --ticketlock $${CARGO_TARGET_DIR:-target}/release/ticketlock
-	cargo test --release --locked --test recovery
-	TICKETLOCK_SOAK=400 cargo test --release --locked --test sessions ten_thousand -- --nocapture
+	cargo test --release --locked --test long recovery::
+	TICKETLOCK_SOAK=400 cargo test --release --locked --test load ten_thousand -- --nocapture
 
 torture:
-	TICKETLOCK_CUTS=1000 cargo test --locked --test sessions cuts -- --nocapture
-	TICKETLOCK_KILLS=500 cargo test --locked --test cli_verify killed -- --nocapture
+	TICKETLOCK_CUTS=1000 cargo test --locked --test load cuts -- --nocapture
+	TICKETLOCK_KILLS=500 cargo test --locked --test long killed -- --nocapture
 	cd tests/python && TICKETLOCK_BIN=$(TARGET)/debug/ticketlock \
 	  $(TARGET)/venv/bin/python -m unittest etcd_failures
 

@@ -14,13 +14,13 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parent.parent
 CORE = ["-p", "ticketlock-core"]
 SERVICE = ["-p", "ticketlock", "--lib", "--test", "service_faults"]
-SESSIONS = ["-p", "ticketlock", "--test", "wire_session_stuck"]
+SESSIONS = ["-p", "ticketlock", "--test", "long", "session_stuck::"]
 STORE = ["-p", "ticketlock", "--test", "stores", "contract::"]
 JOURNAL = ["-p", "ticketlock", "--test", "stores", "journal::"]
 CLIENT = ["-p", "ticketlock-client", "--lib"]
 MODEL = [*CLIENT, "model"]
 API = ["-p", "ticketlock", "--test", "api"]
-PARTITIONS = ["-p", "ticketlock", "--test", "partitions"]
+PARTITIONS = ["-p", "ticketlock", "--test", "long"]
 
 RULES = "crates/core/src/shard/"
 SHARD = "src/service/shard/"

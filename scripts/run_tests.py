@@ -29,12 +29,12 @@ CARGO_TEST += ["--features", "ticketlock-proto/generate"]
 TIMEOUT_SECONDS = 1800
 
 # Programs of `make test-long`: load, series of faults, many random cases, and further builds.
-LONG = """cli_verify *failovers overload partitions recovery wire_session_* outside recipes/lib history/linearizability fuzz/* sim/*
+LONG = """long */failovers recipes/lib history/linearizability fuzz/* sim/*
     test_alerts test_connections test_dashboard test_kill_points test_pause""".split()
 # The tests with this name in these programs belong to `make test-long`, too.
-LOAD_TESTS, WITH_LOAD_TESTS = "ten_thousand", ["api", "sessions"]
+LOAD_TESTS, WITH_LOAD_TESTS = "ten_thousand", ["api", "load"]
 # No result of these programs depends on time, so they get the processor when the others wait. All that run cargo are among them.
-COMPUTING = "core/* history/* fuzz/* sim/* proto/* recipes/lib client/lib tidy outside doc".split()
+COMPUTING = "core/* history/* fuzz/* sim/* proto/* recipes/lib client/lib tidy doc".split()
 # These programs mostly wait.
 WAITING = """test_alerts test_client* test_clock test_cluster test_cron test_leader test_operators test_page_* test_partition
     test_pause test_terminal */examples""".split()

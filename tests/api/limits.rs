@@ -53,7 +53,7 @@ const OTHER_TESTS: &[&str] = &[
     include_str!("list.rs"),
     include_str!("../service_faults/streams.rs"),
     include_str!("../service_faults/watches.rs"),
-    include_str!("../wire_session_stuck.rs"),
+    include_str!("../long/session_stuck.rs"),
 ];
 
 /// Starts a server with one changed limit.

@@ -1,7 +1,7 @@
 //! Tests of the API over real sockets, with a server in this process.
 //!
-//! They are one program, because linking is slow, and most of them wait for something. Tests that measure times under load have
-//! their own programs (`wire_session_load`, `wire_session_stuck`), which run alone.
+//! They are one program, because linking is slow, and most of them wait for something. Tests that measure times under load are
+//! in `tests/long`.
 
 mod access;
 mod deadlock;

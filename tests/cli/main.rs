@@ -1,6 +1,6 @@
 //! Tests of the command line, with the real program.
 //!
-//! `cli_bench` and `cli_verify` cause load, and `cli_supervisor` changes its own process, so these tests run alone.
+//! `tests/load`, `tests/long` and `tests/supervisor` have the tests of `bench`, of `verify`, and of the processes of `lock`.
 
 mod configuration;
 mod counter;

@@ -5,21 +5,10 @@
 
 #![expect(clippy::expect_used, clippy::print_stderr, reason = "tests")]
 
-#[expect(dead_code, reason = "other test files use more of it")]
-mod cli_server;
-#[expect(dead_code, reason = "other test files use more of it")]
-#[path = "support/databases.rs"]
-mod databases;
-#[path = "support/proxy.rs"]
-mod proxy;
-
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-use cli_server::{BINARY, ServerProcess};
-use databases::{Database, DatabaseKind, PASSWORD};
-use proxy::{Link, start_proxy};
 use rustix::process::{Pid, Signal, kill_process};
 use ticketlock_client::{Client, Outcome, Unlocked};
 use ticketlock_proto::v1;
@@ -27,6 +16,10 @@ use ticketlock_proto::v1::admin_service_client::AdminServiceClient;
 use ticketlock_proto::v1::lock_service_client::LockServiceClient;
 use tonic::transport::{Channel, Endpoint};
 use tonic_types::StatusExt as _;
+
+use crate::cli_server::{BINARY, ServerProcess};
+use crate::databases::{Database, DatabaseKind, PASSWORD};
+use crate::proxy::{Link, start_proxy};
 
 /// The standby server must accept requests within this time after a failure, including the start of a command.
 const TAKE_OVER_MAX: Duration = Duration::from_secs(5);

@@ -3,14 +3,11 @@
 
 #![expect(clippy::expect_used, reason = "tests")]
 
-#[expect(dead_code, reason = "other test files need more of it")]
-mod cli_server;
-
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-use cli_server::ServerProcess;
+use crate::cli_server::ServerProcess;
 
 /// Bound: the number of packages that the client crate adds to an application, including itself.
 const PACKAGES_MAX: usize = 80;

@@ -3,15 +3,13 @@
 
 #![expect(clippy::expect_used, reason = "tests")]
 
-#[expect(dead_code, reason = "other test files use more of it")]
-mod cli_server;
-
 use std::io::{BufRead as _, BufReader};
 use std::process::{Child, Command, Stdio};
 use std::thread;
 
-use cli_server::{ServerProcess, exit_code};
 use rustix::process::{Pid, Signal, getpid, kill_process, set_child_subreaper};
+
+use crate::cli_server::{ServerProcess, exit_code};
 
 /// Commands whose processes leave the process group or ignore signals, each with a name. `SLEEP` stands for a long-running
 /// process, and `READY` reports that the command has started.

@@ -2,12 +2,10 @@
 
 #![expect(clippy::expect_used, clippy::indexing_slicing, reason = "tests")]
 
-#[expect(dead_code, reason = "other test files use more of it")]
-mod cli_server;
-
-use cli_server::ServerProcess;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
+
+use crate::cli_server::ServerProcess;
 
 /// Runs a workload for 200 ms, and returns its JSON output.
 fn bench(server: &ServerProcess, arguments: &[&str]) -> Value {

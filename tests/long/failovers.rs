@@ -2,17 +2,12 @@
 
 #![expect(clippy::expect_used, clippy::print_stderr, reason = "tests")]
 
-#[expect(dead_code, reason = "other test files use more of it")]
-mod cli_server;
-#[expect(dead_code, reason = "other test files use more of it")]
-#[path = "support/databases.rs"]
-mod databases;
-
 use std::time::{Duration, Instant};
 
-use cli_server::{ServerProcess, exit_code};
-use databases::{Database, DatabaseKind, PASSWORD};
 use rustix::process::Signal;
+
+use crate::cli_server::{ServerProcess, exit_code};
+use crate::databases::{Database, DatabaseKind, PASSWORD};
 
 const RECOVERY_MAX: Duration = Duration::from_secs(5);
 

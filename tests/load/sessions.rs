@@ -5,11 +5,6 @@
 
 #![expect(clippy::expect_used, clippy::print_stderr, reason = "tests")]
 
-mod local_server;
-#[expect(dead_code, reason = "other test programs use more of it")]
-#[path = "../support/mod.rs"]
-mod support;
-
 use std::future::{Future, poll_fn};
 use std::pin::pin;
 use std::sync::Arc;
@@ -17,9 +12,10 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 
-use local_server::{LocalServer, number_from};
 use ticketlock_client::{Client, Error, Guard, OnDisconnect, Outcome, Unlocked, blocking};
 use tokio::task::JoinSet;
+
+use crate::local_server::{LocalServer, number_from};
 
 /// Polls a future at most `times` times, and then drops it. Returns `None` if it was not complete.
 async fn poll_times<F: Future>(future: F, times: usize) -> Option<F::Output> {

@@ -5,13 +5,11 @@
 
 #![expect(clippy::expect_used, clippy::print_stderr, reason = "tests")]
 
-#[expect(dead_code, reason = "other test files use more of it")]
-mod cli_server;
-
 use std::process::{Child, Stdio};
 
-use cli_server::{ServerProcess, exit_code};
 use rustix::process::{Pid, Signal, kill_process};
+
+use crate::cli_server::{ServerProcess, exit_code};
 
 /// Starts `ticketlock verify` with this seed. It runs until [`stop_verify`].
 fn start_verify(server: &ServerProcess, seed: &str) -> Child {

@@ -6,21 +6,16 @@
 
 #![expect(clippy::expect_used, clippy::print_stderr, reason = "tests")]
 
-#[expect(dead_code, reason = "other test files use more of it")]
-mod cli_server;
-#[expect(dead_code, reason = "other test files use more of it")]
-#[path = "support/databases.rs"]
-mod databases;
-
 use std::time::Duration;
 
-use cli_server::ServerProcess;
-use databases::{Database, DatabaseKind};
 use futures_util::future::{join_all, try_join_all};
 use ticketlock_client::{Client, Outcome};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, interval};
+
+use crate::cli_server::ServerProcess;
+use crate::databases::{Database, DatabaseKind};
 
 const TTL: Duration = Duration::from_secs(10);
 const HOLDERS: usize = 1_000;

@@ -1,16 +1,14 @@
 //! Tests of sessions under load: clients that do not respond, a thousand sessions, and a session with very many calls.
 
-#[expect(dead_code, reason = "other test files need more of it")]
-mod support;
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use support::test_session::{TestSession, lock_call, unlock_call};
-use support::{LockClient, TestServer, config, hold, start_server, unlock};
 use ticketlock_proto::v1::session_event::Event;
 use tokio::task::JoinSet;
+
+use crate::support::test_session::{TestSession, lock_call, unlock_call};
+use crate::support::{LockClient, TestServer, config, hold, start_server, unlock};
 
 const ACK_TIMEOUT: Duration = Duration::from_millis(200);
 

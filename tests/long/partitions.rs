@@ -3,23 +3,18 @@
 
 #![expect(clippy::expect_used, clippy::indexing_slicing, reason = "tests")]
 
-#[expect(dead_code, reason = "other test files use more of it")]
-mod cli_server;
-#[expect(dead_code, reason = "other test files use more of it")]
-#[path = "support/databases.rs"]
-mod databases;
-
 use std::io::{BufRead as _, BufReader};
 use std::process::{Child, Command, Output, Stdio};
 
-use cli_server::{BINARY, ServerProcess, exit_code};
-use databases::{Database, DatabaseKind, free_port};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use ticketlock_client::{Client, Error};
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::lock_service_client::LockServiceClient;
 use tonic::transport::Endpoint;
+
+use crate::cli_server::{BINARY, ServerProcess, exit_code};
+use crate::databases::{Database, DatabaseKind, free_port};
 
 const NAMES: [&str; 3] = ["default", "orders", "eu-west"];
 

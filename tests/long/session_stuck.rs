@@ -1,16 +1,14 @@
 //! Test of a session whose client does not read its events. It measures times, so it is in its own file and no other test runs in
 //! parallel.
 
-#[expect(dead_code, reason = "other test files need more of it")]
-mod support;
-
 use std::time::{Duration, Instant};
 
-use support::test_session::{TestSession, lock_call, unlock_call};
-use support::{TestServer, config, hold, proto_duration, request, start_server};
 use ticketlock::grpc::ErrorReason;
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::session_call::Call;
+
+use crate::support::test_session::{TestSession, lock_call, unlock_call};
+use crate::support::{TestServer, config, hold, proto_duration, request, start_server};
 
 /// Goal: if a client stops reading, only its own session ends: with OUTBOX_FULL, which it receives when it reads again. Other
 /// sessions never wait for it.

@@ -1,0 +1,23 @@
+//! The long tests: load, series of faults, and further builds.
+//!
+//! Most of them measure times, so `make test-long` runs one module after the other. Select a module in the same way, for example
+//! with `cargo test --test long recovery::`.
+
+mod failovers;
+mod outside;
+mod overload;
+mod partitions;
+mod recovery;
+mod session_load;
+mod session_stuck;
+mod verify;
+
+#[expect(dead_code, reason = "other test programs use more of it")]
+#[path = "../cli_server/mod.rs"]
+mod cli_server;
+#[expect(dead_code, reason = "other test programs use more of it")]
+#[path = "../support/databases.rs"]
+mod databases;
+#[expect(dead_code, reason = "other test programs use more of it")]
+#[path = "../support/mod.rs"]
+mod support;
