@@ -8,8 +8,8 @@ command -v micromamba >/dev/null || { echo "test-databases: install micromamba, 
 failed=()
 for package in "$@"; do
   case $package in
-    postgresql=*) tests=(--test databases --test failovers --test long --test stores postgres) ;;
-    mysql-server=*) tests=(--test databases --test failovers --test sql mysql) ;;
+    postgresql=*) tests=(--test databases --test failovers --test long postgres) ;;
+    mysql-server=*) tests=(--test databases --test failovers --test system mysql) ;;
     redis-server=* | valkey-server=*) tests=(--test databases --test failovers redis) ;;
     *) echo "test-databases: $package is not postgresql, mysql-server, redis-server or valkey-server with =VERSION" >&2; exit 1 ;;
   esac

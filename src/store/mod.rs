@@ -1,7 +1,7 @@
 //! Stores for the records of the shards: the [`Store`] trait and its implementations.
 //!
 //! A store receives changes, commits them, and reports the result. It does not depend on gRPC, streams or tasks. All stores must
-//! pass the same tests, `tests/stores/contract.rs`.
+//! pass the same tests, `tests/support/src/store_contract.rs`.
 
 pub mod etcd;
 pub mod file;

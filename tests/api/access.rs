@@ -4,6 +4,9 @@ use std::fs;
 use std::path::Path;
 
 use prost::Message as _;
+use test_support::PATIENCE;
+use test_support::calls::{self, LockClient, code_and_reason, granted, request, unlock};
+use test_support::server::{TestServer, config, start_server};
 use ticketlock::access::hash;
 use ticketlock::limits::Limits;
 use ticketlock_client::Client;
@@ -11,10 +14,6 @@ use ticketlock_proto::v1;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Request, Status};
 use tower::ServiceExt as _;
-
-use crate::support::{
-    self, LockClient, PATIENCE, TestServer, code_and_reason, config, granted, request, start_server, unlock,
-};
 
 /// Writes an access file. `deploy` may use the keys `deploy/…`, `viewer` may read all keys, and clients without a token may check
 /// tokens.
@@ -305,7 +304,7 @@ async fn a_removed_token_cannot_renew() {
     let lost = deploy.lock("deploy/session").ttl(PATIENCE / 2).await.expect("free");
     let mut locks = server.locks().await;
     let long = v1::LockRequest {
-        ttl: support::proto_duration(3600, 0),
+        ttl: calls::proto_duration(3600, 0),
         ..request("deploy/stream", "a")
     };
     let mut stream = locks
@@ -318,7 +317,7 @@ async fn a_removed_token_cannot_renew() {
     write_access(&path, &["other"]);
     server.reloader.reload(Limits::default()).expect("valid");
     let error = loop {
-        match support::message(&mut stream).await {
+        match calls::message(&mut stream).await {
             Ok(message) => assert!(message.is_some(), "the stream has ended without an error"),
             Err(error) => break error,
         }
@@ -404,19 +403,19 @@ async fn the_token_is_checked_at_the_grant() {
         .await
         .expect("open")
         .into_inner();
-    support::message(&mut removed).await.expect("queued");
+    calls::message(&mut removed).await.expect("queued");
     let mut next = server.locks().await;
     let mut next = next
         .lock(named("other", request("deploy/k", "b")))
         .await
         .expect("open")
         .into_inner();
-    support::message(&mut next).await.expect("queued");
+    calls::message(&mut next).await.expect("queued");
 
     write_access(&path, &["other"]);
     server.reloader.reload(Limits::default()).expect("valid");
     locks.unlock(named_unlock(token)).await.expect("answered");
-    let error = support::message(&mut removed).await.expect_err("not a grant");
+    let error = calls::message(&mut removed).await.expect_err("not a grant");
     assert_eq!(error.code(), Code::Unauthenticated);
     granted(&mut next).await;
 }

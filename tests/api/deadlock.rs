@@ -3,10 +3,10 @@
 
 #![expect(clippy::expect_used, clippy::panic, reason = "tests")]
 
+use test_support::calls::{LockClient, event, granted, lock, queued, request, unlock};
+use test_support::server::{config, start_server};
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::lock_response::Event;
-
-use crate::support::{LockClient, config, event, granted, lock, queued, request, start_server, unlock};
 
 fn detecting(key: &str, owner: &str) -> v1::LockRequest {
     v1::LockRequest {

@@ -10,6 +10,10 @@ use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use http_body::Frame;
+use test_support::PATIENCE;
+use test_support::calls::{LockClient, event, expect_error, granted, lock, message, queued, request, unlock};
+use test_support::faulty_store::{Fault, Faults, FaultyStore};
+use test_support::server::{config, start_server, start_server_over};
 use ticketlock::config::ServerConfig;
 use ticketlock::grpc::ErrorReason;
 use ticketlock::store::{MemoryStore, StoreError};
@@ -20,12 +24,6 @@ use tonic::transport::Endpoint;
 use tonic::{Code, Status};
 use tonic_types::StatusExt;
 use tower::ServiceExt as _;
-
-use crate::faulty_store::{Fault, Faults, FaultyStore};
-use crate::support::{
-    self, LockClient, config, event, expect_error, granted, lock, message, queued, request, start_server,
-    start_server_over, unlock,
-};
 
 /// The tests that cause the other reasons.
 const TESTS: &str = concat!(
@@ -252,7 +250,9 @@ async fn incomplete_requests_are_limited() {
 }
 
 /// Starts a server whose store can be made to fail.
-pub async fn start_server_with_faults(change: impl FnOnce(&mut ServerConfig)) -> (support::TestServer, Faults) {
+pub async fn start_server_with_faults(
+    change: impl FnOnce(&mut ServerConfig),
+) -> (test_support::server::TestServer, Faults) {
     let config = config(change);
     let faults = Faults::default();
     let store = FaultyStore::new(MemoryStore::new([1; 16], config.shards, 1_000), faults.clone());
@@ -283,7 +283,7 @@ async fn until_open(locks: &mut LockClient, key: &str) {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(support::PATIENCE, open)
+    tokio::time::timeout(PATIENCE, open)
         .await
         .expect("the shard opens again");
 }
@@ -319,7 +319,7 @@ async fn each_store_failure_has_its_own_reason() {
             }
         }
     };
-    let status = tokio::time::timeout(support::PATIENCE, corrupt).await.expect("told");
+    let status = tokio::time::timeout(PATIENCE, corrupt).await.expect("told");
     expect_error::<()>(Err(status), ErrorReason::Corrupt);
 }
 
@@ -351,7 +351,7 @@ async fn a_busy_shard_rejects_commands() {
             }
         }
     };
-    let status = tokio::time::timeout(support::PATIENCE, rejected).await.expect("shed");
+    let status = tokio::time::timeout(PATIENCE, rejected).await.expect("shed");
     expect_error::<()>(Err(status), ErrorReason::ShardBusy);
     faults.release_all_commits();
     for task in pending {

@@ -3,6 +3,8 @@
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::TokioExecutor;
 use prost::Message as _;
+use test_support::calls::{expect_error, hold, message, queued, request};
+use test_support::server::{TestServer, start_server};
 use ticketlock::config::ServerConfig;
 use ticketlock::grpc::ErrorReason;
 use ticketlock_proto::v1;
@@ -10,7 +12,6 @@ use tonic::Status;
 use tonic::body::Body;
 
 use crate::errors::start_server_with_faults;
-use crate::support::{TestServer, expect_error, hold, message, queued, request, start_server};
 
 /// Sends a request with this header. It uses no channel of tonic, which would apply a deadline itself.
 async fn call_with(server: &TestServer, method: &str, (name, value): (&str, &str)) -> http::Response<Body> {

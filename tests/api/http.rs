@@ -2,16 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use test_support::calls::{event, granted, lock, message, proto_duration, queued, request, unlock};
+use test_support::server::{TestServer, start_server};
 use ticketlock::config::ServerConfig;
 use ticketlock::telemetry::names;
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::lock_response::Event;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-
-use crate::support::{
-    TestServer, event, granted, lock, message, proto_duration, queued, request, start_server, unlock,
-};
 
 /// Requests a page. Returns the status line and the body.
 async fn page(server: &TestServer, path: &str) -> (String, String) {

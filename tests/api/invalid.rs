@@ -1,12 +1,12 @@
 //! Goal: invalid requests are rejected with the right reason, and leave no tickets behind. The tests use real sockets.
 
 use bytes::{Buf as _, BufMut as _, Bytes};
+use test_support::calls::{expect_error, granted, lock, proto_duration, request, unlock};
+use test_support::server::{config, start_server};
 use ticketlock::grpc::ErrorReason;
 use ticketlock_proto::v1;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::{Request, Status};
-
-use crate::support::{self, config, expect_error, granted, lock, proto_duration, request, start_server, unlock};
 
 /// A change that makes a valid request invalid, and the expected reason of the error.
 type InvalidRequest = (ErrorReason, fn(&mut v1::LockRequest));
@@ -272,7 +272,11 @@ impl Decoder for RawCodec {
     }
 }
 
-async fn send_bytes(server: &support::TestServer, path: &'static str, bytes: &'static [u8]) -> Result<(), Status> {
+async fn send_bytes(
+    server: &test_support::server::TestServer,
+    path: &'static str,
+    bytes: &'static [u8],
+) -> Result<(), Status> {
     let mut grpc = tonic::client::Grpc::new(server.channel().await);
     grpc.ready().await.expect("connected");
     let path = http::uri::PathAndQuery::from_static(path);

@@ -5,11 +5,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use test_support::built::binary;
+use test_support::calls::{granted, lock, proto_duration, queued, request, unlock};
+use test_support::server::{TestServer, config, start_server};
 use ticketlock::limits::{LimitValue, Limits};
 use ticketlock_proto::v1;
 use tonic::{Request, Status};
-
-use crate::support::{TestServer, config, granted, lock, proto_duration, queued, request, start_server, unlock};
 
 /// The name of a limit, a smaller or greater value, and a request that this value forbids.
 type ForbiddenRequest = (&'static str, LimitValue, fn(&mut v1::LockRequest));
@@ -149,7 +150,7 @@ async fn other_calls_respect_changed_limits() {
 #[tokio::test]
 async fn renew_names_the_limits_of_the_server() {
     let server = server_with("ttl_max", LimitValue::Time(Duration::from_secs(40))).await;
-    let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_ticketlock"));
+    let mut command = tokio::process::Command::new(binary());
     command.args([
         "renew",
         "k",

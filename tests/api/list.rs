@@ -1,13 +1,12 @@
 //! Tests of `GetLock`, `ListLocks` and `WatchLocks` over real sockets.
 
+use test_support::PATIENCE;
+use test_support::calls::{LockClient, event, expect_error, hold, lock, proto_duration, queued, request, unlock};
+use test_support::server::start_server;
 use ticketlock::config::ServerConfig;
 use ticketlock::grpc::ErrorReason;
 use ticketlock_proto::v1;
 use tonic::transport::Endpoint;
-
-use crate::support::{
-    LockClient, PATIENCE, event, expect_error, hold, lock, proto_duration, queued, request, start_server, unlock,
-};
 
 /// Goal: the pages of a list contain each key once, in byte order. A watch sends a snapshot, and then the changes.
 #[tokio::test]

@@ -3,15 +3,15 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
+use test_support::PATIENCE;
+use test_support::calls::{
+    self, code_and_reason, event, granted, hold, lock, message, proto_duration, queued, request, unlock,
+};
+use test_support::server::{TestServer, start_server};
 use ticketlock::config::ServerConfig;
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::lock_response::Event;
 use tonic::Code;
-
-use crate::support::{
-    self, PATIENCE, TestServer, code_and_reason, event, granted, hold, lock, message, proto_duration, queued, request,
-    start_server, unlock,
-};
 
 /// Waits until the queue of a key has this length.
 async fn until_waiters(server: &TestServer, key: &str, count: u64) {
@@ -33,7 +33,7 @@ async fn until_waiters(server: &TestServer, key: &str, count: u64) {
 }
 
 /// Returns the status of a fencing token of the key `k`, and the lowest valid token.
-async fn token_status(locks: &mut support::LockClient, fencing_token: u64) -> (v1::TokenStatus, u64) {
+async fn token_status(locks: &mut calls::LockClient, fencing_token: u64) -> (v1::TokenStatus, u64) {
     let key = "k".to_owned();
     let answer = locks.check_token(v1::CheckTokenRequest { key, fencing_token }).await;
     let answer = answer.expect("answered").into_inner();
@@ -43,7 +43,7 @@ async fn token_status(locks: &mut support::LockClient, fencing_token: u64) -> (v
 }
 
 /// Renews one lock, and returns the results.
-async fn renew(locks: &mut support::LockClient, key: &str, owner: &str, fencing_token: u64) -> Vec<v1::RenewStatus> {
+async fn renew(locks: &mut calls::LockClient, key: &str, owner: &str, fencing_token: u64) -> Vec<v1::RenewStatus> {
     let request = v1::RenewRequest {
         owner: owner.into(),
         items: vec![v1::RenewItem {
@@ -57,7 +57,7 @@ async fn renew(locks: &mut support::LockClient, key: &str, owner: &str, fencing_
 }
 
 /// Checks that `a` holds the lock, and `b` and `c` wait for it in this order.
-async fn check_waiters(locks: &mut support::LockClient) {
+async fn check_waiters(locks: &mut calls::LockClient) {
     let request = v1::GetLockRequest {
         key: "k".into(),
         owner: "a".into(),

@@ -18,9 +18,3 @@ mod proxied;
 mod reflection;
 mod session;
 mod tls;
-
-#[expect(dead_code, reason = "other test programs use more of it")]
-#[path = "../support/faulty_store.rs"]
-mod faulty_store;
-#[path = "../support/mod.rs"]
-mod support;

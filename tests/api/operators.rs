@@ -3,6 +3,8 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 
+use test_support::calls::{self, expect_error, granted, hold, lock, request};
+use test_support::server::{config, start_server};
 use ticketlock::config::AdminAccess;
 use ticketlock::grpc::ErrorReason;
 use ticketlock_proto::v1;
@@ -10,7 +12,6 @@ use ticketlock_proto::v1::admin_service_client::AdminServiceClient;
 use ticketlock_proto::v1::operator_service_client::OperatorServiceClient;
 
 use crate::errors::start_server_with_faults;
-use crate::support::{self, config, expect_error, granted, hold, lock, request, start_server};
 
 fn force(key: &str, token: u64) -> v1::ForceUnlockRequest {
     v1::ForceUnlockRequest {
@@ -62,7 +63,7 @@ async fn operations_are_recorded() {
     let mut locks = server.locks().await;
     let (_stream, token) = hold(&mut locks, "k", "a").await;
     let mut waiting = lock(&mut locks, request("k", "b")).await.expect("in the queue");
-    let ticket = support::queued(&mut waiting).await.ticket;
+    let ticket = calls::queued(&mut waiting).await.ticket;
     let mut admin = server.admin().await;
     let cancel = v1::CancelTicketRequest {
         key: "k".into(),
@@ -133,7 +134,7 @@ async fn an_option_that_the_store_cannot_keep_is_refused() {
     let mut operator = OperatorServiceClient::new(server.channel().await);
     let by_hand = |key: &str| v1::HoldRequest {
         key: key.into(),
-        duration: support::proto_duration(60, 0),
+        duration: calls::proto_duration(60, 0),
         reason: "maintenance".into(),
         by: "ann".into(),
     };

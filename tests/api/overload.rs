@@ -1,12 +1,12 @@
 //! Goal: while requests for new locks wait for a slow store, holders can renew and unlock.
 
+use test_support::calls::{proto_duration, request};
+use test_support::test_session::{TestSession, lock_call, renew_call, unlock_call};
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::session_call::Call;
 use ticketlock_proto::v1::session_event::Event;
 
 use crate::errors::start_server_with_faults;
-use crate::support::test_session::{TestSession, lock_call, renew_call, unlock_call};
-use crate::support::{proto_duration, request};
 
 #[tokio::test]
 async fn a_busy_shard_only_refuses_new_locks() {

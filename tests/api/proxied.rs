@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+use test_support::calls::{code_and_reason, event, granted, hold, lock, message, proto_duration, request};
+use test_support::server::{TestServer, config, start_server};
+use test_support::test_session::{TestSession, lock_call};
 use ticketlock::grpc::ErrorReason;
 use ticketlock_client::Client;
 use ticketlock_proto::v1;
@@ -9,11 +12,6 @@ use ticketlock_proto::v1::lock_response::Event;
 use ticketlock_proto::v1::session_call::Call;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
 use tokio::net::TcpStream;
-
-use crate::support::test_session::{TestSession, lock_call};
-use crate::support::{
-    TestServer, code_and_reason, config, event, granted, hold, lock, message, proto_duration, request, start_server,
-};
 
 /// Sends a request over HTTP/1.1, and returns the lines of the response.
 async fn send_http(server: &TestServer, request_line: &str) -> Lines<BufReader<TcpStream>> {

@@ -1,6 +1,8 @@
 //! Tests of gRPC reflection and health checks, which tools such as grpcurl use.
 
 use prost::Message as _;
+use test_support::PATIENCE;
+use test_support::server::{TestServer, start_server};
 use ticketlock::config::ServerConfig;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_reflection::pb::v1::ServerReflectionRequest;
@@ -8,8 +10,6 @@ use tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient;
 use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
 use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
 use tonic_reflection::pb::v1alpha;
-
-use crate::support::{self, TestServer, start_server};
 
 /// Sends one reflection request and returns the response.
 async fn ask(server: &TestServer, question: MessageRequest) -> MessageResponse {
@@ -118,6 +118,6 @@ async fn health_serves() {
                 }
             }
         };
-        tokio::time::timeout(support::PATIENCE, serving).await.expect(name);
+        tokio::time::timeout(PATIENCE, serving).await.expect(name);
     }
 }

@@ -4,13 +4,13 @@
 
 use std::collections::BTreeMap;
 
+use test_support::calls::{LockClient, hold, proto_duration, request, unlock};
+use test_support::server::{TestServer, config, start_server};
+use test_support::test_session::{TestSession, graceful_lock, lock_call, renew_call, unlock_call};
 use ticketlock::grpc::ErrorReason;
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::session_call::Call;
 use ticketlock_proto::v1::session_event::Event;
-
-use crate::support::test_session::{TestSession, graceful_lock, lock_call, renew_call, unlock_call};
-use crate::support::{LockClient, TestServer, config, hold, proto_duration, request, start_server, unlock};
 
 async fn server() -> (TestServer, LockClient) {
     let server = start_server(config(|_| {})).await;

@@ -6,10 +6,11 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
+use test_support::PATIENCE;
+use test_support::built::binary;
+use test_support::server::{TestServer, config, start_server};
 use ticketlock::config::TlsFiles;
 use ticketlock_client::{Client, ClientTls, Error, Outcome};
-
-use crate::support::{PATIENCE, TestServer, config, start_server};
 
 /// A certificate authority, whose files are in a directory.
 struct Authority {
@@ -113,7 +114,7 @@ async fn a_killed_client_releases_its_lock() {
     let dir = tempfile::tempdir().expect("a directory");
     let authority = Authority::create(dir.path());
     let server = authority.serve(None).await;
-    let mut job = Command::new(env!("CARGO_BIN_EXE_ticketlock"));
+    let mut job = Command::new(binary());
     job.args(["lock", "k", "--ttl", "10m", "--endpoint", &server.endpoint, "--ca"]);
     job.arg(authority.file("ca.pem"));
     let mut job = job

@@ -3,19 +3,19 @@
 #![expect(clippy::expect_used, clippy::indexing_slicing, reason = "tests")]
 
 use std::collections::BTreeMap;
-use std::io::{BufRead as _, BufReader, Lines};
-use std::process::{Child, ChildStderr, Command, Output, Stdio};
+use std::io::{BufReader, Lines};
+use std::process::{ChildStderr, Command, Output};
 
 use rustix::process::{Pid, Signal, kill_process};
+use test_support::built::binary;
+use test_support::cli_server::{ServerProcess, exit_code};
 use ticketlock::limits::{LimitValue, Limits};
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::lock_service_client::LockServiceClient;
 
-use crate::cli_server::{BINARY, exit_code};
-
 /// Runs `ticketlock serve`, without variables of the test.
 fn serve(arguments: &[&str], variables: &BTreeMap<String, String>) -> Output {
-    let mut command = Command::new(BINARY);
+    let mut command = Command::new(binary());
     command.arg("serve").args(arguments).envs(variables);
     command.output().expect("the process runs")
 }
@@ -127,39 +127,22 @@ fn a_check_writes_no_files() {
 
 /// A server with a configuration file.
 struct ConfiguredServer {
-    child: Child,
+    process: ServerProcess,
     log: Lines<BufReader<ChildStderr>>,
-    endpoint: String,
 }
 
 impl ConfiguredServer {
     fn start(file: &str) -> Self {
-        let mut child = Command::new(BINARY)
-            .args(["serve", "--config", file])
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()
-            .expect("the server starts");
-        let mut stdout = BufReader::new(child.stdout.take().expect("piped")).lines();
-        let line = stdout.next().expect("a line").expect("text");
-        let address = line.strip_prefix("listening grpc=").expect("no address for HTTP");
-        let endpoint = format!("http://{address}");
-        let log = BufReader::new(child.stderr.take().expect("piped")).lines();
-        Self { child, log, endpoint }
+        let (process, log) = ServerProcess::spawn_with_log(Command::new(binary()).args(["serve", "--config", file]));
+        assert!(!process.announcement.contains("http="), "no address for HTTP");
+        Self { process, log }
     }
 
     /// Sends SIGHUP, and returns the first line of the log that contains `text`.
     fn reload(&mut self, text: &str) -> String {
-        kill_process(Pid::from_child(&self.child), Signal::HUP).expect("the process runs");
+        kill_process(Pid::from_child(&self.process.child), Signal::HUP).expect("the process runs");
         let mut lines = self.log.by_ref().map(|line| line.expect("text"));
         lines.find(|line| line.contains(text)).expect("the server runs")
-    }
-}
-
-impl Drop for ConfiguredServer {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 
@@ -172,7 +155,7 @@ async fn the_configuration_can_change_while_the_server_runs() {
     let write = |changes: &str| std::fs::write(&file, format!("{FIXED}{changes}")).expect("written");
     write("");
     let mut server = ConfiguredServer::start(file.to_str().expect("text"));
-    let endpoint = tonic::transport::Endpoint::from_shared(server.endpoint.clone()).expect("an address");
+    let endpoint = tonic::transport::Endpoint::from_shared(server.process.endpoint.clone()).expect("an address");
     let mut locks = LockServiceClient::new(endpoint.connect().await.expect("connects"));
     let request = |key: &str| v1::LockRequest {
         key: key.to_owned(),

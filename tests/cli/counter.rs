@@ -5,16 +5,18 @@
 
 use std::process::{Command, Stdio};
 
-use crate::cli_server::{BINARY, ServerProcess, exit_code};
+use test_support::built::binary;
+use test_support::cli_server::{ServerProcess, exit_code};
 
 #[test]
 fn concurrent_increments_under_a_lock_are_not_lost() {
     let server = ServerProcess::start();
     let directory = tempfile::tempdir().expect("a directory");
     std::fs::write(directory.path().join("f"), "0\n").expect("written");
+    let program = binary();
     let script = format!(
         r#"for i in $(seq 25); do
-             "{BINARY}" lock counter -- sh -c \
+             "{program}" lock counter -- sh -c \
                'n=$(cat f); echo $((n+1)) > f; echo $TICKETLOCK_FENCING_TOKEN >> tokens' || exit 1
            done"#
     );

@@ -1,14 +1,10 @@
 //! Tests of `ticketlock lock` with kills, signals to several processes, and proxies that are not ready.
 
-use std::io::{BufRead as _, BufReader, Lines, PipeReader};
-use std::os::unix::process::CommandExt as _;
-use std::process::{Child, Command, Stdio};
-
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use rustix::process::{Pid, Signal, kill_process, kill_process_group};
-
-use crate::cli_server::ServerProcess;
-use crate::proxy::{Link, start_proxy};
+use rustix::process::Signal;
+use test_support::cli_server::ServerProcess;
+use test_support::lock_job::LockJob;
+use test_support::proxy::{Link, start_proxy};
 
 /// Prints the names of the signals that it receives, and `end` a second after the first one.
 const SIGNAL_PRINTER: &str = "
@@ -21,72 +17,6 @@ while received:
     print(signal.Signals(received.si_signo).name, flush=True)
     received = signal.sigtimedwait(caught, 1)
 print('end')";
-
-/// A `ticketlock lock k` in its own process group, with the lines of both outputs.
-struct LockJob {
-    child: Child,
-    lines: Lines<BufReader<PipeReader>>,
-}
-
-impl LockJob {
-    /// Starts the job, and waits for a line with this text.
-    fn start(server: &ServerProcess, args: &[&str], first: &str) -> Self {
-        let (reader, writer) = std::io::pipe().expect("a pipe");
-        let mut command = server.command(&[&["lock", "k"], args].concat());
-        command
-            .stdin(Stdio::piped())
-            .stdout(writer.try_clone().expect("a copy"))
-            .stderr(writer);
-        let child = command.process_group(0).spawn().expect("it starts");
-        drop(command);
-        let lines = BufReader::new(reader).lines();
-        let mut job = Self { child, lines };
-        job.expect(first);
-        job
-    }
-
-    fn expect(&mut self, text: &str) {
-        let found = self.lines.any(|line| line.expect("text").contains(text));
-        assert!(found, "no line with {text:?}");
-    }
-
-    fn pid(&self) -> Pid {
-        Pid::from_child(&self.child)
-    }
-
-    /// Sends a signal to some processes of the job.
-    fn signal(&self, target: &str, signal: Signal) {
-        let all = with_descendants(self.pid());
-        let (skipped, count) = match target {
-            "group" => return kill_process_group(self.pid(), signal).expect("the group exists"),
-            "wrapper" => (0, 1),
-            "supervisor" => (1, 1),
-            "both" => (0, 2),
-            _ => (0, all.len()),
-        };
-        for pid in all.into_iter().skip(skipped).take(count) {
-            kill_process(pid, signal).expect("the process runs");
-        }
-    }
-}
-
-impl Drop for LockJob {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
-fn with_descendants(pid: Pid) -> Vec<Pid> {
-    let children = Command::new("pgrep")
-        .args(["-P", &pid.as_raw_nonzero().to_string()])
-        .output();
-    let children = String::from_utf8(children.expect("it runs").stdout).expect("numbers");
-    let children = children.lines().filter_map(|line| Pid::from_raw(line.parse().ok()?));
-    std::iter::once(pid)
-        .chain(children.flat_map(with_descendants))
-        .collect()
-}
 
 /// Goal: after a kill, waiters leave the queue, and locks end as lost and with their delay, long before the server would end them.
 #[test]

@@ -3,44 +3,26 @@
 
 #![expect(clippy::expect_used, clippy::indexing_slicing, reason = "tests")]
 
-use std::io::{BufRead as _, BufReader};
-use std::process::{Child, ChildStderr, Command, Stdio};
+use std::io::BufReader;
+use std::process::{ChildStderr, Command};
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
-
-use crate::cli_server::BINARY;
+use test_support::built::binary;
+use test_support::cli_server::ServerProcess;
 
 /// A server process that writes all log messages as JSON.
 struct LoggingServer {
-    child: Child,
+    process: ServerProcess,
     lines: std::io::Lines<BufReader<ChildStderr>>,
-    endpoint: String,
 }
 
 impl LoggingServer {
     fn start(store: &str) -> Self {
-        let mut child = Command::new(BINARY)
-            .args([
-                "serve",
-                "--store",
-                store,
-                "--listen",
-                "127.0.0.1:0",
-                "--http",
-                "127.0.0.1:0",
-            ])
-            .args(["--log", "debug", "--log-format", "json"])
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()
-            .expect("it starts");
-        let stdout = BufReader::new(child.stdout.take().expect("piped"));
-        let line = stdout.lines().next().expect("a line").expect("text");
-        let address = line.split_whitespace().find_map(|it| it.strip_prefix("grpc="));
-        let endpoint = format!("http://{}", address.expect("an address"));
-        let lines = BufReader::new(child.stderr.take().expect("piped")).lines();
-        Self { child, lines, endpoint }
+        let mut command = Command::new(binary());
+        command.args(["serve", "--store", store, "--listen=127.0.0.1:0", "--http=127.0.0.1:0"]);
+        let (process, lines) = ServerProcess::spawn_with_log(command.args(["--log", "debug", "--log-format", "json"]));
+        Self { process, lines }
     }
 
     /// Waits for the next log line whose message starts with this text.
@@ -60,18 +42,11 @@ impl LoggingServer {
     }
 
     fn run(&self, args: &[&str]) {
-        let status = Command::new(BINARY)
+        let status = Command::new(binary())
             .args(args)
-            .env("TICKETLOCK_ENDPOINT", &self.endpoint)
+            .env("TICKETLOCK_ENDPOINT", &self.process.endpoint)
             .status();
         assert!(status.expect("it runs").success(), "{args:?}");
-    }
-}
-
-impl Drop for LoggingServer {
-    fn drop(&mut self) {
-        self.child.kill().unwrap_or_default();
-        self.child.wait().map(drop).unwrap_or_default();
     }
 }
 
@@ -97,8 +72,8 @@ fn unread_log_does_not_block_the_server() {
     let mut server = LoggingServer::start("memory:");
     server.run(&["bench", "pairs", "--workers", "8", "--duration", "2s"]);
     server.run(&["lock", "k", "--no-wait", "--", "true"]);
-    kill_process(Pid::from_child(&server.child), Signal::TERM).expect("it runs");
-    assert!(server.child.wait().expect("it ends").success());
+    kill_process(Pid::from_child(&server.process.child), Signal::TERM).expect("it runs");
+    assert!(server.process.child.wait().expect("it ends").success());
 }
 
 /// Goal: each grant and each release is logged in exactly one line.
@@ -120,7 +95,7 @@ fn each_change_of_a_lock_is_one_log_line() {
         granted["waited_ms"].is_u64() && released["held_ms"].is_u64(),
         "{granted}\n{released}"
     );
-    kill_process(Pid::from_child(&server.child), Signal::TERM).expect("it runs");
+    kill_process(Pid::from_child(&server.process.child), Signal::TERM).expect("it runs");
     let remaining = server.lines.by_ref().map(|line| line.expect("text"));
     assert_eq!(
         remaining

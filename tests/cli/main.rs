@@ -11,9 +11,3 @@ mod options;
 mod restart;
 mod revoke;
 mod store;
-
-#[expect(dead_code, reason = "other test programs use more of it")]
-#[path = "../cli_server/mod.rs"]
-mod cli_server;
-#[path = "../support/proxy.rs"]
-mod proxy;

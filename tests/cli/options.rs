@@ -7,8 +7,8 @@ use std::io::{BufRead as _, BufReader};
 use std::process::{Child, ChildStderr, Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
-
-use crate::cli_server::{BINARY, ServerProcess, exit_code};
+use test_support::built::binary;
+use test_support::cli_server::{ServerProcess, exit_code};
 
 fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
@@ -173,7 +173,8 @@ fn a_command_ends_after_max_hold() {
     assert!(output.contains("its maximum hold time was reached"), "{output}");
 
     // This command continues until somebody else has had the lock.
-    let script = format!("{BINARY} lock k --endpoint {} -- true; exit 3", server.endpoint);
+    let program = binary();
+    let script = format!("{program} lock k --endpoint {} -- true; exit 3", server.endpoint);
     let ignored = server.run(&["lock", "k", "--max-hold", "0.3", "--on-lost", "ignore", "-c", &script]);
     assert_eq!(exit_code(&ignored), 3);
     let messages = text(&ignored.stderr);
@@ -207,7 +208,8 @@ fn max_hold_is_followed_by_the_lock_delay() {
 fn the_exit_code_is_correct_if_sigchld_is_ignored() {
     let server = ServerProcess::start();
     let mut shell = Command::new("bash");
-    let script = format!("trap '' CHLD; exec {BINARY} lock k -- sh -c 'exit 3'");
+    let program = binary();
+    let script = format!("trap '' CHLD; exec {program} lock k -- sh -c 'exit 3'");
     let output = shell
         .args(["-c", &script])
         .env("TICKETLOCK_ENDPOINT", &server.endpoint)
@@ -323,7 +325,8 @@ fn a_shell_completes_keys_and_options() {
         complete() { COMP_WORDS=(ticketlock \"$@\"); COMP_CWORD=$#; _clap_complete_ticketlock ticketlock \"${!#}\"; echo \"${COMPREPLY[@]}\"; }
         complete show dep
         complete lock --new";
-    let dir = std::path::Path::new(BINARY).parent().expect("a directory");
+    let program = binary();
+    let dir = std::path::Path::new(&program).parent().expect("a directory");
     let path = format!("{}:{}", dir.display(), std::env::var("PATH").expect("a path"));
     let mut bash = Command::new("bash");
     let output = bash
@@ -339,7 +342,7 @@ fn a_shell_completes_keys_and_options() {
 fn the_manual_has_a_page_for_each_command() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().to_str().expect("text");
-    let written = Command::new(BINARY)
+    let written = Command::new(binary())
         .args(["man", path])
         .status()
         .expect("the process runs");
@@ -387,7 +390,8 @@ fn options_of_flock_work() {
         ("-u k", 64, "unexpected argument '-u'"),
     ];
     for (line, expected, text_part) in lines {
-        let script = format!("{BINARY} lock {line}");
+        let program = binary();
+        let script = format!("{program} lock {line}");
         let mut shell = Command::new("sh");
         shell.args(["-c", &script]).env("TICKETLOCK_ENDPOINT", &server.endpoint);
         let output = shell.output().expect("the process runs");
@@ -402,7 +406,8 @@ fn options_of_flock_work() {
 fn why_explains_a_wait_across_keys() {
     let server = ServerProcess::start();
     let nested = |owner: &str, key: &str, awaited: &str| {
-        let inner = format!("exec {BINARY} lock {awaited} --owner {owner} -- true");
+        let program = binary();
+        let inner = format!("exec {program} lock {awaited} --owner {owner} -- true");
         let (child, stderr, line) = start(&server, &["lock", key, "--owner", owner, "--", "sh", "-c", &inner]);
         assert!(line.contains(&format!("waiting for {awaited}")), "{line}");
         (child, stderr)
@@ -467,7 +472,7 @@ fn errors_name_the_invalid_value() {
         (&format!("{new_token} tomorrow"), "must be a date such as"),
     ];
     for (line, problem) in lines {
-        let mut command = Command::new(BINARY);
+        let mut command = Command::new(binary());
         let output = command.args(line.split(' ')).output().expect("the process runs");
         assert_eq!(exit_code(&output), 64, "{line}: {output:?}");
         assert_eq!(text(&output.stderr).matches(problem).count(), 1, "{line}: {output:?}");

@@ -9,8 +9,7 @@ use std::path::Path;
 use std::process::{Child, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
-
-use crate::cli_server::ServerProcess;
+use test_support::cli_server::ServerProcess;
 
 /// Starts `ticketlock lock` with a command that writes its fencing token to `token_file`, and runs until `end_file` exists.
 fn start_lock(server: &ServerProcess, token_file: &Path, end_file: &Path) -> Child {

@@ -5,7 +5,7 @@
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::process::{Child, Stdio};
 
-use crate::cli_server::{ServerProcess, exit_code};
+use test_support::cli_server::{ServerProcess, exit_code};
 
 /// Starts a command that holds the lock, and waits until it runs.
 fn start_holder(server: &ServerProcess, script: &str) -> Child {

@@ -7,10 +7,11 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
-use crate::cli_server::{BINARY, ServerProcess};
+use test_support::built::binary;
+use test_support::cli_server::ServerProcess;
 
 fn run(args: &[&str]) -> Output {
-    Command::new(BINARY).args(args).output().expect("the process runs")
+    Command::new(binary()).args(args).output().expect("the process runs")
 }
 
 /// Asserts that a command has succeeded, and returns its standard output.

@@ -1,22 +1,23 @@
 //! Goal: a request that cannot succeed fails within its time limit, with an error that describes the problem. If the client gives
 //! up a request, it also ends on the server.
 
-use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Stdio;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use test_support::built::binary;
+use test_support::proxy::{Link, start_proxy};
+use test_support::server::{TestServer, connect as client, serve, start_file_server, start_server_over};
 use ticketlock::ServerConfig;
 use ticketlock::store::MemoryStore;
 use ticketlock_client::{Client, Error, LockEventKind, LostReason, OnDisconnect, Outcome, Unlocked};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::net::TcpListener;
-use tokio::task::{JoinHandle, JoinSet};
+use tokio::task::JoinSet;
 use tonic::service::Routes;
 
-use crate::proxy::{Link, start_proxy};
-use crate::sessions::{client, open_file_store, serve, serve_at, serve_on, until};
+use crate::transports::until;
 
 /// Opens a port that accepts connections, but never responds. Returns its URL, too.
 async fn unresponsive_server() -> (TcpListener, String) {
@@ -31,10 +32,11 @@ async fn connect(endpoints: &[String]) -> Client {
 }
 
 /// Shuts a server down, and starts it again with the same address and file store.
-async fn restart(client: &Client, ended: JoinHandle<()>, address: SocketAddr, dir: &Path) {
+async fn restart(client: &Client, server: TestServer, dir: &Path) {
     client.drain("restart", "test").await.expect("answered");
-    ended.await.expect("no panic");
-    serve_at(address, open_file_store(dir).await).await;
+    let address = server.address;
+    server.drained().await;
+    start_file_server(dir, Some(address)).await.detach();
 }
 
 async fn has_no_holders(client: &Client) -> bool {
@@ -97,7 +99,8 @@ async fn a_server_that_does_not_respond_counts_as_down() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wait_survives_a_restart_of_the_server_and_ends_in_time() {
     let dir = tempfile::tempdir().expect("a directory");
-    let (address, ended) = serve_on(open_file_store(dir.path()).await).await;
+    let server = start_file_server(dir.path(), None).await;
+    let address = server.address;
     let holder = client(address, "holder").await;
     let held = holder
         .lock("k")
@@ -110,7 +113,7 @@ async fn a_wait_survives_a_restart_of_the_server_and_ends_in_time() {
     let started = Instant::now();
     let waiting = tokio::spawn(async move { waiting_client.lock("k").wait(Duration::from_secs(3)).await });
     until(&mut events, LockEventKind::Queued, "waiter").await;
-    restart(&holder, ended, address, dir.path()).await;
+    restart(&holder, server, dir.path()).await;
     let error = waiting.await.expect("no panic").expect_err("still held");
     assert_eq!(error.reason(), "WAIT_TIMEOUT", "{error}");
     assert!((3..6).contains(&started.elapsed().as_secs()), "{:?}", started.elapsed());
@@ -131,14 +134,15 @@ async fn a_rejected_outcome_does_not_keep_the_lock() {
 #[tokio::test(flavor = "multi_thread")]
 async fn two_stores_never_grant_the_same_lock() {
     let dir = tempfile::tempdir().expect("a directory");
-    let (first, ended) = serve_on(open_file_store(dir.path()).await).await;
+    let server = start_file_server(dir.path(), None).await;
+    let first = server.address;
     let config = ServerConfig::default();
     let other = Arc::new(MemoryStore::new([2; 16], config.shards, 1));
-    let (second, _running) = serve_on(other).await;
+    let second = start_server_over(other, config).await.detach();
     let urls = [format!("http://{first}"), format!("http://{second}")];
     let client = connect(&urls).await;
     client.drain("the end", "test").await.expect("answered");
-    ended.await.expect("no panic");
+    server.drained().await;
     let error = client
         .lock("k")
         .wait(Duration::from_secs(1))
@@ -152,7 +156,8 @@ async fn two_stores_never_grant_the_same_lock() {
 #[tokio::test(flavor = "multi_thread")]
 async fn thousands_of_long_keys_survive_a_restart() {
     let dir = tempfile::tempdir().expect("a directory");
-    let (address, ended) = serve_on(open_file_store(dir.path()).await).await;
+    let server = start_file_server(dir.path(), None).await;
+    let address = server.address;
     let many = client(address, "many").await;
     let mut requests = JoinSet::new();
     for number in 0..2_000 {
@@ -165,7 +170,7 @@ async fn thousands_of_long_keys_survive_a_restart() {
         .into_iter()
         .map(|guard| guard.expect("granted"))
         .collect();
-    restart(&many, ended, address, dir.path()).await;
+    restart(&many, server, dir.path()).await;
     for guard in guards {
         assert_eq!(
             guard.unlock(Outcome::success()).await.expect("answered"),
@@ -238,7 +243,7 @@ async fn a_command_that_could_not_start_in_time_waits_again() {
     let holder = client(address, "holder").await;
     let held = holder.lock("k").await.expect("granted");
     let mut events = holder.watch("k").await.expect("a watch");
-    let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_ticketlock"));
+    let mut command = tokio::process::Command::new(binary());
     command.args(["lock", "k", "--ttl", "1s", "--owner", "waiter", "--endpoint"]);
     let command = command.arg(format!("http://{proxy}")).args(["--", "true"]);
     let mut child = command.stderr(Stdio::piped()).spawn().expect("it starts");

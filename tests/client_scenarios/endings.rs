@@ -1,8 +1,9 @@
 //! Goal: a lock that its holder has given up blocks nobody, and a forgotten lock does not keep a program running.
 
+use test_support::cli_server::ServerProcess;
+use test_support::proxy::{Link, start_proxy};
+
 use super::agent::{Agent, Language};
-use super::cli_server::ServerProcess;
-use super::proxy::{Link, start_proxy};
 
 /// Each lease at the server lasts an hour, so only a message of the holder can end it.
 pub fn a_lock_that_was_given_up_is_released(language: Language) {

@@ -1,14 +1,14 @@
 //! Goal: clients work with the variables, tokens and certificates that people have, and never print a secret.
 
 use std::fs::{self, File};
-use std::io::{BufRead as _, BufReader};
 use std::net::TcpListener;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use tempfile::TempDir;
+use test_support::built::binary;
+use test_support::cli_server::ServerProcess;
 
 use super::agent::{Agent, Language};
-use super::cli_server::{BINARY, ServerProcess};
 
 /// The credentials of a server and its clients. One certificate serves both sides.
 struct CredentialFiles {
@@ -28,7 +28,7 @@ impl CredentialFiles {
         files.write("cert", certified.cert.pem());
         files.write("key", &files.key);
         let access = files.write("access", "[[rule]]\nidentity = \"*\"\nallow = [\"acquire\"]\n");
-        let created = Command::new(BINARY)
+        let created = Command::new(binary())
             .args(["new-token", "test", "--access", &access])
             .output();
         files.token = String::from_utf8_lossy(&created.expect("it runs").stdout)
@@ -50,17 +50,10 @@ impl CredentialFiles {
     fn serve(&self, options: &str) -> ServerProcess {
         let arguments =
             "serve --store memory: --listen 127.0.0.1:0 --http 127.0.0.1:0 --log error --tls-cert cert --tls-key key";
-        let mut command = Command::new(BINARY);
+        let mut command = Command::new(binary());
         command.args(arguments.split(' ')).args(options.split_whitespace());
-        let child = command.current_dir(self.folder.path()).stdout(Stdio::piped()).spawn();
-        let mut server = ServerProcess {
-            child: child.expect("it starts"),
-            endpoint: String::new(),
-        };
-        let mut lines = BufReader::new(server.child.stdout.take().expect("piped")).lines();
-        let line = lines.next().expect("a line").expect("text");
-        let port = line.split(' ').find_map(|it| it.strip_prefix("grpc=127.0.0.1:"));
-        server.endpoint = format!("https://localhost:{}", port.expect("a port"));
+        let mut server = ServerProcess::spawn(command.current_dir(self.folder.path()));
+        server.endpoint = server.endpoint.replace("http://127.0.0.1", "https://localhost");
         server
     }
 }

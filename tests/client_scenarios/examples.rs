@@ -7,9 +7,10 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use tempfile::TempDir;
+use test_support::built::binary;
+use test_support::cli_server::ServerProcess;
 
 use super::agent::{clients, java, node, prepared, python};
-use super::cli_server::{BINARY, ServerProcess};
 
 /// Starts a server in a network of its own, in which the usual port is free. Runs a command there, once to its end, and once until
 /// SIGTERM. The lock must be free after each run.
@@ -30,7 +31,7 @@ fn check(program: &Command) {
         "sh",
         "-ec",
         RUN_WITH_SERVER,
-        BINARY,
+        &binary(),
     ]);
     command.arg(program.get_program()).args(program.get_args());
     command.envs(program.get_envs().filter_map(|(name, value)| Some((name, value?))));

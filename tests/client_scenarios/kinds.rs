@@ -2,8 +2,9 @@
 
 use std::process::Stdio;
 
+use test_support::cli_server::ServerProcess;
+
 use super::agent::{Agent, Language};
-use super::cli_server::ServerProcess;
 
 fn start(language: Language) -> (ServerProcess, Agent) {
     let server = ServerProcess::start();

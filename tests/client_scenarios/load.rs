@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Sender, channel};
 
+use test_support::cli_server::ServerProcess;
 use ticketlock_client::platform::BootClock;
 use ticketlock_history::{EventKind, Mode, UnlockAnswer};
 use ticketlock_verify::{Random, Recorder};
 
 use super::agent::{Agent, Language};
-use super::cli_server::ServerProcess;
 
 const LANGUAGES: [Language; 5] = [
     Language::Rust,

@@ -3,35 +3,24 @@
 #![expect(clippy::expect_used, clippy::panic, reason = "tests")]
 
 mod agent;
-#[path = "../cli_server/mod.rs"]
-#[expect(dead_code, reason = "other test files use more of it")]
-mod cli_server;
-#[path = "../support/databases.rs"]
-#[expect(dead_code, reason = "other test files use more of it")]
-mod databases;
 mod endings;
 mod environment;
 mod examples;
 mod kinds;
 mod load;
 mod overload;
-#[path = "../support/proxy.rs"]
-mod proxy;
-#[path = "../support/mod.rs"]
-#[expect(dead_code, reason = "other test files use more of it")]
-mod support;
 
 use std::time::{Duration, Instant};
 
 use agent::{Agent, Language};
-use cli_server::ServerProcess;
-use databases::{Database, DatabaseKind};
 use endings::*;
 use environment::*;
 use kinds::*;
 use overload::*;
-use proxy::{Link, start_proxy};
 use rustix::process::{Pid, Signal, kill_process};
+use test_support::cli_server::ServerProcess;
+use test_support::databases::{Database, DatabaseKind};
+use test_support::proxy::{Link, start_proxy};
 use tokio::sync::watch;
 
 fn a_request_waits_in_the_queue(language: Language) {

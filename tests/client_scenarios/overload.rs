@@ -4,12 +4,13 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
+use test_support::PATIENCE;
+use test_support::server::{TestServer, config, start_server};
 use ticketlock::limits::Limits;
 use ticketlock_proto::v1;
 use tokio::runtime::Runtime;
 
 use super::agent::{Agent, Language};
-use super::support::{PATIENCE, TestServer, config, start_server};
 
 pub fn an_overloaded_server_is_asked_again(language: Language) {
     check(|endpoint| Agent::start(language, endpoint));

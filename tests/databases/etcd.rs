@@ -2,13 +2,12 @@
 
 #![expect(clippy::expect_used, reason = "tests")]
 
+use test_support::cli_server::ServerProcess;
+use test_support::databases::{Database, DatabaseKind, PASSWORD, program};
 use ticketlock::service::IdSource;
 use ticketlock::store::etcd::EtcdDriver;
 use ticketlock::store::journal::{DriverError, EntryId, JournalDriver as _, StoreIdentity, check_driver, first_entry};
 use ticketlock_core::sharding::ShardCount;
-
-use crate::cli_server::ServerProcess;
-use crate::databases::{Database, DatabaseKind, PASSWORD, program};
 
 /// Creates a journal, and returns its driver.
 async fn new_journal(database: &Database) -> EtcdDriver {

@@ -6,15 +6,16 @@ use std::fs;
 use std::future::Future;
 
 use rustix::process::Signal;
+use test_support::built::binary;
+use test_support::databases::setups::wait_for;
+use test_support::databases::{Certificate, Database, DatabaseKind, PASSWORD, replacement};
+use test_support::small_disk::SmallDisk;
 use ticketlock::service::{Clock, IdSource};
 use ticketlock::store::journal::{DriverError, EntryId, JournalDriver as _, StoreIdentity, check_driver, first_entry};
 use ticketlock::store::postgres::{self, PostgresDriver};
 use ticketlock::store::{Role, Store as _};
 use ticketlock_core::sharding::ShardCount;
 use tokio_postgres::{Client, NoTls};
-
-use crate::databases::setups::wait_for;
-use crate::databases::{Certificate, Database, DatabaseKind, PASSWORD, SmallDisk, replacement};
 
 fn url(database: &Database) -> String {
     format!("postgres://postgres:{PASSWORD}@127.0.0.1:{}/postgres", database.port)
@@ -284,7 +285,7 @@ fn connections_can_be_encrypted() {
         let columns: Vec<_> = case.split('|').map(str::trim).collect();
         let [start, parameters, variable, expected] = columns.try_into().expect("four columns");
         let url = format!("postgres://{start}:{}/postgres?{parameters}", database.port);
-        let mut inspect = std::process::Command::new(env!("CARGO_BIN_EXE_ticketlock"));
+        let mut inspect = std::process::Command::new(binary());
         inspect
             .args(["inspect", &url])
             .current_dir(&folder)

@@ -10,16 +10,16 @@ use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
+use test_support::built::binary;
+use test_support::cli_server::ServerProcess;
+use test_support::databases::{Database, DatabaseKind, PASSWORD};
+use test_support::proxy::{Link, start_proxy};
 use ticketlock_client::{Client, Outcome, Unlocked};
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::admin_service_client::AdminServiceClient;
 use ticketlock_proto::v1::lock_service_client::LockServiceClient;
 use tonic::transport::{Channel, Endpoint};
 use tonic_types::StatusExt as _;
-
-use crate::cli_server::{BINARY, ServerProcess};
-use crate::databases::{Database, DatabaseKind, PASSWORD};
-use crate::proxy::{Link, start_proxy};
 
 /// The standby server must accept requests within this time after a failure, including the start of a command.
 const TAKE_OVER_MAX: Duration = Duration::from_secs(5);
@@ -273,7 +273,7 @@ async fn a_shutdown_hands_over_at_once() {
         "--http",
         "127.0.0.1:0",
     ];
-    let mut third = Command::new(BINARY);
+    let mut third = Command::new(binary());
     let third = third
         .args(serve)
         .args(["--log", "warn"])

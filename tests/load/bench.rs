@@ -4,8 +4,7 @@
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
-
-use crate::cli_server::ServerProcess;
+use test_support::cli_server::ServerProcess;
 
 /// Runs a workload for 200 ms, and returns its JSON output.
 fn bench(server: &ServerProcess, arguments: &[&str]) -> Value {

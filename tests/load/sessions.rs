@@ -12,10 +12,12 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 
+use test_support::number_from;
+use test_support::proxy::Proxy;
+use test_support::server::{connect, start_server};
+use ticketlock::ServerConfig;
 use ticketlock_client::{Client, Error, Guard, OnDisconnect, Outcome, Unlocked, blocking};
 use tokio::task::JoinSet;
-
-use crate::local_server::{LocalServer, number_from};
 
 /// Polls a future at most `times` times, and then drops it. Returns `None` if it was not complete.
 async fn poll_times<F: Future>(future: F, times: usize) -> Option<F::Output> {
@@ -38,7 +40,7 @@ async fn poll_times<F: Future>(future: F, times: usize) -> Option<F::Output> {
 /// Goal: a `lock()` future can be dropped at any of its await points. It leaves no ticket, whether the key is free or held.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dropped_lock_leaves_nothing() {
-    let server = LocalServer::start().await;
+    let server = start_server(ServerConfig::default()).await;
     let client = server.client("dropping").await;
     for contended in [false, true] {
         let mut finished = 0;
@@ -70,9 +72,9 @@ async fn ten_thousand_locks_are_kept_by_heartbeats() {
     const LOCKS: usize = 10_000;
     let leases = number_from("TICKETLOCK_SOAK", 3);
     let ttl = Duration::from_secs(3);
-    let server = LocalServer::start().await;
-    let (proxy, disconnect, bytes) = server.start_proxy().await;
-    let (client, clock) = (server.client_over(proxy, "many").await, server.client("clock").await);
+    let server = start_server(ServerConfig::default()).await;
+    let proxy = Proxy::start(server.address).await;
+    let (client, clock) = (connect(proxy.address, "many").await, server.client("clock").await);
     let mut tasks = JoinSet::new();
     for number in 0..LOCKS {
         let lock = client.lock(format!("many/{number}")).ttl(ttl);
@@ -82,7 +84,7 @@ async fn ten_thousand_locks_are_kept_by_heartbeats() {
     while let Some(guard) = tasks.join_next().await {
         guards.push(guard.expect("no panic").expect("granted"));
     }
-    let before = bytes.load(Ordering::Relaxed);
+    let before = proxy.request_bytes();
     for _ in 0..=leases {
         // This measures the time: the next request for the key waits until this lease has expired, because it is not renewed.
         let lease = clock.lock("clock").on_disconnect(OnDisconnect::Lease).ttl(ttl).await;
@@ -90,7 +92,7 @@ async fn ten_thousand_locks_are_kept_by_heartbeats() {
         assert!(guards.iter().all(Guard::is_held), "all locks are still held");
     }
     // A heartbeat has about 20 bytes, and there are three per lease. Separate renewals would need megabytes.
-    let sent = bytes.load(Ordering::Relaxed) - before;
+    let sent = proxy.request_bytes() - before;
     let sent_max = 2_000 * (leases + 1);
     eprintln!("{LOCKS} locks over {leases} leases: {sent} bytes sent");
     assert!(
@@ -103,7 +105,7 @@ async fn ten_thousand_locks_are_kept_by_heartbeats() {
         .expect("all locks are unlocked");
     assert!(guards.iter().all(|guard| !guard.is_held()));
     assert!(matches!(client.lock("one more").await, Err(Error::Closed)));
-    drop(disconnect);
+    drop(proxy);
     server.until_empty().await;
 }
 
@@ -113,15 +115,15 @@ async fn ten_thousand_locks_are_kept_by_heartbeats() {
 async fn cuts_under_load_lose_nothing() {
     const KEYS: usize = 4;
     let cuts = number_from("TICKETLOCK_CUTS", 50);
-    let server = LocalServer::start().await;
-    let (proxy, disconnect, _) = server.start_proxy().await;
+    let server = start_server(ServerConfig::default()).await;
+    let proxy = Proxy::start(server.address).await;
     let holders: Arc<Vec<AtomicU64>> = Arc::new((0..KEYS).map(|_| AtomicU64::new(0)).collect());
     let (pairs, stop) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
     let mut workers = JoinSet::new();
     for worker in 1..=12_u64 {
         // Half of the clients use the proxy that cuts their connections.
         let client = if worker % 2 == 0 {
-            server.client_over(proxy, &format!("cut {worker}")).await
+            connect(proxy.address, &format!("cut {worker}")).await
         } else {
             server.client(&format!("uncut {worker}")).await
         };
@@ -133,8 +135,7 @@ async fn cuts_under_load_lose_nothing() {
         while pairs.load(Ordering::Relaxed) < done + 20 {
             tokio::task::yield_now().await;
         }
-        disconnect.send_replace(true);
-        disconnect.send_replace(false);
+        proxy.cut();
         if round % 100 == 99 {
             eprintln!("{} cuts", round + 1);
         }
@@ -187,7 +188,7 @@ async fn lock_repeatedly(client: Client, worker: u64, holders: &[AtomicU64], pai
 /// lock is lost. The blocking client works without a runtime.
 #[tokio::test(flavor = "multi_thread")]
 async fn several_keys_scoped_locks_and_blocking_clients() {
-    let server = LocalServer::start().await;
+    let server = start_server(ServerConfig::default()).await;
     let (one, two) = (server.client("one").await, server.client("two").await);
     let lock_both = |client: &Client, keys: [&'static str; 2]| {
         let client = client.clone();
@@ -217,7 +218,7 @@ async fn several_keys_scoped_locks_and_blocking_clients() {
         })
         .await;
     assert!(matches!(stopped, Err(Error::Lost(_))), "{stopped:?}");
-    let endpoint = server.endpoint();
+    let endpoint = server.endpoint.clone();
     let blocking = std::thread::spawn(move || {
         let client = blocking::Client::connect(endpoint).expect("connected");
         let guard = client

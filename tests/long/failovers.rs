@@ -5,9 +5,8 @@
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
-
-use crate::cli_server::{ServerProcess, exit_code};
-use crate::databases::{Database, DatabaseKind, PASSWORD};
+use test_support::cli_server::{ServerProcess, exit_code};
+use test_support::databases::{Database, DatabaseKind, PASSWORD};
 
 const RECOVERY_MAX: Duration = Duration::from_secs(5);
 

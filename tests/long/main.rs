@@ -11,13 +11,3 @@ mod recovery;
 mod session_load;
 mod session_stuck;
 mod verify;
-
-#[expect(dead_code, reason = "other test programs use more of it")]
-#[path = "../cli_server/mod.rs"]
-mod cli_server;
-#[expect(dead_code, reason = "other test programs use more of it")]
-#[path = "../support/databases.rs"]
-mod databases;
-#[expect(dead_code, reason = "other test programs use more of it")]
-#[path = "../support/mod.rs"]
-mod support;

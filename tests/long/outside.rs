@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-use crate::cli_server::ServerProcess;
+use test_support::cli_server::ServerProcess;
 
 /// Bound: the number of packages that the client crate adds to an application, including itself.
 const PACKAGES_MAX: usize = 80;

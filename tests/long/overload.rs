@@ -9,13 +9,12 @@
 use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
+use test_support::cli_server::ServerProcess;
+use test_support::databases::{Database, DatabaseKind};
 use ticketlock_client::{Client, Outcome};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, interval};
-
-use crate::cli_server::ServerProcess;
-use crate::databases::{Database, DatabaseKind};
 
 const TTL: Duration = Duration::from_secs(10);
 const HOLDERS: usize = 1_000;

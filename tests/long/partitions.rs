@@ -8,13 +8,13 @@ use std::process::{Child, Command, Output, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
+use test_support::built::binary;
+use test_support::cli_server::{ServerProcess, exit_code};
+use test_support::databases::{Database, DatabaseKind, free_port};
 use ticketlock_client::{Client, Error};
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::lock_service_client::LockServiceClient;
 use tonic::transport::Endpoint;
-
-use crate::cli_server::{BINARY, ServerProcess, exit_code};
-use crate::databases::{Database, DatabaseKind, free_port};
 
 const NAMES: [&str; 3] = ["default", "orders", "eu-west"];
 
@@ -341,7 +341,7 @@ fn the_configuration_cannot_take_keys() {
     let (database, store) = postgres();
     let run = |line: &str, parameters: &str| {
         let store = format!("{store}{parameters}");
-        let output = Command::new(BINARY)
+        let output = Command::new(binary())
             .args(line.split(' '))
             .env("TICKETLOCK_STORE", store)
             .output();

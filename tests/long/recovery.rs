@@ -5,14 +5,13 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use test_support::cli_server::ServerProcess;
 use ticketlock::ServerConfig;
 use ticketlock::service::{Clock, IdSource, NoObserver, Service};
 use ticketlock::store::file;
 use ticketlock_core::command::{LockRequest, TryReply};
 use ticketlock_core::types::{LockSpec, OnDisconnect};
 use tokio::task::JoinSet;
-
-use crate::cli_server::ServerProcess;
 
 const LOCKS: usize = 100_000;
 /// Tasks that acquire the locks concurrently, so that many changes share a commit.

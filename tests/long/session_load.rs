@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use test_support::calls::{LockClient, hold, unlock};
+use test_support::server::{TestServer, config, start_server};
+use test_support::test_session::{TestSession, lock_call, unlock_call};
 use ticketlock_proto::v1::session_event::Event;
 use tokio::task::JoinSet;
-
-use crate::support::test_session::{TestSession, lock_call, unlock_call};
-use crate::support::{LockClient, TestServer, config, hold, start_server, unlock};
 
 const ACK_TIMEOUT: Duration = Duration::from_millis(200);
 

@@ -3,12 +3,12 @@
 
 use std::time::{Duration, Instant};
 
+use test_support::calls::{hold, proto_duration, request};
+use test_support::server::{TestServer, config, start_server};
+use test_support::test_session::{TestSession, lock_call, unlock_call};
 use ticketlock::grpc::ErrorReason;
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::session_call::Call;
-
-use crate::support::test_session::{TestSession, lock_call, unlock_call};
-use crate::support::{TestServer, config, hold, proto_duration, request, start_server};
 
 /// Goal: if a client stops reading, only its own session ends: with OUTBOX_FULL, which it receives when it reads again. Other
 /// sessions never wait for it.

@@ -8,8 +8,7 @@
 use std::process::{Child, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
-
-use crate::cli_server::{ServerProcess, exit_code};
+use test_support::cli_server::{ServerProcess, exit_code};
 
 /// Starts `ticketlock verify` with this seed. It runs until [`stop_verify`].
 fn start_verify(server: &ServerProcess, seed: &str) -> Child {

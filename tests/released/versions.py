@@ -36,7 +36,8 @@ def release(version: str) -> Path:
 def cargo_test_in_release(version: str, name: str, **variables: object) -> None:
     """Builds a test program of this package with the crates of a release, and runs it."""
     tree, target = release(version).parent, TARGET / "releases/build"
-    shutil.copytree(HERE, tree / "crates/released", dirs_exist_ok=True)
+    for package in (HERE, HERE.with_name("support")):
+        shutil.copytree(package, tree / "crates" / package.name, dirs_exist_ok=True)
     if not (target / "tools").exists():
         (target / "tools").symlink_to(TARGET / "tools")
     command = ["cargo", "test", "--target-dir", target, "-p", "ticketlock-released", "--test", name]

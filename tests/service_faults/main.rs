@@ -4,9 +4,6 @@
 
 mod commits;
 mod concurrent_clients;
-#[expect(dead_code, reason = "other test files use more of it")]
-#[path = "../support/faulty_store.rs"]
-mod faulty_store;
 mod streams;
 mod watches;
 
@@ -16,7 +13,7 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use faulty_store::{Fault, Faults, FaultyStore};
+use test_support::faulty_store::{Fault, Faults, FaultyStore};
 use ticketlock::config::ServerConfig;
 use ticketlock::service::{
     CallReply, Clock, DetachProbe, IdSource, LockItem, LockStream, NoObserver, Observer, Service, ServiceError,

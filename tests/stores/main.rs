@@ -1,12 +1,5 @@
-//! Tests of the stores, with real databases, and of the journal that most of them share.
+//! Tests of the memory store, the file store and the journal. `tests/databases` has those that need a database server.
 
 mod contract;
 mod file;
 mod journal;
-
-#[expect(dead_code, reason = "other test programs use more of it")]
-#[path = "../support/databases.rs"]
-mod databases;
-#[expect(dead_code, reason = "other test programs use more of it")]
-#[path = "../support/faulty_store.rs"]
-mod faulty_store;

@@ -8,8 +8,7 @@ use std::process::{Child, Command, Stdio};
 use std::thread;
 
 use rustix::process::{Pid, Signal, getpid, kill_process, set_child_subreaper};
-
-use crate::cli_server::{ServerProcess, exit_code};
+use test_support::cli_server::{ServerProcess, exit_code};
 
 /// Commands whose processes leave the process group or ignore signals, each with a name. `SLEEP` stands for a long-running
 /// process, and `READY` reports that the command has started.

@@ -4,10 +4,10 @@ use ticketlock_client::{Client, Guard};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use crate::test_server::{TestServer, complete_in_time};
+use test_support::examples::{ExampleServer, complete_in_time};
 
 /// Reads the value of a gauge from `/metrics`.
-async fn read_gauge(server: &TestServer, name: &str) -> u64 {
+async fn read_gauge(server: &ExampleServer, name: &str) -> u64 {
     let mut stream = TcpStream::connect(server.http)
         .await
         .expect("the server accepts the connection");
@@ -23,7 +23,7 @@ async fn read_gauge(server: &TestServer, name: &str) -> u64 {
 /// connection. Another client has its own connection.
 #[tokio::test(flavor = "multi_thread")]
 async fn all_streams_of_a_client_share_one_connection() {
-    let server = TestServer::new().await;
+    let server = ExampleServer::new().await;
     let client = &server.client;
     let mut guards: Vec<Guard> = Vec::new();
     for number in 0..300 {

@@ -3,7 +3,8 @@
 use tokio::net::TcpListener;
 use tokio::process::Command;
 
-use crate::test_server::{complete_in_time, example_path};
+use test_support::built::example_path;
+use test_support::examples::complete_in_time;
 
 const EXAMPLES: &[&str] = &["data_sync", "shared_resource", "task_scheduler"];
 

@@ -6,5 +6,3 @@
 mod connection;
 mod failures;
 mod programs;
-#[expect(dead_code, reason = "the tests of the recipes use the rest")]
-mod test_server;

@@ -5,12 +5,12 @@ use std::fs;
 
 use ticketlock_client::Outcome;
 
-use crate::test_server::TestServer;
+use test_support::examples::ExampleServer;
 
 /// If two nodes have the same schedule, only one of them does each run.
 #[tokio::test(flavor = "multi_thread")]
 async fn each_run_of_a_schedule_is_done_by_one_node() {
-    let server = TestServer::new().await;
+    let server = ExampleServer::new().await;
     let mut nodes = [(); 2].map(|()| server.start_example("task_scheduler", &["1000", "3"]));
     let mut done: BTreeMap<String, usize> = BTreeMap::new();
     for node in &mut nodes {
@@ -33,7 +33,7 @@ async fn each_run_of_a_schedule_is_done_by_one_node() {
 /// Three processes increment a counter in one file without losing a count. A write with an old token is refused.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_shared_resource_loses_nothing_and_refuses_old_tokens() {
-    let server = TestServer::new().await;
+    let server = ExampleServer::new().await;
     let directory = tempfile::tempdir().expect("a directory");
     let file = directory.path().join("counter");
     let path = file.to_str().expect("the path is UTF-8");
@@ -62,7 +62,7 @@ async fn a_shared_resource_loses_nothing_and_refuses_old_tokens() {
 /// that starts later copies the data again.
 #[tokio::test(flavor = "multi_thread")]
 async fn data_is_synchronised_once() {
-    let server = TestServer::new().await;
+    let server = ExampleServer::new().await;
     let directory = tempfile::tempdir().expect("a directory");
     let path = |name: &str| {
         directory

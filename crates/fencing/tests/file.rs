@@ -3,10 +3,8 @@
 #![expect(clippy::expect_used, reason = "tests")]
 
 use std::fs;
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown, symlink};
-use std::os::unix::process::CommandExt as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::sync::Barrier;
 use std::time::Duration;
 
@@ -14,11 +12,6 @@ use rustix::fs::{FlockOperation, flock};
 use tempfile::TempDir;
 use ticketlock_fencing::file::FencedFile;
 use ticketlock_fencing::{Error, Fence};
-
-/// If this environment variable is set, the process writes to the file with this path as another user.
-const SHARED_FILE: &str = "TICKETLOCK_TEST_SHARED_FILE";
-/// A user and a group without special permissions.
-const NOBODY: u32 = 65_534;
 
 fn exclusive(token: u64) -> Fence {
     Fence::exclusive(token).expect("valid")
@@ -212,35 +205,6 @@ fn new_content_is_never_more_accessible() {
         writer.join().expect("no panic").expect("written");
     });
     assert_eq!(fs::metadata(&path).expect("there").mode() & 0o777, 0o600);
-}
-
-/// Goal: several users can write to a file, and the new content is never readable for another group than the old one.
-#[test]
-fn users_can_share_a_file() {
-    const GROUP: u32 = 12_345;
-    if let Ok(path) = std::env::var(SHARED_FILE) {
-        let file = FencedFile::open(path).expect("opened");
-        return file.write(exclusive(2), b"of another user").expect("written");
-    }
-    let (folder, path, file) = new_file();
-    fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o777)).expect("set");
-    file.write(exclusive(1), b"first").expect("first");
-    chown(&path, None, Some(GROUP)).expect("this test must run as root, because it changes users");
-    fs::set_permissions(&path, fs::Permissions::from_mode(0o640)).expect("set");
-    let check = |group: u32, mode: u32| {
-        let found = fs::metadata(&path).expect("there");
-        assert_eq!((found.gid(), found.mode() & 0o777), (group, mode));
-    };
-    file.write(exclusive(1), b"second").expect("again");
-    check(GROUP, 0o640);
-    let mut other_user = Command::new(std::env::current_exe().expect("the path of this program"));
-    other_user
-        .args(["--exact", "users_can_share_a_file"])
-        .env(SHARED_FILE, &path);
-    let status = other_user.uid(NOBODY).gid(NOBODY).status().expect("started");
-    assert!(status.success());
-    assert_eq!(fs::read(&path).expect("read"), b"of another user");
-    check(NOBODY, 0o600);
 }
 
 /// Goal: a symbolic link is also followed if its target does not exist yet, so that the file has only one record.

@@ -5,29 +5,17 @@
 
 #![expect(clippy::expect_used, clippy::print_stdout, reason = "a benchmark")]
 
-#[expect(dead_code, reason = "only the tests use the other functions")]
-#[path = "../../../tests/support/databases.rs"]
-mod databases;
-#[expect(dead_code, reason = "only the tests use the other functions")]
-#[path = "../tests/databases/store_fixture.rs"]
-mod store_fixture;
-
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use store_fixture::{STORES, StoreFixture};
+use test_support::store_fixture::{STORES, StoreFixture};
 use ticketlock_recipes::locker::{LockOptions, Locker};
-use tokio::runtime::Runtime;
 
 const ROUNDS: usize = 3;
 /// The duration of each measurement.
 const MEASUREMENT_TIME: Duration = Duration::from_secs(2);
 /// The number of clients in the throughput measurement. Each of them has its own key.
 const CLIENTS: usize = 32;
-
-fn runtime() -> Runtime {
-    Runtime::new().expect("a runtime")
-}
 
 fn main() {
     let fixtures = STORES.map(|(name, kind)| StoreFixture::start(name, kind));

@@ -3,18 +3,14 @@
 
 #![expect(clippy::expect_used, clippy::print_stderr, reason = "tests")]
 
-#[expect(dead_code, reason = "other test programs use more of it")]
-#[path = "../../../tests/support/databases.rs"]
-mod databases;
-
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use databases::setups::wait_for;
-use databases::{Database, DatabaseKind, PASSWORD, free_port};
 use mysql_async::prelude::Queryable as _;
 use rustix::process::Signal;
 use serde_json::{Value, json};
+use test_support::databases::setups::wait_for;
+use test_support::databases::{Database, DatabaseKind, PASSWORD, free_port};
 use ticketlock_recipes::locker::{LockOptions, Locker, LockerConfig};
 use ticketlock_recipes::{Stores, format};
 use tokio::net::{TcpListener, TcpStream};

@@ -1,26 +1,14 @@
-//! Runs the storage test suite on [`MemoryStorage`] and on the SQLite example.
+//! Runs the storage test suite on [`MemoryStorage`]. The SQLite example runs it on its own storage.
 
 use std::sync::Arc;
 
-use storage::SqliteStorage;
 use ticketlock_refcount::{MemoryStorage, ReferenceCount, StorageError, contract};
-
-#[path = "../examples/sqlite/storage.rs"]
-mod storage;
 
 /// Goal: the memory storage passes the test suite.
 #[test]
 fn memory_storage_passes_contract() {
     let storage = Arc::new(MemoryStorage::new());
     contract::check_storage(|| Arc::clone(&storage));
-}
-
-/// Goal: the SQLite storage passes the test suite with a separate connection for each handle.
-#[test]
-fn sqlite_storage_passes_contract() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let file = folder.path().join("counts.db");
-    contract::check_storage(|| SqliteStorage::open(&file).expect("opened"));
 }
 
 /// Goal: the test suite rejects a storage that writes without comparing.

@@ -7,12 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::json;
+use test_support::databases::{Database, DatabaseKind, PASSWORD, program};
 use ticketlock::store::journal::JournalContent;
 use ticketlock::store::{etcd, postgres};
 use ticketlock_recipes::locker::LockerConfig;
 use ticketlock_recipes::{AcquireRequest, Acquired, Hold, LockStore, Stores, format};
 
-use crate::setup::databases::{Database, DatabaseKind, PASSWORD, program};
 use crate::setup::{Result, run, store_url, ticketlock};
 
 pub const DATABASES: [(&str, DatabaseKind); 4] = [

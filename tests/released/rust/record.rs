@@ -1,20 +1,15 @@
 //! Writes the samples of the libraries into the folder `SAMPLES`. `record.py` builds this with the crates of a release.
 
-#![expect(clippy::expect_used, dead_code, reason = "tests, whose modules are shared")]
-
-mod dumps;
-mod files;
-mod setup;
-
 use std::path::PathBuf;
 use std::process::Command;
 
-use setup::{Result, RunningServer, run};
+use ticketlock_released::setup::{Result, run, start_in_memory};
+use ticketlock_released::{dumps, files};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn record() -> Result {
     let (samples, folder) = (PathBuf::from(std::env::var("SAMPLES")?), tempfile::tempdir()?);
-    files::write(&RunningServer::in_memory().endpoint, folder.path()).await?;
+    files::write(&start_in_memory().endpoint, folder.path()).await?;
     run(Command::new("tar")
         .arg("-czf")
         .arg(samples.join("files.tar.gz"))

@@ -1,13 +1,11 @@
 //! Starts servers and other programs for the tests of this package.
 
-#[path = "../../../tests/support/databases.rs"]
-pub mod databases;
-
-use std::io::{BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 
-use databases::{Database, DatabaseKind, PASSWORD};
+use test_support::built::binary;
+use test_support::cli_server::ServerProcess;
+use test_support::databases::{Database, DatabaseKind, PASSWORD};
 
 pub type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
@@ -16,14 +14,9 @@ pub fn check(name: &str, condition: bool) {
     assert!(condition, "{name}");
 }
 
-/// Returns the path of a file in the target folder.
-pub fn built(path: &str) -> PathBuf {
-    Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name(path)
-}
-
 /// The program `ticketlock` that is tested.
 pub fn ticketlock() -> PathBuf {
-    std::env::var_os("TICKETLOCK_BIN").map_or_else(|| built("debug/ticketlock"), PathBuf::from)
+    std::env::var("TICKETLOCK_BIN").unwrap_or_else(|_| binary()).into()
 }
 
 /// Runs a command that has to succeed, and returns its output.
@@ -47,43 +40,12 @@ pub fn store_url(database: &Database) -> Option<String> {
     }
 }
 
-/// A server that is killed when this is dropped.
-pub struct RunningServer {
-    pub process: Child,
-    pub endpoint: String,
+/// Starts the server of any version on a free port.
+pub fn start(program: &Path, store: &str) -> ServerProcess {
+    ServerProcess::start_program(program, store, "127.0.0.1:0")
 }
 
-impl RunningServer {
-    pub fn in_memory() -> Self {
-        Self::start(&ticketlock(), "memory:")
-    }
-
-    pub fn start(program: &Path, store: &str) -> Self {
-        let mut command = Command::new(program);
-        command.args([
-            "serve",
-            "--listen=127.0.0.1:0",
-            "--http=off",
-            "--log=error",
-            "--store",
-            store,
-        ]);
-        let mut process = command
-            .stdout(Stdio::piped())
-            .spawn()
-            .expect("`cargo build` has built the server");
-        let mut line = String::new();
-        BufReader::new(process.stdout.take().expect("a pipe"))
-            .read_line(&mut line)
-            .expect("the address");
-        let endpoint = line.trim().replace("listening grpc=", "http://");
-        Self { process, endpoint }
-    }
-}
-
-impl Drop for RunningServer {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-    }
+/// Starts the server that is tested, with the memory store.
+pub fn start_in_memory() -> ServerProcess {
+    start(&ticketlock(), "memory:")
 }

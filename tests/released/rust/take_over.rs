@@ -1,19 +1,15 @@
 //! Goal: servers of version 0.2 and of this version take over from each other, and keep holders, tokens and queues.
 
-#![expect(clippy::expect_used, dead_code, reason = "tests, whose modules are shared")]
-
-mod setup;
-
 use std::process::Command;
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
+use test_support::built::in_target;
+use test_support::databases::{Database, DatabaseKind};
 use ticketlock_client::{Client, Guard, Outcome, Unlocked};
+use ticketlock_released::setup::{Result, start, store_url, ticketlock};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
-
-use setup::databases::{Database, DatabaseKind};
-use setup::{Result, RunningServer, built, store_url, ticketlock};
 
 async fn join_queue(client: &Client) -> JoinHandle<std::result::Result<Guard, ticketlock_client::Error>> {
     let (sender, mut queued) = mpsc::unbounded_channel();
@@ -26,8 +22,8 @@ async fn join_queue(client: &Client) -> JoinHandle<std::result::Result<Guard, ti
 async fn check(kind: DatabaseKind) -> Result {
     let database = Database::start(kind, None);
     let url = store_url(&database).expect("a URL");
-    let (old, new) = (built("releases/0.2/ticketlock"), ticketlock());
-    let (mut active, mut highest) = (RunningServer::start(&old, &url), 0);
+    let (old, new) = (in_target("releases/0.2/ticketlock"), ticketlock());
+    let (mut active, mut highest) = (start(&old, &url), 0);
     for (next, signal) in [
         (&new, Signal::TERM),
         (&old, Signal::TERM),
@@ -35,15 +31,15 @@ async fn check(kind: DatabaseKind) -> Result {
         (&old, Signal::KILL),
     ] {
         assert!(Client::connect(&active.endpoint).await?.list("").await?.is_empty());
-        let standby = RunningServer::start(next, &url);
+        let standby = start(next, &url);
         let client = Client::builder()
             .endpoints([&active.endpoint, &standby.endpoint])
             .connect()
             .await?;
         let mut holder = client.lock("k").await?;
         let waiters = [join_queue(&client).await, join_queue(&client).await];
-        kill_process(Pid::from_child(&active.process), signal)?;
-        active.process.wait()?;
+        kill_process(Pid::from_child(&active.child), signal)?;
+        active.child.wait()?;
         active = standby;
         let observer = Client::builder()
             .endpoint(&active.endpoint)
@@ -84,11 +80,11 @@ async fn a_partition_is_left_alone() -> Result {
         let database = Database::start(kind, None);
         let url = store_url(&database).expect("a URL");
         let separator = if url.contains('?') { '&' } else { '?' };
-        let mut server = RunningServer::start(&ticketlock(), &format!("{url}{separator}partition=default"));
+        let mut server = start(&ticketlock(), &format!("{url}{separator}partition=default"));
         Client::connect(&server.endpoint).await?.list("").await?;
-        kill_process(Pid::from_child(&server.process), Signal::TERM)?;
-        server.process.wait()?;
-        let mut old = Command::new(built("releases/0.2/ticketlock"));
+        kill_process(Pid::from_child(&server.child), Signal::TERM)?;
+        server.child.wait()?;
+        let mut old = Command::new(in_target("releases/0.2/ticketlock"));
         let old = old
             .args(["serve", "--listen=127.0.0.1:0", "--http=off", "--store", &url])
             .output()?;

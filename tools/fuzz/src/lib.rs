@@ -1,6 +1,6 @@
 //! The fuzz targets: one function for each, which panics if the invariant of the target is violated.
 //!
-//! `tests/replay.rs` runs the same functions with the seeds in `examples/seed/`, with a stable compiler and without libFuzzer. The
+//! `tests/replay.rs` runs the same functions with the seeds in `src/seeds/`, with a stable compiler and without libFuzzer. The
 //! fuzzer writes its findings to a separate folder. To keep one of them, add it as a seed:
 //!
 //! ```sh
@@ -11,9 +11,13 @@
 
 mod configuration;
 mod requests;
+pub mod seeds;
 
 use ticketlock::random::IdSource;
 use ticketlock::store::journal::{StoreIdentity, first_entry, fuzz_record, restored_entry};
+
+/// The name and the content of a seed.
+type Seed = (&'static str, Vec<u8>);
 
 /// Invariant: no change makes a store panic, and one that can be decoded is the same after it was encoded and decoded again.
 ///

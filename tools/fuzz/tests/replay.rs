@@ -3,14 +3,11 @@
 
 #![expect(clippy::print_stderr, reason = "a failure must name its input")]
 
-#[expect(dead_code, reason = "this is also a program, which writes the seeds")]
-#[path = "../examples/seed.rs"]
-mod seeds;
-
 use std::path::{Path, PathBuf};
 use std::thread;
 
 use ticketlock::service::IdSource;
+use ticketlock_fuzz::seeds;
 
 /// The number of mutations of each file.
 const MUTATIONS: u32 = 2_000;

@@ -167,7 +167,8 @@ impl SimulatedClient {
             self.is_connected = true;
         }
         let clock = self.clock(now);
-        while let Some((_, message)) = self.to_client.pop_front_if(|(at, _)| *at <= now) {
+        let arrived = self.to_client.iter().take_while(|(at, _)| *at <= now).count();
+        for (_, message) in self.to_client.drain(..arrived) {
             drop(self.state.on_message(message, clock));
             self.state.acknowledge();
         }

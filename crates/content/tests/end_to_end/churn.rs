@@ -6,20 +6,15 @@ use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::path::Path;
 use std::process::Stdio;
-use std::sync::Arc;
 
-use ticketlock::ServerConfig;
-use ticketlock::grpc::Server;
-use ticketlock::service::{Clock, IdSource};
-use ticketlock::store::file;
+use test_support::server::{listen, start_file_server};
 use ticketlock_content::{ClientConfig, Digest, Node};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
-use tokio::net::TcpListener;
 use tokio::process::{Child, Command};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use crate::environment::{TEST_TIMEOUT, entries, layer, listen};
+use crate::environment::{TEST_TIMEOUT, entries, layer};
 use crate::oci_image::Random;
 
 const HOSTS: u64 = 20;
@@ -41,17 +36,10 @@ fn check_content(node: &Node, id: &str) {
 }
 
 async fn run_server(address: &str, directory: &str) {
-    let config = ServerConfig::default();
-    let ids = IdSource::system();
-    let store = file::open(Path::new(directory), config.shards, Clock::new(), &ids).await;
-    let server = Server::start(Arc::new(store.expect("opened")), config, ids).await;
-    let listener = TcpListener::bind(address).await.expect("the address is free");
+    let address = address.parse().expect("an address");
+    let _server = start_file_server(Path::new(directory), Some(address)).await;
     report("ready");
-    let server = server.expect("the server starts");
-    server
-        .run(listener, None, std::future::pending())
-        .await
-        .expect("it runs");
+    std::future::pending::<()>().await;
 }
 
 /// Uses random layers until the process is killed. Errors are expected while the server is down.

@@ -6,6 +6,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Stdio;
 
+use test_support::built::example_path;
 use ticketlock_content::{Digest, Node};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::process::{Child, ChildStdin, Command};
@@ -14,26 +15,8 @@ use tokio::sync::mpsc;
 use crate::environment::{TEST_TIMEOUT, TestEnvironment, nodes};
 use crate::oci_image::{Random, write_image};
 
-#[path = "../../examples/pull_layers/pull.rs"]
-mod pull;
-
 const PROCESSES: usize = 16;
 const LAYERS: usize = 20;
-/// If this environment variable is set, the process pulls the layers instead of running the test. Its value contains
-/// the arguments, one per line.
-const PULL_ARGUMENTS: &str = "TICKETLOCK_TEST_PULLING";
-
-/// Pulls the layers if this process was started for that. Returns false otherwise.
-async fn pull_if_child_process() -> bool {
-    let Ok(arguments) = std::env::var(PULL_ARGUMENTS) else {
-        return false;
-    };
-    // End the line that the test harness has started.
-    tokio::io::stdout().write_all(b"\n").await.expect("written");
-    let arguments: Vec<String> = arguments.lines().map(str::to_owned).collect();
-    pull::run(&arguments).await.expect("pulled");
-    true
-}
 
 /// A process that pulls the layers. It is killed at the end of the test.
 struct PullProcess {
@@ -101,13 +84,8 @@ impl<'a> ProcessGroup<'a> {
             self.layout.display().to_string(),
             "--step".to_owned(),
         ];
-        let mut child = Command::new(std::env::current_exe().expect("the path of this program"))
-            .args([
-                "--exact",
-                "concurrent_pulls::each_layer_is_downloaded_once",
-                "--nocapture",
-            ])
-            .env(PULL_ARGUMENTS, arguments.join("\n"))
+        let mut child = Command::new(example_path("pull_layers"))
+            .args(arguments)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .kill_on_drop(true)
@@ -247,9 +225,6 @@ async fn run_processes(killing: bool) -> Tally {
 /// Goal: with 16 processes and 20 layers, there are 20 completed downloads, and the other 300 pulls are skipped.
 #[tokio::test(flavor = "multi_thread")]
 async fn each_layer_is_downloaded_once() {
-    if pull_if_child_process().await {
-        return;
-    }
     let tally = run_processes(false).await;
     assert!(tally.half.values().all(|times| *times == 1), "{tally:?}");
     assert_eq!(

@@ -7,16 +7,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tempfile::TempDir;
+use test_support::faulty_store::{Faults, FaultyStore};
+use test_support::server::{memory_store, start_server_over};
 use ticketlock::ServerConfig;
-use ticketlock::grpc::Server;
-use ticketlock::service::{IdSource, unix_seconds};
-use ticketlock::store::MemoryStore;
 use ticketlock_content::client::Client;
 use ticketlock_content::{ClientConfig, Digest, Node, NodeBuilder, Writer};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::{TcpListener, TcpStream};
-
-use crate::faulty_store::{Faults, FaultyStore};
+use tokio::net::TcpStream;
 
 /// The timeout for all waits. It is only reached if a test fails.
 pub const TEST_TIMEOUT: Duration = Duration::from_secs(60);
@@ -31,36 +28,6 @@ pub struct TestEnvironment {
     pub directory: TempDir,
 }
 
-/// Runs a server on this listener until the runtime shuts down.
-pub async fn serve(listener: TcpListener, metrics_listener: Option<TcpListener>) {
-    serve_with(listener, metrics_listener, ServerConfig::default(), Faults::default()).await;
-}
-
-/// Like [`serve`], but with a configuration and a store that fails according to `faults`.
-pub async fn serve_with(
-    listener: TcpListener,
-    metrics_listener: Option<TcpListener>,
-    config: ServerConfig,
-    faults: Faults,
-) {
-    let store = MemoryStore::new([1; 16], config.shards, unix_seconds());
-    let store = FaultyStore::new(store, faults);
-    let server = Server::start(Arc::new(store), config, IdSource::system())
-        .await
-        .expect("the server starts");
-    server
-        .run(listener, metrics_listener, std::future::pending())
-        .await
-        .expect("the server runs");
-}
-
-/// Opens a listener on a free local port.
-pub async fn listen() -> (TcpListener, SocketAddr) {
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-    let address = listener.local_addr().expect("an address");
-    (listener, address)
-}
-
 impl TestEnvironment {
     pub async fn new() -> Self {
         Self::with(ServerConfig::default(), Faults::default()).await
@@ -68,11 +35,11 @@ impl TestEnvironment {
 
     /// Starts a server with this configuration and a store that fails according to `faults`.
     pub async fn with(config: ServerConfig, faults: Faults) -> Self {
-        let ((listener, address), (metrics_listener, metrics_address)) = (listen().await, listen().await);
-        tokio::spawn(serve_with(listener, Some(metrics_listener), config, faults));
+        let store = FaultyStore::new(memory_store(&config), faults);
+        let server = start_server_over(Arc::new(store), config).await;
         Self {
-            url: format!("http://{address}"),
-            metrics_address,
+            metrics_address: server.http,
+            url: format!("http://{}", server.detach()),
             directory: tempfile::tempdir().expect("a temporary directory"),
         }
     }

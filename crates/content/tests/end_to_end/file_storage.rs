@@ -7,6 +7,7 @@ use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use test_support::small_disk::SmallDisk;
 use ticketlock_content::FileStorage;
 use ticketlock_content::refcount::{
     Operation, OperationResult, RefCountManager, RefCountStorage as _, ReferenceCount, StorageError, contract,
@@ -229,35 +230,11 @@ fn confirmed_changes_survive_kills() {
     std::io::stderr().write_all(message.as_bytes()).expect("written");
 }
 
-/// A file system in memory for 1 MB and 100 files. It is unmounted when the value is dropped.
-pub struct SmallDisk<'a>(&'a Path);
-
-impl<'a> SmallDisk<'a> {
-    pub fn mount(path: &'a Path) -> Self {
-        let mut mount = Command::new("mount");
-        let mounted = mount
-            .args(["-t", "tmpfs", "-o", "size=1m,nr_inodes=100", "ticketlock-test"])
-            .arg(path);
-        let is_mounted = mounted.status().expect("it runs").success();
-        assert!(
-            is_mounted,
-            "this test must run as root, because it mounts a small file system"
-        );
-        Self(path)
-    }
-}
-
-impl Drop for SmallDisk<'_> {
-    fn drop(&mut self) {
-        let _ = Command::new("umount").arg("--lazy").arg(self.0).status();
-    }
-}
-
 /// Goal: references can be added and removed while the disk is full.
 #[test]
 fn references_change_while_the_disk_is_full() {
     let folder = tempfile::tempdir().expect("a temporary directory");
-    let _disk = SmallDisk::mount(folder.path());
+    let _disk = SmallDisk::mount_for_few_files(folder.path());
     let counts = RefCountManager::new(FileStorage::open(folder.path().join("counts")).expect("opened"));
     let pull = |id: &str, node| counts.update_ref_count(Operation::Pull, id, node, OperationResult::Success);
     // A process that is killed can leave an incomplete file.

@@ -6,9 +6,6 @@ mod churn;
 mod concurrent_pulls;
 mod digests;
 mod environment;
-#[expect(dead_code, reason = "other test files use more of it")]
-#[path = "../../../../tests/support/faulty_store.rs"]
-mod faulty_store;
 mod file_storage;
 mod maintenance;
 mod oci_image;

@@ -5,11 +5,11 @@ use std::io::{Read as _, Write as _};
 use std::process::Command;
 
 use rustix::fs::{FlockOperation, flock};
+use test_support::small_disk::SmallDisk;
 use ticketlock_content::refcount::{REFERENCES_MAX, RefCountStorage as _, ReferenceCount};
 use ticketlock_content::{ClientConfig, Error, FileStorage, Skipped};
 
 use crate::environment::{TestEnvironment, content, entries, key, layer, nodes, pull};
-use crate::file_storage::SmallDisk;
 
 /// Goal: if two images on one node share a layer, it remains until both have released it.
 #[tokio::test(flavor = "multi_thread")]
@@ -135,7 +135,7 @@ async fn damaged_count_does_not_stop_maintenance() {
 #[tokio::test(flavor = "multi_thread")]
 async fn full_disk_can_be_cleaned_up() {
     let env = TestEnvironment::new().await;
-    let _disk = SmallDisk::mount(env.directory.path());
+    let _disk = SmallDisk::mount_for_few_files(env.directory.path());
     let node = env.node("node-a");
     pull(&node, "r", b"content").await;
     node.release("r").await.expect("released");

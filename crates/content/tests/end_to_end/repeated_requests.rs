@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use test_support::faulty_store::{Fault, Faults};
+use test_support::server::listen;
 use ticketlock::ServerConfig;
 use ticketlock_content::client::Outcome;
 use ticketlock_content::{ClientConfig, Cluster, Error};
@@ -10,8 +12,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
 
-use crate::environment::{TEST_TIMEOUT, TestEnvironment, listen};
-use crate::faulty_store::{Fault, Faults};
+use crate::environment::{TEST_TIMEOUT, TestEnvironment};
 
 /// Longer than the 10 s for which a client tries to return to its ticket after a disconnect.
 const UNREACHABLE_TIME: Duration = Duration::from_millis(10_500);

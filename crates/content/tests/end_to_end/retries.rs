@@ -1,11 +1,14 @@
 //! Tests of `Cluster` and its configuration: retries, timeouts, `try_lock_once`, and waiting without polling.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use test_support::server::{listen, memory_store, start_server_on};
+use ticketlock::ServerConfig;
 use ticketlock_content::client::Outcome;
 use ticketlock_content::{ClientConfig, Cluster, Error, cluster_lock};
 
-use crate::environment::{TEST_TIMEOUT, TestEnvironment, listen, serve};
+use crate::environment::{TEST_TIMEOUT, TestEnvironment};
 
 /// Returns a configuration with short delays between retries.
 fn config(url: &str, max_retries: u32) -> ClientConfig {
@@ -41,7 +44,10 @@ async fn retry_reaches_restarted_server() {
             // Disconnect the client immediately.
             drop(listener.accept().await.expect("a client"));
         }
-        serve(listener, None).await;
+        let config = ServerConfig::default();
+        start_server_on(listener, Arc::new(memory_store(&config)), config)
+            .await
+            .detach();
     });
     let cluster = Cluster::new(config(&format!("http://{address}"), 1_000)).expect("valid");
     let guard = tokio::time::timeout(TEST_TIMEOUT, cluster.lock("k"))

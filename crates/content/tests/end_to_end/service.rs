@@ -4,6 +4,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use test_support::server::listen;
 use ticketlock_content::refcount::{
     MemoryStorage, NODE_ID_BYTES_MAX, Operation, OperationResult, REFERENCES_MAX, RESOURCE_ID_BYTES_MAX,
     RefCountManager, RefCountStorage, ReferenceCount, StorageError, contract,
@@ -24,7 +25,7 @@ use tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient;
 use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
 use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
 
-use crate::environment::{TEST_TIMEOUT, TestEnvironment, entries, key, layer, listen, nodes, write};
+use crate::environment::{TEST_TIMEOUT, TestEnvironment, entries, key, layer, nodes, write};
 
 /// Starts a service of counts, which ends with the runtime of the test, and returns its URL.
 async fn start_service(storage: impl RefCountStorage + 'static) -> String {

@@ -2,15 +2,14 @@
 
 use std::fs;
 
+use test_support::built::example_path;
 use ticketlock_content::client::{Outcome, OutcomeStatus};
 use ticketlock_content::refcount::MemoryStorage;
 use ticketlock_content::{Digest, Node, Skipped, Writer};
+use tokio::process::Command;
 use tokio::task::JoinHandle;
 
 use crate::environment::{TestEnvironment, content, key, layer, nodes, pull, write};
-
-#[path = "../../examples/two_nodes/download_once.rs"]
-mod download_once;
 
 /// Opens a pull in a separate task.
 fn spawn_pull(node: &Node, resource_id: &str) -> JoinHandle<Writer> {
@@ -168,6 +167,10 @@ async fn missing_reference_or_content_is_restored() {
 #[tokio::test(flavor = "multi_thread")]
 async fn two_nodes_download_once_without_writer() {
     let env = TestEnvironment::new().await;
-    let summary = download_once::run(&env.url).await.expect("completed");
-    assert_eq!((summary.downloads, summary.references), (1, 2), "{:?}", summary.lines);
+    let output = Command::new(example_path("two_nodes")).arg(&env.url).output().await;
+    let output = output.expect("it runs");
+    assert!(
+        output.status.success() && output.stdout.ends_with(b"downloads: 1, references: 2\n"),
+        "{output:?}"
+    );
 }

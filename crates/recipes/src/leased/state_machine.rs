@@ -258,5 +258,4 @@ impl StateMachine {
 }
 
 #[cfg(test)]
-#[path = "state_machine_tests.rs"]
 mod tests;

@@ -4,12 +4,11 @@ use std::path::PathBuf;
 use std::process::Stdio;
 use std::sync::Arc;
 
+use test_support::store_fixture::{StoreFixture, connect_locker, parse_config};
 use ticketlock_recipes::Stores;
 use ticketlock_recipes::locker::LockOptions;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
-
-use crate::store_fixture::{StoreFixture, connect_locker, parse_config};
 
 const ROUNDS: usize = 1_000;
 

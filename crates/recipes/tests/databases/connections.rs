@@ -4,11 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mysql_async::prelude::Queryable as _;
+use test_support::databases::PASSWORD;
+use test_support::store_fixture::{StoreFixture, connect_locker, wait_until};
 use ticketlock_recipes::locker::{LockOptions, LockerConfig};
 use ticketlock_recipes::{EtcdStore, LockStore, MySqlStore, PostgresStore, RedisStore, Stores};
-
-use crate::databases::PASSWORD;
-use crate::store_fixture::{StoreFixture, connect_locker, wait_until};
 
 async fn redis(fixture: &StoreFixture) -> redis::aio::MultiplexedConnection {
     let url = format!("redis://:{PASSWORD}@{}", fixture.config.stores.redis.addr);

@@ -5,12 +5,13 @@ use std::time::{Duration, Instant};
 
 use mysql_async::prelude::Queryable as _;
 use rustix::process::Signal;
+use test_support::databases::{self, Certificate, Database, DatabaseKind, PASSWORD};
+use test_support::small_disk::SmallDisk;
+use test_support::store_fixture::{connect_locker, database_config, parse_config};
 use ticketlock_recipes::locker::{LockOptions, LockerError};
 use ticketlock_recipes::{ConfigError, Released, StoreError, Stores};
 
-use crate::databases::{self, Certificate, Database, DatabaseKind, PASSWORD, SmallDisk};
 use crate::settings::mysql_root;
-use crate::store_fixture::{connect_locker, database_config, parse_config};
 
 fn is_unavailable<T: std::fmt::Debug>(result: &Result<T, LockerError>) -> bool {
     matches!(

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use test_support::built::example_path;
+use test_support::store_fixture::{StoreFixture, wait_until};
 use ticketlock_recipes::leased::Election;
 use ticketlock_recipes::locker::{LockOptions, LockerError};
 use ticketlock_recipes::provider::{LockProvider as _, ProviderError, ProviderLockOptions, StoreLockProvider};
 use ticketlock_recipes::{Mode, StoreError};
-
-use crate::store_fixture::{StoreFixture, wait_until};
 
 /// A lease that does not expire during a test.
 const LONG: Duration = Duration::from_secs(600);
@@ -223,11 +223,9 @@ pub async fn the_same_program_runs_on_every_store(fixture: Arc<StoreFixture>) {
     let folder = tempfile::tempdir().expect("a folder");
     let file = folder.path().join("config.json");
     std::fs::write(&file, &fixture.config_json).expect("written");
-    let test = std::env::current_exe().expect("a path");
-    let profile = test.ancestors().nth(2).expect("PROFILE/deps/TEST");
-    let program = profile.join("examples/locker_service");
+    let program = example_path("locker_service");
     let output = tokio::process::Command::new(program).arg(&file).output().await;
-    let output = output.expect("built by cargo test -p ticketlock-recipes");
+    let output = output.expect("it runs");
     let text = String::from_utf8_lossy(&output.stdout);
     let token = |line: Option<&str>, start| -> u64 {
         let token = line.and_then(|line| line.strip_prefix(start));

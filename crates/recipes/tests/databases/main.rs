@@ -7,20 +7,16 @@
 
 mod competition;
 mod connections;
-#[expect(dead_code, reason = "only the tests of the fencing kit use the other functions")]
-#[path = "../../../../tests/support/databases.rs"]
-mod databases;
 mod faults;
 mod guarantees;
 mod settings;
-mod store_fixture;
 
 use std::process::ExitCode;
 use std::sync::{Arc, OnceLock};
 
-use databases::DatabaseKind;
 use libtest_mimic::{Arguments, Trial};
-use store_fixture::{BoxFuture, STORES, StoreFixture};
+use test_support::databases::DatabaseKind;
+use test_support::store_fixture::{BoxFuture, STORES, StoreFixture};
 use tokio::runtime::Runtime;
 
 /// A test case that shares the running store with other test cases.

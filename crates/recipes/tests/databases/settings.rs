@@ -6,13 +6,12 @@ use std::time::Duration;
 
 use mysql_async::prelude::Queryable as _;
 use rustix::process::Signal;
+use test_support::databases::{Certificate, Database, DatabaseKind, PASSWORD, replacement};
+use test_support::store_fixture::{database_config, parse_config};
 use ticketlock_recipes::locker::{LockOptions, Locker, LockerConfig};
 use ticketlock_recipes::{Secret, Stores, TlsConfig};
 use tokio::task::JoinSet;
 use tracing::instrument::WithSubscriber as _;
-
-use crate::databases::{Certificate, Database, DatabaseKind, PASSWORD, replacement};
-use crate::store_fixture::{database_config, parse_config};
 
 fn config(server: &Database) -> LockerConfig {
     parse_config(&database_config(server, None))

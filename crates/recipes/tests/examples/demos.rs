@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 use ticketlock_client::{LockEventKind, Outcome};
 
-use crate::test_server::{Process, TestServer};
+use test_support::examples::{ExampleServer, Process};
 
 /// Returns the number that follows a word in a line.
 fn number_after(line: &str, word: &str) -> u64 {
@@ -21,7 +21,7 @@ fn number_after(line: &str, word: &str) -> u64 {
 /// Two processes get the lock alternately, in the order of their requests, and never hold it at the same time.
 #[tokio::test(flavor = "multi_thread")]
 async fn two_lock_demos_take_turns() {
-    let server = TestServer::new().await;
+    let server = ExampleServer::new().await;
     let before = server.client.lock("demo/myResource").await.expect("free");
     let mut events = server.watch_key("demo/myResource").await;
     let mut first = server.start_example("lock_demo", &["50", "3"]);
@@ -81,7 +81,7 @@ async fn two_lock_demos_take_turns() {
 /// The demo prints its states. It uses a lease of 30,000 ms, and fails after a wait of 5,000 ms if the lock is still held.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_lock_demo_leases_for_thirty_seconds_and_waits_for_five() {
-    let server = TestServer::new().await;
+    let server = ExampleServer::new().await;
     let mut demo = server.start_example("lock_demo", &["1", "1"]);
     assert_eq!(demo.next_line().await, "state NotLocked");
     let line = demo.next_line().await;
@@ -107,7 +107,7 @@ async fn the_lock_demo_leases_for_thirty_seconds_and_waits_for_five() {
 }
 
 /// Starts two processes. The first one holds the lock, and the second one waits for it.
-async fn two_auto_renewal_demos(server: &TestServer, lease: &str) -> (Process, Process) {
+async fn two_auto_renewal_demos(server: &ExampleServer, lease: &str) -> (Process, Process) {
     let mut first = server.start_example("auto_renewal_demo", &[lease]);
     first.wait_for_line("acquired").await;
     let second = server.start_example("auto_renewal_demo", &[lease]);
@@ -121,7 +121,7 @@ async fn two_auto_renewal_demos(server: &TestServer, lease: &str) -> (Process, P
 #[tokio::test(flavor = "multi_thread")]
 async fn a_terminated_process_releases_its_lock() {
     for signal in [Signal::TERM, Signal::INT] {
-        let server = TestServer::new().await;
+        let server = ExampleServer::new().await;
         let (mut first, mut second) = two_auto_renewal_demos(&server, "60000").await;
         let mut events = server.watch_key("demo/renewed").await;
         let left = server.client.get("demo/renewed").await.expect("a response");
@@ -153,7 +153,7 @@ async fn a_terminated_process_releases_its_lock() {
 /// The lock of a killed process is released at the end of its lease, not earlier.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_killed_process_keeps_its_lock_until_its_lease_has_ended() {
-    let server = TestServer::new().await;
+    let server = ExampleServer::new().await;
     let (mut first, mut second) = two_auto_renewal_demos(&server, "3000").await;
     let mut events = server.watch_key("demo/renewed").await;
     let began = Instant::now();
@@ -175,7 +175,7 @@ async fn a_killed_process_keeps_its_lock_until_its_lease_has_ended() {
 /// The first of three candidates is elected, and the others print its name. After each resignation, the next one is elected.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_resignation_elects_the_next_leader() {
-    let server = TestServer::new().await;
+    let server = ExampleServer::new().await;
     let key = "leaders/example";
     let mut ann = server.start_example("leader_election", &["ann", "60000"]);
     ann.wait_for_line("elected").await;

@@ -5,12 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use test_support::server::{serve, wait_for_lock};
 use ticketlock_client::Client;
 use ticketlock_recipes::leased::{AutoRenewalListener, LockClient, LockError, LockState, RetrySchedule};
 use ticketlock_recipes::provider::{LockProvider, ProviderLockOptions, StoreLockProvider};
 use tokio::sync::mpsc;
 
-use crate::test_server::{TestServer, start_server, wait_for_lock};
+use crate::test_server::TestServer;
 
 const LONG: Duration = Duration::from_secs(600);
 
@@ -174,7 +175,7 @@ async fn an_invalid_lease_does_not_affect_the_lock() {
 /// new server.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_that_changes_servers_loses_its_locks() {
-    let (first, second) = (start_server().await, start_server().await);
+    let (first, second) = (serve().await, serve().await);
     let client = Client::connect(format!("http://{first}")).await.expect("connected");
     let (first_observer, second_observer) = (
         Client::connect(format!("http://{first}")).await.expect("connected"),

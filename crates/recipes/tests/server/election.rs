@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use test_support::server::wait_for_lock;
 use ticketlock_recipes::leased::{Election, Leader};
 
-use crate::test_server::{TestServer, wait_for_lock};
+use crate::test_server::TestServer;
 
 /// Returns the next leader that an observer reports.
 async fn next_leader(observing: &mut ticketlock_recipes::leased::ElectionObserver) -> Option<Leader> {

@@ -4,14 +4,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use test_support::proxy::{Link, start_proxy};
+use test_support::server::{serve, wait_for_lock};
 use ticketlock_client::Client;
 use ticketlock_recipes::leased::{
     AutoRenewalListener, DistributedLock, ExpireListener, LockClient, LockError, LockState,
 };
 use tokio::sync::mpsc;
 
-use crate::proxy::{Link, start_proxy};
-use crate::test_server::{TestServer, server_store, start_server, wait_for_lock};
+use crate::test_server::{TestServer, server_store};
 
 const LONG: Duration = Duration::from_secs(30);
 const SHORT: Duration = Duration::from_millis(400);
@@ -191,7 +192,7 @@ async fn connect_through(proxy: std::net::SocketAddr, owner: &str) -> Client {
 /// responds again.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_state_is_unknown_until_the_server_responds() {
-    let server = start_server().await;
+    let server = serve().await;
     let (proxy, link) = start_proxy(server).await;
     let locks = LockClient::new(server_store(connect_through(proxy, "me").await), "");
     let lock = locks.create_lock("r").expect("a new lock object");
@@ -326,7 +327,7 @@ async fn auto_renewal_locks_are_granted_in_queue_order() {
 /// acquired after the outage.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lock_is_acquired_again_after_an_outage() {
-    let server = start_server().await;
+    let server = serve().await;
     let (proxy, link) = start_proxy(server).await;
     let (event_sender, mut events) = mpsc::unbounded_channel();
     let locks = LockClient::new(server_store(connect_through(proxy, "me").await), "");
@@ -346,7 +347,7 @@ async fn a_lock_is_acquired_again_after_an_outage() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn endpoints_and_group_change_at_run_time() {
-    let (first, second) = (start_server().await, start_server().await);
+    let (first, second) = (serve().await, serve().await);
     let client = Client::connect(format!("http://{first}")).await.expect("connected");
     let locks = LockClient::new(server_store(client.clone()), "1");
     locks

@@ -8,11 +8,12 @@ use ticketlock_client::platform::Random;
 use ticketlock_recipes::ServerStore;
 use ticketlock_recipes::locker::{LockOptions, LockerConfig, LockerError};
 
+use test_support::server::wait_for_lock;
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::lock_service_client::LockServiceClient;
 use tonic::transport::Endpoint;
 
-use crate::test_server::{TestServer, wait_for_lock};
+use crate::test_server::TestServer;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_call_overrides_the_configured_lease_and_every_key_has_the_prefix() {

@@ -9,8 +9,6 @@ mod election;
 mod leased;
 mod locker;
 mod provider;
-#[path = "../../../../tests/support/proxy.rs"]
-mod proxy;
 mod renewal;
 mod simulated_time;
 mod test_server;

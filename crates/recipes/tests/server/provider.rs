@@ -3,13 +3,14 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use test_support::server::wait_for_lock;
 use ticketlock_recipes::provider::{
     LockConfig, LockManager, LockProvider, LockProviderFactory, ProviderError, ProviderLockOptions, StoreLockProvider,
     WorkflowLockProvider,
 };
 use ticketlock_recipes::{BackendType, StoresConfig};
 
-use crate::test_server::{TestServer, start_server_with_telemetry, wait_for_lock};
+use crate::test_server::{TestServer, start_server_with_telemetry};
 
 async fn provider(server: &TestServer) -> Arc<dyn LockProvider> {
     Arc::new(StoreLockProvider::new(

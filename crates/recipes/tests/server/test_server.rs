@@ -2,16 +2,13 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
+use test_support::server::{serve, start_server};
 use ticketlock::ServerConfig;
-use ticketlock::grpc::Server;
-use ticketlock::service::{IdSource, Service, unix_seconds};
-use ticketlock::store::MemoryStore;
+use ticketlock::service::Service;
 use ticketlock::telemetry::Telemetry;
-use ticketlock_client::{Client, LockInfo};
+use ticketlock_client::Client;
 use ticketlock_recipes::{LockStore, ServerStore};
-use tokio::net::TcpListener;
 
 /// A Ticketlock server, and functions that connect to it.
 pub struct TestServer {
@@ -20,7 +17,7 @@ pub struct TestServer {
 
 impl TestServer {
     pub async fn new() -> Self {
-        let endpoint = format!("http://{}", start_server().await);
+        let endpoint = format!("http://{}", serve().await);
         Self { endpoint }
     }
 
@@ -43,39 +40,8 @@ pub fn server_store(client: Client) -> Arc<dyn LockStore> {
     Arc::new(ServerStore::new(client, ""))
 }
 
-/// Starts a server on a free port, in the current runtime.
-pub async fn start_server() -> SocketAddr {
-    start_server_with_telemetry().await.2
-}
-
 /// Starts a server, and also returns the objects that render its metrics.
 pub async fn start_server_with_telemetry() -> (Arc<Telemetry>, Service, SocketAddr) {
-    let config = ServerConfig::default();
-    let store = MemoryStore::new([1; 16], config.shards, unix_seconds());
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-    let address = listener.local_addr().expect("an address");
-    let server = Server::start(Arc::new(store), config, IdSource::system());
-    let server = server.await.expect("it starts");
-    let (telemetry, service) = (Arc::clone(server.telemetry()), server.service().clone());
-    tokio::spawn(async move {
-        let served = server.run(listener, None, std::future::pending());
-        served.await.expect("it serves");
-    });
-    (telemetry, service, address)
-}
-
-/// Reads a lock until it meets the condition.
-pub async fn wait_for_lock(client: &Client, key: &str, condition: impl Fn(&LockInfo) -> bool) -> LockInfo {
-    let polling = async {
-        loop {
-            let lock = client.get(key).await.expect("a response");
-            if condition(&lock) {
-                return lock;
-            }
-            tokio::task::yield_now().await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(20), polling)
-        .await
-        .expect("in time")
+    let server = start_server(ServerConfig::default()).await;
+    (Arc::clone(&server.telemetry), server.service.clone(), server.detach())
 }

@@ -27,3 +27,11 @@ fn main() -> Result<(), Box<dyn Error>> {
     writeln!(out, "{resource} has {} references: {}", count.count(), nodes.join(", "))?;
     Ok(())
 }
+
+/// Goal: the SQLite storage passes the test suite with a separate connection for each handle.
+#[test]
+fn sqlite_storage_passes_contract() {
+    let folder = tempfile::tempdir().expect("a temporary directory");
+    let file = folder.path().join("counts.db");
+    ticketlock_refcount::contract::check_storage(|| SqliteStorage::open(&file).expect("opened"));
+}

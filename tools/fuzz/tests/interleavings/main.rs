@@ -10,9 +10,6 @@
 
 #![expect(clippy::expect_used, clippy::print_stderr, reason = "tests")]
 
-#[expect(dead_code, reason = "other test files use more of it")]
-#[path = "../../../../tests/support/faulty_store.rs"]
-mod faulty_store;
 mod journal;
 
 use std::pin::Pin;
@@ -20,12 +17,12 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use faulty_store::{Fault, Faults, FaultyStore};
 use journal::MemoryJournal;
 use shuttle::future::{JoinHandle, block_on, spawn};
 use shuttle::rand::Rng as _;
 use shuttle::scheduler::{PctScheduler, RandomScheduler, Scheduler};
 use shuttle::{Config, MaxSteps, Runner};
+use test_support::faulty_store::{Fault, Faults, FaultyStore};
 use ticketlock::ServerConfig;
 use ticketlock::service::{
     Clock, DetachProbe, IdSource, LockItem, LockStream, Observer, Service, ServiceError, Session, SessionItem,

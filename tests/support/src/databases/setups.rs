@@ -1,4 +1,4 @@
-//! Replicas, users and commands of administrators for the servers in `databases.rs`.
+//! Replicas, users and commands of administrators for the database servers.
 
 use std::time::{Duration, Instant};
 

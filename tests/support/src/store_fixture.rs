@@ -1,22 +1,17 @@
-//! Starts the stores on which the test cases and benchmarks run.
+//! Starts the stores of `ticketlock-recipes` on which its test cases and benchmarks run.
 
 use std::any::Any;
-use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::json;
-use ticketlock::ServerConfig;
-use ticketlock::grpc::Server;
-use ticketlock::service::{IdSource, unix_seconds};
-use ticketlock::store::MemoryStore;
 use ticketlock_recipes::locker::{Locker, LockerConfig};
 use ticketlock_recipes::{LockStore, Stores, format};
-use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 
 use crate::databases::{Certificate, Database, DatabaseKind, PASSWORD};
+use crate::server::serve;
 
 pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T>>>;
 
@@ -45,14 +40,14 @@ pub struct StoreFixture {
 
 impl StoreFixture {
     pub fn start(name: &'static str, kind: Option<DatabaseKind>) -> Self {
-        let runtime = crate::runtime();
+        let runtime = Runtime::new().expect("a runtime");
         let (config_json, server): (String, Box<dyn Any + Send + Sync>) = match (kind, name) {
             (Some(kind), _) => {
                 let server = Database::start(kind, None);
                 (database_config(&server, None), Box::new(server))
             }
             (None, "remote") => {
-                let endpoint = format!("http://{}", runtime.block_on(start_server()));
+                let endpoint = format!("http://{}", runtime.block_on(serve()));
                 (json!({ "endpoints": [endpoint] }).to_string(), Box::new(()))
             }
             (None, _) => {
@@ -93,18 +88,6 @@ impl StoreFixture {
             .connect(&self.config.backend, &self.config.stores, Some("dlock:"));
         store.await.expect("connected")
     }
-}
-
-/// Starts a Ticketlock server in the current runtime.
-async fn start_server() -> SocketAddr {
-    let config = ServerConfig::default();
-    let store = MemoryStore::new([1; 16], config.shards, unix_seconds());
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-    let address = listener.local_addr().expect("an address");
-    let server = Server::start(Arc::new(store), config, IdSource::system());
-    let server = server.await.expect("it starts");
-    tokio::spawn(async move { server.run(listener, None, std::future::pending()).await });
-    address
 }
 
 pub async fn connect_locker(config: &LockerConfig, owner: &str, stores: &Stores) -> Arc<dyn Locker> {

@@ -1,17 +1,12 @@
 //! Pauses a client between its last check of the lock and its write until another client holds the lock.
 
 use std::process::Stdio;
-use std::sync::Arc;
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
-use ticketlock::config::ServerConfig;
-use ticketlock::grpc::server::Server;
-use ticketlock::service::{IdSource, unix_seconds};
-use ticketlock::store::MemoryStore;
+use test_support::server::serve;
 use ticketlock_fencing::{Fence, TOKEN_MAX};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
-use tokio::net::TcpListener;
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 
 use crate::counter::{Counter, CounterLocation};
@@ -55,7 +50,7 @@ struct PauseResult {
 
 async fn run_with_pause(counter: &Counter) -> PauseResult {
     counter.create().await;
-    let endpoint = start_server().await;
+    let endpoint = format!("http://{}", serve().await);
     let mut older = WorkerProcess::start(&endpoint, 1, counter);
     let older_token = older.wait_for_token().await;
     older.pause();
@@ -87,18 +82,6 @@ async fn run_with_pause(counter: &Counter) -> PauseResult {
         late_output,
         count,
     }
-}
-
-/// Starts a Ticketlock server in this process, which runs until the runtime ends. Returns its URL.
-async fn start_server() -> String {
-    let config = ServerConfig::default();
-    let store = MemoryStore::new([7; 16], config.shards, unix_seconds());
-    let server = Server::start(Arc::new(store), config, IdSource::system());
-    let server = server.await.expect("starts");
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-    let endpoint = format!("http://{}", listener.local_addr().expect("bound"));
-    tokio::spawn(server.run(listener, None, std::future::pending()));
-    endpoint
 }
 
 /// A client process. It is killed when the value is dropped.

@@ -1,20 +1,17 @@
 //! A server within the test process, and example programs that run against it as child processes.
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::process::{ExitStatus, Output, Stdio};
-use std::sync::Arc;
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use ticketlock::ServerConfig;
-use ticketlock::grpc::Server;
-use ticketlock::service::{IdSource, unix_seconds};
-use ticketlock::store::MemoryStore;
 use ticketlock_client::{Client, LockEvent, LockInfo, Watch, WatchChange};
 use tokio::io::{AsyncBufReadExt as _, BufReader, Lines};
-use tokio::net::TcpListener;
 use tokio::process::{Child, ChildStdout, Command};
+
+use crate::built::example_path;
+use crate::server::{start_server, wait_for_lock};
 
 /// Long enough for every event of these tests on a slow machine, so it only passes if something is wrong.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
@@ -26,7 +23,7 @@ pub async fn complete_in_time<T>(description: &str, event: impl Future<Output = 
 }
 
 /// A server on free ports that runs in the runtime of the test.
-pub struct TestServer {
+pub struct ExampleServer {
     pub endpoint: String,
     /// The address that serves `/metrics`.
     pub http: SocketAddr,
@@ -34,20 +31,11 @@ pub struct TestServer {
     pub client: Client,
 }
 
-impl TestServer {
+impl ExampleServer {
     pub async fn new() -> Self {
-        let config = ServerConfig::default();
-        let store = MemoryStore::new([1; 16], config.shards, unix_seconds());
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-        let http_listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-        let endpoint = format!("http://{}", listener.local_addr().expect("a bound address"));
-        let http = http_listener.local_addr().expect("a bound address");
-        let server = Server::start(Arc::new(store), config, IdSource::system());
-        let server = server.await.expect("the server starts");
-        tokio::spawn(async move {
-            let served = server.run(listener, Some(http_listener), std::future::pending());
-            served.await.expect("the server runs until the test ends");
-        });
+        let server = start_server(ServerConfig::default()).await;
+        let (endpoint, http) = (server.endpoint.clone(), server.http);
+        server.detach();
         let client = Client::connect(&endpoint).await.expect("the server responds");
         Self { endpoint, http, client }
     }
@@ -90,30 +78,8 @@ impl TestServer {
 
     /// Reads the state of a key until it satisfies `condition`, for conditions that have no event.
     pub async fn wait_for_lock(&self, key: &str, condition: impl Fn(&LockInfo) -> bool) -> LockInfo {
-        let polling = async {
-            loop {
-                let lock = self.client.get(key).await.expect("the server responds");
-                if condition(&lock) {
-                    return lock;
-                }
-                tokio::task::yield_now().await;
-            }
-        };
-        complete_in_time(&format!("the expected state of {key}"), polling).await
+        wait_for_lock(&self.client, key, condition).await
     }
-}
-
-/// Returns the path of an example. Cargo builds examples next to the directory of the test program.
-pub fn example_path(name: &str) -> PathBuf {
-    let test = std::env::current_exe().expect("the path of the test program");
-    let profile = test
-        .parent()
-        .and_then(|deps| deps.parent())
-        .expect("the test program is in PROFILE/deps");
-    let path = profile.join("examples").join(name);
-    let hint = "`cargo test -p ticketlock-client` builds it. With `--test`, run `cargo build --examples` first";
-    assert!(path.exists(), "{} does not exist: {hint}", path.display());
-    path
 }
 
 /// An example that runs as a child process. Dropping this kills the process.

@@ -4,11 +4,6 @@
 //! its versions from the same millisecond have the same ETag once in 30,000 times. The tests have their own HTTP
 //! client, because `deny.toml` forbids the cryptography library that the client of `object_store` needs.
 
-#![expect(clippy::expect_used, reason = "tests")]
-
-#[expect(dead_code, reason = "other test files need more of it")]
-mod servers;
-
 use std::fmt;
 use std::sync::Arc;
 
@@ -21,10 +16,12 @@ use object_store::{
     CopyOptions, Error as StoreError, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta, ObjectStore,
     ObjectStoreExt as _, PutMode, PutMultipartOptions, PutOptions, PutPayload, PutResult,
 };
-use servers::{Azurite, azure};
 use ticketlock_fencing::object::{FencedObject, RECORD_LENGTH, check_store};
 use ticketlock_fencing::{Error, Fence};
 use tokio::task::JoinSet;
+
+use crate::azure;
+use crate::servers::Azurite;
 
 const WRITERS: u64 = 16;
 const ROUNDS: usize = 20;
@@ -64,8 +61,7 @@ async fn count_accepted_writes(store: &Arc<dyn ObjectStore>, path: &Path, mode: 
 
 /// Goal: the server is suitable for the other tests, because it accepts exactly one of several concurrent conditional
 /// writes.
-#[tokio::test(flavor = "multi_thread")]
-async fn conditional_writes_are_atomic() {
+pub async fn conditional_writes_are_atomic() {
     let (_server, store) = azurite().await;
     let path = Path::from("raced");
     for round in 0..ROUNDS {
@@ -98,8 +94,7 @@ async fn conditional_writes_are_atomic() {
 }
 
 /// Goal: the adapter rejects older tokens on that server.
-#[tokio::test(flavor = "multi_thread")]
-async fn objects_reject_older_tokens() {
+pub async fn objects_reject_older_tokens() {
     let (_server, store) = azurite().await;
     check_concurrent_writers(&store).await;
     check_read_records_fence(&store).await;
@@ -189,8 +184,7 @@ async fn check_unguarded_object(store: &Arc<dyn ObjectStore>) {
 }
 
 /// Goal: a store that accepts conditions but ignores them is detected.
-#[tokio::test]
-async fn store_without_conditional_writes_is_detected() {
+pub async fn store_without_conditional_writes_is_detected() {
     check_store(&InMemory::new(), &Path::from("scratch"))
         .await
         .expect("the store supports conditional writes");
@@ -204,8 +198,7 @@ async fn store_without_conditional_writes_is_detected() {
 }
 
 /// Goal: several services can check the same store at the same time.
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn store_can_be_checked_concurrently() {
+pub async fn store_can_be_checked_concurrently() {
     let store = Arc::new(InMemory::new());
     let mut services = JoinSet::new();
     for _ in 0..WRITERS {

@@ -1,7 +1,7 @@
 //! Seeds for the fuzz target `records`: changes in journal format 1. Those whose names start with `bad-` must be refused. They
 //! are encoded field by field, so that a change to the format does not change its seeds.
 
-use super::Seed;
+use crate::Seed;
 
 /// An encoder for Protocol Buffers messages.
 #[derive(Clone, Default)]

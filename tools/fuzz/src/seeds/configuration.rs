@@ -1,6 +1,6 @@
 //! Seeds for the fuzz target `configuration`: valid and invalid texts. Each one is parsed as every type of value.
 
-use super::Seed;
+use crate::Seed;
 
 pub(super) fn seeds() -> Vec<Seed> {
     let mut seeds: Vec<Seed> = TEXTS

@@ -2,7 +2,6 @@
 //!
 //! The servers are those of Debian, except for those in `$TICKETLOCK_TEST_SERVERS/bin`.
 
-#[path = "database_setups.rs"]
 pub mod setups;
 
 use std::fs;
@@ -13,6 +12,9 @@ use std::process::{Child, Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
+
+use crate::built::in_target;
+use crate::process_tree::children;
 
 /// The password of the administrator in Redis, MariaDB and PostgreSQL.
 pub const PASSWORD: &str = "test-secret-8213";
@@ -47,10 +49,7 @@ pub struct Database {
 
 /// Returns the folder into which `scripts/prepare.sh` unpacks the servers.
 fn programs() -> PathBuf {
-    let target = Path::new(env!("CARGO_TARGET_TMPDIR"))
-        .parent()
-        .expect("the target folder");
-    let programs = target.join("tools/servers/usr");
+    let programs = in_target("tools/servers/usr");
     assert!(
         programs.exists(),
         "this test needs a database server: run `scripts/prepare.sh servers`"
@@ -163,15 +162,15 @@ impl Database {
 
     /// Sends a signal to the server and all its processes.
     pub fn signal(&self, signal: Signal) {
-        let mut processes = vec![i32::try_from(self.child.id()).expect("a pid")];
+        let mut processes = vec![Pid::from_child(&self.child)];
         let mut next = 0;
         while let Some(parent) = processes.get(next).copied() {
             // Order: stop a process before reading its children, because a running one could start another.
-            let _ = Pid::from_raw(parent).map(|pid| kill_process(pid, Signal::STOP));
+            let _ = kill_process(parent, Signal::STOP);
             processes.extend(children(parent));
             next += 1;
         }
-        for pid in processes.into_iter().filter_map(Pid::from_raw) {
+        for pid in processes {
             // An error means that the process has already ended.
             let _ = kill_process(pid, signal);
         }
@@ -182,15 +181,6 @@ impl Drop for Database {
     fn drop(&mut self) {
         self.kill();
     }
-}
-
-fn children(parent: i32) -> Vec<i32> {
-    let tasks = fs::read_to_string(format!("/proc/{parent}/task/{parent}/children"));
-    tasks
-        .unwrap_or_default()
-        .split_whitespace()
-        .filter_map(|pid| pid.parse().ok())
-        .collect()
 }
 
 /// Starts the server and waits until it accepts connections.
@@ -347,28 +337,4 @@ fn etcd(data: &Path, port: u16, tls_port: u16, tls: Option<Certificate<'_>>) -> 
     command.args(["--listen-peer-urls", &peers, "--initial-advertise-peer-urls", &peers]);
     command.args(["--initial-cluster", &format!("default={peers}")]);
     command
-}
-
-/// A file system of 1 MB in memory.
-pub struct SmallDisk(PathBuf);
-
-impl SmallDisk {
-    pub fn mount(path: &Path) -> Self {
-        let mounted = Command::new("mount")
-            .args(["-t", "tmpfs", "-o", "size=1m,mode=0700", "ticketlock-test"])
-            .arg(path)
-            .status();
-        assert!(
-            mounted.expect("it runs").success(),
-            "this test must run as root, because it mounts a small file system"
-        );
-        Self(path.to_owned())
-    }
-}
-
-impl Drop for SmallDisk {
-    fn drop(&mut self) {
-        // The server still uses the file system. It is removed when the server has stopped.
-        let _ = Command::new("umount").arg("--lazy").arg(&self.0).status();
-    }
 }

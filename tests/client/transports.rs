@@ -1,67 +1,67 @@
-//! The tests for both transports of the client: sessions and plain streams. The name of the module selects the transport.
+//! The tests for both transports of the client: sessions and plain streams.
 
 use std::net::SocketAddr;
-use std::path::Path;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use test_support::proxy::{Link, start_proxy};
+use test_support::server::{listen, open_file_store, serve, start_file_server, start_server_on};
 use ticketlock::ServerConfig;
-use ticketlock::grpc::Server;
-use ticketlock::service::{Clock, IdSource, unix_seconds};
-use ticketlock::store::{MemoryStore, Store, file};
 use ticketlock_client::{
-    Client, ForceUnlockResult, Guard, GuardEvent, LockEventKind, LockState, LostReason, OnDisconnect, Outcome,
-    OutcomeStatus, SameOwner, Unlocked, Watch, WatchChange,
+    Client, ClientBuilder, ForceUnlockResult, Guard, GuardEvent, LockEventKind, LockState, LostReason, OnDisconnect,
+    Outcome, OutcomeStatus, SameOwner, Unlocked, Watch, WatchChange,
 };
 use tokio::net::TcpListener;
-use tokio::task::JoinHandle;
 
-use crate::proxy::{Link, start_proxy};
-
-/// This file is compiled once for each transport, in a module with its name.
-fn uses_plain_streams() -> bool {
-    module_path!().contains("plain")
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Transport {
+    Sessions,
+    PlainStreams,
 }
 
-/// Starts a server with the memory store.
-pub(crate) async fn serve() -> SocketAddr {
-    let store = MemoryStore::new([1; 16], ServerConfig::default().shards, unix_seconds());
-    serve_on(Arc::new(store)).await.0
+impl Transport {
+    fn builder(self, owner: &str) -> ClientBuilder {
+        Client::builder().owner(owner).plain_streams(self == Self::PlainStreams)
+    }
+
+    async fn client(self, address: SocketAddr, owner: &str) -> Client {
+        let builder = self.builder(owner).endpoint(format!("http://{address}"));
+        builder.connect().await.expect("connected")
+    }
 }
 
-/// Starts a server with this store. The returned task ends with the server.
-pub(crate) async fn serve_on(store: Arc<dyn Store>) -> (SocketAddr, JoinHandle<()>) {
-    serve_at(([127, 0, 0, 1], 0).into(), store).await
+/// Declares a module for each transport, with a test for each of the functions.
+macro_rules! test_transports {
+    ($($name:ident),* $(,)?) => {
+        test_transports!(sessions: Sessions, $($name),*);
+        test_transports!(plain_streams: PlainStreams, $($name),*);
+    };
+    ($module:ident: $transport:ident, $($name:ident),*) => {
+        mod $module {
+            $(#[tokio::test(flavor = "multi_thread")]
+            async fn $name() {
+                super::$name(super::Transport::$transport).await;
+            })*
+        }
+    };
 }
 
-pub(crate) async fn serve_at(address: SocketAddr, store: Arc<dyn Store>) -> (SocketAddr, JoinHandle<()>) {
-    let listener = TcpListener::bind(address).await.expect("a port");
-    let address = listener.local_addr().expect("an address");
-    let server = Server::start(store, ServerConfig::default(), IdSource::system())
-        .await
-        .expect("it starts");
-    let running = tokio::spawn(async move {
-        let served = server.run(listener, None, std::future::pending());
-        served.await.expect("it serves");
-    });
-    (address, running)
-}
-
-/// Opens the file store in `dir`.
-pub(crate) async fn open_file_store(dir: &Path) -> Arc<dyn Store> {
-    let (shards, ids) = (ServerConfig::default().shards, IdSource::system());
-    Arc::new(file::open(dir, shards, Clock::new(), &ids).await.expect("a store"))
-}
-
-pub(crate) async fn client(address: SocketAddr, owner: &str) -> Client {
-    Client::builder()
-        .endpoint(format!("http://{address}"))
-        .owner(owner)
-        .plain_streams(uses_plain_streams())
-        .connect()
-        .await
-        .expect("connected")
-}
+test_transports![
+    a_guard_is_held_until_it_is_unlocked,
+    a_short_lease_is_renewed,
+    a_cancelled_request_leaves_the_queue,
+    a_lost_lock_is_reported_with_its_reason,
+    more_locks_than_a_connection_has_streams,
+    modes_and_same_owner_policies,
+    a_lock_with_grace_survives_a_broken_connection,
+    a_queue_position_survives_a_broken_connection,
+    a_lock_without_grace_ends_with_its_connection,
+    a_dropped_guard_releases_its_lock_without_a_runtime,
+    the_next_endpoint_is_used_if_one_is_down,
+    a_drained_server_hands_over_to_the_next_endpoint,
+    valid_for_never_exceeds_max_hold,
+    closing_a_client_releases_everything,
+    errors_tell_if_a_retry_is_safe,
+];
 
 /// Waits for an event of a watch.
 pub(crate) async fn until(events: &mut Watch, kind: LockEventKind, owner: &str) {
@@ -73,10 +73,12 @@ pub(crate) async fn until(events: &mut Watch, kind: LockEventKind, owner: &str) 
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_guard_is_held_until_it_is_unlocked() {
+async fn a_guard_is_held_until_it_is_unlocked(transport: Transport) {
     let address = serve().await;
-    let (first, second) = (client(address, "first").await, client(address, "second").await);
+    let (first, second) = (
+        transport.client(address, "first").await,
+        transport.client(address, "second").await,
+    );
     let guard = first.lock("k").await.expect("granted");
     guard.confirmed().await.expect("confirmed");
     assert!(guard.is_held() && guard.state() == LockState::Locked);
@@ -99,10 +101,9 @@ async fn a_guard_is_held_until_it_is_unlocked() {
     assert!(tried.is_held(), "the lease of `try_lock` counts from its call");
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_short_lease_is_renewed() {
+async fn a_short_lease_is_renewed(transport: Transport) {
     let address = serve().await;
-    let client = client(address, "me").await;
+    let client = transport.client(address, "me").await;
     let guard = client.lock("k").ttl(Duration::from_millis(300)).await.expect("granted");
     guard.confirmed().await.expect("confirmed");
     let held = tokio::time::timeout(Duration::from_millis(1500), guard.lost()).await;
@@ -110,10 +111,12 @@ async fn a_short_lease_is_renewed() {
     assert!(guard.is_held());
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_cancelled_request_leaves_the_queue() {
+async fn a_cancelled_request_leaves_the_queue(transport: Transport) {
     let address = serve().await;
-    let (holder, waiter) = (client(address, "holder").await, client(address, "waiter").await);
+    let (holder, waiter) = (
+        transport.client(address, "holder").await,
+        transport.client(address, "waiter").await,
+    );
     let guard = holder.lock("k").await.expect("granted");
     let mut events = holder.watch("k").await.expect("a watch");
     let waiting_client = waiter.clone();
@@ -127,10 +130,9 @@ async fn a_cancelled_request_leaves_the_queue() {
     until(&mut events, LockEventKind::Released, "holder").await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_lost_lock_is_reported_with_its_reason() {
+async fn a_lost_lock_is_reported_with_its_reason(transport: Transport) {
     let address = serve().await;
-    let client = client(address, "me").await;
+    let client = transport.client(address, "me").await;
     let guard = client.lock("k").await.expect("granted");
     guard.confirmed().await.expect("confirmed");
     let forced = client
@@ -151,10 +153,9 @@ async fn a_lost_lock_is_reported_with_its_reason() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn more_locks_than_a_connection_has_streams() {
+async fn more_locks_than_a_connection_has_streams(transport: Transport) {
     let address = serve().await;
-    let client = client(address, "me").await;
+    let client = transport.client(address, "me").await;
     let mut guards = Vec::new();
     for number in 0..500 {
         guards.push(client.lock(format!("many/{number:03}")).await.expect("granted"));
@@ -168,10 +169,9 @@ async fn more_locks_than_a_connection_has_streams() {
     assert!(client.list("many/").await.expect("answered").is_empty());
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn modes_and_same_owner_policies() {
+async fn modes_and_same_owner_policies(transport: Transport) {
     let address = serve().await;
-    let client = client(address, "me").await;
+    let client = transport.client(address, "me").await;
     let first = client.lock("re").await.expect("granted");
     let again = client.lock("re").same_owner(SameOwner::Reenter).await.expect("joined");
     assert_eq!(first.fencing_token(), again.fencing_token());
@@ -203,11 +203,13 @@ async fn until_not_held(guard: &Guard) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_lock_with_grace_survives_a_broken_connection() {
+async fn a_lock_with_grace_survives_a_broken_connection(transport: Transport) {
     let address = serve().await;
     let (proxy, link) = start_proxy(address).await;
-    let (near, far) = (client(proxy, "me").await, client(address, "watcher").await);
+    let (near, far) = (
+        transport.client(proxy, "me").await,
+        transport.client(address, "watcher").await,
+    );
     let guard = near.lock("k").await.expect("granted");
     guard.confirmed().await.expect("confirmed");
     let token = guard.fencing_token();
@@ -226,11 +228,13 @@ async fn a_lock_with_grace_survives_a_broken_connection() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_queue_position_survives_a_broken_connection() {
+async fn a_queue_position_survives_a_broken_connection(transport: Transport) {
     let address = serve().await;
     let (proxy, link) = start_proxy(address).await;
-    let (near, far) = (client(proxy, "me").await, client(address, "holder").await);
+    let (near, far) = (
+        transport.client(proxy, "me").await,
+        transport.client(address, "holder").await,
+    );
     let guard = far.lock("k").await.expect("granted");
     let (sender, mut events_received) = tokio::sync::mpsc::unbounded_channel();
     let suspended = sender.clone();
@@ -257,11 +261,10 @@ async fn a_queue_position_survives_a_broken_connection() {
     assert!(token < theirs.await, "the position in the queue was kept");
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_lock_without_grace_ends_with_its_connection() {
+async fn a_lock_without_grace_ends_with_its_connection(transport: Transport) {
     let address = serve().await;
     let (proxy, link) = start_proxy(address).await;
-    let near = client(proxy, "me").await;
+    let near = transport.client(proxy, "me").await;
     let guard = near
         .lock("k")
         .on_disconnect(OnDisconnect::Release)
@@ -275,10 +278,9 @@ async fn a_lock_without_grace_ends_with_its_connection() {
     assert!(!guard.is_held());
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_dropped_guard_releases_its_lock_without_a_runtime() {
+async fn a_dropped_guard_releases_its_lock_without_a_runtime(transport: Transport) {
     let address = serve().await;
-    let watcher = client(address, "watcher").await;
+    let watcher = transport.client(address, "watcher").await;
     let mut events = watcher.watch("").await.expect("a watch");
     // The runtime of the caller ends before the guard is dropped. The client has its own thread.
     let outside = std::thread::spawn(move || {
@@ -287,7 +289,7 @@ async fn a_dropped_guard_releases_its_lock_without_a_runtime() {
             .build()
             .expect("a runtime");
         let (client, guard) = runtime.block_on(async {
-            let client = client(address, "outside").await;
+            let client = transport.client(address, "outside").await;
             let guard = client.lock("outside").await;
             (client, guard)
         });
@@ -309,7 +311,8 @@ async fn a_dropped_guard_releases_its_lock_without_a_runtime() {
             .build()
             .expect("a runtime");
         let guard = runtime.block_on(async {
-            let lock = client(address, "inside")
+            let lock = transport
+                .client(address, "inside")
                 .await
                 .lock("inside")
                 .on_disconnect(OnDisconnect::Lease);
@@ -322,15 +325,15 @@ async fn a_dropped_guard_releases_its_lock_without_a_runtime() {
     inside.join().expect("no panic");
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn the_next_endpoint_is_used_if_one_is_down() {
+async fn the_next_endpoint_is_used_if_one_is_down(transport: Transport) {
     let address = serve().await;
     let dead = TcpListener::bind("127.0.0.1:0")
         .await
         .and_then(|it| it.local_addr())
         .expect("a port");
     let endpoints = [format!("http://{dead}"), format!("http://{address}")];
-    let client = Client::builder()
+    let client = transport
+        .builder("a")
         .endpoints(endpoints)
         .connect()
         .await
@@ -342,15 +345,14 @@ async fn the_next_endpoint_is_used_if_one_is_down() {
     assert!(error.is_unavailable() && error.has_no_side_effects() && error.is_retryable());
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_drained_server_hands_over_to_the_next_endpoint() {
+async fn a_drained_server_hands_over_to_the_next_endpoint(transport: Transport) {
     let dir = tempfile::tempdir().expect("a directory");
-    let (old, ended) = serve_on(open_file_store(dir.path()).await).await;
+    let first = start_file_server(dir.path(), None).await;
+    let old = first.address;
     // The port of the next server already accepts connections, but the server does not run yet.
-    let next = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-    let address = next.local_addr().expect("an address");
+    let (next, address) = listen().await;
     let builder = |owner: &str| {
-        let builder = Client::builder().owner(owner).plain_streams(uses_plain_streams());
+        let builder = transport.builder(owner);
         builder.endpoints([format!("http://{old}"), format!("http://{address}")])
     };
     let holder = builder("holder").connect().await.expect("connected");
@@ -368,16 +370,10 @@ async fn a_drained_server_hands_over_to_the_next_endpoint() {
         waiting.push(tokio::spawn(async move { waiter.lock("k").await }));
         until(&mut events, LockEventKind::Queued, owner).await;
     }
-    let operator = client(old, "operator").await;
+    let operator = transport.client(old, "operator").await;
     assert!(operator.drain("moving", "ops").await.expect("answered").kept);
-    ended.await.expect("no panic");
-    let server = Server::start(
-        open_file_store(dir.path()).await,
-        ServerConfig::default(),
-        IdSource::system(),
-    );
-    let server = server.await.expect("it starts");
-    tokio::spawn(async move { server.run(next, None, std::future::pending()).await });
+    first.drained().await;
+    let _second = start_server_on(next, open_file_store(dir.path()).await, ServerConfig::default()).await;
     while guard_events.next().await != Some(GuardEvent::Resumed) {}
     assert!(guard.is_held());
     let info = holder.get("k").await.expect("answered");
@@ -393,10 +389,9 @@ async fn a_drained_server_hands_over_to_the_next_endpoint() {
     assert!(tokens.is_sorted(), "granted in the order of the queue: {tokens:?}");
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn valid_for_never_exceeds_max_hold() {
+async fn valid_for_never_exceeds_max_hold(transport: Transport) {
     let address = serve().await;
-    let client = client(address, "me").await;
+    let client = transport.client(address, "me").await;
     let requested_at = Instant::now();
     let lock = client
         .lock("k")
@@ -420,10 +415,12 @@ async fn valid_for_never_exceeds_max_hold() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn closing_a_client_releases_everything() {
+async fn closing_a_client_releases_everything(transport: Transport) {
     let address = serve().await;
-    let (closing, watcher) = (client(address, "closing").await, client(address, "watcher").await);
+    let (closing, watcher) = (
+        transport.client(address, "closing").await,
+        transport.client(address, "watcher").await,
+    );
     let held = closing.lock("held").await.expect("granted");
     let tried = closing.try_lock("tried").await.expect("granted");
     let _other = watcher.lock("busy").await.expect("granted");
@@ -448,10 +445,9 @@ async fn closing_a_client_releases_everything() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn errors_tell_if_a_retry_is_safe() {
+async fn errors_tell_if_a_retry_is_safe(transport: Transport) {
     let address = serve().await;
-    let client = client(address, "me").await;
+    let client = transport.client(address, "me").await;
     let error = client.lock("").await.expect_err("no key");
     assert_eq!(error.reason(), "INVALID_KEY");
     assert!(!error.is_retryable() && error.has_no_side_effects());

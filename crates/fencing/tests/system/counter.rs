@@ -12,7 +12,8 @@ use ticketlock_fencing::object::FencedObject;
 use ticketlock_fencing::sql::{Dialect, SqlFence};
 use ticketlock_fencing::{Error, Fence};
 
-use crate::servers::{azure, connect};
+use crate::azure;
+use crate::servers::connect;
 
 const CREATE_TABLE: &str = "CREATE TABLE IF NOT EXISTS counter \
                      (name VARCHAR(64) PRIMARY KEY, count BIGINT NOT NULL DEFAULT 0, fence BIGINT NOT NULL DEFAULT 0)";

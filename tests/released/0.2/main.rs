@@ -1,28 +1,24 @@
 //! Goal: Rust programs that were written for version 0.2 still compile and work, also with what they have stored.
+//!
+//! This file only runs them. Unlike the other files of this folder, it has no checksum and may change.
 
-#![expect(clippy::expect_used, dead_code, reason = "tests, whose modules are shared")]
-
-#[path = "../0.2/client.rs"]
 mod client;
-mod dumps;
-mod files;
-#[path = "../0.2/recipes.rs"]
 mod recipes;
-mod setup;
 
 use std::path::Path;
 use std::process::Command;
 
-use setup::{Result, RunningServer, run};
+use ticketlock_released::setup::{self, Result, run, start_in_memory};
+use ticketlock_released::{dumps, files};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_client_works() -> Result {
-    client::run(&RunningServer::in_memory().endpoint).await
+    client::run(&start_in_memory().endpoint).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_recipes_work() -> Result {
-    recipes::run(&RunningServer::in_memory().endpoint).await
+    recipes::run(&start_in_memory().endpoint).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -31,7 +27,7 @@ async fn shared_content_and_fenced_files_open() -> Result {
     run(Command::new("tar")
         .args(["-xf", "0.2/files.tar.gz", "-C"])
         .arg(folder.path()));
-    files::read(&RunningServer::in_memory().endpoint, folder.path()).await
+    files::read(&start_in_memory().endpoint, folder.path()).await
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,16 +1,12 @@
 //! Tests of guarded table rows in SQLite and on a real MariaDB server, with single statements and transactions.
 
-#![expect(clippy::expect_used, reason = "tests")]
-
-#[expect(dead_code, reason = "other test files need more of it")]
-mod servers;
-
 use mysql_async::prelude::Queryable as _;
 use rusqlite::{OptionalExtension as _, params_from_iter};
-use servers::connect;
-use servers::databases::{Database as Server, DatabaseKind};
+use test_support::databases::{Database as Server, DatabaseKind};
 use ticketlock_fencing::sql::{Dialect, SqlFence};
 use ticketlock_fencing::{Error, Fence};
+
+use crate::servers::connect;
 
 fn exclusive(token: u64) -> Fence {
     Fence::exclusive(token).expect("valid")
@@ -263,8 +259,7 @@ async fn check_separate_table(database: &mut Database) {
 }
 
 /// Goal: guarded statements reject older tokens in SQLite.
-#[tokio::test]
-async fn sqlite_rejects_older_tokens() {
+pub async fn sqlite_rejects_older_tokens() {
     let mut database = Database::Sqlite(rusqlite::Connection::open_in_memory().expect("a database"));
     check_application_table(&mut database).await;
     check_insert(&mut database).await;
@@ -272,8 +267,7 @@ async fn sqlite_rejects_older_tokens() {
 }
 
 /// Goal: a row whose fence column is NULL is not reported as missing.
-#[tokio::test]
-async fn null_is_not_a_missing_row() {
+pub async fn null_is_not_a_missing_row() {
     let mut database = Database::Sqlite(rusqlite::Connection::open_in_memory().expect("a database"));
     database
         .execute("CREATE TABLE account (name TEXT PRIMARY KEY, fence INTEGER)", vec![])
@@ -291,8 +285,7 @@ async fn null_is_not_a_missing_row() {
 
 /// Goal: guarded statements reject older tokens in MariaDB, although it has different rules for counting changed rows
 /// and for comparing keys.
-#[tokio::test]
-async fn mysql_rejects_older_tokens() {
+pub async fn mysql_rejects_older_tokens() {
     let server = Server::start(DatabaseKind::MySql, None);
     let mut database = Database::MariaDb(connect(&server.socket(), true).await);
     check_application_table(&mut database).await;

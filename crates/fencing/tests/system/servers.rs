@@ -1,22 +1,14 @@
 //! Real servers for the tests. Each test starts the servers that it needs in a temporary directory, and stops them by
 //! dropping their value.
 
-pub mod azure;
-#[expect(dead_code, reason = "the tests of the recipes need more of it")]
-#[path = "../../../../tests/support/databases.rs"]
-pub mod databases;
-
 use std::io::{self, BufRead as _, BufReader, Read};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-/// Returns the directory in which `scripts/prepare.sh` installs missing programs.
-fn tools_directory() -> PathBuf {
-    let target = Path::new(env!("CARGO_TARGET_TMPDIR"))
-        .parent()
-        .expect("the target directory");
-    target.join("tools")
-}
+use test_support::built::in_target;
+use test_support::databases::PASSWORD;
+
+use crate::azure;
 
 /// A server process that is killed when the value is dropped.
 struct ServerProcess(Child);
@@ -51,7 +43,7 @@ pub async fn connect(socket: &Path, found_rows: bool) -> mysql_async::Conn {
     let options = mysql_async::OptsBuilder::default()
         .socket(Some(socket.display().to_string()))
         .user(Some("root"))
-        .pass(Some(databases::PASSWORD))
+        .pass(Some(PASSWORD))
         .db_name(Some("locks"))
         .client_found_rows(found_rows);
     mysql_async::Conn::new(options).await.expect("connected")
@@ -67,7 +59,7 @@ pub struct Azurite {
 impl Azurite {
     /// Starts the server without any containers.
     pub fn start() -> Self {
-        let main = tools_directory().join("azurite/node_modules/azurite/dist/src/blob/main.js");
+        let main = in_target("tools/azurite/node_modules/azurite/dist/src/blob/main.js");
         assert!(main.exists(), "Azurite is not installed: run `scripts/prepare.sh test`");
         let mut child = Command::new("node")
             .arg(main)

@@ -7,7 +7,7 @@ use ticketlock_proto::v1::{
     TryLockRequest, UnlockRequest, WatchLocksRequest, session_call::Call,
 };
 
-use super::Seed;
+use crate::Seed;
 
 pub(super) fn seeds() -> Vec<Seed> {
     let mut seeds = locks();

@@ -1,17 +1,20 @@
 //! Runs the real `ticketlock serve` on a free port, and other `ticketlock` commands with this server.
 
-use std::io::{BufRead as _, BufReader};
-use std::process::{Child, Command, Output, Stdio};
+use std::io::{BufRead as _, BufReader, Lines};
+use std::path::Path;
+use std::process::{Child, ChildStderr, Command, Output, Stdio};
 
 use rustix::process::{Pid, Signal};
 
-pub const BINARY: &str = env!("CARGO_BIN_EXE_ticketlock");
+use crate::built::binary;
 
 /// A running server, which is killed when this is dropped.
 pub struct ServerProcess {
     pub child: Child,
     /// Value for `--endpoint`, with the port that the server has chosen.
     pub endpoint: String,
+    /// The line with the addresses, which the server prints when it is ready.
+    pub announcement: String,
 }
 
 impl ServerProcess {
@@ -22,23 +25,39 @@ impl ServerProcess {
 
     /// Starts a server with this `--store` and `--listen`, and waits until it is ready.
     pub fn start_with(store: &str, listen: &str) -> Self {
-        let mut child = Command::new(BINARY)
-            .args(["serve", "--store", store, "--listen", listen])
-            .args(["--http", "127.0.0.1:0", "--log", "error"])
-            .stdout(Stdio::piped())
-            .spawn()
-            .expect("the server starts");
-        let stdout = child.stdout.take().expect("piped");
-        let line = BufReader::new(stdout).lines().next().expect("a line").expect("utf-8");
-        let grpc = line
-            .split_whitespace()
-            .find_map(|it| it.strip_prefix("grpc="))
-            .expect("the address")
-            .to_owned();
-        Self {
+        Self::start_program(binary().as_ref(), store, listen)
+    }
+
+    /// As [`start_with`](Self::start_with), with the program of any release.
+    pub fn start_program(program: &Path, store: &str, listen: &str) -> Self {
+        let mut command = Command::new(program);
+        command.args(["serve", "--store", store, "--listen", listen]);
+        Self::spawn(command.args(["--http", "127.0.0.1:0", "--log", "error"]))
+    }
+
+    /// Starts a `serve` command, and waits until the server is ready.
+    pub fn spawn(command: &mut Command) -> Self {
+        let child = command.stdout(Stdio::piped()).spawn().expect("the server starts");
+        let (endpoint, announcement) = Default::default();
+        // Order: if reading fails, dropping this value kills the process.
+        let mut server = Self {
             child,
-            endpoint: format!("http://{grpc}"),
-        }
+            endpoint,
+            announcement,
+        };
+        let stdout = server.child.stdout.take().expect("piped");
+        let line = BufReader::new(stdout).lines().next().expect("a line").expect("utf-8");
+        let grpc = line.split_whitespace().find_map(|it| it.strip_prefix("grpc="));
+        server.endpoint = format!("http://{}", grpc.expect("the address"));
+        server.announcement = line;
+        server
+    }
+
+    /// As [`spawn`](Self::spawn), and also returns the lines of the log.
+    pub fn spawn_with_log(command: &mut Command) -> (Self, Lines<BufReader<ChildStderr>>) {
+        let mut server = Self::spawn(command.stderr(Stdio::piped()));
+        let log = BufReader::new(server.child.stderr.take().expect("piped")).lines();
+        (server, log)
     }
 
     /// Kills the server, and starts it again with the same address and store.
@@ -84,7 +103,7 @@ impl ServerProcess {
 
     /// Returns a `ticketlock` command that uses this server, and no owner from the environment of the test.
     pub fn command(&self, args: &[&str]) -> Command {
-        let mut command = Command::new(BINARY);
+        let mut command = Command::new(binary());
         command
             .args(args)
             .env("TICKETLOCK_ENDPOINT", &self.endpoint)

@@ -10,7 +10,8 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Status, Streaming};
 
-use super::{LockClient, PATIENCE, expect_error, request, unlock};
+use crate::PATIENCE;
+use crate::calls::{LockClient, expect_error, request, unlock};
 
 /// A session, with the responses that the test has not read yet.
 pub struct TestSession {

@@ -1,0 +1,5 @@
+//! The code that the test programs of this package share. It is also built with the crates of the releases.
+
+pub mod dumps;
+pub mod files;
+pub mod setup;

@@ -1,0 +1,44 @@
+//! The code that the tests of several packages share. It starts real servers, and panics if something does not work.
+//!
+//! - [`server`] runs a server in the process of the test. [`calls`] and [`test_session`] call it with the generated code, and
+//!   [`examples`] runs example programs against it.
+//! - [`cli_server`] runs the program `ticketlock`, and [`lock_job`] sends signals to the processes of `ticketlock lock`.
+//! - [`proxy`], [`faulty_store`] and [`small_disk`] cause faults. [`store_contract`] has the tests that each store must pass.
+//! - [`databases`] runs the servers that `scripts/prepare.sh` installs.
+//!
+//! Tests that use [`databases`] or [`small_disk`] need more than Rust, so their targets have `test = false`.
+
+pub mod built;
+#[cfg(feature = "server")]
+pub mod calls;
+pub mod cli_server;
+pub mod databases;
+#[cfg(feature = "server")]
+pub mod examples;
+#[cfg(feature = "server")]
+pub mod faulty_store;
+pub mod lock_job;
+pub mod process_tree;
+pub mod proxy;
+#[cfg(feature = "server")]
+pub mod server;
+pub mod small_disk;
+#[cfg(feature = "server")]
+pub mod store_contract;
+#[cfg(feature = "recipes")]
+pub mod store_fixture;
+#[cfg(feature = "server")]
+pub mod test_session;
+
+use std::time::Duration;
+
+/// A timeout that is long enough for all events in the tests, even on a slow machine.
+pub const PATIENCE: Duration = Duration::from_secs(30);
+
+/// Returns the number in an environment variable, or `default` if there is none.
+pub fn number_from(name: &str, default: usize) -> usize {
+    std::env::var(name)
+        .ok()
+        .and_then(|text| text.parse().ok())
+        .unwrap_or(default)
+}

@@ -1,0 +1,135 @@
+//! A TCP proxy that breaks connections like a network.
+
+use std::future::pending;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::tcp::{ReadHalf, WriteHalf};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{Notify, watch};
+use tokio::time::timeout;
+
+/// The state of all connections through a proxy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Link {
+    Open,
+    /// Ends existing and new connections with a reset.
+    Reset,
+    /// Keeps everything that clients send until the link is open again.
+    NoRequests,
+    /// Keeps everything that the server sends until the link is open again.
+    NoResponses,
+    /// Delivers everything two seconds later.
+    Slow,
+    /// Existing connections stay open, but deliver nothing any more. New connections work.
+    Forgotten,
+}
+
+/// A running proxy. It closes its connections when this is dropped.
+pub struct Proxy {
+    pub address: SocketAddr,
+    pub link: watch::Sender<Link>,
+    shared: Arc<Shared>,
+}
+
+/// The state that a proxy shares with its connections.
+#[derive(Default)]
+struct Shared {
+    cut: Notify,
+    request_bytes: AtomicUsize,
+}
+
+/// Starts a proxy for the server. Returns its address, and the control of its connections.
+pub async fn start_proxy(server: SocketAddr) -> (SocketAddr, watch::Sender<Link>) {
+    let proxy = Proxy::start(server).await;
+    (proxy.address, proxy.link)
+}
+
+impl Proxy {
+    pub async fn start(server: SocketAddr) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let address = listener.local_addr().expect("an address");
+        let (link, states) = watch::channel(Link::Open);
+        let shared = Arc::<Shared>::default();
+        tokio::spawn(accept(listener, server, states, Arc::clone(&shared)));
+        Self { address, link, shared }
+    }
+
+    /// Ends the existing connections with a reset. New connections work.
+    pub fn cut(&self) {
+        self.shared.cut.notify_waiters();
+    }
+
+    /// Returns the number of bytes that the clients have sent.
+    pub fn request_bytes(&self) -> usize {
+        self.shared.request_bytes.load(Ordering::Relaxed)
+    }
+}
+
+async fn accept(listener: TcpListener, server: SocketAddr, link: watch::Receiver<Link>, shared: Arc<Shared>) {
+    while let Ok((near, _)) = listener.accept().await {
+        let (mut link, shared) = (link.clone(), Arc::clone(&shared));
+        if *link.borrow() == Link::Forgotten {
+            let (open, receiver) = watch::channel(Link::Open);
+            std::mem::forget(open);
+            link = receiver;
+        }
+        // An error means that a side has closed the connection.
+        tokio::spawn(async move { connect(near, server, link, &shared).await.unwrap_or_default() });
+    }
+}
+
+async fn connect(
+    mut near: TcpStream,
+    server: SocketAddr,
+    link: watch::Receiver<Link>,
+    shared: &Shared,
+) -> io::Result<()> {
+    let cut = shared.cut.notified();
+    let mut far = TcpStream::connect(server).await?;
+    for stream in [&near, &far] {
+        stream.set_nodelay(true)?;
+        stream.set_zero_linger()?;
+    }
+    let ((requests, to_client), (responses, to_server)) = (near.split(), far.split());
+    let mut reset = link.clone();
+    tokio::select! {
+        biased;
+        () = cut => Ok(()),
+        _ = reset.wait_for(|link| *link == Link::Reset) => Ok(()),
+        result = forward(requests, to_server, link.clone(), Link::NoRequests, Some(&shared.request_bytes)) => result,
+        result = forward(responses, to_client, link, Link::NoResponses, None) => result,
+    }
+}
+
+/// Forwards one direction, unless the link has the state `cut`.
+async fn forward(
+    mut from: ReadHalf<'_>,
+    mut to: WriteHalf<'_>,
+    mut link: watch::Receiver<Link>,
+    cut: Link,
+    bytes: Option<&AtomicUsize>,
+) -> io::Result<()> {
+    let mut buffer = vec![0; 64 * 1024];
+    loop {
+        let count = from.read(&mut buffer).await?;
+        if count == 0 {
+            return Ok(());
+        }
+        if let Some(bytes) = bytes {
+            bytes.fetch_add(count, Ordering::Relaxed);
+        }
+        let state = *link
+            .wait_for(|link| ![cut, Link::Forgotten].contains(link))
+            .await
+            .map_err(io::Error::other)?;
+        if state == Link::Slow {
+            let _ = timeout(Duration::from_secs(2), pending::<()>()).await;
+        }
+        to.write_all(buffer.get(..count).unwrap_or_default()).await?;
+    }
+}
