@@ -1,5 +1,5 @@
 # run:      starts a server (release build).
-# test:     runs all tests except the long ones, and installs what they need.
+# test:     runs the tests of `cargo test --workspace`, and those that need root and other programs, which it installs.
 # test-long: runs the others: load, series of faults, the simulation and the checker of interleavings.
 # compatibility: builds the releases from the history, and tests their crates, clients and servers with this version.
 # test-databases: runs the tests of databases on MySQL, Valkey, Redis and PostgreSQL from conda-forge. Needs micromamba.
@@ -46,6 +46,7 @@ test-chart:
 	@echo "make test-chart: passed"
 
 test-programs:
+	@scripts/prepare.sh check
 	command -v python3 >/dev/null || scripts/prepare.sh test
 	scripts/prepare.sh test & scripts/run_tests.py --build; wait $$!
 
@@ -76,7 +77,7 @@ soak:
 	cargo build --release --locked --features jemalloc --bin ticketlock
 	scripts/soak.py --ticketlock $${CARGO_TARGET_DIR:-target}/release/ticketlock
 	cargo test --release --locked --test long recovery::
-	TICKETLOCK_SOAK=400 cargo test --release --locked --test load ten_thousand -- --nocapture
+	TICKETLOCK_SOAK=400 cargo test --release --locked --test long kept_by_heartbeats -- --nocapture
 
 torture:
 	TICKETLOCK_CUTS=1000 cargo test --locked --test load cuts -- --nocapture

@@ -25,4 +25,8 @@ check "$sources" '\.[cm]?tsx?$' tsc --noEmit --strict --skipLibCheck --target ES
 cargo fmt --all --check
 cargo fmt --manifest-path tests/outside/Cargo.toml --check
 cargo clippy --workspace --all-targets --locked -- -D warnings
+# `--all-targets` leaves out the tests with `test = false`.
+further=$(scripts/run_tests.py --targets)
+read -ra further <<<"$further"
+cargo clippy --workspace "${further[@]}" --locked -- -D warnings
 cargo clippy --workspace --features ticketlock-fuzz/shuttle --test interleavings --locked -- -D warnings

@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
 # Installs the dependencies of `make test`, `test-chart`, `lint`, `verify`, `image` or `bench`, or only the database servers. If they are
-# installed, it does nothing.
+# installed, it does nothing. The goal `check` only says what `make test` needs and this script cannot install.
 #
 # Only packages that must be installed in the system are installed with apt, which needs root. The packages of Prometheus, the
 # databases and the proxies would start services, so they are only unpacked in target/. Python packages are installed in a
 # virtual environment in the same folder.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-goal=${1:?"usage: prepare.sh test|servers|chart|lint|verify|compatibility|image|package|bench"}
+goal=${1:?"usage: prepare.sh check|test|servers|chart|lint|verify|compatibility|image|package|bench"}
 target=${CARGO_TARGET_DIR:-target}
 tools=$target/tools
 venv=$target/venv
@@ -151,7 +151,27 @@ crate() {
   rm -rf "$tools/build"
 }
 
+# Lists all requirements of `make test` that this machine does not meet.
+check() {
+  local missing=()
+  command -v cargo >/dev/null || missing+=("Rust: the command 'cargo' is missing")
+  command -v cc >/dev/null || missing+=("a C compiler: the command 'cc' is missing")
+  if ! command -v apt-get >/dev/null || ! grep -qsx VERSION_CODENAME=bookworm /etc/os-release; then
+    missing+=("Debian 12, whose packages contain the databases, the proxies, Chromium, Node.js, Java and Go")
+  fi
+  [ "$(id -u)" = 0 ] || missing+=("root, to install packages, mount file systems and change the network")
+  unshare --user true 2>/dev/null || missing+=("user namespaces, in which PostgreSQL runs: 'unshare --user true' fails")
+  if [ ${#missing[@]} = 0 ]; then return; fi
+  echo "prepare: these tests need the following, which this machine or user does not have:" >&2
+  printf '  - %s\n' "${missing[@]}" >&2
+  echo "'cargo test --workspace' runs the tests that only need Rust and a C compiler." >&2
+  exit 1
+}
+
 case $goal in
+  check)
+    check
+    ;;
   test)
     need ip iproute2
     need iptables iptables
@@ -218,7 +238,7 @@ case $goal in
     servers
     ;;
   *)
-    echo "prepare: unknown goal '$goal': expected test, servers, chart, lint, verify, compatibility, image, package or bench" >&2
+    echo "prepare: unknown goal '$goal': expected check, test, servers, chart, lint, verify, compatibility, image, package or bench" >&2
     exit 2
     ;;
 esac

@@ -20,8 +20,7 @@ for package in "$@"; do
   fi
   echo "test-databases: $package"
   # The same packages as in run_tests.py, so that nothing is built again.
-  TICKETLOCK_TEST_SERVERS=$folder cargo test --locked --no-fail-fast --workspace --exclude ticketlock-benches --exclude ticketlock-sim \
-    --features ticketlock-proto/generate "${tests[@]}" || failed+=("$package")
+  TICKETLOCK_TEST_SERVERS=$folder cargo test --locked --no-fail-fast --workspace "${tests[@]}" || failed+=("$package")
 done
 echo "test-databases: failed servers: ${failed[*]:-none}"
 [ ${#failed[@]} = 0 ]

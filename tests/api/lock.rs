@@ -1,36 +1,14 @@
 //! Tests of `Lock`, `TryLock`, `Unlock` and reads over real sockets, with the generated client code.
 
-use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
-
 use test_support::PATIENCE;
 use test_support::calls::{
-    self, code_and_reason, event, granted, hold, lock, message, proto_duration, queued, request, unlock,
+    self, code_and_reason, event, granted, hold, lock, message, proto_duration, queued, renew, request, unlock,
 };
-use test_support::server::{TestServer, start_server};
+use test_support::server::start_server;
 use ticketlock::config::ServerConfig;
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::lock_response::Event;
 use tonic::Code;
-
-/// Waits until the queue of a key has this length.
-async fn until_waiters(server: &TestServer, key: &str, count: u64) {
-    let has_length = async {
-        while server
-            .service
-            .get(key, 0, None)
-            .await
-            .expect("the shard answers")
-            .waiters_total
-            != count
-        {
-            tokio::task::yield_now().await;
-        }
-    };
-    tokio::time::timeout(PATIENCE, has_length)
-        .await
-        .expect("the queue has this length");
-}
 
 /// Returns the status of a fencing token of the key `k`, and the lowest valid token.
 async fn token_status(locks: &mut calls::LockClient, fencing_token: u64) -> (v1::TokenStatus, u64) {
@@ -40,20 +18,6 @@ async fn token_status(locks: &mut calls::LockClient, fencing_token: u64) -> (v1:
     let has_details = answer.lease_left.is_some() && !answer.owner.is_empty();
     assert_eq!(has_details, answer.status() == v1::TokenStatus::Valid);
     (answer.status(), answer.lowest_valid)
-}
-
-/// Renews one lock, and returns the results.
-async fn renew(locks: &mut calls::LockClient, key: &str, owner: &str, fencing_token: u64) -> Vec<v1::RenewStatus> {
-    let request = v1::RenewRequest {
-        owner: owner.into(),
-        items: vec![v1::RenewItem {
-            key: key.into(),
-            fencing_token,
-            ttl: None,
-        }],
-    };
-    let response = locks.renew(request).await.expect("answered").into_inner();
-    response.results.iter().map(v1::RenewResult::status).collect()
 }
 
 /// Checks that `a` holds the lock, and `b` and `c` wait for it in this order.
@@ -192,7 +156,7 @@ async fn cancel_by_request_id() {
     };
     assert_eq!(refused.reason(), v1::RefusedReason::Cancelled);
     assert!(message(&mut waiting).await.expect("no error").is_none());
-    until_waiters(&server, "k", 0).await;
+    server.until_waiters("k", 0).await;
 }
 
 /// Goal: a lock with LEASE ends if nobody renews it. Its holder is notified, and the next waiter gets the lock.
@@ -304,7 +268,7 @@ fn the_lock_of_a_dead_client_is_released_at_once() {
         tokio::time::timeout(at_once, granted(&mut second))
             .await
             .expect("long before the lease ends");
-        until_waiters(&server, "k", 0).await;
+        server.until_waiters("k", 0).await;
     });
 }
 
@@ -340,119 +304,5 @@ async fn an_unlock_is_possible_with_all_streams_in_use() {
         assert_eq!(ended.into_inner().result(), v1::UnlockResult::Released);
         assert!(message(&mut stream).await.expect("no error").is_none());
     }
-    server.until_empty().await;
-}
-
-/// Goal: 10,000 requests that are cancelled by dropping their streams on one connection leave nothing behind, and do not affect
-/// other clients.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn ten_thousand_cancelled_requests_affect_nobody_else() {
-    const ROUNDS: usize = 100;
-    const AT_ONCE: usize = 100;
-    let server = start_server(ServerConfig::default()).await;
-    let mut other = server.locks().await;
-    let (mut held, token) = hold(&mut other, "k", "a").await;
-    let mut next = lock(&mut other, request("k", "b")).await.expect("in the queue");
-    queued(&mut next).await;
-
-    // The client's h2 counts late frames of dropped streams as errors, and would close its connection after 1,024 of them.
-    let endpoint = tonic::transport::Endpoint::from_shared(server.endpoint.clone()).expect("an address");
-    let channel = endpoint.http2_max_local_error_reset_streams(usize::MAX).connect().await;
-    let storm = v1::lock_service_client::LockServiceClient::new(channel.expect("connects"));
-    let mut refused = 0;
-    for _ in 0..ROUNDS {
-        let waits = (0..AT_ONCE).map(|_| {
-            let mut storm = storm.clone();
-            tokio::spawn(async move { lock(&mut storm, request("k", "storm")).await.map(drop) })
-        });
-        for wait in waits.collect::<Vec<_>>() {
-            if let Err(status) = wait.await.expect("no panic") {
-                // These requests may exceed the limit of their own connection, but no other limit.
-                refused += 1;
-                assert_eq!(code_and_reason(&status).1, "TOO_MANY_STREAMS", "{status:?}");
-            }
-        }
-    }
-    assert!(
-        refused < ROUNDS,
-        "{refused} requests were rejected, so they were not cancelled"
-    );
-    until_waiters(&server, "k", 1).await;
-    assert_eq!(renew(&mut other, "k", "a", token).await, [v1::RenewStatus::Renewed]);
-    other.unlock(unlock("k", "a", token)).await.expect("answered");
-    assert!(message(&mut held).await.expect("no error").is_none());
-    granted(&mut next).await;
-}
-
-/// Goal: 10,000 waiters for one key get the lock exactly once, in the order of their tickets, with increasing fencing tokens.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn ten_thousand_waiters_are_granted_in_order() {
-    const WAITERS: usize = 10_000;
-    const PER_CONNECTION: usize = 200;
-    // The clients share their threads with the server, so they can be late with their handshakes and pings.
-    let server = start_server(ServerConfig {
-        keepalive_timeout: PATIENCE * 4,
-        ..ServerConfig::default()
-    })
-    .await;
-    let mut first = server.locks().await;
-    let (_held, token) = hold(&mut first, "k", "first").await;
-
-    let grants = Arc::new(Mutex::new(Vec::with_capacity(WAITERS)));
-    let mut tasks = Vec::with_capacity(WAITERS);
-    let mut tickets = BTreeSet::new();
-    let (queued_tickets, mut waiting_tickets) = tokio::sync::mpsc::unbounded_channel();
-    for _ in 0..WAITERS / PER_CONNECTION {
-        let locks = server.locks().await;
-        for _ in 0..PER_CONNECTION {
-            let (mut locks, grants, queued_tickets) = (locks.clone(), Arc::clone(&grants), queued_tickets.clone());
-            tasks.push(tokio::spawn(async move {
-                let mut stream = locks.lock(request("k", "w")).await.expect("in the queue").into_inner();
-                let queued_event = queued(&mut stream).await;
-                queued_tickets.send(queued_event.ticket).expect("the test goes on");
-                let mut event = None;
-                while event.is_none() {
-                    event = stream.message().await.expect("no error").expect("still open").event;
-                }
-                let Some(Event::Granted(grant)) = event else {
-                    panic!("a grant was expected, not {event:?}")
-                };
-                grants
-                    .lock()
-                    .expect("no panic")
-                    .push((grant.ticket, grant.fencing_token));
-                locks
-                    .unlock(unlock("k", "w", grant.fencing_token))
-                    .await
-                    .expect("answered");
-                assert!(stream.message().await.expect("no error").is_none());
-            }));
-        }
-    }
-    while tickets.len() < WAITERS {
-        let ticket = tokio::time::timeout(PATIENCE * 4, waiting_tickets.recv()).await;
-        tickets.insert(ticket.ok().flatten().expect("a position in the queue"));
-    }
-    first.unlock(unlock("k", "first", token)).await.expect("answered");
-    for task in tasks {
-        tokio::time::timeout(PATIENCE * 4, task)
-            .await
-            .expect("drained in time")
-            .expect("no panic");
-    }
-    let grants = std::mem::take(&mut *grants.lock().expect("no panic"));
-    let order: Vec<u64> = grants.iter().map(|(ticket, _)| *ticket).collect();
-    assert_eq!(
-        order,
-        tickets.into_iter().collect::<Vec<_>>(),
-        "granted in the order of the tickets"
-    );
-    assert!(
-        grants
-            .iter()
-            .map(|(_, token)| *token)
-            .is_sorted_by(|earlier, later| earlier < later),
-        "the tokens increase"
-    );
     server.until_empty().await;
 }

@@ -313,36 +313,6 @@ async fn a_session_has_limits_for_locks_and_waiters() {
     server.until_empty().await;
 }
 
-/// Goal: 10,000 waiters on one session get the lock in the order of their requests.
-#[tokio::test]
-async fn ten_thousand_waiters_on_one_session_are_granted_in_order() {
-    const WAITERS: u64 = 10_000;
-    let (server, mut locks) = server().await;
-    let (_stream, token) = hold(&mut locks, "k", "holder").await;
-    let mut session = TestSession::open(&mut locks, "a", 0).await;
-    for first in (1..=WAITERS).step_by(500) {
-        session.send_calls((first..first + 500).map(|id| (id, lock_call("k"))));
-    }
-    for id in 1..=WAITERS {
-        assert!(matches!(session.next_event().await, (of, _, Event::Queued(_)) if of == id));
-    }
-    locks.unlock(unlock("k", "holder", token)).await.expect("answered");
-    for id in 1..=WAITERS {
-        let granted = loop {
-            match session.next_event().await {
-                (of, _, Event::Granted(granted)) => {
-                    assert_eq!(of, id, "in the order of the queue");
-                    break granted;
-                }
-                (_, _, Event::Unlocked(_) | Event::Unlock(_)) => {}
-                other => panic!("unexpected: {other:?}"),
-            }
-        };
-        session.send_calls([(WAITERS + id, unlock_call("k", granted.fencing_token))]);
-    }
-    server.until_empty().await;
-}
-
 /// Goal: a server that shuts down notifies its sessions, still accepts unlocks, and then ends the sessions with DRAINING.
 #[tokio::test]
 async fn a_shutdown_notifies_and_ends_sessions() {

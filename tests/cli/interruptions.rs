@@ -1,22 +1,10 @@
-//! Tests of `ticketlock lock` with kills, signals to several processes, and proxies that are not ready.
+//! Tests of `ticketlock lock` with kills, silent connections, and proxies that are not ready.
 
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use rustix::process::Signal;
 use test_support::cli_server::ServerProcess;
 use test_support::lock_job::LockJob;
 use test_support::proxy::{Link, start_proxy};
-
-/// Prints the names of the signals that it receives, and `end` a second after the first one.
-const SIGNAL_PRINTER: &str = "
-import signal
-caught = {signal.SIGTERM, signal.SIGUSR1}
-signal.pthread_sigmask(signal.SIG_BLOCK, caught)
-print('ready', flush=True)
-received = signal.sigwaitinfo(caught)
-while received:
-    print(signal.Signals(received.si_signo).name, flush=True)
-    received = signal.sigtimedwait(caught, 1)
-print('end')";
 
 /// Goal: after a kill, waiters leave the queue, and locks end as lost and with their delay, long before the server would end them.
 #[test]
@@ -61,29 +49,6 @@ fn an_explicit_policy_keeps_the_lock_after_a_kill() {
         drop(LockJob::start(&server, &[policy, "-c", "echo ready; cat"], "ready"));
         LockJob::start(&server, &["--wait=1s", "true"], "not acquired");
     }
-}
-
-/// Goal: a program receives each signal once, whoever else receives it, also in its own group, and below a shell that the signal ends.
-#[test]
-fn a_signal_arrives_once() {
-    let server = &ServerProcess::start();
-    std::thread::scope(|scope| {
-        for target in ["wrapper", "both", "group", "all"] {
-            for (script, signal, name) in [
-                ("exec python3 -c \"$0\"", Signal::USR1, "SIGUSR1"),
-                ("exec setsid python3 -c \"$0\"", Signal::TERM, "SIGTERM"),
-                ("python3 -c \"$0\"; true", Signal::TERM, "SIGTERM"),
-            ] {
-                scope.spawn(move || {
-                    let args = ["--shared", "--", "sh", "-c", script, SIGNAL_PRINTER];
-                    let mut job = LockJob::start(server, &args, "ready");
-                    job.signal(target, signal);
-                    let printed: Vec<String> = job.lines.by_ref().map_while(Result::ok).collect();
-                    assert_eq!(printed, [name, "end"], "{target}: {script}");
-                });
-            }
-        }
-    });
 }
 
 /// Goal: if the connection is silent although it stays open, the command continues on another one before its lease ends.

@@ -1,7 +1,7 @@
 //! Goal: the sessions of the Rust client work under load and with cut connections. No locks are left, no lock is lost during its
 //! grace period, and there is one holder at a time.
 //!
-//! `make soak` and `make torture` run these tests for longer. They set `TICKETLOCK_SOAK` and `TICKETLOCK_CUTS`.
+//! `make torture` sets `TICKETLOCK_CUTS`, the number of cuts.
 
 #![expect(clippy::expect_used, clippy::print_stderr, reason = "tests")]
 
@@ -64,49 +64,6 @@ async fn a_dropped_lock_leaves_nothing() {
         }
         assert!(finished > 0, "some of the futures were completed");
     }
-}
-
-/// Goal: heartbeats alone renew 10,000 locks of one client for many leases. No lock is lost, and the client sends few bytes.
-#[tokio::test(flavor = "multi_thread")]
-async fn ten_thousand_locks_are_kept_by_heartbeats() {
-    const LOCKS: usize = 10_000;
-    let leases = number_from("TICKETLOCK_SOAK", 3);
-    let ttl = Duration::from_secs(3);
-    let server = start_server(ServerConfig::default()).await;
-    let proxy = Proxy::start(server.address).await;
-    let (client, clock) = (connect(proxy.address, "many").await, server.client("clock").await);
-    let mut tasks = JoinSet::new();
-    for number in 0..LOCKS {
-        let lock = client.lock(format!("many/{number}")).ttl(ttl);
-        tasks.spawn(async move { lock.await });
-    }
-    let mut guards = Vec::new();
-    while let Some(guard) = tasks.join_next().await {
-        guards.push(guard.expect("no panic").expect("granted"));
-    }
-    let before = proxy.request_bytes();
-    for _ in 0..=leases {
-        // This measures the time: the next request for the key waits until this lease has expired, because it is not renewed.
-        let lease = clock.lock("clock").on_disconnect(OnDisconnect::Lease).ttl(ttl).await;
-        lease.expect("granted").detach().await.expect("detached");
-        assert!(guards.iter().all(Guard::is_held), "all locks are still held");
-    }
-    // A heartbeat has about 20 bytes, and there are three per lease. Separate renewals would need megabytes.
-    let sent = proxy.request_bytes() - before;
-    let sent_max = 2_000 * (leases + 1);
-    eprintln!("{LOCKS} locks over {leases} leases: {sent} bytes sent");
-    assert!(
-        sent < sent_max,
-        "the client sent {sent} bytes in {leases} leases, and the limit is {sent_max}"
-    );
-    client
-        .close(Duration::from_secs(20))
-        .await
-        .expect("all locks are unlocked");
-    assert!(guards.iter().all(|guard| !guard.is_held()));
-    assert!(matches!(client.lock("one more").await, Err(Error::Closed)));
-    drop(proxy);
-    server.until_empty().await;
 }
 
 /// Goal: the connections are cut repeatedly under load. No lock is lost during its grace period, there is one holder at a time,

@@ -10,4 +10,5 @@ mod partitions;
 mod recovery;
 mod session_load;
 mod session_stuck;
+mod ten_thousand;
 mod verify;

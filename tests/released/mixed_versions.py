@@ -17,7 +17,7 @@ from processes import Child
 from versions import HERE, PRESENT, ROOT, TARGET, Server, cargo_test_in_release, output_of, release, run
 
 # The packages and features of `make test`, so that nothing is built again.
-CARGO_TEST = "cargo test --locked --workspace --exclude ticketlock-benches --exclude ticketlock-sim --features ticketlock-proto/generate"
+CARGO_TEST = "cargo test --locked --workspace"
 # Generated messages gain fields and variants: see docs/updates.md.
 ALLOWED = {"ticketlock_proto": {"constructible_struct_adds_field", "enum_variant_added"}}
 

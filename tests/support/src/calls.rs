@@ -107,3 +107,17 @@ pub fn expect_error<T>(result: Result<T, Status>, expected: ErrorReason) -> Stat
     );
     status
 }
+
+/// Renews one lock, and returns the results.
+pub async fn renew(locks: &mut LockClient, key: &str, owner: &str, fencing_token: u64) -> Vec<v1::RenewStatus> {
+    let request = v1::RenewRequest {
+        owner: owner.into(),
+        items: vec![v1::RenewItem {
+            key: key.into(),
+            fencing_token,
+            ttl: None,
+        }],
+    };
+    let response = locks.renew(request).await.expect("answered").into_inner();
+    response.results.iter().map(v1::RenewResult::status).collect()
+}

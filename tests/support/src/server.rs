@@ -127,6 +127,25 @@ impl TestServer {
         StoppingServer { task: self.task }.ended().await;
     }
 
+    /// Waits until the queue of a key has this length.
+    pub async fn until_waiters(&self, key: &str, count: u64) {
+        let has_length = async {
+            while self
+                .service
+                .get(key, 0, None)
+                .await
+                .expect("the shard answers")
+                .waiters_total
+                != count
+            {
+                tokio::task::yield_now().await;
+            }
+        };
+        tokio::time::timeout(PATIENCE, has_length)
+            .await
+            .expect("the queue has this length");
+    }
+
     /// Waits until there are no holders and no waiters.
     pub async fn until_empty(&self) {
         let empty = async {

@@ -4,7 +4,7 @@
 //! fuzzer writes its findings to a separate folder. To keep one of them, add it as a seed:
 //!
 //! ```sh
-//! cargo test                       # in tools/fuzz/: replays the seeds
+//! cargo test --test replay         # in tools/fuzz/: replays the seeds
 //! cargo run --example seed         # in tools/fuzz/: writes the seeds to corpus/, for the fuzzer
 //! cargo +nightly fuzz run --features libfuzzer requests target/found tools/fuzz/corpus/requests
 //! ```

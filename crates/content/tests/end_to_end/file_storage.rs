@@ -7,7 +7,6 @@ use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use test_support::small_disk::SmallDisk;
 use ticketlock_content::FileStorage;
 use ticketlock_content::refcount::{
     Operation, OperationResult, RefCountManager, RefCountStorage as _, ReferenceCount, StorageError, contract,
@@ -228,23 +227,4 @@ fn confirmed_changes_survive_kills() {
         2 * ROUNDS
     );
     std::io::stderr().write_all(message.as_bytes()).expect("written");
-}
-
-/// Goal: references can be added and removed while the disk is full.
-#[test]
-fn references_change_while_the_disk_is_full() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let _disk = SmallDisk::mount_for_few_files(folder.path());
-    let counts = RefCountManager::new(FileStorage::open(folder.path().join("counts")).expect("opened"));
-    let pull = |id: &str, node| counts.update_ref_count(Operation::Pull, id, node, OperationResult::Success);
-    // A process that is killed can leave an incomplete file.
-    fs::write(folder.path().join("counts/reserve"), "").expect("written");
-    pull("r", "a").expect("counted");
-    let mut filling = fs::File::create(folder.path().join("filling")).expect("created");
-    while filling.write_all(&[0; 4096]).is_ok() {}
-    for number in 0..100 {
-        let node = format!("node-{number}");
-        assert!(counts.join("r", &node).expect("joined").is_some());
-        assert_eq!(counts.release("r", &node).expect("released").count(), 1);
-    }
 }

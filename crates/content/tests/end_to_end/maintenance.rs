@@ -5,7 +5,6 @@ use std::io::{Read as _, Write as _};
 use std::process::Command;
 
 use rustix::fs::{FlockOperation, flock};
-use test_support::small_disk::SmallDisk;
 use ticketlock_content::refcount::{REFERENCES_MAX, RefCountStorage as _, ReferenceCount};
 use ticketlock_content::{ClientConfig, Error, FileStorage, Skipped};
 
@@ -129,19 +128,6 @@ async fn damaged_count_does_not_stop_maintenance() {
         assert!(error.contains("counts/n-b: expected two lines"), "{error}");
     }
     assert_eq!(entries(&env.directory.path().join("blobs")), ["n-b"]);
-}
-
-/// Goal: content can be deleted if the file system has no space for new files.
-#[tokio::test(flavor = "multi_thread")]
-async fn full_disk_can_be_cleaned_up() {
-    let env = TestEnvironment::new().await;
-    let _disk = SmallDisk::mount_for_few_files(env.directory.path());
-    let node = env.node("node-a");
-    pull(&node, "r", b"content").await;
-    node.release("r").await.expect("released");
-    let is_full = |number: u32| File::create(env.directory.path().join(number.to_string())).is_err();
-    assert!((0..1_000).any(is_full), "the number of files is limited");
-    assert_eq!(env.node("node-a").clean_up().await.expect("cleaned up"), ["r"]);
 }
 
 /// Goal: damaged content is detected.

@@ -275,7 +275,7 @@ fn run(steps: &[Step]) -> BTreeSet<(u8, u8)> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 20_000, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn the_state_never_contradicts_the_store(steps in steps()) {

@@ -1,0 +1,40 @@
+//! Tests of the signals that `ticketlock lock` passes on to its command.
+
+use rustix::process::Signal;
+use test_support::cli_server::ServerProcess;
+use test_support::lock_job::LockJob;
+
+/// Prints the names of the signals that it receives, and `end` a second after the first one.
+const SIGNAL_PRINTER: &str = "
+import signal
+caught = {signal.SIGTERM, signal.SIGUSR1}
+signal.pthread_sigmask(signal.SIG_BLOCK, caught)
+print('ready', flush=True)
+received = signal.sigwaitinfo(caught)
+while received:
+    print(signal.Signals(received.si_signo).name, flush=True)
+    received = signal.sigtimedwait(caught, 1)
+print('end')";
+
+/// Goal: a program receives each signal once, whoever else receives it, also in its own group, and below a shell that the signal ends.
+#[test]
+fn a_signal_arrives_once() {
+    let server = &ServerProcess::start();
+    std::thread::scope(|scope| {
+        for target in ["wrapper", "both", "group", "all"] {
+            for (script, signal, name) in [
+                ("exec python3 -c \"$0\"", Signal::USR1, "SIGUSR1"),
+                ("exec setsid python3 -c \"$0\"", Signal::TERM, "SIGTERM"),
+                ("python3 -c \"$0\"; true", Signal::TERM, "SIGTERM"),
+            ] {
+                scope.spawn(move || {
+                    let args = ["--shared", "--", "sh", "-c", script, SIGNAL_PRINTER];
+                    let mut job = LockJob::start(server, &args, "ready");
+                    job.signal(target, signal);
+                    let printed: Vec<String> = job.lines.by_ref().map_while(Result::ok).collect();
+                    assert_eq!(printed, [name, "end"], "{target}: {script}");
+                });
+            }
+        }
+    });
+}
