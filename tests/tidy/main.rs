@@ -4,11 +4,11 @@
 //! The rules search for words in the text of the files and ignore comments. `rules_detect_violations` tests the rules themselves.
 
 mod copies;
+mod functions;
 mod manual;
 mod modules;
 mod reference_counts;
 mod source_files;
-mod style;
 
 use std::collections::BTreeSet;
 

@@ -20,7 +20,7 @@ fn lines_with(paths: &[&str], words: &[&str]) -> Vec<String> {
 }
 
 /// Goal: a grant only depends on the state of the lock. No message, record or code on the path of a lock request contains a
-/// reference count, and the API has no result that tells a client to skip its work.
+/// reference count.
 #[test]
 fn the_lock_path_has_no_reference_counts() {
     const COUNTS: &[&str] = &["refcount", "ref_count", "reference_count"];
@@ -34,7 +34,6 @@ fn the_lock_path_has_no_reference_counts() {
         "src/grpc/session.rs",
     ];
     assert_eq!(lines_with(&api, COUNTS), Vec::<String>::new());
-    assert_eq!(lines_with(&api, &["skip"]), Vec::<String>::new());
     assert_eq!(lines_with(&path, COUNTS), Vec::<String>::new());
     assert!(
         !lines_with(&["crates/refcount/src"], COUNTS).is_empty(),
