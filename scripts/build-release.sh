@@ -5,7 +5,9 @@ cd "$(dirname "$0")/.."
 case ${1:-} in
   0.1) commit=0484994 ;;
   0.2) commit=a7d3427 ;;
-  *) echo "usage: build-release.sh 0.1|0.2" >&2; exit 2 ;;
+  # This release also has the version number 0.2.0.
+  43d8861) commit=43d8861 ;;
+  *) echo "usage: build-release.sh 0.1|0.2|43d8861" >&2; exit 2 ;;
 esac
 releases=$(realpath -m "${CARGO_TARGET_DIR:-target}/releases")
 folder=$releases/$1
@@ -16,7 +18,8 @@ if ! git cat-file -e "$commit^{commit}"; then
 fi
 rm -rf "$folder"
 mkdir -p "$folder"
-git archive "$commit" | tar -x -C "$folder"
+# Cargo does not distinguish two trees with the same version. It builds this one because its files get the present time.
+git archive "$commit" | tar -x --touch -C "$folder"
 # The profiles of this tree build several times as fast.
 sed -i '/^\[profile/,$d' "$folder/Cargo.toml"
 sed -n '/^\[profile/,$p' Cargo.toml >>"$folder/Cargo.toml"

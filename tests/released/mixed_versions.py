@@ -14,7 +14,7 @@ import interface
 import stored_locks
 from agents import PROGRAMS
 from processes import Child
-from versions import HERE, PRESENT, ROOT, TARGET, Server, cargo_test_in_release, output_of, release, run
+from versions import PRESENT, ROOT, TARGET, Server, cargo_test_in_release, output_of, release, run
 
 # The packages and features of `make test`, so that nothing is built again.
 CARGO_TEST = "cargo test --locked --workspace"
@@ -38,8 +38,11 @@ def describe_crates(tree: Path, folder: Path) -> None:
 
 
 class MixedVersionsTest(unittest.TestCase):
+    version = "0.2"
+    published_crates = 11
+
     def setUp(self) -> None:
-        self.old = release("0.2")
+        self.old = release(self.version)
         self.folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
 
     def test_public_rust_items_are_kept(self) -> None:
@@ -48,7 +51,7 @@ class MixedVersionsTest(unittest.TestCase):
             describe_crates(self.old.parent, released)
         describe_crates(ROOT, self.folder / "doc")
         crates = sorted(released.glob("*.json"))
-        self.assertEqual(len(crates), 11)
+        self.assertEqual(len(crates), self.published_crates)
         for crate in crates:
             files = ["--baseline-rustdoc", crate, "--current-rustdoc", self.folder / "doc" / crate.name]
             done = run(TARGET / "tools/bin/cargo-semver-checks", "semver-checks", "--release-type=minor", *files, timeout=None)
@@ -57,11 +60,13 @@ class MixedVersionsTest(unittest.TestCase):
                 assert done.returncode == 0 or set() < failures <= ALLOWED.get(crate.stem, set()), done.stdout + done.stderr
 
     def test_commands_work_with_the_other_server(self) -> None:
+        released = self.folder / "interface.txt"
+        interface.save(interface.describe(self.old, self.old, self.old.parent), released)
         for command, server in [(self.old, PRESENT), (PRESENT, self.old)]:
-            self.assertEqual(interface.missing(HERE / "0.2/interface.txt", interface.describe(command, server, ROOT)), [])
+            self.assertEqual(interface.missing(released, interface.describe(command, server, ROOT)), [])
 
     def test_rust_clients_work_with_the_other_server(self) -> None:
-        cargo_test_in_release("0.2", "programs", TICKETLOCK_BIN=PRESENT)
+        cargo_test_in_release(self.version, "programs", TICKETLOCK_BIN=PRESENT)
         subprocess.run([*CARGO_TEST.split(), "--test=programs"], cwd=ROOT, env=os.environ | {"TICKETLOCK_BIN": self.old}, check=True)
 
     def test_other_clients_work_with_the_other_server(self) -> None:
@@ -80,13 +85,29 @@ class MixedVersionsTest(unittest.TestCase):
                 server.process.kill()
 
     def test_servers_take_over_from_each_other(self) -> None:
-        subprocess.run([*CARGO_TEST.split(), "--test=take_over"], cwd=ROOT, check=True)
+        subprocess.run([*CARGO_TEST.split(), "--test=take_over", "with_"], cwd=ROOT, env=os.environ | {"RELEASE_BIN": self.old}, check=True)
 
     def test_the_release_opens_a_directory_of_this_version(self) -> None:
         stored_locks.write(PRESENT, self.folder)
         output_of("tar", "-xf", "killed.tar.gz", cwd=self.folder)
         with Server(self.old, f"file:{self.folder}") as server:
             self.assertEqual(stored_locks.listed(server), json.loads((self.folder / "locks.json").read_text())["locks"])
+
+
+class MixedWith43d8861Test(MixedVersionsTest):
+    version = "43d8861"
+    published_crates = 13
+
+
+class EarlyReleasesTest(unittest.TestCase):
+    """Tests that only concern one release."""
+
+    def setUp(self) -> None:
+        self.folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
+
+    def test_a_server_without_partitions_leaves_them_alone(self) -> None:
+        variables = os.environ | {"RELEASE_BIN": release("0.2")}
+        subprocess.run([*CARGO_TEST.split(), "--test=take_over", "a_partition_is_left_alone"], cwd=ROOT, env=variables, check=True)
 
     def test_the_first_release_works_with_this_one(self) -> None:
         first = release("0.1")

@@ -36,8 +36,13 @@ def release(version: str) -> Path:
 def cargo_test_in_release(version: str, name: str, **variables: object) -> None:
     """Builds a test program of this package with the crates of a release, and runs it."""
     tree, target = release(version).parent, TARGET / "releases/build"
+    # Later releases have their own version of this package, which is replaced.
+    members = tree / ("tests" if (tree / "tests/released").exists() else "crates")
     for package in (HERE, HERE.with_name("support")):
-        shutil.copytree(package, tree / "crates" / package.name, dirs_exist_ok=True)
+        shutil.copytree(package, members / package.name, dirs_exist_ok=True)
+    # Cargo does not distinguish two trees with the same version, and would use the crates of the last build.
+    for source in tree.rglob("*.rs"):
+        source.touch()
     if not (target / "tools").exists():
         (target / "tools").symlink_to(TARGET / "tools")
     command = ["cargo", "test", "--target-dir", target, "-p", "ticketlock-released", "--test", name]

@@ -1,15 +1,21 @@
-//! Goal: servers of version 0.2 and of this version take over from each other, and keep holders, tokens and queues.
+//! Goal: servers of a release and of this version take over from each other, and keep holders, tokens and queues.
 
+use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
-use test_support::built::in_target;
 use test_support::databases::{Database, DatabaseKind};
 use ticketlock_client::{Client, Guard, Outcome, Unlocked};
 use ticketlock_released::setup::{Result, start, store_url, ticketlock};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
+
+/// Returns the path of the release's program.
+fn release() -> PathBuf {
+    let program = std::env::var_os("RELEASE_BIN");
+    program.expect("`make compatibility` sets RELEASE_BIN").into()
+}
 
 async fn join_queue(client: &Client) -> JoinHandle<std::result::Result<Guard, ticketlock_client::Error>> {
     let (sender, mut queued) = mpsc::unbounded_channel();
@@ -22,7 +28,7 @@ async fn join_queue(client: &Client) -> JoinHandle<std::result::Result<Guard, ti
 async fn check(kind: DatabaseKind) -> Result {
     let database = Database::start(kind, None);
     let url = store_url(&database).expect("a URL");
-    let (old, new) = (in_target("releases/0.2/ticketlock"), ticketlock());
+    let (old, new) = (release(), ticketlock());
     let (mut active, mut highest) = (start(&old, &url), 0);
     for (next, signal) in [
         (&new, Signal::TERM),
@@ -84,7 +90,7 @@ async fn a_partition_is_left_alone() -> Result {
         Client::connect(&server.endpoint).await?.list("").await?;
         kill_process(Pid::from_child(&server.child), Signal::TERM)?;
         server.child.wait()?;
-        let mut old = Command::new(in_target("releases/0.2/ticketlock"));
+        let mut old = Command::new(release());
         let old = old
             .args(["serve", "--listen=127.0.0.1:0", "--http=off", "--store", &url])
             .output()?;
