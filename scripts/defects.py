@@ -109,13 +109,13 @@ DEFECTS = [
      "self.send_unlock(id, &unlock);", "", MODEL),
     ("unconfirmed-kept", "a lock that is given up ends on the server", SESSION + "events.rs",
      "self.start_unlock(PendingUnlock {", "drop::<PendingUnlock<C>>(PendingUnlock {", MODEL),
-    ("unread-responses", "clients that do not read cannot fill the memory", "src/grpc/unread.rs",
+    ("unread-responses", "clients that do not read cannot fill the memory", "src/grpc/net/body_limits.rs",
      ".is_full(unread,", ".is_full(unread.min(1),", API),
-    ("incomplete-requests", "clients that do not finish their requests cannot fill the memory", "src/grpc/unread.rs",
+    ("incomplete-requests", "clients that do not finish their requests cannot fill the memory", "src/grpc/net/body_limits.rs",
      "incomplete.add(data.len());", "", API),
     ("deadlock-unnoticed", "a deadlock is refused if its requests arrive at the same time", SHARD + "deadlock.rs",
      "it.number <= latest.number", "it.number < latest.number - 1", [*API, "deadlock::"]),
-    ("many-sessions", "the sessions of a connection are limited", "src/grpc/streams.rs",
+    ("many-sessions", "the sessions of a connection are limited", "src/grpc/locks/streams.rs",
      "Some(self.connection.session_count())", "None", API),
 ]
 

@@ -2,32 +2,30 @@
 //!
 //! [`grpc`] converts a request to a command, and [`http_api`] offers the same calls with JSON.
 //! [`service`] applies the command to the shard of its key. A [`store`] commits the
-//! changes, and only then are replies and events sent. [`http`] and [`telemetry`] provide metrics, health checks and logs. Start
+//! changes, and only then are replies and events sent. [`monitoring`] and [`telemetry`] provide metrics, health checks and logs. Start
 //! reading at [`service`]. The settings are in [`config`] and [`limits`].
 
 pub mod access;
-pub mod clock;
 pub mod config;
 pub mod embedded;
 pub mod grpc;
-pub mod http;
 pub mod http_api;
-pub mod limits;
-pub mod process;
-pub mod random;
+pub mod monitoring;
 pub mod service;
 pub mod status;
 pub mod store;
 pub mod sync;
+mod system;
 pub mod telemetry;
 pub mod text;
-mod watched_files;
 
-pub use config::ServerConfig;
+pub use config::{ServerConfig, limits};
 pub use embedded::Embedded;
-pub use process::pid_space;
+pub use monitoring as http;
 pub use service::Service;
 pub use store::Store;
+pub use system::process::pid_space;
+pub use system::{clock, process, random};
 
 /// Compiles the Rust programs of these pages.
 #[cfg(doctest)]

@@ -12,14 +12,14 @@ use ticketlock_proto::v1::lock_service_client::LockServiceClient;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::client::Client;
+use crate::client_state::ClientState;
 use crate::explanation::Explanation;
-use crate::inner::Inner;
 use crate::token::Channel;
 use crate::types::{Drained, Holder, LockInfo, Outcome, RenewResult, ServerInfo, TokenCheck, UnlockResult};
 use crate::watch_events::{PastEvent, WatchEvent};
 use crate::{Error, convert, probe};
 
-impl Inner {
+impl ClientState {
     pub(crate) async fn get_server_info(&self) -> Result<v1::GetServerInfoResponse, Error> {
         self.unary(v1::GetServerInfoRequest {}, probe::server_info).await
     }
@@ -60,7 +60,7 @@ impl Inner {
 
 impl Client {
     /// Runs a call in the client's own runtime.
-    async fn run<T, F>(&self, call: impl FnOnce(Arc<Inner>) -> F) -> Result<T, Error>
+    async fn run<T, F>(&self, call: impl FnOnce(Arc<ClientState>) -> F) -> Result<T, Error>
     where
         T: Send + 'static,
         F: Future<Output = Result<T, Error>> + Send + 'static,

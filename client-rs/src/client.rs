@@ -9,8 +9,8 @@ use tokio::sync::watch;
 
 use crate::Error;
 use crate::client_builder::ClientBuilder;
+use crate::client_state::ClientState;
 use crate::guard::Guard;
-use crate::inner::Inner;
 use crate::lock::{LockBuilder, TryLockBuilder};
 use crate::session::{self, Session};
 use crate::types::{Outcome, Unlocked};
@@ -18,7 +18,7 @@ use crate::types::{Outcome, Unlocked};
 /// A connection to a lock server. It is cheap to clone, and all clones share the connection.
 #[derive(Clone)]
 pub struct Client {
-    pub(crate) inner: Arc<Inner>,
+    pub(crate) inner: Arc<ClientState>,
 }
 
 impl fmt::Debug for Client {
@@ -112,7 +112,7 @@ impl Client {
     pub fn on_behalf_of(&self, owner: impl Into<String>) -> Self {
         let inner = &self.inner;
         Self {
-            inner: Arc::new(Inner {
+            inner: Arc::new(ClientState {
                 pool: Arc::clone(&inner.pool),
                 owner: owner.into(),
                 background: Arc::clone(&inner.background),

@@ -14,9 +14,9 @@ use tokio::time::sleep;
 
 use crate::Error;
 use crate::client::Client;
+use crate::client_state::ClientState;
 use crate::clock::BootClock;
 use crate::connector::TransportOptions;
-use crate::inner::Inner;
 use crate::platform::{Clock, Dial, OsRandom, Random};
 use crate::pool::Pool;
 use crate::runtime::Background;
@@ -242,7 +242,7 @@ impl ClientBuilder {
             background.spawn(Pool::watch_server(Arc::downgrade(&pool)));
         }
         Ok(Client {
-            inner: Arc::new(Inner {
+            inner: Arc::new(ClientState {
                 pool,
                 unused_request_ids: Mutex::new(Vec::new()),
                 plain_streams: self.plain_streams,

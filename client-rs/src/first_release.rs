@@ -1,6 +1,6 @@
 //! Keeps servers and programs of version 0.1 working.
 
-use crate::inner::Inner;
+use crate::client_state::ClientState;
 use crate::{Error, LockBuilder, LockFuture, LockState};
 
 /// The name of [`LockState`] in version 0.1.
@@ -19,7 +19,7 @@ impl LockBuilder {
     }
 }
 
-impl Inner {
+impl ClientState {
     /// Refuses an option that a server of version 0.1 would ignore without an error.
     pub(crate) fn check_server_knows(&self, option: &str) -> Result<(), Error> {
         if self.pool.is_first_release() {

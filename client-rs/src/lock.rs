@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::Error;
+use crate::client_state::ClientState;
 use crate::guard::Guard;
-use crate::inner::Inner;
 use crate::lock_options::LockOptions;
 use crate::lock_status::Grant;
 use crate::refusal::RefusedReason;
@@ -18,7 +18,7 @@ use crate::types::{Mode, OnDisconnect, Queued, SameOwner};
 /// A working server responds to a request within this time after the wait timeout.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 
-fn new_options(inner: &Inner, key: String) -> LockOptions {
+fn new_options(inner: &ClientState, key: String) -> LockOptions {
     LockOptions {
         key,
         request_id: inner.request_id(),
@@ -26,7 +26,7 @@ fn new_options(inner: &Inner, key: String) -> LockOptions {
     }
 }
 
-fn check_options(inner: &Inner, options: &LockOptions) -> Result<(), Error> {
+fn check_options(inner: &ClientState, options: &LockOptions) -> Result<(), Error> {
     if options.newest || !options.min_hold.is_zero() {
         inner.check_server_knows(if options.newest { "newest" } else { "min_hold" })?;
     }
@@ -36,14 +36,14 @@ fn check_options(inner: &Inner, options: &LockOptions) -> Result<(), Error> {
 /// A request for a lock that waits in the queue. Await it to get the guard. Dropping the future leaves the queue.
 #[must_use = "nothing is asked for until it is awaited"]
 pub struct LockBuilder {
-    inner: Arc<Inner>,
+    inner: Arc<ClientState>,
     options: Arc<LockOptions>,
 }
 
 /// A request for a lock that never waits in the queue. Await it to get the guard.
 #[must_use = "nothing is asked for until it is awaited"]
 pub struct TryLockBuilder {
-    inner: Arc<Inner>,
+    inner: Arc<ClientState>,
     options: Arc<LockOptions>,
 }
 
@@ -131,7 +131,7 @@ shared_options!(LockBuilder);
 shared_options!(TryLockBuilder);
 
 impl LockBuilder {
-    pub(crate) fn new(inner: Arc<Inner>, key: String) -> Self {
+    pub(crate) fn new(inner: Arc<ClientState>, key: String) -> Self {
         let options = Arc::new(new_options(&inner, key));
         Self { inner, options }
     }
@@ -194,7 +194,7 @@ impl LockBuilder {
 }
 
 impl TryLockBuilder {
-    pub(crate) fn new(inner: Arc<Inner>, key: String) -> Self {
+    pub(crate) fn new(inner: Arc<ClientState>, key: String) -> Self {
         let mut options = new_options(&inner, key);
         // There is no stream that could end, so this is the only possible policy.
         options.on_disconnect = Some(OnDisconnect::Lease);

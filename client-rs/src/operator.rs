@@ -7,7 +7,7 @@ use prost::Message;
 use ticketlock_proto::v1;
 
 use crate::client::Client;
-use crate::inner::Inner;
+use crate::client_state::ClientState;
 use crate::types::ForceUnlockResult;
 use crate::{Error, convert};
 
@@ -38,7 +38,7 @@ const HOLD: CallPaths = ["/ticketlock.v1.OperatorService/Hold"; 2];
 const EXTEND_HOLD: CallPaths = ["/ticketlock.v1.OperatorService/ExtendHold"; 2];
 const RELEASE_HOLD: CallPaths = ["/ticketlock.v1.OperatorService/ReleaseHold"; 2];
 
-impl Inner {
+impl ClientState {
     /// Sends a call that takes effect at most once. `option` is refused if the server would ignore it.
     async fn operate<Q, A>(&self, [local, remote]: CallPaths, request: Q, option: Option<&str>) -> Result<A, Error>
     where

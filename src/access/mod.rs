@@ -14,9 +14,9 @@ use arc_swap::{ArcSwap, Guard};
 use ring::digest::{SHA256, digest};
 use serde::Deserialize;
 
-use crate::clock::{Clock, unix_seconds};
 use crate::status::{ErrorReason, Failure};
-use crate::watched_files::WatchedFiles;
+use crate::system::clock::{Clock, unix_seconds};
+use crate::system::watched_files::WatchedFiles;
 
 /// The identity of clients without a token.
 const ANONYMOUS: &str = "anonymous";

@@ -64,3 +64,11 @@ pub fn code_of_status(status: ExitStatus) -> u8 {
         .unwrap_or(1);
     u8::try_from(code & 0xff).unwrap_or(1)
 }
+
+/// Runs a command on a new runtime, and returns its exit code.
+pub fn block_on(work: impl Future<Output = anyhow::Result<ExitCode>>) -> anyhow::Result<ExitCode> {
+    tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .build()?
+        .block_on(work)
+}

@@ -2,50 +2,34 @@
 //!
 //! Results are written to standard output, and messages to standard error. [`exit`] defines the exit codes.
 
-mod acquire;
+mod act;
 mod args;
 mod bench;
-mod cleanup;
+mod client;
 mod completions;
-mod connections;
-mod drain;
 mod exit;
-mod history;
-mod hold;
-mod ipc;
-mod key_completion;
 mod lock;
-mod new_token;
 mod output;
-mod partitions;
-mod processes;
-mod query;
-mod serve;
-mod server_args;
+mod read;
+mod server;
 mod settings;
-mod shown_command;
 mod signals;
-mod store;
-mod supervised_command;
 mod supervisor;
-mod token;
-mod values;
-mod verify;
-mod waiting;
-mod watch;
-mod why;
-mod witness;
 
-use std::future::Future;
 use std::io::Write as _;
 use std::process::ExitCode;
 
-use ticketlock_client::{Client, ClientBuilder, ConnectFailure, Error};
+use ticketlock_client::{ConnectFailure, Error};
 
+use act::{by_number, drain, hold};
 use args::Command;
-use output::Format;
-use server_args::{ConnectionArgs, DEFAULT_ENDPOINT, ServerArgs};
+use args::connection::DEFAULT_ENDPOINT;
+use exit::block_on;
+use output::{Format, print_message};
+use read::{history, state, wait, watch, why};
+use server::{backups, new_token, partitions, serve, verify};
 use settings::{Settings, list_problems};
+use supervisor::ipc;
 
 /// Parses the arguments, and runs the subcommand.
 pub fn main() -> ExitCode {
@@ -80,7 +64,7 @@ pub fn main() -> ExitCode {
 
 /// Runs a command. If its key belongs to another partition, runs it again with the servers of that one.
 async fn run_in_partition(command: Command, settings: Settings) -> anyhow::Result<ExitCode> {
-    let (mut result, mut redirects) = (run(command, settings).await, partitions::Redirects::default());
+    let (mut result, mut redirects) = (run(command, settings).await, client::Redirects::default());
     while let Some(error) = result.as_ref().err().and_then(|error| error.downcast_ref())
         && let Some((endpoints, pause)) = redirects.follow(error)
         && let Ok((mut args, settings)) = Settings::read(std::env::args_os().collect())
@@ -97,30 +81,30 @@ async fn run(command: Command, settings: Settings) -> anyhow::Result<ExitCode> {
     match command {
         Command::Serve(serve) => serve::run(*serve, settings).await,
         Command::Lock(lock) => lock::run(lock, settings.is_default("endpoint")).await,
-        Command::Renew(renew) => token::renew(renew).await,
-        Command::Unlock(unlock) => token::unlock(unlock).await,
-        Command::ForceUnlock(force) => token::force_unlock(force).await,
-        Command::Wait(wait) => waiting::wait_until_free(wait).await,
-        Command::Revoke(revoke) => token::revoke(revoke).await,
-        Command::Cancel(cancel) => token::cancel(cancel).await,
+        Command::Renew(renew) => by_number::renew(renew).await,
+        Command::Unlock(unlock) => by_number::unlock(unlock).await,
+        Command::ForceUnlock(force) => by_number::force_unlock(force).await,
+        Command::Wait(wait) => wait::wait_until_free(wait).await,
+        Command::Revoke(revoke) => by_number::revoke(revoke).await,
+        Command::Cancel(cancel) => by_number::cancel(cancel).await,
         Command::Hold(hold) => hold::hold(hold).await,
         Command::Extend(extend) => hold::extend(extend).await,
         Command::Release(release) => hold::release(release).await,
-        Command::Ls(ls) => query::ls(ls).await,
-        Command::Show(show) => query::show(show).await,
+        Command::Ls(ls) => state::ls(ls).await,
+        Command::Show(show) => state::show(show).await,
         Command::Why(why) => why::run(why).await,
         Command::History(history) => history::run(history).await,
         Command::Watch(watch) => watch::run(watch).await,
         Command::Drain(drain) => drain::run(drain).await,
         Command::NewToken(token) => new_token::run(&token),
-        Command::Backup(backup) => store::backup(backup).await,
-        Command::Restore(restore) => store::restore(restore).await,
-        Command::Inspect(inspect) => store::inspect(inspect).await,
+        Command::Backup(backup) => backups::backup(backup).await,
+        Command::Restore(restore) => backups::restore(restore).await,
+        Command::Inspect(inspect) => backups::inspect(inspect).await,
         Command::Partitions(list) => partitions::list(list).await,
         Command::Move(args) => partitions::move_prefix(args).await,
         Command::Bench(bench) => bench::run(bench).await,
         Command::Verify(verify) => verify::run(verify).await,
-        Command::Health(health) => query::health(health).await,
+        Command::Health(health) => state::health(health).await,
         Command::Version { output } => version(output),
         Command::Completions { shell } => completions::print_script(shell),
         Command::Man { dir } => completions::write_manual_pages(&dir),
@@ -157,60 +141,6 @@ fn version(format: Format) -> anyhow::Result<ExitCode> {
         Format::Json => writeln!(stdout, "{}", serde_json::json!({ "version": version }))?,
     }
     Ok(ExitCode::SUCCESS)
-}
-
-/// Prints a message for people to standard error.
-fn print_message(text: &str) {
-    // Write the whole line in one call, so that it is not mixed with lines of other processes.
-    let _ = std::io::stderr()
-        .lock()
-        .write_all(format!("ticketlock: {text}\n").as_bytes());
-}
-
-fn block_on(work: impl Future<Output = anyhow::Result<ExitCode>>) -> anyhow::Result<ExitCode> {
-    tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .build()?
-        .block_on(work)
-}
-
-/// Returns a builder for a client with the endpoint and owner from the arguments.
-fn client_builder(connection: &ConnectionArgs) -> Result<ClientBuilder, Error> {
-    let owner = connection.owner.clone().unwrap_or_else(default_owner);
-    Ok(builder_without_owner(&connection.server)?.owner(owner))
-}
-
-/// Returns a builder for commands that only need the socket for operators. It ignores the token, which could be invalid.
-fn operator_builder(connection: &ConnectionArgs) -> ClientBuilder {
-    let owner = connection.owner.clone().unwrap_or_else(default_owner);
-    let builder = Client::builder().endpoints(connection.server.endpoint.iter().cloned());
-    connection.server.credentials.apply_tls(builder).owner(owner)
-}
-
-fn builder_without_owner(server: &ServerArgs) -> Result<ClientBuilder, Error> {
-    let builder = Client::builder().endpoints(server.endpoint.iter().cloned());
-    server.credentials.apply(builder)
-}
-
-/// Connects for calls that do not need an owner.
-async fn connect_without_owner(server: &ServerArgs) -> anyhow::Result<Client> {
-    Ok(builder_without_owner(server)?.connect().await?)
-}
-
-async fn connect(connection: &ConnectionArgs) -> anyhow::Result<Client> {
-    Ok(client_builder(connection)?.connect().await?)
-}
-
-/// Returns `USER@HOST` for the current user.
-fn default_owner() -> String {
-    // The variable USER is not reliable: it is wrong with sudo, and missing in cron jobs and containers.
-    let user = whoami::username().unwrap_or_else(|_| format!("uid{}", rustix::process::geteuid().as_raw()));
-    let owner = format!("{user}@{}", host_name());
-    owner.chars().filter(|it| !it.is_control()).take(128).collect()
-}
-
-fn host_name() -> String {
-    rustix::system::uname().nodename().to_string_lossy().into_owned()
 }
 
 #[cfg(test)]

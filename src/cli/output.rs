@@ -17,6 +17,14 @@ pub enum Format {
     Json,
 }
 
+/// Prints a message for people to standard error.
+pub fn print_message(text: &str) {
+    // Write the whole line in one call, so that it is not mixed with lines of other processes.
+    let _ = io::stderr()
+        .lock()
+        .write_all(format!("ticketlock: {text}\n").as_bytes());
+}
+
 /// Returns true if an error only means that the reader of our output has closed it.
 pub fn is_broken_pipe(error: &anyhow::Error) -> bool {
     let io = error.downcast_ref::<io::Error>();

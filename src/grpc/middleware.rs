@@ -13,11 +13,11 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 use tower::{Layer, Service};
 
-use super::connection::{Connection, RequestConnection};
-use super::deadline::Deadline;
-use super::forwarded::is_from_other_site;
-use super::session_requests::limit_session;
-use super::unread::{LimitedBody, LimitedRequest};
+use super::net::body_limits::{LimitedBody, LimitedRequest};
+use super::net::connection::{Connection, RequestConnection};
+use super::net::deadline::Deadline;
+use super::net::proxy_headers::is_from_other_site;
+use super::net::session_body_limit::limit_session;
 use crate::access::{Access, Caller};
 use crate::http_api::{error_response, is_grpc, is_http_api, read_rest};
 use crate::service::Service as LockService;

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
+use super::net::tls::Tls;
 use super::server::ServeError;
-use super::tls::Tls;
 use crate::access::Access;
-use crate::limits::Limits;
+use crate::config::limits::Limits;
 use crate::service::Service;
 
 /// Changes the settings of a server while it runs.

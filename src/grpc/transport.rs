@@ -20,10 +20,10 @@ use tonic::service::Routes;
 use tonic::transport::server::Connected as _;
 use tower::Service as _;
 
-use super::connection::{Connections, Listen, RequestConnection, TrackedIo};
-use super::lock::LockApi;
+use super::locks::api::LockApi;
 use super::middleware::ObservedService;
-use super::tls::{ClientIo, Tls};
+use super::net::connection::{Connections, Listen, RequestConnection, TrackedIo};
+use super::net::tls::{ClientIo, Tls};
 use crate::config::ServerConfig;
 use crate::service::Service;
 use crate::status::{ErrorReason, REASON_TRAILER};

@@ -8,7 +8,7 @@ use ticketlock_core::shard::ManualChange;
 use ticketlock_core::types::{LockSpec, OnDisconnect, TicketId};
 
 use super::{Service, ServiceError};
-use crate::clock::{ManualEnd, UNTIL_METADATA};
+use crate::system::clock::{ManualEnd, UNTIL_METADATA};
 
 impl Service {
     /// Returns the ticket, which may have to wait. The options include `is_manual`.

@@ -37,12 +37,12 @@ use ticketlock_core::types::{RefusedReason, TicketId, Time, Token};
 use ticketlock_core::{Command, Shard as Rules};
 
 use crate::config::ServerConfig;
-use crate::limits::Limits;
+use crate::config::limits::Limits;
 use crate::store::{HistoryQuery, PastTicket, Role, Store};
 use crate::sync::{Notify, oneshot};
 
-pub use crate::clock::{Clock, unix_seconds};
-pub use crate::random::IdSource;
+pub use crate::system::clock::{Clock, unix_seconds};
+pub use crate::system::random::IdSource;
 pub use context::error::ServiceError;
 pub use context::observer::{NoObserver, Observer};
 pub use shard::{CallReply, Explanation, HeartbeatResult, SessionItem, WatchEvent, WatchKind};

@@ -10,9 +10,9 @@ use ticketlock_core::record::Change;
 use ticketlock_core::sharding::ShardCount;
 
 use super::{AcquiredShard, BoxFuture, CommitCallback, CommitLimits, HistoryQuery, PastTicket, Store, StoreError};
-use crate::clock::unix_seconds;
 use crate::store::shard_records::ShardRecords;
 use crate::sync::Mutex;
+use crate::system::clock::unix_seconds;
 
 /// Stores all records in the memory of this process.
 pub struct MemoryStore {

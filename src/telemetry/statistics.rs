@@ -14,9 +14,9 @@ use ticketlock_core::output::{KeyEvent, KeyEventKind};
 use ticketlock_core::record::{EndReason, TicketEnd};
 use ticketlock_core::types::{Outcome, TicketId};
 
-use crate::clock::unix_seconds;
 use crate::store::PastTicket;
 use crate::sync::Mutex;
+use crate::system::clock::unix_seconds;
 
 const SETS: usize = 512;
 const KEYS_PER_SET: usize = 8;

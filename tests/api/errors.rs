@@ -35,7 +35,7 @@ const TESTS: &str = concat!(
 );
 
 /// The reasons that these tests do not cause: `access` tests authentication,
-/// `service_faults` tests `Bug`, `src/grpc/connection/tests.rs` tests `PermissionDenied`, and `standby` tests `NotActive`.
+/// `service_faults` tests `Bug`, `src/grpc/net/connection/tests.rs` tests `PermissionDenied`, and `standby` tests `NotActive`.
 const UNTESTED: &[ErrorReason] = &[
     ErrorReason::Bug,
     ErrorReason::NotActive,

@@ -82,13 +82,13 @@ const LAYERS: &[BannedWords] = &[
         except: &[
             "src/cli/args/limits.rs",
             "src/cli/args/serve.rs",
-            "src/cli/drain.rs",
-            "src/cli/new_token.rs",
+            "src/cli/act/drain.rs",
+            "src/cli/server/new_token.rs",
             "src/cli/output.rs",
-            "src/cli/partitions.rs",
-            "src/cli/serve.rs",
-            "src/cli/store.rs",
-            "src/cli/values.rs",
+            "src/cli/server/partitions.rs",
+            "src/cli/server/serve.rs",
+            "src/cli/server/backups.rs",
+            "src/cli/args/values.rs",
         ],
         words: &[
             "tonic",
@@ -114,9 +114,9 @@ const CLOCKS: &[BannedWords] = &[
     BannedWords {
         within: "src/",
         // `ticketlock watch` prints the time of day of each event.
-        except: &["src/clock.rs", "src/cli/watch.rs"],
+        except: &["src/system/clock.rs", "src/cli/read/watch.rs"],
         words: CLOCK_WORDS,
-        why: "only src/clock.rs may read the clock",
+        why: "only src/system/clock.rs may read the clock",
     },
     BannedWords {
         within: "crates/core/src/",
@@ -293,8 +293,8 @@ fn rules_detect_violations() {
         ("crates/core/src/shard.rs", "use std::collections::HashMap;"),
         ("src/store/memory.rs", "use tonic::Status;"),
         ("src/service/shard.rs", "use crate::grpc::requests;"),
-        ("src/http.rs", "use ticketlock_proto::v1;"),
-        ("src/cli/lock.rs", "use ticketlock::service::Service;"),
+        ("src/monitoring.rs", "use ticketlock_proto::v1;"),
+        ("src/cli/lock/mod.rs", "use ticketlock::service::Service;"),
         ("client-rs/src/guard.rs", "use ticketlock_core::Shard;"),
     ] {
         assert!(
@@ -304,7 +304,7 @@ fn rules_detect_violations() {
     }
     let late = source_file("src/grpc/server.rs", "let now = tokio::time::Instant::now();");
     assert_eq!(violations(CLOCKS, &late).len(), 1);
-    let clock = source_file("src/clock.rs", "let now = tokio::time::Instant::now();");
+    let clock = source_file("src/system/clock.rs", "let now = tokio::time::Instant::now();");
     assert_eq!(violations(CLOCKS, &clock).len(), 0);
     let comment = source_file("src/grpc/server.rs", "    // Instant::now() would be wrong here");
     assert_eq!(violations(CLOCKS, &comment).len(), 0);

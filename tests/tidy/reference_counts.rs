@@ -26,13 +26,7 @@ fn the_lock_path_has_no_reference_counts() {
     const COUNTS: &[&str] = &["refcount", "ref_count", "reference_count"];
     let api = ["lock", "service", "session"].map(|name| format!("proto/ticketlock/v1/{name}.proto"));
     let api = api.each_ref().map(String::as_str);
-    let path = [
-        "crates/core/src",
-        "src/service",
-        "src/store",
-        "src/grpc/lock.rs",
-        "src/grpc/session.rs",
-    ];
+    let path = ["crates/core/src", "src/service", "src/store", "src/grpc/locks"];
     assert_eq!(lines_with(&api, COUNTS), Vec::<String>::new());
     assert_eq!(lines_with(&path, COUNTS), Vec::<String>::new());
     assert!(

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use super::{Session, UnfinishedUnlock, task};
-use crate::inner::Inner;
+use crate::client_state::ClientState;
 use crate::lock_options::LockOptions;
 use crate::lock_status::{self, StatusReader};
 use crate::types::Outcome;
 
 /// The caller's side of a lock request, while it waits and while it holds the lock. Dropping it unlocks.
 pub(crate) struct LockHandle {
-    pub inner: Arc<Inner>,
+    pub inner: Arc<ClientState>,
     pub options: Arc<LockOptions>,
     pub status: StatusReader,
     /// The session that the request belongs to.
@@ -38,7 +38,7 @@ impl Drop for LockHandle {
 }
 
 /// Returns the session for a new lock: the shared one, or a new one with `plain_streams`.
-fn session_for_lock(inner: &Arc<Inner>) -> Arc<Session> {
+fn session_for_lock(inner: &Arc<ClientState>) -> Arc<Session> {
     if !inner.plain_streams {
         return Arc::clone(&inner.session);
     }
@@ -60,7 +60,7 @@ fn session_for_lock(inner: &Arc<Inner>) -> Arc<Session> {
 }
 
 /// Requests a lock. The first request of a session starts its task.
-pub(crate) fn request_lock(inner: Arc<Inner>, options: Arc<LockOptions>) -> LockHandle {
+pub(crate) fn request_lock(inner: Arc<ClientState>, options: Arc<LockOptions>) -> LockHandle {
     let (writer, status) = lock_status::channel();
     let session = session_for_lock(&inner);
     let id = session.update(|state| state.request(Arc::clone(&options), writer));

@@ -25,7 +25,7 @@ use std::task::Waker;
 use tokio::sync::Notify;
 
 use crate::Error;
-use crate::inner::Inner;
+use crate::client_state::ClientState;
 use crate::lock_status::{Grant, LockStatus, StatusWriter};
 use crate::platform::{Clock, Random};
 use crate::types::{Outcome, Unlocked};
@@ -33,10 +33,10 @@ use crate::types::{Outcome, Unlocked};
 use state::{LockObserver, SessionState};
 
 /// Counts an unlock as unfinished until this is dropped. [`crate::Client::flush`] waits until the count is zero.
-pub(crate) struct UnfinishedUnlock(Arc<Inner>);
+pub(crate) struct UnfinishedUnlock(Arc<ClientState>);
 
 impl UnfinishedUnlock {
-    pub(crate) fn new(inner: &Arc<Inner>) -> Self {
+    pub(crate) fn new(inner: &Arc<ClientState>) -> Self {
         inner.unfinished_unlocks.send_if_modified(|count| {
             *count += 1;
             false
@@ -164,7 +164,7 @@ impl Session {
         self.update(|state| state.unlock(id, outcome, unfinished, now))
     }
 
-    fn unlock_all(&self, inner: &Arc<Inner>) {
+    fn unlock_all(&self, inner: &Arc<ClientState>) {
         let now = self.clock.now();
         self.update(|state| state.unlock_all(|| UnfinishedUnlock::new(inner), now));
     }
@@ -177,7 +177,7 @@ impl Session {
 }
 
 /// Unlocks all locks of a client, and rejects new requests.
-pub(crate) fn unlock_all(inner: &Arc<Inner>) {
+pub(crate) fn unlock_all(inner: &Arc<ClientState>) {
     inner.session.unlock_all(inner);
     let plain = std::mem::take(&mut *inner.plain_sessions());
     for session in plain.iter().filter_map(Weak::upgrade) {

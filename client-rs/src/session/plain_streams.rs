@@ -20,7 +20,7 @@ use tonic::{Status, Streaming};
 use super::state::SessionState;
 use super::task::RequestStream;
 use super::{Session, outbox};
-use crate::inner::Inner;
+use crate::client_state::ClientState;
 use crate::pool::PooledChannel;
 use crate::{Error, convert};
 
@@ -51,7 +51,7 @@ type CallFuture = Pin<Box<dyn Future<Output = (u64, u64, CallAnswer)> + Send>>;
 
 /// The connection between the state machine of a single lock and the server.
 pub(super) struct PlainTransport {
-    inner: Arc<Inner>,
+    inner: Arc<ClientState>,
     requests: RequestStream,
     /// Calls that are not sent yet, each with the number of its message.
     unsent: VecDeque<(u64, v1::SessionCall)>,
@@ -66,7 +66,7 @@ pub(super) struct PlainTransport {
 }
 
 impl PlainTransport {
-    pub(super) fn new(inner: &Arc<Inner>, session: &Arc<Session>) -> Self {
+    pub(super) fn new(inner: &Arc<ClientState>, session: &Arc<Session>) -> Self {
         Self {
             inner: Arc::clone(inner),
             requests: RequestStream {
@@ -255,7 +255,7 @@ async fn next_reply(opening: &mut Option<OpenFuture>) -> Result<LockReply, Error
 }
 
 /// Requests a lock on a new stream, or without one if it needs none.
-async fn open(inner: Arc<Inner>, request: v1::LockRequest) -> Result<LockReply, Error> {
+async fn open(inner: Arc<ClientState>, request: v1::LockRequest) -> Result<LockReply, Error> {
     let mode = request.attach.map(|it| it.mode());
     let does_not_wait = request.wait_timeout.is_some_and(|it| convert::duration(it).is_zero());
     if does_not_wait && request.on_disconnect() == v1::OnDisconnect::Lease && mode != Some(v1::AttachMode::Only) {
@@ -274,7 +274,7 @@ async fn open(inner: Arc<Inner>, request: v1::LockRequest) -> Result<LockReply, 
 }
 
 /// Acquires a lock without a stream. The grant is the response to a call, so its lease is guaranteed immediately.
-async fn try_lock(inner: &Arc<Inner>, request: v1::LockRequest) -> Result<Event, Error> {
+async fn try_lock(inner: &Arc<ClientState>, request: v1::LockRequest) -> Result<Event, Error> {
     let request = v1::TryLockRequest {
         key: request.key,
         owner: request.owner,

@@ -17,7 +17,7 @@ use super::Session;
 use super::plain_streams::PlainTransport;
 use super::state::SessionState;
 use super::unlocks::unlock_call;
-use crate::inner::Inner;
+use crate::client_state::ClientState;
 use crate::token::Channel;
 use crate::types::{LostReason, Outcome};
 use crate::{Error, runtime};
@@ -27,7 +27,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
 /// Starts the background task of a session.
-pub(super) fn start(inner: &Arc<Inner>, session: &Arc<Session>) {
+pub(super) fn start(inner: &Arc<ClientState>, session: &Arc<Session>) {
     let task = SessionTask {
         session: Arc::clone(session),
         inner: Arc::downgrade(inner),
@@ -59,7 +59,7 @@ impl ResponseStream {
 struct SessionTask {
     session: Arc<Session>,
     /// Dropped with the last client, guard and unfinished unlock.
-    inner: Weak<Inner>,
+    inner: Weak<ClientState>,
     /// Used to unlock if the runtime is shut down.
     connect_options: runtime::ConnectOptions,
     owner: String,
@@ -107,7 +107,7 @@ impl SessionTask {
     }
 
     /// Opens a stream, and does the work that becomes due in the meantime.
-    async fn open(&self, inner: &Arc<Inner>) -> Result<ResponseStream, Error> {
+    async fn open(&self, inner: &Arc<ClientState>) -> Result<ResponseStream, Error> {
         if inner.plain_streams {
             return Ok(ResponseStream::Plain(Box::new(PlainTransport::new(
                 inner,
@@ -258,7 +258,7 @@ impl Drop for SessionTask {
 }
 
 /// Opens the stream of a session.
-async fn open(inner: &Arc<Inner>, session: &Arc<Session>) -> Result<Streaming<v1::SessionResponse>, Error> {
+async fn open(inner: &Arc<ClientState>, session: &Arc<Session>) -> Result<Streaming<v1::SessionResponse>, Error> {
     let call = |channel: Channel| {
         let hello = v1::Hello {
             owner: inner.owner.clone(),

@@ -4,7 +4,7 @@ use clap::error::ErrorKind;
 use clap::{Arg, ArgMatches, Command, FromArgMatches};
 use ticketlock::limits::{LimitValue, Limits};
 
-use crate::cli::values::parse_duration;
+use crate::cli::args::values::parse_duration;
 
 /// One option for each limit.
 #[derive(Clone, Debug)]

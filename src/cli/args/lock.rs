@@ -8,11 +8,11 @@ use clap::builder::ArgPredicate;
 use clap_complete::engine::ArgValueCompleter;
 use rustix::process::Signal;
 
+use crate::cli::args::connection::ConnectionArgs;
+use crate::cli::args::key_completion::complete_keys;
+use crate::cli::args::values::{OnDisconnect, parse_duration, parse_on_disconnect, parse_pair, parse_positive};
 use crate::cli::exit;
-use crate::cli::key_completion::complete_keys;
 use crate::cli::output::Format;
-use crate::cli::server_args::ConnectionArgs;
-use crate::cli::values::{OnDisconnect, parse_duration, parse_on_disconnect, parse_pair, parse_positive};
 
 pub const HELP: &str = "\
 Examples:

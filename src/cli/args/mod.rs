@@ -1,8 +1,11 @@
 //! Subcommands and options of `ticketlock`. Their doc comments are the text of `ticketlock --help`.
 
+pub mod connection;
+pub mod key_completion;
 mod limits;
 mod lock;
 mod serve;
+pub mod values;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -11,13 +14,13 @@ use clap::{ArgAction, Parser, Subcommand, ValueEnum};
 
 use clap_complete::engine::ArgValueCompleter;
 
-use super::hold::{ExtendArgs, HoldArgs, ReleaseArgs};
-use super::key_completion::{self, complete_keys};
+use super::act::hold::{ExtendArgs, HoldArgs, ReleaseArgs};
 use super::output::Format;
-use super::server_args::{ConnectionArgs, ServerArgs};
-use super::values::{StoreUrl, parse_duration, parse_positive, parse_store_or_directory};
+use connection::{ConnectionArgs, ServerArgs};
+use key_completion::complete_keys;
 pub use lock::{LockArgs, OnLost};
 pub use serve::{HttpAddress, ListenAddress, ServeArgs};
+use values::{StoreUrl, parse_duration, parse_positive, parse_store_or_directory};
 
 /// Distributed locks with a fair queue: run a command under a lock, or run the lock server.
 #[derive(Debug, Parser)]
@@ -69,7 +72,7 @@ pub enum Command {
     /// Stop a server gracefully. With the file store, its locks and queues are kept for the next start.
     Drain(DrainArgs),
     /// Create a token for a client of a server with `--access`.
-    NewToken(super::new_token::NewTokenArgs),
+    NewToken(super::server::new_token::NewTokenArgs),
     /// Copy the store of a running server into a file.
     Backup(BackupArgs),
     /// Create a new store from a backup.
@@ -77,13 +80,13 @@ pub enum Command {
     /// Check a store, and list its contents. A directory must not be in use by a server.
     Inspect(InspectArgs),
     /// List the partitions of a database, with their servers and their keys.
-    Partitions(super::partitions::PartitionsArgs),
+    Partitions(super::server::partitions::PartitionsArgs),
     /// Move the keys with a prefix to another partition.
-    Move(super::partitions::MoveArgs),
+    Move(super::server::partitions::MoveArgs),
     /// Measure the throughput and latency of a server.
     Bench(super::bench::BenchArgs),
     /// Check the guarantees of a running server under load.
-    Verify(super::verify::VerifyArgs),
+    Verify(super::server::verify::VerifyArgs),
     /// Check if a server is ready. The exit status is 0 if it is, and 69 otherwise.
     Health(HealthArgs),
     /// Print the version of this program.

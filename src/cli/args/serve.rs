@@ -9,7 +9,7 @@ use clap::builder::BoolishValueParser;
 use ticketlock::telemetry::logging::{LogFilter, LogFormat};
 
 use super::limits::LimitArgs;
-use crate::cli::values::{StoreUrl, parse_positive, parse_store};
+use crate::cli::args::values::{StoreUrl, parse_positive, parse_store};
 
 #[derive(Debug, clap::Args)]
 #[command(

@@ -15,10 +15,10 @@ use std::time::Duration;
 use clap::ValueEnum;
 use serde_json::json;
 
+use super::args::connection::ConnectionArgs;
+use super::args::values::parse_positive;
 use super::output::{Format, print_json, table};
-use super::server_args::ConnectionArgs;
 use super::signals::{self, ForwardedSignals};
-use super::values::parse_positive;
 use measure::{BenchResult, PhaseResult, Stopwatch};
 
 /// The time for which the program waits until the server has released its locks, if it is interrupted.
@@ -81,8 +81,12 @@ pub async fn run(mut args: BenchArgs) -> anyhow::Result<ExitCode> {
     args.connections = args.connections.min(args.workers.max(2));
     let mut clients = Vec::new();
     for number in 0..args.connections {
-        let owner = args.connection.owner.clone().unwrap_or_else(super::default_owner);
-        let client = super::builder_without_owner(&args.connection.server)?
+        let owner = args
+            .connection
+            .owner
+            .clone()
+            .unwrap_or_else(super::client::default_owner);
+        let client = super::client::builder_without_owner(&args.connection.server)?
             .owner(format!("{owner}/bench-{number}"))
             .plain_streams(args.plain)
             .connect();

@@ -6,7 +6,7 @@ use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command};
 
 use super::value::{FILE_VARIABLE, accept};
-use crate::cli::server_args::TOKEN_VARIABLE;
+use crate::cli::args::connection::TOKEN_VARIABLE;
 
 /// The defaults of these settings mean other locks or less protection, so an empty variable must not select them.
 const NEVER_EMPTY: [&str; 9] = [

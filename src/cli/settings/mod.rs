@@ -15,7 +15,7 @@ use clap::{Arg, ArgMatches, Command, CommandFactory as _, FromArgMatches as _};
 use ticketlock_input::{MONTHS, has_months, read_text, without_secrets};
 
 use super::args::Args;
-use super::server_args::HOST_FILE;
+use super::args::connection::HOST_FILE;
 use value::{FILE_VARIABLE, change_all, has_type, hide_secrets, is_setting, remove_invalid};
 
 /// The settings of a subcommand, and where they come from.

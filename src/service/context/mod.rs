@@ -13,12 +13,12 @@ use observer::Observer;
 
 use ticketlock_core::types::Time;
 
-use crate::clock::Clock;
 use crate::config::ServerConfig;
-use crate::limits::Limits;
-use crate::random::IdSource;
+use crate::config::limits::Limits;
 use crate::store::Store;
 use crate::sync::{AtomicBool, AtomicU64, Handle, Mutex, Notify, Ordering, watch};
+use crate::system::clock::Clock;
+use crate::system::random::IdSource;
 
 /// The time that is reserved for each key, holder or waiter that is read. It is longer than the read itself, so that there is time for
 /// other work.

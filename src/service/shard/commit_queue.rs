@@ -10,9 +10,9 @@ use ticketlock_core::types::{StreamId, Time};
 
 use super::event_queue::{CallReply, EventQueue};
 use super::watcher::HistoryPosition;
-use crate::clock::Clock;
 use crate::service::context::error::ServiceError;
 use crate::store::{CommitLimits, change_bytes};
+use crate::system::clock::Clock;
 
 /// A reply that was released after its commit, with the position of the shard at that time.
 pub(in crate::service) type CommittedReply<T> = Result<(T, HistoryPosition), ServiceError>;

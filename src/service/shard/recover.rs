@@ -15,9 +15,9 @@ use super::commit_queue::{AfterCommit, CommitQueue};
 use super::state::{HighestSeen, OpenShard, Rules, Shard, ShardFailure, ShardPhase, ShardState, panic_message};
 use super::subscriber::Subscriber;
 use super::watcher::HistoryPosition;
-use crate::clock::ManualEnd;
 use crate::service::context::error::ServiceError;
 use crate::store::{AcquiredShard, StoreError};
+use crate::system::clock::ManualEnd;
 
 /// Added to the counter of ticket and token numbers if the store has lost committed changes.
 const MARK_JUMP: u64 = 1 << 20;

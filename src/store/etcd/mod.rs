@@ -15,13 +15,13 @@ use ticketlock_etcd::{
     PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 
-use crate::clock::Clock;
-use crate::random::IdSource;
 use crate::store::journal::{
     ASSIGNMENT_MARK, DriverError, EntryHeader, EntryId, JournalContent, JournalDriver, JournalStore, Partition,
     StoreIdentity, entry_for, first_entry,
 };
 use crate::sync::{AtomicU64, Handle, Mutex, Ordering};
+use crate::system::clock::Clock;
+use crate::system::random::IdSource;
 use reserve::Reserve;
 use url::ClusterUrl;
 

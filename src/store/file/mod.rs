@@ -11,8 +11,8 @@ use std::path::Path;
 use ticketlock_core::sharding::ShardCount;
 
 use super::journal::{DriverError, JournalContent, JournalOptions, JournalStore, StoreIdentity, first_entry};
-use crate::clock::{Clock, unix_seconds};
-use crate::random::IdSource;
+use crate::system::clock::{Clock, unix_seconds};
+use crate::system::random::IdSource;
 use conversion::check_version;
 use database::{DATABASE, FileDriver};
 use directory::Directory;

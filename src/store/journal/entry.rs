@@ -6,8 +6,8 @@ use prost::Message;
 use ticketlock_core::record::ActivePeriod;
 use ticketlock_core::sharding::ShardCount;
 
-use crate::clock::unix_seconds;
-use crate::random::IdSource;
+use crate::system::clock::unix_seconds;
+use crate::system::random::IdSource;
 
 use super::record_format::{Unreadable, period_from_wire, period_to_wire};
 

@@ -8,9 +8,9 @@ use ticketlock_core::types::{TicketId, Time};
 
 use super::capacity::{CHANGE_BYTES, FIRST_BACKLOG_BYTES};
 use super::driver::DriverError;
-use crate::clock::Clock;
 use crate::store::{AcquiredShard, CommitCallback, HistoryQuery, PastTicket, Role, StoreError};
 use crate::sync::{AtomicBool, AtomicU64, AtomicUsize, Mutex, Notify, Ordering, oneshot, watch};
+use crate::system::clock::Clock;
 
 pub(super) enum WriterRequest {
     Commit {

@@ -30,10 +30,10 @@ use super::{
     AcquiredShard, BoxFuture, CommitCallback, CommitLimits, HistoryQuery, PastTicket, Role, Store, StoreError,
     StoreUsage,
 };
-use crate::clock::{Clock, unix_seconds};
-use crate::random::IdSource;
 use crate::sync::thread::{self, JoinHandle};
 use crate::sync::{Handle, Ordering, block_on, oneshot, watch};
+use crate::system::clock::{Clock, unix_seconds};
+use crate::system::random::IdSource;
 use inbox::{Inbox, WriterRequest};
 use live::LiveRecords;
 use writer::JournalWriter;

@@ -17,9 +17,9 @@ use ticketlock_core::sharding::ShardCount;
 use super::driver::{DriverError, JournalDriver};
 use super::entry::{EntryHeader, EntryId, StoreIdentity, check_entry};
 use super::record_format::Unreadable;
-use crate::clock::Clock;
-use crate::random::IdSource;
 use crate::store::BoxFuture;
+use crate::system::clock::Clock;
+use crate::system::random::IdSource;
 
 /// Marks the entries of the assignment in the place of the name of a partition, so that no server takes them for its journal.
 pub(in crate::store) const ASSIGNMENT_MARK: &str = "(the assignment)";

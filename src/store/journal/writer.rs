@@ -14,10 +14,10 @@ use super::entry::{EntryHeader, EntryId};
 use super::inbox::{Inbox, WriterRequest};
 use super::live::LiveRecords;
 use super::partition::Partition;
-use crate::clock::Clock;
-use crate::random::IdSource;
 use crate::store::{AcquiredShard, CommitCallback, Role, StoreError};
 use crate::sync::{Ordering, oneshot, thread};
+use crate::system::clock::Clock;
+use crate::system::random::IdSource;
 
 /// The time between two attempts to get free space.
 const SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(500);

@@ -14,13 +14,13 @@ use ticketlock_postgres::{Connection, describe, warn_about_second_table};
 use tokio_postgres::Statement;
 use tokio_postgres::error::SqlState;
 
-use crate::clock::Clock;
-use crate::random::IdSource;
 use crate::store::journal::{
     ASSIGNMENT_MARK, DriverError, EntryHeader, EntryId, JournalContent, JournalDriver, JournalStore, Partition,
     StoreIdentity, entry_for, first_entry,
 };
 use crate::sync::{AtomicBool, Handle, Mutex, Ordering};
+use crate::system::clock::Clock;
+use crate::system::random::IdSource;
 use connection::{DatabaseUrl, has_warning};
 
 /// The part of an entry that is read to get its header.

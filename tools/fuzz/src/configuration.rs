@@ -3,14 +3,10 @@
 //! The rules for keys are implemented here a second time, independently of `requests`, so that a mistake in one of them is
 //! detected.
 
-/// The parsers of the command line program, which is a binary and therefore exports nothing.
-#[path = "../../../src/cli/values.rs"]
-mod values;
-
+use ticketlock::config::values::{self, OnDisconnect, StoreUrl};
 use ticketlock::grpc::requests;
 use ticketlock::limits::Limits;
 use ticketlock_core::sharding::{SHARDS_MAX, ShardCount};
-use values::{OnDisconnect, StoreUrl};
 
 /// Parses the text as every type of value.
 pub(crate) fn run(text: &str) {

@@ -1,0 +1,63 @@
+//! The subcommand `ticketlock drain`, which stops a server.
+
+use std::io::Write as _;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use serde_json::json;
+use ticketlock_client::platform::{BootClock, Clock as _};
+use ticketlock_client::{Client, Drained, Error};
+use tokio::time::sleep;
+
+use crate::cli::args::DrainArgs;
+use crate::cli::client::operator_builder;
+use crate::cli::output::Format;
+use crate::cli::supervisor::processes;
+
+/// Pause between two checks if the server still responds.
+const CHECK_EVERY: Duration = Duration::from_millis(50);
+
+/// Stops a server, and returns when it has exited.
+pub async fn run(args: DrainArgs) -> anyhow::Result<ExitCode> {
+    let endpoints = &args.connection.server.endpoint;
+    if endpoints.len() != 1 {
+        let problem = "--endpoint lists several servers, but drain stops only one: specify one server";
+        return Err(Error::Argument(problem.to_owned()).into());
+    }
+    // A standby must not lead to the active server, which would then be stopped instead.
+    let client = operator_builder(&args.connection)
+        .accept_standby(true)
+        .connect()
+        .await?;
+    let by = client.owner().to_owned();
+    let requested_at = BootClock.now();
+    let drained = client.drain(&args.reason, &by).await?;
+    wait_for_exit(&client, &drained, requested_at).await?;
+    let kept = drained.kept;
+    let mut stdout = std::io::stdout().lock();
+    match args.output {
+        Format::Json => writeln!(stdout, "{}", json!({ "locks_kept": kept }))?,
+        Format::Table if kept => writeln!(stdout, "stopped; locks and queues are kept for the next start")?,
+        Format::Table => writeln!(
+            stdout,
+            "stopped; all locks have ended, because the server kept them in memory"
+        )?,
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn wait_for_exit(client: &Client, drained: &Drained, requested_at: Duration) -> anyhow::Result<()> {
+    if ticketlock::pid_space().is_some_and(|space| space == drained.pid_space) {
+        return processes::wait_for_exit(drained.pid).await;
+    }
+    // The server runs on another machine or in another container. It has exited when nothing responds at its address, or when the
+    // server there was started after the request.
+    while client
+        .server_info()
+        .await
+        .is_ok_and(|info| info.uptime >= BootClock.now() - requested_at)
+    {
+        sleep(CHECK_EVERY).await;
+    }
+    Ok(())
+}

@@ -1,0 +1,132 @@
+//! The subcommands `hold`, `extend` and `release`, for locks that people take by hand.
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap_complete::engine::ArgValueCompleter;
+use humantime::format_rfc3339_seconds;
+use serde_json::json;
+
+use super::by_number::{as_operator, print_result};
+use crate::cli::args::connection::ConnectionArgs;
+use crate::cli::args::key_completion::complete_keys;
+use crate::cli::args::values::parse_positive;
+use crate::cli::exit;
+use crate::cli::output::Format;
+
+const NOT_FOUND: &str = "nothing was changed, because it was not taken by hand, or several times: `ticketlock show` has the numbers for --ticket";
+
+#[derive(Debug, clap::Args)]
+pub struct ManualArgs {
+    /// Key of the lock, as in `ticketlock lock KEY`.
+    #[arg(add = ArgValueCompleter::new(complete_keys))]
+    key: String,
+    /// Reason, which other users see and the server writes to its log.
+    #[arg(long)]
+    reason: String,
+    /// Format of the output.
+    #[arg(short, long, default_value = "table")]
+    output: Format,
+    #[command(flatten)]
+    pub connection: ConnectionArgs,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(
+    after_help = "Example:\n  ticketlock hold deploy/web --for 3d --reason \"we move to another building\"\n\n\
+    If the key is in use, the request waits in its queue, and the command returns at once. A restart of the server keeps the end."
+)]
+pub struct HoldArgs {
+    /// Time from now until the end, up to 30d.
+    #[arg(long = "for", value_name = "DURATION", value_parser = parse_positive)]
+    duration: Duration,
+    #[command(flatten)]
+    pub manual: ManualArgs,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Exit status: 0 changed, 75 not found, 69 server unavailable.")]
+pub struct ExtendArgs {
+    /// Time from now until the new end, up to 30d.
+    #[arg(long = "for", value_name = "DURATION", value_parser = parse_positive)]
+    duration: Duration,
+    #[command(flatten)]
+    pub target: ReleaseArgs,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Exit status: 0 changed, 75 not found, 69 server unavailable.")]
+pub struct ReleaseArgs {
+    /// Ticket that `hold` has printed. Only needed if the key was taken by hand several times.
+    #[arg(long)]
+    ticket: Option<u64>,
+    #[command(flatten)]
+    pub manual: ManualArgs,
+}
+
+pub async fn hold(HoldArgs { duration, manual }: HoldArgs) -> anyhow::Result<ExitCode> {
+    let ManualArgs {
+        key,
+        reason,
+        output,
+        connection,
+    } = &manual;
+    let hold = as_operator(connection, async |it| it.hold(key, duration, reason, it.owner()).await).await?;
+    let (ticket, until) = (hold.ticket, format_rfc3339_seconds(hold.until).to_string());
+    let state = if hold.is_held {
+        "held"
+    } else {
+        "in use, so this request waits in the queue, and is then held"
+    };
+    let object = json!({ "key": key, "ticket": ticket, "held": hold.is_held, "until": until });
+    print_result(
+        *output,
+        key,
+        &format!("{state} until {until}, ticket {ticket}"),
+        &object,
+        0,
+    )
+}
+
+pub async fn extend(ExtendArgs { duration, target }: ExtendArgs) -> anyhow::Result<ExitCode> {
+    let ManualArgs {
+        key,
+        reason,
+        output,
+        connection,
+    } = &target.manual;
+    let until = as_operator(connection, async |it| {
+        it.extend_hold(key, target.ticket, duration, reason, it.owner()).await
+    });
+    let until = until.await?.map(|it| format_rfc3339_seconds(it).to_string());
+    let object = json!({ "key": key, "until": until });
+    match until {
+        Some(until) => print_result(*output, key, &format!("ends at {until}"), &object, 0),
+        None => print_result(*output, key, NOT_FOUND, &object, exit::NOT_ACQUIRED),
+    }
+}
+
+pub async fn release(ReleaseArgs { ticket, manual }: ReleaseArgs) -> anyhow::Result<ExitCode> {
+    let ManualArgs {
+        key,
+        reason,
+        output,
+        connection,
+    } = &manual;
+    let released = as_operator(connection, async |it| {
+        it.release_hold(key, ticket, reason, it.owner()).await
+    })
+    .await?;
+    let (message, code) = if released {
+        ("released", 0)
+    } else {
+        (NOT_FOUND, exit::NOT_ACQUIRED)
+    };
+    print_result(
+        *output,
+        key,
+        message,
+        &json!({ "key": key, "released": released }),
+        code,
+    )
+}

@@ -1,0 +1,3 @@
+//! Parsers for the values of options.
+
+pub use ticketlock::config::values::*;

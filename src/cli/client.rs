@@ -1,0 +1,75 @@
+//! Creates the client of a command, and follows a key to its partition.
+
+use std::time::Duration;
+
+use ticketlock_client::{Client, ClientBuilder, Error};
+
+use super::args::connection::{ConnectionArgs, ServerArgs};
+
+/// Pause before the next attempt to reconnect to a server.
+pub const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// Bound: the number of times that a command goes on to another partition.
+const REDIRECTS_MAX: u32 = 8;
+/// The pause before a further partition is asked.
+const REDIRECT_PAUSE: Duration = Duration::from_millis(200);
+
+/// Returns a builder for a client with the endpoint and owner from the arguments.
+pub fn client_builder(connection: &ConnectionArgs) -> Result<ClientBuilder, Error> {
+    let owner = connection.owner.clone().unwrap_or_else(default_owner);
+    Ok(builder_without_owner(&connection.server)?.owner(owner))
+}
+
+/// Returns a builder for commands that only need the socket for operators. It ignores the token, which could be invalid.
+pub fn operator_builder(connection: &ConnectionArgs) -> ClientBuilder {
+    let owner = connection.owner.clone().unwrap_or_else(default_owner);
+    let builder = Client::builder().endpoints(connection.server.endpoint.iter().cloned());
+    connection.server.credentials.apply_tls(builder).owner(owner)
+}
+
+pub fn builder_without_owner(server: &ServerArgs) -> Result<ClientBuilder, Error> {
+    let builder = Client::builder().endpoints(server.endpoint.iter().cloned());
+    server.credentials.apply(builder)
+}
+
+/// Connects for calls that do not need an owner.
+pub async fn connect_without_owner(server: &ServerArgs) -> anyhow::Result<Client> {
+    Ok(builder_without_owner(server)?.connect().await?)
+}
+
+pub async fn connect(connection: &ConnectionArgs) -> anyhow::Result<Client> {
+    Ok(client_builder(connection)?.connect().await?)
+}
+
+/// Returns `USER@HOST` for the current user.
+pub fn default_owner() -> String {
+    // The variable USER is not reliable: it is wrong with sudo, and missing in cron jobs and containers.
+    let user = whoami::username().unwrap_or_else(|_| format!("uid{}", rustix::process::geteuid().as_raw()));
+    let owner = format!("{user}@{}", host_name());
+    owner.chars().filter(|it| !it.is_control()).take(128).collect()
+}
+
+pub fn host_name() -> String {
+    rustix::system::uname().nodename().to_string_lossy().into_owned()
+}
+
+pub fn is_moving(error: &Error) -> bool {
+    error.reason() == "PREFIX_MOVING"
+}
+
+/// Counts how often a command has followed its key to another partition.
+#[derive(Default)]
+pub struct Redirects(u32);
+
+impl Redirects {
+    /// If the key belongs to another partition, returns its servers, and the pause before they are asked. Two partitions can refer to each
+    /// other until both have read the assignment.
+    pub fn follow(&mut self, error: &Error) -> Option<(Vec<String>, Duration)> {
+        let endpoints = error.metadata("endpoints").filter(|it| !it.is_empty())?;
+        if error.reason() != "WRONG_PARTITION" || self.0 >= REDIRECTS_MAX {
+            return None;
+        }
+        let pause = REDIRECT_PAUSE * self.0.min(1);
+        self.0 += 1;
+        Some((endpoints.split(',').map(str::to_owned).collect(), pause))
+    }
+}

@@ -1,0 +1,207 @@
+//! The first half of `ticketlock lock`: finds a server, and waits for the lock.
+
+use std::ffi::OsString;
+use std::time::Duration;
+
+use ticketlock_client::platform::{BootClock, Clock as _};
+use ticketlock_client::{Client, Error, Guard, LockBuilder, LostReason, RefusedReason};
+use tokio::time::{sleep, timeout};
+
+use super::progress::WaitReporter;
+use super::shared_connection::ConnectionTracker;
+use super::shown_command::without_values;
+use super::supervised_command::SupervisedCommand;
+use crate::cli::args::{LockArgs, OnLost};
+use crate::cli::client::{Redirects, client_builder, host_name};
+use crate::cli::output::{print_message, printable, short_duration};
+use crate::cli::supervisor::cleanup::OpenRequest;
+
+/// Range of the connect timeout if `--wait` is set. The minimum is long enough for a distant server.
+const CONNECT_TIMEOUT_MIN: Duration = Duration::from_secs(1);
+const CONNECT_TIMEOUT_MAX: Duration = Duration::from_secs(5);
+/// The time between two attempts to reach a server.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// All processes of the command must be dead this long before the lease ends, because a busy machine can delay the supervisor.
+/// The margin is smaller if the TTL is short.
+pub const KILL_MARGIN: Duration = Duration::from_secs(1);
+/// The longest `--max-hold` that the server accepts by default.
+const MAX_HOLD_LIMIT: Duration = Duration::from_secs(24 * 60 * 60);
+/// Bound: bytes of the command line that other users see.
+const SHOWN_BYTES_MAX: usize = 200;
+/// Bound: bytes of all metadata. This is the default limit of the server.
+const METADATA_BYTES_MAX: usize = 1024;
+
+/// Connects to a server. It may be restarting, or a proxy may not be ready yet, so this keeps trying unless `--no-wait` is set.
+pub async fn connect(args: &LockArgs, connections: &ConnectionTracker, started: Duration) -> Result<Client, Error> {
+    let limit = args.wait.unwrap_or(CONNECT_TIMEOUT_MAX);
+    let attempt = || async {
+        let builder = client_builder(&args.connection)?.dial(connections.dial());
+        builder
+            .connect_timeout(limit.clamp(CONNECT_TIMEOUT_MIN, CONNECT_TIMEOUT_MAX))
+            .connect()
+            .await
+    };
+    let (mut result, mut shown) = (attempt().await, Vec::new());
+    while let Err(error) = &result
+        && error.is_retryable()
+        && !args.no_wait
+    {
+        let Some(left) = limit.checked_sub(BootClock.now() - started + RETRY_PAUSE) else {
+            break;
+        };
+        let text = printable(&format!("{}: {error}", args.key));
+        if args.wait.is_some() && !args.quiet && !shown.contains(&text) {
+            print_message(&format!("{text}. Trying again for up to {}", short_duration(left)));
+            shown.push(text);
+        }
+        sleep(RETRY_PAUSE).await;
+        result = timeout(left, attempt()).await.unwrap_or(result);
+    }
+    result
+}
+
+/// Requests the lock, and does it again in three cases:
+/// - The key belongs to another partition.
+/// - The server stops before it has accepted the request. This is only repeated for a short time, in which the server may be restarted or
+///   replaced. With a time limit, the client does this itself.
+/// - The lock or the ticket is lost before the command can start, for example because this process was paused.
+pub async fn acquire_soon(
+    client: &Client,
+    args: &LockArgs,
+    mut command: Option<&mut SupervisedCommand>,
+    started: Duration,
+) -> Result<Guard, Error> {
+    let mut redirects = Redirects::default();
+    loop {
+        let may_retry = args.wait.is_none() && !args.no_wait && BootClock.now() < started + CONNECT_TIMEOUT_MAX;
+        let wait = args.wait.map(|wait| wait.saturating_sub(BootClock.now() - started));
+        let request = OpenRequest::new(client, &args.connection.server.credentials, &args.key);
+        let mut lock = client.lock(&args.key).ttl(args.ttl).request_id(request.id);
+        if let Some(policy) = args.on_disconnect {
+            lock = lock.on_disconnect(policy);
+        } else if let Some(command) = &mut command {
+            command.set_request(request);
+        }
+        match acquire(client, args, lock, wait).await {
+            Ok(guard) if !args.detach => match guard.confirmed().await {
+                Err(
+                    reason @ (LostReason::Expired
+                    | LostReason::Disconnected
+                    | LostReason::NotAcked
+                    | LostReason::StoreChanged
+                    | LostReason::Unconfirmed),
+                ) => print_message(&format!(
+                    "{}: the lock was lost before its command was started: {reason}. Waiting again",
+                    printable(&args.key)
+                )),
+                _ => return Ok(guard),
+            },
+            Err(Error::NotAcquired {
+                reason: RefusedReason::NotAcked | RefusedReason::Disconnected,
+                ..
+            }) => {}
+            Err(error) if may_retry && error.is_unavailable() && error.reason() != "STORE_FULL" => {
+                sleep(RETRY_PAUSE).await;
+            }
+            Err(error) => {
+                let (endpoints, pause) = redirects.follow(&error).ok_or(error)?;
+                client.set_endpoints(endpoints)?;
+                sleep(pause).await;
+            }
+            result => return result,
+        }
+    }
+}
+
+async fn acquire(
+    client: &Client,
+    args: &LockArgs,
+    mut lock: LockBuilder,
+    wait: Option<Duration>,
+) -> Result<Guard, Error> {
+    if args.shared {
+        lock = lock.shared();
+    }
+    if let (Some(permits), Some(capacity)) = (args.permits, args.capacity) {
+        lock = lock.permits(permits, capacity);
+    }
+    if let Some(wait) = wait {
+        lock = lock.wait(wait);
+    }
+    if args.no_wait {
+        lock = lock.no_wait();
+    }
+    if let Some(max_hold) = args.max_hold {
+        // This process ends the command after `max_hold`. The server takes the lock away later, when the command must be dead.
+        let ends_command = !args.detach && args.on_lost != OnLost::Ignore;
+        let reserve = if ends_command {
+            args.grace + KILL_MARGIN
+        } else {
+            Duration::ZERO
+        };
+        let longest = MAX_HOLD_LIMIT.max(max_hold);
+        lock = lock.max_hold((max_hold + reserve).min(longest));
+    }
+    if let Some(min_hold) = args.min_hold {
+        lock = lock.min_hold(min_hold);
+    }
+    if args.newest {
+        lock = lock.newest();
+    }
+    if let Some(delay) = args.lock_delay {
+        lock = lock.lock_delay(delay);
+    }
+    for (name, value) in metadata(args) {
+        lock = lock.metadata(name, value);
+    }
+    let (mut reporter, lock) = WaitReporter::attach(client, args, lock);
+    let guard = tokio::select! {
+        biased;
+        guard = lock.into_future() => guard,
+        () = reporter.run() => unreachable!("the reporter runs until it is dropped"),
+    };
+    reporter.finish(guard.as_ref().ok());
+    guard
+}
+
+/// Returns the user's metadata, followed by the host, process id and command line if they fit into [`METADATA_BYTES_MAX`].
+fn metadata(args: &LockArgs) -> Vec<(String, String)> {
+    let mut pairs = args.metadata.clone();
+    let mut known = vec![("host", host_name())];
+    if !args.detach {
+        known.push(("pid", std::process::id().to_string()));
+    }
+    if !args.detach && !args.hide_command {
+        let words = command_line(args);
+        let words: Vec<_> = words.iter().map(|word| word.to_string_lossy()).collect();
+        let words: Vec<&str> = words.iter().map(AsRef::as_ref).collect();
+        let command = printable(&if args.show_command {
+            words.join(" ")
+        } else {
+            without_values(&words)
+        });
+        let ends = command.char_indices().map(|(at, it)| at + it.len_utf8());
+        let end = ends.take_while(|end| *end <= SHOWN_BYTES_MAX).last().unwrap_or(0);
+        known.push(("command", command.get(..end).unwrap_or_default().to_owned()));
+    }
+    for (name, value) in known {
+        let bytes: usize = pairs.iter().map(|(name, value)| name.len() + value.len()).sum();
+        if bytes + name.len() + value.len() <= METADATA_BYTES_MAX && pairs.iter().all(|(it, _)| it != name) {
+            pairs.push((name.to_owned(), value));
+        }
+    }
+    pairs
+}
+
+/// Returns the program to run, followed by its arguments.
+pub fn command_line(args: &LockArgs) -> Vec<OsString> {
+    match &args.shell_command {
+        Some(text) => {
+            let shell = std::env::var_os("SHELL").unwrap_or_else(|| "sh".into());
+            vec![shell, "-c".into(), text.clone()]
+        }
+        // In `lock -- -key -- CMD`, the second `--` is not part of the command.
+        None if args.command.first().is_some_and(|it| it == "--") => args.command.iter().skip(1).cloned().collect(),
+        None => args.command.clone(),
+    }
+}

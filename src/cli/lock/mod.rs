@@ -1,0 +1,315 @@
+//! The subcommand `ticketlock lock`: waits for the lock, runs the command, and releases the lock. If the lock is lost, it ends
+//! the command.
+
+mod acquire;
+pub mod progress;
+mod shared_connection;
+mod shown_command;
+mod supervised_command;
+
+use std::io::{IsTerminal as _, Write as _};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use rustix::process::Signal;
+use ticketlock_client::platform::{BootClock, Clock as _};
+use ticketlock_client::{
+    Client, Error, Guard, GuardEvent, LostReason, Outcome, RefusedReason, ReleaseRequest, Unlocked,
+};
+use tokio::time::{sleep, timeout};
+
+use super::args::connection::{DEFAULT_ENDPOINT, HOST_FILE};
+use super::args::{LockArgs, OnLost};
+use super::exit;
+use super::output::{Format, print_json, print_message, printable, short_duration};
+use super::signals::{self, ForwardedSignals};
+use super::supervisor::ipc::Job;
+use acquire::{KILL_MARGIN, acquire_soon, command_line, connect};
+use progress::{describe_refusal, outer_keys};
+use shared_connection::ConnectionTracker;
+use supervised_command::{CommandEvent, SupervisedCommand};
+
+/// Interval at which the supervisor receives the new end of the lease. It is shorter if the TTL is short.
+const LEASE_UPDATE_EVERY: Duration = Duration::from_secs(1);
+/// Before the program exits, it waits up to this time until the server has released its lock or cancelled its request. After
+/// that, the supervisor tries again.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+
+pub async fn run(args: Box<LockArgs>, has_default_endpoint: bool) -> anyhow::Result<ExitCode> {
+    let started = BootClock.now();
+    let connections = ConnectionTracker::default();
+    let client = connect(&args, &connections, started).await?;
+    // `--min-hold` is made for several hosts. Other scripts get no new output, because the server of their own host can be the right one.
+    if has_default_endpoint
+        && (args.min_hold.is_some() || args.verbose || (std::io::stderr().is_terminal() && !args.quiet))
+    {
+        print_message(&format!(
+            "no endpoint is set, so this lock comes from {DEFAULT_ENDPOINT}, and does not exclude hosts that use their own server. \
+             Name the server with --endpoint, or for the whole host in {HOST_FILE}"
+        ));
+    }
+    let mut signals = ForwardedSignals::listen()?;
+    let mut command = (!args.detach).then(SupervisedCommand::prepare).transpose()?;
+    let acquired = tokio::select! {
+        biased;
+        guard = acquire_soon(&client, &args, command.as_mut(), started) => Ok(guard),
+        signal = signals.next_termination() => Err(signal),
+    };
+    let code = match (acquired, &mut command) {
+        (Ok(Ok(guard)), Some(command)) => {
+            Ok(run_command(&client, guard, command, &args, &mut signals, &connections).await?)
+        }
+        (Ok(Ok(guard)), None) => return detach(&client, guard, args.output).await,
+        (Ok(Err(error)), _) => report_refusal(&client, &args, error).await,
+        (Err(signal), _) => Ok(signals::exit_code(signal)),
+    };
+    // If no server responds, the supervisor tries again, so that this process keeps the limit of `--wait`.
+    let limit = if code.is_err() && command.is_some() {
+        Duration::ZERO
+    } else {
+        FLUSH_TIMEOUT
+    };
+    if let (Ok(()), Some(command)) = (timeout(limit, client.flush()).await, command) {
+        command.finish().await;
+    }
+    Ok(signals.exit_with(code?))
+}
+
+/// Prints why the lock was not acquired, and returns the exit code. Other errors are returned.
+async fn report_refusal(client: &Client, args: &LockArgs, error: Error) -> Result<u8, Error> {
+    if exit::code_of_client_error(&error) != exit::NOT_ACQUIRED {
+        return Err(error);
+    }
+    let is_ordinary = matches!(
+        error,
+        Error::NotAcquired {
+            reason: RefusedReason::WouldWait | RefusedReason::WaitTimeout | RefusedReason::Replaced,
+            ..
+        }
+    );
+    if !(args.quiet && is_ordinary) {
+        let text = describe_refusal(client, &args.key, &error).await;
+        print_message(&format!("{}: {text}", printable(&args.key)));
+    }
+    Ok(args.not_acquired_code)
+}
+
+async fn detach(client: &Client, guard: Guard, format: Format) -> anyhow::Result<ExitCode> {
+    let (key, owner, ttl) = (guard.key().to_owned(), guard.owner().to_owned(), guard.ttl());
+    let token = guard.detach().await?;
+    if let Err(error) = print_token(client, &key, &owner, token, ttl, format) {
+        // Nobody has received the token, so nobody could release the lock.
+        client.unlock_token(&key, token, Outcome::default()).await?;
+        // Not the cause itself: a closed pipe counts as success elsewhere.
+        anyhow::bail!("cannot print the token, so the lock is released: {error}");
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn print_token(
+    client: &Client,
+    key: &str,
+    owner: &str,
+    token: u64,
+    ttl: Duration,
+    format: Format,
+) -> anyhow::Result<()> {
+    let mut stdout = std::io::stdout().lock();
+    match format {
+        Format::Table => writeln!(stdout, "{token}")?,
+        Format::Json => {
+            let ttl_ms = u64::try_from(ttl.as_millis())?;
+            let line = serde_json::json!({
+                "key": key, "owner": owner, "fencing_token": token, "ttl_ms": ttl_ms, "server": client.server_url(),
+            });
+            print_json(&line)?;
+        }
+    }
+    Ok(())
+}
+
+fn job(client: &Client, guard: &Guard, args: &LockArgs) -> Job {
+    Job {
+        command: command_line(args),
+        variables: variables(client, guard),
+        signal: Signal::from(args.signal).as_raw(),
+        grace: match args.on_lost {
+            OnLost::Term => args.grace.min(guard.ttl() / 3),
+            OnLost::Kill | OnLost::Ignore => Duration::ZERO,
+        },
+        margin: KILL_MARGIN.min(guard.ttl() / 10),
+        waits_for_descendants: args.tree,
+    }
+}
+
+/// Returns the environment variables of the command.
+fn variables(client: &Client, guard: &Guard) -> Vec<(String, String)> {
+    let mut variables = vec![
+        ("TICKETLOCK_KEY", guard.key().to_owned()),
+        (
+            "TICKETLOCK_KEYS",
+            [outer_keys(), vec![guard.key().to_owned()]].concat().join("\t"),
+        ),
+        ("TICKETLOCK_GRANTED_BY", client.server_url()),
+        ("TICKETLOCK_FENCING_TOKEN", guard.fencing_token().to_string()),
+        ("TICKETLOCK_OWNER", guard.owner().to_owned()),
+        (
+            "TICKETLOCK_PREVIOUS_STATUS",
+            guard.previous_outcome().status.as_str().to_owned(),
+        ),
+        ("TICKETLOCK_PREVIOUS_NOTE", guard.previous_outcome().note.clone()),
+    ];
+    variables.extend(guard.slot().map(|slot| ("TICKETLOCK_SLOT", slot.to_string())));
+    variables
+        .into_iter()
+        .map(|(name, value)| (name.to_owned(), value))
+        .collect()
+}
+
+/// Runs the command, releases the lock, and returns the exit code of this program.
+async fn run_command(
+    client: &Client,
+    guard: Guard,
+    command: &mut SupervisedCommand,
+    args: &LockArgs,
+    signals: &mut ForwardedSignals,
+    connections: &ConnectionTracker,
+) -> anyhow::Result<u8> {
+    // Do not start the command before the first renewal was answered: a grant that had to wait does not say when its lease ends.
+    if let Err(reason) = guard.confirmed().await {
+        print_message(&format!(
+            "{}: the lock was lost before its command was started: {reason}",
+            args.key
+        ));
+        return Ok(exit::LOST);
+    }
+    command.start(job(client, &guard, args), connections.latest().as_deref())?;
+    let (code, mut lost_reason) = wait_for_command(command, &guard, args, signals, connections).await;
+    let was_killed = code.is_none();
+    if was_killed {
+        print_message(&format!(
+            "{}: the command was killed, because its supervisor process was killed",
+            args.key
+        ));
+        command.abandon().await;
+    }
+    let code = code.unwrap_or(signals::exit_code(Signal::KILL));
+    if let (Some(LostReason::MaxHold), Some(delay)) = (&lost_reason, args.lock_delay)
+        && guard.is_held()
+    {
+        // The server only adds this delay if it takes the lock away itself.
+        tokio::select! {
+            biased;
+            _ = signals.next_termination() => {}
+            () = sleep(delay) => {}
+        }
+    }
+    let outcome = match (code, &lost_reason) {
+        (_, Some(reason)) => Outcome::failure(reason.to_string()),
+        (0, None) => Outcome::success(),
+        (code, None) => Outcome::failure(format!("exit status {code}")),
+    };
+    if lost_reason
+        .as_ref()
+        .is_some_and(|reason| *reason != LostReason::MaxHold)
+    {
+        drop(guard);
+    } else {
+        match guard.unlock(outcome).await {
+            Ok(Unlocked::AlreadyLost(lost)) if lost_reason.is_none() && !was_killed => {
+                print_message(&format!("{}: the lock was lost: {lost}", args.key));
+                lost_reason = Some(lost);
+            }
+            Ok(_) => {}
+            Err(error) => print_message(&format!(
+                "{}: cannot release the lock, so the server releases it when its lease ends: {error}",
+                args.key
+            )),
+        }
+    }
+    let is_lost = lost_reason.is_some() && args.on_lost != OnLost::Ignore;
+    Ok(if is_lost { exit::LOST } else { code })
+}
+
+/// Waits until the command has ended, and forwards signals to it. Returns its exit code unless the supervisor was killed,
+/// and a reason if the lock was lost.
+async fn wait_for_command(
+    command: &mut SupervisedCommand,
+    guard: &Guard,
+    args: &LockArgs,
+    signals: &mut ForwardedSignals,
+    connections: &ConnectionTracker,
+) -> (Option<u8>, Option<LostReason>) {
+    let update_every = LEASE_UPDATE_EVERY.min(guard.ttl() / 10);
+    let (mut new_connections, mut has_new_connection) = (connections.subscribe(), false);
+    let (mut events, mut lost) = (guard.events(), std::pin::pin!(guard.lost()));
+    let max_hold = args.max_hold.filter(|_| args.on_lost != OnLost::Ignore);
+    let mut max_hold = std::pin::pin!(sleep(max_hold.unwrap_or(Duration::MAX)));
+    let (started, mut reason) = (BootClock.now(), None);
+    loop {
+        if args.on_lost != OnLost::Ignore && reason.is_none() {
+            command.set_lease_end(BootClock.now() + guard.promised_for());
+        }
+        // Order: keep the old connection until the server has confirmed the lock on the new one. A server that did not respond for
+        // a while would first notice that the old one was closed, and release the lock.
+        if has_new_connection && guard.is_held() {
+            has_new_connection = false;
+            if let Some(connection) = connections.latest() {
+                command.replace_connection(&connection);
+            }
+        }
+        tokio::select! {
+            biased;
+            event = command.next_event() => match event {
+                CommandEvent::Expiring => {
+                    reason = reason.or_else(|| {
+                        report_loss(args, &LostReason::Unconfirmed);
+                        Some(LostReason::Unconfirmed)
+                    });
+                }
+                CommandEvent::Ended(code) => return (Some(code), reason),
+                CommandEvent::SupervisorKilled => return (None, reason),
+            },
+            received = signals.next() => command.forward_signal(received),
+            Some(GuardEvent::ReleaseRequested(request)) = events.next() => {
+                let ReleaseRequest { by, message, within } = request;
+                let within = short_duration(within);
+                let text = format!("{}: {by} asks for the lock within {within}: {message}", args.key);
+                print_message(&printable(&text));
+                if let Some(signal) = args.revoke_signal {
+                    command.send_signal(signal.into());
+                }
+            }
+            lost = &mut lost, if reason.is_none() => {
+                // The client only knows that its lease has ended. It counts from the grant, which was a little earlier than `started`.
+                let has_reached_max = args.max_hold.is_some_and(|max| BootClock.now() - started >= max - max / 10);
+                let lost = if has_reached_max { LostReason::MaxHold } else { lost };
+                report_loss(args, &lost);
+                reason = Some(lost);
+                if args.on_lost != OnLost::Ignore {
+                    command.end_after_loss();
+                }
+            }
+            () = &mut max_hold, if reason.is_none() => {
+                report_loss(args, &LostReason::MaxHold);
+                reason = Some(LostReason::MaxHold);
+                command.end_after_loss();
+            }
+            Ok(()) = new_connections.changed(), if !has_new_connection => has_new_connection = true,
+            () = sleep(update_every) => {}
+        }
+    }
+}
+
+/// Prints why the lock was lost. Called at the time when the command is asked to end.
+fn report_loss(args: &LockArgs, reason: &LostReason) {
+    let consequence = match args.on_lost {
+        OnLost::Term => ", so its command is ended",
+        OnLost::Kill => ", so its command is killed",
+        OnLost::Ignore => "",
+    };
+    print_message(&printable(&format!(
+        "{}: the lock was lost: {reason}{consequence}",
+        args.key
+    )));
+}

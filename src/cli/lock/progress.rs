@@ -1,0 +1,213 @@
+//! Reports the progress of a waiting `ticketlock lock`, and describes for whom it waits.
+
+use std::io::{IsTerminal as _, Write as _};
+use std::mem::discriminant;
+use std::time::Duration;
+
+use ticketlock_client::platform::{BootClock, Clock as _};
+use ticketlock_client::{Client, Error, Guard, Holder, LockBuilder, Obstacle, Queued, WaitReason};
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+use crate::cli::args;
+use crate::cli::output::{print_message, printable, short_duration};
+
+/// Interval between two lines if standard error is not a terminal.
+const PRINT_EVERY: Duration = Duration::from_secs(60);
+/// Interval between two updates of the line on a terminal if nothing has changed.
+const REFRESH_EVERY: Duration = Duration::from_secs(5);
+/// Minimum interval between two updates of the line on a terminal.
+const REDRAW_EVERY: Duration = Duration::from_secs(1);
+/// Maximum time to wait for the names of the holders before a message is printed without them.
+const HOLDERS_TIMEOUT: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Progress {
+    /// The request was sent, but not answered yet.
+    Requested,
+    Queued(Queued),
+    /// The connection to the server is lost.
+    Suspended,
+}
+
+/// Prints the progress of a wait. On a terminal, it updates a single line. Otherwise, or with `--verbose`, it prints a line at
+/// the start, every minute, and at the end.
+pub struct WaitReporter<'a> {
+    client: &'a Client,
+    key: &'a str,
+    progress: watch::Receiver<Progress>,
+    /// True if a single line is updated.
+    updates_line: bool,
+    verbose: bool,
+    quiet: bool,
+    /// Time at which the first message was printed.
+    first_shown: Option<Duration>,
+}
+
+impl<'a> WaitReporter<'a> {
+    /// Adds callbacks to the request, and returns a reporter that receives its progress.
+    pub fn attach(client: &'a Client, args: &'a args::LockArgs, lock: LockBuilder) -> (Self, LockBuilder) {
+        let (sender, progress) = watch::channel(Progress::Requested);
+        let queued_sender = sender.clone();
+        let lock = lock
+            .on_queued(move |queued| {
+                queued_sender.send_replace(Progress::Queued(queued));
+            })
+            .on_suspended(move || {
+                sender.send_replace(Progress::Suspended);
+            });
+        let reporter = Self {
+            client,
+            key: &args.key,
+            progress,
+            updates_line: std::io::stderr().is_terminal() && !args.verbose,
+            verbose: args.verbose,
+            quiet: args.quiet,
+            first_shown: None,
+        };
+        (reporter, lock)
+    }
+
+    /// Prints the progress until the future is dropped.
+    pub async fn run(&mut self) {
+        let started = BootClock.now();
+        loop {
+            let now = *self.progress.borrow_and_update();
+            let is_late = BootClock.now() >= started + REFRESH_EVERY && (self.updates_line || self.verbose);
+            if (now != Progress::Requested || is_late) && !self.quiet {
+                self.first_shown.get_or_insert_with(|| BootClock.now());
+                let text = format!("waiting for {}: {}", printable(self.key), self.describe(now).await);
+                if self.updates_line {
+                    replace_line(&text);
+                    sleep(REDRAW_EVERY).await;
+                } else {
+                    print_message(&text);
+                }
+            }
+            let updates_line = self.updates_line;
+            let has_changed = |new: &Progress| discriminant(new) != discriminant(&now) || updates_line && *new != now;
+            let pause = if updates_line || (now == Progress::Requested && !is_late) {
+                REFRESH_EVERY
+            } else {
+                PRINT_EVERY
+            };
+            let _ = timeout(pause, self.progress.wait_for(has_changed)).await;
+        }
+    }
+
+    async fn describe(&self, progress: Progress) -> String {
+        let queued = match progress {
+            Progress::Requested => {
+                return "not accepted yet: the server is overloaded, or the key is being moved".to_owned();
+            }
+            Progress::Suspended => return "the connection to the server is lost, reconnecting".to_owned(),
+            Progress::Queued(queued) => queued,
+        };
+        let cause = match describe_current_holders(self.client, self.key).await {
+            Some(holders) => holders,
+            None if queued.reason == WaitReason::LockDelay => {
+                "nobody holds it, but it stays blocked for some time after the last holder".to_owned()
+            }
+            None => "free in a moment".to_owned(),
+        };
+        let waits_for_itself = outer_keys().iter().any(|held| held == self.key);
+        let warning = if waits_for_itself {
+            ". This command already runs under the same lock, so it may wait for itself"
+        } else {
+            ""
+        };
+        let position = match queued.position {
+            0 => "you are next".to_owned(),
+            ahead => format!("{ahead} ahead of you"),
+        };
+        // The estimate does not include the time for which the lock stays closed.
+        let eta = queued
+            .eta
+            .filter(|_| queued.reason != WaitReason::LockDelay)
+            .map(|eta| format!(", about {}", short_duration(Duration::from_secs(eta.as_secs()))));
+        format!("{cause}{warning}; {position}{}", eta.unwrap_or_default())
+    }
+
+    /// Prints the end of the wait. `guard` is the lock if it was acquired.
+    pub fn finish(self, guard: Option<&Guard>) {
+        let server = self.client.server_url();
+        match self.first_shown {
+            Some(_) if self.updates_line => replace_line(""),
+            Some(first_shown) if guard.is_some() => {
+                print_message(&format!(
+                    "{}: acquired after {} from {server}",
+                    printable(self.key),
+                    short_duration(BootClock.now() - first_shown)
+                ));
+            }
+            None if self.verbose && guard.is_some() => {
+                print_message(&format!("{}: acquired from {server}", printable(self.key)))
+            }
+            _ => {}
+        }
+    }
+}
+
+/// Returns the keys of all `ticketlock lock` that this process runs under.
+pub fn outer_keys() -> Vec<String> {
+    let keys = std::env::var("TICKETLOCK_KEYS").or_else(|_| std::env::var("TICKETLOCK_KEY"));
+    keys.unwrap_or_default()
+        .split_terminator('\t')
+        .map(str::to_owned)
+        .collect()
+}
+
+/// Replaces the current line of the terminal.
+fn replace_line(line: &str) {
+    let mut stderr = std::io::stderr().lock();
+    let _ = write!(stderr, "\r\x1b[K{line}");
+    let _ = stderr.flush();
+}
+
+/// Describes why a lock was not acquired, with the name of the holder if it is known.
+pub async fn describe_refusal(client: &Client, key: &str, error: &Error) -> String {
+    let Error::NotAcquired { reason, obstacle } = error else {
+        return error.to_string();
+    };
+    let cause = match obstacle {
+        Some(Obstacle::Holder(holder)) => Some(describe_holders(std::slice::from_ref(&**holder))),
+        Some(other) => Some(other.to_string()),
+        None => describe_current_holders(client, key).await,
+    };
+    format!(
+        "not acquired: {reason}{}",
+        cause.map(|it| format!(" ({it})")).unwrap_or_default()
+    )
+}
+
+/// Asks the server for the holders, and describes them. Returns `None` if there are none, or if the server does not answer within
+/// [`HOLDERS_TIMEOUT`].
+pub async fn describe_current_holders(client: &Client, key: &str) -> Option<String> {
+    let holders = timeout(HOLDERS_TIMEOUT, client.holders(key)).await.ok()?.ok()?;
+    (!holders.is_empty()).then(|| describe_holders(&holders))
+}
+
+/// Describes holders, for example "held by alice@web1, pid 4711 (./deploy.sh), for 3m".
+pub fn describe_holders(holders: &[Holder]) -> String {
+    let Some((first, others)) = holders.split_first() else {
+        return String::new();
+    };
+    let metadata = |name: &str| first.metadata.get(name).map(|value| printable(value));
+    let pid = metadata("pid").map(|pid| format!(", pid {pid}")).unwrap_or_default();
+    let command = metadata("command")
+        .map(|command| format!(" ({command})"))
+        .unwrap_or_default();
+    let manual = metadata("until").zip(metadata("reason")).filter(|_| first.is_manual());
+    let manual = manual
+        .map(|(until, reason)| format!(", until {until}: {reason}"))
+        .unwrap_or_default();
+    let others = match others.len() {
+        0 => String::new(),
+        count => format!(", and {count} more"),
+    };
+    format!(
+        "held by {}{pid}{command}, for {}{manual}{others}",
+        printable(&first.owner),
+        short_duration(first.held)
+    )
+}

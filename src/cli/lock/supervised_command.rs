@@ -1,0 +1,158 @@
+//! Starts and controls the command of `ticketlock lock` through a supervisor process.
+
+use std::io;
+use std::net::TcpStream;
+use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
+use std::os::unix::net::UnixStream;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use rustix::process::{Signal, getpid, getsid};
+use tokio::process::{Child, Command};
+use tokio::sync::mpsc;
+
+use crate::cli::signals::{self, ReceivedSignal};
+use crate::cli::supervisor::cleanup::OpenRequest;
+use crate::cli::supervisor::ipc::{self, Job, Message, SignalSource};
+use crate::cli::supervisor::processes;
+
+/// The supervisor of a command. If this process exits, the supervisor kills the command and ends its lock request.
+pub struct SupervisedCommand {
+    supervisor: Child,
+    socket: UnixStream,
+    /// Closed when the supervisor has exited.
+    messages: mpsc::UnboundedReceiver<Message>,
+    request: Option<OpenRequest>,
+}
+
+pub enum CommandEvent {
+    /// The lease is about to end, so the supervisor ends the command.
+    Expiring,
+    /// The command has ended with this exit code, and all processes that had to end with it.
+    Ended(u8),
+    /// The supervisor was killed, and then the command, too.
+    SupervisorKilled,
+}
+
+impl SupervisedCommand {
+    /// Starts the supervisor, but not the command yet.
+    pub fn prepare() -> anyhow::Result<Self> {
+        // If the supervisor is killed, the command becomes a child of this process.
+        processes::adopt_orphans();
+        signals::handle_child_signals()?;
+        let (socket, theirs) = UnixStream::pair()?;
+        let supervisor = Command::new(path_of_this_program()?)
+            .arg(ipc::SUPERVISOR_ARGUMENT)
+            .stdin(OwnedFd::from(theirs))
+            .spawn()
+            .context("cannot start the supervisor of the command")?;
+        let (reader, (sender, messages)) = (socket.try_clone()?, mpsc::unbounded_channel());
+        let read =
+            move || std::iter::from_fn(|| ipc::receive(&reader)).all(|(message, _)| sender.send(message).is_ok());
+        std::thread::Builder::new().name("messages".to_owned()).spawn(read)?;
+        Ok(Self {
+            supervisor,
+            socket,
+            messages,
+            request: None,
+        })
+    }
+
+    /// Names the request that has to end if one of the two processes is killed. Call this before it is sent.
+    pub fn set_request(&mut self, request: OpenRequest) {
+        self.send(&Message::Request(Box::new(request.clone())), &[]);
+        self.request = Some(request);
+    }
+
+    /// Starts the command. `connection` is the connection to the server.
+    pub fn start(&mut self, job: Job, connection: Option<&TcpStream>) -> anyhow::Result<()> {
+        if self.supervisor.try_wait()?.is_some() {
+            // It was killed during the wait.
+            if let Some(request) = std::mem::replace(self, Self::prepare()?).request {
+                self.set_request(request);
+            }
+        }
+        let input = io::stdin();
+        let files: Vec<BorrowedFd<'_>> = [input.as_fd()]
+            .into_iter()
+            .chain(connection.map(TcpStream::as_fd))
+            .collect();
+        Ok(ipc::send(&self.socket, &Message::Start(Box::new(job)), &files)?)
+    }
+
+    /// Ends the supervisor, because the command is not running and the server has ended the request.
+    pub async fn finish(mut self) {
+        let _ = self.supervisor.kill().await;
+    }
+
+    /// Ends the request as lost, after [`CommandEvent::SupervisorKilled`].
+    pub async fn abandon(&self) {
+        if let Some(request) = &self.request {
+            request.abandon().await;
+        }
+    }
+
+    /// Sends a message to the supervisor. Errors are ignored, because [`next_event`](Self::next_event) reports if it has exited.
+    fn send(&self, message: &Message, files: &[BorrowedFd<'_>]) {
+        let _ = ipc::send(&self.socket, message, files);
+    }
+
+    /// Tells the supervisor at which time on the boot clock the lease ends.
+    pub fn set_lease_end(&self, time: Duration) {
+        self.send(&Message::LeaseEnd(time), &[]);
+    }
+
+    /// Ends the command, because its lock is lost.
+    pub fn end_after_loss(&self) {
+        self.send(&Message::Lost, &[]);
+    }
+
+    /// Sends a signal to the command, but not to the processes that it has started.
+    pub fn send_signal(&self, signal: Signal) {
+        self.send(&Message::CommandSignal(signal.as_raw()), &[]);
+    }
+
+    /// Forwards a signal to the command, unless the command has received or sent that signal itself.
+    pub fn forward_signal(&self, received: ReceivedSignal) {
+        let source = match received.sender {
+            // If a terminal is closed, the kernel only tells the leader of its session.
+            None if received.signal == Signal::HUP && getsid(None).is_ok_and(|leader| leader == getpid()) => {
+                SignalSource::Other
+            }
+            None => SignalSource::Terminal,
+            // A command can send a signal to its own process group, which is ours.
+            Some(sender) if processes::is_descendant(sender) => SignalSource::Command,
+            Some(_) => SignalSource::Other,
+        };
+        self.send(&Message::Signal(received.signal.as_raw(), source), &[]);
+    }
+
+    /// Gives the supervisor a new connection to the server, which it keeps open instead of the old one.
+    pub fn replace_connection(&self, connection: &TcpStream) {
+        self.send(&Message::Connection, &[connection.as_fd()]);
+    }
+
+    /// Waits for the next event. Cancel-safe.
+    pub async fn next_event(&mut self) -> CommandEvent {
+        match self.messages.recv().await {
+            Some(Message::Ended(code)) => return CommandEvent::Ended(code),
+            Some(_) => return CommandEvent::Expiring,
+            None => {}
+        }
+        // Its children only belong to this process after its exit.
+        let _ = self.supervisor.wait().await;
+        // Order: kill all processes before the caller releases the lock.
+        while !processes::kill_all() {
+            tokio::time::sleep(processes::KILL_PAUSE).await;
+        }
+        CommandEvent::SupervisorKilled
+    }
+}
+
+/// Returns a path to this program. On Linux, it works even if the file was replaced or deleted after the start.
+fn path_of_this_program() -> anyhow::Result<std::path::PathBuf> {
+    if cfg!(target_os = "linux") {
+        return Ok("/proc/self/exe".into());
+    }
+    std::env::current_exe().context("cannot find the executable file of this program")
+}

@@ -1,0 +1,250 @@
+//! The subcommands `ls`, `show` and `health`, which only read.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::io::Write as _;
+use std::process::ExitCode;
+
+use serde_json::json;
+use ticketlock_client::{Error, Holder, LockInfo};
+use unicode_normalization::UnicodeNormalization as _;
+
+use crate::cli::args::{HealthArgs, LsArgs, ShowArgs, Sort};
+use crate::cli::client::{connect, connect_without_owner};
+use crate::cli::exit;
+use crate::cli::output::{
+    Format, info_json, mode_text, pairs, print_json, printable, short_duration, shown_key, table,
+};
+
+pub async fn ls(args: LsArgs) -> anyhow::Result<ExitCode> {
+    let mut locks = connect_without_owner(&args.server).await?.list(&args.prefix).await?;
+    if let Some(owner) = &args.owner {
+        locks.retain(|info| info.holders.iter().any(|it| it.owner == *owner));
+    }
+    match args.sort {
+        Sort::Key => {}
+        Sort::Held => locks.sort_by_key(|info| Reverse(info.holders.iter().map(|it| it.held).max())),
+        Sort::Waiting => locks.sort_by_key(|info| Reverse(info.waiters_total)),
+    }
+    let mut stdout = std::io::stdout().lock();
+    if args.output == Format::Json {
+        for info in &locks {
+            print_json(&info_json(info))?;
+        }
+        return Ok(ExitCode::SUCCESS);
+    }
+    let mut rows = vec![
+        [
+            "KEY",
+            "MODE",
+            "HOLDER",
+            "TOKEN",
+            "HELD",
+            "LEASE LEFT",
+            "WAITING",
+            "COMMAND",
+        ]
+        .map(str::to_owned)
+        .to_vec(),
+    ];
+    for info in &locks {
+        rows.extend(ls_rows(info));
+    }
+    write!(stdout, "{}", table(&rows))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Returns one row per holder, or a single row if the key has no holder.
+fn ls_rows(info: &LockInfo) -> Vec<Vec<String>> {
+    let waiting = info.waiters_total.to_string();
+    let dash = || "-".to_owned();
+    if info.holders.is_empty() {
+        let (mode, left) = match info.lock_delay_left {
+            Some(left) => ("blocked".to_owned(), short_duration(left)),
+            None => (dash(), dash()),
+        };
+        let key = shown_key(&info.key);
+        return vec![vec![key, mode, dash(), dash(), dash(), left, waiting, dash()]];
+    }
+    let row = |it: &Holder| {
+        vec![
+            shown_key(&info.key),
+            mode_text(it.mode),
+            printable(&it.owner),
+            it.fencing_token.to_string(),
+            short_duration(it.held),
+            short_duration(it.lease_left),
+            waiting.clone(),
+            it.metadata
+                .get("command")
+                .map_or_else(dash, |command| printable(command)),
+        ]
+    };
+    info.holders.iter().map(row).collect()
+}
+
+pub async fn show(args: ShowArgs) -> anyhow::Result<ExitCode> {
+    let client = connect(&args.connection).await?;
+    let info = client.get(&args.key).await?;
+    let mut stdout = std::io::stdout();
+    if args.output == Format::Json {
+        print_json(&info_json(&info))?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    if info.holders.is_empty() && info.waiters_total == 0 && info.lock_delay_left.is_none() {
+        writeln!(stdout, "{}: free", shown_key(&args.key))?;
+    } else if shown_key(&args.key) != args.key {
+        writeln!(stdout, "key: {}", shown_key(&args.key))?;
+    }
+    if let Some(outcome) = &info.pending_outcome {
+        let status = outcome.status.as_str().to_lowercase();
+        writeln!(stdout, "last holder: {status} {}", printable(&outcome.note))?;
+    }
+    if let Some(left) = info.lock_delay_left {
+        writeln!(
+            stdout,
+            "blocked for another {} by the lock delay or minimum hold time of the last holder. To unblock it now: \
+             ticketlock force-unlock {} --token {} --reason REASON",
+            short_duration(left),
+            printable(&args.key),
+            info.lock_delay_token.unwrap_or_default()
+        )?;
+    }
+    write!(stdout, "{}", table(&show_rows(&info)))?;
+    let shown = [
+        (info.holders_total, info.holders.len(), "hold"),
+        (info.waiters_total, info.waiters.len(), "wait"),
+    ];
+    for holder in info.holders.iter().filter(|it| it.recovered) {
+        writeln!(stdout, "{}", recovered_hint(&info.key, holder))?;
+    }
+    for (total, shown, verb) in shown {
+        let hidden = total.saturating_sub(u64::try_from(shown)?);
+        if hidden > 0 {
+            writeln!(stdout, "and {hidden} more {verb}")?;
+        }
+    }
+    let key = args.key.trim();
+    for other in BTreeSet::from([format!("{key} "), key.nfkc().collect(), key.nfd().collect()]) {
+        if other != args.key && client.holders(&other).await.is_ok_and(|holders| !holders.is_empty()) {
+            writeln!(
+                stdout,
+                "{} is held. It looks the same, but is another lock",
+                shown_key(&other)
+            )?;
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Describes a holder that has not reconnected since a restart of the server, and how to end its lock.
+fn recovered_hint(key: &str, holder: &Holder) -> String {
+    format!(
+        "{} has not been heard from since the server restarted. Unless it reconnects, the lock ends in {}. \
+         To end it now: ticketlock force-unlock {} --token {} --reason REASON",
+        printable(&holder.owner),
+        short_duration(holder.lease_left),
+        printable(key),
+        holder.fencing_token
+    )
+}
+
+/// Returns one row per holder, followed by one row per waiter.
+fn show_rows(info: &LockInfo) -> Vec<Vec<String>> {
+    let mut rows = Vec::new();
+    if !info.holders.is_empty() || !info.waiters.is_empty() {
+        let header = [
+            "",
+            "OWNER",
+            "MODE",
+            "TICKET",
+            "TOKEN",
+            "SINCE",
+            "LEASE LEFT",
+            "CONNECTED",
+            "ADDRESS",
+            "METADATA",
+        ];
+        rows.push(header.map(str::to_owned).to_vec());
+    }
+    for it in &info.holders {
+        rows.push(vec![
+            "holds".to_owned(),
+            printable(&it.owner),
+            mode_text(it.mode) + &it.slot.map(|slot| format!(" slot {slot}")).unwrap_or_default(),
+            it.ticket.to_string(),
+            it.fencing_token.to_string(),
+            short_duration(it.held),
+            short_duration(it.lease_left),
+            if it.connected { "yes" } else { "no" }.to_owned(),
+            or_dash(&it.address),
+            pairs(&it.metadata),
+        ]);
+    }
+    for it in &info.waiters {
+        rows.push(vec![
+            format!("waits {}", it.position),
+            printable(&it.owner),
+            mode_text(it.mode),
+            it.ticket.to_string(),
+            "-".to_owned(),
+            short_duration(it.waited),
+            "-".to_owned(),
+            if it.connected { "yes" } else { "no" }.to_owned(),
+            or_dash(&it.address),
+            pairs(&it.metadata),
+        ]);
+    }
+    rows
+}
+
+fn or_dash(text: &str) -> String {
+    if text.is_empty() {
+        "-".to_owned()
+    } else {
+        printable(text)
+    }
+}
+
+pub async fn health(args: HealthArgs) -> anyhow::Result<ExitCode> {
+    let client = connect(&args.connection).await?;
+    let is_serving = client.health().await?;
+    let info = match client.server_info().await {
+        Ok(info) => Some(info),
+        Err(error) if error.is_unavailable() => None,
+        Err(error) => return Err(Error::into(error)),
+    };
+    let mut stdout = std::io::stdout().lock();
+    let status = if is_serving { "SERVING" } else { "NOT_SERVING" };
+    match args.output {
+        Format::Json => {
+            let object = json!({
+                "status": status,
+                "server": client.server_url(),
+                "active_ms": info.as_ref().and_then(|it| u64::try_from(it.active_for?.as_millis()).ok()),
+                "version": info.as_ref().map(|it| it.version.clone()),
+                "store": info.as_ref().map(|it| it.store.clone()),
+                "shards": info.as_ref().map(|it| it.shards),
+                "uptime_ms": info.as_ref().and_then(|it| u64::try_from(it.uptime.as_millis()).ok()),
+            });
+            print_json(&object)?;
+        }
+        Format::Table => match info {
+            Some(it) => writeln!(
+                stdout,
+                "{status} {} {} store={} up {}, active for {}",
+                client.server_url(),
+                it.version,
+                it.store,
+                short_duration(it.uptime),
+                short_duration(it.active_for.unwrap_or_default())
+            )?,
+            None => writeln!(stdout, "{status}")?,
+        },
+    }
+    Ok(if is_serving {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::from(exit::UNAVAILABLE)
+    })
+}

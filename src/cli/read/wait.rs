@@ -1,0 +1,78 @@
+//! The subcommand `ticketlock wait`, which waits until a key is free.
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use serde_json::json;
+use ticketlock_client::{Client, Error, WatchChange};
+use tokio::time::{sleep, timeout};
+
+use crate::cli::client::{RETRY_PAUSE, connect_without_owner, is_moving};
+use crate::cli::lock::progress::describe_current_holders;
+use crate::cli::output::{Format, print_json, print_message, printable, short_duration};
+use crate::cli::{args, exit};
+
+pub async fn wait_until_free(args: args::WaitArgs) -> anyhow::Result<ExitCode> {
+    let client = connect_without_owner(&args.server).await?;
+    let wait = async {
+        loop {
+            match watch_until_free(&client, &args.key).await {
+                Ok(true) => return Ok(()),
+                // The server has stopped. Locks can survive that, so continue to wait.
+                Ok(false) => {}
+                Err(error) if error.is_unavailable() || is_moving(&error) => {}
+                Err(error) => return Err(error),
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+    };
+    match timeout(args.wait.unwrap_or(Duration::MAX), wait).await {
+        Ok(result) => {
+            result?;
+            if args.output == Format::Json {
+                print_json(&json!({ "key": args.key, "free": true }))?;
+            }
+            Ok(ExitCode::SUCCESS)
+        }
+        Err(_) if args.output == Format::Json => {
+            print_json(&json!({ "key": args.key, "free": false }))?;
+            Ok(ExitCode::from(exit::NOT_ACQUIRED))
+        }
+        Err(_) => {
+            let holders = describe_current_holders(&client, &args.key)
+                .await
+                .unwrap_or_else(|| "there are waiting clients, or a lock delay".to_owned());
+            let waited = short_duration(args.wait.unwrap_or_default());
+            print_message(&format!(
+                "{}: still not free after {waited}: {holders}",
+                printable(&args.key)
+            ));
+            Ok(ExitCode::from(exit::NOT_ACQUIRED))
+        }
+    }
+}
+
+/// Waits until the lock is free. Returns false if the server has ended the watch before that.
+async fn watch_until_free(client: &Client, key: &str) -> Result<bool, Error> {
+    let mut watch = client.watch(key).await?;
+    while let Some(event) = watch.next().await {
+        let may_be_free = match event?.change {
+            // The watch reports all changes from here on, so read the current state.
+            WatchChange::SnapshotEnd => true,
+            WatchChange::Changed(event) => event.key == key,
+            _ => false,
+        };
+        if may_be_free {
+            let mut info = client.get(key).await?;
+            while info.holders.is_empty() && info.waiters_total == 0 {
+                // There is no event when a lock delay or a minimum hold ends.
+                let Some(left) = info.lock_delay_left else {
+                    return Ok(true);
+                };
+                sleep(left).await;
+                info = client.get(key).await?;
+            }
+        }
+    }
+    Ok(false)
+}

@@ -1,0 +1,69 @@
+//! The subcommand `ticketlock why`, which explains what a lock request waits for.
+
+use std::io::Write as _;
+use std::process::ExitCode;
+
+use serde_json::json;
+use ticketlock_client::WaitStep;
+
+use crate::cli::args::WhyArgs;
+use crate::cli::client::connect_without_owner;
+use crate::cli::lock::progress::describe_holders;
+use crate::cli::output::{Format, info_json, print_json, printable, short_duration, shown_key};
+
+/// Prints the holders of a key, and the keys for which they wait themselves.
+pub async fn run(args: WhyArgs) -> anyhow::Result<ExitCode> {
+    let client = connect_without_owner(&args.server).await?;
+    let explanation = client.explain_wait(&args.key).await?;
+    if args.output == Format::Json {
+        let steps = explanation
+            .steps
+            .iter()
+            .map(|step| json!({ "lock": info_json(&step.lock), "owner": step.owner, "depth": step.depth }));
+        print_json(&json!({ "steps": steps.collect::<Vec<_>>(), "cycle": explanation.cycle }))?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    let mut stdout = std::io::stdout().lock();
+    for step in &explanation.steps {
+        writeln!(stdout, "{:indent$}{}", "", describe(step), indent = 2 * step.depth)?;
+    }
+    if !explanation.cycle.is_empty() {
+        let keys: Vec<_> = explanation.cycle.iter().map(|key| shown_key(key)).collect();
+        writeln!(
+            stdout,
+            "deadlock: the holders of {} wait for each other, so none of them can continue. Stop one of them",
+            keys.join(", ")
+        )?;
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn describe(step: &WaitStep) -> String {
+    let lock = &step.lock;
+    let waits = step
+        .owner
+        .as_ref()
+        .map(|owner| format!("{} waits for ", printable(owner)));
+    let state = match lock.holders.first() {
+        None if lock.lock_delay_left.is_some() => "blocked for some time after its last holder".to_owned(),
+        None => "free".to_owned(),
+        Some(holder) if holder.connected => describe_holders(&lock.holders),
+        Some(holder) => format!(
+            "{}; it is not connected, and its lease ends in {}",
+            describe_holders(&lock.holders),
+            short_duration(holder.lease_left)
+        ),
+    };
+    let mut waiting: Vec<String> = lock.waiters.iter().map(|waiter| printable(&waiter.owner)).collect();
+    let others = lock.waiters_total.saturating_sub(waiting.len() as u64);
+    waiting.extend((others > 0).then(|| format!("{others} more")));
+    let waiting = match waiting.join(", ") {
+        names if names.is_empty() => names,
+        names => format!("; waiting: {names}"),
+    };
+    format!(
+        "{}{}: {state}{waiting}",
+        waits.unwrap_or_default(),
+        shown_key(&lock.key)
+    )
+}

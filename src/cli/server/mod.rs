@@ -1,0 +1,7 @@
+//! The subcommands that run, set up and check a server and its store.
+
+pub mod backups;
+pub mod new_token;
+pub mod partitions;
+pub mod serve;
+pub mod verify;

@@ -1,0 +1,341 @@
+//! The subcommand `ticketlock serve`: translates its options into a configuration, and runs the server.
+
+use std::io::{IsTerminal as _, Write as _};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
+use ticketlock::ServerConfig;
+use ticketlock::access::Access;
+use ticketlock::config::{AdminAccess, TlsFiles};
+use ticketlock::grpc::audit::AuditLog;
+use ticketlock::grpc::tls::Tls;
+use ticketlock::grpc::{Reloader, Server};
+use ticketlock::limits::Limits;
+use ticketlock::service::{Clock, IdSource, unix_seconds};
+use ticketlock::store::journal::DriverError;
+use ticketlock::store::{BoxFuture, MemoryStore, Store, etcd, file, postgres};
+use ticketlock::telemetry::logging::{self, FilterHandle};
+use ticketlock_core::sharding::ShardCount;
+use tokio::net::TcpListener;
+
+use crate::cli::args::values::StoreUrl;
+use crate::cli::args::{Command, HttpAddress, ListenAddress, ServeArgs};
+use crate::cli::client::host_name;
+use crate::cli::exit::ConfigurationError;
+use crate::cli::output;
+use crate::cli::settings::{Settings, list_problems};
+use crate::cli::signals::ServerSignals;
+
+/// The duration of an orderly shutdown.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(9);
+/// The process ends this long after a signal, whatever it is doing.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
+/// File descriptors that clients of the API cannot use: for the store, the HTTP server and the log.
+const RESERVED_FILES: u32 = 128;
+
+/// Runs the server until a signal or an operator stops it.
+pub async fn run(args: ServeArgs, settings: Settings) -> anyhow::Result<ExitCode> {
+    if args.print_config {
+        output::print_line(settings.to_toml().trim_end())?;
+    }
+    let start_log = || {
+        let log = logging::init(args.log.clone(), args.log_format);
+        settings.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+        log
+    };
+    if args.print_config || args.check_config {
+        let _log = start_log()?;
+        return check(&args, settings.problems.clone()).await.map(|_| ExitCode::SUCCESS);
+    }
+    // Order: the server reads its files again, and logs their warnings then.
+    let checked = check(&args, settings.problems.clone()).await;
+    let log = start_log()?;
+    let (mut config, listen) = checked?;
+    config.limits = limits(&args);
+    // Order: a terminal can be closed as soon as its signal is handled.
+    let has_terminal = std::io::stderr().is_terminal();
+    let mut signals = ServerSignals::listen(EXIT_TIMEOUT)?;
+    let grpc = bind("--listen", &listen).await?;
+    let http = match &args.http {
+        HttpAddress::Off => None,
+        HttpAddress::At(address) => bind("--http", &resolve(address).await?).await?.pop(),
+    };
+    let ids = IdSource::system();
+    let address = args
+        .advertise
+        .clone()
+        .unwrap_or_else(|| default_address(&grpc, config.tls.is_some()));
+    let is_new = matches!(&args.store, StoreUrl::File(dir) if !file::exists(dir));
+    let opened = open_store(&args.store, address, &ids, config.shards).await;
+    let (store, store_failure) = opened.map_err(|error| match error.downcast_ref() {
+        // A database that does not respond may be started later.
+        Some(DriverError::Unknown(_)) => error,
+        _ => ConfigurationError(error).into(),
+    })?;
+    let addresses = ready_line(&grpc, http.as_ref())?;
+    let server = Server::start(store, config, ids).await?;
+    log_store(&args.store, is_new, &server);
+    print_ready(&addresses);
+    let (reloader, log_filter) = (server.reloader(), log.filter_handle());
+    let serving = server.run(grpc, http, async move {
+        loop {
+            match signals.next().await {
+                // SIGHUP also means that the terminal of the server was closed. Then it stops.
+                Signal::HUP if std::io::stderr().is_terminal() == has_terminal => {
+                    reload(&settings, &reloader, &log_filter).await;
+                }
+                signal => {
+                    let name = format!("{signal:?}").replace("Signal::", "SIG");
+                    return tracing::info!(signal = name.trim_matches('"'), "received a signal to stop");
+                }
+            }
+        }
+    });
+    tokio::select! {
+        biased;
+        // Exit immediately, because the store cannot keep what the server would grant from now on.
+        failure = store_failure => {
+            // Log the error instead of returning it: the caller would write it to standard error, which may block.
+            tracing::error!("{failure}");
+            return Ok(ExitCode::FAILURE);
+        }
+        result = serving => result?,
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Tells the operator which directory is used, and what it contains.
+fn log_store(store: &StoreUrl, is_new: bool, server: &Server) {
+    let StoreUrl::File(dir) = store else { return };
+    let path = dir.canonicalize().unwrap_or_else(|_| dir.clone());
+    if is_new {
+        tracing::info!(path = path.to_str(), "new store");
+    } else {
+        let locks: u64 = server.service().totals().iter().map(|it| it.holders).sum();
+        tracing::info!(path = path.to_str(), locks, "existing store");
+    }
+}
+
+/// Reads the settings again. Applies all that can change while the server runs, or none if one is invalid.
+async fn reload(earlier: &Settings, reloader: &Reloader, log_filter: &FilterHandle) {
+    let reloaded = async {
+        let (args, settings) = Settings::read(std::env::args_os().collect())?;
+        settings.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+        let changed = settings.differences(earlier);
+        let Command::Serve(args) = args.command else {
+            return Ok(changed);
+        };
+        check(&args, settings.problems).await?;
+        reloader.reload(limits(&args))?;
+        log_filter.set(args.log);
+        anyhow::Ok(changed)
+    };
+    match reloaded.await {
+        Ok(changed) => {
+            let is_fixed = |name: &String| {
+                let name = name.replace('-', "_");
+                name != "log" && (Limits::default().get(&name).is_none() || Limits::FIXED.contains(&name.as_str()))
+            };
+            let after_restart: Vec<_> = changed.into_iter().filter(is_fixed).collect();
+            tracing::info!("the configuration was read again");
+            if !after_restart.is_empty() {
+                tracing::warn!(
+                    settings = after_restart.join(", "),
+                    "these settings only change with a restart"
+                );
+            }
+        }
+        Err(error) => tracing::error!("nothing was changed: {error:#}"),
+    }
+}
+
+/// Checks the settings, and the files that they name. Returns the configuration and the addresses for clients. An error contains all
+/// problems.
+async fn check(args: &ServeArgs, mut problems: Vec<String>) -> anyhow::Result<(ServerConfig, Vec<SocketAddr>)> {
+    let mut listen = Vec::new();
+    for address in &args.listen {
+        match resolve(address).await {
+            Ok(addresses) => listen.extend(addresses),
+            Err(error) => problems.push(format!("--listen: {error:#}")),
+        }
+    }
+    if let HttpAddress::At(address) = &args.http {
+        problems.extend(resolve(address).await.err().map(|error| format!("--http: {error:#}")));
+    }
+    let contradictions = args.limits.0.contradictions();
+    problems.extend(contradictions.iter().map(|problem| problem.replace('_', "-")));
+    let tls = args.tls_cert.clone().zip(args.tls_key.clone());
+    let tls = tls.map(|(certificate, key)| TlsFiles {
+        certificate,
+        key,
+        client_ca: args.tls_client_ca.clone(),
+    });
+    match &tls {
+        Some(files) => problems.extend(Tls::load(files.clone()).err().map(|error| format!("TLS: {error}"))),
+        None if args.tls_cert.is_some() || args.tls_key.is_some() || args.tls_client_ca.is_some() => {
+            problems.push("--tls-cert and --tls-key must be used together".to_owned());
+        }
+        None => {}
+    }
+    let public = listen.iter().find(|address| !address.ip().is_loopback());
+    if let Some(address) = public.filter(|_| tls.is_none() && !args.insecure) {
+        problems.push(format!(
+            "--listen {address}: other machines can connect to this address, but connections are not encrypted. Use --tls-cert and \
+             --tls-key, or --insecure if you trust this network"
+        ));
+    }
+    let access = args.access.as_deref().map(Access::load);
+    problems.extend(access.and_then(Result::err).map(|error| format!("access file {error}")));
+    if let StoreUrl::File(dir) = &args.store {
+        problems.extend(file::check(dir).err().map(|error| error.to_string()));
+    }
+    let audit_log = args.audit_log.as_deref();
+    if let Some((path, Err(error))) = audit_log.map(|path| (path.display(), AuditLog::open(Some(path)))) {
+        problems.push(format!("--audit-log {path}: {error}"));
+    }
+    if !problems.is_empty() {
+        return Err(ConfigurationError(anyhow::Error::msg(list_problems(&problems))).into());
+    }
+    let config = ServerConfig {
+        shutdown_timeout: SHUTDOWN_TIMEOUT,
+        trust_owners: args.trust_owners,
+        metrics: !args.no_metrics,
+        tls,
+        access: args.access.clone(),
+        admin: admin_access(args.admin_socket.clone(), &args.store),
+        audit_log: args.audit_log.clone(),
+        shards: ShardCount::new(args.shards).context("--shards must be a power of two")?,
+        keepalive_interval: args.keepalive_interval,
+        keepalive_timeout: args.keepalive_timeout,
+        ..ServerConfig::default()
+    };
+    Ok((config, listen))
+}
+
+/// Returns the limits, with no more connections than this process can open files.
+fn limits(args: &ServeArgs) -> Limits {
+    let (limits, files) = (args.limits.0.clone(), raise_file_limit());
+    Limits {
+        connections_max: limits
+            .connections_max
+            .min(files.saturating_sub(RESERVED_FILES).max(files / 4)),
+        ..limits
+    }
+}
+
+/// Returns where operators can connect.
+fn admin_access(socket: Option<PathBuf>, store: &StoreUrl) -> AdminAccess {
+    match (socket, store) {
+        (Some(path), _) => AdminAccess::Socket(path),
+        (None, StoreUrl::File(dir)) => AdminAccess::Socket(dir.join("admin.sock")),
+        (None, _) => AdminAccess::UserSocket,
+    }
+}
+
+/// Raises the soft limit of open files to the hard limit. Each connection needs a file descriptor, and the usual soft limit is
+/// 1,024. Returns the limit.
+fn raise_file_limit() -> u32 {
+    let limit = getrlimit(Resource::Nofile);
+    let raised = Rlimit {
+        current: limit.maximum,
+        ..limit
+    };
+    if let Err(error) = setrlimit(Resource::Nofile, raised) {
+        tracing::warn!(%error, "cannot raise the limit of open files");
+    }
+    let current = getrlimit(Resource::Nofile).current;
+    current.map_or(u32::MAX, |current| u32::try_from(current).unwrap_or(u32::MAX))
+}
+
+/// Opens the store. The returned future completes with an error message when the store has failed permanently.
+async fn open_store(
+    store: &StoreUrl,
+    address: String,
+    ids: &IdSource,
+    shards: ShardCount,
+) -> anyhow::Result<(Arc<dyn Store>, BoxFuture<'static, String>)> {
+    match store {
+        StoreUrl::Memory => {
+            tracing::warn!(
+                "locks are kept in memory: if this server stops, all locks are lost, although their holders may continue"
+            );
+            let store = MemoryStore::new(ids.draw_id(), shards, unix_seconds());
+            Ok((Arc::new(store), Box::pin(std::future::pending())))
+        }
+        StoreUrl::File(dir) => {
+            let store = file::open(dir, shards, Clock::new(), ids).await?;
+            let failed = Box::pin(store.failed());
+            Ok((Arc::new(store), failed))
+        }
+        StoreUrl::Postgres(url) => {
+            let store = postgres::open(url, address, shards, Clock::new(), ids).await?;
+            let failed = Box::pin(store.failed());
+            Ok((Arc::new(store), failed))
+        }
+        StoreUrl::Etcd(url) => {
+            let store = etcd::open(url, address, shards, Clock::new(), ids).await?;
+            let failed = Box::pin(store.failed());
+            Ok((Arc::new(store), failed))
+        }
+    }
+}
+
+/// Returns the address of the first listener as a URL, with the name of this host if the server listens on all addresses.
+fn default_address(listeners: &[TcpListener], is_encrypted: bool) -> String {
+    let scheme = if is_encrypted { "https" } else { "http" };
+    match listeners.first().map(TcpListener::local_addr) {
+        Some(Ok(address)) if !address.ip().is_unspecified() => format!("{scheme}://{address}"),
+        Some(Ok(address)) => format!("{scheme}://{}:{}", host_name(), address.port()),
+        _ => String::new(),
+    }
+}
+
+async fn resolve(address: &ListenAddress) -> anyhow::Result<Vec<SocketAddr>> {
+    let ListenAddress { host, port } = address;
+    if host.is_empty() {
+        // Also accepts connections over IPv4, but is not available on machines without IPv6.
+        let all = SocketAddr::from((Ipv6Addr::UNSPECIFIED, *port));
+        let has_ipv6 = std::net::TcpListener::bind((Ipv6Addr::UNSPECIFIED, 0)).is_ok();
+        return Ok(vec![if has_ipv6 {
+            all
+        } else {
+            (Ipv4Addr::UNSPECIFIED, *port).into()
+        }]);
+    }
+    let found = tokio::net::lookup_host((host.as_str(), *port)).await;
+    Ok(found
+        .with_context(|| format!("cannot find the address of {host}"))?
+        .collect())
+}
+
+/// Listens on all addresses of an option.
+async fn bind(option: &str, addresses: &[SocketAddr]) -> anyhow::Result<Vec<TcpListener>> {
+    let mut listeners = Vec::new();
+    for address in addresses {
+        let listener = TcpListener::bind(address).await;
+        let listener = listener.with_context(|| format!("{option} {address}"));
+        listeners.push(listener.map_err(ConfigurationError)?);
+    }
+    Ok(listeners)
+}
+
+/// Returns a line with the addresses, for programs that start the server with port 0.
+fn ready_line(grpc: &[TcpListener], http: Option<&TcpListener>) -> std::io::Result<String> {
+    let grpc: Result<Vec<_>, _> = grpc.iter().map(|it| it.local_addr().map(|it| it.to_string())).collect();
+    let http = http.map(TcpListener::local_addr).transpose()?;
+    let http = http.map(|address| format!(" http={address}")).unwrap_or_default();
+    Ok(format!("listening grpc={}{http}\n", grpc?.join(",")))
+}
+
+/// Prints the line, and tells systemd that the server is ready. Errors are ignored: standard output may be closed.
+fn print_ready(line: &str) {
+    let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
+    let mut stdout = std::io::stdout().lock();
+    let _ = stdout.write_all(line.as_bytes());
+    let _ = stdout.flush();
+}

@@ -1,0 +1,266 @@
+//! The subcommand `ticketlock verify`: uses a server like applications do, and checks that it keeps its guarantees.
+
+use std::io::Write as _;
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde_json::json;
+use ticketlock_client::platform::{BootClock, OsRandom, Random as _};
+use ticketlock_client::{Client, Error};
+use ticketlock_verify::{CheckReport, LoadClient, Recorder, Worker, Workload};
+use tokio::sync::{RwLock, watch};
+use tokio::task::JoinSet;
+use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
+
+use crate::cli::args::connection::CredentialArgs;
+use crate::cli::args::values::{parse_positive, parse_ttl};
+use crate::cli::client::{Redirects, is_moving};
+use crate::cli::output::{Format, print_json};
+use crate::cli::signals::{ForwardedSignals, exit_code};
+
+/// Interval between two checks of the recorded events. No request is in progress during a check.
+const CHECK_EVERY: Duration = Duration::from_secs(10);
+/// Interval between two checks if the keys are being moved to another partition.
+const PROBE_EVERY: Duration = Duration::from_millis(500);
+
+#[derive(Debug, clap::Args)]
+#[command(
+    after_long_help = "Examples:\n  ticketlock verify --against http://127.0.0.1:8476 --for 60s\n  \
+    ticketlock verify --for 10m --workers 100 --rate 5000 -o json\n\n\
+    It checks mutual exclusion, increasing fencing tokens, the order of the queue, that locks are held until their leases end, that \
+    acknowledged changes are not lost, and that repeated requests have one effect. Meanwhile, you can kill and restart the server, \
+    pause it, cut its connections, or move --prefix to another partition.\n\n\
+    Exit status: 0 all guarantees were kept, 1 a violation was found. With `serve --store memory:`, each restart of the server is a \
+    violation. Ctrl-C ends the test early, with its report."
+)]
+pub struct VerifyArgs {
+    /// URL of the server, http://HOST:PORT or https://HOST:PORT. Several URLs, separated by commas, are tried in order.
+    #[arg(
+        long,
+        env = "TICKETLOCK_ENDPOINT",
+        default_value = "http://127.0.0.1:8476",
+        value_delimiter = ',',
+        value_name = "URL"
+    )]
+    pub against: Vec<String>,
+    #[command(flatten)]
+    pub credentials: CredentialArgs,
+    /// Duration of the whole test.
+    #[arg(long = "for", value_name = "DURATION", default_value = "60s", value_parser = parse_positive)]
+    pub duration: Duration,
+    /// Number of workers that use locks at the same time.
+    #[arg(long, default_value = "32", value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    pub workers: u32,
+    /// Number of connections that the workers share. Every fourth opens one gRPC stream per lock, the others use a single stream.
+    #[arg(long, default_value = "4", value_parser = clap::value_parser!(u32).range(1..=1_000))]
+    pub connections: u32,
+    /// Number of keys for each kind of lock (exclusive, shared, with permits). Fewer keys cause more waiting.
+    #[arg(long, default_value = "16", value_parser = clap::value_parser!(u64).range(1..=100_000))]
+    pub keys: u64,
+    /// Maximum number of requests per second, of all workers together.
+    #[arg(long, default_value = "2000", value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
+    pub rate: u64,
+    /// Length of the leases, 100ms to 24h.
+    #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = parse_ttl)]
+    pub ttl: Duration,
+    /// Seed of the random operations. The seed of an earlier run repeats its operations. Default: a random seed.
+    #[arg(long)]
+    pub seed: Option<u64>,
+    /// Start of the names of all keys that the test uses.
+    #[arg(long, default_value = "verify/")]
+    pub prefix: String,
+    /// Format of the output.
+    #[arg(short, long, default_value = "table")]
+    pub output: Format,
+}
+
+pub async fn run(args: VerifyArgs) -> anyhow::Result<ExitCode> {
+    let seed = args.seed.unwrap_or_else(random_seed);
+    print_progress(&format!("seed {seed}"));
+    let recorder = Arc::new(Recorder::new(Arc::new(BootClock)));
+    let clients = connect_clients(&args, &recorder).await?;
+    let mut ended = end_after(args.duration)?;
+    // Workers hold a read lock during each request, so that a check can wait until none is in progress.
+    let requests_lock = Arc::new(RwLock::new(()));
+    let holding = hold_locks(
+        clients.clone(),
+        args.prefix.clone(),
+        Arc::clone(&requests_lock),
+        ended.clone(),
+    );
+    let holding = tokio::spawn(holding);
+    let workload = Arc::new(Workload {
+        key_prefix: args.prefix.clone(),
+        keys_per_mode: args.keys,
+        ttl: args.ttl,
+        max_wait_or_hold: Duration::from_millis(20),
+        grace: Duration::from_secs(20),
+        disconnects_are_recorded: false,
+    });
+    let interval = Duration::from_secs_f64(f64::from(args.workers) / args.rate as f64);
+    let mut workers = JoinSet::new();
+    for (number, client) in (0..args.workers).zip(clients.iter().cycle()) {
+        let seed = seed.wrapping_add(u64::from(number));
+        let worker = Worker::new(Arc::clone(client), Arc::clone(&recorder), Arc::clone(&workload), seed);
+        let requests_lock = Arc::clone(&requests_lock);
+        let ended = ended.clone();
+        workers.spawn(async move { run_worker(&worker, &requests_lock, interval, &ended).await });
+    }
+    let mut total = CheckReport::default();
+    while timeout(CHECK_EVERY, ended.wait_for(|ended| *ended)).await.is_err() {
+        let _no_requests = requests_lock.write().await;
+        // Not complete: the clients that hold a lock all the time may have a request in progress.
+        total.add(print_violations(recorder.check_and_reset(false)));
+    }
+    while let Some(done) = workers.join_next().await {
+        done?;
+    }
+    holding.await??;
+    total.add(print_violations(recorder.check_and_reset(true)));
+    for client in &clients {
+        client.client().flush().await;
+    }
+    print_result(&args, &total, seed, recorder.now())
+}
+
+/// Holds one lock with each client until the test has ended. If the keys are moved to another partition, releases these locks, and lets
+/// the clients follow.
+async fn hold_locks(
+    clients: Vec<Arc<LoadClient>>,
+    prefix: String,
+    requests_lock: Arc<RwLock<()>>,
+    mut ended: watch::Receiver<bool>,
+) -> anyhow::Result<()> {
+    let mut holders = JoinSet::new();
+    for prober in clients.iter().cycle() {
+        let probe = async {
+            sleep(if holders.is_empty() {
+                PROBE_EVERY / 10
+            } else {
+                PROBE_EVERY
+            })
+            .await;
+            prober
+                .client()
+                .try_lock(format!("{prefix}probe"))
+                .ttl(PROBE_EVERY)
+                .await
+        };
+        let error = tokio::select! {
+            biased;
+            _ = ended.wait_for(|ended| *ended) => Some(Error::Closed),
+            probed = probe => probed.err(),
+        };
+        let has_ended = matches!(error, Some(Error::Closed));
+        let is_moved = |error: &Error| is_moving(error) || error.reason() == "WRONG_PARTITION";
+        if has_ended || error.as_ref().is_some_and(is_moved) {
+            clients.iter().take(holders.len()).for_each(|client| client.stop());
+            std::mem::take(&mut holders).join_all().await;
+        } else if holders.is_empty() {
+            for (number, client) in clients.iter().cloned().enumerate() {
+                let key = format!("{prefix}held/{number}").into();
+                holders.spawn(async move { client.hold_lock(&key).await });
+            }
+        }
+        if has_ended {
+            break;
+        } else if let Some((endpoints, _)) = error.and_then(|error| Redirects::default().follow(&error)) {
+            // A repeated unlock must not reach a partition that has never seen its token.
+            let _no_requests = requests_lock.write().await;
+            print_progress(&format!("continuing with the partition at {}", endpoints.join(",")));
+            for client in &clients {
+                client.client().set_endpoints(&endpoints)?;
+            }
+        }
+    }
+    Ok(())
+}
+
+async fn connect_clients(args: &VerifyArgs, recorder: &Arc<Recorder>) -> anyhow::Result<Vec<Arc<LoadClient>>> {
+    let mut clients = Vec::new();
+    for number in 0..args.connections {
+        let builder = Client::builder().endpoints(args.against.iter().cloned());
+        let client = args
+            .credentials
+            .apply(builder)?
+            .owner(format!("{}/verify-{number}", crate::cli::client::default_owner()))
+            .plain_streams(number % 4 == 3)
+            .connect();
+        clients.push(LoadClient::new(number, client.await?, Arc::clone(recorder)));
+    }
+    Ok(clients)
+}
+
+/// Returns a value that becomes true after this duration or the first Ctrl-C. The second one ends the process.
+fn end_after(duration: Duration) -> anyhow::Result<watch::Receiver<bool>> {
+    let mut signals = ForwardedSignals::listen()?;
+    let (sender, ended) = watch::channel(false);
+    tokio::spawn(async move {
+        let _ = timeout(duration, signals.next_termination()).await;
+        sender.send_replace(true);
+        std::process::exit(exit_code(signals.next_termination().await).into());
+    });
+    Ok(ended)
+}
+
+/// Performs one operation per `pause`, until the test has ended.
+async fn run_worker(worker: &Worker, requests_lock: &RwLock<()>, pause: Duration, ended: &watch::Receiver<bool>) {
+    let mut ticks = interval(pause);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    while !*ended.borrow() {
+        ticks.tick().await;
+        let _in_progress = requests_lock.read().await;
+        worker.step().await;
+    }
+}
+
+fn random_seed() -> u64 {
+    let mut seed = [0; 8];
+    OsRandom.fill(&mut seed);
+    u64::from_le_bytes(seed)
+}
+
+/// Prints violations during the run, so that users who disturb the server see the effect immediately.
+fn print_violations(report: CheckReport) -> CheckReport {
+    for found in &report.violations {
+        print_progress(&format!(
+            "{}; earlier events of this key:\n{}",
+            found.violation, found.preceding_events
+        ));
+    }
+    report
+}
+
+fn print_progress(text: &str) {
+    // Ignore errors: the test continues if nobody reads its progress.
+    let _ = writeln!(std::io::stderr().lock(), "{text}");
+}
+
+fn print_result(args: &VerifyArgs, total: &CheckReport, seed: u64, elapsed: Duration) -> anyhow::Result<ExitCode> {
+    anyhow::ensure!(
+        total.grants > 0,
+        "no lock was granted during the test, so nothing was checked"
+    );
+    let mut stdout = std::io::stdout().lock();
+    let violations = total.violations.len();
+    if args.output == Format::Json {
+        let texts: Vec<String> = total.violations.iter().map(|it| it.violation.to_string()).collect();
+        let object = json!({
+            "seed": seed, "seconds": elapsed.as_secs_f64(), "events": total.events, "grants": total.grants,
+            "outcome_unknown": total.interruptions, "violations": texts,
+        });
+        print_json(&object)?;
+    } else {
+        writeln!(
+            stdout,
+            "{} grants, {} events, {} requests with an unknown result: {violations} violations",
+            total.grants, total.events, total.interruptions
+        )?;
+    }
+    Ok(if violations == 0 {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    })
+}

@@ -1,0 +1,58 @@
+//! Ends the lock or the wait of a `ticketlock lock` that was killed. The server cannot do that itself: a closed connection may only mean
+//! that a proxy was restarted.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use ticketlock_client::platform::{OsRandom, Random as _};
+use ticketlock_client::{Client, Error};
+use tokio::time::sleep;
+
+use crate::cli::args::connection::CredentialArgs;
+
+/// If this many attempts fail, the lock ends with its lease. The supervisor must not stay for long after its job was killed.
+const ATTEMPTS_MAX: usize = 3;
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+/// A lock request, with everything that another process needs to end it.
+#[derive(Clone, Deserialize, Serialize)]
+pub struct OpenRequest {
+    endpoints: Vec<String>,
+    credentials: CredentialArgs,
+    owner: String,
+    key: String,
+    pub id: [u8; 16],
+}
+
+impl OpenRequest {
+    /// Chooses the id for a new request of `client`.
+    pub fn new(client: &Client, credentials: &CredentialArgs, key: &str) -> Self {
+        let (mut endpoints, current) = (client.endpoints(), client.server_url());
+        endpoints.sort_by_key(|endpoint| *endpoint != current);
+        let mut id = [0; 16];
+        OsRandom.fill(&mut id);
+        Self {
+            endpoints,
+            credentials: credentials.clone(),
+            owner: client.owner().to_owned(),
+            key: key.to_owned(),
+            id,
+        }
+    }
+
+    /// Ends the request as lost. No process of the command may be running.
+    pub async fn abandon(&self) {
+        for _ in 0..ATTEMPTS_MAX {
+            match self.try_to_abandon().await {
+                Err(error) if error.is_retryable() => sleep(RETRY_PAUSE).await,
+                _ => return,
+            }
+        }
+    }
+
+    async fn try_to_abandon(&self) -> Result<(), Error> {
+        let builder = Client::builder().endpoints(&self.endpoints).owner(&self.owner);
+        let client = self.credentials.apply(builder)?.connect().await?;
+        client.abandon(&self.key, self.id).await.map(drop)
+    }
+}

@@ -1,0 +1,459 @@
+//! The supervisor: a process between `ticketlock lock` and its command, which ensures that the command never outlives its lock.
+//!
+//! `ticketlock lock` tells the supervisor when the lease ends. Before that time, the supervisor ends the command and all its
+//! descendants, even if `ticketlock lock` is stopped or does not get any CPU time. If `ticketlock lock` is killed, the supervisor
+//! kills them immediately, and then releases the lock or cancels the wait. Until then, it keeps the connection to the server open,
+//! whose end would release a lock with `--on-disconnect release`.
+//!
+//! The supervisor runs in its own session, so that signals to the process group of the command do not reach it. A separate
+//! process group would not be enough: if the command ended, the kernel could send SIGHUP to stopped processes in the group of
+//! `ticketlock lock`.
+
+pub mod cleanup;
+pub mod ipc;
+pub mod processes;
+mod signal_probe;
+
+use std::collections::HashMap;
+use std::os::fd::{AsFd as _, OwnedFd};
+use std::os::unix::net::UnixStream;
+use std::os::unix::process::ExitStatusExt as _;
+use std::process::{Command, ExitCode, ExitStatus, Stdio};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::time::Duration;
+use std::{io, thread};
+
+use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, getpid, kill_process, setpgid, setsid, wait};
+use ticketlock_client::platform::{BootClock, Clock as _};
+
+use super::args::connection::TOKEN_VARIABLE;
+use super::exit::block_on;
+use super::output::print_message;
+use super::{exit, signals};
+use ipc::{Job, Message, SignalSource};
+use processes::Process;
+use signal_probe::{SENDING_TIME, Witness};
+
+/// Bound: after the machine was suspended, the supervisor notices the end of a lease within this time.
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+
+/// The time in which the other thread reads the messages that are already in the socket.
+const READ_TIME: Duration = Duration::from_millis(20);
+
+enum SupervisorEvent {
+    /// A child process has ended: the command, or an orphaned descendant.
+    ChildEnded(Pid, WaitStatus),
+    Message(Message, Vec<OwnedFd>),
+    /// It is known now which processes have received a signal together with `ticketlock lock`.
+    Signal(Signal, SignalSource, Receivers),
+    /// `ticketlock lock` has exited.
+    ParentExited,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Receivers {
+    OnlyParent,
+    /// The process group in which the command was started.
+    Group,
+    All,
+}
+
+/// For each signal by its number: true if this process has received it.
+type CaughtSignals = HashMap<i32, Arc<AtomicBool>>;
+
+/// Runs the command when `ticketlock lock` has the lock. Only returns if that process exits without having ended its request.
+pub fn main() -> anyhow::Result<ExitCode> {
+    let caught = catch_signals()?;
+    signals::handle_child_signals()?;
+    processes::adopt_orphans();
+    // Survive a SIGKILL for the process group during the wait. The session must stay the same until the command has inherited it.
+    let group = processes::group_of(getpid()).unwrap_or_default();
+    if group != 0 {
+        setpgid(None, None)?;
+    }
+    // The standard input of this process is the socket to `ticketlock lock`, which sends the standard input of the command.
+    let socket = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
+    let mut request = None;
+    while let Some((message, files)) = ipc::receive(&socket) {
+        match message {
+            Message::Request(latest) => request = Some(latest),
+            Message::Start(job) => supervise(*job, files, &socket, group, &caught)?,
+            _ => {}
+        }
+    }
+    // Whoever reads the output must not have to wait for a server.
+    if let Ok(null) = std::fs::File::options().write(true).open("/dev/null") {
+        rustix::stdio::dup2_stdout(&null)?;
+        rustix::stdio::dup2_stderr(&null)?;
+    }
+    block_on(async {
+        if let Some(request) = request {
+            request.abandon().await;
+        }
+        Ok(ExitCode::SUCCESS)
+    })
+}
+
+/// Runs the command in the process group `group`, and reports its exit code.
+fn supervise(job: Job, files: Vec<OwnedFd>, socket: &UnixStream, group: i32, caught: &CaughtSignals) -> io::Result<()> {
+    if group != 0 && setpgid(None, Pid::from_raw(group)).is_err() {
+        // The group does not exist any more, so `ticketlock lock` is dead.
+        return Ok(());
+    }
+    let mut files = files.into_iter();
+    let command = match start_command(&job, files.next()) {
+        Ok(command) => command,
+        Err(code) => {
+            let _ = ipc::send(socket, &Message::Ended(code), &[]);
+            return Ok(());
+        }
+    };
+    let witness = Witness::start().ok();
+    // Order: after both were started, because they would inherit the session and the OOM score.
+    setsid()?;
+    processes::avoid_oom_killer();
+    let (sender, events) = channel();
+    start_message_thread(socket.try_clone()?, &sender)?;
+    let mut supervisor = Supervisor {
+        events,
+        socket,
+        job,
+        command,
+        witness: witness.as_ref().map(|witness| witness.pid),
+        signals: start_signal_thread(witness, caught.clone(), sender.clone())?,
+        unresolved_signals: 0,
+        group,
+        _connection: files.next(),
+        lease_end: None,
+        ask_at: None,
+        kill_at: None,
+        asked: HashMap::new(),
+        was_asked_to_end: false,
+        has_parent: true,
+        exit_code: None,
+    };
+    start_child_thread(sender)?;
+    let code = supervisor.run();
+    supervisor.finish(code);
+    Ok(())
+}
+
+/// Starts the command, or prints why that is not possible and returns an exit code.
+fn start_command(job: &Job, input: Option<OwnedFd>) -> Result<Pid, u8> {
+    let (program, arguments) = job.command.split_first().ok_or(exit::USAGE)?;
+    let started = Command::new(program)
+        .args(arguments)
+        .env_remove(TOKEN_VARIABLE)
+        .envs(job.variables.iter().cloned())
+        .stdin(input.map_or_else(Stdio::null, Stdio::from))
+        .spawn();
+    started.map(|child| Pid::from_child(&child)).map_err(|error| {
+        let program = program.to_string_lossy();
+        let is_missing = error.kind() == io::ErrorKind::NotFound;
+        let hint = if is_missing && program.contains(['=', ' ']) {
+            "; to run a text with a shell, use -c"
+        } else {
+            ""
+        };
+        // A variable or an argument in the place of the program can be a secret.
+        let name = program.split_once(['=', ' ']).filter(|_| is_missing);
+        let program = name.map_or(program.to_string(), |(name, _)| format!("{name}…"));
+        print_message(&format!("cannot run {program}: {error}{hint}"));
+        if is_missing {
+            exit::NOT_FOUND
+        } else {
+            exit::NOT_EXECUTABLE
+        }
+    })
+}
+
+/// Installs handlers, so that signals do not end this process. The command does not inherit them.
+fn catch_signals() -> io::Result<CaughtSignals> {
+    let mut caught = CaughtSignals::new();
+    for signal in signals::FORWARDED
+        .into_iter()
+        .chain([Signal::TSTP, Signal::TTIN, Signal::TTOU, Signal::PIPE])
+    {
+        if !signals::is_ignored(signal) {
+            signal_hook::flag::register(signal.as_raw(), Arc::clone(caught.entry(signal.as_raw()).or_default()))?;
+        }
+    }
+    Ok(caught)
+}
+
+/// Starts a thread that takes the signals of `ticketlock lock` with their times, and reports who else has received them.
+fn start_signal_thread(
+    mut witness: Option<Witness>,
+    caught: CaughtSignals,
+    events: Sender<SupervisorEvent>,
+) -> io::Result<Sender<(Signal, SignalSource, Duration)>> {
+    let (sender, signals) = channel();
+    thread::Builder::new().name("signals".to_owned()).spawn(move || {
+        for (signal, source, time) in signals {
+            let has_reached_group = witness.as_mut().is_some_and(|it| it.has_received(signal, time));
+            let has_reached_us = caught
+                .get(&signal.as_raw())
+                .is_some_and(|it| it.swap(false, Ordering::SeqCst));
+            let receivers = match (has_reached_group, has_reached_us) {
+                _ if source == SignalSource::Terminal => Receivers::Group,
+                (true, true) => Receivers::All,
+                (true, false) => Receivers::Group,
+                (false, _) => Receivers::OnlyParent,
+            };
+            let _ = events.send(SupervisorEvent::Signal(signal, source, receivers));
+        }
+    })?;
+    Ok(sender)
+}
+
+/// Starts a thread that reports messages from `ticketlock lock`, and its exit.
+fn start_message_thread(socket: UnixStream, events: &Sender<SupervisorEvent>) -> io::Result<()> {
+    let events = events.clone();
+    thread::Builder::new().name("messages".to_owned()).spawn(move || {
+        while let Some((message, files)) = ipc::receive(&socket) {
+            if events.send(SupervisorEvent::Message(message, files)).is_err() {
+                return;
+            }
+        }
+        let _ = events.send(SupervisorEvent::ParentExited);
+    })?;
+    Ok(())
+}
+
+/// Starts a thread that reports each child that ends. Orphaned descendants become children of this process, too.
+fn start_child_thread(events: Sender<SupervisorEvent>) -> io::Result<()> {
+    thread::Builder::new().name("children".to_owned()).spawn(move || {
+        loop {
+            match wait(WaitOptions::empty()) {
+                Ok(Some((pid, status))) if events.send(SupervisorEvent::ChildEnded(pid, status)).is_ok() => {}
+                Err(rustix::io::Errno::INTR) => {}
+                _ => return,
+            }
+        }
+    })?;
+    Ok(())
+}
+
+struct Supervisor<'a> {
+    events: Receiver<SupervisorEvent>,
+    /// Socket to `ticketlock lock`.
+    socket: &'a UnixStream,
+    job: Job,
+    command: Pid,
+    /// A child that does not belong to the command, as long as it runs.
+    witness: Option<Pid>,
+    /// Each signal returns as an event.
+    signals: Sender<(Signal, SignalSource, Duration)>,
+    /// The number of signals that have not returned yet.
+    unresolved_signals: usize,
+    /// Process group in which the command was started.
+    group: i32,
+    /// Connection to the server. It is only kept open here.
+    _connection: Option<OwnedFd>,
+    /// End of the lease on the boot clock.
+    lease_end: Option<Duration>,
+    /// Time at which the processes that the command has left behind are asked to end.
+    ask_at: Option<Duration>,
+    /// Time at which all processes are killed. Set when the lock is lost or about to be lost.
+    kill_at: Option<Duration>,
+    /// The processes that a request to end has reached, with the time of the latest one.
+    asked: HashMap<Pid, Duration>,
+    /// True if somebody sent a signal that asks the command to end.
+    was_asked_to_end: bool,
+    has_parent: bool,
+    exit_code: Option<u8>,
+}
+
+impl Supervisor<'_> {
+    /// Returns the exit code of the command when no process is left that needs the lock.
+    fn run(&mut self) -> u8 {
+        loop {
+            let now = BootClock.now();
+            let reserve = self.job.grace.max(self.job.margin);
+            let expiring_at = self.lease_end.map(|lease_end| lease_end.saturating_sub(reserve));
+            if self.kill_at.is_none() && expiring_at.is_some_and(|time| time <= now) {
+                // If this process was stopped, later messages may still wait in the socket.
+                if let Ok(event) = self.events.recv_timeout(READ_TIME) {
+                    self.handle_event(event);
+                    continue;
+                }
+                let _ = ipc::send(self.socket, &Message::Expiring, &[]);
+                self.end_processes_by(self.lease_end.unwrap_or(now).saturating_sub(self.job.margin));
+            }
+            if self.unresolved_signals == 0 && self.ask_at.take_if(|time| *time <= now).is_some() {
+                self.ask_to_end();
+            }
+            let is_killing = self.kill_at.is_some_and(|time| time <= now);
+            let has_to_wait = self.kill_at.is_some() || self.job.waits_for_descendants;
+            let is_finished = if is_killing {
+                processes::kill_all()
+            } else {
+                !has_to_wait || self.processes().next().is_none()
+            };
+            if let Some(code) = self.exit_code.filter(|_| is_finished) {
+                return code;
+            }
+            // The end of the last descendant is an event, because it has become a child by then.
+            let next = self.kill_at.or(expiring_at).into_iter().chain(self.ask_at).min();
+            let pause = next.map_or(CHECK_EVERY, |next| {
+                next.saturating_sub(now).clamp(processes::KILL_PAUSE, CHECK_EVERY)
+            });
+            if let Ok(event) = self.events.recv_timeout(pause) {
+                self.handle_event(event);
+            }
+        }
+    }
+
+    /// Ends the witness and reports the exit code. Then waits, because `ticketlock lock` can still be killed before it has unlocked.
+    fn finish(mut self, code: u8) {
+        if let Some(witness) = self.witness {
+            let _ = kill_process(witness, Signal::KILL);
+        }
+        self.wait_while(|this| this.witness.is_some());
+        let _ = ipc::send(self.socket, &Message::Ended(code), &[]);
+        self.wait_while(|this| this.has_parent);
+    }
+
+    /// Waits for processes to exit, and sends no more signals.
+    fn wait_while(&mut self, condition: impl Fn(&Self) -> bool) {
+        while condition(self)
+            && let Ok(event) = self.events.recv()
+        {
+            if matches!(event, SupervisorEvent::ChildEnded(..) | SupervisorEvent::ParentExited) {
+                self.handle_event(event);
+            }
+        }
+    }
+
+    fn handle_event(&mut self, event: SupervisorEvent) {
+        match event {
+            SupervisorEvent::ChildEnded(pid, status) if pid == self.command => {
+                self.exit_code = Some(exit::code_of_status(ExitStatus::from_raw(status.as_raw())));
+                // The command did not end by itself, so the processes that it left behind are ended, too.
+                let signal = status.terminating_signal().and_then(Signal::from_named_raw);
+                if let Some(signal) = signal.filter(|signal| signals::is_termination(*signal)) {
+                    // `ticketlock lock` may report it much later, or not at all.
+                    self.resolve_signal(signal, SignalSource::Command);
+                    self.end_remaining_processes();
+                } else if self.was_asked_to_end {
+                    self.end_remaining_processes();
+                } else if status.signaled() {
+                    self.end_processes_by(BootClock.now() + self.job.grace);
+                }
+            }
+            SupervisorEvent::ChildEnded(pid, _) => self.witness = self.witness.filter(|witness| *witness != pid),
+            SupervisorEvent::Message(Message::Connection, files) => self._connection = files.into_iter().next(),
+            SupervisorEvent::Message(Message::LeaseEnd(time), _) => self.lease_end = Some(time),
+            SupervisorEvent::Message(Message::Lost, _) => self.end_processes_by(BootClock.now() + self.job.grace),
+            SupervisorEvent::Message(Message::Signal(number, source), _) => {
+                let Some(signal) = Signal::from_named_raw(number) else {
+                    return;
+                };
+                self.resolve_signal(signal, source);
+                // A command in the foreground decides itself what Ctrl-C means for its processes.
+                let is_in_foreground = || processes::group_of(self.command) == Some(self.group);
+                if source == SignalSource::Other || (source == SignalSource::Terminal && !is_in_foreground()) {
+                    self.note_request(signal);
+                }
+            }
+            SupervisorEvent::Message(Message::CommandSignal(number), _) => {
+                let Some(signal) = Signal::from_named_raw(number) else {
+                    return;
+                };
+                self.note_request(signal);
+                if self.exit_code.is_none() {
+                    let _ = kill_process(self.command, signal);
+                }
+            }
+            SupervisorEvent::Message(..) => {}
+            SupervisorEvent::Signal(signal, source, receivers) => {
+                self.unresolved_signals -= 1;
+                self.forward_signal(signal, source, receivers);
+            }
+            // Order: all processes must be dead before the lock is released.
+            SupervisorEvent::ParentExited => (self.has_parent, self.kill_at) = (false, Some(Duration::ZERO)),
+        }
+    }
+
+    /// Finds out in the background which processes have just received a signal.
+    fn resolve_signal(&mut self, signal: Signal, source: SignalSource) {
+        self.unresolved_signals += usize::from(self.signals.send((signal, source, BootClock.now())).is_ok());
+    }
+
+    /// Returns the living processes of the command.
+    fn processes(&self) -> impl Iterator<Item = Process> {
+        processes::descendants()
+            .into_iter()
+            .filter(|process| Some(process.pid) != self.witness)
+    }
+
+    /// Remembers if a signal asks the command to end. If it has ended, and `--tree` waits for its descendants, ends them, too.
+    fn note_request(&mut self, signal: Signal) {
+        self.was_asked_to_end |= signals::is_termination(signal);
+        if self.was_asked_to_end && self.exit_code.is_some() {
+            self.end_remaining_processes();
+        }
+    }
+
+    /// Asks all processes to end, and kills the remaining ones at `time`.
+    fn end_processes_by(&mut self, time: Duration) {
+        if self.kill_at.is_none() {
+            self.kill_at = Some(time);
+            self.asked.clear();
+            self.ask_to_end();
+        }
+    }
+
+    /// Ends the processes that the command has left behind, as soon as it is known which of them have received the same signal.
+    fn end_remaining_processes(&mut self) {
+        if self.kill_at.is_none() {
+            let now = BootClock.now();
+            (self.ask_at, self.kill_at) = (Some(now + SENDING_TIME), Some(now + self.job.grace));
+        }
+    }
+
+    /// Sends the signal of `--signal` to all processes that have not just been asked to end.
+    fn ask_to_end(&self) {
+        let is_ending = |pid| {
+            self.asked
+                .get(&pid)
+                .is_some_and(|time| *time + self.job.grace > BootClock.now())
+        };
+        for process in self.processes().filter(|_| !self.job.grace.is_zero()) {
+            if !is_ending(process.pid) {
+                let _ = kill_process(
+                    process.pid,
+                    Signal::from_named_raw(self.job.signal).unwrap_or(Signal::TERM),
+                );
+            }
+            // A stopped process handles the signal only after it continues.
+            let _ = kill_process(process.pid, Signal::CONT);
+        }
+    }
+
+    /// Sends a signal to those processes in the group of the command that have not received it yet.
+    fn forward_signal(&mut self, signal: Signal, source: SignalSource, receivers: Receivers) {
+        let is_forwarded = source != SignalSource::Command && self.exit_code.is_none();
+        let group = processes::group_of(self.command).filter(|_| is_forwarded);
+        let mut asked = HashMap::new();
+        for process in self.processes() {
+            let is_target = Some(process.group) == group;
+            let has_received =
+                receivers == Receivers::All || (receivers == Receivers::Group && process.group == self.group);
+            if is_target && !has_received {
+                let _ = kill_process(process.pid, signal);
+            }
+            if is_target && signals::is_termination(signal) && source == SignalSource::Other {
+                let _ = kill_process(process.pid, Signal::CONT);
+            }
+            if (is_target || has_received) && !signals::is_ignored_by(process.pid.as_raw_nonzero(), signal) {
+                asked.insert(process.pid, BootClock.now());
+            }
+        }
+        if signals::is_termination(signal) {
+            self.asked.extend(asked);
+        }
+    }
+}

@@ -1,0 +1,107 @@
+//! The settings of a server, each with a default.
+//!
+//! This module reads no command line options, files or environment variables. The code that starts a server sets the fields.
+
+pub mod limits;
+#[doc(hidden)]
+pub mod values;
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use ticketlock_core::sharding::ShardCount;
+
+use limits::Limits;
+
+/// The settings of one server.
+#[derive(Clone, Debug)]
+pub struct ServerConfig {
+    /// Records metrics for `/metrics`. Default `true`.
+    pub metrics: bool,
+    /// Clients on other machines may join a lock by stating the name of its owner (`REENTER`). Anybody who can connect can then take
+    /// part in any lock. Default `false`.
+    pub trust_owners: bool,
+    /// The certificate for encrypted connections. `None` disables TLS. Default `None`.
+    pub tls: Option<TlsFiles>,
+    /// The file with tokens and rules, as in docs/security.md. `None` allows everything to all clients. Default `None`.
+    pub access: Option<PathBuf>,
+    /// The clients that can call `AdminService`. Default: the user of this process, over a unix socket.
+    pub admin: AdminAccess,
+    /// A file that records the operations of `AdminService`. `None` adds the records to the normal log. Default `None`.
+    pub audit_log: Option<PathBuf>,
+    /// The number of shards. It cannot be changed for an existing store. Default 32.
+    pub shards: ShardCount,
+    /// The server pings a connection that has been silent for this time. Default 10 s.
+    pub keepalive_interval: Duration,
+    /// The server closes a connection if a ping is not answered within this time. Default 5 s.
+    pub keepalive_timeout: Duration,
+    /// The maximum duration of a shutdown, from the first signal to the end of the last stream. Default 10 s.
+    pub shutdown_timeout: Duration,
+    /// After a failure, the server acquires the shard from the store again, at first without delay. This is the delay after the
+    /// second failure; it doubles with each further one. Default 50 ms.
+    pub shard_retry_min: Duration,
+    /// The maximum delay between two attempts to acquire a shard. Default 2 s.
+    pub shard_retry_max: Duration,
+    /// Limits of requests, connections and buffers, when the server starts. [`Service::limits`](crate::Service::limits) returns the
+    /// current ones.
+    pub limits: Limits,
+    /// The settings of the lock rules. The server replaces the hash seed by a random one whenever it opens a shard.
+    pub core: ticketlock_core::Config,
+}
+
+/// The files of the server's certificate, in PEM format.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TlsFiles {
+    /// The certificate, followed by intermediate ones.
+    pub certificate: PathBuf,
+    /// The private key of the certificate.
+    pub key: PathBuf,
+    /// Certificate authorities. Clients must have a certificate of one of them.
+    pub client_ca: Option<PathBuf>,
+}
+
+/// The clients that can call `AdminService`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum AdminAccess {
+    /// The user of this process, over a unix socket in the directory for such files. Its name contains the port of the server.
+    UserSocket,
+    /// The user of this process, over a unix socket at this path.
+    Socket(PathBuf),
+    /// All clients. Only for servers to which nobody else can connect, such as embedded ones.
+    AllClients,
+}
+
+impl Default for ServerConfig {
+    fn default() -> Self {
+        Self {
+            metrics: true,
+            trust_owners: false,
+            tls: None,
+            access: None,
+            admin: AdminAccess::UserSocket,
+            audit_log: None,
+            shards: default_shards(),
+            keepalive_interval: Duration::from_secs(10),
+            keepalive_timeout: Duration::from_secs(5),
+            shutdown_timeout: Duration::from_secs(10),
+            shard_retry_min: Duration::from_millis(50),
+            shard_retry_max: Duration::from_secs(2),
+            limits: Limits::default(),
+            core: ticketlock_core::Config::default(),
+        }
+    }
+}
+
+impl ServerConfig {
+    /// The longest time without a message on a stream. Proxies end quiet streams, and do not count pings.
+    pub(crate) fn quiet_max(&self) -> Duration {
+        self.keepalive_interval.min(Duration::from_secs(10)) * 3 / 2
+    }
+}
+
+fn default_shards() -> ShardCount {
+    match ShardCount::new(32) {
+        Some(count) => count,
+        None => unreachable!("32 is a power of two"),
+    }
+}

@@ -1,0 +1,102 @@
+//! Parsers for the values of command-line options. They are in the library so that `tools/fuzz/` can call them, and are not part
+//! of its stable interface.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use crate::store::file;
+use ticketlock_input::{MONTHS, has_months, without_secrets};
+
+pub type OnDisconnect = ticketlock_client::OnDisconnect;
+
+pub fn parse_duration(text: &str) -> Result<Duration, String> {
+    let text = text.trim();
+    // A number without a unit means seconds.
+    if let Some(seconds) = text.parse().ok().and_then(|it| Duration::try_from_secs_f64(it).ok()) {
+        return Ok(seconds);
+    }
+    if has_months(text) {
+        return humantime::parse_duration(text).map_err(|_| format!("not a valid duration: {MONTHS}"));
+    }
+    humantime::parse_duration(&text.to_lowercase())
+        .map_err(|_| "not a valid duration; examples: 500ms, 30s, 10m".to_owned())
+}
+
+pub fn parse_positive(text: &str) -> Result<Duration, String> {
+    parse_duration(text).and_then(|it| {
+        if it.is_zero() {
+            Err("must be longer than 0".to_owned())
+        } else {
+            Ok(it)
+        }
+    })
+}
+
+pub fn parse_ttl(text: &str) -> Result<Duration, String> {
+    let limits = Duration::from_millis(100)..=Duration::from_secs(24 * 60 * 60);
+    let is_valid = |ttl: &Duration| limits.contains(ttl);
+    Some(parse_duration(text)?)
+        .filter(is_valid)
+        .ok_or_else(|| "must be 100ms to 24h".to_owned())
+}
+
+pub fn parse_on_disconnect(text: &str) -> Result<OnDisconnect, String> {
+    match text.split_once('=') {
+        None if text == "release" => Ok(OnDisconnect::Release),
+        None if text == "lease" => Ok(OnDisconnect::Lease),
+        None if text == "grace" => Ok(OnDisconnect::Grace(Duration::from_secs(10))),
+        Some(("grace", duration)) => parse_duration(duration).map(OnDisconnect::Grace),
+        _ => Err("expected release, grace=DURATION or lease".to_owned()),
+    }
+}
+
+pub fn parse_pair(text: &str) -> Result<(String, String), String> {
+    let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
+    Ok((name.to_owned(), value.to_owned()))
+}
+
+/// Value of `serve --store`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum StoreUrl {
+    Memory,
+    /// Directory of the file store.
+    File(PathBuf),
+    /// URL of a PostgreSQL database.
+    Postgres(String),
+    /// URL of an etcd cluster.
+    Etcd(String),
+}
+
+/// Parses the store of `inspect` and `restore`, which also accept the name of a directory.
+pub fn parse_store_or_directory(text: &str) -> Result<StoreUrl, String> {
+    if text.contains("://") || text.starts_with("file:") || text.trim() == "memory:" {
+        parse_store(text)
+    } else if text.contains([':', '=']) && without_secrets(text) != text && !file::exists(text.as_ref()) {
+        // A mistyped URL with a password must not become the name of a directory.
+        parse_store(text)
+    } else {
+        Ok(StoreUrl::File(file::resolve(text.as_ref())?))
+    }
+}
+
+pub fn parse_store(url: &str) -> Result<StoreUrl, String> {
+    // Spaces at the end can be a part of the name of an existing store.
+    let url = if url.starts_with("file:") || url.contains("prefix=") {
+        url
+    } else {
+        url.trim()
+    };
+    match url.split_once(':').unwrap_or((url, "")) {
+        ("memory", "") => Ok(StoreUrl::Memory),
+        ("file", "") => Err("the directory is missing: expected file:DIR".to_owned()),
+        ("file", dir) => Ok(StoreUrl::File(file::resolve(dir.as_ref())?)),
+        ("postgres" | "postgresql", address) if address.starts_with("//") => Ok(StoreUrl::Postgres(url.to_owned())),
+        ("postgres" | "postgresql", _) => Err("expected postgres://USER@HOST/DATABASE".to_owned()),
+        ("etcd", address) if address.starts_with("//") => Ok(StoreUrl::Etcd(url.to_owned())),
+        ("etcd", _) => Err("expected etcd://HOST:PORT,HOST:PORT".to_owned()),
+        (name @ ("redis" | "mysql"), _) => Err(format!(
+            "the {name} store is not available: use file:DIR, postgres://…, etcd://… or memory:"
+        )),
+        _ => Err("unknown store: use file:DIR, postgres://…, etcd://… or memory:".to_owned()),
+    }
+}

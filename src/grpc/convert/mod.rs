@@ -1,0 +1,5 @@
+//! Converts between the generated messages and the types of the core. All requests are validated here.
+
+pub mod admin_requests;
+pub mod requests;
+pub mod responses;

@@ -1,0 +1,97 @@
+//! Validates the durations in requests.
+
+use std::time::Duration;
+
+use humantime::format_duration;
+
+use crate::config::limits::Limits;
+use crate::status::{ErrorReason, Failure};
+
+pub(super) fn ttl(value: Option<&prost_types::Duration>, limits: &Limits) -> Result<Option<Duration>, Failure> {
+    let range = limits.ttl_min..=limits.ttl_max;
+    value
+        .map(|value| duration_in_range(ErrorReason::InvalidTtl, "ttl", value, &range))
+        .transpose()
+}
+
+/// Accepts any duration that is not negative.
+pub(super) fn wait_timeout(value: Option<&prost_types::Duration>) -> Result<Option<Duration>, Failure> {
+    let range = Duration::ZERO..=Duration::MAX;
+    value
+        .map(|value| duration_in_range(ErrorReason::InvalidWaitTimeout, "wait_timeout", value, &range))
+        .transpose()
+}
+
+pub(super) fn lock_delay(value: Option<&prost_types::Duration>, limits: &Limits) -> Result<Duration, Failure> {
+    let range = Duration::ZERO..=limits.lock_delay_max;
+    let delay = value.map(|value| duration_in_range(ErrorReason::InvalidLockDelay, "lock_delay", value, &range));
+    Ok(delay.transpose()?.unwrap_or_default())
+}
+
+pub(super) fn max_hold(value: Option<&prost_types::Duration>, limits: &Limits) -> Result<Option<Duration>, Failure> {
+    let range = limits.ttl_min..=limits.ttl_max;
+    value
+        .map(|value| duration_in_range(ErrorReason::InvalidMaxHold, "max_hold", value, &range))
+        .transpose()
+}
+
+pub(super) fn min_hold(value: Option<&prost_types::Duration>, limits: &Limits) -> Result<Duration, Failure> {
+    let range = Duration::ZERO..=limits.ttl_max;
+    let least = value.map(|value| duration_in_range(ErrorReason::InvalidMinHold, "min_hold", value, &range));
+    Ok(least.transpose()?.unwrap_or_default())
+}
+
+/// Validates `Hello.ack_patience`, and shortens it to the longest lease.
+pub(in crate::grpc) fn ack_patience(value: &prost_types::Duration, limits: &Limits) -> Result<Duration, Failure> {
+    let range = Duration::ZERO..=Duration::MAX;
+    Ok(duration_in_range(ErrorReason::InvalidSession, "hello.ack_patience", value, &range)?.min(limits.ttl_max))
+}
+
+/// Validates the time that a holder has to release its lock.
+pub fn revoke_within(value: Option<&prost_types::Duration>, limits: &Limits) -> Result<Duration, Failure> {
+    let range = Duration::ZERO..=limits.ttl_max;
+    let within = value.map(|value| duration_in_range(ErrorReason::InvalidGrace, "within", value, &range));
+    Ok(within.transpose()?.unwrap_or_default())
+}
+
+/// Validates the length of a manual hold. A missing one counts as zero.
+pub(in crate::grpc) fn required_duration(
+    field: &'static str,
+    value: Option<&prost_types::Duration>,
+    range: &std::ops::RangeInclusive<Duration>,
+) -> Result<Duration, Failure> {
+    duration_in_range(
+        ErrorReason::InvalidTtl,
+        field,
+        &value.copied().unwrap_or_default(),
+        range,
+    )
+}
+
+/// Validates a duration: it must be in `range`, and its nanoseconds must be less than a second, as `google.protobuf.Duration`
+/// requires.
+pub(super) fn duration_in_range(
+    reason: ErrorReason,
+    field: &'static str,
+    value: &prost_types::Duration,
+    range: &std::ops::RangeInclusive<Duration>,
+) -> Result<Duration, Failure> {
+    let limit = || match *range.end() {
+        Duration::MAX => "must not be negative".to_owned(),
+        end => format!(
+            "must be {} to {}",
+            format_duration(*range.start()),
+            format_duration(end)
+        ),
+    };
+    let refuse = |problem: String| Err(Failure::field(reason, field, format!("{problem}, {}", limit())));
+    let (Ok(seconds), Ok(nanos @ 0..1_000_000_000)) = (u64::try_from(value.seconds), u32::try_from(value.nanos)) else {
+        let seconds = value.seconds as f64 + f64::from(value.nanos) / 1e9;
+        return refuse(format!("{seconds} s is not a valid duration"));
+    };
+    let span = Duration::new(seconds, nanos);
+    if !range.contains(&span) {
+        return refuse(format_duration(span).to_string());
+    }
+    Ok(span)
+}

@@ -1,0 +1,428 @@
+//! The `LockService` of the API: validates requests, passes them to the service, and converts the results.
+//!
+//! One `Lock` stream reports everything from the ticket to the end of the hold, because a client could miss a loss
+//! between two calls.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use prost::Message as _;
+use ticketlock_core::command::{LockRequest, Renew, TryReply};
+use ticketlock_core::options::WithOptions;
+use ticketlock_core::types::Token;
+use ticketlock_proto::v1;
+use ticketlock_proto::v1::lock_service_server::LockService;
+use tonic::{Request, Response, Status, Streaming};
+
+use super::calls::{self, REPLY_OVERHEAD_BYTES, WAITERS_PER_READ};
+use super::keepalive::QuietTimer;
+use super::server_info::{is_own_address, server_info};
+use super::session::SessionResponses;
+use super::streams::{CountedStream, LockResponses, WatchResponses};
+use crate::access::{Caller, Permission};
+use crate::config::limits::Limits;
+use crate::grpc::convert::requests::{self, ValidatedRenewal};
+use crate::grpc::convert::responses;
+use crate::grpc::net::connection::{Connection, RequestConnection};
+use crate::grpc::net::proxy_headers;
+use crate::http_api::FromHttpApi;
+use crate::service::{DetachProbe, Service};
+use crate::status::{ApiError, ErrorReason, Failure, Reason};
+use crate::telemetry::Telemetry;
+
+/// The maximum number of keys that are read at once for a page.
+const KEYS_PER_READ_MAX: usize = 64;
+
+/// Implements the calls of `LockService`.
+pub struct LockApi {
+    service: Service,
+    telemetry: Arc<Telemetry>,
+    /// The path of the socket for operators.
+    admin_socket: Option<PathBuf>,
+}
+
+impl LockApi {
+    /// Creates the API of a service.
+    #[must_use]
+    pub fn new(service: Service, telemetry: Arc<Telemetry>, admin_socket: Option<PathBuf>) -> Self {
+        Self {
+            service,
+            telemetry,
+            admin_socket,
+        }
+    }
+
+    /// Converts a result into a response or a status, and counts failures.
+    fn respond<T>(&self, result: Result<T, ApiError>) -> Result<Response<T>, Status> {
+        result
+            .map(Response::new)
+            .map_err(|error| self.telemetry.error_status(error))
+    }
+
+    /// Adds the client to a request for a lock, and checks if it may acquire the key.
+    fn identify(
+        &self,
+        connection: &Connection,
+        caller: &Caller,
+        request: &mut WithOptions<LockRequest>,
+    ) -> Result<(), ApiError> {
+        calls::admit_lock(&self.service, caller, request, connection)?;
+        if !caller.is_unrestricted() {
+            let owner = caller.full_owner(&request.spec.owner, self.service.limits().owner_bytes_max)?;
+            Arc::make_mut(&mut request.spec).owner = owner;
+        }
+        Ok(())
+    }
+
+    /// Returns the owner for an unlock or a renewal. If the client has only stated the token, the lock must be one of its own.
+    async fn full_owner(
+        &self,
+        caller: &Caller,
+        key: &str,
+        token: Option<Token>,
+        stated: Arc<str>,
+    ) -> Result<Arc<str>, ApiError> {
+        if caller.is_unrestricted() {
+            return Ok(stated);
+        }
+        if let (true, Some(token)) = (stated.is_empty(), token) {
+            let holder = self.service.check_token(key, token).await?.holder;
+            if let Some(holder) = holder.filter(|holder| caller.owns(&holder.spec.owner)) {
+                return Ok(Arc::clone(&holder.spec.owner));
+            }
+        }
+        Ok(caller.full_owner(&stated, self.service.limits().owner_bytes_max)?)
+    }
+
+    /// Requests a lock, and returns the stream of its events.
+    async fn open_lock(&self, request: Request<v1::LockRequest>) -> Result<LockResponses, ApiError> {
+        let (connection, caller) = (connection_of(&request)?, caller_of(&request));
+        // Simple gRPC clients get as few empty messages as the usual timeout of 60 s allows, because they may not read them.
+        let is_reading = request.get_ref().client_renews || request.extensions().get::<FromHttpApi>().is_some();
+        let quiet_max = self.service.config().quiet_max() * if is_reading { 1 } else { 2 };
+        let limits = self.stream_limits(&request);
+        let mut request = requests::lock_with_options(request.into_inner(), &limits)?;
+        self.identify(&connection, &caller, &mut request)?;
+        let stream = CountedStream::for_lock(&connection, &self.telemetry, &limits)?;
+        let shard = self.service.shards().shard_of(&request.spec.key);
+        let mode = request.spec.mode;
+        let probe: DetachProbe = Arc::new(move || connection.detach_cause());
+        let events = self.service.lock_with_options(request, probe).await?;
+        let mut responses = LockResponses::new(events, self.service.store_id(), (shard, mode), stream, caller);
+        responses.quiet = QuietTimer::new(self.service.clock(), quiet_max);
+        Ok(responses)
+    }
+
+    /// Returns the limits for a long-lived stream. No streams of a proxy's connection are reserved for short calls: the proxy only opens
+    /// another connection when all are in use, so it would send every further client to the full one.
+    fn stream_limits<T>(&self, request: &Request<T>) -> Limits {
+        let mut limits = Limits::clone(&self.service.limits());
+        if proxy_headers::is_from_proxy(request.metadata().as_ref()) {
+            limits.streams_reserved = 0;
+        }
+        limits
+    }
+
+    /// Acquires a lock at once, or returns the reason why that is not possible.
+    async fn acquire_now(&self, request: Request<v1::TryLockRequest>) -> Result<v1::TryLockResponse, ApiError> {
+        use v1::try_lock_response::Result as Answer;
+        let (connection, caller) = (connection_of(&request)?, caller_of(&request));
+        let mut request = WithOptions::from(requests::try_lock_request(
+            request.into_inner(),
+            &self.service.limits(),
+        )?);
+        self.identify(&connection, &caller, &mut request)?;
+        let mode = request.spec.mode;
+        let answer = match self.service.try_lock_with_options(request).await? {
+            TryReply::Granted(grant) => Answer::Granted(responses::granted(grant)),
+            TryReply::Refused { reason, obstacle } => {
+                self.telemetry.count_refusal(mode, reason);
+                Answer::Refused(responses::refused(reason, obstacle, &caller))
+            }
+        };
+        Ok(v1::TryLockResponse {
+            store_id: self.service.store_id().to_vec(),
+            result: Some(answer),
+        })
+    }
+
+    /// Releases a lock, or cancels a waiting request.
+    async fn release(&self, request: Request<v1::UnlockRequest>) -> Result<v1::UnlockResponse, ApiError> {
+        let caller = caller_of(&request);
+        let mut unlock = requests::unlock_with_options(request.into_inner(), &self.service.limits())?;
+        calls::admit_unlock(&self.service, &caller, &unlock)?;
+        unlock.owner = self
+            .full_owner(&caller, &unlock.key, unlock.token, Arc::clone(&unlock.owner))
+            .await?;
+        Ok(calls::unlock_result(
+            &self.telemetry,
+            &self.service.unlock_with_options(unlock).await?,
+        ))
+    }
+
+    /// Renews several leases, with a result for each. Items with an invalid `ttl` do not reach the service.
+    async fn renew_leases(&self, request: Request<v1::RenewRequest>) -> Result<v1::RenewResponse, ApiError> {
+        let caller = caller_of(&request);
+        let items = requests::renew_request(request.into_inner(), &self.service.limits())?;
+        let mut renewals = Vec::new();
+        for item in &items {
+            match calls::admit_renewal(&self.service, &caller, item) {
+                // The key of another partition is not held here. It must not cost the client its other locks.
+                Err(error) if items.len() > 1 && error.reason == Reason::WrongPartition => {}
+                admitted => admitted?,
+            }
+            if let ValidatedRenewal::Valid(renew) = item {
+                let stated = Arc::clone(&renew.owner);
+                let owner = self.full_owner(&caller, &renew.key, Some(renew.token), stated).await?;
+                renewals.push(Renew { owner, ..renew.clone() });
+            }
+        }
+        let mut leases = self.service.renew(renewals).await?.into_iter();
+        let result = |item| match item {
+            ValidatedRenewal::Valid(_) => calls::renew_result(&self.telemetry, leases.next().flatten()),
+            ValidatedRenewal::InvalidTtl => calls::invalid_ttl_result(&self.telemetry),
+        };
+        let results = items.into_iter().map(result).collect();
+        Ok(v1::RenewResponse { results })
+    }
+
+    async fn read_key(&self, request: Request<v1::GetLockRequest>) -> Result<v1::GetLockResponse, ApiError> {
+        let (limits, caller) = (&self.service.limits(), caller_of(&request));
+        let request = request.into_inner();
+        let waiters_limit = calls::admit_get(&self.service, &caller, &request, limits)?;
+        let owner = if request.owner.is_empty() {
+            None
+        } else {
+            let stated = requests::owner(&request.owner, limits)?;
+            Some(caller.full_owner(&stated, limits.owner_bytes_max)?)
+        };
+        let state = self.service.get(&request.key, waiters_limit, owner.as_deref()).await?;
+        Ok(calls::get_result(state, limits))
+    }
+
+    /// Explains why requests for a key wait. Only names keys that the client may inspect.
+    async fn explain_key(&self, request: Request<v1::ExplainWaitRequest>) -> Result<v1::ExplainWaitResponse, ApiError> {
+        let (limits, caller) = (self.service.limits(), caller_of(&request));
+        let key = requests::key(&request.get_ref().key, &limits)?;
+        calls::check_key(&self.service, &caller, Permission::Inspect, &key)?;
+        let is_visible = |key: &str| caller.check(Permission::Inspect, key).is_ok();
+        let explanation = self.service.explain_wait(&key, is_visible).await?;
+        Ok(responses::explanation(explanation, limits.reply_bytes_max))
+    }
+
+    async fn read_history(&self, request: Request<v1::GetHistoryRequest>) -> Result<v1::GetHistoryResponse, ApiError> {
+        let (limits, caller) = (self.service.limits(), caller_of(&request));
+        let request = request.into_inner();
+        let prefix = requests::prefix(&request.prefix, &limits)?;
+        let key = (!request.key.is_empty()).then(|| requests::key(&request.key, &limits));
+        let key = key.transpose()?;
+        match &key {
+            Some(key) => calls::check_key(&self.service, &caller, Permission::Inspect, key)?,
+            None => calls::check_prefix(&self.service, &caller, &prefix)?,
+        }
+        let limit = requests::result_limit("limit", request.limit, limits.page_default, &limits)?;
+        let past = self.service.history(key, prefix, limit).await?;
+        Ok(responses::history(past, limits.reply_bytes_max))
+    }
+
+    async fn read_token_status(
+        &self,
+        request: Request<v1::CheckTokenRequest>,
+    ) -> Result<v1::CheckTokenResponse, ApiError> {
+        let caller = caller_of(&request);
+        let request = request.into_inner();
+        let key = requests::key(&request.key, &self.service.limits())?;
+        calls::check_key(&self.service, &caller, Permission::Check, &key)?;
+        let token = requests::token("fencing_token", request.fencing_token)?;
+        Ok(responses::checked_token(self.service.check_token(&key, token).await?))
+    }
+
+    /// Reads the keys with the most waiters, or as many as fit into a reply.
+    async fn read_most_contended(
+        &self,
+        prefix: &str,
+        limit: usize,
+        waiters_limit: usize,
+    ) -> Result<v1::ListLocksResponse, ApiError> {
+        // Bound: waiters in a reply. So there may be fewer of them than requested.
+        let waiters_limit = waiters_limit.min(WAITERS_PER_READ / limit.max(1));
+        let mut bytes_left = self
+            .service
+            .limits()
+            .reply_bytes_max
+            .saturating_sub(REPLY_OVERHEAD_BYTES);
+        let mut page = v1::ListLocksResponse::default();
+        for key in self.service.most_contended(prefix, limit).await? {
+            let state = self.service.get(&key, waiters_limit, None).await?;
+            let info = responses::lock_info(state, bytes_left);
+            let bytes = info.encoded_len() + 8;
+            if bytes > bytes_left {
+                break;
+            }
+            bytes_left -= bytes;
+            page.locks.push(info);
+        }
+        Ok(page)
+    }
+
+    /// Reads a page with as many keys as requested, or as fit into a reply.
+    async fn read_page(&self, request: Request<v1::ListLocksRequest>) -> Result<v1::ListLocksResponse, ApiError> {
+        let (limits, caller) = (&self.service.limits(), caller_of(&request));
+        let request = request.into_inner();
+        let (prefix, page_size, waiters_limit) = calls::admit_list(&self.service, &caller, &request, limits)?;
+        if request.most_contended {
+            return self.read_most_contended(&prefix, page_size, waiters_limit).await;
+        }
+        let mut after = requests::page_token(&request.page_token, limits)?;
+        let bytes_max = limits.reply_bytes_max.saturating_sub(REPLY_OVERHEAD_BYTES);
+        let keys_per_read = (WAITERS_PER_READ / waiters_limit.max(1)).clamp(1, KEYS_PER_READ_MAX);
+        let mut page = v1::ListLocksResponse::default();
+        let mut bytes = 0;
+        loop {
+            // One more key than requested shows that there is a next page.
+            let wanted = (page_size + 1 - page.locks.len()).min(keys_per_read);
+            let views = self
+                .service
+                .list(&prefix, after.as_deref(), wanted, waiters_limit)
+                .await?;
+            let complete = views.len() < wanted;
+            for state in views {
+                let info = responses::lock_info(state, bytes_max);
+                bytes += info.encoded_len() + 8;
+                if page.locks.len() == page_size || (bytes > bytes_max && !page.locks.is_empty()) {
+                    page.next_page_token = after.as_deref().map(requests::to_page_token).unwrap_or_default();
+                    return Ok(page);
+                }
+                after = Some(info.key.clone());
+                page.locks.push(info);
+            }
+            if complete {
+                return Ok(page);
+            }
+        }
+    }
+
+    fn open_session(&self, request: Request<Streaming<v1::SessionRequest>>) -> Result<SessionResponses, ApiError> {
+        let connection = connection_of(&request)?;
+        let stream = CountedStream::for_session(&connection, &self.telemetry, &self.service.limits())?;
+        self.service.check_active()?;
+        let probe: DetachProbe = Arc::new(move || connection.detach_cause());
+        let (service, telemetry) = (self.service.clone(), Arc::clone(&self.telemetry));
+        let (session, caller) = (service.session(probe), caller_of(&request));
+        Ok(SessionResponses::new(
+            request.into_inner(),
+            session,
+            service,
+            telemetry,
+            stream,
+            caller,
+        ))
+    }
+
+    fn open_watch(&self, request: &Request<v1::WatchLocksRequest>) -> Result<WatchResponses, ApiError> {
+        let limits = &self.stream_limits(request);
+        let prefix = requests::prefix(&request.get_ref().prefix, limits)?;
+        calls::check_prefix(&self.service, &caller_of(request), &prefix)?;
+        let stream = CountedStream::for_watch(&connection_of(request)?, &self.telemetry, limits)?;
+        let bytes_max = limits.reply_bytes_max.saturating_sub(REPLY_OVERHEAD_BYTES);
+        let mut responses = WatchResponses::new(self.service.watch(prefix)?, stream, bytes_max);
+        if request.get_ref().keepalive {
+            responses.quiet = QuietTimer::new(self.service.clock(), self.service.config().quiet_max());
+        }
+        Ok(responses)
+    }
+}
+
+/// Returns the client that has sent a request.
+pub(in crate::grpc) fn caller_of<T>(request: &Request<T>) -> Caller {
+    request.extensions().get().cloned().unwrap_or_default()
+}
+
+/// Returns the connection on which a request has arrived.
+fn connection_of<T>(request: &Request<T>) -> Result<Arc<Connection>, Failure> {
+    let connection = request
+        .extensions()
+        .get::<RequestConnection>()
+        .map(|it| Arc::clone(&it.0));
+    connection.ok_or_else(|| Failure::new(ErrorReason::Bug, "the request has no connection"))
+}
+
+#[tonic::async_trait]
+impl LockService for LockApi {
+    type LockStream = LockResponses;
+    type WatchLocksStream = WatchResponses;
+    type SessionStream = SessionResponses;
+
+    async fn lock(&self, request: Request<v1::LockRequest>) -> Result<Response<LockResponses>, Status> {
+        self.respond(self.open_lock(request).await)
+    }
+
+    async fn try_lock(&self, request: Request<v1::TryLockRequest>) -> Result<Response<v1::TryLockResponse>, Status> {
+        self.respond(self.acquire_now(request).await)
+    }
+
+    async fn session(
+        &self,
+        request: Request<Streaming<v1::SessionRequest>>,
+    ) -> Result<Response<SessionResponses>, Status> {
+        self.respond(self.open_session(request))
+    }
+
+    async fn unlock(&self, request: Request<v1::UnlockRequest>) -> Result<Response<v1::UnlockResponse>, Status> {
+        self.respond(self.release(request).await)
+    }
+
+    async fn renew(&self, request: Request<v1::RenewRequest>) -> Result<Response<v1::RenewResponse>, Status> {
+        self.respond(self.renew_leases(request).await)
+    }
+
+    async fn get_lock(&self, request: Request<v1::GetLockRequest>) -> Result<Response<v1::GetLockResponse>, Status> {
+        self.respond(self.read_key(request).await)
+    }
+
+    async fn check_token(
+        &self,
+        request: Request<v1::CheckTokenRequest>,
+    ) -> Result<Response<v1::CheckTokenResponse>, Status> {
+        self.respond(self.read_token_status(request).await)
+    }
+
+    async fn explain_wait(
+        &self,
+        request: Request<v1::ExplainWaitRequest>,
+    ) -> Result<Response<v1::ExplainWaitResponse>, Status> {
+        self.respond(self.explain_key(request).await)
+    }
+
+    async fn get_history(
+        &self,
+        request: Request<v1::GetHistoryRequest>,
+    ) -> Result<Response<v1::GetHistoryResponse>, Status> {
+        self.respond(self.read_history(request).await)
+    }
+
+    async fn list_locks(
+        &self,
+        request: Request<v1::ListLocksRequest>,
+    ) -> Result<Response<v1::ListLocksResponse>, Status> {
+        self.respond(self.read_page(request).await)
+    }
+
+    async fn watch_locks(&self, request: Request<v1::WatchLocksRequest>) -> Result<Response<WatchResponses>, Status> {
+        self.respond(self.open_watch(&request))
+    }
+
+    async fn get_server_info(
+        &self,
+        request: Request<v1::GetServerInfoRequest>,
+    ) -> Result<Response<v1::GetServerInfoResponse>, Status> {
+        let info = connection_of(&request).map(|connection| {
+            let admin_socket = self
+                .admin_socket
+                .as_deref()
+                .filter(|_| connection.is_local() || is_own_address(connection.address()));
+            server_info(&self.service, admin_socket)
+        });
+        self.respond(info.map_err(ApiError::from))
+    }
+}

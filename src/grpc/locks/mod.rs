@@ -1,0 +1,11 @@
+//! The calls of `LockService`. Start reading at [`api`]; [`session`] offers the same calls on one stream.
+
+pub mod api;
+pub(super) mod calls;
+mod keepalive;
+pub mod server_info;
+pub mod session;
+mod session_protocol;
+mod session_reader;
+pub mod session_responses;
+pub mod streams;

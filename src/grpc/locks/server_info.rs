@@ -1,0 +1,61 @@
+//! The response to `GetServerInfo`.
+
+use std::collections::HashMap;
+use std::net::{SocketAddr, UdpSocket};
+use std::path::Path;
+
+use ticketlock_proto::v1;
+
+use crate::config::limits::{LimitValue, Limits};
+use crate::grpc::convert::responses;
+use crate::service::Service;
+use crate::store::Role;
+
+/// Returns information about the server. `admin_socket` is the path for operators, if the client may know it.
+#[must_use]
+pub fn server_info(service: &Service, admin_socket: Option<&Path>) -> v1::GetServerInfoResponse {
+    let uptime = service.clock().uptime();
+    let store = service.store();
+    let active_server = match service.role() {
+        Some(Role::Standby { active_address }) => Some(active_address.to_string()),
+        _ => None,
+    };
+    v1::GetServerInfoResponse {
+        active: active_server.is_none(),
+        active_server: active_server.unwrap_or_default(),
+        active_for: service.active_for().map(responses::proto_duration),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        store_id: service.store_id().to_vec(),
+        store: store.name().to_owned(),
+        durability: store.durability().to_owned(),
+        shards: service.shards().get(),
+        uptime: Some(responses::proto_duration(uptime)),
+        limits: limits(&service.limits()),
+        admin_socket: admin_socket.map(|path| path.display().to_string()).unwrap_or_default(),
+    }
+}
+
+/// True if a client has an address of this machine, as an operator does who uses the name in the certificate of the server.
+pub(in crate::grpc) fn is_own_address(client: &str) -> bool {
+    client.parse().is_ok_and(|client: SocketAddr| {
+        let ip = client.ip().to_canonical();
+        // Nothing is sent. The system only chooses the source address, which for one of its own is the same.
+        let socket = UdpSocket::bind(if ip.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" });
+        let source = socket.and_then(|socket| socket.connect((ip, client.port())).and_then(|()| socket.local_addr()));
+        source.is_ok_and(|source| source.ip() == ip)
+    })
+}
+
+/// Returns all limits by name. Durations are in milliseconds, sizes in bytes.
+fn limits(limits: &Limits) -> HashMap<String, u64> {
+    let named = Limits::DESCRIPTIONS.iter().filter_map(|(name, _)| {
+        let value = limits.get(name)?;
+        let unit = if matches!(value, LimitValue::Time(_)) {
+            "_ms"
+        } else {
+            ""
+        };
+        Some((format!("{name}{unit}"), value.number()))
+    });
+    named.collect()
+}

@@ -1,0 +1,321 @@
+//! Executes the calls of a session, and converts their results and events into messages.
+
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use ticketlock_core::command::Refusal;
+use ticketlock_core::output::Event;
+use ticketlock_core::types::{StreamKind, Time};
+use ticketlock_proto::v1;
+use ticketlock_proto::v1::session_call::Call;
+use ticketlock_proto::v1::session_event::Event as CallEvent;
+use tonic::Status;
+
+use super::calls::{self, REPLY_OVERHEAD_BYTES, WAITERS_PER_READ};
+use super::session_responses::{self, ResponseBuffer};
+use super::streams::CountedStream;
+use crate::access::Caller;
+use crate::config::limits::Limits;
+use crate::grpc::convert::{requests, responses};
+use crate::service::{CallReply, Service, ServiceError, Session, SessionItem};
+use crate::status::{ApiError, ErrorReason, Failure};
+use crate::telemetry::{SessionCall, Telemetry};
+
+/// The approximate maximum size of a message. Larger ones are split, so that buffers stay small, except for a single long event.
+const MESSAGE_BYTES: usize = 64 * 1024;
+/// The maximum capacity of `Protocol::items` that is kept between two messages.
+const ITEMS_CAPACITY_MAX: usize = 64;
+
+/// The state of a session between its requests and its responses.
+pub(super) struct Protocol {
+    pub session: Session,
+    pub service: Service,
+    pub buffer: ResponseBuffer,
+    telemetry: Arc<Telemetry>,
+    caller: Caller,
+    stream: CountedStream,
+    /// Set by the first message, which contains `Hello`.
+    identity: Option<SessionIdentity>,
+    /// Reused, to avoid an allocation per message.
+    items: Vec<(u64, SessionItem)>,
+    /// The call whose latency is measured now. Only one at a time, because measuring all would slow them down.
+    measured: Option<(u64, SessionCall, Time)>,
+}
+
+/// The content of `Hello`, which applies to all calls of the session.
+struct SessionIdentity {
+    stated_owner: Arc<str>,
+    /// The owner with the identity of the client.
+    owner: Arc<str>,
+    attach: u64,
+    ack_patience: Duration,
+}
+
+impl Protocol {
+    pub(super) fn new(
+        session: Session,
+        service: Service,
+        telemetry: Arc<Telemetry>,
+        stream: CountedStream,
+        caller: Caller,
+    ) -> Self {
+        let bytes_max = service.limits().reply_bytes_max.saturating_sub(REPLY_OVERHEAD_BYTES);
+        Self {
+            session,
+            service,
+            buffer: ResponseBuffer::new(bytes_max.min(MESSAGE_BYTES)),
+            telemetry,
+            caller,
+            stream,
+            identity: None,
+            items: Vec::new(),
+            measured: None,
+        }
+    }
+
+    /// Handles everything in a message except its calls. An error ends the session.
+    pub(super) fn handle_message(&mut self, message: &v1::SessionRequest) -> Result<(), Failure> {
+        let invalid = |problem| Err(Failure::field(ErrorReason::InvalidSession, "hello", problem));
+        self.session.received(message.number);
+        match (&message.hello, &self.identity) {
+            (Some(hello), None) => self.welcome(hello)?,
+            (None, Some(_)) => {}
+            (Some(_), Some(_)) => return invalid("only allowed in the first message"),
+            (None, None) => return invalid("missing in the first message"),
+        }
+        // Otherwise, the leases end.
+        if message.heartbeat && self.caller.is_valid() {
+            self.session.heartbeat();
+        }
+        Ok(())
+    }
+
+    /// Executes a call. Only an invalid id is an error, which ends the session.
+    pub(super) fn handle_call(&mut self, call: &mut v1::SessionCall, limits: &Limits) -> Result<(), Failure> {
+        if call.id == 0 || self.session.has_lock(call.id) {
+            let problem = format!("{}, must be new and not 0", call.id);
+            return Err(Failure::field(ErrorReason::InvalidSession, "calls.id", problem));
+        }
+        if self.measured.is_none()
+            && let Some(kind) = call.call.as_ref().map(metric_call)
+        {
+            self.measured = Some((call.id, kind, self.telemetry.now()));
+        }
+        if let Err(error) = self.execute_call(call.id, call.call.as_mut(), limits) {
+            self.send_error(call.id, error);
+        }
+        Ok(())
+    }
+
+    fn welcome(&mut self, hello: &v1::Hello) -> Result<(), Failure> {
+        let limits = &self.service.limits();
+        let stated_owner = requests::owner(&hello.owner, limits)?;
+        let owner = if self.caller.is_unrestricted() {
+            Arc::clone(&stated_owner)
+        } else {
+            self.caller.full_owner(&stated_owner, limits.owner_bytes_max)?
+        };
+        let patience = hello
+            .ack_patience
+            .map(|it| requests::ack_patience(&it, limits))
+            .transpose()?;
+        self.buffer.message_mut().welcome = Some(v1::Welcome {
+            ack_patience: patience.and_then(responses::duration_field),
+            ..session_responses::welcome(&self.service, limits)
+        });
+        self.identity = Some(SessionIdentity {
+            stated_owner,
+            owner,
+            attach: hello.attach,
+            ack_patience: patience.unwrap_or_default(),
+        });
+        Ok(())
+    }
+
+    /// Executes one call. An error is its response, and does not end the session.
+    fn execute_call(&mut self, id: u64, call: Option<&mut Call>, limits: &Limits) -> Result<(), ApiError> {
+        let Some(identity) = &self.identity else {
+            return Err(Failure::new(ErrorReason::Bug, "a call was received before Hello").into());
+        };
+        match call {
+            Some(Call::Lock(request)) => {
+                let mut request = requests::take_lock(session_owner(identity, &request.owner)?, request, limits)?;
+                request.attach_number = identity.attach;
+                request.options.ack_patience = identity.ack_patience;
+                let connection = self.stream.connection();
+                calls::admit_lock(&self.service, &self.caller, &mut request, connection)?;
+                check_limits(&self.session, limits)?;
+                self.session.lock_with_kind(StreamKind::Session, id, request);
+            }
+            Some(Call::Unlock(request)) => {
+                let owner = session_owner(identity, &request.owner)?;
+                let unlock = requests::take_unlock(owner, request, limits)?;
+                calls::admit_unlock(&self.service, &self.caller, &unlock)?;
+                self.session.unlock_with_options(id, unlock);
+            }
+            Some(Call::Renew(item)) => {
+                let renewal = requests::renew_item(&identity.owner, item, limits)?;
+                calls::admit_renewal(&self.service, &self.caller, &renewal)?;
+                match renewal {
+                    requests::ValidatedRenewal::Valid(renew) => self.session.renew(id, renew),
+                    _ => self.send_event(id, 0, CallEvent::Renew(calls::invalid_ttl_result(&self.telemetry))),
+                }
+            }
+            Some(Call::Get(request)) => {
+                let waiters = calls::admit_get(&self.service, &self.caller, request, limits)?;
+                self.session.get(id, &request.key, waiters, &identity.owner);
+            }
+            Some(Call::List(request)) if request.most_contended => {
+                let problem = "not supported on a session, use the call ListLocks";
+                return Err(Failure::field(ErrorReason::Unimplemented, "most_contended", problem).into());
+            }
+            Some(Call::List(request)) => {
+                let (prefix, page, waiters) = calls::admit_list(&self.service, &self.caller, request, limits)?;
+                let after = requests::page_token(&request.page_token, limits)?;
+                // Bound: waiters per page. So the page may be shorter than requested.
+                let page = page.min((WAITERS_PER_READ / waiters.max(1)).max(1));
+                self.session.list(id, prefix, after.map(Arc::from), page, waiters);
+            }
+            None => {
+                let problem = "missing, or not supported by this server";
+                return Err(Failure::field(ErrorReason::InvalidSession, "calls.call", problem).into());
+            }
+        }
+        Ok(())
+    }
+
+    fn send_error(&mut self, id: u64, error: ApiError) {
+        self.telemetry.count_error(error.reason);
+        self.telemetry
+            .log_refusal(self.stream.client(), error.reason.name(), &error.message);
+        self.send_event(id, 0, CallEvent::Error(session_responses::call_error(error)));
+    }
+
+    fn send_event(&mut self, id: u64, as_of: u64, event: CallEvent) {
+        self.end_measurement(id);
+        self.buffer.push_event(id, as_of, event);
+    }
+
+    fn end_measurement(&mut self, id: u64) {
+        if let Some((_, call, started)) = self.measured.take_if(|(measured, ..)| *measured == id) {
+            self.telemetry.record_session_call(call, started);
+        }
+    }
+
+    /// Moves all new events into the buffer. An error ends the session.
+    pub(super) fn collect_events(&mut self, context: &Context<'_>) -> Result<(), ApiError> {
+        let mut items = std::mem::take(&mut self.items);
+        let polled = self.session.poll_items(context, &mut items);
+        for (id, item) in items.drain(..) {
+            match item {
+                SessionItem::Lock {
+                    shard,
+                    mode,
+                    ticket,
+                    event,
+                    as_of,
+                } => {
+                    calls::count_event(&self.telemetry, shard, mode, ticket, &event);
+                    if matches!(event, Event::Superseded) {
+                        self.send_error(id, ServiceError::Refused(Refusal::Superseded).into());
+                        continue;
+                    }
+                    self.end_measurement(id);
+                    let event = || session_responses::lock_event(ticket, event, &self.caller);
+                    self.buffer.push_with(id, as_of, event);
+                }
+                SessionItem::Reply(reply) => self.handle_reply(id, reply),
+            }
+        }
+        items.shrink_to(ITEMS_CAPACITY_MAX);
+        self.items = items;
+        match polled {
+            Poll::Ready(Err(error)) => Err(error.into()),
+            _ if self.session.is_drained() && self.buffer.is_empty() => Err(ServiceError::Draining.into()),
+            _ => Ok(()),
+        }
+    }
+
+    fn handle_reply(&mut self, id: u64, reply: CallReply) {
+        let as_of = if let CallReply::Renew(as_of, _) = reply {
+            as_of
+        } else {
+            0
+        };
+        let event = match reply {
+            CallReply::Unlock(Ok(reply)) => {
+                self.end_measurement(id);
+                let result = calls::unlock_result(&self.telemetry, &reply);
+                return self.buffer.push_with(id, 0, || Some(CallEvent::Unlock(result)));
+            }
+            CallReply::Renew(_, Ok(left)) => CallEvent::Renew(calls::renew_result(&self.telemetry, left)),
+            CallReply::Get(Ok(read)) => CallEvent::Get(calls::get_result(read.0, &self.service.limits())),
+            CallReply::List(wanted, Ok(views), _reservation) => {
+                let bytes_max = self.service.limits().reply_bytes_max;
+                let bytes_max = bytes_max.saturating_sub(2 * REPLY_OVERHEAD_BYTES);
+                CallEvent::List(session_responses::locks_page(views, wanted, bytes_max))
+            }
+            CallReply::Heartbeat(result) => return self.buffer.set_heartbeat(result),
+            CallReply::Draining(left) => return self.buffer.set_draining(left),
+            CallReply::Refused(error)
+            | CallReply::Ended(error)
+            | CallReply::Unlock(Err(error))
+            | CallReply::Renew(_, Err(error))
+            | CallReply::Get(Err(error))
+            | CallReply::List(_, Err(error), _) => return self.send_error(id, error.into()),
+        };
+        self.send_event(id, as_of, event);
+    }
+
+    /// Logs and counts the error that ends the session.
+    pub(super) fn final_status(&self, error: ApiError) -> Status {
+        self.telemetry
+            .log_refusal(self.stream.client(), error.reason.name(), &error.message);
+        self.telemetry.error_status(error)
+    }
+}
+
+/// Returns the type of a call for the metrics.
+fn metric_call(call: &Call) -> SessionCall {
+    match call {
+        Call::Lock(_) => SessionCall::Lock,
+        Call::Unlock(_) => SessionCall::Unlock,
+        Call::Renew(_) => SessionCall::Renew,
+        Call::Get(_) | Call::List(_) => SessionCall::Read,
+    }
+}
+
+/// Returns the owner of the session. A call may contain the same owner, but not another one.
+fn session_owner(identity: &SessionIdentity, owner: &str) -> Result<Arc<str>, Failure> {
+    if owner.is_empty() || *owner == *identity.stated_owner {
+        return Ok(Arc::clone(&identity.owner));
+    }
+    let problem = "differs from the owner in Hello; leave it out";
+    Err(Failure::field(ErrorReason::InvalidOwner, "owner", problem))
+}
+
+/// Bound: locks and waiting requests of one session.
+fn check_limits(session: &Session, limits: &Limits) -> Result<(), Failure> {
+    let (held, waiting) = (session.holding(), session.waiting());
+    for (reason, count, limit, name) in [
+        (
+            ErrorReason::TooManyLocks,
+            held,
+            limits.locks_per_connection_max,
+            "locks",
+        ),
+        (
+            ErrorReason::TooManyWaiters,
+            waiting,
+            limits.waiters_per_connection_max,
+            "waiters",
+        ),
+    ] {
+        if count >= usize::try_from(limit).unwrap_or(usize::MAX) {
+            let text = format!("the limit of {limit} {name} on one session is reached");
+            return Err(Failure::new(reason, text).with("limit", limit));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,229 @@
+//! Collects the events and results of a session, and combines them into messages of limited size.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use prost::Message as _;
+use ticketlock_core::output::{Event, KeyView};
+use ticketlock_core::types::TicketId;
+use ticketlock_proto::session_codec::new_events;
+use ticketlock_proto::v1;
+use ticketlock_proto::v1::session_event::Event as CallEvent;
+
+use crate::access::Caller;
+use crate::config::limits::Limits;
+use crate::grpc::convert::{requests, responses};
+use crate::service::{HeartbeatResult, Service};
+use crate::status::{ApiError, Failure};
+
+/// The maximum time between two heartbeats of a client, regardless of its locks.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
+/// The approximate maximum size of an encoded lock event, so that most events need not be encoded to know their size.
+const EVENT_BYTES: usize = 160;
+
+/// The next message, and the events that do not fit into it.
+pub struct ResponseBuffer {
+    message: v1::SessionResponse,
+    /// The approximate size of `message`.
+    bytes: usize,
+    /// Events for later messages, with their sizes.
+    overflow: VecDeque<(usize, v1::SessionEvent)>,
+    /// Bound: size of one message.
+    bytes_max: usize,
+    /// Sent with the last event of `overflow`, because a client must read all events before a heartbeat before its response.
+    delayed_heartbeat: Option<v1::HeartbeatDone>,
+    /// The number of the last message that was taken.
+    last_number: u64,
+    /// `message` contains something other than events.
+    has_other_content: bool,
+}
+
+impl ResponseBuffer {
+    /// Creates an empty buffer for messages of at most `bytes_max`.
+    #[must_use]
+    pub fn new(bytes_max: usize) -> Self {
+        Self {
+            message: v1::SessionResponse::default(),
+            bytes: 0,
+            overflow: VecDeque::new(),
+            bytes_max,
+            delayed_heartbeat: None,
+            last_number: 0,
+            has_other_content: false,
+        }
+    }
+
+    /// Returns true if there is nothing to send.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        !self.has_other_content && self.message.events.is_empty()
+    }
+
+    /// Returns true if everything fits into the next message. Otherwise, the session reads no more calls.
+    #[must_use]
+    pub fn is_below_limit(&self) -> bool {
+        self.overflow.is_empty()
+    }
+
+    /// Returns the next message, to set a field other than `events`.
+    pub fn message_mut(&mut self) -> &mut v1::SessionResponse {
+        self.has_other_content = true;
+        &mut self.message
+    }
+
+    /// Announces that the server is about to stop.
+    pub fn set_draining(&mut self, left: Duration) {
+        let time_left = responses::duration_field(left);
+        self.message_mut().server_draining = Some(v1::ServerDraining { time_left });
+    }
+
+    /// Sets the response to a heartbeat. A later one replaces an earlier one that has not been sent yet.
+    pub fn set_heartbeat(&mut self, result: HeartbeatResult) {
+        let shorter = result.shorter.into_iter().map(|(id, left)| v1::ShorterLease {
+            id,
+            lease_left: responses::duration_field(left),
+        });
+        let done = v1::HeartbeatDone {
+            as_of: result.as_of,
+            not_renewed: result.not_renewed,
+            shorter: shorter.collect(),
+        };
+        if self.overflow.is_empty() {
+            self.message_mut().heartbeat = Some(done);
+        } else {
+            self.delayed_heartbeat = Some(done);
+        }
+    }
+
+    /// Adds an event of a call.
+    pub fn push_event(&mut self, id: u64, as_of: u64, event: CallEvent) {
+        self.push_with(id, as_of, || Some(event));
+    }
+
+    /// Creates an event in its place, because it is large.
+    #[inline]
+    pub(in crate::grpc) fn push_with(&mut self, id: u64, as_of: u64, event: impl FnOnce() -> Option<CallEvent>) {
+        let events = &mut self.message.events;
+        if events.capacity() == 0 {
+            *events = new_events();
+        }
+        events.extend(std::iter::once_with(|| v1::SessionEvent {
+            id,
+            as_of,
+            event: event(),
+        }));
+        let bytes = match events.last().and_then(|last| last.event.as_ref()) {
+            // These contain texts of unknown length.
+            Some(it @ (CallEvent::Get(_) | CallEvent::List(_) | CallEvent::Refused(_) | CallEvent::Error(_))) => {
+                it.encoded_len() + 32
+            }
+            Some(CallEvent::Granted(it)) => EVENT_BYTES + it.previous_outcome.as_ref().map_or(0, |it| it.note.len()),
+            _ => EVENT_BYTES,
+        };
+        if !self.overflow.is_empty() || (self.bytes + bytes > self.bytes_max && events.len() > 1) {
+            self.overflow.extend(events.pop().map(|event| (bytes, event)));
+        } else {
+            self.bytes += bytes;
+        }
+    }
+
+    /// Returns the next message, or `None` if there is nothing to send. Then fills a new one with the events that did not fit.
+    pub fn take_message(&mut self, seen: u64) -> Option<v1::SessionResponse> {
+        if self.is_empty() {
+            return None;
+        }
+        self.last_number += 1;
+        let mut message = std::mem::take(&mut self.message);
+        message.number = self.last_number;
+        message.seen = seen;
+        (self.bytes, self.has_other_content) = (0, false);
+        while let Some((bytes, event)) = self.overflow.pop_front() {
+            if self.bytes + bytes > self.bytes_max && !self.message.events.is_empty() {
+                self.overflow.push_front((bytes, event));
+                break;
+            }
+            self.bytes += bytes;
+            self.message.events.push(event);
+        }
+        if self.overflow.is_empty() {
+            if let Some(done) = self.delayed_heartbeat.take() {
+                self.message_mut().heartbeat = Some(done);
+            }
+            // Frees the memory of a burst.
+            self.overflow = VecDeque::new();
+        }
+        Some(message)
+    }
+}
+
+/// Returns the response to `Hello`.
+#[must_use]
+pub fn welcome(service: &Service, limits: &Limits) -> v1::Welcome {
+    v1::Welcome {
+        store_id: service.store_id().to_vec(),
+        boot_id: service.boot_id().to_vec(),
+        heartbeat: responses::duration_field(HEARTBEAT_INTERVAL.min(service.config().quiet_max())),
+        ack_timeout: responses::duration_field(service.config().core.ack_timeout),
+        locks_max: limits.locks_per_connection_max,
+        waiters_max: limits.waiters_per_connection_max,
+        calls_max: u32::try_from(limits.page_max).unwrap_or(u32::MAX),
+        ack_patience: None,
+    }
+}
+
+/// Converts an event of a lock. `None` means that a later session has taken over the lock.
+#[must_use]
+#[inline]
+pub fn lock_event(ticket: TicketId, event: Event, caller: &Caller) -> Option<CallEvent> {
+    Some(match event {
+        Event::Queued(place) => CallEvent::Queued(responses::queued(ticket, &place)),
+        Event::Granted(grant) => CallEvent::Granted(responses::granted(grant)),
+        Event::Contended { waiters } => CallEvent::Contended(v1::Contended { waiters }),
+        Event::Expiring { left } => CallEvent::Expiring(v1::Expiring {
+            left: responses::duration_field(left),
+        }),
+        Event::RevokeRequested { left, by, message } => {
+            CallEvent::RevokeRequested(responses::revoke_requested(left, &by, &message))
+        }
+        Event::Lost { token, reason } => CallEvent::Lost(responses::lost(token, &reason)),
+        Event::Refused { reason, obstacle } => CallEvent::Refused(responses::refused(reason, obstacle, caller)),
+        Event::Unlocked => CallEvent::Unlocked(v1::Unlocked {}),
+        Event::Superseded => return None,
+    })
+}
+
+/// Converts the error of a call, which does not end the session.
+#[must_use]
+pub fn session_error(failure: Failure) -> v1::SessionError {
+    call_error(failure.into())
+}
+
+pub(in crate::grpc) fn call_error(error: ApiError) -> v1::SessionError {
+    let retry_after = error.retry_after().and_then(responses::duration_field);
+    let metadata = error.metadata.into_iter().map(|(name, value)| (name.to_owned(), value));
+    v1::SessionError {
+        code: error.reason.code().into(),
+        reason: error.reason.name().to_owned(),
+        message: error.message,
+        metadata: metadata.collect(),
+        retry_after,
+    }
+}
+
+/// Returns a page of at most `wanted` keys and `bytes_max` bytes. `views` contains one more key if there is a next page.
+#[must_use]
+pub fn locks_page(views: Vec<KeyView>, wanted: usize, bytes_max: usize) -> v1::ListLocksResponse {
+    let mut page = v1::ListLocksResponse::default();
+    let mut bytes = 0;
+    for state in views {
+        let info = responses::lock_info(state, bytes_max);
+        bytes += info.encoded_len() + 8;
+        if page.locks.len() == wanted || (bytes > bytes_max && !page.locks.is_empty()) {
+            let last = page.locks.last().map(|info| requests::to_page_token(&info.key));
+            page.next_page_token = last.unwrap_or_default();
+            break;
+        }
+        page.locks.push(info);
+    }
+    page
+}

@@ -1,0 +1,283 @@
+//! The responses of `Lock` and `WatchLocks`, and the limits for long-lived streams of a connection.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::task::{Context, Poll, ready};
+
+use futures_core::Stream;
+use ticketlock_core::command::Refusal;
+use ticketlock_core::output::Event;
+use ticketlock_core::types::Mode;
+use ticketlock_proto::v1;
+use tonic::Status;
+
+use super::calls;
+use super::keepalive::QuietTimer;
+use crate::access::Caller;
+use crate::config::limits::Limits;
+use crate::grpc::convert::responses;
+use crate::grpc::net::connection::Connection;
+use crate::service::{LockItem, LockStream, ServiceError, WatchStream};
+use crate::status::{ErrorReason, Failure};
+use crate::telemetry::{Rpc, Telemetry};
+
+/// Counts a long-lived stream towards the limits of its connection until it is dropped.
+pub struct CountedStream {
+    connection: Arc<Connection>,
+    telemetry: Arc<Telemetry>,
+    rpc: Rpc,
+    ticket_state: TicketState,
+}
+
+/// The state of the ticket that belongs to a stream.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum TicketState {
+    /// Watches have no ticket.
+    None,
+    /// Sessions have many tickets.
+    Session,
+    Waiting,
+    Holding,
+}
+
+impl CountedStream {
+    /// Counts the stream of a `WatchLocks` call.
+    pub fn for_watch(
+        connection: &Arc<Connection>,
+        telemetry: &Arc<Telemetry>,
+        limits: &Limits,
+    ) -> Result<Self, Failure> {
+        Self::open(connection, telemetry, limits, Rpc::WatchLocks, TicketState::None)
+    }
+
+    /// Counts the stream of a `Session` call.
+    pub fn for_session(
+        connection: &Arc<Connection>,
+        telemetry: &Arc<Telemetry>,
+        limits: &Limits,
+    ) -> Result<Self, Failure> {
+        let stream = Self::open(connection, telemetry, limits, Rpc::Session, TicketState::Session)?;
+        if connection.session_count().load(Ordering::SeqCst) > limits.sessions_per_connection_max {
+            let limit = limits.sessions_per_connection_max;
+            let text =
+                format!("the limit of {limit} sessions on one connection is reached (--sessions-per-connection-max)");
+            return Err(Failure::new(ErrorReason::TooManyStreams, text).with("limit", limit));
+        }
+        Ok(stream)
+    }
+
+    /// Counts the stream of a `Lock` call, whose ticket waits at first.
+    pub fn for_lock(
+        connection: &Arc<Connection>,
+        telemetry: &Arc<Telemetry>,
+        limits: &Limits,
+    ) -> Result<Self, Failure> {
+        let held = connection.holder_count().load(Ordering::SeqCst);
+        if held >= limits.locks_per_connection_max {
+            let limit = limits.locks_per_connection_max;
+            let text = format!("the limit of {limit} locks over one connection is reached");
+            return Err(Failure::new(ErrorReason::TooManyLocks, text).with("limit", limit));
+        }
+        let stream = Self::open(connection, telemetry, limits, Rpc::Lock, TicketState::Waiting)?;
+        // Bound: waiters per connection. Checked after this one is counted, so that two concurrent calls cannot both be the last
+        // one.
+        if connection.waiter_count().load(Ordering::SeqCst) > limits.waiters_per_connection_max {
+            let limit = limits.waiters_per_connection_max;
+            let text = format!("the limit of {limit} waiters over one connection is reached");
+            return Err(Failure::new(ErrorReason::TooManyWaiters, text).with("limit", limit));
+        }
+        Ok(stream)
+    }
+
+    /// Returns the address of the client.
+    #[must_use]
+    pub fn client(&self) -> &Arc<str> {
+        self.connection.address()
+    }
+
+    /// Returns the connection of the stream.
+    #[must_use]
+    pub fn connection(&self) -> &Connection {
+        &self.connection
+    }
+
+    /// Counts a stream. Some streams of each connection are reserved for unary calls, so that an unlock is always possible.
+    fn open(
+        connection: &Arc<Connection>,
+        telemetry: &Arc<Telemetry>,
+        limits: &Limits,
+        rpc: Rpc,
+        ticket_state: TicketState,
+    ) -> Result<Self, Failure> {
+        connection.stream_count().fetch_add(1, Ordering::SeqCst);
+        telemetry.stream_opened(rpc);
+        let stream = Self {
+            connection: Arc::clone(connection),
+            telemetry: Arc::clone(telemetry),
+            rpc,
+            ticket_state: TicketState::None,
+        };
+        let limit = limits
+            .streams_per_connection_max
+            .saturating_sub(limits.streams_reserved);
+        // A session carries its own unlocks.
+        if rpc != Rpc::Session && connection.stream_count().load(Ordering::SeqCst) > limit {
+            let text = format!("the limit of {limit} long-lived streams on one connection is reached");
+            return Err(Failure::new(ErrorReason::TooManyStreams, text).with("limit", limit));
+        }
+        let mut stream = stream;
+        stream.set_ticket_state(ticket_state);
+        Ok(stream)
+    }
+
+    fn set_ticket_state(&mut self, ticket_state: TicketState) {
+        if let Some(count) = self.ticket_counter() {
+            count.fetch_sub(1, Ordering::SeqCst);
+        }
+        self.ticket_state = ticket_state;
+        if let Some(count) = self.ticket_counter() {
+            count.fetch_add(1, Ordering::SeqCst);
+        }
+    }
+
+    /// Returns the counter of the connection for the current state of the ticket.
+    fn ticket_counter(&self) -> Option<&AtomicU32> {
+        match self.ticket_state {
+            TicketState::None => None,
+            TicketState::Session => Some(self.connection.session_count()),
+            TicketState::Waiting => Some(self.connection.waiter_count()),
+            TicketState::Holding => Some(self.connection.holder_count()),
+        }
+    }
+}
+
+impl Drop for CountedStream {
+    fn drop(&mut self) {
+        self.set_ticket_state(TicketState::None);
+        self.connection.stream_count().fetch_sub(1, Ordering::SeqCst);
+        self.telemetry.stream_closed(self.rpc);
+    }
+}
+
+/// The responses of one `Lock` call.
+pub struct LockResponses {
+    /// Dropping it detaches the ticket.
+    events: LockStream,
+    /// Sent with the first message only.
+    store_id: Option<[u8; 16]>,
+    /// The shard of the key, to measure the hand-off latency.
+    shard: u32,
+    mode: Mode,
+    stream: CountedStream,
+    caller: Caller,
+    /// The last message or an error was sent.
+    has_ended: bool,
+    pub(super) quiet: QuietTimer,
+}
+
+impl LockResponses {
+    /// Converts `events` into responses.
+    #[must_use]
+    pub fn new(
+        events: LockStream,
+        store_id: [u8; 16],
+        (shard, mode): (u32, Mode),
+        stream: CountedStream,
+        caller: Caller,
+    ) -> Self {
+        Self {
+            events,
+            store_id: Some(store_id),
+            shard,
+            mode,
+            stream,
+            caller,
+            has_ended: false,
+            quiet: QuietTimer::default(),
+        }
+    }
+
+    fn poll_event(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<v1::LockResponse, Status>>> {
+        if self.has_ended {
+            return Poll::Ready(None);
+        }
+        let item = match ready!(Pin::new(&mut self.events).poll_next(context)) {
+            None => return Poll::Ready(None),
+            Some(Err(error)) => return Poll::Ready(Some(Err(self.fail(error)))),
+            Some(Ok(item)) => item,
+        };
+        if let LockItem::Event { ticket, event } = &item {
+            calls::count_event(&self.stream.telemetry, self.shard, self.mode, *ticket, event);
+            match event {
+                Event::Granted(_) => self.stream.set_ticket_state(TicketState::Holding),
+                Event::Superseded => {
+                    return Poll::Ready(Some(Err(self.fail(ServiceError::Refused(Refusal::Superseded)))));
+                }
+                _ => {}
+            }
+        }
+        let Some(event) = responses::lock_event(item, &self.caller) else {
+            self.has_ended = true;
+            return Poll::Ready(None);
+        };
+        let store_id = self.store_id.take().map(Vec::from).unwrap_or_default();
+        Poll::Ready(Some(Ok(v1::LockResponse {
+            store_id,
+            event: Some(event),
+        })))
+    }
+
+    /// Ends the stream with an error status.
+    fn fail(&mut self, error: ServiceError) -> Status {
+        self.has_ended = true;
+        self.stream.telemetry.error_status(error.into())
+    }
+}
+
+impl Stream for LockResponses {
+    type Item = Result<v1::LockResponse, Status>;
+
+    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let this = self.get_mut();
+        let next = this.poll_event(context);
+        // The first message is never empty, because the stream only begins when its first event is available.
+        this.quiet.or_empty(next, context)
+    }
+}
+
+/// The responses of one `WatchLocks` call.
+pub struct WatchResponses {
+    events: WatchStream,
+    stream: CountedStream,
+    /// Bound: size of one message.
+    bytes_max: usize,
+    pub(super) quiet: QuietTimer,
+}
+
+impl WatchResponses {
+    /// Converts `events` into responses.
+    #[must_use]
+    pub fn new(events: WatchStream, stream: CountedStream, bytes_max: usize) -> Self {
+        Self {
+            events,
+            stream,
+            bytes_max,
+            quiet: QuietTimer::default(),
+        }
+    }
+}
+
+impl Stream for WatchResponses {
+    type Item = Result<v1::WatchLocksResponse, Status>;
+
+    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let this = self.get_mut();
+        let next = Pin::new(&mut this.events).poll_next(context).map(|event| match event {
+            None => None,
+            Some(Err(error)) => Some(Err(this.stream.telemetry.error_status(error.into()))),
+            Some(Ok(event)) => Some(Ok(responses::watch_response(event, this.bytes_max))),
+        });
+        this.quiet.or_empty(next, context)
+    }
+}

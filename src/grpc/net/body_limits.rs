@@ -1,0 +1,294 @@
+//! Limits the memory for incomplete requests and for responses that clients do not read, and ends responses to clients whose token is not
+//! valid any more.
+//!
+//! The HTTP/2 library keeps a part of each response until the client accepts it. Here, the buffers themselves count how long they are
+//! kept, because the library does not tell.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::HeaderMap;
+use http_body::{Frame, SizeHint};
+use tonic::Status;
+use tonic::body::Body;
+
+use super::connection::Connection;
+use crate::access::Caller;
+use crate::status::{ErrorReason, Failure};
+use crate::telemetry::Telemetry;
+
+/// Bound: bytes of a connection, if the clients of its address have too many.
+const CONNECTION_SHARE: usize = 64 * 1024;
+
+/// Bound: bytes of a stream, if its connection has too many. So a client does not suffer from others behind the same proxy.
+const STREAM_SHARE: usize = 1024;
+
+/// The interval at which tokens of open streams are checked.
+const TOKEN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Counts bytes that the server keeps for clients: for a connection, and for all connections with the same client address.
+#[derive(Default)]
+pub struct ByteCount {
+    connection: AtomicUsize,
+    address: Arc<AtomicUsize>,
+    /// The server has ended a response of the connection.
+    has_ended_response: AtomicBool,
+}
+
+impl ByteCount {
+    /// Creates the counter of a connection.
+    #[must_use]
+    pub fn new(address: Arc<AtomicUsize>) -> Self {
+        Self {
+            address,
+            ..Self::default()
+        }
+    }
+
+    /// True if the client may not know yet that a response has ended, because it does not read.
+    #[must_use]
+    pub fn has_ended_response(&self) -> bool {
+        self.has_ended_response.load(Ordering::Relaxed)
+    }
+
+    /// Returns true if a stream that needs `stream_bytes` must end.
+    pub(in crate::grpc) fn is_full(&self, stream_bytes: usize, address_max: usize) -> bool {
+        stream_bytes > STREAM_SHARE
+            && self.address.load(Ordering::Relaxed) > address_max
+            && self.connection.load(Ordering::Relaxed) > CONNECTION_SHARE
+    }
+
+    pub(in crate::grpc) fn add(&self, bytes: usize) {
+        self.connection.fetch_add(bytes, Ordering::Relaxed);
+        self.address.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    pub(in crate::grpc) fn remove(&self, bytes: usize) {
+        self.connection.fetch_sub(bytes, Ordering::Relaxed);
+        self.address.fetch_sub(bytes, Ordering::Relaxed);
+    }
+}
+
+/// Returns the error for a request that exceeds the limit of its address.
+pub(in crate::grpc) fn too_many_requests(limit: usize) -> Status {
+    let text = "the clients of this address have too many incomplete requests (--unread-bytes-per-address-max)";
+    Failure::new(ErrorReason::Overloaded, text).with("limit", limit).into()
+}
+
+/// The connection of a response, and the bytes of this response that the client has not read yet.
+struct UnreadResponse {
+    connection: Arc<Connection>,
+    bytes: AtomicUsize,
+}
+
+/// A part of a response that counts as unread until it is dropped.
+struct UnreadPart {
+    bytes: Bytes,
+    response: Arc<UnreadResponse>,
+}
+
+impl UnreadPart {
+    fn wrap(bytes: Bytes, response: &Arc<UnreadResponse>) -> Bytes {
+        response.bytes.fetch_add(bytes.len(), Ordering::Relaxed);
+        response.connection.unread_responses().add(bytes.len());
+        Bytes::from_owner(Self {
+            bytes,
+            response: Arc::clone(response),
+        })
+    }
+}
+
+impl AsRef<[u8]> for UnreadPart {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+impl Drop for UnreadPart {
+    fn drop(&mut self) {
+        self.response.bytes.fetch_sub(self.bytes.len(), Ordering::Relaxed);
+        self.response.connection.unread_responses().remove(self.bytes.len());
+    }
+}
+
+/// The body of a request. It fails if its connection has too many bytes of incomplete requests.
+pub struct LimitedRequest {
+    inner: Body,
+    connection: Arc<Connection>,
+    /// The bytes of this request. They count until it is complete.
+    received: usize,
+    /// Bound: incomplete requests of all connections with the same client address.
+    incomplete_max: usize,
+}
+
+impl LimitedRequest {
+    /// Limits a request of `connection`.
+    #[must_use]
+    pub fn new(inner: Body, connection: Arc<Connection>, incomplete_max: usize) -> Self {
+        Self {
+            inner,
+            connection,
+            received: 0,
+            incomplete_max,
+        }
+    }
+}
+
+impl http_body::Body for LimitedRequest {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let this = self.get_mut();
+        let frame = ready!(Pin::new(&mut this.inner).poll_frame(context));
+        if let Some(Ok(frame)) = &frame
+            && let Some(data) = frame.data_ref()
+        {
+            this.received += data.len();
+            let incomplete = this.connection.incomplete_requests();
+            incomplete.add(data.len());
+            if incomplete.is_full(this.received, this.incomplete_max) {
+                return Poll::Ready(Some(Err(too_many_requests(this.incomplete_max))));
+            }
+        }
+        Poll::Ready(frame)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.inner.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.inner.size_hint()
+    }
+}
+
+impl Drop for LimitedRequest {
+    fn drop(&mut self) {
+        self.connection.incomplete_requests().remove(self.received);
+    }
+}
+
+/// The body of a response. It ends with `OUTBOX_FULL` if its connection causes too many unread bytes.
+pub struct LimitedBody {
+    /// `None` after the response has ended with an error.
+    inner: Option<Body>,
+    unread: Arc<UnreadResponse>,
+    telemetry: Arc<Telemetry>,
+    /// Bound: unread bytes of all connections with the same client address.
+    unread_max: usize,
+    caller: Caller,
+    /// The time until the token is checked again.
+    next_check: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
+}
+
+impl LimitedBody {
+    /// Limits a response to a request of `connection`.
+    #[must_use]
+    pub fn new(
+        inner: Body,
+        connection: Arc<Connection>,
+        telemetry: Arc<Telemetry>,
+        unread_max: usize,
+        caller: Caller,
+    ) -> Self {
+        Self {
+            inner: Some(inner),
+            unread: Arc::new(UnreadResponse {
+                connection,
+                bytes: AtomicUsize::new(0),
+            }),
+            telemetry,
+            unread_max,
+            caller,
+            next_check: None,
+        }
+    }
+
+    /// Ends the response with an error.
+    fn fail(&mut self, failure: Failure) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        // The client counts as unreachable from now on, because it may not know yet that the response has ended.
+        self.unread
+            .connection
+            .unread_responses()
+            .has_ended_response
+            .store(true, Ordering::Relaxed);
+        self.inner = None;
+        let mut trailers = HeaderMap::new();
+        let added = self.telemetry.failure_status(failure).add_header(&mut trailers);
+        Poll::Ready(Some(added.map(|()| Frame::trailers(trailers))))
+    }
+
+    fn refuse_token(&mut self) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let text = "the token has expired or was removed";
+        self.fail(Failure::new(ErrorReason::Unauthenticated, text))
+    }
+
+    /// Returns true if the token is not valid any more. Checks it from time to time while the response has to wait.
+    fn has_lost_access(&mut self, context: &mut Context<'_>) -> bool {
+        if !self.caller.has_identity() {
+            return false;
+        }
+        let clock = self.unread.connection.clock();
+        loop {
+            let next_check = self
+                .next_check
+                .get_or_insert_with(|| Box::pin(async move { clock.sleep(TOKEN_CHECK_INTERVAL).await }));
+            if next_check.as_mut().poll(context).is_pending() {
+                return false;
+            }
+            self.next_check = None;
+            if !self.caller.is_valid() {
+                return true;
+            }
+        }
+    }
+}
+
+impl http_body::Body for LimitedBody {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let this = self.get_mut();
+        let Some(inner) = &mut this.inner else {
+            return Poll::Ready(None);
+        };
+        let Poll::Ready(frame) = Pin::new(inner).poll_frame(context) else {
+            if this.has_lost_access(context) {
+                return this.refuse_token();
+            }
+            return Poll::Pending;
+        };
+        let Some(data) = frame.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref()) else {
+            return Poll::Ready(frame);
+        };
+        // It may have expired while a request was waiting. Then the client does not receive the grant.
+        if this.caller.has_identity() && !this.caller.is_valid() {
+            return this.refuse_token();
+        }
+        let unread = this.unread.bytes.load(Ordering::Relaxed) + data.len();
+        if this
+            .unread
+            .connection
+            .unread_responses()
+            .is_full(unread, this.unread_max)
+        {
+            let text = "the clients of this address do not read their responses";
+            return this.fail(Failure::new(ErrorReason::OutboxFull, text).with("limit", this.unread_max));
+        }
+        Poll::Ready(frame.map(|frame| Ok(frame?.map_data(|bytes| UnreadPart::wrap(bytes, &this.unread)))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.inner.as_ref().is_none_or(http_body::Body::is_end_stream)
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.inner.as_ref().map_or(SizeHint::new(), http_body::Body::size_hint)
+    }
+}

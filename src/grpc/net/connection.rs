@@ -1,0 +1,454 @@
+//! Tracks the connections of clients: when data last arrived, why they ended, and how many streams they have.
+//!
+//! If a stream ends, HTTP/2 does not say why. The rules need the reason (T3): if the client has closed the stream, its lock ends
+//! at once; if the client is unreachable, its lock is kept until the promised lease ends. So this module wraps the I/O of each
+//! connection, and a stream that is dropped calls [`Connection::detach_cause`].
+
+mod listen;
+
+use std::io;
+use std::net::IpAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use ticketlock_core::command::LockRequest;
+use ticketlock_core::types::{DetachCause, SameOwner, Time};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tonic::transport::server::Connected;
+
+use super::body_limits::ByteCount;
+use crate::service::Clock;
+use crate::status::{ErrorReason, Failure};
+use crate::sync::{DashMap, Mutex, Notify};
+use crate::telemetry::Telemetry;
+
+pub use listen::{Accepted, ByteStream, Listen, Peer};
+
+/// A connection must send this many bytes to begin HTTP/2: the preface and the header of its first frame.
+const HANDSHAKE_BYTES: usize = 24 + 9;
+/// The interval at which connections without a handshake are closed.
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Bound: connections over the limit that are only open to tell their clients so.
+const REFUSED_MAX: usize = 32;
+
+/// The open connections of a server.
+pub struct Connections {
+    open: DashMap<u64, Arc<Connection>>,
+    /// The connections over the limit. They do not count as open.
+    refused: DashMap<u64, Arc<Connection>>,
+    /// The usage of each client address.
+    clients: DashMap<IpAddr, Arc<ClientUsage>>,
+    next_number: AtomicU64,
+    /// Bound: open connections of the server.
+    open_max: usize,
+    keepalive_timeout: Duration,
+    clock: Clock,
+    telemetry: Arc<Telemetry>,
+    /// Notified whenever a connection has closed.
+    closed: Notify,
+}
+
+/// Counts the connections and tickets of the clients with the same address. Each connection keeps a reference to this, and each ticket one to `tickets`.
+#[derive(Default)]
+struct ClientUsage {
+    tickets: Arc<()>,
+    unread_responses: Arc<AtomicUsize>,
+    incomplete_requests: Arc<AtomicUsize>,
+}
+
+/// The state of one connection.
+pub struct Connection {
+    /// The name of the client for logs: its address, or the id of its user.
+    address: Arc<str>,
+    /// The client runs on this machine or in this process.
+    is_local: bool,
+    usage: Arc<ClientUsage>,
+    unread_responses: ByteCount,
+    incomplete_requests: ByteCount,
+    opened: Time,
+    /// The limit that this connection exceeds, and what it counts.
+    exceeded: Option<(usize, &'static str)>,
+    /// The number of received bytes, at most `HANDSHAKE_BYTES`.
+    handshake: AtomicUsize,
+    /// Time of the last incoming data, in nanoseconds of the server's clock.
+    last_read_ns: AtomicU64,
+    /// The client has closed or reset the connection.
+    is_closed_by_client: AtomicBool,
+    /// The server closes the connection at the next read.
+    is_closing: AtomicBool,
+    /// Wakes a pending read, so that it sees `is_closing`.
+    read_waker: Mutex<Option<Waker>>,
+    /// A client from which no data has arrived for longer than this counts as unreachable.
+    silent_after: Duration,
+    clock: Clock,
+    /// The number of long-lived streams.
+    stream_count: AtomicU32,
+    session_count: AtomicU32,
+    /// The number of `Lock` streams that wait in a queue.
+    waiter_count: AtomicU32,
+    /// The number of `Lock` streams that hold a lock.
+    holder_count: AtomicU32,
+}
+
+/// The I/O of a connection. It records when data arrives and how the connection ends.
+pub struct TrackedIo {
+    inner: Box<dyn ByteStream>,
+    connection: Arc<Connection>,
+    connections: Arc<Connections>,
+    /// The key in `Connections::open`.
+    number: u64,
+}
+
+/// Request extension: the connection on which the request arrived.
+#[derive(Clone)]
+pub struct RequestConnection(pub Arc<Connection>);
+
+impl Connections {
+    /// Creates an empty set for at most `open_max` connections.
+    #[must_use]
+    pub fn new(open_max: u32, keepalive_timeout: Duration, clock: Clock, telemetry: Arc<Telemetry>) -> Arc<Self> {
+        let open_max = usize::try_from(open_max).unwrap_or(usize::MAX);
+        Arc::new(Self {
+            open: DashMap::default(),
+            refused: DashMap::default(),
+            clients: DashMap::default(),
+            next_number: AtomicU64::new(0),
+            open_max,
+            keepalive_timeout,
+            clock,
+            telemetry,
+            closed: Notify::new(),
+        })
+    }
+
+    /// The maximum number of open connections.
+    #[must_use]
+    pub fn open_max(&self) -> usize {
+        self.open_max
+    }
+
+    /// Wraps a new connection. Returns `None` and closes it if too many are open. The clients of one address can use half of them,
+    /// so that others can still connect.
+    pub fn admit(self: &Arc<Self>, accepted: Accepted) -> Option<TrackedIo> {
+        self.admit_or_refuse(accepted)
+            .filter(|io| io.connection.exceeded.is_none())
+    }
+
+    /// As [`admit`](Self::admit), but keeps a few connections over the limit for a moment, to send them their [`Connection::refusal`].
+    pub(in crate::grpc) fn admit_or_refuse(self: &Arc<Self>, (inner, peer): Accepted) -> Option<TrackedIo> {
+        let usage = peer
+            .ip()
+            .map(|address| Arc::clone(&self.clients.entry(address).or_default()));
+        // `clients` and `usage` have a reference, too.
+        let is_address_full = |usage| Arc::strong_count(usage) - 2 >= self.open_max.div_ceil(2);
+        // Operators can always connect.
+        let is_full = self.open.len() >= self.open_max && !matches!(peer, Peer::User(_));
+        let exceeded = if usage.as_ref().is_some_and(is_address_full) {
+            Some((self.open_max.div_ceil(2), "connections from one address"))
+        } else {
+            is_full.then_some((self.open_max, "connections"))
+        };
+        if exceeded.is_some() {
+            self.telemetry.count_refused_connection();
+            if self.refused.len() >= REFUSED_MAX {
+                return None;
+            }
+        }
+        let number = self.next_number.fetch_add(1, Ordering::Relaxed);
+        let usage = usage.filter(|_| exceeded.is_none()).unwrap_or_default();
+        let connection = Arc::new(Connection {
+            exceeded,
+            ..Connection::new(peer, usage, self.keepalive_timeout / 2, self.clock)
+        });
+        let set = if exceeded.is_some() { &self.refused } else { &self.open };
+        set.insert(number, Arc::clone(&connection));
+        self.telemetry.set_connections(self.open.len());
+        Some(TrackedIo {
+            inner,
+            connection,
+            connections: Arc::clone(self),
+            number,
+        })
+    }
+
+    /// Closes connections that have not started HTTP/2 within the keepalive timeout. After that, the HTTP/2 library closes
+    /// connections that do not answer its pings. Never ends.
+    pub async fn close_silent(&self) {
+        loop {
+            self.clock.sleep(CLEANUP_INTERVAL).await;
+            let now = self.clock.now();
+            for entry in self.open.iter() {
+                let connection = entry.value();
+                let is_silent = connection.handshake.load(Ordering::Relaxed) < HANDSHAKE_BYTES;
+                if is_silent && now.since(connection.opened) > self.keepalive_timeout {
+                    connection.close();
+                }
+            }
+            let is_old = |connection: &Connection| now.since(connection.opened) > CLEANUP_INTERVAL;
+            self.refused
+                .iter()
+                .filter(|it| is_old(it.value()))
+                .for_each(|it| it.value().close());
+            self.clients
+                .retain(|_, usage| Arc::strong_count(usage) > 1 || Arc::strong_count(&usage.tickets) > 1);
+        }
+    }
+
+    /// Waits until all connections have closed.
+    pub async fn until_all_closed(&self) {
+        loop {
+            // Order: register for the notification before the check, so that none is missed.
+            let mut closed = std::pin::pin!(self.closed.notified());
+            closed.as_mut().enable();
+            if self.open.is_empty() {
+                return;
+            }
+            closed.await;
+        }
+    }
+
+    /// Closes all connections, without waiting for their clients.
+    pub fn close_all(&self) {
+        for entry in self.open.iter().chain(self.refused.iter()) {
+            entry.value().close();
+        }
+    }
+}
+
+impl Connection {
+    fn new(peer: Peer, usage: Arc<ClientUsage>, silent_after: Duration, clock: Clock) -> Self {
+        Self {
+            is_local: peer.ip().is_none_or(|address| address.is_loopback()),
+            unread_responses: ByteCount::new(Arc::clone(&usage.unread_responses)),
+            incomplete_requests: ByteCount::new(Arc::clone(&usage.incomplete_requests)),
+            usage,
+            opened: clock.now(),
+            exceeded: None,
+            handshake: AtomicUsize::new(0),
+            address: peer.to_string().into(),
+            last_read_ns: AtomicU64::new(clock.now().0),
+            is_closed_by_client: AtomicBool::new(false),
+            is_closing: AtomicBool::new(false),
+            read_waker: Mutex::new(None),
+            silent_after,
+            clock,
+            stream_count: AtomicU32::new(0),
+            session_count: AtomicU32::new(0),
+            waiter_count: AtomicU32::new(0),
+            holder_count: AtomicU32::new(0),
+        }
+    }
+
+    /// Returns the response to all requests if this connection is over the limit.
+    pub(in crate::grpc) fn refusal(&self) -> Option<Failure> {
+        let (limit, counted) = self.exceeded?;
+        let text = format!(
+            "the limit of {limit} {counted} is reached (--connections-max, or the server's limit of open files)"
+        );
+        Some(Failure::new(ErrorReason::Overloaded, text).with("limit", limit))
+    }
+
+    /// True if the client runs on this machine or in this process.
+    #[must_use]
+    pub fn is_local(&self) -> bool {
+        self.is_local
+    }
+
+    /// Returns the address of the client for logs and responses.
+    #[must_use]
+    pub fn address(&self) -> &Arc<str> {
+        &self.address
+    }
+
+    /// Adds this client to a request for a lock. Without authentication, anybody can state the name of a holder, so only clients on
+    /// this machine may join its lock and receive its token, unless `trust_owners` is set.
+    #[inline]
+    pub fn identify(&self, request: &mut LockRequest, trust_owners: bool) -> Result<(), Failure> {
+        if request.spec.same_owner == SameOwner::Reenter && !self.is_local && !trust_owners {
+            let problem = "REENTER is only allowed for clients on the machine of the server, because anybody could state the name of \
+                           the holder; the server option --trust-owners allows it for all clients";
+            return Err(Failure::field(ErrorReason::PermissionDenied, "same_owner", problem));
+        }
+        Arc::make_mut(&mut request.spec).client = Some(Arc::clone(&self.address));
+        request.client_tickets = Some(Arc::clone(&self.usage.tickets));
+        Ok(())
+    }
+
+    /// Returns why a stream that is dropped now has ended.
+    #[must_use]
+    pub fn detach_cause(&self) -> DetachCause {
+        if self.is_closed_by_client.load(Ordering::SeqCst) {
+            return DetachCause::Closed;
+        }
+        if self.is_closing.load(Ordering::SeqCst) || self.unread_responses.has_ended_response() {
+            return DetachCause::Unreachable;
+        }
+        // If a client cancels a stream or announces that it closes the connection (GOAWAY), it has just sent data. After a
+        // GOAWAY, the HTTP/2 library closes the connection first.
+        let last_read = Time(self.last_read_ns.load(Ordering::SeqCst));
+        if self.clock.now().since(last_read) > self.silent_after {
+            DetachCause::Unreachable
+        } else {
+            DetachCause::Closed
+        }
+    }
+
+    /// The clock of the server.
+    #[must_use]
+    pub fn clock(&self) -> Clock {
+        self.clock
+    }
+
+    /// The bytes of responses that the client has not read yet.
+    #[must_use]
+    pub fn unread_responses(&self) -> &ByteCount {
+        &self.unread_responses
+    }
+
+    /// The bytes of requests that have not arrived completely.
+    #[must_use]
+    pub fn incomplete_requests(&self) -> &ByteCount {
+        &self.incomplete_requests
+    }
+
+    /// The number of long-lived streams.
+    #[must_use]
+    pub fn stream_count(&self) -> &AtomicU32 {
+        &self.stream_count
+    }
+
+    /// The number of sessions.
+    #[must_use]
+    pub fn session_count(&self) -> &AtomicU32 {
+        &self.session_count
+    }
+
+    /// The number of `Lock` streams that wait in a queue.
+    #[must_use]
+    pub fn waiter_count(&self) -> &AtomicU32 {
+        &self.waiter_count
+    }
+
+    /// The number of `Lock` streams that hold a lock.
+    #[must_use]
+    pub fn holder_count(&self) -> &AtomicU32 {
+        &self.holder_count
+    }
+
+    /// Closes the connection at the next read, and wakes a pending one.
+    fn close(&self) {
+        self.is_closing.store(true, Ordering::SeqCst);
+        if let Some(read_waker) = self.read_waker.lock().take() {
+            read_waker.wake();
+        }
+    }
+
+    /// Records whether an error shows that the client has closed the connection.
+    fn record_error(&self, error: &io::Error) {
+        if matches!(error.kind(), io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe) {
+            self.is_closed_by_client.store(true, Ordering::SeqCst);
+        }
+    }
+
+    /// Records the error of a write, and returns the result unchanged.
+    fn record_result<V>(&self, outcome: Poll<io::Result<V>>) -> Poll<io::Result<V>> {
+        if let Poll::Ready(Err(error)) = &outcome {
+            self.record_error(error);
+        }
+        outcome
+    }
+}
+
+impl Drop for TrackedIo {
+    fn drop(&mut self) {
+        self.connections.open.remove(&self.number);
+        self.connections.refused.remove(&self.number);
+        self.connections.telemetry.set_connections(self.connections.open.len());
+        self.connections.closed.notify_waiters();
+    }
+}
+
+impl Connected for TrackedIo {
+    type ConnectInfo = RequestConnection;
+
+    fn connect_info(&self) -> RequestConnection {
+        RequestConnection(Arc::clone(&self.connection))
+    }
+}
+
+impl AsyncRead for TrackedIo {
+    fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let this = self.get_mut();
+        let connection = &this.connection;
+        let (filled, room) = (buffer.filled().len(), buffer.remaining());
+        match Pin::new(&mut this.inner).poll_read(context, buffer) {
+            Poll::Ready(Ok(())) => {
+                let received = buffer.filled().len() - filled;
+                if received > 0 {
+                    if connection.handshake.load(Ordering::Relaxed) < HANDSHAKE_BYTES {
+                        connection.handshake.fetch_add(received, Ordering::Relaxed);
+                    }
+                    connection
+                        .last_read_ns
+                        .store(connection.clock.now().0, Ordering::SeqCst);
+                } else if room > 0 {
+                    connection.is_closed_by_client.store(true, Ordering::SeqCst);
+                }
+                Poll::Ready(Ok(()))
+            }
+            Poll::Ready(Err(error)) => {
+                connection.record_error(&error);
+                Poll::Ready(Err(error))
+            }
+            Poll::Pending => {
+                // Order: register the waker before the check, so that a concurrent `close` is not missed.
+                *connection.read_waker.lock() = Some(context.waker().clone());
+                if connection.is_closing.load(Ordering::SeqCst) {
+                    return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
+                }
+                Poll::Pending
+            }
+        }
+    }
+}
+
+impl AsyncWrite for TrackedIo {
+    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        let this = self.get_mut();
+        this.connection
+            .record_result(Pin::new(&mut this.inner).poll_write(context, bytes))
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let this = self.get_mut();
+        this.connection
+            .record_result(Pin::new(&mut this.inner).poll_flush(context))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let this = self.get_mut();
+        this.connection
+            .record_result(Pin::new(&mut this.inner).poll_shutdown(context))
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        slices: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let this = self.get_mut();
+        this.connection
+            .record_result(Pin::new(&mut this.inner).poll_write_vectored(context, slices))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.inner.is_write_vectored()
+    }
+}
+
+#[cfg(test)]
+mod tests;

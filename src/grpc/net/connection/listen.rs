@@ -1,0 +1,81 @@
+//! The sources of new connections.
+
+use std::net::{IpAddr, SocketAddr};
+use std::{fmt, io};
+
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpListener;
+
+use crate::store::BoxFuture;
+
+/// The byte stream of a connection.
+pub trait ByteStream: AsyncRead + AsyncWrite + Unpin + Send + 'static {}
+impl<T: AsyncRead + AsyncWrite + Unpin + Send + 'static> ByteStream for T {}
+
+/// A new connection, and what is known about its client.
+pub type Accepted = (Box<dyn ByteStream>, Peer);
+
+/// Accepts connections. Implemented by TCP listeners, and by the network of the simulation.
+pub trait Listen: Send + 'static {
+    /// Waits for the next connection.
+    fn accept(&mut self) -> BoxFuture<'_, io::Result<Accepted>>;
+
+    /// Returns the address of this listener.
+    fn local_addr(&self) -> io::Result<SocketAddr>;
+}
+
+impl Listen for TcpListener {
+    fn accept(&mut self) -> BoxFuture<'_, io::Result<Accepted>> {
+        Box::pin(async {
+            let (stream, address) = TcpListener::accept(self).await?;
+            // Otherwise, small frames such as grants would be delayed.
+            stream.set_nodelay(true)?;
+            Ok((Box::new(stream) as _, Peer::Address(address)))
+        })
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        TcpListener::local_addr(self)
+    }
+}
+
+/// Accepts the connections of several listeners.
+impl Listen for Vec<TcpListener> {
+    fn accept(&mut self) -> BoxFuture<'_, io::Result<Accepted>> {
+        let accepting = self.iter_mut().map(Listen::accept);
+        Box::pin(async { futures_util::future::select_all(accepting).await.0 })
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        self.first().ok_or(io::ErrorKind::NotConnected)?.local_addr()
+    }
+}
+
+/// The client of a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Peer {
+    Address(SocketAddr),
+    /// The id of a user of this machine, who has opened the socket for operators.
+    User(u32),
+    /// The client runs in this process.
+    Unknown,
+}
+
+impl Peer {
+    pub(super) fn ip(self) -> Option<IpAddr> {
+        match self {
+            Self::Address(address) => Some(address.ip().to_canonical()),
+            Self::User(_) | Self::Unknown => None,
+        }
+    }
+}
+
+impl fmt::Display for Peer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Address(address) => address.fmt(f),
+            Self::User(user) => write!(f, "user {user}"),
+            Self::Unknown => f.write_str("unknown"),
+        }
+    }
+}

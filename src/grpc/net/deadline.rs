@@ -1,0 +1,100 @@
+//! Ends a gRPC call when the time in its header `grpc-timeout` is over, also if its stream has already sent messages.
+
+use std::convert::Infallible;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{HeaderMap, Response};
+use http_body::Frame;
+use tonic::Status;
+use tonic::body::Body;
+
+use crate::http_api::is_grpc;
+use crate::service::Clock;
+use crate::status::{ErrorReason, Failure};
+use crate::store::BoxFuture;
+use crate::telemetry::Telemetry;
+
+/// The end of a call.
+pub(in crate::grpc) struct Deadline {
+    passed: BoxFuture<'static, ()>,
+    telemetry: Arc<Telemetry>,
+}
+
+impl Deadline {
+    /// Returns the deadline of a request that arrives now, if it has one.
+    pub(in crate::grpc) fn of(headers: &HeaderMap, clock: Clock, telemetry: &Arc<Telemetry>) -> Option<Self> {
+        let timeout = grpc_timeout(headers).filter(|_| is_grpc(headers))?;
+        let end = clock.now().after(timeout);
+        Some(Self {
+            passed: Box::pin(async move { clock.sleep_until(end).await }),
+            telemetry: Arc::clone(telemetry),
+        })
+    }
+
+    /// Waits for a response, and limits its body to the time that is left.
+    pub(in crate::grpc) async fn limit(
+        mut self,
+        responding: impl Future<Output = Result<Response<Body>, Infallible>>,
+    ) -> Result<Response<Body>, Infallible> {
+        tokio::select! {
+            biased;
+            response = responding => Ok(response?.map(|body| {
+                // An error is sent as headers without a body.
+                if http_body::Body::is_end_stream(&body) { body } else { Body::new(TimedBody(Some((body, self)))) }
+            })),
+            () = &mut self.passed => Ok(self.status().into_http()),
+        }
+    }
+
+    fn status(&self) -> Status {
+        let text = "the deadline of the call has passed; use wait_timeout to limit only the wait for a lock";
+        self.telemetry
+            .failure_status(Failure::new(ErrorReason::DeadlineExceeded, text))
+    }
+}
+
+/// The body of a response. At its deadline, it is dropped, as if the client had cancelled the call.
+struct TimedBody(Option<(Body, Deadline)>);
+
+impl http_body::Body for TimedBody {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let Some((body, deadline)) = &mut self.0 else {
+            return Poll::Ready(None);
+        };
+        if let Poll::Ready(frame) = Pin::new(body).poll_frame(context) {
+            return Poll::Ready(frame);
+        }
+        ready!(deadline.passed.as_mut().poll(context));
+        let mut trailers = HeaderMap::new();
+        let added = deadline.status().add_header(&mut trailers);
+        self.0 = None;
+        Poll::Ready(Some(added.map(|()| Frame::trailers(trailers))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.0.as_ref().is_none_or(|(body, _)| body.is_end_stream())
+    }
+}
+
+/// Returns the time for which a gRPC client waits for the response. An invalid value is ignored.
+fn grpc_timeout(headers: &HeaderMap) -> Option<Duration> {
+    let text = headers.get("grpc-timeout")?.to_str().ok()?;
+    let (count, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
+    let unit = match unit {
+        "H" => Duration::from_secs(3600),
+        "M" => Duration::from_secs(60),
+        "S" => Duration::from_secs(1),
+        "m" => Duration::from_millis(1),
+        "u" => Duration::from_micros(1),
+        "n" => Duration::from_nanos(1),
+        _ => return None,
+    };
+    unit.checked_mul(count.parse().ok()?)
+}

@@ -1,0 +1,9 @@
+//! Connections, TLS, and the limits of requests and responses. Nothing here knows the calls of the API.
+
+pub mod admin_socket;
+pub mod body_limits;
+pub mod connection;
+pub(super) mod deadline;
+pub(super) mod proxy_headers;
+pub(super) mod session_body_limit;
+pub mod tls;

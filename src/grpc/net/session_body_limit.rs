@@ -1,0 +1,141 @@
+//! Limits the memory for the requests of sessions, of which a proxy can open hundreds on one connection.
+//!
+//! While a client does not read its responses, nothing polls its session, and the HTTP/2 library keeps its requests without telling their
+//! size. For a few sessions of each connection, flow control is a sufficient limit. The requests of the others are read at once, so that
+//! they can be counted, and dropped if their address has too many.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::task::{Context, Poll, Waker};
+
+use bytes::{Bytes, BytesMut};
+use http_body::{Body as _, Frame};
+use tokio::task::AbortHandle;
+use tonic::Status;
+use tonic::body::Body;
+
+use super::body_limits::too_many_requests;
+use super::connection::Connection;
+use crate::config::limits::Limits;
+use crate::sync::Mutex;
+
+/// The number of sessions of a connection that only flow control limits.
+const UNCOUNTED_SESSIONS: u32 = 4;
+/// A gRPC message begins with a flag and its length.
+const PREFIX_BYTES: usize = 5;
+
+/// Returns the body for a new session of `connection`.
+pub(in crate::grpc) fn limit_session(mut body: Body, connection: &Arc<Connection>, limits: &Limits) -> Body {
+    if connection.session_count().load(Ordering::SeqCst) < UNCOUNTED_SESSIONS {
+        return body;
+    }
+    let buffer = Arc::new(Mutex::new(RequestBuffer {
+        connection: Arc::clone(connection),
+        unread: BytesMut::new(),
+        longest: 0,
+        end: None,
+        waker: None,
+    }));
+    let (shared, address_max) = (Arc::clone(&buffer), limits.unread_bytes_per_address_max);
+    let reader = tokio::spawn(async move {
+        while shared.lock().end.is_none() {
+            let frame = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await;
+            shared.lock().push(frame, address_max);
+        }
+    });
+    Body::new(BufferedRequests {
+        buffer,
+        reader: reader.abort_handle(),
+        message_bytes_max: limits.request_bytes_max,
+    })
+}
+
+/// The requests of a session, one complete message at a time.
+struct BufferedRequests {
+    buffer: Arc<Mutex<RequestBuffer>>,
+    reader: AbortHandle,
+    message_bytes_max: usize,
+}
+
+/// Invariant: `unread` and `longest` count as incomplete requests of the connection.
+struct RequestBuffer {
+    connection: Arc<Connection>,
+    unread: BytesMut,
+    /// The size of the longest message so far. The decoder keeps a buffer of this size.
+    longest: usize,
+    /// Set when no more data will arrive.
+    end: Option<Result<(), Status>>,
+    waker: Option<Waker>,
+}
+
+impl RequestBuffer {
+    fn push(&mut self, frame: Option<Result<Frame<Bytes>, Status>>, address_max: usize) {
+        match frame {
+            Some(Ok(frame)) => {
+                let (data, count) = (
+                    frame.into_data().unwrap_or_default(),
+                    self.connection.incomplete_requests(),
+                );
+                self.unread.extend_from_slice(&data);
+                count.add(data.len());
+                if count.is_full(self.unread.len(), address_max) {
+                    count.remove(std::mem::take(&mut self.unread).len());
+                    self.end = Some(Err(too_many_requests(address_max)));
+                }
+            }
+            Some(Err(status)) => self.end = Some(Err(status)),
+            None => self.end = Some(Ok(())),
+        }
+        if let Some(waker) = self.waker.take() {
+            waker.wake();
+        }
+    }
+
+    /// Removes the first message if it is complete. Of one that is too long, the decoder only needs the prefix to refuse it.
+    fn pop(&mut self, message_bytes_max: usize) -> Option<Bytes> {
+        let [_, length @ ..] = *self.unread.first_chunk::<PREFIX_BYTES>()?;
+        let length = usize::try_from(u32::from_be_bytes(length)).ok();
+        let size = PREFIX_BYTES + length.filter(|it| *it <= message_bytes_max).unwrap_or(0);
+        let message = (size <= self.unread.len()).then(|| self.unread.split_to(size))?;
+        if self.unread.is_empty() {
+            // Frees the capacity, which is not counted.
+            self.unread = BytesMut::new();
+        }
+        self.connection.incomplete_requests().remove(size.min(self.longest));
+        self.longest = self.longest.max(size);
+        Some(message.freeze())
+    }
+}
+
+impl Drop for RequestBuffer {
+    fn drop(&mut self) {
+        self.connection
+            .incomplete_requests()
+            .remove(self.unread.len() + self.longest);
+    }
+}
+
+impl http_body::Body for BufferedRequests {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let mut buffer = self.buffer.lock();
+        if let Some(message) = buffer.pop(self.message_bytes_max) {
+            return Poll::Ready(Some(Ok(Frame::data(message))));
+        }
+        if let Some(end) = buffer.end.clone() {
+            return Poll::Ready(end.err().map(Err));
+        }
+        buffer.waker = Some(context.waker().clone());
+        Poll::Pending
+    }
+}
+
+impl Drop for BufferedRequests {
+    fn drop(&mut self) {
+        self.reader.abort();
+    }
+}

@@ -1,0 +1,211 @@
+//! TLS for the connections of clients, with certificates that can be replaced while the server runs.
+//!
+//! TLS runs on top of [`TrackedIo`], which sees how a client closes the connection (T3). A client that is killed does not end the TLS
+//! stream properly, so on the outside, it could not be distinguished from one that is unreachable.
+
+use std::io;
+use std::path::Path;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use rustls::pki_types::pem::Error;
+use rustls::server::WebPkiClientVerifier;
+use rustls::{RootCertStore, ServerConfig};
+use ticketlock_input::{pem, shown_path};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
+use tonic::transport::server::Connected;
+
+use super::connection::{RequestConnection, TrackedIo};
+use crate::config::TlsFiles;
+use crate::service::Clock;
+use crate::sync::Mutex;
+use crate::system::watched_files::WatchedFiles;
+
+/// A handshake must be complete after this time.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The reason why the files cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum TlsError {
+    #[error("{}", describe(.0, .1))]
+    File(String, Error),
+    /// For example, the key does not belong to the certificate.
+    #[error("the certificate cannot be used: {0}")]
+    Certificate(#[from] rustls::Error),
+    /// The file with certificate authorities is invalid.
+    #[error("the certificate authorities for clients cannot be used: {0}")]
+    ClientCa(#[from] rustls::server::VerifierBuilderError),
+}
+
+/// Accepts TLS connections with the newest valid certificate.
+pub struct Tls {
+    files: TlsFiles,
+    current: Mutex<Arc<ServerConfig>>,
+}
+
+impl Tls {
+    /// Loads the certificate and the key, and checks that they belong together.
+    pub fn load(files: TlsFiles) -> Result<Self, TlsError> {
+        Ok(Self {
+            current: Mutex::new(server_config(&files)?),
+            files,
+        })
+    }
+
+    /// Loads the files again after they have changed. Until they are valid, new connections use the earlier certificate. Never ends.
+    pub async fn reload_changes(&self, clock: Clock) {
+        let TlsFiles {
+            certificate,
+            key,
+            client_ca,
+        } = self.files.clone();
+        let mut files = WatchedFiles::new([certificate, key].into_iter().chain(client_ca));
+        loop {
+            files.changed(clock).await;
+            match self.read() {
+                Ok(config) => {
+                    self.replace(config);
+                    tracing::info!("new connections use the new certificate");
+                }
+                Err(error) => {
+                    tracing::error!(%error, "the new certificate is ignored, and the earlier one stays in use")
+                }
+            }
+        }
+    }
+
+    /// Reads the files again.
+    pub(in crate::grpc) fn read(&self) -> Result<Arc<ServerConfig>, TlsError> {
+        server_config(&self.files)
+    }
+
+    /// Uses what [`Self::read`] has returned for new connections.
+    pub(in crate::grpc) fn replace(&self, config: Arc<ServerConfig>) {
+        *self.current.lock() = config;
+    }
+
+    /// Performs the handshake. Returns `None` if it fails.
+    pub async fn accept(self: Arc<Self>, io: TrackedIo, clock: Clock) -> Option<TlsStream<TrackedIo>> {
+        let client = io.connect_info().0;
+        let acceptor = TlsAcceptor::from(Arc::clone(&self.current.lock()));
+        let mut accepted = Err(io::ErrorKind::TimedOut.into());
+        let accept = async { accepted = acceptor.accept(io).await };
+        clock.run_until(clock.now().after(HANDSHAKE_TIMEOUT), accept).await;
+        accepted
+            .inspect_err(|error| tracing::debug!(%error, client = %client.address(), "TLS handshake failed"))
+            .ok()
+    }
+}
+
+#[expect(
+    deprecated,
+    reason = "the alternative, aws-lc, cannot be built without additional programs"
+)]
+fn server_config(files: &TlsFiles) -> Result<Arc<ServerConfig>, TlsError> {
+    // Explicit, because the process of an embedding program may have no default, or another one.
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let identity = pem::identity(&files.certificate, &files.key, &provider);
+    let (certificates, key) = identity.map_err(|error| file_error(&files.certificate, error))?;
+    if let Some(problem) = pem::find_expired(&files.certificate, &certificates) {
+        tracing::warn!("clients may refuse this server: {problem}");
+    }
+    let config = ServerConfig::builder_with_provider(Arc::clone(&provider)).with_safe_default_protocol_versions()?;
+    let config = match &files.client_ca {
+        None => config.with_no_client_auth(),
+        Some(path) => {
+            let mut roots = RootCertStore::empty();
+            let authorities = pem::certificates(path).map_err(|error| file_error(path, error))?;
+            if let (_, damaged @ 1..) = roots.add_parsable_certificates(authorities) {
+                tracing::warn!(damaged, "{}: damaged certificates are ignored", path.display());
+            }
+            let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build()?;
+            config.with_client_cert_verifier(verifier)
+        }
+    };
+    let mut config = config.with_single_cert(certificates, key)?;
+    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    Ok(Arc::new(config))
+}
+
+fn file_error(path: &Path, error: io::Error) -> TlsError {
+    TlsError::File(shown_path(path), Error::Io(error))
+}
+
+/// Our own errors name their file. Those of the library quote its content.
+fn describe(path: &str, error: &Error) -> String {
+    match error {
+        Error::Io(error) => error.to_string(),
+        _ => format!("{path}: not valid PEM"),
+    }
+}
+
+/// The I/O of a client, with or without encryption.
+pub enum ClientIo {
+    Plain(TrackedIo),
+    Encrypted(Box<TlsStream<TrackedIo>>),
+}
+
+impl Connected for ClientIo {
+    type ConnectInfo = RequestConnection;
+
+    fn connect_info(&self) -> RequestConnection {
+        match self {
+            Self::Plain(io) => io.connect_info(),
+            Self::Encrypted(stream) => stream.get_ref().0.connect_info(),
+        }
+    }
+}
+
+impl AsyncRead for ClientIo {
+    fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        match self.get_mut() {
+            Self::Plain(io) => Pin::new(io).poll_read(context, buffer),
+            Self::Encrypted(stream) => Pin::new(stream).poll_read(context, buffer),
+        }
+    }
+}
+
+impl AsyncWrite for ClientIo {
+    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        match self.get_mut() {
+            Self::Plain(io) => Pin::new(io).poll_write(context, bytes),
+            Self::Encrypted(stream) => Pin::new(stream).poll_write(context, bytes),
+        }
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match self.get_mut() {
+            Self::Plain(io) => Pin::new(io).poll_flush(context),
+            Self::Encrypted(stream) => Pin::new(stream).poll_flush(context),
+        }
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match self.get_mut() {
+            Self::Plain(io) => Pin::new(io).poll_shutdown(context),
+            Self::Encrypted(stream) => Pin::new(stream).poll_shutdown(context),
+        }
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        slices: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        match self.get_mut() {
+            Self::Plain(io) => Pin::new(io).poll_write_vectored(context, slices),
+            Self::Encrypted(stream) => Pin::new(stream).poll_write_vectored(context, slices),
+        }
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        match self {
+            Self::Plain(io) => io.is_write_vectored(),
+            Self::Encrypted(stream) => stream.is_write_vectored(),
+        }
+    }
+}

@@ -1,0 +1,259 @@
+//! The `AdminService` of the API, for operators.
+
+use std::collections::BTreeMap;
+use std::pin::Pin;
+use std::sync::{Arc, Weak};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use ticketlock_core::types::{Time, Token};
+use ticketlock_proto::v1;
+use ticketlock_proto::v1::admin_service_server::AdminService;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio_stream::Stream;
+use tonic::{Request, Response, Status};
+
+use super::audit::{AuditLog, AuditedOperation};
+use crate::grpc::convert::admin_requests::{self, OperatorRequest};
+use crate::grpc::convert::requests::revoke_within;
+use crate::grpc::convert::responses;
+use crate::grpc::locks::calls::check_partition;
+use crate::service::{Clock, Service};
+use crate::status::{ApiError, ErrorReason, Failure};
+use crate::store::StoreError;
+use crate::sync::Mutex;
+use crate::telemetry::Telemetry;
+
+/// The maximum size of one message of a backup.
+const PART_BYTES_MAX: usize = 64 * 1024;
+/// A backup ends if its client does not read it for this time.
+const BACKUP_READ_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The earliest deadline and its operator, by the key and the token of each holder that was asked to release its lock.
+pub(super) type PendingRevokes = Mutex<BTreeMap<(Arc<str>, Token), (Time, Arc<str>)>>;
+
+/// Implements the calls of `AdminService`.
+pub struct AdminApi {
+    pub(super) service: Service,
+    pub(super) telemetry: Arc<Telemetry>,
+    pub(super) audit_log: Arc<AuditLog>,
+    pub(super) revokes: Arc<PendingRevokes>,
+    /// Has a single permit, for the backup in progress.
+    backups: Arc<Semaphore>,
+}
+
+impl AdminApi {
+    /// Creates the API of a service.
+    #[must_use]
+    pub fn new(service: Service, telemetry: Arc<Telemetry>, audit_log: AuditLog) -> Self {
+        Self {
+            service,
+            telemetry,
+            audit_log: Arc::new(audit_log),
+            revokes: Arc::default(),
+            backups: Arc::new(Semaphore::new(1)),
+        }
+    }
+
+    pub(super) async fn revoke_lock(
+        &self,
+        request: &Request<v1::ForceUnlockRequest>,
+    ) -> Result<v1::ForceUnlockResponse, ApiError> {
+        let limits = self.service.limits();
+        let force = admin_requests::force_request(request.get_ref(), &limits)?;
+        check_partition(&self.service, &force.key, |_, _, _| false)?;
+        let within = revoke_within(request.get_ref().within.as_ref(), &limits)?;
+        let operation = self
+            .audit_log
+            .start(request, "ForceUnlock", force_details(&force, within))?;
+        let response = force_unlock(&self.service, &force, within, operation).await?;
+        if response.result() == v1::ForceUnlockResult::Requested {
+            let (holder, revokes) = ((Arc::clone(&force.key), force.target), Arc::clone(&self.revokes));
+            let new = (self.service.clock().now().after(within), Arc::clone(&force.by));
+            let keep_earlier = |old: &mut (Time, Arc<str>)| *old = new.clone().min(old.clone());
+            revokes
+                .lock()
+                .entry(holder.clone())
+                .and_modify(keep_earlier)
+                .or_insert(new);
+            let revoking = revoke_later(self.service.clone(), Arc::clone(&self.audit_log), force, within);
+            tokio::spawn(async move {
+                revoking.await;
+                revokes.lock().remove(&holder);
+            });
+        }
+        Ok(response)
+    }
+
+    pub(super) async fn remove_ticket(
+        &self,
+        request: &Request<v1::CancelTicketRequest>,
+    ) -> Result<v1::CancelTicketResponse, ApiError> {
+        let OperatorRequest {
+            key,
+            target: ticket,
+            by,
+            reason,
+        } = admin_requests::cancel_request(request.get_ref(), &self.service.limits())?;
+        check_partition(&self.service, &key, |_, _, _| false)?;
+        let details = json!({ "key": *key, "ticket": ticket.0, "by": *by, "reason": *reason });
+        let operation = self.audit_log.start(request, "CancelTicket", details)?;
+        let owner = self.service.cancel_ticket(key, ticket, by, reason).await;
+        let owner = operation.end(
+            owner.map_err(Failure::from),
+            |owner| json!({ "owner": owner.as_deref() }),
+        )?;
+        Ok(v1::CancelTicketResponse {
+            cancelled: owner.is_some(),
+            owner: owner.map(|it| it.to_string()).unwrap_or_default(),
+        })
+    }
+
+    async fn start_backup(&self, request: &Request<v1::BackupRequest>) -> Result<BackupParts, Failure> {
+        if !self.service.store().is_persistent() {
+            let text = format!("the {} store does not support backups", self.service.store().name());
+            return Err(Failure::new(ErrorReason::Unimplemented, text));
+        }
+        self.service.check_active()?;
+        let operation = self.audit_log.start(request, "Backup", json!({}))?;
+        let failed = |error: String| Failure::new(ErrorReason::StoreUnavailable, error);
+        let permit = Arc::clone(&self.backups).acquire_owned().await;
+        let permit = permit.map_err(|error| failed(error.to_string()))?;
+        let backup = self.service.store().backup().await;
+        let backup = backup.map_err(|error: StoreError| failed(error.to_string()));
+        let bytes = operation.end(backup, |bytes| json!({ "bytes": bytes.len() }))?;
+        let copy = Arc::new(Mutex::new(Some(StoreCopy {
+            bytes,
+            sent: 0,
+            _permit: permit,
+        })));
+        tokio::spawn(end_if_unread(Arc::downgrade(&copy), self.service.clock()));
+        Ok(BackupParts { copy })
+    }
+
+    async fn stop_server(&self, request: &Request<v1::DrainRequest>) -> Result<v1::DrainResponse, Failure> {
+        let (reason, by) = admin_requests::drain_request(request.get_ref(), &self.service.limits())?;
+        let operation = self
+            .audit_log
+            .start(request, "Drain", json!({ "by": *by, "reason": *reason }))?;
+        self.service.drain().await;
+        let response = v1::DrainResponse {
+            kept: self.service.store().is_persistent(),
+            pid: std::process::id(),
+            pid_space: crate::pid_space().unwrap_or_default(),
+        };
+        operation.end(Ok(response), |response| json!({ "kept": response.kept }))
+    }
+
+    /// Converts a result into a response or a status, and counts failures.
+    pub(super) fn respond<T>(&self, result: Result<T, impl Into<ApiError>>) -> Result<Response<T>, Status> {
+        result
+            .map(Response::new)
+            .map_err(|error| self.telemetry.error_status(error.into()))
+    }
+}
+
+fn force_details(force: &OperatorRequest<Token>, within: Duration) -> Value {
+    let within = within.as_secs_f64();
+    json!({ "key": *force.key, "token": force.target.0, "by": *force.by, "reason": *force.reason, "within_seconds": within })
+}
+
+async fn force_unlock(
+    service: &Service,
+    force: &OperatorRequest<Token>,
+    within: Duration,
+    operation: AuditedOperation<'_>,
+) -> Result<v1::ForceUnlockResponse, Failure> {
+    let (key, by, reason) = (Arc::clone(&force.key), Arc::clone(&force.by), Arc::clone(&force.reason));
+    let reply = service.force_unlock(key, force.target, by, reason, within).await;
+    let result = reply.map(|reply| responses::force_response(&reply));
+    operation.end(result.map_err(Failure::from), |it| json!(it.result().as_str_name()))
+}
+
+/// Revokes a lock if its holder has not released it within this time.
+async fn revoke_later(service: Service, audit_log: Arc<AuditLog>, force: OperatorRequest<Token>, within: Duration) {
+    service.clock().sleep(within).await;
+    let details = force_details(&force, Duration::ZERO);
+    let result = match audit_log.start_for("server", "ForceUnlock", details) {
+        Ok(operation) => force_unlock(&service, &force, Duration::ZERO, operation).await,
+        Err(failure) => Err(failure),
+    };
+    if let Err(failure) = result {
+        tracing::error!(
+            key = &*force.key,
+            error = failure.message,
+            "cannot revoke a lock, although its holder was asked to release it"
+        );
+    }
+}
+
+/// The messages of a backup.
+pub struct BackupParts {
+    /// `None` after the client has not read for too long.
+    copy: Arc<Mutex<Option<StoreCopy>>>,
+}
+
+struct StoreCopy {
+    bytes: Vec<u8>,
+    /// The number of parts that were sent.
+    sent: usize,
+    /// Bound: one copy at a time, because it can be large.
+    _permit: OwnedSemaphorePermit,
+}
+
+/// Frees the copy if no part was sent within the timeout.
+async fn end_if_unread(copy: Weak<Mutex<Option<StoreCopy>>>, clock: Clock) {
+    let mut sent = 0;
+    loop {
+        clock.sleep(BACKUP_READ_TIMEOUT).await;
+        let Some(copy) = copy.upgrade() else { return };
+        let mut copy = copy.lock();
+        match &*copy {
+            Some(it) if it.sent > sent => sent = it.sent,
+            _ => return *copy = None,
+        }
+    }
+}
+
+impl Stream for BackupParts {
+    type Item = Result<v1::BackupResponse, Status>;
+
+    fn poll_next(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let mut copy = self.copy.lock();
+        let Some(copy) = copy.as_mut() else {
+            let text = format!("the backup was not read for {} s", BACKUP_READ_TIMEOUT.as_secs());
+            return Poll::Ready(Some(Err(Failure::new(ErrorReason::DeadlineExceeded, text).into())));
+        };
+        let part = copy.bytes.chunks(PART_BYTES_MAX).nth(copy.sent).map(<[u8]>::to_vec);
+        copy.sent += 1;
+        Poll::Ready(part.map(|data| Ok(v1::BackupResponse { data })))
+    }
+}
+
+#[tonic::async_trait]
+impl AdminService for AdminApi {
+    type BackupStream = BackupParts;
+
+    async fn backup(&self, request: Request<v1::BackupRequest>) -> Result<Response<Self::BackupStream>, Status> {
+        self.respond(self.start_backup(&request).await)
+    }
+
+    async fn drain(&self, request: Request<v1::DrainRequest>) -> Result<Response<v1::DrainResponse>, Status> {
+        self.respond(self.stop_server(&request).await)
+    }
+
+    async fn force_unlock(
+        &self,
+        request: Request<v1::ForceUnlockRequest>,
+    ) -> Result<Response<v1::ForceUnlockResponse>, Status> {
+        self.respond(self.revoke_lock(&request).await)
+    }
+
+    async fn cancel_ticket(
+        &self,
+        request: Request<v1::CancelTicketRequest>,
+    ) -> Result<Response<v1::CancelTicketResponse>, Status> {
+        self.respond(self.remove_ticket(&request).await)
+    }
+}

@@ -1,0 +1,124 @@
+//! The audit log: what operators have requested, and the results. An operation that cannot be recorded is refused.
+
+use std::fs::{File, OpenOptions};
+use std::io::{self, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use rustix::fs::Access;
+use serde_json::{Value, json};
+use tonic::Request;
+
+use crate::access::Caller;
+use crate::grpc::net::connection::RequestConnection;
+use crate::status::{ApiError, ErrorReason, Failure};
+use crate::system::clock::timestamp;
+use crate::text::printable_json;
+
+/// The destination of the records.
+pub struct AuditLog {
+    /// The file is opened for each record, so that it can be moved away. `None` if the records are part of the normal log.
+    path: Option<PathBuf>,
+    next_number: AtomicU64,
+}
+
+/// An operation whose start is recorded.
+pub struct AuditedOperation<'a> {
+    log: &'a AuditLog,
+    number: u64,
+}
+
+impl AuditLog {
+    /// Checks if the file can be written, but does not create it. Without one, the records are part of the normal log.
+    pub fn open(path: Option<&Path>) -> io::Result<Self> {
+        path.map(check).transpose()?;
+        Ok(Self {
+            path: path.map(Path::to_owned),
+            next_number: AtomicU64::new(1),
+        })
+    }
+
+    /// Records the start of an operation with its details. If this fails, the operation must not be performed.
+    pub fn start<T>(
+        &self,
+        request: &Request<T>,
+        operation: &str,
+        details: Value,
+    ) -> Result<AuditedOperation<'_>, Failure> {
+        let connection = request.extensions().get::<RequestConnection>();
+        let identity = request.extensions().get().and_then(Caller::identity);
+        self.start_as(
+            connection.map_or("unknown", |it| it.0.address()),
+            identity,
+            operation,
+            details,
+        )
+    }
+
+    /// As [`start`](Self::start), for an operation that the server performs itself.
+    pub fn start_for(&self, client: &str, operation: &str, details: Value) -> Result<AuditedOperation<'_>, Failure> {
+        self.start_as(client, None, operation, details)
+    }
+
+    fn start_as(
+        &self,
+        client: &str,
+        identity: Option<&str>,
+        operation: &str,
+        details: Value,
+    ) -> Result<AuditedOperation<'_>, Failure> {
+        let number = self.next_number.fetch_add(1, Ordering::Relaxed);
+        let mut record = json!({ "number": number, "operation": operation, "client": client, "request": details });
+        if let Some((identity, fields)) = identity.zip(record.as_object_mut()) {
+            fields.insert("identity".to_owned(), identity.into());
+        }
+        self.write(record).map_err(|error| {
+            let text = format!("the audit log cannot be written, so no operation is performed: {error}");
+            Failure::new(ErrorReason::StoreUnavailable, text)
+        })?;
+        Ok(AuditedOperation { log: self, number })
+    }
+
+    fn write(&self, mut record: Value) -> io::Result<()> {
+        if let Some(fields) = record.as_object_mut() {
+            fields.insert("time".to_owned(), timestamp().into());
+        }
+        let record = printable_json(&record.to_string());
+        let Some(path) = &self.path else {
+            tracing::info!(target: "ticketlock::audit", "{record}");
+            return Ok(());
+        };
+        open(path)?.write_all(format!("{record}\n").as_bytes())
+    }
+}
+
+fn check(path: &Path) -> io::Result<()> {
+    match OpenOptions::new().append(true).open(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            let folder = path.parent().filter(|it| !it.as_os_str().is_empty());
+            let folder = folder.unwrap_or(Path::new("."));
+            Ok(rustix::fs::access(folder, Access::WRITE_OK | Access::EXEC_OK)?)
+        }
+        opened => opened.map(drop),
+    }
+}
+
+fn open(path: &Path) -> io::Result<File> {
+    OpenOptions::new().create(true).append(true).mode(0o600).open(path)
+}
+
+impl AuditedOperation<'_> {
+    /// Records the result, and returns it.
+    pub fn end<T>(self, result: Result<T, Failure>, describe: impl FnOnce(&T) -> Value) -> Result<T, Failure> {
+        let described = match &result {
+            Ok(result) => describe(result),
+            Err(failure) => json!({ "error": ApiError::from(failure.clone()).reason.name() }),
+        };
+        // The operation has already been performed.
+        if let Err(error) = self.log.write(json!({ "number": self.number, "result": described })) {
+            tracing::error!(%error, number = self.number, "the result of an operation is missing in the audit log");
+        }
+        result
+    }
+}

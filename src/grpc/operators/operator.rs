@@ -1,0 +1,183 @@
+//! The `OperatorService` of the API: checks who may act, and records each action in the audit log.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde_json::json;
+use ticketlock_core::options::RequestOptions;
+use ticketlock_core::types::TicketId;
+use ticketlock_proto::v1;
+use ticketlock_proto::v1::operator_service_server::OperatorService;
+use tonic::{Request, Response, Status};
+
+use super::admin::AdminApi;
+use super::overview::ReportSources;
+use crate::access::Action;
+use crate::grpc::convert::admin_requests::operator_text;
+use crate::grpc::convert::{requests, responses};
+use crate::grpc::locks::api::caller_of;
+use crate::grpc::locks::calls::{check_options, check_partition};
+use crate::http_api::FromHttpApi;
+use crate::status::{ApiError, Failure};
+use crate::system::clock::ManualEnd;
+
+/// Implements the calls of `OperatorService`.
+pub(in crate::grpc) struct OperatorApi {
+    pub admin: Arc<AdminApi>,
+    /// The gRPC clients of this listener can use `AdminService`, so they need no permissions.
+    pub is_for_admins: bool,
+}
+
+/// The validated fields that all requests for manual holds have.
+struct ManualRequest {
+    key: Arc<str>,
+    by: Arc<str>,
+    reason: Arc<str>,
+}
+
+impl OperatorApi {
+    /// Checks the permission of the client. Returns the name of the operator, which begins with the identity of the token.
+    fn authorize<T>(&self, request: &Request<T>, action: Action, key: &str, stated: &str) -> Result<String, Failure> {
+        let key = requests::key(key, &self.admin.service.limits())?;
+        if self.is_for_admins && request.extensions().get::<FromHttpApi>().is_none() {
+            return Ok(stated.to_owned());
+        }
+        let caller = caller_of(request);
+        let identity = caller.check_action(action, &key)?;
+        Ok(match stated {
+            "" => identity.to_owned(),
+            stated => format!("{identity}/{stated}"),
+        })
+    }
+
+    fn manual_request<T>(&self, request: &Request<T>, [key, reason, by]: [&str; 3]) -> Result<ManualRequest, ApiError> {
+        let (by, limits) = (
+            self.authorize(request, Action::Hold, key, by)?,
+            self.admin.service.limits(),
+        );
+        check_partition(&self.admin.service, key, |_, _, _| false)?;
+        Ok(ManualRequest {
+            key: key.into(),
+            by: operator_text("by", &by, 0, &limits)?,
+            reason: operator_text("reason", reason, 1, &limits)?,
+        })
+    }
+
+    async fn revoke(&self, mut request: Request<v1::ForceUnlockRequest>) -> Result<v1::ForceUnlockResponse, ApiError> {
+        let fields = request.get_ref();
+        request.get_mut().by = self.authorize(&request, Action::Revoke, &fields.key, &fields.by)?;
+        self.admin.revoke_lock(&request).await
+    }
+
+    async fn cancel(
+        &self,
+        mut request: Request<v1::CancelTicketRequest>,
+    ) -> Result<v1::CancelTicketResponse, ApiError> {
+        let fields = request.get_ref();
+        request.get_mut().by = self.authorize(&request, Action::Cancel, &fields.key, &fields.by)?;
+        self.admin.remove_ticket(&request).await
+    }
+
+    async fn take_by_hand(&self, request: &Request<v1::HoldRequest>) -> Result<v1::HoldResponse, ApiError> {
+        let (fields, service) = (request.get_ref(), &self.admin.service);
+        let ManualRequest { key, by, reason } =
+            self.manual_request(request, [&fields.key, &fields.reason, &fields.by])?;
+        let end = manual_end(fields.duration.as_ref())?;
+        let mut options = RequestOptions::default();
+        options.is_manual = true;
+        check_options(service, &options)?;
+        let details = json!({ "key": *key, "by": *by, "reason": *reason, "until": end.to_string() });
+        let operation = self.admin.audit_log.start(request, "Hold", details)?;
+        let ticket = service.hold(Arc::clone(&key), &by, &reason, end, options).await;
+        let ticket = operation.end(ticket.map_err(Failure::from), |ticket| json!({ "ticket": ticket.0 }))?;
+        // An error would hide that the request exists.
+        let view = service.get(&key, 0, None).await.unwrap_or_default();
+        Ok(v1::HoldResponse {
+            ticket: ticket.0,
+            is_held: view.holders.iter().any(|it| it.ticket == ticket),
+            until: Some(responses::timestamp(end.unix_seconds)),
+        })
+    }
+
+    async fn extend(&self, request: &Request<v1::ExtendHoldRequest>) -> Result<v1::ExtendHoldResponse, ApiError> {
+        let fields = request.get_ref();
+        let manual = self.manual_request(request, [&fields.key, &fields.reason, &fields.by])?;
+        let end = manual_end(fields.duration.as_ref())?;
+        let is_found = self.change(request, manual, fields.ticket, Some(end)).await?;
+        let until = is_found.then(|| responses::timestamp(end.unix_seconds));
+        Ok(v1::ExtendHoldResponse { until })
+    }
+
+    async fn release(&self, request: &Request<v1::ReleaseHoldRequest>) -> Result<v1::ReleaseHoldResponse, ApiError> {
+        let fields = request.get_ref();
+        let manual = self.manual_request(request, [&fields.key, &fields.reason, &fields.by])?;
+        let released = self.change(request, manual, fields.ticket, None).await?;
+        Ok(v1::ReleaseHoldResponse { released })
+    }
+
+    async fn change<T: Sync>(
+        &self,
+        request: &Request<T>,
+        ManualRequest { key, by, reason }: ManualRequest,
+        ticket: u64,
+        end: Option<ManualEnd>,
+    ) -> Result<bool, Failure> {
+        let until = end.map(|end| end.to_string());
+        let details = json!({ "key": *key, "ticket": ticket, "by": *by, "reason": *reason, "until": until });
+        let name = if end.is_some() { "ExtendHold" } else { "ReleaseHold" };
+        let operation = self.admin.audit_log.start(request, name, details)?;
+        let ticket = (ticket != 0).then_some(TicketId(ticket));
+        let is_found = self.admin.service.change_hold(&key, ticket, &reason, end).await;
+        operation.end(is_found.map_err(Failure::from), |is_found| json!({ "found": is_found }))
+    }
+
+    fn sources<T>(&self, request: &Request<T>) -> ReportSources<'_> {
+        ReportSources {
+            service: &self.admin.service,
+            statistics: &self.admin.telemetry.statistics,
+            revokes: &self.admin.revokes,
+            caller: caller_of(request),
+        }
+    }
+}
+
+fn manual_end(duration: Option<&prost_types::Duration>) -> Result<ManualEnd, Failure> {
+    let range = Duration::from_secs(1)..=Duration::from_secs(30 * 24 * 60 * 60);
+    requests::required_duration("duration", duration, &range).map(ManualEnd::after)
+}
+
+/// The result of a call with this response.
+type CallResult<T> = Result<Response<T>, Status>;
+
+#[tonic::async_trait]
+impl OperatorService for OperatorApi {
+    async fn get_overview(&self, request: Request<v1::GetOverviewRequest>) -> CallResult<v1::GetOverviewResponse> {
+        self.admin
+            .respond(self.sources(&request).overview(request.get_ref()).await)
+    }
+
+    async fn get_key_report(&self, request: Request<v1::GetKeyReportRequest>) -> CallResult<v1::GetKeyReportResponse> {
+        self.admin
+            .respond(self.sources(&request).key_report(&request.get_ref().key).await)
+    }
+
+    async fn force_unlock(&self, request: Request<v1::ForceUnlockRequest>) -> CallResult<v1::ForceUnlockResponse> {
+        self.admin.respond(self.revoke(request).await)
+    }
+
+    async fn cancel_ticket(&self, request: Request<v1::CancelTicketRequest>) -> CallResult<v1::CancelTicketResponse> {
+        self.admin.respond(self.cancel(request).await)
+    }
+
+    async fn hold(&self, request: Request<v1::HoldRequest>) -> CallResult<v1::HoldResponse> {
+        self.admin.respond(self.take_by_hand(&request).await)
+    }
+
+    async fn extend_hold(&self, request: Request<v1::ExtendHoldRequest>) -> CallResult<v1::ExtendHoldResponse> {
+        self.admin.respond(self.extend(&request).await)
+    }
+
+    async fn release_hold(&self, request: Request<v1::ReleaseHoldRequest>) -> CallResult<v1::ReleaseHoldResponse> {
+        self.admin.respond(self.release(&request).await)
+    }
+}
