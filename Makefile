@@ -4,6 +4,7 @@
 # compatibility: builds the releases from the history, and tests their crates, clients and servers with this version.
 # test-databases: runs the tests of databases on MySQL, Valkey, Redis and PostgreSQL from conda-forge. Needs micromamba.
 # test-chart: checks the Helm chart, and starts servers with its arguments and files. Needs helm or micromamba.
+# test-systems: compiles for macOS and Windows, and runs a job under a lock on arm64 with qemu. Needs micromamba.
 # lint:     runs the formatter, linters and type checkers. It changes no source files.
 # verify:   as lint, and checks documentation, API style and dependencies.
 # fix:      formats the code, and applies automatic fixes.
@@ -21,7 +22,7 @@ SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 TARGET := $(abspath $(or $(CARGO_TARGET_DIR),target))
 .DEFAULT_GOAL := help
-.PHONY: help run test test-long test-databases test-chart test-programs compatibility samples lint verify generate fix image package bench sim soak torture abuse defects
+.PHONY: help run test test-long test-databases test-chart test-systems test-programs compatibility samples lint verify generate fix image package bench sim soak torture abuse defects
 
 help:
 	@sed -n '/^#/!q; s/^# //p' Makefile
@@ -44,6 +45,10 @@ test-databases: test-programs
 test-chart:
 	scripts/test-chart.sh
 	@echo "make test-chart: passed"
+
+test-systems:
+	scripts/test-systems.sh
+	@echo "make test-systems: passed"
 
 test-programs:
 	@scripts/prepare.sh check

@@ -7,7 +7,7 @@
 # virtual environment in the same folder.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-goal=${1:?"usage: prepare.sh check|test|servers|chart|lint|verify|compatibility|image|package|bench"}
+goal=${1:?"usage: prepare.sh check|test|servers|chart|systems|lint|verify|compatibility|image|package|bench"}
 target=${CARGO_TARGET_DIR:-target}
 tools=$target/tools
 venv=$target/venv
@@ -77,14 +77,14 @@ azurite() {
   cp "$folder/package-lock.json" "$folder/installed.json"
 }
 
-# Installs Helm from conda-forge, unless it is in the PATH. Debian has no package for it.
-helm_program() {
-  if command -v helm >/dev/null || [ -x "$tools/helm/bin/helm" ]; then return; fi
+# conda FOLDER PACKAGES…: installs programs from conda-forge, for which Debian has no packages.
+conda() {
+  if [ -d "$tools/$1/bin" ]; then return; fi
   if ! command -v micromamba >/dev/null; then
-    echo "prepare: the command 'helm' is missing. Install Helm 3 or 4, or micromamba, with which this script installs it in $tools." >&2
+    echo "prepare: install micromamba, with which this script installs these packages in $tools: ${*:2}" >&2
     exit 1
   fi
-  micromamba create --quiet --yes --prefix "$(realpath "$tools")/helm" --override-channels --channel conda-forge kubernetes-helm
+  micromamba create --quiet --yes --prefix "$(realpath "$tools")/$1" --override-channels --channel conda-forge "${@:2}"
 }
 
 typescript() {
@@ -195,11 +195,15 @@ case $goal in
     servers
     ;;
   chart)
-    helm_program
+    command -v helm >/dev/null || conda helm kubernetes-helm
     need openssl openssl
     servers
     prometheus
     python scripts/requirements.txt
+    ;;
+  systems)
+    conda systems rust=1.94 rust-std-{aarch64-apple-darwin,aarch64-unknown-linux-gnu,x86_64-pc-windows-msvc}=1.94 zig
+    unpack qemu . qemu-user-static libc6-arm64-cross libgcc-s1-arm64-cross
     ;;
   lint)
     typescript
@@ -238,7 +242,7 @@ case $goal in
     servers
     ;;
   *)
-    echo "prepare: unknown goal '$goal': expected check, test, servers, chart, lint, verify, compatibility, image, package or bench" >&2
+    echo "prepare: unknown goal '$goal': expected check, test, servers, chart, systems, lint, verify, compatibility, image, package or bench" >&2
     exit 2
     ;;
 esac

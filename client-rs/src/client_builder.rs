@@ -295,8 +295,8 @@ fn default_owner(random: &dyn Random) -> String {
 
 /// The name of this machine, in a form that is valid in an owner name.
 fn host_name() -> String {
-    let name = rustix::system::uname();
-    let host = name.nodename().to_string_lossy();
+    let name = gethostname::gethostname();
+    let host = name.to_string_lossy();
     // An owner name must not contain control characters, and its length is limited.
     host.chars().filter(|it| !it.is_control()).take(64).collect()
 }

@@ -93,8 +93,9 @@ impl Recorder {
         }
     }
 
-    /// Updates the standard `process_*` metrics.
+    /// Updates the standard `process_*` metrics, which only exist on Linux.
     pub(super) fn collect_process(&self) {
+        #[cfg(target_os = "linux")]
         if let Some((recorder, _)) = &self.0 {
             let process = metrics_process::Collector::default();
             metrics::with_local_recorder(recorder, || {

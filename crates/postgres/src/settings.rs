@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::net::IpAddr;
-use std::os::unix::ffi::OsStringExt as _;
 
 use percent_encoding::percent_decode_str;
 
@@ -213,8 +212,14 @@ impl Settings {
     }
 }
 
+#[cfg(unix)]
 fn decode(text: &str) -> OsString {
-    OsString::from_vec(percent_decode_str(text).collect())
+    std::os::unix::ffi::OsStringExt::from_vec(percent_decode_str(text).collect())
+}
+
+#[cfg(windows)]
+fn decode(text: &str) -> OsString {
+    percent_decode_str(text).decode_utf8_lossy().into_owned().into()
 }
 
 /// Splits `HOST:PORT` or `[ADDRESS]:PORT`. The port can be missing.

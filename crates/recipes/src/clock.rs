@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use rustix::time::{ClockId, clock_gettime};
-
 /// Returns the time since the machine started, including the time that it was suspended. Leases are measured on this clock.
 /// `Instant` does not count suspended time on Linux, so a lock would still look valid after its lease ended in the store.
+#[cfg(unix)]
 pub fn now() -> Duration {
+    use rustix::time::{ClockId, clock_gettime};
     #[cfg(any(target_os = "linux", target_os = "android"))]
     let id = ClockId::Boottime;
     // On macOS this clock includes suspended time.
@@ -17,6 +17,13 @@ pub fn now() -> Duration {
         u64::try_from(time.tv_sec).unwrap_or(0),
         u32::try_from(time.tv_nsec).unwrap_or(0),
     )
+}
+
+/// On Windows, `Instant` includes the time during which the machine sleeps.
+#[cfg(windows)]
+pub fn now() -> Duration {
+    static START: std::sync::LazyLock<std::time::Instant> = std::sync::LazyLock::new(std::time::Instant::now);
+    START.elapsed()
 }
 
 /// Returns random bytes for ids and jitter.

@@ -206,7 +206,7 @@ pub(crate) static DEFAULT_NAME: LazyLock<String> = LazyLock::new(|| {
 
 /// Returns the name of this machine, without spaces and control characters, and limited to 100 characters.
 pub(crate) fn host_name() -> String {
-    let name = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    let name = gethostname::gethostname().to_string_lossy().into_owned();
     let name: String = name
         .chars()
         .filter(|it| !it.is_control() && *it != ' ')

@@ -9,7 +9,7 @@ use std::os::fd::{BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
-use rustix::io::retry_on_intr;
+use rustix::io::{FdFlags, fcntl_setfd, retry_on_intr};
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage, SendFlags,
     recvmsg, sendmsg,
@@ -81,7 +81,8 @@ pub fn send(mut socket: &UnixStream, message: &Message, files: &[BorrowedFd<'_>]
     if !files.is_empty() {
         ancillary.push(SendAncillaryMessage::ScmRights(files));
     }
-    let flags = SendFlags::NOSIGNAL | SendFlags::DONTWAIT;
+    // SIGPIPE ends neither process, so a closed socket only causes an error.
+    let flags = SendFlags::DONTWAIT;
     let sent = sendmsg(socket, &[IoSlice::new(&bytes)], &mut ancillary, flags)?;
     // Only a long command line is split.
     socket.write_all(bytes.get(sent..).unwrap_or_default())
@@ -93,13 +94,18 @@ pub fn receive(mut socket: &UnixStream) -> Option<(Message, Vec<OwnedFd>)> {
     let mut ancillary = RecvAncillaryBuffer::new(&mut space);
     let mut length = [0; size_of::<usize>()];
     let mut parts = [IoSliceMut::new(&mut length)];
-    let received = retry_on_intr(|| recvmsg(socket, &mut parts, &mut ancillary, RecvFlags::CMSG_CLOEXEC)).ok()?;
+    let received = retry_on_intr(|| recvmsg(socket, &mut parts, &mut ancillary, RecvFlags::empty())).ok()?;
     let mut files = Vec::new();
     for message in ancillary.drain() {
         if let RecvAncillaryMessage::ScmRights(received) = message {
             files.extend(received);
         }
     }
+    // The command must not inherit them. macOS has no flag of `recvmsg` for this, and the receiver starts no process meanwhile.
+    files
+        .iter()
+        .try_for_each(|file| fcntl_setfd(file, FdFlags::CLOEXEC))
+        .ok()?;
     socket.read_exact(length.get_mut(received.bytes..)?).ok()?;
     let mut json = vec![0; usize::from_ne_bytes(length)];
     socket.read_exact(&mut json).ok()?;

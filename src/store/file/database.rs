@@ -209,7 +209,8 @@ fn create(directory: &Directory, first_entry: &[u8]) -> io::Result<()> {
     let fill = || -> rusqlite::Result<()> {
         let connection = Connection::open(&path)?;
         connection.execute_batch(
-            "pragma synchronous = extra; create table journal (number integer primary key, data blob not null)",
+            "pragma synchronous = extra; pragma fullfsync = on; \
+             create table journal (number integer primary key, data blob not null)",
         )?;
         let number = EntryHeader::decode(first_entry).map_or(0, |(header, _)| header.id.number);
         connection.execute("insert into journal values (?1, ?2)", params![number, first_entry])?;
@@ -223,9 +224,10 @@ fn create(directory: &Directory, first_entry: &[u8]) -> io::Result<()> {
 fn open_connection(path: &std::path::Path) -> rusqlite::Result<Connection> {
     let connection = Connection::open(path)?;
     // The lock of the directory makes sure that there is only one process, which saves locks and shared memory for each entry.
+    // Without `fullfsync`, macOS leaves the data in the cache of the disk.
     connection.execute_batch(
         "pragma locking_mode = exclusive; pragma journal_mode = wal; pragma synchronous = full; \
-         pragma wal_autocheckpoint = 0",
+         pragma fullfsync = on; pragma wal_autocheckpoint = 0",
     )?;
     Ok(connection)
 }
