@@ -68,14 +68,33 @@ impl Client {
         self.inner.background.run(call(Arc::clone(&self.inner))).await
     }
 
-    /// Sends a request from the client's own runtime.
-    async fn unary<Q, A, F>(&self, request: Q, call: fn(Channel, Request<Q>) -> F) -> Result<A, Error>
+    /// As [`run`](Self::run), in the partition of a key or a prefix.
+    pub(crate) async fn run_for<Q, T, F>(
+        &self,
+        key: &str,
+        request: Q,
+        call: impl Fn(Arc<ClientState>, Q) -> F,
+    ) -> Result<T, Error>
+    where
+        Q: Clone,
+        T: Send + 'static,
+        F: Future<Output = Result<T, Error>> + Send + 'static,
+    {
+        let run = |inner| self.inner.background.run(call(inner, request.clone()));
+        self.inner.in_partition(key, run).await
+    }
+
+    /// Sends a request to the partition of a key or a prefix.
+    async fn unary<Q, A, F>(&self, key: &str, request: Q, call: fn(Channel, Request<Q>) -> F) -> Result<A, Error>
     where
         Q: Clone + Send + 'static,
         A: Send + 'static,
         F: Future<Output = Result<Response<A>, Status>> + Send + 'static,
     {
-        self.run(|inner| async move { inner.unary(request, call).await }).await
+        self.run_for(key, request, move |inner, request| async move {
+            inner.unary(request, call).await
+        })
+        .await
     }
 
     /// Extends the lease of a hold. The token is sufficient, so any client can do this. Without `ttl`, the lease keeps
@@ -84,9 +103,10 @@ impl Client {
     /// # Errors
     /// An error if the server does not respond. It is not an error if the lock is not held.
     pub async fn renew(&self, key: &str, token: u64, ttl: Option<Duration>) -> Result<RenewResult, Error> {
-        let key = key.to_owned();
-        self.run(|inner| async move { inner.send_renew(inner.owner_for_tokens(), key, token, ttl).await })
-            .await
+        self.run_for(key, key.to_owned(), move |inner, key| async move {
+            inner.send_renew(inner.owner_for_tokens(), key, token, ttl).await
+        })
+        .await
     }
 
     /// Unlocks a hold by its token. The token is sufficient, so any client can do this.
@@ -101,7 +121,10 @@ impl Client {
             outcome: Some(convert::outcome_to_wire(outcome)),
             ..Default::default()
         };
-        self.run(|inner| async move { inner.send_unlock(request).await }).await
+        self.run_for(key, request, |inner, request| async move {
+            inner.send_unlock(request).await
+        })
+        .await
     }
 
     /// Ends the lock or the wait of a process that has died, and that had the same owner and this
@@ -122,7 +145,10 @@ impl Client {
                 note: String::new(),
             }),
         };
-        self.run(|inner| async move { inner.send_unlock(request).await }).await
+        self.run_for(key, request, |inner, request| async move {
+            inner.send_unlock(request).await
+        })
+        .await
     }
 
     /// Checks if a fencing token is currently valid, for a resource that cannot store tokens. The result may be
@@ -136,7 +162,7 @@ impl Client {
             fencing_token: token,
         };
         let call = |channel, request| async move { LockServiceClient::new(channel).check_token(request).await };
-        Ok(convert::token_check(self.unary(request, call).await?))
+        Ok(convert::token_check(self.unary(key, request, call).await?))
     }
 
     /// Returns the state of a key. A free key has no holders and no waiters.
@@ -162,7 +188,7 @@ impl Client {
             waiters_limit,
         };
         let call = |channel, request| async move { LockServiceClient::new(channel).get_lock(request).await };
-        let answer: v1::GetLockResponse = self.unary(request, call).await?;
+        let answer: v1::GetLockResponse = self.unary(key, request, call).await?;
         Ok(convert::lock_info(answer.lock.unwrap_or_default()))
     }
 
@@ -173,7 +199,7 @@ impl Client {
     pub async fn explain_wait(&self, key: &str) -> Result<Explanation, Error> {
         let request = v1::ExplainWaitRequest { key: key.to_owned() };
         let call = |channel, request| async move { LockServiceClient::new(channel).explain_wait(request).await };
-        Ok(convert::explanation(self.unary(request, call).await?))
+        Ok(convert::explanation(self.unary(key, request, call).await?))
     }
 
     /// Returns the latest locks and waits of a key that have ended, the latest first. The server keeps a limited number of them.
@@ -186,7 +212,7 @@ impl Client {
             ..Default::default()
         };
         let call = |channel, request| async move { LockServiceClient::new(channel).get_history(request).await };
-        let answer: v1::GetHistoryResponse = self.unary(request, call).await?;
+        let answer: v1::GetHistoryResponse = self.unary(key, request, call).await?;
         Ok(answer.events.into_iter().map(convert::past_event).collect())
     }
 
@@ -208,7 +234,7 @@ impl Client {
         let mut found = Vec::new();
         loop {
             let call = |channel, request| async move { LockServiceClient::new(channel).list_locks(request).await };
-            let page: v1::ListLocksResponse = self.unary(request.clone(), call).await?;
+            let page: v1::ListLocksResponse = self.unary(prefix, request.clone(), call).await?;
             found.extend(page.locks.into_iter().map(convert::lock_info));
             if page.next_page_token.is_empty() {
                 return Ok(found);
@@ -230,7 +256,7 @@ impl Client {
         let call = |channel, request: Request<v1::WatchLocksRequest>| async move {
             LockServiceClient::new(channel).watch_locks(request.into_inner()).await
         };
-        let events = self.unary(request, call).await?;
+        let events = self.unary(prefix, request, call).await?;
         Ok(Watch { events })
     }
 
@@ -294,7 +320,9 @@ impl Client {
     /// An error if the server does not respond.
     pub async fn health(&self) -> Result<bool, Error> {
         let call = |channel: Channel, request| channel.unary("/grpc.health.v1.Health/Check", request);
-        let answer: HealthCheckResponse = self.unary(HealthCheckRequest::default(), call).await?;
+        let answer: HealthCheckResponse = self
+            .run(|inner| async move { inner.unary(HealthCheckRequest::default(), call).await })
+            .await?;
         Ok(answer.status == HEALTH_SERVING)
     }
 }

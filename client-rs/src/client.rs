@@ -1,18 +1,14 @@
 //! The client, and its methods that request locks.
 
 use std::fmt;
-use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
-
-use tokio::sync::watch;
 
 use crate::Error;
 use crate::client_builder::ClientBuilder;
 use crate::client_state::ClientState;
 use crate::guard::Guard;
 use crate::lock::{LockBuilder, TryLockBuilder};
-use crate::session::{self, Session};
 use crate::types::{Outcome, Unlocked};
 
 /// A connection to a lock server. It is cheap to clone, and all clones share the connection.
@@ -110,25 +106,8 @@ impl Client {
     /// [`close`](Self::close) and [`flush`](Self::flush) of one client do not affect the other.
     #[must_use]
     pub fn on_behalf_of(&self, owner: impl Into<String>) -> Self {
-        let inner = &self.inner;
-        Self {
-            inner: Arc::new(ClientState {
-                pool: Arc::clone(&inner.pool),
-                owner: owner.into(),
-                background: Arc::clone(&inner.background),
-                clock: Arc::clone(&inner.clock),
-                random: Arc::clone(&inner.random),
-                transport: inner.transport.clone(),
-                dial: inner.dial.clone(),
-                call_timeout: inner.call_timeout,
-                unfinished_unlocks: watch::Sender::new(0),
-                unused_request_ids: Mutex::new(Vec::new()),
-                plain_streams: true,
-                session: Session::new(Arc::clone(&inner.clock), Arc::clone(&inner.random), true),
-                plain_sessions: Mutex::default(),
-                last_attach_number: AtomicU64::new(0),
-            }),
-        }
+        let inner = Arc::new(self.inner.sibling(Arc::clone(&self.inner.pool), owner.into(), true));
+        Self { inner }
     }
 
     /// Waits until all locks whose guard or future was dropped are unlocked. Call this before the program ends.
@@ -204,7 +183,7 @@ impl Client {
     /// [`Error::Closed`] if the server did not respond in time. The remaining locks end with their grace period or
     /// lease.
     pub async fn close(&self, timeout: Duration) -> Result<(), Error> {
-        session::unlock_all(&self.inner);
+        self.inner.unlock_all();
         let client = Self {
             inner: Arc::clone(&self.inner),
         };

@@ -17,7 +17,7 @@ use crate::client::Client;
 use crate::client_state::ClientState;
 use crate::clock::BootClock;
 use crate::connector::TransportOptions;
-use crate::platform::{Clock, Dial, OsRandom, Random};
+use crate::platform::{Clock, Dial, OsRandom, RESOLVE, Random, Resolve};
 use crate::pool::Pool;
 use crate::runtime::Background;
 use crate::session::Session;
@@ -45,6 +45,7 @@ pub struct ClientBuilder {
     dial: Option<Dial>,
     handle: Option<Handle>,
     plain_streams: bool,
+    follows_partitions: bool,
     retry_for: Duration,
 }
 
@@ -68,6 +69,7 @@ impl Default for ClientBuilder {
                 accepts_standby: false,
                 tls: ClientTls::default(),
                 token: None,
+                resolve: Some(RESOLVE),
             },
             call_timeout: Duration::from_secs(5),
             clock: Arc::new(BootClock),
@@ -75,6 +77,7 @@ impl Default for ClientBuilder {
             dial: None,
             handle: None,
             plain_streams: false,
+            follows_partitions: false,
             retry_for: Duration::ZERO,
         }
     }
@@ -176,6 +179,15 @@ impl ClientBuilder {
         self
     }
 
+    /// Sends calls for the keys of other partitions to the servers that `WRONG_PARTITION` names, so that a prefix can be moved without
+    /// a new configuration. They receive the same credentials, but an encrypted client never follows to a plain address. Lists and
+    /// watches still cover only one partition. Default: false.
+    #[must_use]
+    pub fn follow_partitions(mut self, follow: bool) -> Self {
+        self.follows_partitions = follow;
+        self
+    }
+
     /// Replaces the clock, for example in a simulation.
     #[doc(hidden)]
     #[must_use]
@@ -192,11 +204,19 @@ impl ClientBuilder {
         self
     }
 
-    /// Replaces the function that opens connections.
+    /// Replaces the function that opens connections. It receives host names, unless [`resolve`](Self::resolve) is called afterwards.
     #[doc(hidden)]
     #[must_use]
     pub fn dial(mut self, dial: Dial) -> Self {
-        self.dial = Some(dial);
+        (self.dial, self.transport.resolve) = (Some(dial), None);
+        self
+    }
+
+    /// Replaces the function that finds the addresses of a host name.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn resolve(mut self, resolve: Resolve) -> Self {
+        self.transport.resolve = Some(resolve);
         self
     }
 
@@ -248,6 +268,7 @@ impl ClientBuilder {
                 plain_streams: self.plain_streams,
                 session: Session::new(Arc::clone(&self.clock), Arc::clone(&self.random), self.plain_streams),
                 plain_sessions: Mutex::default(),
+                routes: self.follows_partitions.then(Mutex::default),
                 owner,
                 background: Arc::new(background),
                 clock: self.clock,

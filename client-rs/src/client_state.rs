@@ -11,6 +11,7 @@ use crate::Error;
 use crate::connector::TransportOptions;
 use crate::platform::{Clock, Dial, Random};
 use crate::pool::{Pool, PooledChannel};
+use crate::routes::Routes;
 use crate::runtime::Background;
 use crate::session::Session;
 use crate::token::Channel;
@@ -38,9 +39,32 @@ pub(crate) struct ClientState {
     /// The number of the latest stream. If several streams attach to one request, the server uses the one with the
     /// highest number.
     pub last_attach_number: AtomicU64,
+    /// Set if the client follows keys to other partitions.
+    pub routes: Option<Mutex<Routes<Arc<Self>>>>,
 }
 
 impl ClientState {
+    /// Returns a client with the same settings, and without locks.
+    pub(crate) fn sibling(&self, pool: Arc<Pool>, owner: String, plain_streams: bool) -> Self {
+        Self {
+            pool,
+            owner,
+            background: Arc::clone(&self.background),
+            clock: Arc::clone(&self.clock),
+            random: Arc::clone(&self.random),
+            transport: self.transport.clone(),
+            dial: self.dial.clone(),
+            call_timeout: self.call_timeout,
+            unfinished_unlocks: watch::Sender::new(0),
+            unused_request_ids: Mutex::new(Vec::new()),
+            plain_streams,
+            session: Session::new(Arc::clone(&self.clock), Arc::clone(&self.random), plain_streams),
+            plain_sessions: Mutex::default(),
+            last_attach_number: AtomicU64::new(0),
+            routes: self.routes.as_ref().map(|_| Mutex::default()),
+        }
+    }
+
     pub(crate) fn request_id(&self) -> [u8; 16] {
         let mut unused_request_ids = self.unused_request_ids.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(id) = unused_request_ids.pop() {

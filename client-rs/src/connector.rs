@@ -17,7 +17,7 @@ use tonic::codegen::Service;
 use tonic::transport::{Channel, Endpoint, Uri};
 
 use crate::error::Error;
-use crate::platform::{Dial, Io};
+use crate::platform::{Dial, Io, Resolve};
 use crate::tls::ClientTls;
 use crate::token::ClientToken;
 
@@ -40,6 +40,8 @@ pub(crate) struct TransportOptions {
     /// Used for endpoints that start with `https`.
     pub tls: ClientTls,
     pub token: Option<Arc<ClientToken>>,
+    /// `None` leaves host names to the function that opens connections.
+    pub resolve: Option<Resolve>,
 }
 
 impl TransportOptions {
@@ -49,6 +51,7 @@ impl TransportOptions {
         Connector {
             dial: dial.cloned().unwrap_or_else(default),
             tls: url.starts_with(HTTPS).then(|| self.tls.clone()),
+            address: None,
             closing: Arc::new(watch::Sender::new(())),
         }
     }
@@ -64,6 +67,31 @@ pub(crate) struct KnownServer {
 }
 
 impl KnownServer {
+    /// Returns this server once for each address of its host name, beginning with the one in use. Each can be another process.
+    pub(crate) async fn for_each_address(&self, resolve: Option<Resolve>) -> Vec<Self> {
+        let host = self.endpoint.uri().host().unwrap_or_default().trim_matches(['[', ']']);
+        let mut addresses = match resolve {
+            Some(resolve) if host.parse::<IpAddr>().is_err() => resolve(host.to_owned()).await,
+            _ => Vec::new(),
+        };
+        addresses.dedup();
+        addresses.sort_by_key(|address| Some(*address) != self.address());
+        let at = |address| {
+            let mut server = self.clone();
+            server.connector.address = address;
+            server
+        };
+        if addresses.len() < 2 {
+            return vec![at(None)];
+        }
+        addresses.into_iter().map(Some).map(at).collect()
+    }
+
+    /// The address in use, if the host name has several.
+    pub(crate) fn address(&self) -> Option<IpAddr> {
+        self.connector.address
+    }
+
     pub(crate) async fn connect(&self) -> Result<Channel, tonic::transport::Error> {
         self.new_endpoint().connect_with_connector(self.connector.clone()).await
     }
@@ -165,6 +193,8 @@ async fn connect_tcp(host: String, port: u16) -> io::Result<Box<dyn Io>> {
 pub(crate) struct Connector {
     dial: Dial,
     tls: Option<ClientTls>,
+    /// Set if the host name has several addresses: the one to which all connections go.
+    address: Option<IpAddr>,
     /// Each message closes all connections.
     closing: Arc<watch::Sender<()>>,
 }
@@ -180,7 +210,11 @@ impl Service<Uri> for Connector {
 
     fn call(&mut self, uri: Uri) -> Self::Future {
         let host = uri.host().unwrap_or_default().to_owned();
-        let dialed = (self.dial)(host.clone(), uri.port_u16().unwrap_or(80));
+        let address = self.address.map(|address| match address {
+            IpAddr::V4(address) => address.to_string(),
+            IpAddr::V6(address) => format!("[{address}]"),
+        });
+        let dialed = (self.dial)(address.unwrap_or_else(|| host.clone()), uri.port_u16().unwrap_or(80));
         let tls = self.tls.clone();
         let mut closing = self.closing.subscribe();
         Box::pin(async move {

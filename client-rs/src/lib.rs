@@ -55,11 +55,13 @@ mod lock;
 mod lock_options;
 mod lock_status;
 mod operator;
+mod partitions;
 #[doc(hidden)]
 pub mod platform;
 mod pool;
 mod probe;
 mod refusal;
+mod routes;
 mod runtime;
 mod session;
 mod tls;

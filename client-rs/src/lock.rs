@@ -211,13 +211,13 @@ impl IntoFuture for LockBuilder {
     type Output = Result<Guard, Error>;
     type IntoFuture = LockFuture;
 
-    fn into_future(mut self) -> LockFuture {
-        Box::pin(async move {
-            check_options(&self.inner, &self.options)?;
-            if let Some(wait) = self.options.wait {
-                self.options().deadline = Some(self.inner.clock.now().saturating_add(wait));
+    fn into_future(self) -> LockFuture {
+        start(self.inner, self.options, |inner, mut options| async move {
+            check_options(&inner, &options)?;
+            if let Some(wait) = options.wait {
+                Arc::make_mut(&mut options).deadline = Some(inner.clock.now().saturating_add(wait));
             }
-            let mut handle = request_lock(self.inner, self.options);
+            let mut handle = request_lock(inner, options);
             loop {
                 match wait_for_grant(&handle).await {
                     // The server has removed the request, because this process was paused when it was granted the lock, or did not
@@ -231,6 +231,32 @@ impl IntoFuture for LockBuilder {
             }
         })
     }
+}
+
+/// Returns the future of `acquire` in the partition of the key. Each further partition gets what is left of the time to wait.
+fn start<F>(
+    inner: Arc<ClientState>,
+    options: Arc<LockOptions>,
+    acquire: impl Fn(Arc<ClientState>, Arc<LockOptions>) -> F + Send + Sync + 'static,
+) -> LockFuture
+where
+    F: Future<Output = Result<Guard, Error>> + Send + 'static,
+{
+    if inner.routes.is_none() {
+        return Box::pin(acquire(inner, options));
+    }
+    Box::pin(async move {
+        let began = inner.clock.now();
+        let attempt = |client: Arc<ClientState>| {
+            let mut options = LockOptions::clone(&options);
+            if let Some(wait) = options.wait.filter(|wait| !wait.is_zero()) {
+                options.deadline = Some(began.saturating_add(wait));
+                options.set_wait_from(client.clock.now());
+            }
+            acquire(client, Arc::new(options))
+        };
+        inner.in_partition(&options.key, attempt).await
+    })
 }
 
 /// Repeats a request with a new id.
@@ -247,9 +273,9 @@ impl IntoFuture for TryLockBuilder {
     type IntoFuture = LockFuture;
 
     fn into_future(self) -> LockFuture {
-        Box::pin(async move {
-            check_options(&self.inner, &self.options)?;
-            let handle = request_lock(self.inner, self.options);
+        start(self.inner, self.options, |inner, options| async move {
+            check_options(&inner, &options)?;
+            let handle = request_lock(inner, options);
             let grant = wait_for_grant(&handle).await?;
             Ok(Guard::new(handle, grant))
         })

@@ -1,6 +1,5 @@
 //! The actions of operators on locks. They use the unix socket of the server, or else the token of the client.
 
-use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use prost::Message;
@@ -67,16 +66,21 @@ impl ClientState {
 }
 
 impl Client {
-    async fn operate<Q, A>(&self, paths: CallPaths, request: Q, option: Option<&'static str>) -> Result<A, Error>
+    async fn operate<Q, A>(
+        &self,
+        paths: CallPaths,
+        key: &str,
+        request: Q,
+        option: Option<&'static str>,
+    ) -> Result<A, Error>
     where
         Q: Message + Clone + 'static,
         A: Message + Default + 'static,
     {
-        let inner = Arc::clone(&self.inner);
-        self.inner
-            .background
-            .run(async move { inner.operate(paths, request, option).await })
-            .await
+        self.run_for(key, request, move |inner, request| async move {
+            inner.operate(paths, request, option).await
+        })
+        .await
     }
 
     /// Removes a waiting ticket, and sends `reason` and `by` to its owner. Returns the name of the owner, or `None` if
@@ -91,7 +95,7 @@ impl Client {
             reason: reason.to_owned(),
             by: by.to_owned(),
         };
-        let answer: v1::CancelTicketResponse = self.operate(CANCEL_TICKET, request, None).await?;
+        let answer: v1::CancelTicketResponse = self.operate(CANCEL_TICKET, key, request, None).await?;
         Ok(answer.cancelled.then_some(answer.owner))
     }
 
@@ -131,7 +135,7 @@ impl Client {
             within: Some(convert::duration_to_wire(within)),
         };
         let option = (!within.is_zero()).then_some("revoke");
-        convert::force_unlock(self.operate(FORCE_UNLOCK, request, option).await?)
+        convert::force_unlock(self.operate(FORCE_UNLOCK, key, request, option).await?)
     }
 
     /// Takes a lock by hand: exclusively, and for `duration` from now, at most 30 days, without a client that renews it. If the key is in
@@ -146,7 +150,7 @@ impl Client {
             reason: reason.to_owned(),
             by: by.to_owned(),
         };
-        let answer: v1::HoldResponse = self.operate(HOLD, request, None).await?;
+        let answer: v1::HoldResponse = self.operate(HOLD, key, request, None).await?;
         Ok(ManualHold {
             ticket: answer.ticket,
             is_held: answer.is_held,
@@ -174,7 +178,7 @@ impl Client {
             reason: reason.to_owned(),
             by: by.to_owned(),
         };
-        let answer: v1::ExtendHoldResponse = self.operate(EXTEND_HOLD, request, None).await?;
+        let answer: v1::ExtendHoldResponse = self.operate(EXTEND_HOLD, key, request, None).await?;
         Ok(answer.until.map(Some).map(convert::time))
     }
 
@@ -190,7 +194,7 @@ impl Client {
             reason: reason.to_owned(),
             by: by.to_owned(),
         };
-        let answer: v1::ReleaseHoldResponse = self.operate(RELEASE_HOLD, request, None).await?;
+        let answer: v1::ReleaseHoldResponse = self.operate(RELEASE_HOLD, key, request, None).await?;
         Ok(answer.released)
     }
 }

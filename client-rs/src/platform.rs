@@ -5,6 +5,7 @@
 
 use std::future::Future;
 use std::io;
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,6 +35,17 @@ pub type DialFuture = Pin<Box<dyn Future<Output = io::Result<Box<dyn Io>>> + Sen
 
 /// Opens a connection to the host and port of an endpoint.
 pub type Dial = Arc<dyn Fn(String, u16) -> DialFuture + Send + Sync>;
+
+/// Returns the addresses of a host name, or none if it is unknown.
+pub type Resolve = fn(String) -> Pin<Box<dyn Future<Output = Vec<IpAddr>> + Send>>;
+
+/// Asks the operating system.
+pub const RESOLVE: Resolve = |host| {
+    Box::pin(async move {
+        let found = tokio::net::lookup_host((host, 0)).await;
+        found.into_iter().flatten().map(|address| address.ip()).collect()
+    })
+};
 
 /// Random numbers of the operating system.
 #[derive(Clone, Copy, Debug, Default)]

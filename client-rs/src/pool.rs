@@ -3,34 +3,28 @@
 //!
 //! The pool fails over to the next endpoint itself, because tonic's balanced channel would treat a dead endpoint as ready.
 
+mod silence;
+
 use std::collections::VecDeque;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use ticketlock_proto::v1::lock_service_client::LockServiceClient;
-use ticketlock_proto::v1::{self, GetServerInfoResponse as Info};
 use tokio::time::{sleep, timeout};
 use tonic::transport::Endpoint;
 
 use crate::connector::{KnownServer, TransportOptions, root_cause, server, servers};
 use crate::error::{ConnectFailure, Error};
 use crate::platform::Dial;
-use crate::probe::probe;
+use crate::probe::{ASK_NEXT_AFTER, Answer, probe};
 use crate::token::Channel;
 
 /// Bound: locks on one connection. Proxies allow 100 streams, and renewals and unlocks need some of them.
 const LOCKS_PER_CHANNEL: usize = 80;
-/// If an endpoint has not answered within this time, the next one is asked, too.
-const NEXT_ENDPOINT_AFTER: Duration = Duration::from_millis(300);
 /// The time between two searches for a server.
 const SEARCH_PAUSE: Duration = Duration::from_millis(100);
-/// The time between two checks of the current server.
-const CHECK_PAUSE: Duration = Duration::from_secs(2);
-/// A server that does not respond to a check within this time is silent.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Bound: the number of times that a search follows the address that a standby server reports.
 const REDIRECTS_MAX: usize = 3;
 /// Bound: the number of times that a call is repeated at once because it has reached a standby.
@@ -115,11 +109,16 @@ impl Search {
 impl PoolState {
     /// Makes an endpoint the current one. Returns an error if the endpoint leads to a second store, because both stores
     /// could grant the same lock. If another store appears at the same endpoint, it has replaced the earlier one.
-    fn switch_to(&mut self, generation: u64, index: usize, channel: Channel, info: Info) -> Result<(), String> {
-        let Some(server) = self.servers.get(index).filter(|_| generation == self.generation) else {
+    fn switch_to(
+        &mut self,
+        generation: u64,
+        index: usize,
+        Answer { server, channel, info }: Answer,
+    ) -> Result<(), String> {
+        if generation != self.generation {
             // The endpoints were replaced during the search, so its result does not matter.
             return Ok(());
-        };
+        }
         let url = server.url.clone();
         if let Some((known, known_url)) = &self.store
             && *known != info.store_id
@@ -135,6 +134,9 @@ impl PoolState {
         self.is_first_release = info.version.starts_with("0.1.");
         if let Some(before) = self.servers.get(self.index).filter(|_| self.index != index) {
             before.close_connections();
+        }
+        if let Some(known) = self.servers.get_mut(index) {
+            *known = server;
         }
         self.index = index;
         self.generation += 1;
@@ -303,7 +305,7 @@ impl Pool {
                 search.unanswered.push(index);
                 probes.push(async move { (index, probe(&server, &self.transport).await) });
             }
-            let (index, answer) = match timeout(NEXT_ENDPOINT_AFTER, probes.next()).await {
+            let (index, answer) = match timeout(ASK_NEXT_AFTER, probes.next()).await {
                 Ok(Some(answer)) => answer,
                 // Keep waiting, unless a standby has to be asked again.
                 Err(_) if !search.unasked.is_empty() || !search.has_standby => continue,
@@ -311,10 +313,10 @@ impl Pool {
             };
             search.unanswered.retain(|it| *it != index);
             match answer {
-                Ok((_, info)) if !info.active && !self.transport.accepts_standby => {
+                Ok(Answer { info, .. }) if !info.active && !self.transport.accepts_standby => {
                     self.on_standby(search, index, &info.active_server);
                 }
-                Ok((channel, info)) => match self.state().switch_to(search.generation, index, channel, info) {
+                Ok(answer) => match self.state().switch_to(search.generation, index, answer) {
                     Ok(()) => return true,
                     Err(message) => search.add_failure(index, message, true),
                 },
@@ -348,60 +350,6 @@ impl Pool {
             search.unasked.retain(|index| *index != active);
             search.unasked.push_front(active);
         }
-    }
-
-    /// Checks the current server while there are others. A server that hangs closes no connections, but its clients must continue
-    /// with the next active one before their leases end. The same applies to a network that has forgotten a connection.
-    pub(crate) async fn watch_server(pool: Weak<Self>) {
-        let mut pause = CHECK_PAUSE;
-        loop {
-            sleep(pause).await;
-            let Some(pool) = pool.upgrade() else { return };
-            pause = if pool.replace_silent_server().await {
-                SEARCH_PAUSE
-            } else {
-                CHECK_PAUSE
-            };
-        }
-    }
-
-    /// Opens new connections, or changes to another active server, if the current connection is silent. Returns true if it is.
-    async fn replace_silent_server(&self) -> bool {
-        let (servers, current, generation) = {
-            let state = self.state();
-            (state.servers.clone(), state.index, state.generation)
-        };
-        let Some((channel, _)) = self.unary_channel().ok().filter(|_| servers.len() > 1) else {
-            return false;
-        };
-        let mut service = LockServiceClient::new(channel);
-        let mut reply = pin!(service.get_server_info(v1::GetServerInfoRequest {}));
-        // An error is an answer, too. Those who use the connection handle it.
-        if timeout(ANSWER_TIMEOUT, &mut reply).await.is_ok() {
-            return false;
-        }
-        let probes = servers.into_iter().enumerate().map(|(index, server)| async move {
-            let answer = probe(&server, &self.transport).await;
-            (index, server, answer)
-        });
-        let mut probes: FuturesUnordered<_> = probes.collect();
-        while let Ok(Some((index, server, answer))) = timeout(ANSWER_TIMEOUT, probes.next()).await {
-            match answer {
-                // The server responds. Only close the old connections if they are dead: it may also have been paused.
-                Ok(_) if index == current => {
-                    if timeout(ANSWER_TIMEOUT, &mut reply).await.is_ok() {
-                        return false;
-                    }
-                    server.close_connections();
-                }
-                // Fails if the other server has another store. Then it cannot replace this one.
-                Ok((channel, info)) if info.active => {
-                    let _ = self.state().switch_to(generation, index, channel, info);
-                }
-                _ => {}
-            }
-        }
-        true
     }
 
     /// Connects as an operator: over the unix socket of the current server if it has one, and otherwise over the current connection,

@@ -1,22 +1,62 @@
 //! Asks an endpoint for information about its server, and explains why that has failed.
 
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::lock_service_client::LockServiceClient;
+use tokio::time::timeout;
 use tonic::{Code, Request, Response, Status};
 
 use crate::connector::{HTTPS, KnownServer, TransportOptions, root_cause};
 use crate::error::Error;
 use crate::token::Channel;
 
-/// Opens a new connection, and proves that it leads to a Ticketlock server. An error contains its message, and true if a retry can help.
-pub(crate) async fn probe(
-    server: &KnownServer,
-    transport: &TransportOptions,
-) -> Result<(Channel, v1::GetServerInfoResponse), (String, bool)> {
+/// If an endpoint or an address has not answered within this time, the next one is asked, too.
+pub(crate) const ASK_NEXT_AFTER: Duration = Duration::from_millis(300);
+
+/// A server that has answered, with a new connection to it.
+pub(crate) struct Answer {
+    pub server: KnownServer,
+    pub channel: Channel,
+    pub info: v1::GetServerInfoResponse,
+}
+
+/// The message of an error, and true if a retry can help.
+type Problem = (String, bool);
+
+/// Asks the addresses of an endpoint until one belongs to the active server. Otherwise, returns the answer of a standby.
+pub(crate) async fn probe(server: &KnownServer, transport: &TransportOptions) -> Result<Answer, Problem> {
+    let mut unasked = server.for_each_address(transport.resolve).await.into_iter();
+    let (mut probes, mut standby, mut problems) = (FuturesUnordered::new(), None, Vec::<Problem>::new());
+    loop {
+        probes.extend(unasked.next().map(|server| probe_address(server, transport)));
+        match timeout(ASK_NEXT_AFTER, probes.next()).await {
+            Ok(Some(Ok(answer))) if answer.info.active || transport.accepts_standby => return Ok(answer),
+            Ok(Some(Ok(answer))) => standby = Some(answer),
+            Ok(Some(Err(problem))) if problems.contains(&problem) => {}
+            Ok(Some(Err(problem))) => problems.push(problem),
+            Err(_) if unasked.len() > 0 || standby.is_none() => {}
+            Ok(None) | Err(_) => break,
+        }
+    }
+    let (messages, retryable): (Vec<_>, Vec<_>) = problems.into_iter().unzip();
+    standby.ok_or_else(|| (messages.join("; at another address: "), !retryable.contains(&false)))
+}
+
+/// Opens a new connection, and proves that it leads to a Ticketlock server.
+async fn probe_address(server: KnownServer, transport: &TransportOptions) -> Result<Answer, Problem> {
     let channel = server.connect().await.map_err(|error| (root_cause(&error), true))?;
     let channel = Channel::new(channel, transport.token.clone());
     let status = match server_info(channel.clone(), Request::new(v1::GetServerInfoRequest {})).await {
-        Ok(info) => return Ok((channel, info.into_inner())),
+        Ok(info) => {
+            return Ok(Answer {
+                server,
+                channel,
+                info: info.into_inner(),
+            });
+        }
         Err(status) => status,
     };
     let has_responded = std::error::Error::source(&status).is_none();

@@ -79,8 +79,8 @@ impl ApiError {
         }
     }
 
-    /// Creates the error for a key of another partition, which has servers at these addresses.
-    pub(crate) fn wrong_partition(key: &str, partition: &str, addresses: &[String]) -> Self {
+    /// Creates the error for a key whose prefix belongs to another partition, which has servers at these addresses.
+    pub(crate) fn wrong_partition(key: &str, prefix: &str, partition: &str, addresses: &[String]) -> Self {
         let endpoints = addresses.join(",");
         let message = match endpoints.as_str() {
             "" => format!(
@@ -89,9 +89,11 @@ impl ApiError {
             _ => format!("{key:?} belongs to the partition {partition}; use its servers: {endpoints}"),
         };
         let mut error = Self::later(Reason::WrongPartition, message);
-        error
-            .metadata
-            .extend([("partition", partition.to_owned()), ("endpoints", endpoints)]);
+        error.metadata.extend([
+            ("partition", partition.to_owned()),
+            ("endpoints", endpoints),
+            ("prefix", prefix.to_owned()),
+        ]);
         error
     }
 
@@ -293,7 +295,7 @@ mod tests {
         };
         for (error, nearest, code) in [
             (
-                ApiError::wrong_partition("k", "p", &[]),
+                ApiError::wrong_partition("k", "", "p", &[]),
                 ErrorReason::InvalidKey,
                 Code::FailedPrecondition,
             ),

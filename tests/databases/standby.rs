@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process};
 use test_support::built::binary;
 use test_support::cli_server::ServerProcess;
-use test_support::databases::{Database, DatabaseKind, PASSWORD};
+use test_support::databases::{Database, DatabaseKind, PASSWORD, free_port};
 use test_support::proxy::{Link, start_proxy};
 use ticketlock_client::{Client, Outcome, Unlocked};
 use ticketlock_proto::v1;
@@ -388,4 +388,46 @@ fn a_standby_closes_its_connections() {
     let refused = std::io::read_to_string(send(b"GET /v1/locks/k HTTP/1.1\r\nHost: test\r\n\r\n")).expect("closed");
     assert!(refused.contains("connection: close"), "{refused}");
     assert_eq!(pair.run(&["lock", "k", "--no-wait", "true"]).status.code(), Some(75));
+}
+
+/// Both servers have the same name. If the active one hangs, a holder continues at the other address, and so does a new client.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_next_address_of_a_name_is_tried() {
+    let database = Database::start(DatabaseKind::Postgres, None);
+    let (store, port) = (database.postgres_url(), free_port());
+    let start = |address: &str| {
+        let mut command = Command::new(binary());
+        command.args([
+            "serve",
+            "--store",
+            &store,
+            "--listen",
+            &format!("{address}:{port}"),
+            "--http",
+            "127.0.0.1:0",
+        ]);
+        // So a standby cannot send the clients to an address.
+        ServerProcess::spawn(command.args(["--advertise", &format!("http://locks.test:{port}"), "--log", "error"]))
+    };
+    let active = start("127.0.0.2");
+    let connect = || {
+        let builder = Client::builder().endpoint(format!("http://locks.test:{port}"));
+        let builder = builder.resolve(|_| Box::pin(async { vec![[127, 0, 0, 2].into(), [127, 0, 0, 3].into()] }));
+        builder.retry_for(Duration::from_secs(60)).connect()
+    };
+    let client = connect().await.expect("connected");
+    let guard = client.lock("k").await.expect("granted");
+    let _standby = start("127.0.0.3");
+    kill_process(Pid::from_child(&active.child), Signal::STOP).expect("the process runs");
+    let holders = connect()
+        .await
+        .expect("connected")
+        .holders("k")
+        .await
+        .expect("answered");
+    assert_eq!(holders.first().map(|it| it.fencing_token), Some(guard.fencing_token()));
+    assert_eq!(
+        guard.unlock(Outcome::default()).await.expect("answered"),
+        Unlocked::Unlocked
+    );
 }

@@ -5,13 +5,14 @@
 
 use std::io::{BufRead as _, BufReader};
 use std::process::{Child, Command, Output, Stdio};
+use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use test_support::built::binary;
 use test_support::cli_server::{ServerProcess, exit_code};
 use test_support::databases::{Database, DatabaseKind, free_port};
-use ticketlock_client::{Client, Error};
+use ticketlock_client::{Client, Error, Outcome};
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::lock_service_client::LockServiceClient;
 use tonic::transport::Endpoint;
@@ -232,6 +233,34 @@ fn kills_and_moves_in_postgres() {
 fn kills_and_moves_in_etcd() {
     let (_nodes, store) = three_etcd_nodes();
     check_kills_and_moves(store);
+}
+
+/// With `follow_partitions`, a client needs no new endpoints after a move, and closing it ends its locks in all partitions.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_follows_a_key() {
+    let (_database, store) = postgres();
+    let partitions = Partitions::start(store);
+    partitions.run("move orders/ orders", 0);
+    let client = Client::builder()
+        .endpoints(partitions.endpoints(0))
+        .follow_partitions(true);
+    let client = client.connect().await.expect("connected");
+    let first = client.lock("orders/eu/1").await.expect("granted");
+    let token = first.fencing_token();
+    first.unlock(Outcome::default()).await.expect("answered");
+    partitions.run("move orders/eu/ eu-west", 0);
+    let keys = ["orders/eu/1", "orders/1", "other"];
+    let guards = client.lock_many(keys, |lock| lock).await.expect("granted");
+    let moved = client.holders("orders/eu/1").await.expect("answered");
+    assert!(moved[0].fencing_token > token, "{moved:?} after {token}");
+    let refused = client.try_lock("orders/1").await.expect_err("held");
+    assert_eq!(refused.reason(), "WOULD_WAIT");
+    client.close(Duration::from_secs(60)).await.expect("answered");
+    for (key, partition) in keys.into_iter().zip([2, 1, 0]) {
+        partitions.lock(key, partition);
+        assert!(matches!(client.lock(key).await, Err(Error::Closed)), "{key}");
+    }
+    drop(guards);
 }
 
 /// Applications get the partition and its servers with the error, and all commands go there.

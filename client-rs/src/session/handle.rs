@@ -53,7 +53,7 @@ fn session_for_lock(inner: &Arc<ClientState>) -> Arc<Session> {
     drop(all);
     // Order: check this after the session was added to the list. If the client is closed later, it finds the session
     // there.
-    if inner.session.shared().state.rejects_locks {
+    if inner.session.rejects_locks() {
         session.unlock_all(inner);
     }
     session

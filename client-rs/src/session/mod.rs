@@ -169,6 +169,11 @@ impl Session {
         self.update(|state| state.unlock_all(|| UnfinishedUnlock::new(inner), now));
     }
 
+    /// True after the client was closed.
+    pub(crate) fn rejects_locks(&self) -> bool {
+        self.shared().state.rejects_locks
+    }
+
     /// Removes a hold without an unlock, so that it remains until its lease ends. Returns false if it had already
     /// ended.
     pub(crate) fn detach(&self, id: u64) -> bool {

@@ -35,7 +35,9 @@ const METADATA_BYTES_MAX: usize = 1024;
 pub async fn connect(args: &LockArgs, connections: &ConnectionTracker, started: Duration) -> Result<Client, Error> {
     let limit = args.wait.unwrap_or(CONNECT_TIMEOUT_MAX);
     let attempt = || async {
-        let builder = client_builder(&args.connection)?.dial(connections.dial());
+        let builder = client_builder(&args.connection)?
+            .dial(connections.dial())
+            .resolve(ticketlock_client::platform::RESOLVE);
         builder
             .connect_timeout(limit.clamp(CONNECT_TIMEOUT_MIN, CONNECT_TIMEOUT_MAX))
             .connect()

@@ -95,10 +95,7 @@ mod tests {
             ("echo tiger | docker login", "echo ***"),
             ("./job Tiger7", "./job ***"),
         ] {
-            assert_eq!(
-                super::without_values(&line.split(' ').collect::<Vec<_>>()),
-                expected
-            );
+            assert_eq!(super::without_values(&line.split(' ').collect::<Vec<_>>()), expected);
             assert_eq!(
                 super::without_values(&["bash", "-c", line]),
                 format!("bash -c {expected}")

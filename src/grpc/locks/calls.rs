@@ -58,12 +58,13 @@ pub(in crate::grpc) fn check_partition(
     };
     let (own, assignment) = (partition.name(), &partition.known().assignment);
     match assignment.find(key) {
-        Some((_, owner)) if owner.partition != own && !is_exempt(own, assignment, owner) => {
+        Some((prefix, owner)) if owner.partition != own && !is_exempt(own, assignment, owner) => {
             // Only the active server follows the assignment.
             service.check_active()?;
             let addresses = assignment.addresses.get(&owner.partition).map(Vec::as_slice);
             Err(ApiError::wrong_partition(
                 key,
+                prefix,
                 &owner.partition,
                 addresses.unwrap_or_default(),
             ))
