@@ -29,7 +29,7 @@ Examples:
   ticketlock lock deploy/web --newest -- ./deploy.sh
 
   # In a script, hold a lock without a command:
-  token=$(ticketlock lock deploy --detach --ttl 5m)
+  token=$(ticketlock lock deploy --detach --ttl 5m) || exit
   ticketlock unlock deploy --token \"$token\"
 
 Environment variables of the command:
