@@ -9,35 +9,23 @@ pub mod journal;
 pub mod memory;
 pub mod postgres;
 mod shard_records;
+mod types;
 
-use std::future::Future;
-use std::pin::Pin;
-use std::sync::Arc;
 use std::time::Duration;
 
 use ticketlock_core::options::RequestOptions;
-use ticketlock_core::record::{Change, EndReason, Records, TicketEnd};
-use ticketlock_core::types::{LockSpec, LostReason, TicketId, Token};
+use ticketlock_core::record::Change;
+use ticketlock_core::types::TicketId;
 
-use crate::sync::{oneshot, watch};
+use crate::sync::watch;
 
 pub use journal::JournalStore;
 pub use memory::MemoryStore;
 pub(crate) use shard_records::shrink_if_sparse;
-
-/// A boxed future, which makes [`Store`] usable as a trait object.
-pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
-
-/// The space of a store, and its failed attempts to write.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct StoreUsage {
-    /// The free space for records in bytes, or `None` if it is unknown.
-    pub free_bytes: Option<u64>,
-    /// The size of all entries that are needed to load the store.
-    pub used_bytes: u64,
-    /// The number of writes that were repeated because their result was unknown.
-    pub repeated_writes: u64,
-}
+pub use types::{
+    AcquiredShard, BoxFuture, CommitCallback, CommitLimits, HistoryQuery, PastTicket, Role, StoreError, StoreUsage,
+    change_bytes,
+};
 
 /// Stores the records of all shards. Each shard has one writer at a time.
 pub trait Store: Send + Sync + 'static {
@@ -140,185 +128,5 @@ pub trait Store: Send + Sync + 'static {
     /// once.
     fn close(&self) -> BoxFuture<'_, ()> {
         Box::pin(std::future::ready(()))
-    }
-}
-
-/// A hold or a wait that has ended.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PastTicket {
-    /// The wall clock time of its end, in seconds since 1970.
-    pub unix_seconds: u64,
-    pub ticket: TicketId,
-    /// The fencing token, if the request was granted.
-    pub token: Option<Token>,
-    pub spec: Arc<LockSpec>,
-    pub end: TicketEnd,
-}
-
-/// Selects the history of one key or of several.
-#[derive(Clone, Debug)]
-pub struct HistoryQuery {
-    /// The shard of `key`, or `None` for all shards.
-    pub shard: Option<u32>,
-    /// Only this key, or `None` for all keys that begin with `prefix`.
-    pub key: Option<Arc<str>>,
-    pub prefix: Arc<str>,
-    pub limit: usize,
-}
-
-impl HistoryQuery {
-    fn matches(&self, key: &str) -> bool {
-        match &self.key {
-            Some(wanted) => **wanted == *key,
-            None => key.starts_with(&*self.prefix),
-        }
-    }
-
-    /// Combines the results of several shards.
-    fn merge(&self, mut found: Vec<PastTicket>) -> Vec<PastTicket> {
-        found.sort_by_key(|past| std::cmp::Reverse(past.unix_seconds));
-        found.truncate(self.limit);
-        found
-    }
-}
-
-/// The role of a server that shares its store with others.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Role {
-    /// This server serves requests.
-    Active,
-    /// This server takes over if the active one stops.
-    Standby {
-        /// The address at which clients reach the active server, or an empty text if it is unknown.
-        active_address: Arc<str>,
-    },
-}
-
-/// The result of [`Store::acquire_shard`].
-#[derive(Clone, Debug)]
-pub struct AcquiredShard {
-    /// The epoch for commits. It is greater than all earlier epochs of the shard.
-    pub epoch: u64,
-    pub records: Records,
-}
-
-/// Reports the result of a commit. If it is dropped, the result counts as unknown.
-///
-/// A store may call it at once or later, and from any thread.
-#[must_use = "dropping it reports an unknown result"]
-pub struct CommitCallback(Option<ReportFn>);
-
-type ReportFn = Box<dyn FnOnce(Result<(), StoreError>) + Send>;
-
-impl CommitCallback {
-    /// Creates a callback that calls `report` once.
-    pub fn new(report: impl FnOnce(Result<(), StoreError>) + Send + 'static) -> Self {
-        Self(Some(Box::new(report)))
-    }
-
-    /// Returns a callback, and a future that waits for its result.
-    pub fn channel() -> (Self, impl Future<Output = Result<(), StoreError>> + Send + 'static) {
-        let (sender, result) = oneshot::channel();
-        let callback = Self::new(|result| drop(sender.send(result)));
-        (
-            callback,
-            async move { result.await.unwrap_or_else(|_| Err(unreported())) },
-        )
-    }
-
-    pub fn report(mut self, result: Result<(), StoreError>) {
-        if let Some(report) = self.0.take() {
-            report(result);
-        }
-    }
-}
-
-impl Drop for CommitCallback {
-    fn drop(&mut self) {
-        if let Some(report) = self.0.take() {
-            report(Err(unreported()));
-        }
-    }
-}
-
-fn unreported() -> StoreError {
-    StoreError::Unknown("the store did not report the result of the commit".to_owned())
-}
-
-/// The maximum size of a commit. The changes of one command are never split, so both limits must be sufficient for any command.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CommitLimits {
-    /// The maximum number of changes.
-    pub changes_max: usize,
-    /// The maximum size in bytes, according to [`change_bytes`].
-    pub bytes_max: usize,
-}
-
-impl CommitLimits {
-    /// For stores without limits.
-    pub const UNLIMITED: Self = Self {
-        changes_max: usize::MAX,
-        bytes_max: usize::MAX,
-    };
-}
-
-/// The error of a store.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum StoreError {
-    /// The shard was acquired again, by another server or this one. Nothing was written, and further commits with this epoch will
-    /// be refused.
-    #[error("fenced: the shard was acquired by another server")]
-    Fenced,
-    /// This server is not the active one. Nothing was written.
-    #[error("this server is not the active one")]
-    NotActive,
-    /// The store cannot be reached, or has refused the request. Nothing was written.
-    #[error("unavailable: {0}")]
-    Unavailable(String),
-    /// The changes may have been written. The result is known when the shard is acquired again.
-    #[error("result unknown: {0}")]
-    Unknown(String),
-    /// The records cannot be read.
-    #[error("corrupt: {0}")]
-    Corrupt(String),
-}
-
-/// The estimated size of a change in a store. The actual size is never larger.
-#[must_use]
-pub fn change_bytes(change: &Change) -> usize {
-    /// The size of all numbers and lengths of a record.
-    const RECORD_OVERHEAD: usize = 128;
-    /// The size of all numbers of a claim.
-    const CLAIM_BYTES: usize = 32;
-    let text = match change {
-        Change::Mark(_) | Change::DeleteEnd(_) | Change::DeleteDelay(_) => 0,
-        Change::DeleteTicket(_, end) => end.outcome.note.len() + end.reason.as_ref().map_or(0, reason_bytes),
-        Change::PutTicket(ticket) => {
-            // Each re-entry has its own request.
-            let reentries = ticket.claims.iter().filter(|it| !Arc::ptr_eq(&it.spec, &ticket.spec));
-            let requests = spec_bytes(&ticket.spec) + reentries.map(|it| spec_bytes(&it.spec)).sum::<usize>();
-            let note = ticket.hold.as_ref().map_or(0, |hold| hold.previous_outcome.note.len());
-            requests + note + ticket.claims.len() * CLAIM_BYTES
-        }
-        Change::PutEnd(end) => end.key.len() + end.owner.len() + reason_bytes(&end.end),
-        Change::PutOutcome(outcome) => outcome.key.len() + outcome.outcome.note.len(),
-        Change::DeleteOutcome(key) => key.len(),
-        Change::PutDelay(delay) => delay.key.len() + delay.owner.len(),
-    };
-    RECORD_OVERHEAD + text
-}
-
-fn spec_bytes(spec: &LockSpec) -> usize {
-    /// The size of the request id, and of all numbers and lengths.
-    const SPEC_OVERHEAD: usize = 128;
-    let metadata = spec.metadata.iter().map(|(name, value)| name.len() + value.len() + 16);
-    let client = spec.client.as_deref().map_or(0, str::len);
-    SPEC_OVERHEAD + spec.key.len() + spec.owner.len() + client + metadata.sum::<usize>()
-}
-
-fn reason_bytes(reason: &EndReason) -> usize {
-    match reason {
-        EndReason::Lost(LostReason::Revoked { by, message }) => by.len() + message.len(),
-        _ => 0,
     }
 }

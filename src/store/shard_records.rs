@@ -8,7 +8,7 @@ use foldhash::fast::FixedState;
 use ticketlock_core::record::{Change, DelayRecord, EndRecord, OutcomeRecord, Records, TicketRecord};
 use ticketlock_core::types::{TicketId, Token};
 
-use super::{HistoryQuery, PastTicket};
+use super::types::{HistoryQuery, PastTicket};
 
 /// Bound: ended tickets of a shard that are kept as the history of their keys. A greater number would make all locks slower, because
 /// these tickets leave the caches of the processor before they are freed.

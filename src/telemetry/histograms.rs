@@ -108,12 +108,27 @@ impl HistogramFn for Buckets {
         if let Some(bucket) = self.counts.get(bucket) {
             bucket.fetch_add(u64::try_from(count).unwrap_or(u64::MAX), Ordering::Relaxed);
         }
-        let added = value * super::gauge_value_of_size(count);
+        let added = value * gauge_value_of_size(count);
         if added != 0.0 {
             let add = |sum| Some((f64::from_bits(sum) + added).to_bits());
             let _ = self.sum.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
         }
     }
+}
+
+/// Converts a size to the value of a gauge. It is rounded to KiB, because a `u32` can be converted without loss, and at most 4 TiB.
+pub(super) fn gauge_value_of_bytes(bytes: u64) -> f64 {
+    f64::from(u32::try_from(bytes / 1024).unwrap_or(u32::MAX)) * 1024.0
+}
+
+/// Converts a number to the value of a gauge. The maximum is 2^32 - 1.
+pub(super) fn gauge_value_of_size(count: usize) -> f64 {
+    f64::from(u32::try_from(count).unwrap_or(u32::MAX))
+}
+
+/// Converts a number to the value of a gauge. The maximum is 2^32 - 1.
+pub(super) fn gauge_value(count: u64) -> f64 {
+    f64::from(u32::try_from(count).unwrap_or(u32::MAX))
 }
 
 #[cfg(test)]

@@ -21,6 +21,7 @@ use tonic::{Code, Status};
 use crate::service::{Clock, Service};
 use crate::status::{ApiError, ErrorReason, Failure, Reason};
 use crate::sync::{AtomicU64, DashMap, Ordering};
+use histograms::{gauge_value, gauge_value_of_bytes, gauge_value_of_size};
 pub use labels::{Renewal, Rpc, SessionCall};
 use labels::{UNLOCK_LABELS, code_label, mode_label, refused_label};
 use observer::{Handoffs, LogLimit};
@@ -322,19 +323,4 @@ impl Telemetry {
             Mode::Permits { .. } => &self.permits,
         }
     }
-}
-
-/// Converts a size to the value of a gauge. It is rounded to KiB, because a `u32` can be converted without loss, and at most 4 TiB.
-fn gauge_value_of_bytes(bytes: u64) -> f64 {
-    f64::from(u32::try_from(bytes / 1024).unwrap_or(u32::MAX)) * 1024.0
-}
-
-/// Converts a number to the value of a gauge. The maximum is 2^32 - 1.
-fn gauge_value_of_size(count: usize) -> f64 {
-    f64::from(u32::try_from(count).unwrap_or(u32::MAX))
-}
-
-/// Converts a number to the value of a gauge. The maximum is 2^32 - 1.
-fn gauge_value(count: u64) -> f64 {
-    f64::from(u32::try_from(count).unwrap_or(u32::MAX))
 }

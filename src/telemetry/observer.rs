@@ -9,6 +9,7 @@ use ticketlock_core::output::{KeyEvent, KeyEventKind};
 use ticketlock_core::types::{LockSpec, LostReason, TicketId, Time};
 use tracing::{debug, error, info, warn};
 
+use super::histograms::gauge_value_of_size;
 use super::labels::{mode_label, refused_label};
 use super::{Telemetry, names};
 use crate::service::Observer;
@@ -43,7 +44,7 @@ impl Observer for Telemetry {
             return;
         }
         self.commit.record(took);
-        self.commit_changes.record(super::gauge_value_of_size(changes));
+        self.commit_changes.record(gauge_value_of_size(changes));
     }
 
     fn store_failed(&self, shard: u32, failure: &StoreError) {

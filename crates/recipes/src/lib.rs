@@ -25,6 +25,7 @@
 
 mod attempts;
 mod clock;
+mod config_error;
 #[cfg(feature = "serde")]
 mod config_files;
 #[cfg(feature = "serde")]
@@ -45,6 +46,7 @@ mod workflow;
 
 pub use async_trait::async_trait;
 pub use clock::now;
+pub use config_error::ConfigError;
 pub use guard::{LockGuard, Released};
 pub use request::{AcquireRequest, Mode, OnPosition};
 pub use store::{Acquired, Grant, Hold, Holder, LockStore, StoreError};

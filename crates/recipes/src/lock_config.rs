@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::config_error::ConfigError;
 use crate::lock_provider::{LockProvider, ProviderError, ProviderLockOptions, StoreLockProvider};
 use crate::locker_config::check_ttl;
-use crate::stores::{BackendType, ConfigError, Stores};
+use crate::stores::{BackendType, Stores};
 use crate::stores_config::StoresConfig;
 use crate::workflow::WorkflowLockProvider;
 

@@ -27,11 +27,12 @@ use async_trait::async_trait;
 
 pub use crate::locker_config::LockerConfig;
 
+use crate::config_error::ConfigError;
 use crate::guard::{LockGuard, Released};
 use crate::locks::{Acquisition, Locks, NotAcquired};
 use crate::request::{AcquireRequest, Mode, OnPosition, owner_name};
 use crate::store::{Hold, LockStore, StoreError};
-use crate::stores::{ConfigError, Stores};
+use crate::stores::Stores;
 
 /// Options of a call of a [`Locker`].
 #[derive(Clone)]

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use crate::config_error::ConfigError;
 use crate::request::TTL_RANGE;
-use crate::stores::{BackendType, ConfigError};
+use crate::stores::BackendType;
 use crate::stores_config::StoresConfig;
 
 /// Configures a [`Locker`](crate::locker::Locker).

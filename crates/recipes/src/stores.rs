@@ -1,5 +1,7 @@
 //! The stores that a configuration can select by name.
 
+#[cfg(any(feature = "redis", feature = "mysql", feature = "postgres"))]
+mod connection;
 #[cfg(feature = "embedded")]
 mod embedded;
 #[cfg(feature = "etcd")]
@@ -39,7 +41,8 @@ pub use redis::RedisStore;
 #[cfg(feature = "server")]
 pub use server::ServerStore;
 
-use crate::store::{LockStore, StoreError};
+use crate::config_error::ConfigError;
+use crate::store::LockStore;
 use crate::stores_config::StoresConfig;
 
 /// The future of a connection to a store.
@@ -115,63 +118,6 @@ impl FromStr for BackendType {
 
     fn from_str(name: &str) -> Result<Self, Infallible> {
         Ok(Self::from(name))
-    }
-}
-
-/// The error of a configuration that cannot be used.
-#[derive(Clone, Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum ConfigError {
-    /// This program was built without support for the store.
-    #[error(
-        "backend {name:?}: this program was built without it. Enable the feature {feature:?} of ticketlock-recipes"
-    )]
-    MissingFeature {
-        /// The name of the backend in the configuration.
-        name: String,
-        /// The cargo feature that adds the store.
-        feature: &'static str,
-    },
-    /// No store has this name.
-    #[error("backend {name:?} does not exist; there are {}", known.join(", "))]
-    UnknownBackend {
-        /// The name of the backend in the configuration.
-        name: String,
-        /// The names of all backends.
-        known: Vec<String>,
-    },
-    /// A field is missing or invalid.
-    #[error("{field}: {problem}")]
-    Field {
-        /// The name of the field.
-        field: String,
-        /// The invalid value and the expected format.
-        problem: String,
-    },
-    /// The configuration has a syntax error or an invalid value.
-    #[error("{format}: {problem}")]
-    Format {
-        /// The format of the configuration: `JSON`, `YAML` or `TOML`.
-        format: &'static str,
-        /// The position and the description of the problem.
-        problem: String,
-    },
-    /// The store is not available, or it refused the connection.
-    #[error("backend {name:?}: {error}")]
-    Connect {
-        /// The name of the backend in the configuration.
-        name: String,
-        /// The error of the store.
-        error: StoreError,
-    },
-}
-
-impl ConfigError {
-    pub(crate) fn field(field: impl Into<String>, problem: impl Into<String>) -> Self {
-        Self::Field {
-            field: field.into(),
-            problem: problem.into(),
-        }
     }
 }
 
@@ -280,19 +226,6 @@ impl Stores {
 /// The default prefix in Redis and etcd. It separates the locks from the keys of other programs.
 #[cfg(any(feature = "redis", feature = "etcd"))]
 const DEFAULT_PREFIX: &str = "dlock:";
-
-/// The timeout for connecting to a database, and for a response.
-#[cfg(any(feature = "redis", feature = "mysql", feature = "postgres"))]
-const RESPONSE_TIMEOUT: std::time::Duration = std::time::Duration::from_millis(2_500);
-
-/// Prepares a library for TLS, and returns the content of `ca_file`. The algorithms are those of `ring`, unless the application has
-/// selected another provider.
-#[cfg(any(feature = "redis", feature = "mysql"))]
-#[expect(deprecated, reason = "the alternative, aws-lc-rs, needs more build tools")]
-fn prepare_tls(section: &str, tls: &crate::TlsConfig) -> Result<Option<Vec<u8>>, ConfigError> {
-    let _ = rustls::crypto::ring::default_provider().install_default();
-    tls.ca_certificates(section)
-}
 
 #[cfg(all(test, feature = "mysql", feature = "postgres", feature = "redis"))]
 mod tests {

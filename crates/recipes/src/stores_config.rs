@@ -5,7 +5,7 @@ use std::net::Ipv6Addr;
 use std::path::PathBuf;
 
 #[cfg(feature = "database")]
-use crate::stores::ConfigError;
+use crate::config_error::ConfigError;
 
 /// The connection settings of the stores. Only the section of the selected backend is used.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

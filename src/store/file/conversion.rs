@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use super::database::{DATABASE, FileDriver};
 use super::directory::{Directory, private_file};
-use super::{OpenError, io_error, open_error};
+use super::error::{OpenError, io_error, open_error};
 use crate::store::journal::{DriverError, EntryHeader};
 
 /// The database of version 0.1. After a conversion it is empty, so that version 0.1 refuses to start instead of creating a new store.

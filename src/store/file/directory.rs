@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use rustix::fs::{FallocateFlags, FlockOperation, OFlags};
 
-use super::{OpenError, io_error};
+use super::error::{OpenError, io_error};
 
 /// The reserved space. It is sufficient for some hundred entries.
 const RESERVE_BYTES: u64 = 8 * 1024 * 1024;

@@ -3,6 +3,7 @@
 mod conversion;
 mod database;
 mod directory;
+mod error;
 mod location;
 
 use std::io;
@@ -10,40 +11,17 @@ use std::path::Path;
 
 use ticketlock_core::sharding::ShardCount;
 
-use super::journal::{DriverError, JournalContent, JournalOptions, JournalStore, StoreIdentity, first_entry};
+use super::journal::{JournalContent, JournalOptions, JournalStore, StoreIdentity, first_entry};
 use crate::system::clock::{Clock, unix_seconds};
 use crate::system::random::IdSource;
 use conversion::check_version;
 use database::{DATABASE, FileDriver};
 use directory::Directory;
+use error::{io_error, open_error};
 
 pub use conversion::Conversion;
+pub use error::OpenError;
 pub use location::{exists, resolve};
-
-/// The error if a directory cannot be used. Nothing in it was changed.
-#[derive(Debug, thiserror::Error)]
-pub enum OpenError {
-    /// Another process uses the directory.
-    #[error("{dir} is in use by process {pid}. Stop that process, or use another directory with --store file:DIR")]
-    InUse { dir: String, pid: String },
-    /// The store was created with another number of shards.
-    #[error(
-        "{dir} was created with {recorded} shards, not {requested}: the number cannot be changed, so start with --shards {recorded}"
-    )]
-    Shards { dir: String, recorded: u32, requested: u32 },
-    /// Confirmed changes are missing or cannot be read.
-    #[error(
-        "the store in {dir} is damaged: {problem}. Restore a backup with `ticketlock restore BACKUP NEW-DIR`. Without a backup, move \
-         {dir} away and start with an empty store: all locks are lost, but new fencing tokens are still higher than the old ones"
-    )]
-    Damaged { dir: String, problem: String },
-    /// A newer version of ticketlock has written the store.
-    #[error("{dir}: {problem}. Use the version of ticketlock that has written it")]
-    Newer { dir: String, problem: String },
-    /// The operating system has returned an error.
-    #[error("the directory {dir} cannot be used: {error}")]
-    Io { dir: String, error: io::Error },
-}
 
 /// Refuses a store of version 0.1, and warns about a path that looks mistyped. Writes nothing.
 pub fn check(dir: &Path) -> Result<(), OpenError> {
@@ -109,26 +87,4 @@ pub async fn inspect(dir: &Path) -> Result<JournalContent, OpenError> {
     JournalContent::read(&driver)
         .await
         .map_err(|error| open_error(dir, error))
-}
-
-fn open_error(dir: &Path, error: DriverError) -> OpenError {
-    match error {
-        DriverError::Damaged(problem) => OpenError::Damaged {
-            dir: dir.display().to_string(),
-            problem,
-        },
-        DriverError::Newer(problem) => OpenError::Newer {
-            dir: dir.display().to_string(),
-            problem,
-        },
-        DriverError::Full => io_error(dir, io::ErrorKind::StorageFull.into()),
-        error => io_error(dir, io::Error::other(error.to_string())),
-    }
-}
-
-fn io_error(dir: &Path, error: io::Error) -> OpenError {
-    OpenError::Io {
-        dir: dir.display().to_string(),
-        error,
-    }
 }

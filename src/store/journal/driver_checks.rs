@@ -2,7 +2,8 @@
 
 use std::fmt::Debug;
 
-use super::{DriverError, EntryHeader, EntryId, JournalDriver};
+use super::driver::{DriverError, JournalDriver};
+use super::entry::{EntryHeader, EntryId};
 
 /// An entry contains the changes of all shards, so it can have many megabytes.
 const LONG_ENTRY_BYTES: u32 = 20_000_000;

@@ -8,7 +8,7 @@ use ticketlock_core::types::{TicketId, Time};
 
 use super::capacity::{CHANGE_BYTES, FIRST_BACKLOG_BYTES};
 use super::driver::DriverError;
-use crate::store::{AcquiredShard, CommitCallback, HistoryQuery, PastTicket, Role, StoreError};
+use crate::store::types::{AcquiredShard, CommitCallback, HistoryQuery, PastTicket, Role, StoreError};
 use crate::sync::{AtomicBool, AtomicU64, AtomicUsize, Mutex, Notify, Ordering, oneshot, watch};
 use crate::system::clock::Clock;
 

@@ -13,7 +13,7 @@ use super::encode::encode_change;
 use super::entry::{EntryHeader, check_entry};
 use super::record_format::{Unreadable, decode_change};
 use crate::store::shard_records::{RecordKey, ShardRecords};
-use crate::store::{HistoryQuery, PastTicket};
+use crate::store::types::{HistoryQuery, PastTicket};
 
 /// The journal may be this much larger than twice the current records.
 const GARBAGE_BYTES_MAX: u64 = 1024 * 1024;

@@ -45,21 +45,7 @@ pub use entry::{EntryHeader, EntryId, StoreIdentity};
 pub(super) use partition::ASSIGNMENT_MARK;
 pub use partition::{AssignmentVersion, Partition};
 pub use record_format::Unreadable;
-
-/// Properties of a journal store that depend on the driver or on the server.
-#[derive(Clone)]
-pub struct JournalOptions {
-    /// The name of the store in `--store`.
-    pub name: &'static str,
-    /// A text for operators that describes which failures the records survive.
-    pub durability: &'static str,
-    /// The address at which clients reach this server.
-    pub address: String,
-    /// Returns the seconds since 1970, at which the counters of tickets and tokens start.
-    pub unix_seconds: fn() -> u64,
-    /// True to run the writer in its own thread. Otherwise, it runs in a task, and the driver must not block.
-    pub has_thread: bool,
-}
+pub use writer::JournalOptions;
 
 /// A durable store on top of a [`JournalDriver`].
 pub struct JournalStore {

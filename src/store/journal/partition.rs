@@ -17,7 +17,7 @@ use ticketlock_core::sharding::ShardCount;
 use super::driver::{DriverError, JournalDriver};
 use super::entry::{EntryHeader, EntryId, StoreIdentity, check_entry};
 use super::record_format::Unreadable;
-use crate::store::BoxFuture;
+use crate::store::types::BoxFuture;
 use crate::system::clock::Clock;
 use crate::system::random::IdSource;
 

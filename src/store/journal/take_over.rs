@@ -12,7 +12,7 @@ use super::entry::{EntryHeader, EntryId};
 use super::inbox::WriterRequest;
 use super::live::LiveRecords;
 use super::writer::{JournalWriter, SILENCE_MAX, Stop, name_of};
-use crate::store::{Role, StoreError};
+use crate::store::types::{Role, StoreError};
 
 /// The interval at which a standby server looks for new entries, and at which the active server appends them.
 const CHECK_INTERVAL: Duration = Duration::from_millis(400);

@@ -7,14 +7,13 @@ use std::time::Duration;
 
 use ticketlock_core::types::Time;
 
-use super::JournalOptions;
 use super::capacity::Capacity;
 use super::driver::{DriverError, JournalDriver};
 use super::entry::{EntryHeader, EntryId};
 use super::inbox::{Inbox, WriterRequest};
 use super::live::LiveRecords;
 use super::partition::Partition;
-use crate::store::{AcquiredShard, CommitCallback, Role, StoreError};
+use crate::store::types::{AcquiredShard, CommitCallback, Role, StoreError};
 use crate::sync::{Ordering, oneshot, thread};
 use crate::system::clock::Clock;
 use crate::system::random::IdSource;
@@ -27,6 +26,21 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 const TRIM_BYTES: usize = 128 * 1024;
 /// A server stops being active if no entry was confirmed for this time, and a standby server takes over after it.
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(2);
+
+/// Properties of a journal store that depend on the driver or on the server.
+#[derive(Clone)]
+pub struct JournalOptions {
+    /// The name of the store in `--store`.
+    pub name: &'static str,
+    /// A text for operators that describes which failures the records survive.
+    pub durability: &'static str,
+    /// The address at which clients reach this server.
+    pub address: String,
+    /// Returns the seconds since 1970, at which the counters of tickets and tokens start.
+    pub unix_seconds: fn() -> u64,
+    /// True to run the writer in its own thread. Otherwise, it runs in a task, and the driver must not block.
+    pub has_thread: bool,
+}
 
 /// The reason why a server does not write any more.
 pub(super) enum Stop {

@@ -5,35 +5,10 @@ use alloc::vec::Vec;
 use core::hash::{BuildHasher, Hash};
 use core::ops::Bound;
 
-use hashbrown::HashTable;
-
 use crate::record::EndRecord;
 use crate::shard::Shard;
-use crate::shard::state::{Key, KeyIndex, TicketIndex};
+use crate::shard::state::{Key, KeyIndex, TicketIndex, UNSORTED_KEYS};
 use crate::types::{LockSpec, RequestId};
-
-/// Bound: keys of a shard that are not sorted yet. Most keys are removed before a newer one needs their place.
-pub(super) const UNSORTED_KEYS: usize = 64;
-
-/// Finds values by the hash of the data that they refer to.
-#[derive(Debug, Default)]
-pub(super) struct HashIndex<T>(pub HashTable<(u64, T)>);
-
-impl<T: Copy + PartialEq> HashIndex<T> {
-    fn find(&self, hash: u64, matches: impl Fn(T) -> bool) -> Option<T> {
-        self.0.find(hash, |it| it.0 == hash && matches(it.1)).map(|it| it.1)
-    }
-
-    pub(super) fn insert(&mut self, hash: u64, value: T) {
-        self.0.insert_unique(hash, (hash, value), |it| it.0);
-    }
-
-    pub(super) fn remove(&mut self, hash: u64, value: T) {
-        if let Ok(entry) = self.0.find_entry(hash, |it| *it == (hash, value)) {
-            entry.remove();
-        }
-    }
-}
 
 /// Retries have the same key, owner and request id. A request without an id cannot be retried, so it is never found.
 #[derive(Clone, Copy)]

@@ -53,7 +53,7 @@
 //!
 //! # Files
 //!
-//! - `state`: the data structures, with `ticket_list` (the queue), `lookup` and `timer_heap`
+//! - `state`: the data structures, with `ticket_list` (the queue), `lookup`, `hash_index` and `timer_heap`
 //! - `lock`: new requests and retries (Q1, Q5, I1, I2)
 //! - `grant`: grants to waiters, and withdrawn grants (Q1, Q2, G2, G3, G5)
 //! - `lease`: start and extension of leases (T1, T2, T6), and `hold_end`: when a hold ends, and why
@@ -87,6 +87,7 @@ mod disconnect;
 mod end;
 mod ended_requests;
 mod grant;
+mod hash_index;
 mod hold_end;
 mod invariants;
 mod lease;
@@ -119,8 +120,8 @@ use crate::options::WithOptions;
 use crate::output::{Effect, Event, KeyEvent, KeyEventKind, Step};
 use crate::record::{ActivePeriod, Change, EndRecord};
 use crate::types::{EventOptions, LockSpec, StreamId, TicketId, Time, Token};
-use lookup::{HashIndex, UNSORTED_KEYS};
-use state::{Hold, Key, KeyIndex, Spares, Ticket, TicketIndex};
+use hash_index::HashIndex;
+use state::{Hold, Key, KeyIndex, Spares, Ticket, TicketIndex, UNSORTED_KEYS};
 use ticket_list::{ALL_HOLDS, TicketList};
 use timer_heap::TimerHeap;
 

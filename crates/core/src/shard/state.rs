@@ -19,6 +19,9 @@ pub(crate) type TicketIndex = usize;
 /// The index of a key in [`Shard::keys`](super::Shard).
 pub(crate) type KeyIndex = usize;
 
+/// Bound: keys of a shard that are not sorted yet. Most keys are removed before a newer one needs their place.
+pub(super) const UNSORTED_KEYS: usize = 64;
+
 /// The state of a key with at least one waiter, holder or lock delay.
 #[derive(Debug)]
 pub(crate) struct Key {

@@ -4,7 +4,7 @@ use serde::de::DeserializeOwned;
 use serde_path_to_error::{Deserializer, Segment, Track};
 use ticketlock_input::{BYTES_MAX, is_name, without_values};
 
-use crate::stores::ConfigError;
+use crate::config_error::ConfigError;
 
 /// Reads a configuration from JSON.
 ///

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use ticketlock::Embedded;
 use tokio::sync::Mutex;
 
-use super::ConfigError;
 use super::server::connect_client;
+use crate::config_error::ConfigError;
 use crate::store::{LockStore, StoreError};
 use crate::stores_config::StoresConfig;
 

@@ -9,7 +9,7 @@ use ticketlock_etcd::{
     PutRequest, RangeRequest, RequestOp, Tls, TxnRequest, TxnResponse,
 };
 
-use super::ConfigError;
+use crate::config_error::ConfigError;
 use crate::request::{AcquireRequest, database_key};
 use crate::store::{Acquired, Grant, Hold, Holder, LockStore, StoreError};
 use crate::stores_config::EtcdConfig;

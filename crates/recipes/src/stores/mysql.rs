@@ -10,9 +10,10 @@ use mysql_async::prelude::Queryable as _;
 use mysql_async::{Conn, DriverError, Error, IoError, Params, Pool, params};
 use tokio::time::timeout;
 
+use super::connection::RESPONSE_TIMEOUT;
 use super::mysql_pool::{self, ReplaceablePool};
 use super::table::{EXPIRED_ROW_RETENTION, Table, milliseconds};
-use super::{ConfigError, RESPONSE_TIMEOUT};
+use crate::config_error::ConfigError;
 use crate::request::AcquireRequest;
 use crate::store::{Acquired, Grant, Hold, Holder, LockStore, StoreError};
 use crate::stores_config::SqlConfig;

@@ -4,7 +4,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use mysql_async::{Opts, OptsBuilder, Pool, PoolConstraints, PoolOpts, SslOpts};
 
-use super::{ConfigError, RESPONSE_TIMEOUT};
+use super::connection::RESPONSE_TIMEOUT;
+use crate::config_error::ConfigError;
 use crate::stores_config::{SqlConfig, host_and_port};
 
 /// The default size of the pool. All processes share the 151 connections that a server accepts by default.
@@ -93,7 +94,10 @@ pub(super) fn options(config: &SqlConfig) -> Result<(&str, OptsBuilder), ConfigE
 }
 
 fn ssl_options(config: &SqlConfig, checks_name: bool) -> Result<Option<SslOpts>, ConfigError> {
-    let tls = config.tls.as_ref().map(|tls| super::prepare_tls("mysql", tls));
+    let tls = config
+        .tls
+        .as_ref()
+        .map(|tls| super::connection::prepare_tls("mysql", tls));
     let Some(authorities) = tls.transpose()?.flatten() else {
         if checks_name {
             return Ok(config.tls.is_some().then(SslOpts::default));

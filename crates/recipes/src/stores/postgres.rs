@@ -12,9 +12,10 @@ use tokio_postgres::error::SqlState;
 use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{AsyncMessage, Client, Row};
 
+use super::connection::RESPONSE_TIMEOUT;
 use super::notifications::Notifications;
 use super::table::{EXPIRED_ROW_RETENTION, Table, milliseconds};
-use super::{ConfigError, RESPONSE_TIMEOUT};
+use crate::config_error::ConfigError;
 use crate::request::AcquireRequest;
 use crate::store::{Acquired, Grant, Hold, Holder, LockStore, StoreError};
 use crate::stores_config::{SqlConfig, host_and_port};

@@ -11,9 +11,10 @@ use tokio::sync::{Mutex, MutexGuard, watch};
 use tokio::task::AbortHandle;
 use tokio_stream::StreamExt as _;
 
+use super::connection::RESPONSE_TIMEOUT;
 use super::notifications::Notifications;
 use super::redis_nodes::RedisNodes;
-use super::{ConfigError, RESPONSE_TIMEOUT};
+use crate::config_error::ConfigError;
 use crate::request::{AcquireRequest, database_key};
 use crate::store::{Acquired, Grant, Hold, Holder, LockStore, StoreError};
 use crate::stores_config::RedisConfig;

@@ -11,7 +11,8 @@ use redis::{
 };
 use tokio::task::JoinSet;
 
-use super::{ConfigError, RESPONSE_TIMEOUT};
+use super::connection::RESPONSE_TIMEOUT;
+use crate::config_error::ConfigError;
 use crate::stores_config::{RedisConfig, host_and_port};
 
 /// Bound: the nodes of a cluster that are remembered. Each of them can name the right one.
@@ -52,7 +53,10 @@ impl RedisNodes {
         if let Some(password) = config.password.read("redis")? {
             login = login.set_password(password);
         }
-        let tls = config.tls.as_ref().map(|tls| super::prepare_tls("redis", tls));
+        let tls = config
+            .tls
+            .as_ref()
+            .map(|tls| super::connection::prepare_tls("redis", tls));
         let nodes = Self {
             login,
             tls: tls.transpose()?.map(|root_cert| TlsCertificates {

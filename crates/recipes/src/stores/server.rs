@@ -12,8 +12,8 @@ use ticketlock_client::{
 };
 use tokio::sync::watch;
 
-use super::ConfigError;
 use crate::attempts::CLEANUP_TIMEOUT;
+use crate::config_error::ConfigError;
 use crate::request::{AcquireRequest, DEFAULT_NAME, Mode, owner_name};
 use crate::store::{Acquired, Grant, Hold, Holder, LockStore, StoreError};
 use crate::stores_config::StoresConfig;

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use super::ConfigError;
+use crate::config_error::ConfigError;
 use crate::request::database_key;
 use crate::store::StoreError;
 use crate::stores_config::check_table_name;

@@ -1,0 +1,53 @@
+//! The errors of opening a file store.
+
+use std::io;
+use std::path::Path;
+
+use crate::store::journal::DriverError;
+
+/// The error if a directory cannot be used. Nothing in it was changed.
+#[derive(Debug, thiserror::Error)]
+pub enum OpenError {
+    /// Another process uses the directory.
+    #[error("{dir} is in use by process {pid}. Stop that process, or use another directory with --store file:DIR")]
+    InUse { dir: String, pid: String },
+    /// The store was created with another number of shards.
+    #[error(
+        "{dir} was created with {recorded} shards, not {requested}: the number cannot be changed, so start with --shards {recorded}"
+    )]
+    Shards { dir: String, recorded: u32, requested: u32 },
+    /// Confirmed changes are missing or cannot be read.
+    #[error(
+        "the store in {dir} is damaged: {problem}. Restore a backup with `ticketlock restore BACKUP NEW-DIR`. Without a backup, move \
+         {dir} away and start with an empty store: all locks are lost, but new fencing tokens are still higher than the old ones"
+    )]
+    Damaged { dir: String, problem: String },
+    /// A newer version of ticketlock has written the store.
+    #[error("{dir}: {problem}. Use the version of ticketlock that has written it")]
+    Newer { dir: String, problem: String },
+    /// The operating system has returned an error.
+    #[error("the directory {dir} cannot be used: {error}")]
+    Io { dir: String, error: io::Error },
+}
+
+pub(super) fn open_error(dir: &Path, error: DriverError) -> OpenError {
+    match error {
+        DriverError::Damaged(problem) => OpenError::Damaged {
+            dir: dir.display().to_string(),
+            problem,
+        },
+        DriverError::Newer(problem) => OpenError::Newer {
+            dir: dir.display().to_string(),
+            problem,
+        },
+        DriverError::Full => io_error(dir, io::ErrorKind::StorageFull.into()),
+        error => io_error(dir, io::Error::other(error.to_string())),
+    }
+}
+
+pub(super) fn io_error(dir: &Path, error: io::Error) -> OpenError {
+    OpenError::Io {
+        dir: dir.display().to_string(),
+        error,
+    }
+}
