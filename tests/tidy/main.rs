@@ -142,6 +142,12 @@ const ANYWHERE: &[BannedWords] = &[
     BannedWords {
         within: "",
         except: &[],
+        words: &[concat!("#[", "path")],
+        why: "code that tests share belongs in tests/support",
+    },
+    BannedWords {
+        within: "",
+        except: &[],
         words: &[concat!("#[", "allow(")],
         why: "use `expect` with a reason instead of `allow`",
     },

@@ -1,4 +1,5 @@
 //! Goal: there are no cyclic dependencies between the folders of the server, and only small ones between the files of any crate.
+//! A parent module depends on the children whose items it uses or exports, so it is in a cycle with those that also use its items.
 //!
 //! `cargo test --test tidy folders -- --nocapture` prints the dependencies of all folders.
 
@@ -6,22 +7,29 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::source_files::{SourceFile, source_files};
+use super::source_files::{SourceFile, root, source_files};
+use super::{check, source_file};
 
 /// Bound: files in a dependency cycle.
 const CYCLE_FILES_MAX: usize = 3;
 
+/// Bound: files and folders in one folder of `src/`.
+const FOLDER_ENTRIES_MAX: usize = 16;
+
 /// For each module path, for example `service::shard::commit`, the folder of the module and the modules that it uses.
 type Modules = BTreeMap<String, (String, BTreeSet<String>)>;
 
-/// Returns all paths in a file that begin with `crate` or `super`. A group in braces results in one path per item.
-fn used_paths(source: &SourceFile) -> Vec<Vec<String>> {
-    let code: Vec<&str> = source.code_lines().map(|(_, line)| line).collect();
+/// Returns all paths in a file that begin with `crate`, `super`, `self` or the name of a child module. A group in braces results in
+/// one path per item.
+fn used_paths(source: &SourceFile, children: &[&str]) -> Vec<Vec<String>> {
+    // In the unit tests at the end of a file, `super` is the file itself.
+    let lines = source.code_lines().map(|(_, line)| line);
+    let code: Vec<&str> = lines.take_while(|line| *line != "mod tests {").collect();
     // A `pub(in crate::…)` is not a dependency.
     let code = code.join(" ").replace("pub(in crate::", "pub(in ");
     let mut found = Vec::new();
-    for start in ["crate::", "super::"] {
-        for (at, _) in code.match_indices(start) {
+    for start in ["crate", "super", "self"].iter().chain(children) {
+        for (at, _) in code.match_indices(&format!("{start}::")) {
             let before = code.get(..at).and_then(|it| it.chars().last());
             if !before.is_some_and(|it| it.is_alphanumeric() || it == '_' || it == ':') {
                 parse_path(&code[at..], &[], &mut found);
@@ -63,29 +71,30 @@ fn parse_path(text: &str, prefix: &[String], found: &mut Vec<Vec<String>>) -> us
     }
 }
 
-fn read_modules(root: &str) -> Modules {
-    let mut sources = source_files(".rs");
-    sources.retain(|source| source.path.starts_with(root));
+fn read_modules(sources: &[SourceFile], root: &str) -> Modules {
+    let sources = sources.iter().filter(|source| source.path.starts_with(root));
     let name = |source: &SourceFile| {
         let path = source.path.trim_start_matches(root).trim_end_matches(".rs");
         path.trim_end_matches("/mod").replace('/', "::")
     };
-    let names: BTreeSet<String> = sources.iter().map(name).collect();
+    let names: BTreeSet<String> = sources.clone().map(name).collect();
     let mut modules = Modules::new();
-    for source in &sources {
+    for source in sources {
         let own = name(source);
         let parts: Vec<&str> = own.split("::").collect();
         let mut used = BTreeSet::new();
-        for found in used_paths(source) {
-            // Each `super` refers to the parent module.
-            let ups = found.iter().take_while(|it| *it == "super").count();
-            let base = if ups == 0 {
-                &[][..]
-            } else {
-                parts.get(..parts.len().saturating_sub(ups)).unwrap_or_default()
-            };
-            let rest = found.iter().skip(ups.max(1)).map(String::as_str);
-            let full: Vec<&str> = base.iter().copied().chain(rest).collect();
+        let prefix = format!("{own}::");
+        let children: Vec<&str> = names.iter().filter_map(|it| it.strip_prefix(&prefix)).collect();
+        for found in used_paths(source, &children) {
+            let mut full = parts.clone();
+            for part in &found {
+                match part.as_str() {
+                    "crate" => full.clear(),
+                    "super" => drop(full.pop()),
+                    "self" => {}
+                    name => full.push(name),
+                }
+            }
             let module = (1..=full.len())
                 .rev()
                 .map(|end| full[..end].join("::"))
@@ -132,11 +141,13 @@ fn cycles(graph: &BTreeMap<String, BTreeSet<String>>) -> BTreeSet<BTreeSet<Strin
 
 #[test]
 fn folders_depend_in_one_direction() {
-    let modules = read_modules("src/");
+    let modules = read_modules(&source_files(".rs"), "src/");
     let mut folders: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-    for (folder, used) in modules.values() {
+    for (name, (folder, used)) in &modules {
+        // A module may use its children, also those in a folder of their own.
         let used = used
             .iter()
+            .filter(|it| !it.starts_with(&format!("{name}::")))
             .filter_map(|it| modules.get(it))
             .map(|(folder, _)| folder.clone());
         folders
@@ -153,18 +164,59 @@ fn folders_depend_in_one_direction() {
     assert_eq!(cycles(&folders), BTreeSet::new(), "folders depend on each other");
 }
 
+/// Describes the cycles with too many files in the crate whose source is in `root`.
+fn large_cycles(sources: &[SourceFile], root: &str) -> Vec<String> {
+    let files = read_modules(sources, root)
+        .into_iter()
+        .map(|(name, (_, used))| (name, used));
+    let large = cycles(&files.collect())
+        .into_iter()
+        .filter(|it| it.len() > CYCLE_FILES_MAX);
+    large
+        .map(|it| format!("{root}: {} files depend on each other: {it:?}", it.len()))
+        .collect()
+}
+
 #[test]
 fn cycles_of_files_are_small() {
     let sources = source_files(".rs");
     let roots = sources.iter().filter_map(|source| source.path.strip_suffix("lib.rs"));
-    let mut large = Vec::new();
-    for root in roots {
-        let files = read_modules(root).into_iter().map(|(name, (_, used))| (name, used));
-        let cycles = cycles(&files.collect()).into_iter();
-        large.extend(cycles.filter(|it| it.len() > CYCLE_FILES_MAX).map(|it| (root, it)));
+    check(roots.flat_map(|root| large_cycles(&sources, root)).collect());
+}
+
+/// Goal: a cycle through a parent module is detected. Declaring a child is not a dependency, nor is the import of unit tests.
+#[test]
+fn a_cycle_through_a_parent_is_detected() {
+    let calls = "use self::a::run; pub use b::{Item}; fn f() { c::run(); }";
+    for (parent, child, expected) in [
+        (calls, "use super::Shared;", 1),
+        (calls, "use crate::parent::Shared;", 1),
+        (calls, "mod tests {\n    use super::*;\n}", 0),
+        ("mod a; mod b; mod c;", "use super::Shared;", 0),
+    ] {
+        let files = [("mod", parent), ("a", child), ("b", child), ("c", child)];
+        let sources = files.map(|(name, text)| source_file(&format!("src/parent/{name}.rs"), text));
+        assert_eq!(large_cycles(&sources, "src/").len(), expected, "{parent}, {child}");
     }
-    assert!(
-        large.is_empty(),
-        "more than {CYCLE_FILES_MAX} files depend on each other: {large:?}"
-    );
+}
+
+#[test]
+fn folders_have_few_entries() {
+    let (mut folders, mut found) = (vec![root().join("src")], Vec::new());
+    while let Some(folder) = folders.pop() {
+        let entries = folder
+            .read_dir()
+            .expect("a folder")
+            .map(|entry| entry.expect("an entry").path());
+        let entries: Vec<_> = entries.collect();
+        if entries.len() > FOLDER_ENTRIES_MAX {
+            found.push(format!(
+                "{}: {} entries, more than {FOLDER_ENTRIES_MAX}",
+                folder.display(),
+                entries.len()
+            ));
+        }
+        folders.extend(entries.into_iter().filter(|path| path.is_dir()));
+    }
+    check(found);
 }
