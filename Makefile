@@ -11,6 +11,7 @@
 # generate: generates the code of the .proto files and the OpenAPI description, and copies files into the packages that need them.
 # package:  builds and tests two Debian packages, a wheel and an archive with the program.
 # bench:    runs the benchmarks of the locking rules, and compares the server with Redis, MariaDB, PostgreSQL, etcd and a plain gRPC service.
+# bench-clients: compares the client libraries with Redis locks, and puts them under load. ARGUMENTS=--help lists the options.
 # sim:      runs the simulation with SEEDS=A..B, or with a single seed.
 # soak:     runs a server under mixed load for an hour, and then 10,000 locks of one client for ten minutes.
 # torture:  breaks a thousand connections, kills 500 servers under load, and separates, kills and pauses the machines of an etcd cluster.
@@ -22,7 +23,7 @@ SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 TARGET := $(abspath $(or $(CARGO_TARGET_DIR),target))
 .DEFAULT_GOAL := help
-.PHONY: help run test test-long test-databases test-chart test-systems test-programs compatibility samples lint verify generate fix image package bench sim soak torture abuse defects
+.PHONY: help run test test-long test-databases test-chart test-systems test-programs compatibility samples lint verify generate fix image package bench bench-clients sim soak torture abuse defects
 
 help:
 	@sed -n '/^#/!q; s/^# //p' Makefile
@@ -126,3 +127,8 @@ bench:
 	scripts/prepare.sh bench
 	scripts/bench.sh
 	scripts/compare.sh --plot docs/performance.svg
+
+bench-clients:
+	scripts/prepare.sh test
+	cargo build --profile dist --locked --features jemalloc --bin ticketlock
+	$(TARGET)/venv/bin/python -B tools/benches/clients/compare.py $(ARGUMENTS)

@@ -1,0 +1,157 @@
+#!/usr/bin/env python3
+"""Compares the client libraries with the usual Redis lock of their language, and puts them under load. Both servers run in memory.
+
+Each client has a program in `CLIENTS`. It gets one of these tasks as its arguments, and prints one line of JSON:
+
+    pairs SERVICE ADDRESS WORKERS KEYS SECONDS   {"pairs_per_second": …, "median_microseconds": …}
+        SERVICE is `ticketlock` or `redis`. Worker N locks and unlocks the key N % KEYS. A warm-up is not measured.
+    burst ADDRESS COUNT                          {"failures": …, "seconds": …}
+        Requests COUNT free keys at once, and then releases them at once.
+    hold ADDRESS COUNT TTL SECONDS               {"lost": …, "cpu_percent": …}
+        Holds COUNT locks with a lease of TTL seconds. The processor time only counts while it holds them.
+
+An ADDRESS is HOST:PORT.
+"""
+
+import argparse
+import contextlib
+import json
+import os
+import socket
+import statistics
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+HERE = Path(__file__).resolve().parent
+ROOT = HERE.parents[2]
+TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
+Command = list[str | Path]
+
+CLIENTS: dict[str, Command] = {
+    "python-asyncio": [sys.executable, HERE / "python_client.py", "asyncio"],
+    "python-blocking": [sys.executable, HERE / "python_client.py", "blocking"],
+}
+# The title, the numbers of workers and of keys, and the figure.
+COMPARISONS = {
+    "pairs": ("pairs per second, 64 workers", 64, 64, "pairs_per_second"),
+    "latency": ("µs per pair, one worker", 1, 1, "median_microseconds"),
+    "contended": ("pairs per second, 64 workers, one key", 64, 1, "pairs_per_second"),
+}
+LOADS = ["burst", "hold"]
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
+    parser.add_argument("--clients", nargs="+", choices=CLIENTS, default=list(CLIENTS))
+    parser.add_argument("--parts", nargs="+", choices=[*COMPARISONS, *LOADS], default=[*COMPARISONS, *LOADS])
+    parser.add_argument("--rounds", type=int, default=5, help="of each comparison")
+    parser.add_argument("--seconds", type=float, default=3, help="of each round")
+    parser.add_argument("--burst", type=int, default=10_000, help="the number of requests at once")
+    parser.add_argument("--held", type=int, default=20_000, help="the number of locks to hold")
+    parser.add_argument("--hold-seconds", type=float, default=60)
+    parser.add_argument("--ticketlock", type=Path, default=TARGET / "dist/ticketlock", help="the program of the server")
+    parser.add_argument("--servers", type=Path, default=TARGET / "tools/servers", help="the folder in which Redis is unpacked")
+    arguments = parser.parse_args()
+    if comparisons := [it for it in arguments.parts if it in COMPARISONS]:
+        print_header("client", "measure", "Ticketlock", "Redis", "ratio: median", "lowest", "highest")
+        for client in arguments.clients:
+            for comparison in comparisons:
+                compare(client, comparison, arguments)
+    if loads := [it for it in arguments.parts if it in LOADS]:
+        print_header("client", "load", "other work", "result")
+        passed = [load(client, it, is_busy, arguments) for client in arguments.clients for it in loads for is_busy in (False, True)]
+        if not all(passed):
+            sys.exit("compare: requests have failed, or locks were lost")
+
+
+def compare(client: str, comparison: str, arguments: argparse.Namespace) -> None:
+    title, workers, keys, figure = COMPARISONS[comparison]
+    figures: dict[str, list[float]] = {"ticketlock": [], "redis": []}
+    with ticketlock(arguments.ticketlock) as ours, redis(arguments.servers) as theirs:
+        services = [("ticketlock", ours), ("redis", theirs)]
+        for _ in range(arguments.rounds):
+            for service, address in services:
+                figures[service].append(run(client, "pairs", service, address, workers, keys, arguments.seconds)[figure])
+            services.reverse()
+    ratios = [one / other for one, other in zip(*figures.values(), strict=True)]
+    medians = (f"{statistics.median(it):,.0f}" for it in figures.values())
+    print_row(client, title, *medians, *(f"{choose(ratios):.2f}" for choose in (statistics.median, min, max)))
+
+
+def load(client: str, kind: str, is_busy: bool, arguments: argparse.Namespace) -> bool:
+    """Returns whether all requests have succeeded, and all locks were kept."""
+    with ticketlock(arguments.ticketlock) as address, contextlib.ExitStack() as others:
+        for _ in range((os.cpu_count() or 1) if is_busy else 0):
+            others.enter_context(process([sys.executable, "-c", "while True: pass"]))
+        if kind == "burst":
+            result = run(client, "burst", address, arguments.burst)
+            title, text = f"{arguments.burst:,} requests at once", f"{result['failures']} failed, {result['seconds']:.1f} s"
+        else:
+            result = run(client, "hold", address, arguments.held, 10, arguments.hold_seconds)
+            title = f"{arguments.held:,} locks with leases of 10 s for {arguments.hold_seconds:g} s"
+            text = f"{result['lost']} lost, {result['cpu_percent']:.1f} % of a core"
+    print_row(client, title, "on all cores" if is_busy else "none", text)
+    return not result.get("failures") and not result.get("lost")
+
+
+def run(client: str, *task: object) -> dict[str, float]:
+    environment = {name: value for name, value in os.environ.items() if not name.startswith("TICKETLOCK_")}
+    environment["PYTHONPATH"] = str(ROOT / "clients/python/src")
+    done = subprocess.run([*CLIENTS[client], *map(str, task)], env=environment, stdout=subprocess.PIPE, text=True, check=True)
+    return dict(json.loads(done.stdout))
+
+
+@contextlib.contextmanager
+def ticketlock(program: Path) -> Iterator[str]:
+    port = free_port()
+    with process([program, "serve", "--store", "memory:", "--listen", f"127.0.0.1:{port}", "--http", "127.0.0.1:0", "--log", "error"]):
+        yield listening(port)
+
+
+@contextlib.contextmanager
+def redis(servers: Path) -> Iterator[str]:
+    port, libraries = free_port(), ":".join(map(str, servers.glob("usr/lib/*-linux-gnu")))
+    command: Command = [servers / "usr/bin/redis-server", "--bind", "127.0.0.1", "--port", str(port), "--save", "", "--appendonly", "no"]
+    with process(command, LD_LIBRARY_PATH=libraries):
+        yield listening(port)
+
+
+@contextlib.contextmanager
+def process(command: Command, **variables: str) -> Iterator[None]:
+    with subprocess.Popen(command, env=os.environ | variables, stdout=subprocess.DEVNULL) as child:
+        try:
+            yield
+        finally:
+            child.kill()
+
+
+def free_port() -> int:
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        return int(listener.getsockname()[1])
+
+
+def listening(port: int) -> str:
+    """Waits until a server accepts connections, and returns its address."""
+    deadline = time.monotonic() + 30
+    while time.monotonic() < deadline:
+        with contextlib.suppress(ConnectionRefusedError), socket.create_connection(("127.0.0.1", port)):
+            return f"127.0.0.1:{port}"
+        time.sleep(0.05)
+    sys.exit(f"compare: no server listens on port {port}")
+
+
+def print_header(*titles: str) -> None:
+    print()
+    print_row(*titles)
+    print("|---" * len(titles) + "|")
+
+
+def print_row(*cells: str) -> None:
+    print("|", " | ".join(cells), "|", flush=True)
+
+
+if __name__ == "__main__":
+    main()

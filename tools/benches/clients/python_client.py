@@ -1,0 +1,129 @@
+"""The program of both Python clients for compare.py, which describes the tasks. The first argument is `asyncio` or `blocking`.
+
+The rival is the `Lock` of redis-py, with a connection for each worker. It polls a taken lock every millisecond instead of every 100 ms.
+"""
+
+import asyncio
+import json
+import statistics
+import sys
+import threading
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+import redis
+import redis.asyncio
+import ticketlock
+import ticketlock.aio
+
+WARM_UP_SECONDS = 0.5
+POLL_SECONDS = 0.001
+Result = dict[str, float]
+
+
+class Stopwatch:
+    """Collects the durations of the pairs that end in the measured time."""
+
+    def __init__(self, seconds: str) -> None:
+        self._seconds, self._start = float(seconds), time.perf_counter() + WARM_UP_SECONDS
+        self._durations: list[float] = []
+
+    def record(self, started: float) -> bool:
+        """Returns false when the time is over."""
+        now = time.perf_counter()
+        if self._start <= now < self._start + self._seconds:
+            self._durations.append(now - started)
+        return now < self._start + self._seconds
+
+    def result(self) -> Result:
+        return {"pairs_per_second": len(self._durations) / self._seconds, "median_microseconds": statistics.median(self._durations) * 1e6}
+
+
+class Asyncio:
+    async def pairs(self, service: str, address: str, workers: str, keys: str, seconds: str) -> Result:
+        client: Any = ticketlock.aio.Client(address) if service == "ticketlock" else redis.asyncio.Redis.from_url(f"redis://{address}")
+        options, watch = lock_options(service), Stopwatch(seconds)
+
+        async def work(key: str) -> None:
+            started = 0.0
+            while not started or watch.record(started):
+                started = time.perf_counter()
+                async with client.lock(key, **options):
+                    pass
+
+        async with client:
+            await asyncio.gather(*(work(f"key/{number % int(keys)}") for number in range(int(workers))))
+        return watch.result()
+
+    async def burst(self, address: str, count: str) -> Result:
+        async with ticketlock.aio.Client(address) as client:
+            started = time.perf_counter()
+            locks = await asyncio.gather(*(client.lock(f"key/{number}") for number in range(int(count))), return_exceptions=True)
+            released = await asyncio.gather(*(it.release() for it in locks if isinstance(it, ticketlock.aio.Lock)), return_exceptions=True)
+            return {"failures": int(count) - released.count(True), "seconds": time.perf_counter() - started}
+
+    async def hold(self, address: str, count: str, ttl: str, seconds: str) -> Result:
+        async with ticketlock.aio.Client(address) as client:
+            locks = await asyncio.gather(*(client.lock(f"key/{number}", ttl=float(ttl)) for number in range(int(count))))
+            started = time.process_time()
+            await asyncio.sleep(float(seconds))
+            percent = (time.process_time() - started) / float(seconds) * 100
+            return {"lost": (await asyncio.gather(*(lock.release() for lock in locks))).count(False), "cpu_percent": percent}
+
+
+class Blocking:
+    def pairs(self, service: str, address: str, workers: str, keys: str, seconds: str) -> Result:
+        client: Any = ticketlock.Client(address) if service == "ticketlock" else redis.Redis.from_url(f"redis://{address}")
+        options, watch = lock_options(service), Stopwatch(seconds)
+
+        def work(number: int) -> None:
+            key, started = f"key/{number % int(keys)}", 0.0
+            while not started or watch.record(started):
+                started = time.perf_counter()
+                with client.lock(key, **options):
+                    pass
+
+        with client:
+            in_threads(work, int(workers), int(workers))
+        return watch.result()
+
+    def burst(self, address: str, count: str) -> Result:
+        """Each request has a thread of its own. The time does not include their start."""
+        times: list[float] = []
+        together = threading.Barrier(int(count), lambda: times.append(time.perf_counter()))
+
+        def work(number: int) -> bool:
+            together.wait()
+            try:
+                lock = client.lock(f"key/{number}")
+            except ticketlock.Error:
+                lock = None
+            together.wait()
+            return lock is not None and lock.release()
+
+        with ticketlock.Client(address) as client:
+            return {"failures": in_threads(work, int(count), int(count)).count(False), "seconds": time.perf_counter() - times[0]}
+
+    def hold(self, address: str, count: str, ttl: str, seconds: str) -> Result:
+        with ticketlock.Client(address) as client:
+            locks = in_threads(lambda number: client.lock(f"key/{number}", ttl=float(ttl)), int(count), 64)
+            started = time.process_time()
+            time.sleep(float(seconds))
+            percent = (time.process_time() - started) / float(seconds) * 100
+            return {"lost": in_threads(lambda number: locks[number].release(), int(count), 64).count(False), "cpu_percent": percent}
+
+
+def lock_options(service: str) -> dict[str, float]:
+    return {"ttl": 30} if service == "ticketlock" else {"timeout": 30, "sleep": POLL_SECONDS}
+
+
+def in_threads(work: Callable[[int], Any], count: int, threads: int) -> list[Any]:
+    with ThreadPoolExecutor(threads) as pool:
+        return list(pool.map(work, range(count)))
+
+
+if __name__ == "__main__":
+    kind, task, *arguments = sys.argv[1:]
+    print(json.dumps(asyncio.run(getattr(Asyncio(), task)(*arguments)) if kind == "asyncio" else getattr(Blocking(), task)(*arguments)))
