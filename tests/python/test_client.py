@@ -54,7 +54,7 @@ class ClientTest(unittest.TestCase):
                 unlocking.cancel()
                 await asyncio.wait([unlocking])
                 self.assertTrue(unlocking.cancelled())
-                self.assertFalse(client._calls().locks)
+                self.assertFalse(client._sessions().holds)
                 self.assertFalse((await client.get("k")).holders)
 
         asyncio.run(cancel_unlock())

@@ -27,14 +27,30 @@ def _message(name: str) -> Any:
 Duration = _message("google.protobuf.Duration")
 LockRequest = _message(f"{PACKAGE}.LockRequest")
 UnlockRequest = _message(f"{PACKAGE}.UnlockRequest")
-GetServerInfoRequest = _message(f"{PACKAGE}.GetServerInfoRequest")
 GetLockRequest = _message(f"{PACKAGE}.GetLockRequest")
 RenewRequest = _message(f"{PACKAGE}.RenewRequest")
+RenewItem = _message(f"{PACKAGE}.RenewItem")
+Outcome = _message(f"{PACKAGE}.Outcome")
+Hello = _message(f"{PACKAGE}.Hello")
+SessionRequest = _message(f"{PACKAGE}.SessionRequest")
 
 
 def enum_number(enum: str, name: str) -> int:
     """Returns the number of an enum value."""
     return int(_pool.FindEnumTypeByName(f"{PACKAGE}.{enum}").values_by_name[name].number)
+
+
+RELEASED = enum_number("UnlockResult", "UNLOCK_RESULT_RELEASED")
+ALREADY_RELEASED = enum_number("UnlockResult", "UNLOCK_RESULT_ALREADY_RELEASED")
+RENEWED = enum_number("RenewStatus", "RENEW_STATUS_RENEWED")
+INVALID_TTL = enum_number("RenewStatus", "RENEW_STATUS_INVALID_TTL")
+ATTACH_ONLY = enum_number("AttachMode", "ATTACH_MODE_ONLY")
+OUTCOME_LOST = enum_number("OutcomeStatus", "OUTCOME_STATUS_LOST")
+
+
+def reason(enum: str, number: int) -> str:
+    """Returns the name of a reason without the prefix of its enum, such as `WAIT_TIMEOUT`."""
+    return enum_name(enum, number).split("_REASON_", 1)[-1]
 
 
 def enum_name(enum: str, number: int) -> str:
@@ -44,15 +60,11 @@ def enum_name(enum: str, number: int) -> str:
 
 
 def duration(seconds: float | None) -> Any:
-    return None if seconds is None else Duration(seconds=int(seconds), nanos=int(seconds % 1 * 1e9))
+    return None if seconds is None else Duration(seconds=int(seconds), nanos=int((seconds - int(seconds)) * 1e9))
 
 
 def seconds(duration: Any) -> float:
     return float(duration.seconds + duration.nanos / 1e9)
-
-
-def outcome(success: bool, note: str) -> dict[str, str]:
-    return {"status": "OUTCOME_STATUS_SUCCESS" if success else "OUTCOME_STATUS_FAILURE", "note": note}
 
 
 def method(name: str) -> tuple[str, Any]:

@@ -1,164 +1,222 @@
-"""One connection to a server. Only this module uses the gRPC library.
-
-That is grpclib, which keeps all state in the event loop. grpcio has threads and sockets for the whole process, which do not survive a fork.
-"""
+"""Runs a session on a stream, and replaces the stream if it fails or stays silent. It knows nothing about the rules of locks."""
 
 from __future__ import annotations
 
-import asyncio
-import contextlib
-import contextvars
-import logging
-from collections.abc import AsyncGenerator, Iterator
+import functools
+import math
+import socket
+import ssl
+from collections.abc import Sequence
 from typing import Any
 from urllib.parse import SplitResult
 
-from grpclib.client import Channel
-from grpclib.config import Configuration
-from grpclib.const import Cardinality, Status
-from grpclib.encoding.base import StatusDetailsCodecBase
-from grpclib.exceptions import GRPCError
-from grpclib.protocol import H2Protocol
-from hyperframe.frame import GoAwayFrame
-
-from ticketlock import _api, _process, _sockets
+from ticketlock import _process, _sockets
+from ticketlock._grpc import Channel
+from ticketlock._loops import Loop, Task, Timer, Wire
+from ticketlock._process import clock
+from ticketlock._servers import Servers
+from ticketlock._session import RETRY_SECONDS, STEP_SECONDS, Session
 from ticketlock._settings import Settings
-from ticketlock._threads import in_thread
+from ticketlock._threads import start_thread
 from ticketlock.errors import Error, Unavailable
 
-CALL_SECONDS = 2.0
-# More than the iterations of the event loop that a new connection and its first response need.
-_CALL_STEPS = 20
-# Without pings, a server that hangs and a broken network would go unnoticed.
-_PINGS = Configuration(
-    _keepalive_time=3.0, _keepalive_timeout=2.0, _http2_max_pings_without_data=0, _http2_min_sent_ping_interval_without_data=1.0
-)
-
-# At level DEBUG, hpack logs all headers, and so the token. Its messages for other libraries remain.
-_is_in_call = contextvars.ContextVar("ticketlock_call", default=False)
-for _name in ("hpack.hpack", "hpack.table"):
-    logging.getLogger(_name).addFilter(lambda _: not _is_in_call.get())
+# The run time that a server has for a connection, and for its next response.
+_SILENCE_SECONDS = 2.0
+# Without pings, a server that hangs and a broken network would go unnoticed between two heartbeats.
+_PING_SECONDS = 3.0
+# The minimum time between two reads of the token file.
+_TOKEN_SECONDS = 1.0
 
 
-class Connection(Channel):  # type: ignore[misc, unused-ignore]
-    """Connects with its first call. All failures are raised as `Error`."""
+class Connection:
+    """Connects when its session has work. Call `wake` after each call of the session."""
 
-    def __init__(self, endpoint: SplitResult, settings: Settings) -> None:
-        tls = settings.tls() if endpoint.scheme == "https" else None
-        super().__init__(endpoint.hostname, endpoint.port, ssl=tls, config=_PINGS, status_details_codec=_DetailsCodec())
-        self._endpoint, self._settings, self._process = endpoint, settings, _process.current()
-        # The peer has sent GOAWAY: calls in progress continue, but new ones need another connection.
-        self.is_draining = False
+    def __init__(self, loop: Loop, settings: Settings, endpoints: Sequence[SplitResult], session: Session) -> None:
+        self.session, self.servers = session, Servers(settings, endpoints)
+        # Called after each step.
+        self.on_progress: Task | None = None
+        self._loop, self._settings, self._process = loop, settings, _process.current()
+        self._is_woken = self._is_closed = False
+        self._timer: Timer | None = None
+        self._timer_at = math.inf
+        # Identifies the attempt to connect, until its connection ends.
+        self._attempt: object = None
+        self._retry_at = 0.0
+        self._link: tuple[Channel, Wire] | None = None
+        # The stream of the session, and the ids of the unary calls by their streams.
+        self._stream = 0
+        self._unary: dict[int, int] = {}
+        self._headers: dict[str, str] = {}
+        self._token_check_at = self._ping_at = 0.0
+        # The run time since which the server has owed a response.
+        self._silent_since: float | None = None
 
-    async def call(self, name: str, request: Any, seconds: float) -> Any:
-        async def read() -> list[Any]:
-            return [response async for response in self.responses(name, request, seconds)]
+    def wake(self) -> None:
+        """All calls of one turn of the loop share a message."""
+        if not self._is_woken:
+            self._is_woken = True
+            self._loop.call_soon(self._on_woken)
 
-        # Unlike a plain task, `gather` does not lose a cancellation that coincides with a failure.
-        (responses,) = await asyncio.gather(read(), return_exceptions=True)
-        if isinstance(responses, BaseException):
-            raise responses
-        if not responses:
-            raise Unavailable("UNKNOWN", "the call has ended without a response")
-        return responses[0]
+    def close(self, error: Exception) -> None:
+        self._is_closed = True
+        self._disconnect()
+        self.session.close(error)
+        self._notify()
+        if self._timer:
+            self._timer.cancel()
 
-    async def responses(self, name: str, request: Any, seconds: float | None = None) -> AsyncGenerator[Any, None]:
-        """Starts a call. The library cancels the current task after a failure, so this must not run in a task of the application."""
-        if self._process != _process.current():
-            raise Error("FORKED", "the connection belongs to the parent process")
-        _is_in_call.set(True)
-        path, response_type = _api.method(name)
-        headers = self._settings.headers()
-        stream = self.request(path, Cardinality.UNARY_STREAM, type(request), response_type, timeout=seconds, metadata=headers)
+    def on_data(self, data: bytes) -> None:
+        if not self._link:
+            return
+        channel, now = self._link[0], clock()
+        awaited_ping, responses, broken = channel.awaits_ping, [], None
         try:
-            async with stream:
-                # A server that works responds at once.
-                with _time_limit(stream):
-                    await stream.send_message(request)
-                    response = await stream.recv_message()
-                while response is not None:
-                    yield response
-                    response = await stream.recv_message()
-                # A proxy can end a stream without trailers.
-                with _time_limit(stream):
-                    await stream.recv_trailing_metadata()
-        except GRPCError as error:
-            details = error.details
-            reason = details.reason if details else (stream.trailing_metadata and stream.trailing_metadata.get("ticketlock-reason"))
-            # An error without a reason comes from a proxy or the network, whatever its code.
-            is_transient = not reason or error.status in (Status.UNAVAILABLE, Status.DEADLINE_EXCEEDED, Status.INTERNAL)
-            kind = Unavailable if is_transient else Error
-            raise kind(str(reason or error.status.name), error.message or "")._with_details(details) from None
-        except asyncio.TimeoutError:
-            raise Unavailable("DEADLINE_EXCEEDED", f"{self._endpoint.netloc} does not respond") from None
+            for response in channel.receive(data):
+                responses.append(response)
         except Exception as error:
-            # Sockets, TLS, HTTP/2 and truncated messages all have their own types. If the connection lives, only the stream was reset.
-            is_alive = self._connected and not self.is_draining
-            raise Unavailable("INTERNAL" if is_alive else "UNAVAILABLE", f"{self._endpoint.netloc}: {error}") from None
+            # TLS, HTTP/2 and invalid messages all have their own types.
+            broken = error
+        if responses or awaited_ping != channel.awaits_ping:
+            self._silent_since, self._ping_at = None, now + _PING_SECONDS
+        for stream, response in responses:
+            if self._link:
+                self._on_response(stream, response, now)
+        if self._link and self.session.failure:
+            self._fail(self.session.failure)
+        if self._link and broken:
+            self._fail(self._unavailable(broken))
+        self._step()
 
-    def close(self) -> None:
-        # A forked child shares the selector with its parent, which would stop receiving.
-        if self._process == _process.current() and not self._loop.is_closed():
-            super().close()
+    def on_closed(self, error: Exception | None) -> None:
+        self._fail(self._unavailable(error or "the connection was closed"))
+        self._step()
 
-    def __del__(self) -> None:
-        """Leaves the socket to its own finalizer. The library would log an error if a program forgets `close`."""
-
-    async def _create_connection(self) -> H2Protocol:
-        connected = await in_thread(lambda: _sockets.connect(self._endpoint))
-        transport, protocol = await self._loop.create_connection(
-            self._protocol_factory, sock=connected, ssl=self._ssl, server_hostname=self._endpoint.hostname if self._ssl else None
-        )
-        close = protocol.connection.close
-
-        def abort() -> None:
-            transport.abort()
-            close()
-
-        # After a ping without a response, an orderly end of TLS would wait for the silent server.
-        protocol.connection.close = abort  # type: ignore[method-assign, unused-ignore]
-        self._drain_after_goaway(protocol)
-        return protocol
-
-    def _drain_after_goaway(self, protocol: Any) -> None:
-        """The library would close the connection, and drop the responses that arrive with the frame, such as NOT_ACTIVE."""
-
-        def on_goaway(frame: GoAwayFrame) -> tuple[list[Any], list[Any]]:
-            self.is_draining = True
-            for number, stream in protocol.processor.streams.items():
-                if frame.error_code or number > frame.last_stream_id:
-                    stream.__terminated__("the peer closes the connection")
-            return [], []
-
-        if not protocol.connection.is_closing():
-            protocol.connection._connection._frame_dispatch_table[GoAwayFrame] = on_goaway
-
-
-@contextlib.contextmanager
-def _time_limit(stream: Any) -> Iterator[None]:
-    """Fails the call after `CALL_SECONDS`. It counts in steps, so that a slow event loop does not look like a silent server."""
-    loop = asyncio.get_running_loop()
-    timer: asyncio.TimerHandle
-
-    def count(steps_left: int) -> None:
-        nonlocal timer
-        if steps_left:
-            timer = loop.call_later(CALL_SECONDS / _CALL_STEPS, count, steps_left - 1)
+    def _on_response(self, stream: int, response: Any, now: float) -> None:
+        if stream != self._stream:
+            if call_id := self._unary.pop(stream, None):
+                self.session.on_unary_result(call_id, response, now)
+        elif isinstance(response, Error):
+            # If a proxy ends a stream that has worked, the address is probably still the right one.
+            self._fail(response, keeps_server=self.session.is_welcomed and response.reason in ("CANCELLED", "INTERNAL", "UNKNOWN"))
         else:
-            stream._wrapper.cancel(asyncio.TimeoutError())
+            self.session.on_message(response, now)
 
-    timer = loop.call_later(CALL_SECONDS / _CALL_STEPS, count, _CALL_STEPS - 1)
-    try:
-        yield
-    finally:
-        timer.cancel()
+    def _on_woken(self) -> None:
+        self._is_woken = False
+        self._step()
 
+    def _on_timer(self) -> None:
+        self._timer, self._timer_at = None, math.inf
+        self.session.tick(clock())
+        if self._silent_since is not None and self.session.run_time - self._silent_since > _SILENCE_SECONDS:
+            self._fail(Unavailable("DEADLINE_EXCEEDED", f"{self.servers.current().netloc} does not respond"))
+        self._step()
 
-class _DetailsCodec(StatusDetailsCodecBase):  # type: ignore[misc, unused-ignore]
-    """Reads the details of an error. The library drops the other trailers if the stream is reset after them."""
+    def _step(self) -> None:
+        """Does all that the session asks for."""
+        # A forked child must not write to the connections of its parent.
+        if self._is_closed or self._process != _process.current():
+            return
+        self._notify()
+        if self._link:
+            self._send(*self._link)
+            self._notify()
+        if self.on_progress:
+            self.on_progress()
+        if self._is_closed:
+            return
+        now = clock()
+        if not self._attempt and self.session.has_work() and now >= self._retry_at:
+            self._connect(now)
+        deadline = self.session.next_deadline(now)
+        if not self._attempt or not (self.session.expects_response() or (self._link and self._link[0].awaits_ping)):
+            self._silent_since = None
+            deadline = min(deadline, self._ping_at if self._link and self.session.tickets else math.inf)
+        else:
+            self._silent_since = self.session.run_time if self._silent_since is None else self._silent_since
+            deadline = min(deadline, now + STEP_SECONDS)
+        if deadline < self._timer_at:
+            if self._timer:
+                self._timer.cancel()
+            self._timer, self._timer_at = self._loop.call_later(deadline - now, self._on_timer), deadline
 
-    def encode(self, status: Status, message: str | None, details: Any) -> bytes:
-        raise NotImplementedError("a client sends no errors")
+    def _notify(self) -> None:
+        notifications = self.session.notifications
+        while notifications:
+            notify, value = notifications.popleft()
+            notify(value)
 
-    def decode(self, status: Status, message: str | None, data: bytes) -> _api.ErrorDetails | None:
-        return _api.error_details(data)
+    def _send(self, channel: Channel, wire: Wire) -> None:
+        session, now = self.session, clock()
+        if now >= self._token_check_at and session.is_welcomed:
+            self._token_check_at = now + _TOKEN_SECONDS
+            if self._settings.headers() != self._headers:
+                return self._fail(self._unavailable("the token has changed"), keeps_server=True)
+        if channel.is_draining and session.has_unary():
+            return self._fail(self._unavailable("the peer closes the connection"), keeps_server=True)
+        try:
+            while message := session.next_message(now):
+                channel.send(self._stream, message)
+            while session.has_unary() and channel.has_room():
+                call_id, call = session.next_unary()
+                self._unary[channel.start(call.kind, self._headers, call.body)] = call_id
+            if now >= self._ping_at and session.tickets and not session.expects_response() and not channel.awaits_ping:
+                channel.ping()
+            data = channel.data_to_send()
+        except Exception as error:
+            return self._fail(self._unavailable(error))
+        if data:
+            wire.write(data)
+
+    def _connect(self, now: float) -> None:
+        self._attempt, self._retry_at = (attempt := object()), now + RETRY_SECONDS
+        endpoint, tried = self.servers.current(), self.servers.tried
+
+        def connect() -> None:
+            try:
+                tls = self._settings.tls() if endpoint.scheme == "https" else None
+                connection = _sockets.connect(endpoint, tried)
+            except Exception as error:
+                self._loop.post(functools.partial(on_failed, error))
+            else:
+                if not self._loop.post(lambda: on_connected(connection, tls)):
+                    connection.close()
+
+        def on_failed(error: Exception) -> None:
+            if self._attempt is attempt:
+                self.on_closed(error)
+
+        def on_connected(connection: socket.socket, tls: ssl.SSLContext | None) -> None:
+            if self._attempt is attempt:
+                self._open_stream(Channel(endpoint, tls), connection)
+            else:
+                connection.close()
+
+        try:
+            start_thread(connect, daemon=True)
+        except RuntimeError as error:
+            self._loop.call_soon(functools.partial(on_failed, error))
+
+    def _open_stream(self, channel: Channel, connection: socket.socket) -> None:
+        self._link, self._silent_since = (channel, self._loop.attach(connection, self)), None
+        self._headers, self._token_check_at = self._settings.headers(), clock() + _TOKEN_SECONDS
+        self._stream = channel.start("Session", self._headers)
+        self.session.on_stream_opened()
+        self._step()
+
+    def _fail(self, error: Error, *, keeps_server: bool = False) -> None:
+        self._disconnect()
+        if keeps_server:
+            self.servers.keep()
+        else:
+            self.servers.fail_over(error, clock())
+        self.session.on_stream_lost(error, clock())
+
+    def _disconnect(self) -> None:
+        if self._link:
+            self._link[1].close()
+        self._link = self._attempt = self._silent_since = None
+        self._unary.clear()
+
+    def _unavailable(self, cause: object) -> Unavailable:
+        return Unavailable("UNAVAILABLE", f"{self.servers.current().netloc}: {cause}")

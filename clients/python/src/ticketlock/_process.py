@@ -1,9 +1,18 @@
-"""Tells a forked child from its parent. Threads, connections and locks belong to the process that has created them."""
+"""Tells a forked child from its parent, and tells the time. Threads, connections and locks belong to the process that has created them."""
 
 import os
+import sys
+import time
 
 Process = tuple[int, int]
 _forks = 0
+# On macOS, this clock continues during sleep, unlike `time.monotonic`. On Windows, that one does.
+_CLOCK = getattr(time, "CLOCK_MONOTONIC" if sys.platform == "darwin" else "CLOCK_BOOTTIME", None)
+
+
+def clock() -> float:
+    """Leases also end while the machine sleeps, so this clock must not stop."""
+    return time.monotonic() if _CLOCK is None else time.clock_gettime(_CLOCK)
 
 
 def current() -> Process:

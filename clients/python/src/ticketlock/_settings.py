@@ -11,19 +11,27 @@ import logging
 import os
 import re
 import ssl
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from urllib.parse import SplitResult, urlsplit
 
 import certifi
 
 File = str | Path | None
+Token = str | bytes | None
 
 
 class Settings:
     """Everything that is needed to connect."""
 
-    def __init__(self, urls: str | Sequence[str] | None, token: str | None, token_file: File, ca: File, cert: File, cert_key: File) -> None:
+    def __init__(self, urls: str | Sequence[str] | None, token: Token, token_file: File, ca: File, cert: File, cert_key: File) -> None:
+        for name, file in (("token_file", token_file), ("ca", ca), ("cert", cert), ("cert_key", cert_key)):
+            if file and not isinstance(file, str | bytes | os.PathLike):
+                raise TypeError(f"{name}: expected the path of a file, not {type(file).__name__}")
+        if token and not isinstance(token, str | bytes):
+            raise TypeError(f"token: expected a string, not {type(token).__name__}")
+        may_inherit_file = token not in ("", b"")
+        token = token.decode("latin-1") if isinstance(token, bytes) else token
         if not token and not token_file:
             token = _variable("TICKETLOCK_TOKEN")
         self._token = _clean_token(token or "", "token (TICKETLOCK_TOKEN)")
@@ -31,12 +39,16 @@ class Settings:
         self._read_token_file()
         listed = _split(urls or "") or _split(_variable("TICKETLOCK_ENDPOINT")) or ["http://127.0.0.1:8476"]
         self.endpoints = list(dict.fromkeys(map(self.parse, listed)))
-        if not self._token and (inherited := _variable("TICKETLOCK_TOKEN_FILE")):
+        if not self._token and may_inherit_file and (inherited := _variable("TICKETLOCK_TOKEN_FILE")):
             self._inherit_token_file(inherited)
-        self._is_cert_inherited = not cert and not cert_key
-        self._ca = ca or _variable("TICKETLOCK_CA") or _variable("GRPC_DEFAULT_SSL_ROOTS_FILE_PATH")
-        self._cert, self._cert_key = cert or _variable("TICKETLOCK_CERT"), cert_key or _variable("TICKETLOCK_CERT_KEY")
+        self._is_cert_optional = not cert and not cert_key
+        # The files are read again later, when the program may have another working directory.
+        self._ca = _absolute(ca or _variable("TICKETLOCK_CA") or _variable("GRPC_DEFAULT_SSL_ROOTS_FILE_PATH"))
+        self._cert = _absolute(cert or _variable("TICKETLOCK_CERT"))
+        self._cert_key = _absolute(cert_key or _variable("TICKETLOCK_CERT_KEY"))
         self._tls: ssl.SSLContext | None = None
+        # The versions of the files from which `_tls` was created.
+        self._tls_versions: list[object] = []
         if any(endpoint.scheme == "https" for endpoint in self.endpoints):
             self.tls()
 
@@ -47,16 +59,31 @@ class Settings:
         return {"authorization": f"Bearer {self._token}"} if self._token else {}
 
     def parse(self, url: str) -> SplitResult:
-        endpoint = urlsplit(url if "://" in url else f"http://{url}")
-        if endpoint.scheme not in ("http", "https") or not endpoint.hostname or not endpoint.port:
+        try:
+            endpoint = urlsplit(url if "://" in url else f"http://{url}")
+            is_valid = endpoint.scheme in ("http", "https") and endpoint.hostname and endpoint.port
+        except ValueError:
+            is_valid = False
+        if not is_valid:
             raise ValueError(f"endpoint {url!r}: expected http://HOST:PORT or https://HOST:PORT")
         if self._token and not _protects_token(endpoint):
             raise ValueError(f"endpoint {url!r}: the token would be sent without encryption; use https")
         return endpoint
 
     def tls(self) -> ssl.SSLContext:
-        if self._tls:
+        """Returns the context for a new connection. While its files are being replaced, that is the previous one."""
+        versions = [_version(it) for it in (self._ca or ssl.get_default_verify_paths().cafile, self._cert, self._cert_key)]
+        if self._tls and versions == self._tls_versions:
             return self._tls
+        try:
+            self._tls, self._tls_versions = self._read_tls(), versions
+        except (OSError, ValueError) as error:
+            if not self._tls:
+                raise
+            logging.getLogger("ticketlock").warning("the previous certificates are used: %s", error)
+        return self._tls
+
+    def _read_tls(self) -> ssl.SSLContext:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
         context.set_alpn_protocols(["h2"])
@@ -67,11 +94,12 @@ class Settings:
             context.load_verify_locations(self._ca or certifi.where())
         if self._cert or self._cert_key:
             with (
-                _inheriting() if self._is_cert_inherited else contextlib.nullcontext(),
+                _inheriting() if self._is_cert_optional else contextlib.nullcontext(),
                 _reading("cert and cert_key (TICKETLOCK_CERT, TICKETLOCK_CERT_KEY)", "PEM files of a certificate and its unencrypted key"),
             ):
-                context.load_cert_chain(self._cert, self._cert_key, password="")
-        self._tls = context
+                context.load_cert_chain(self._cert, self._cert_key or None, password="")
+                # A certificate that has worked is not dropped because of a broken update.
+                self._is_cert_optional = False
         return context
 
     def _inherit_token_file(self, file: str) -> None:
@@ -101,7 +129,22 @@ def _variable(name: str) -> str:
 
 
 def _split(urls: str | Sequence[str]) -> list[str]:
-    return [url.strip() for url in (urls.split(",") if isinstance(urls, str) else urls) if url.strip()]
+    listed = urls.split(",") if isinstance(urls, str) else list(urls) if isinstance(urls, Iterable) else None
+    if listed is None or not all(isinstance(url, str) for url in listed):
+        raise TypeError('endpoints: expected a string such as "http://HOST:PORT", or a list of them')
+    return [url.strip() for url in listed if url.strip()]
+
+
+def _absolute(file: File) -> str:
+    return os.path.abspath(os.fsdecode(file)) if file else ""
+
+
+def _version(file: str | None) -> object:
+    try:
+        status = os.stat(file or "")
+    except (OSError, ValueError):
+        return None
+    return status.st_ino, status.st_mtime_ns, status.st_ctime_ns, status.st_size
 
 
 def _read_token(file: Path) -> str:

@@ -15,15 +15,19 @@ from ticketlock._settings import is_loopback
 
 # The time for all addresses of a host together, and the minimum for each. A silent one must leave time for the next.
 _CONNECT_SECONDS, _ADDRESS_SECONDS = 2.0, 0.4
-# A call can time out during a slow lookup, so the result is cached for its retries.
+# An attempt can time out during a slow lookup, so the result is cached for its retries.
 _SLOW_SECONDS, _CACHE_SECONDS = 1.0, 10.0
 _slow_lookups: dict[SplitResult, tuple[float, list[Any]]] = {}
 
 
-def connect(endpoint: SplitResult) -> socket.socket:
+def connect(endpoint: SplitResult, tried: dict[object, None]) -> socket.socket:
+    """A server that hangs still accepts connections. So the addresses in `tried` come last, and each attempt is added to its end."""
     proxy = _proxy_for(str(endpoint.hostname))
     addresses = _resolve(proxy or endpoint)
-    for family, kind, protocol, _, address in addresses:
+    ranks = {address: rank for rank, address in enumerate(list(tried))}
+    for family, kind, protocol, _, address in sorted(addresses, key=lambda it: ranks.get(it[4], -1)):
+        tried.pop(address, None)
+        tried[address] = None
         try:
             with contextlib.ExitStack() as on_error:
                 connection = on_error.enter_context(socket.socket(family, kind, protocol))
@@ -31,6 +35,8 @@ def connect(endpoint: SplitResult) -> socket.socket:
                 connection.connect(address)
                 if proxy:
                     _open_tunnel(connection, proxy, endpoint.netloc)
+                connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                connection.setblocking(False)
                 on_error.pop_all()
                 return connection
         except OSError as error:

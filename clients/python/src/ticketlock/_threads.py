@@ -1,116 +1,206 @@
-"""The threads of the clients: one for the event loop of a blocking client, and short ones for work that blocks."""
+"""The threads of the clients: the event loop of a blocking client, one for its callbacks, and short ones that connect.
+
+With gevent, they are greenlets. The loop does not use asyncio, which would then look like the running loop of the application's thread.
+"""
 
 from __future__ import annotations
 
-import asyncio
-import concurrent.futures
+import contextlib
+import functools
 import logging
+import selectors
+import socket
 import sys
 import threading
-from collections.abc import Callable, Coroutine
-from typing import Any, TypeVar
+import time
+from collections import deque
+from collections.abc import Callable
 
-from ticketlock import _gevent
+from ticketlock import _process
+from ticketlock._loops import READ_BYTES, Receiver, Task, Timer, Wire
 
-T = TypeVar("T")
 _log = logging.getLogger("ticketlock")
-# A thread cannot wait for a result and for a `threading.Event` at once, so it checks the event at this interval.
-_CANCEL_SECONDS = 0.05
 
 
-class LoopThread:
-    """An event loop in one process. It starts with the first call, so a process that only creates a client and forks has no thread."""
+class ThreadLoop:
+    """An event loop in one process. Its thread starts with the first task, so a process that only creates a client and forks has none."""
 
     def __init__(self) -> None:
+        self._process = _process.current()
+        self._tasks: deque[Task] = deque()
+        # There are only a few for each connection.
+        self._timers: dict[_Timer, float] = {}
         # Reentrant, because a signal handler can use the client.
         self._mutex = threading.RLock()
-        self._loop: asyncio.AbstractEventLoop | None = None
-        self._is_stopped = False
-        self._callback_turn = asyncio.Lock()
-        self._callbacks: set[asyncio.Task[None]] = set()
+        self._is_started = self._is_stopped = False
+        # The loop may be waiting for its sockets, so a new task has to wake it.
+        self._is_asleep = False
 
-    def run(self, coroutine: Coroutine[Any, Any, T], cancel: threading.Event | None = None) -> T:
-        """Waits for the result. Raises the `CancelledError` of `concurrent.futures` if `cancel` is set before."""
-        with self._mutex:
-            # When the last finalizers run, the interpreter has already stopped the thread.
-            if self._is_stopped or sys.is_finalizing():
-                coroutine.close()
-                raise RuntimeError("the client is closed")
-            self._loop = self._loop or _start_loop()
-            future = asyncio.run_coroutine_threadsafe(coroutine, self._loop)
-        try:
-            while cancel and not future.done() and not (cancel.is_set() and future.cancel()):
-                concurrent.futures.wait([future], _CANCEL_SECONDS)
-            return future.result()
-        except BaseException:
-            future.cancel()
-            raise
+    def post(self, task: Task) -> bool:
+        # When the last finalizers run, the interpreter has already stopped the thread.
+        if self._is_stopped or sys.is_finalizing():
+            return False
+        if not self._is_started:
+            self._start()
+        self._tasks.append(task)
+        if self._is_stopped:
+            # The loop has ended in the meantime. If it has not taken the task, it never will.
+            with contextlib.suppress(ValueError):
+                self._tasks.remove(task)
+                return False
+        elif self._is_asleep:
+            self._is_asleep = False
+            with contextlib.suppress(OSError):
+                self._waker.send(b"\0")
+        return True
 
-    def in_background(self, callback: Callable[[T], object]) -> Callable[[T], object]:
-        """Lets a callback block without stopping the renewals, even if it uses the client."""
+    def call_soon(self, task: Task) -> None:
+        self._tasks.append(task)
 
-        async def run(value: T) -> None:
-            async with self._callback_turn:
-                try:
-                    # The end of the program waits for a callback.
-                    await in_thread(lambda: callback(value), daemon=False)
-                except (Exception, SystemExit, KeyboardInterrupt):
-                    _log.exception("a callback has failed")
+    def call_later(self, seconds: float, task: Task) -> Timer:
+        timer = _Timer(self._timers, task)
+        self._timers[timer] = time.monotonic() + seconds
+        return timer
 
-        def schedule(value: T) -> None:
-            self._callbacks.add(task := asyncio.create_task(run(value)))
-            task.add_done_callback(self._callbacks.discard)
-
-        return schedule
+    def attach(self, connection: socket.socket, receiver: Receiver) -> Wire:
+        return _SocketWire(self._selector, connection, receiver)
 
     def stop(self) -> None:
+        """Ends the loop after the tasks and timers that it already has. Only a task may call this."""
+        self._is_stopped = True
+
+    def _start(self) -> None:
         with self._mutex:
-            if self._loop and not self._is_stopped and not sys.is_finalizing():
-                asyncio.run_coroutine_threadsafe(_stop_loop(), self._loop)
-            self._is_stopped = True
+            if self._is_started:
+                return
+            self._selector = selectors.DefaultSelector()
+            self._waker, self._woken = socket.socketpair()
+            self._selector.register(self._woken, selectors.EVENT_READ, lambda _: self._woken.recv(4096))
+            start_thread(self._run, daemon=True)
+            self._is_started = True
+
+    def _run(self) -> None:
+        # Unlike a thread, a greenlet continues in a forked child. It must not touch the connections of the parent.
+        while (self._tasks or self._timers or not self._is_stopped) and self._process == _process.current():
+            try:
+                self._turn()
+            except Exception:
+                _log.exception("a task of the client has failed")
+            except (KeyboardInterrupt, SystemExit):
+                # With gevent, a signal can interrupt the loop, which is still needed for the releases.
+                start_thread(self._run, daemon=True)
+                raise
+        if self._is_stopped:
+            for it in (self._selector, self._waker, self._woken):
+                it.close()
+
+    def _turn(self) -> None:
+        next_timer = min(self._timers.values(), default=None)
+        # Order: a task that arrives after the check below finds the flag.
+        self._is_asleep = True
+        seconds = 0.0 if self._tasks else None if next_timer is None else max(0.0, next_timer - time.monotonic())
+        ready = self._selector.select(seconds)
+        self._is_asleep = False
+        if self._process != _process.current():
+            return
+        for key, events in ready:
+            key.data(events)
+        if next_timer is not None and next_timer <= (now := time.monotonic()):
+            for timer in [timer for timer, at in self._timers.items() if at <= now]:
+                if self._timers.pop(timer, None) is not None:
+                    timer.task()
+        # The second pass runs what the first one has added, without a system call in between.
+        for _ in range(2):
+            for _ in range(len(self._tasks)):
+                self._tasks.popleft()()
 
 
-async def in_thread(function: Callable[[], T], *, daemon: bool = True) -> T:
-    """The pool of `asyncio.to_thread` can be full of the application's work, and refuses all work once the main thread has ended."""
-    result: concurrent.futures.Future[T] = concurrent.futures.Future()
-    result.set_running_or_notify_cancel()
+class _Timer:
+    def __init__(self, timers: dict[_Timer, float], task: Task) -> None:
+        self._timers, self.task = timers, task
 
-    def run() -> None:
+    def cancel(self) -> None:
+        self._timers.pop(self, None)
+
+
+class _SocketWire:
+    def __init__(self, selector: selectors.BaseSelector, connection: socket.socket, receiver: Receiver) -> None:
+        self._selector, self._socket, self._receiver = selector, connection, receiver
+        self._unsent = b""
+        self._is_open = True
+        self._events = selectors.EVENT_READ
+        selector.register(connection, self._events, self._on_ready)
+
+    def write(self, data: bytes) -> None:
+        self._unsent += data
         try:
-            result.set_result(function())
-        except BaseException as error:
-            result.set_exception(error)
+            self._unsent = self._unsent[self._socket.send(self._unsent) :]
+        except BlockingIOError:
+            pass
+        except OSError:
+            # The next read reports the end, after the data that has arrived before.
+            self._unsent = b""
+        events = selectors.EVENT_READ | (selectors.EVENT_WRITE if self._unsent else 0)
+        if events != self._events:
+            self._events = events
+            self._selector.modify(self._socket, events, self._on_ready)
 
-    _start_thread(run, daemon=daemon)
-    return await asyncio.wrap_future(result)
+    def close(self) -> None:
+        if self._is_open:
+            self._is_open = False
+            self._selector.unregister(self._socket)
+            self._socket.close()
+
+    def _on_ready(self, events: int) -> None:
+        if self._is_open and events & selectors.EVENT_WRITE:
+            self.write(b"")
+        if not self._is_open or not events & selectors.EVENT_READ:
+            return
+        try:
+            data = self._socket.recv(READ_BYTES)
+        except BlockingIOError:
+            return
+        except OSError as error:
+            return self._receiver.on_closed(error)
+        if data:
+            self._receiver.on_data(data)
+        else:
+            self._receiver.on_closed(None)
 
 
-def _start_thread(function: Callable[[], None], *, daemon: bool) -> None:
-    if _gevent.is_active():
+class CallbackThread:
+    """Calls the callbacks of a blocking client one after the other. They can block without stopping the renewals, and use the client."""
+
+    def __init__(self) -> None:
+        self._tasks: deque[Task] = deque()
+        self._mutex = threading.Lock()
+        self._is_running = False
+
+    def add(self, function: Callable[..., object], *arguments: object) -> None:
+        with self._mutex:
+            self._tasks.append(functools.partial(function, *arguments))
+            if not self._is_running:
+                # The end of the program waits for a callback.
+                start_thread(self._run, daemon=False)
+                self._is_running = True
+
+    def _run(self) -> None:
+        while task := self._next():
+            try:
+                task()
+            except (Exception, SystemExit, KeyboardInterrupt):
+                _log.exception("a callback has failed")
+
+    def _next(self) -> Task | None:
+        with self._mutex:
+            self._is_running = bool(self._tasks)
+            return self._tasks.popleft() if self._tasks else None
+
+
+def start_thread(function: Task, *, daemon: bool) -> None:
+    """The pool of `asyncio.to_thread` can be full of the application's work, and refuses all work once the main thread has ended."""
+    if "gevent.monkey" in sys.modules and sys.modules["gevent.monkey"].is_module_patched("threading"):
         # `Thread.start` would let other greenlets run in the middle of a task.
         sys.modules["gevent"].spawn(function)
     else:
         threading.Thread(target=function, name="ticketlock", daemon=daemon).start()
-
-
-def _start_loop() -> asyncio.AbstractEventLoop:
-    loop = _gevent.GreenletLoop() if _gevent.is_active() else asyncio.new_event_loop()
-
-    def run() -> None:
-        try:
-            loop.run_forever()
-        except (KeyboardInterrupt, SystemExit):
-            # With gevent, a signal can interrupt the loop, which is still needed for the releases.
-            _start_thread(run, daemon=True)
-            raise
-        loop.close()
-
-    _start_thread(run, daemon=True)
-    return loop
-
-
-async def _stop_loop() -> None:
-    # Other threads may still wait for results, and callbacks for their turn.
-    await asyncio.gather(*asyncio.all_tasks() - {asyncio.current_task()}, return_exceptions=True)
-    loop = asyncio.get_running_loop()
-    loop.call_soon(loop.stop)

@@ -8,20 +8,28 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Generator, Mapping, Sequence
+import contextvars
+import functools
+import inspect
+from collections.abc import Awaitable, Callable, Coroutine, Generator, Mapping, Sequence
 from pathlib import Path
 from types import TracebackType
-from typing import Any
+from typing import Any, ParamSpec, TypeVar
 
-from ticketlock import _api, _process
-from ticketlock._calls import CLOSE_SECONDS, LEASE_PART, Calls, clock
-from ticketlock._lock import Lock, closed
-from ticketlock._options import Options, arguments
-from ticketlock._settings import Settings
-from ticketlock.errors import Error, LockLost, NotAcquired, Unavailable
-from ticketlock.info import Holder, LockInfo, ReleaseRequest, Waiter
+from ticketlock import _options, _process
+from ticketlock._client import CLOSE_SECONDS, Configuration, Sessions, closed
+from ticketlock._lock import CANCEL_SECONDS, BaseLock, Claim
+from ticketlock._loops import AsyncioLoop
+from ticketlock._options import Options, Seconds
+from ticketlock.errors import Error, LockLost, NotAcquired, Unavailable, from_grpc
+from ticketlock.info import Holder, LockInfo, ReleaseRequest, Waiter  # noqa: F401
 
-__all__ = ["Client", "Error", "Lock", "LockLost", "NotAcquired", "Request", "Unavailable"]
+__all__ = ["Client", "Error", "Lock", "LockLost", "NotAcquired", "Request", "Unavailable", "from_grpc"]
+
+_P = ParamSpec("_P")
+_T = TypeVar("_T")
+# The tasks of callbacks that are coroutine functions. The event loop only has weak references to them.
+_callback_tasks: set[asyncio.Task[object]] = set()
 
 
 class Client:
@@ -29,6 +37,7 @@ class Client:
 
     `timeout` is the time without any server after which a waiting request fails with `Unavailable`. A new request fails after at most 5 s.
     `ca` is a PEM file with the authorities to trust; `cert` and `cert_key` are PEM files for servers that require a certificate.
+    With `follow_partitions`, the client goes to the servers that `WRONG_PARTITION` names, instead of raising that error.
     Each event loop and each forked process that uses the client has its own connections and locks.
     """
 
@@ -37,46 +46,50 @@ class Client:
         endpoints: str | Sequence[str] | None = None,
         *,
         owner: str | None = None,
-        token: str | None = None,
+        token: str | bytes | None = None,
         token_file: str | Path | None = None,
         ca: str | Path | None = None,
         cert: str | Path | None = None,
         cert_key: str | Path | None = None,
-        timeout: float = 30.0,
+        timeout: Seconds = 30.0,
+        follow_partitions: bool = False,
     ) -> None:
-        self._settings = Settings(endpoints, token, token_file, ca, cert, cert_key)
-        self._owner, self._timeout = owner, timeout
+        self._configuration = Configuration.of(locals())
         self._is_closed = False
         # Entries of the parent process stay, because their finalizers would write to its connections.
-        self._loops: dict[tuple[_process.Process, asyncio.AbstractEventLoop], Calls] = {}
+        self._loops: dict[tuple[_process.Process, asyncio.AbstractEventLoop], Sessions] = {}
 
     def lock(
         self,
         key: str,
         *,
-        wait_timeout: float | None = None,
+        wait_timeout: Seconds | None = None,
         newest: bool = False,
-        ttl: float = 30.0,
+        ttl: Seconds = 30.0,
         auto_renew: bool = True,
+        reentrant: bool = False,
         shared: bool = False,
         permits: int | None = None,
         capacity: int | None = None,
-        min_hold: float = 0.0,
-        max_hold: float | None = None,
-        lock_delay: float = 0.0,
+        min_hold: Seconds = 0.0,
+        max_hold: Seconds | None = None,
+        lock_delay: Seconds = 0.0,
         metadata: Mapping[str, str] | None = None,
         on_queued: Callable[[int], object] | None = None,
         on_lost: Callable[[LockLost], object] | None = None,
         on_contended: Callable[[int], object] | None = None,
         on_release_requested: Callable[[ReleaseRequest], object] | None = None,
     ) -> Request:
-        """Requests a lock: `async with client.lock(key) as lock`, or `lock = await client.lock(key)`. Times are in seconds.
+        """Requests a lock: `async with client.lock(key) as lock`, or `lock = await client.lock(key)`.
+
+        Times are seconds or a `timedelta`. For `wait_timeout` and `max_hold`, `math.inf` means that there is no limit.
 
         Args:
             wait_timeout: Limits the time in the queue; 0 means that the request never waits. Then `NotAcquired` is raised.
             newest: A newer request with this option replaces this one while it waits.
             ttl: The length of the lease. If this process dies or becomes unreachable, the lock ends after at most this time.
             auto_renew: If False, the lock ends with its lease unless the application calls `extend`.
+            reentrant: If this task already holds the key, the request joins that lock, which ends with the last unlock.
             shared: Other shared requests can hold the key at the same time.
             permits: The part of `capacity` to take. Default: 1.
             capacity: Makes the key a semaphore with this number of permits.
@@ -85,24 +98,25 @@ class Client:
             lock_delay: If the lock is lost, it still blocks others for this time.
             metadata: Information for everybody who can see the lock.
             on_queued: Called with the number of requests ahead.
-            on_lost: Called if the lock is lost.
+            on_lost: Called if the lock is lost, and before `close` releases it.
             on_contended: Called with the number of waiters while the lock is held.
             on_release_requested: Called if an operator asks for the lock.
         """
-        return Request(Lock(self._calls(), Options(**arguments(locals()))))
+        return self._request(locals())
 
     async def try_lock(
         self,
         key: str,
         *,
-        ttl: float = 30.0,
+        ttl: Seconds = 30.0,
         auto_renew: bool = True,
+        reentrant: bool = False,
         shared: bool = False,
         permits: int | None = None,
         capacity: int | None = None,
-        min_hold: float = 0.0,
-        max_hold: float | None = None,
-        lock_delay: float = 0.0,
+        min_hold: Seconds = 0.0,
+        max_hold: Seconds | None = None,
+        lock_delay: Seconds = 0.0,
         metadata: Mapping[str, str] | None = None,
         on_queued: Callable[[int], object] | None = None,
         on_lost: Callable[[LockLost], object] | None = None,
@@ -111,39 +125,56 @@ class Client:
     ) -> Lock | None:
         """Returns the lock if it is free, and `None` otherwise. The options are those of `lock`."""
         try:
-            return await self.lock(wait_timeout=0, **arguments(locals()))
+            return await self._request(locals() | {"wait_timeout": 0, "newest": False})
         except NotAcquired:
             return None
 
+    def locked(
+        self, key: str | Callable[..., str], **options: Any
+    ) -> Callable[[Callable[_P, Coroutine[Any, Any, _T]]], Callable[_P, Coroutine[Any, Any, _T]]]:
+        """Decorates a coroutine function, so that each call holds the lock. The options are those of `lock`.
+
+        If `key` is a function, it gets the arguments of each call, and returns the key.
+        """
+        key_of = _options.key_function(self.lock, key, options)
+
+        def decorate(function: Callable[_P, Coroutine[Any, Any, _T]]) -> Callable[_P, Coroutine[Any, Any, _T]]:
+            if not inspect.iscoroutinefunction(function):
+                raise TypeError(f"locked: {function!r} is not a coroutine function; use `async def`, or `ticketlock.Client`")
+
+            @functools.wraps(function)
+            async def call(*arguments: _P.args, **keywords: _P.kwargs) -> _T:
+                async with self.lock(key_of(*arguments, **keywords), **options):
+                    result: _T = await function(*arguments, **keywords)
+                return result
+
+            return call
+
+        return decorate
+
     async def get(self, key: str) -> LockInfo:
         """Returns who holds the key, and who waits for it."""
-        lock = (await self._calls().call("GetLock", _api.GetLockRequest(key=key))).lock
-        holders = [Holder(it.owner, _mode(it), dict(it.metadata), it.fencing_token, _api.seconds(it.lease_left)) for it in lock.holders]
-        waiters = [Waiter(it.owner, _mode(it), dict(it.metadata), _api.seconds(it.waited)) for it in lock.waiters]
-        return LockInfo(holders, waiters, lock.waiters_total)
+        sessions = self._sessions()
+        info: LockInfo = await _ask(sessions, sessions.get, _options.text("key", key))
+        return info
 
-    async def renew(self, key: str, fencing_token: int, ttl: float | None = None) -> float:
+    async def renew(self, key: str, fencing_token: int, ttl: Seconds | None = None) -> float:
         """Extends the lease of a detached lock. Returns the seconds for which it is certainly held, or 0 if it has ended."""
-        sent = clock()
-        lease = await self._calls().renew(key, fencing_token, ttl)
-        return max(0.0, sent + lease * LEASE_PART - clock())
+        sessions = self._sessions()
+        return float(await _ask(sessions, sessions.renew, *_options.held(key, fencing_token), _options.seconds("ttl", ttl)))
 
     async def unlock_token(self, key: str, fencing_token: int, *, success: bool = True, note: str = "") -> bool:
         """Releases a detached lock. Returns False if it had already ended."""
-        request = _api.UnlockRequest(key=key, fencing_token=fencing_token, outcome=_api.outcome(success, note))
-        response = await self._calls().call("Unlock", request)
-        return _api.enum_name("UnlockResult", response.result) == "UNLOCK_RESULT_RELEASED"
+        sessions = self._sessions()
+        return bool(await _ask(sessions, sessions.unlock_token, *_options.held(key, fencing_token), _options.outcome(success, note)))
 
     async def close(self) -> None:
-        """Releases all locks of this process, and closes the connections. Waits at most 5 s for a server."""
+        """Tells the holders of this process with `on_lost`, releases their locks, and closes the connections. Waits at most 5 s."""
         self._is_closed = True
-        for calls in self._own_calls():
-            if calls.loop is asyncio.get_running_loop():
-                await calls.close()
-            elif calls.loop.is_running():
-                closing = asyncio.run_coroutine_threadsafe(calls.close(), calls.loop)
-                # The other loop can end before it has finished.
-                await asyncio.wait([asyncio.wrap_future(closing)], timeout=CLOSE_SECONDS)
+        for (process, loop), sessions in self._loops.copy().items():
+            if process == _process.current() and loop.is_running():
+                # Another loop can end before it has finished.
+                await _wait(_ask(sessions, sessions.close, None), None if loop is asyncio.get_running_loop() else CLOSE_SECONDS)
 
     async def __aenter__(self) -> Client:
         return self
@@ -151,36 +182,150 @@ class Client:
     async def __aexit__(self, *_: object) -> None:
         await self.close()
 
-    def _calls(self) -> Calls:
+    def _request(self, arguments: Mapping[str, Any]) -> Request:
+        options = Options(arguments)
+        if options.callbacks:
+            options.callbacks = {name: _in_context(callback) for name, callback in options.callbacks.items()}
+        return Request(Claim(self._sessions(), options))
+
+    def _sessions(self) -> Sessions:
         if self._is_closed:
             raise closed()
         place = _process.current(), asyncio.get_running_loop()
         if place not in self._loops:
-            for calls in self._own_calls():
-                if calls.loop.is_closed():
-                    self._loops.pop((calls.process, calls.loop), None)
-            self._loops[place] = Calls(self._settings, self._owner, self._timeout)
+            for process, loop in self._loops.copy():
+                if process == place[0] and loop.is_closed():
+                    self._loops.pop((process, loop), None)
+            self._loops[place] = Sessions(self._configuration, AsyncioLoop(place[1]))
         return self._loops[place]
-
-    def _own_calls(self) -> list[Calls]:
-        return [calls for calls in self._loops.copy().values() if calls.process == _process.current()]
 
 
 class Request(Awaitable["Lock"]):
     """A request for a lock, which starts when it is awaited or entered."""
 
-    def __init__(self, lock: Lock) -> None:
-        self._lock = lock
+    def __init__(self, claim: Claim) -> None:
+        self._claim = claim
+        self._is_used = False
 
     def __await__(self) -> Generator[Any, None, Lock]:
-        return self._lock._acquire().__await__()
+        return self.__aenter__().__await__()
 
     async def __aenter__(self) -> Lock:
-        return await self._lock._acquire()
+        if self._is_used:
+            raise RuntimeError("each request can only be used once")
+        self._is_used, claim = True, self._claim
+        claim.check_process()
+        try:
+            self._lock = Lock(claim, await _ask(claim.sessions, claim.acquire, asyncio.current_task()))
+        except asyncio.CancelledError:
+            await _withdraw(claim)
+            raise
+        return self._lock
 
     async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         await self._lock.__aexit__(kind, error, trace)
 
 
-def _mode(ticket: Any) -> str:
-    return _api.enum_name("LockMode", ticket.mode).removeprefix("LOCK_MODE_")
+class Lock(BaseLock):
+    """A lock that this client holds. It is renewed until it is released or lost."""
+
+    async def lost(self) -> LockLost | None:
+        """Waits until the lock has ended. Returns the reason, or `None` if it was released or detached."""
+        self._claim.check_process()
+        await self._ask(self._claim.watch)
+        return self._claim.reason
+
+    async def unlock(self, *, success: bool = True, note: str = "") -> None:
+        """Releases the lock, and tells the next holder whether the work was successful. Raises `LockLost` if it was lost before.
+
+        After `Unavailable`, or if this call is cancelled, the release continues in the background. In a forked child, nothing happens.
+        """
+        await self._unlock(success, note)
+
+    async def release(self, *, success: bool = True, note: str = "") -> bool:
+        """Like `unlock`, but returns False if there was nothing to release, because the lock was released or lost before."""
+        try:
+            return await self._unlock(success, note)
+        except LockLost:
+            return False
+
+    async def extend(self, ttl: Seconds | None = None) -> None:
+        """Starts a new lease now, optionally with a new length. The lock never ends earlier for it. Raises `LockLost` if it has ended."""
+        self._claim.check_process()
+        await self._ask(self._claim.extend, _options.seconds("ttl", ttl))
+
+    async def detach(self) -> int:
+        """Leaves the lock to its lease. Returns the fencing token, with which any client can call `renew` and `unlock_token`."""
+        self._claim.check_process()
+        return int(await self._ask(self._claim.detach))
+
+    async def __aenter__(self) -> Lock:
+        return self
+
+    async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, _: TracebackType | None) -> None:
+        """Releases the lock. Raises `LockLost` if it was lost before, unless there is another error."""
+        try:
+            await self._unlock(error is None, "")
+        except (Unavailable, LockLost) as problem:
+            self._on_failed_exit(problem, error)
+
+    async def _unlock(self, success: bool, note: str) -> bool:
+        if self._claim.is_inherited():
+            return False
+        try:
+            return bool(await self._ask(self._claim.unlock, _options.outcome(success, note)))
+        except asyncio.CancelledError:
+            await _withdraw(self._claim)
+            raise
+
+    def _ask(self, operation: Callable[..., None], *arguments: object) -> asyncio.Future[Any]:
+        claim, loop = self._claim, self._claim.sessions.loop
+        if isinstance(loop, AsyncioLoop) and loop.loop is not asyncio.get_running_loop() and not claim.has_ended:
+            raise RuntimeError(f"the lock {self.key} belongs to another event loop; use it only there, or use `ticketlock.Client`")
+        # A claim that has ended answers without its loop, which may not run any more.
+        return _ask(None if claim.has_ended else claim.sessions, operation, *arguments)
+
+
+def _ask(sessions: Sessions | None, operation: Callable[..., None], *arguments: object) -> asyncio.Future[Any]:
+    """Starts an operation in the loop of the sessions. Its last argument is the function that gets the result."""
+    here = asyncio.get_running_loop()
+    future = here.create_future()
+
+    def done(result: object) -> None:
+        if future.done():
+            return
+        if isinstance(result, BaseException):
+            future.set_exception(result)
+        else:
+            future.set_result(result)
+
+    if not sessions or (isinstance(sessions.loop, AsyncioLoop) and sessions.loop.loop is here):
+        operation(*arguments, done)
+    elif not sessions.loop.post(lambda: operation(*arguments, lambda result: AsyncioLoop(here).post(lambda: done(result)))):
+        done(closed())
+    return future
+
+
+async def _withdraw(claim: Claim) -> None:
+    """Waits a moment for the server, so that the next request of the caller does not meet this one."""
+    await _wait(_ask(claim.sessions, claim.withdraw), CANCEL_SECONDS)
+
+
+async def _wait(future: asyncio.Future[Any], seconds: float | None) -> None:
+    """Ignores the result."""
+    if not future.done():
+        await asyncio.wait([future], timeout=seconds)
+    if not future.cancel():
+        future.exception()
+
+
+def _in_context(callback: Callable[[Any], object]) -> Callable[[Any], object]:
+    """A callback sees the context variables of its request. A coroutine runs as a task."""
+    context = contextvars.copy_context()
+
+    def call(value: object) -> None:
+        if inspect.iscoroutine(result := callback(value)):
+            _callback_tasks.add(task := asyncio.create_task(result))
+            task.add_done_callback(_callback_tasks.discard)
+
+    return lambda value: context.run(call, value)

@@ -1,22 +1,27 @@
-"""The blocking client. It runs the asyncio client in a thread of its own."""
+"""The blocking client. Its sessions run in a thread of their own, and each call waits for that thread."""
 
 from __future__ import annotations
 
 import contextlib
+import functools
+import inspect
 import threading
-from collections.abc import Callable, Coroutine, Mapping, Sequence
-from concurrent.futures import CancelledError
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from types import TracebackType
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
-from ticketlock import _process, aio
-from ticketlock._options import arguments
-from ticketlock._threads import LoopThread
-from ticketlock.errors import Error, LockLost, NotAcquired
+from ticketlock import _options, _process, aio
+from ticketlock._client import Configuration, Sessions, closed
+from ticketlock._lock import CANCEL_SECONDS, BaseLock, Claim
+from ticketlock._options import Options, Seconds
+from ticketlock._threads import CallbackThread, ThreadLoop
+from ticketlock.errors import LockLost, NotAcquired, Unavailable
 from ticketlock.info import LockInfo, ReleaseRequest
 
-T = TypeVar("T")
+_Function = TypeVar("_Function", bound=Callable[..., Any])
+# A thread cannot wait for a result and for a `threading.Event` at once, so it checks the event at this interval.
+_POLL_SECONDS = 0.05
 
 
 class Client:
@@ -30,33 +35,33 @@ class Client:
         endpoints: str | Sequence[str] | None = None,
         *,
         owner: str | None = None,
-        token: str | None = None,
+        token: str | bytes | None = None,
         token_file: str | Path | None = None,
         ca: str | Path | None = None,
         cert: str | Path | None = None,
         cert_key: str | Path | None = None,
-        timeout: float = 30.0,
+        timeout: Seconds = 30.0,
+        follow_partitions: bool = False,
     ) -> None:
-        self._client = aio.Client(
-            endpoints, owner=owner, token=token, token_file=token_file, ca=ca, cert=cert, cert_key=cert_key, timeout=timeout
-        )
-        self._threads: dict[_process.Process, LoopThread] = {}
+        self._configuration = Configuration.of(locals())
+        self._runtimes: dict[_process.Process, _Runtime] = {}
 
     def lock(
         self,
         key: str,
         *,
-        wait_timeout: float | None = None,
+        wait_timeout: Seconds | None = None,
         newest: bool = False,
         cancel: threading.Event | None = None,
-        ttl: float = 30.0,
+        ttl: Seconds = 30.0,
         auto_renew: bool = True,
+        reentrant: bool = False,
         shared: bool = False,
         permits: int | None = None,
         capacity: int | None = None,
-        min_hold: float = 0.0,
-        max_hold: float | None = None,
-        lock_delay: float = 0.0,
+        min_hold: Seconds = 0.0,
+        max_hold: Seconds | None = None,
+        lock_delay: Seconds = 0.0,
         metadata: Mapping[str, str] | None = None,
         on_queued: Callable[[int], object] | None = None,
         on_lost: Callable[[LockLost], object] | None = None,
@@ -67,43 +72,23 @@ class Client:
 
         If another thread sets `cancel`, the wait ends with `NotAcquired`. Callbacks are called in another thread, one after the other.
         """
-        options, thread = arguments(locals()), self._thread()
-        options.update({name: thread.in_background(value) for name, value in options.items() if name.startswith("on_") and value})
-        request: aio.Request | None = None
-
-        async def acquire() -> Lock:
-            nonlocal request
-            request = self._client.lock(**options)
-            return Lock(self, await request)
-
-        async def withdraw() -> None:
-            if request:
-                await request._lock._withdraw()
-
-        try:
-            return thread.run(acquire(), cancel)
-        except Error:
-            raise
-        except BaseException as error:
-            # After Ctrl-C, the request leaves the queue, even if it was granted at the same moment. A closed client has done that.
-            with contextlib.suppress(RuntimeError):
-                thread.run(withdraw())
-            if isinstance(error, CancelledError):
-                raise NotAcquired("CANCELLED", f"the wait for {key} was cancelled") from None
-            raise
+        if cancel is not None and not hasattr(cancel, "is_set"):
+            raise TypeError(f"cancel: expected a threading.Event, not {type(cancel).__name__}")
+        return self._acquire(locals(), cancel)
 
     def try_lock(
         self,
         key: str,
         *,
-        ttl: float = 30.0,
+        ttl: Seconds = 30.0,
         auto_renew: bool = True,
+        reentrant: bool = False,
         shared: bool = False,
         permits: int | None = None,
         capacity: int | None = None,
-        min_hold: float = 0.0,
-        max_hold: float | None = None,
-        lock_delay: float = 0.0,
+        min_hold: Seconds = 0.0,
+        max_hold: Seconds | None = None,
+        lock_delay: Seconds = 0.0,
         metadata: Mapping[str, str] | None = None,
         on_queued: Callable[[int], object] | None = None,
         on_lost: Callable[[LockLost], object] | None = None,
@@ -112,28 +97,57 @@ class Client:
     ) -> Lock | None:
         """Returns the lock if it is free, and `None` otherwise."""
         try:
-            return self.lock(wait_timeout=0, **arguments(locals()))
+            return self._acquire(locals() | {"wait_timeout": 0, "newest": False}, None)
         except NotAcquired:
             return None
 
+    def locked(self, key: str | Callable[..., str], **options: Any) -> Callable[[_Function], _Function]:
+        """Decorates a function or a coroutine function, so that each call holds the lock. The options are those of `lock`.
+
+        If `key` is a function, it gets the arguments of each call, and returns the key.
+        """
+        key_of = _options.key_function(self.lock, key, options)
+
+        def decorate(function: _Function) -> _Function:
+            def call(*arguments: Any, **keywords: Any) -> Any:
+                with self.lock(key_of(*arguments, **keywords), **options):
+                    return function(*arguments, **keywords)
+
+            async def call_coroutine(*arguments: Any, **keywords: Any) -> Any:
+                request = {**(self.lock.__kwdefaults__ or {}), **options, "key": key_of(*arguments, **keywords)}
+                async with aio.Request(self._runtime().claim(request)):
+                    return await function(*arguments, **keywords)
+
+            if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+                raise TypeError(f"locked: {function!r} is a generator, whose body runs after the call; use `with client.lock(key)` in it")
+            if inspect.iscoroutinefunction(function) and options.get("cancel"):
+                raise TypeError("cancel: not for a coroutine function; cancel its task instead")
+            return cast(_Function, functools.wraps(function)(call_coroutine if inspect.iscoroutinefunction(function) else call))
+
+        return decorate
+
     def get(self, key: str) -> LockInfo:
         """Returns who holds the key, and who waits for it."""
-        return self._run(self._client.get(key))
+        sessions = self._runtime().sessions
+        info: LockInfo = _ask(sessions, sessions.get, _options.text("key", key))
+        return info
 
-    def renew(self, key: str, fencing_token: int, ttl: float | None = None) -> float:
+    def renew(self, key: str, fencing_token: int, ttl: Seconds | None = None) -> float:
         """Extends the lease of a detached lock. Returns the seconds for which it is certainly held, or 0 if it has ended."""
-        return self._run(self._client.renew(key, fencing_token, ttl))
+        sessions = self._runtime().sessions
+        return float(_ask(sessions, sessions.renew, *_options.held(key, fencing_token), _options.seconds("ttl", ttl)))
 
     def unlock_token(self, key: str, fencing_token: int, *, success: bool = True, note: str = "") -> bool:
         """Releases a detached lock. Returns False if it had already ended."""
-        return self._run(self._client.unlock_token(key, fencing_token, success=success, note=note))
+        sessions = self._runtime().sessions
+        return bool(_ask(sessions, sessions.unlock_token, *_options.held(key, fencing_token), _options.outcome(success, note)))
 
     def close(self) -> None:
-        """Releases all locks of this process, and closes the connections. Waits at most 5 s for a server."""
+        """Tells the holders of this process with `on_lost`, releases their locks, and closes the connections. Waits at most 5 s."""
+        runtime = self._runtime()
         # The error means that the client is closed already.
         with contextlib.suppress(RuntimeError):
-            self._run(self._client.close())
-        self._thread().stop()
+            _ask(runtime.sessions, runtime.close)
 
     def __enter__(self) -> Client:
         return self
@@ -141,53 +155,127 @@ class Client:
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def _thread(self) -> LoopThread:
+    def _acquire(self, arguments: Mapping[str, Any], cancel: threading.Event | None) -> Lock:
+        runtime = self._runtime()
+        claim = runtime.claim(arguments)
+        try:
+            result = _Result(claim.sessions, claim.acquire, runtime.caller())
+            while cancel and not result.is_ready():
+                if cancel.is_set():
+                    raise NotAcquired("CANCELLED", f"the wait for {claim.options.key} was cancelled")
+                result.wait(_POLL_SECONDS)
+            return Lock(claim, result.get())
+        except BaseException:
+            # After Ctrl-C, the request leaves the queue, even if it was granted at the same moment. A closed client has done that.
+            if not claim.has_ended:
+                with contextlib.suppress(RuntimeError):
+                    _Result(claim.sessions, claim.withdraw).wait(CANCEL_SECONDS)
+            raise
+
+    def _runtime(self) -> _Runtime:
         process = _process.current()
-        return self._threads.get(process) or self._threads.setdefault(process, LoopThread())
-
-    def _run(self, coroutine: Coroutine[Any, Any, T]) -> T:
-        return self._thread().run(coroutine)
+        return self._runtimes.get(process) or self._runtimes.setdefault(process, _Runtime(self._configuration))
 
 
-class Lock:
+class Lock(BaseLock):
     """A lock that this client holds. It is renewed until it is released or lost."""
-
-    def __init__(self, client: Client, lock: aio.Lock) -> None:
-        self._client, self._lock = client, lock
-        self.key, self.fencing_token, self.slot = lock.key, lock.fencing_token, lock.slot
-
-    @property
-    def is_held(self) -> bool:
-        """True if the lock is certainly held at this moment. False in a forked child."""
-        return self._lock.is_held
-
-    @property
-    def valid_for(self) -> float:
-        """The seconds for which the lock is certainly held without another renewal."""
-        return self._lock.valid_for
 
     def lost(self) -> LockLost | None:
         """Waits until the lock has ended. Returns the reason, or `None` if it was released or detached."""
-        return self._client._run(self._lock.lost())
+        self._claim.check_process()
+        if not self._claim.has_ended:
+            _ask(self._claim.sessions, self._claim.watch)
+        return self._claim.reason
 
     def unlock(self, *, success: bool = True, note: str = "") -> None:
         """Releases the lock, and tells the next holder whether the work was successful. Raises `LockLost` if it was lost before."""
-        self._client._run(self._lock.unlock(success=success, note=note))
+        self._unlock(success, note)
 
     def release(self, *, success: bool = True, note: str = "") -> bool:
         """Like `unlock`, but returns False if there was nothing to release, because the lock was released or lost before."""
-        return not self._lock._ended.done() and self._client._run(self._lock.release(success=success, note=note))
+        try:
+            return not self._claim.has_ended and self._unlock(success, note)
+        except LockLost:
+            return False
 
-    def extend(self, ttl: float | None = None) -> None:
+    def extend(self, ttl: Seconds | None = None) -> None:
         """Starts a new lease now, optionally with a new length. The lock never ends earlier for it. Raises `LockLost` if it has ended."""
-        self._client._run(self._lock.extend(ttl))
+        self._claim.check_process()
+        _ask(self._claim.sessions, self._claim.extend, _options.seconds("ttl", ttl))
 
     def detach(self) -> int:
         """Leaves the lock to its lease. Returns the fencing token, with which any client can call `renew` and `unlock_token`."""
-        return self._client._run(self._lock.detach())
+        self._claim.check_process()
+        return int(_ask(self._claim.sessions, self._claim.detach))
 
     def __enter__(self) -> Lock:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
-        self._client._run(self._lock.__aexit__(kind, error, trace))
+        try:
+            self._unlock(error is None, "")
+        except (Unavailable, LockLost) as problem:
+            self._on_failed_exit(problem, error)
+
+    def _unlock(self, success: bool, note: str) -> bool:
+        return not self._claim.is_inherited() and _ask(self._claim.sessions, self._claim.unlock, _options.outcome(success, note))
+
+
+class _Runtime:
+    """The threads and sessions of a client in one process."""
+
+    def __init__(self, configuration: Configuration) -> None:
+        self._loop, self._callbacks, self._local = ThreadLoop(), CallbackThread(), threading.local()
+        self.sessions = Sessions(configuration, self._loop)
+
+    def caller(self) -> object:
+        """Stands for the present thread. Its id would not do, because a later thread can get the same one."""
+        return self._local.__dict__.setdefault("caller", object())
+
+    def claim(self, arguments: Mapping[str, Any]) -> Claim:
+        options = Options(arguments)
+        for name, callback in options.callbacks.items():
+            if inspect.iscoroutinefunction(callback):
+                raise TypeError(f"{name}: a coroutine function needs `ticketlock.aio.Client`")
+            options.callbacks[name] = functools.partial(self._callbacks.add, callback)
+        return Claim(self.sessions, options)
+
+    def close(self, done: Callable[[None], object]) -> None:
+        def on_closed(_: None) -> None:
+            self._loop.stop()
+            done(None)
+
+        self.sessions.close(lambda task: self._callbacks.add(self._loop.post, task), on_closed)
+
+
+class _Result:
+    """Starts an operation in the loop of the sessions. Its last argument is the function that gets the result."""
+
+    def __init__(self, sessions: Sessions, operation: Callable[..., None], *arguments: object) -> None:
+        self._values: list[Any] = []
+        # A plain lock is the cheapest way to wake a thread.
+        self._pending = threading.Lock()
+        self._pending.acquire()
+        if not sessions.loop.post(functools.partial(operation, *arguments, self._set)):
+            raise closed()
+
+    def is_ready(self) -> bool:
+        return bool(self._values)
+
+    def wait(self, seconds: float) -> None:
+        self._pending.acquire(timeout=seconds)
+
+    def get(self) -> Any:
+        if not self._values:
+            self._pending.acquire()
+        if isinstance(self._values[0], BaseException):
+            raise self._values[0]
+        return self._values[0]
+
+    def _set(self, value: object) -> None:
+        self._values.append(value)
+        self._pending.release()
+
+
+def _ask(sessions: Sessions, operation: Callable[..., None], *arguments: object) -> Any:
+    return _Result(sessions, operation, *arguments).get()

@@ -41,6 +41,11 @@ class LockLost(Error):
     """The lock has ended before it was released, so somebody else may hold it now."""
 
 
+def _from_status(code: int, message: str, details: _api.ErrorDetails) -> Error:
+    """Converts an error of the server. The codes are DEADLINE_EXCEEDED, INTERNAL and UNAVAILABLE."""
+    return (Unavailable if code in (4, 13, 14) else Error)(details.reason, message)._with_details(details)
+
+
 def from_grpc(error: Any) -> Error:
     """Converts the error of a call that the application has made with grpcio, such as a `grpc.aio.AioRpcError`."""
     code = error.code().name

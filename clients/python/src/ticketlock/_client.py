@@ -1,0 +1,168 @@
+"""The part that both clients share: their configuration, and the sessions of one event loop in one process."""
+
+from __future__ import annotations
+
+import logging
+import os
+import socket
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any
+
+from ticketlock import _api, _options, _process
+from ticketlock._connection import Connection
+from ticketlock._leases import LEASE_PART
+from ticketlock._loops import Loop, Task
+from ticketlock._partitions import Endpoints, Partitions
+from ticketlock._process import clock
+from ticketlock._session import Session, invalid_ttl
+from ticketlock._settings import Settings
+from ticketlock._ticket import Done, Phase
+from ticketlock.errors import Error, Unavailable
+from ticketlock.info import Holder, LockInfo, Waiter
+
+if TYPE_CHECKING:
+    from ticketlock._lock import Hold
+
+_log = logging.getLogger("ticketlock")
+# The maximum time for which `close` waits for callbacks and releases.
+CLOSE_SECONDS = 5.0
+# The part of this time that callbacks can use.
+_CALLBACK_SECONDS = 1.0
+
+
+@dataclass
+class Configuration:
+    settings: Settings
+    owner: str | None
+    timeout: float
+    follows_partitions: bool
+
+    @staticmethod
+    def of(arguments: dict[str, Any]) -> Configuration:
+        """Reads the `locals()` of a constructor."""
+        owner = _options.text("owner", arguments["owner"]) if arguments["owner"] else None
+        if (timeout := _options.limit("timeout", arguments["timeout"])) < 0:
+            raise ValueError(f"timeout: expected 0 or more seconds, not {timeout}")
+        settings = Settings(*(arguments[it] for it in ("endpoints", "token", "token_file", "ca", "cert", "cert_key")))
+        return Configuration(settings, owner, timeout, _options.flag("follow_partitions", arguments["follow_partitions"]))
+
+
+class Sessions:
+    """Only its loop may call the methods. Results and exceptions go to `done`."""
+
+    def __init__(self, configuration: Configuration, loop: Loop) -> None:
+        self.loop, self.process = loop, _process.current()
+        self.is_closed = False
+        # Locks that are held or requested.
+        self.holds: set[Hold] = set()
+        # Locks that are held, by their thread or task and their key.
+        self.own: dict[tuple[object, str], Hold] = {}
+        self.partitions = Partitions(configuration.settings, configuration.follows_partitions)
+        self._configuration = configuration
+        self._owner = configuration.owner or f"{socket.gethostname()}/{os.getpid()}"
+        self._connections: dict[Endpoints, list[Connection]] = {}
+        # Those who wait for `close`. `None` after its end.
+        self._closing: list[Done] | None = []
+
+    def connection(self, key: str, *, needs_room: bool = True) -> Connection:
+        """Returns the connection for a key. It opens another session if the others have reached the limits of the server."""
+        endpoints = self.partitions.endpoints(key)
+        connections = self._connections.setdefault(endpoints, [])
+        for connection in connections:
+            if len(connection.session.tickets) < connection.session.tickets_max or not needs_room:
+                return connection
+        session = Session(self._owner, self._configuration.timeout)
+        if connections:
+            session.tickets_max = connections[0].session.tickets_max
+        connections.append(Connection(self.loop, self._configuration.settings, endpoints, session))
+        return connections[-1]
+
+    def get(self, key: str, done: Done) -> None:
+        self._call("GetLock", key, _api.GetLockRequest(key=key), lambda response: _lock_info(response.lock), done)
+
+    def renew(self, key: str, token: int, ttl: float | None, done: Done) -> None:
+        def read(response: Any) -> float | Error:
+            if response.results[0].status == _api.INVALID_TTL:
+                return invalid_ttl(ttl)
+            return max(0.0, started + _api.seconds(response.results[0].ttl) * LEASE_PART - clock())
+
+        started, item = clock(), _api.RenewItem(key=key, fencing_token=token, ttl=_api.duration(ttl))
+        self._call("Renew", key, _api.RenewRequest(items=[item]), read, done)
+
+    def unlock_token(self, key: str, token: int, outcome: Any, done: Done) -> None:
+        request = _api.UnlockRequest(key=key, fencing_token=token, outcome=outcome)
+        self._call("Unlock", key, request, lambda response: response.result == _api.RELEASED, done)
+
+    def close(self, after_callbacks: Callable[[Task], object] | None, done: Done) -> None:
+        """Tells the holders, releases their locks, and closes the connections.
+
+        `after_callbacks` runs a task when the callbacks have returned. Without it, they get one turn of the loop.
+        """
+        if self._closing is None:
+            done(None)
+            return
+        self._closing.append(done)
+        if self.is_closed:
+            return
+        self.is_closed = True
+        timers = [self.loop.call_later(CLOSE_SECONDS, self._finish), self.loop.call_later(_CALLBACK_SECONDS, self._release_all)]
+        self._closing.append(lambda _: [timer.cancel() for timer in timers])
+        has_callbacks = [hold.announce_close() for hold in list(self.holds)]
+        (after_callbacks if after_callbacks and any(has_callbacks) else self.loop.call_soon)(self._release_all)
+
+    def _release_all(self) -> None:
+        for hold in list(self.holds):
+            hold.release(None)
+        for connection in self._all():
+            connection.on_progress = self._finish_if_released
+        self._finish_if_released()
+
+    def _finish_if_released(self) -> None:
+        if not any(connection.session.has_unlocks() for connection in self._all()):
+            self._finish()
+
+    def _finish(self) -> None:
+        waiting, self._closing = self._closing, None
+        if waiting is None:
+            return
+        for connection in self._all():
+            for ticket in connection.session.tickets:
+                if ticket.phase is Phase.UNLOCKING and ticket.deadline:
+                    _log.warning("no server has confirmed the release of %s, so it ends with its lease", ticket.key)
+            connection.close(Unavailable("UNAVAILABLE", "the client is closed"))
+        for done in waiting:
+            done(None)
+
+    def _all(self) -> list[Connection]:
+        return [connection for connections in self._connections.values() for connection in connections]
+
+    def _call(self, name: str, key: str, request: Any, read: Callable[[Any], object], done: Done, hops: int = 0) -> None:
+        def on_result(result: Any) -> None:
+            if not isinstance(result, Exception):
+                done(read(result))
+            elif (pause := self.partitions.follow(key, result, connection.servers.current(), hops)) is not None:
+                self.loop.call_later(pause, lambda: self._call(name, key, request, read, done, hops + 1))
+            else:
+                done(result)
+
+        if self.is_closed:
+            done(closed())
+            return
+        connection = self.connection(key, needs_room=False)
+        connection.session.call(name, request, on_result)
+        connection.wake()
+
+
+def closed() -> RuntimeError:
+    return RuntimeError("the client is closed")
+
+
+def _lock_info(lock: Any) -> LockInfo:
+    holders = [Holder(it.owner, _mode(it), dict(it.metadata), it.fencing_token, _api.seconds(it.lease_left)) for it in lock.holders]
+    waiters = [Waiter(it.owner, _mode(it), dict(it.metadata), _api.seconds(it.waited)) for it in lock.waiters]
+    return LockInfo(holders, waiters, lock.waiters_total)
+
+
+def _mode(ticket: Any) -> str:
+    return _api.enum_name("LockMode", ticket.mode).removeprefix("LOCK_MODE_")

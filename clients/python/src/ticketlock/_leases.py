@@ -1,0 +1,81 @@
+"""The part of the state machine that knows when locks must be renewed, and when they expire.
+
+All locks are renewed together, in rounds. A round and a search for expired locks each visit all locks, and nothing else does.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import Any
+
+from ticketlock import _api
+from ticketlock._ticket import Ticket
+
+# The clocks of client and server may differ by 1 %, so the client counts on a shorter lease.
+LEASE_PART = 0.98
+# The minimum time between two rounds, and between two searches.
+_PAUSE_SECONDS = 0.05
+# A round sends a `renew` call if less than this part of the lease is left.
+_DUE_PART = 0.8
+
+
+class Leases:
+    def __init__(self) -> None:
+        # The maximum time between two rounds, from `Welcome`.
+        self.interval = 10.0
+        self.round_at = self.expiry_at = math.inf
+        self._held: set[Ticket] = set()
+        # Locks that a heartbeat must not renew.
+        self._excluded: set[Ticket] = set()
+
+    def add(self, ticket: Ticket) -> None:
+        self._held.add(ticket)
+        self.expiry_at = min(self.expiry_at, ticket.deadline)
+        if not ticket.auto_renew:
+            self._excluded.add(ticket)
+
+    def exclude(self, ticket: Ticket) -> None:
+        """Leaves a lock to its lease, although it may still belong to the stream."""
+        self._held.discard(ticket)
+        self._excluded.add(ticket)
+
+    def remove(self, ticket: Ticket) -> None:
+        self._held.discard(ticket)
+        self._excluded.discard(ticket)
+
+    def confirm(self, ticket: Ticket, sent: float, length: float, now: float) -> None:
+        """Records a lease that counts from `sent`."""
+        ticket.deadline = max(ticket.deadline, sent + length * LEASE_PART)
+        ticket.lease_end = max(ticket.lease_end, now + length)
+        if length < ticket.ttl * LEASE_PART and ticket.request.HasField("max_hold"):
+            ticket.expiry_reason = "MAX_HOLD"
+
+    def plan_round(self, ticket: Ticket, now: float) -> None:
+        """Makes sure that there is a round after a third of the time that a lock has left."""
+        if ticket.auto_renew:
+            self.round_at = min(self.round_at, now + max(_PAUSE_SECONDS, min(ticket.lease, ticket.deadline - now) / 3))
+
+    def start_round(self, now: float) -> tuple[bool, list[Ticket]]:
+        """Returns whether a heartbeat is allowed, and the locks that need a `renew` call."""
+        allows_heartbeat = not any(ticket.call_id for ticket in self._excluded)
+        renewed = [ticket for ticket in self._held if ticket.auto_renew]
+        shortest = min((ticket.lease for ticket in renewed), default=math.inf)
+        self.round_at = now + max(_PAUSE_SECONDS, min(self.interval, shortest / 3))
+        by_call = (ticket for ticket in renewed if ticket.has_new_ttl or not allows_heartbeat)
+        return allows_heartbeat, [it for it in by_call if it.deadline - now < it.lease * _DUE_PART and not it.is_renewing]
+
+    def on_heartbeat(self, done: Any, sent: float, now: float) -> None:
+        as_of, not_renewed = done.as_of, set(done.not_renewed)
+        shorter = {it.id: _api.seconds(it.lease_left) for it in done.shorter}
+        for ticket in self._held:
+            if ticket.call_id in not_renewed:
+                self.plan_round(ticket, now)
+            elif ticket.granted_as_of < as_of and ticket.auto_renew and not ticket.has_new_ttl:
+                self.confirm(ticket, sent, shorter.get(ticket.call_id, ticket.lease), now)
+
+    def expired(self, now: float) -> list[Ticket]:
+        if now < self.expiry_at:
+            return []
+        earliest = min((ticket.deadline for ticket in self._held if ticket.deadline > now), default=math.inf)
+        self.expiry_at = max(earliest, now + _PAUSE_SECONDS)
+        return [ticket for ticket in self._held if ticket.deadline <= now]

@@ -1,0 +1,108 @@
+"""What a client needs from an event loop, and its implementation for asyncio. `_threads` has the one for the blocking client."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+from collections.abc import Callable
+from typing import Any, Protocol
+
+Task = Callable[[], object]
+READ_BYTES = 64 * 1024
+
+
+class Timer(Protocol):
+    def cancel(self) -> object: ...
+
+
+class Receiver(Protocol):
+    def on_data(self, data: bytes) -> None: ...
+
+    def on_closed(self, error: Exception | None) -> None: ...
+
+
+class Wire(Protocol):
+    """A socket that belongs to a loop."""
+
+    def write(self, data: bytes) -> None: ...
+
+    def close(self) -> None:
+        """Closes it at once. The receiver is not called any more."""
+
+
+class Loop(Protocol):
+    """Each turn of a loop reads the sockets before it runs the timers. So what has arrived during a pause counts before any timeout."""
+
+    def post(self, task: Task) -> bool:
+        """The only method for other threads. Returns false if the loop has ended."""
+
+    def call_soon(self, task: Task) -> None: ...
+
+    def call_later(self, seconds: float, task: Task) -> Timer: ...
+
+    def attach(self, connection: socket.socket, receiver: Receiver) -> Wire: ...
+
+
+class AsyncioLoop:
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self.loop = loop
+
+    def post(self, task: Task) -> bool:
+        with contextlib.suppress(RuntimeError):
+            self.loop.call_soon_threadsafe(task)
+            return True
+        return False
+
+    def call_soon(self, task: Task) -> None:
+        self.loop.call_soon(task)
+
+    def call_later(self, seconds: float, task: Task) -> Timer:
+        return self.loop.call_later(seconds, task)
+
+    def attach(self, connection: socket.socket, receiver: Receiver) -> Wire:
+        return _AsyncioWire(self.loop, connection, receiver)
+
+
+class _AsyncioWire(asyncio.BufferedProtocol):
+    def __init__(self, loop: asyncio.AbstractEventLoop, connection: socket.socket, receiver: Receiver) -> None:
+        self._receiver: Receiver | None = receiver
+        self._transport: asyncio.Transport | None = None
+        self._buffer = memoryview(bytearray(READ_BYTES))
+        # Data that was written before the loop had created the transport.
+        self._unsent = b""
+        self._opening = loop.create_task(loop.create_connection(lambda: self, sock=connection))
+        self._opening.add_done_callback(self._on_opened)
+
+    def write(self, data: bytes) -> None:
+        if not self._transport:
+            self._unsent += data
+        elif not self._transport.is_closing():
+            self._transport.write(data)
+
+    def close(self) -> None:
+        self._receiver = None
+        if self._transport:
+            self._transport.abort()
+
+    def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
+        self._transport = transport
+        if self._receiver:
+            self.write(self._unsent)
+        else:
+            transport.abort()
+
+    def get_buffer(self, sizehint: int) -> memoryview:
+        return self._buffer
+
+    def buffer_updated(self, nbytes: int) -> None:
+        if self._receiver:
+            self._receiver.on_data(bytes(self._buffer[:nbytes]))
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        if self._receiver:
+            self._receiver.on_closed(exc)
+
+    def _on_opened(self, opening: asyncio.Future[Any]) -> None:
+        if not opening.cancelled() and isinstance(error := opening.exception(), Exception):
+            self.connection_lost(error)

@@ -1,0 +1,111 @@
+"""The part of the state machine that keeps calls until they are answered, and limits how many of them are in flight."""
+
+from __future__ import annotations
+
+import heapq
+import itertools
+import math
+from collections import deque
+from collections.abc import Callable
+from typing import Any
+
+from ticketlock._ticket import Call
+
+# Further calls wait in the client, so that a renewal is never far behind in the queue of the server.
+_IN_FLIGHT_MAX = 1000
+# Proxies allow about 100 streams on a connection.
+_UNARY_MAX = 64
+# Half of the server's default limit for a message.
+_BATCH_BYTES = 32 * 1024
+# The id of a call, and the tags and lengths around it.
+_CALL_BYTES = 16
+
+
+class Outbox:
+    def __init__(self) -> None:
+        # The maximum number of calls in a message, from `Welcome`.
+        self.calls_max = 1
+        self.in_flight: dict[int, Call] = {}
+        self._unary_in_flight = 0
+        # Calls for existing locks overtake the requests for new ones.
+        self._urgent: deque[Call] = deque()
+        self._requests: deque[Call] = deque()
+        self._unary: deque[Call] = deque()
+        # A heap of the calls that wait for their time.
+        self._delayed: list[tuple[float, int, Call]] = []
+        self._ids = itertools.count(1)
+        self._batch_bytes = _BATCH_BYTES
+        # The size of the largest message on this stream, and its call if it had only one.
+        self._largest: tuple[int, Call | None] = (0, None)
+
+    def is_empty(self) -> bool:
+        return not (self.in_flight or self._urgent or self._requests or self._unary or self._delayed)
+
+    def has_batch(self) -> bool:
+        return bool(self._urgent or self._requests) and len(self.in_flight) < _IN_FLIGHT_MAX
+
+    def has_unary(self) -> bool:
+        return bool(self._unary) and self._unary_in_flight < _UNARY_MAX
+
+    def next_retry(self) -> float:
+        return self._delayed[0][0] if self._delayed else math.inf
+
+    def add(self, call: Call) -> None:
+        if not call.ticket:
+            self._unary.append(call)
+        elif call.kind == "lock" and not call.ticket.may_exist:
+            self._requests.append(call)
+        else:
+            self._urgent.append(call)
+
+    def add_later(self, call: Call, at: float) -> None:
+        heapq.heappush(self._delayed, (at, next(self._ids), call))
+
+    def pop_retry(self, now: float) -> Call | None:
+        return heapq.heappop(self._delayed)[2] if self.next_retry() <= now else None
+
+    def fill(self, message: Any, now: float, admit: Callable[[Call, int, float], bool]) -> None:
+        """Adds calls to a `SessionRequest`. `admit` gets each call with its id, and can change or drop it."""
+        add, count, size, last = message.calls.add, 0, 0, None
+        room = min(self.calls_max, _IN_FLIGHT_MAX - len(self.in_flight))
+        while count < room and (queue := self._urgent or self._requests):
+            call_size = queue[0].body.ByteSize() + _CALL_BYTES
+            if count and size + call_size > self._batch_bytes:
+                break
+            call, call_id = queue.popleft(), next(self._ids)
+            if admit(call, call_id, now):
+                add(id=call_id, **{"unlock" if call.kind == "probe" else call.kind: call.body})
+                self.in_flight[call_id], call.sent, last = call, now, call
+                call.attempts += 1
+                count, size = count + 1, size + call_size
+        if size > self._largest[0]:
+            self._largest = size, last if count == 1 else None
+
+    def next_unary(self) -> tuple[int, Call]:
+        call, call_id = self._unary.popleft(), next(self._ids)
+        self.in_flight[call_id] = call
+        self._unary_in_flight += 1
+        return call_id, call
+
+    def pop_unary(self, call_id: int) -> Call:
+        self._unary_in_flight -= 1
+        return self.in_flight.pop(call_id)
+
+    def on_too_large(self) -> Call | None:
+        """The server has refused a message for its size. Returns the call that is too large by itself, or makes batches smaller."""
+        size, call = self._largest
+        if not call:
+            self._batch_bytes = size // 2
+        return call
+
+    def take_all(self) -> list[Call]:
+        """Removes the calls of a stream that has ended. Delayed calls stay."""
+        calls = [*self.in_flight.values(), *self._urgent, *self._requests, *self._unary]
+        for collection in (self.in_flight, self._urgent, self._requests, self._unary):
+            collection.clear()
+        self._unary_in_flight, self._largest = 0, (0, None)
+        return calls
+
+    def take_delayed(self) -> list[Call]:
+        delayed, self._delayed = self._delayed, []
+        return [call for _, _, call in delayed]

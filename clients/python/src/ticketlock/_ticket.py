@@ -1,0 +1,154 @@
+"""The data of the state machine in `_session`: a request for a lock, and a call to the server. Times are in seconds."""
+
+from __future__ import annotations
+
+import enum
+import math
+import os
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any, Protocol
+
+from ticketlock import _api
+from ticketlock.errors import Error, LockLost, NotAcquired
+from ticketlock.info import ReleaseRequest
+
+# Receives the result of an operation, or its exception.
+Done = Callable[[Any], object]
+
+
+class Observer(Protocol):
+    """Receives the notifications about one ticket."""
+
+    def on_queued(self, position: int, /) -> None: ...
+
+    def on_answer(self, error: Error | None, /) -> None:
+        """The lock is held, or the request has failed."""
+
+    def on_overflow(self, _: None, /) -> None:
+        """The session is full, and has dropped the request before it was sent."""
+
+    def on_contended(self, waiters: int, /) -> None: ...
+
+    def on_release_requested(self, request: ReleaseRequest, /) -> None: ...
+
+    def on_lost(self, error: LockLost, /) -> None: ...
+
+    def on_unlock_overdue(self, error: Error, /) -> None:
+        """No server has confirmed the unlock within the timeout. The session continues to try."""
+
+    def on_unlocked(self, error: Error | None, /) -> None: ...
+
+
+class Phase(enum.Enum):
+    WAITING = enum.auto()
+    # The caller gets the lock when the server has answered the acknowledgement.
+    GRANTED = enum.auto()
+    HELD = enum.auto()
+    UNLOCKING = enum.auto()
+    # The lease has ended in the client. A server that restarts would start it again, so it still needs an unlock.
+    GIVEN_UP = enum.auto()
+    # The client has no use for the lock, but it still belongs to the stream.
+    DETACHED = enum.auto()
+    ENDED = enum.auto()
+
+
+@dataclass(eq=False, slots=True)
+class Ticket:
+    """A request for a lock, from the call until the session has no more work with it."""
+
+    observer: Observer
+    key: str
+    # The `LockRequest`.
+    request: Any
+    # The length of the lease that the caller wants.
+    ttl: float
+    auto_renew: bool
+    wait_timeout: float
+    wait_end: float
+    phase: Phase = Phase.WAITING
+    # The id of the `lock` call on the present stream, until its last event. Otherwise 0.
+    call_id: int = 0
+    # The request was sent, so a server may know it.
+    may_exist: bool = False
+    # A server has answered the request at least once.
+    was_served: bool = False
+    # The run time since which the request has had no server.
+    unserved_since: float | None = None
+    # The request is sent again after a pause, and not earlier because of a new stream.
+    is_delayed: bool = False
+    token: int = 0
+    slot: int | None = None
+    # The lock is certainly held until the deadline. The server ends the lease a little later, at most at `lease_end`.
+    deadline: float = 0.0
+    lease_end: float = 0.0
+    # The length of the lease after a renewal.
+    lease: float = 0.0
+    # Only heartbeats with a higher number renew the lock. Infinite until it is granted on the present stream.
+    granted_as_of: float = math.inf
+    # Heartbeats only confirm the length in the grant, so a lock with another length needs `renew` calls.
+    has_new_ttl: bool = False
+    # An automatic `renew` call has no response yet.
+    is_renewing: bool = False
+    expiry_reason: str = "EXPIRED"
+
+    def start_again(self) -> None:
+        """Makes this a new request, which no server knows."""
+        self.request.request_id = os.urandom(16)
+        self.phase, self.token, self.deadline, self.may_exist = Phase.WAITING, 0, 0.0, False
+
+    def loss(self, lost: Any) -> LockLost:
+        text = f"{lost.by}: {lost.message}" if lost.by else f"the lock {self.key} was lost"
+        return LockLost(_api.reason("LostReason", lost.reason), text)
+
+    def refusal(self, refused: Any) -> NotAcquired:
+        text, kind = f"the lock {self.key} was not acquired", refused.obstacle.WhichOneof("kind")
+        if kind == "holder":
+            text += f", because {refused.obstacle.holder.owner} holds it"
+        elif kind == "operator":
+            text += f": {refused.obstacle.operator.by}: {refused.obstacle.operator.message}"
+        return NotAcquired(_api.reason("RefusedReason", refused.reason), text)
+
+    def unlock_result(self, call: Call, response: Any) -> LockLost | None:
+        """Returns the loss if the lock had ended before its unlock."""
+        if response.result == _api.RELEASED or not call.body.fencing_token:
+            return None
+        if response.ended_by:
+            return LockLost(_api.reason("LostReason", response.ended_by), f"the lock {self.key} was lost")
+        if response.result != _api.ALREADY_RELEASED or call.started >= self.deadline:
+            return LockLost(self.expiry_reason, f"the lock {self.key} was lost")
+        # The response to an earlier attempt may have been lost.
+        return None if call.attempts > 1 else self.unlocked_by_other()
+
+    def unlocked_by_other(self) -> LockLost:
+        return LockLost("UNLOCKED", f"another program has released the lock {self.key}")
+
+
+@dataclass(eq=False, slots=True)
+class Call:
+    """A call that has no response yet."""
+
+    # `lock`, `unlock`, `renew`, `probe`, or the name of a unary call.
+    kind: str
+    body: Any
+    # `None` for unary calls.
+    ticket: Ticket | None = None
+    # Set if a caller waits for an extension or a unary call.
+    done: Done | None = None
+    started: float = 0.0
+    # The time of the last attempt. A lease counts from it.
+    sent: float = 0.0
+    attempts: int = 0
+    # The run time of the first failure.
+    unserved_since: float | None = None
+    # The server has refused the outcome of an unlock. The caller gets this error after the unlock without it.
+    refusal: Error | None = None
+
+    def is_obsolete(self) -> bool:
+        if not self.ticket:
+            return False
+        if self.kind == "unlock":
+            return self.ticket.phase not in (Phase.UNLOCKING, Phase.GIVEN_UP)
+        if self.kind == "renew":
+            return self.ticket.phase not in (Phase.GRANTED, Phase.HELD) or self.body.fencing_token != self.ticket.token
+        return self.kind == "lock" and self.ticket.phase not in (Phase.WAITING, Phase.HELD)
