@@ -1,0 +1,236 @@
+"""Goal: the state machine of the Python client keeps its rules for orders of events and times that a real server rarely produces."""
+
+import inspect
+import math
+import sys
+import unittest
+from typing import Any
+
+from agents import ROOT
+
+sys.path.insert(0, str(ROOT / "clients/python/src"))
+
+import ticketlock  # noqa: E402
+from google.protobuf.message import Message  # noqa: E402
+from ticketlock import _api  # noqa: E402
+from ticketlock._options import Options, outcome  # noqa: E402
+from ticketlock._session import Session  # noqa: E402
+from ticketlock._ticket import Ticket  # noqa: E402
+
+DEFAULTS = {name: it.default for name, it in inspect.signature(ticketlock.Client.lock).parameters.items()}
+Response = _api.method("Session")[1]
+BROKEN = ticketlock.Unavailable("UNAVAILABLE", "broken")
+
+
+class Recorder:
+    """Records each notification as its name, with the reason of its error."""
+
+    def __init__(self) -> None:
+        self.events: list[str] = []
+
+    def __getattr__(self, name: str) -> Any:
+        return lambda value: self.events.append(f"{name} {getattr(value, 'reason', '')}".strip())
+
+
+class SessionTest(unittest.TestCase):
+    def setUp(self) -> None:
+        self.session, self.now, self.last_sent = Session("owner", timeout=30), 1000.0, 0
+        self.open()
+
+    def open(self, store: bytes = b"store", limit: int = 10_000) -> None:
+        self.session.on_stream_opened()
+        (hello,) = self.sent()
+        self.assertEqual(hello.hello.owner, "owner")
+        self.receive(welcome={"store_id": store, "heartbeat": {"seconds": 10}, "locks_max": limit, "waiters_max": limit, "calls_max": 300})
+
+    def sent(self) -> list[Any]:
+        messages = list(iter(lambda: self.session.next_message(self.now), None))
+        self.last_sent = messages[-1].number if messages else self.last_sent
+        return messages
+
+    def calls(self) -> list[Any]:
+        return [call for message in self.sent() for call in message.calls]
+
+    def receive(self, **fields: object) -> None:
+        self.session.on_message(Response(**fields), self.now)
+
+    def answer(self, call: Message, **event: object) -> None:
+        self.receive(events=[{"id": call.id, "as_of": self.last_sent, **event}])
+
+    def events(self, ticket: Ticket) -> list[str]:
+        while self.session.notifications:
+            notify, value = self.session.notifications.popleft()
+            notify(value)
+        events, ticket.observer.events = ticket.observer.events, []
+        return events
+
+    def pause(self, seconds: float) -> None:
+        """The client cannot run."""
+        self.now += seconds
+        self.session.tick(self.now)
+
+    def run_for(self, seconds: float) -> None:
+        end = self.now + seconds
+        while self.now < end:
+            self.pause(max(0.0, min(end, self.session.next_deadline(self.now)) - self.now))
+
+    def request(self, key: str = "k", **arguments: object) -> Ticket:
+        options = Options(DEFAULTS | arguments | {"key": key})
+        terms, wait = options.terms, options.terms.wait_timeout
+        ticket = Ticket(Recorder(), key, options.to_request(), terms.ttl, terms.auto_renew, wait, self.now + wait)
+        self.session.lock(ticket)
+        return ticket
+
+    def hold(self, key: str = "k", **arguments: object) -> tuple[Ticket, Any]:
+        ticket = self.request(key, **arguments)
+        (call,) = self.calls()
+        self.answer(call, granted={"fencing_token": 7, "ttl": call.lock.ttl})
+        self.assertEqual(self.events(ticket), ["on_answer"])
+        return ticket, call
+
+    def test_a_lease_counts_from_the_request(self) -> None:
+        ticket = self.request(ttl=100)
+        (call,) = self.calls()
+        self.pause(5)
+        self.answer(call, granted={"fencing_token": 7, "ttl": {"seconds": 100}})
+        self.assertEqual((self.events(ticket), ticket.deadline, self.calls()), (["on_answer"], 1098, []))
+
+    def test_a_grant_after_a_wait_is_acknowledged_first(self) -> None:
+        ticket = self.request()
+        (call,) = self.calls()
+        self.answer(call, queued={})
+        self.answer(call, granted={"fencing_token": 7, "ttl": {"seconds": 30}})
+        (renewal,) = self.calls()
+        self.assertEqual((self.events(ticket), renewal.renew.fencing_token), (["on_queued"], 7))
+        self.answer(renewal, renew={"status": _api.RENEWED, "ttl": {"seconds": 30}})
+        self.assertEqual(self.events(ticket), ["on_answer"])
+
+    def test_a_withdrawn_grant_is_requested_again(self) -> None:
+        for newest, expected in ((False, []), (True, ["on_answer NOT_ACKED"])):
+            self.setUp()
+            ticket = self.request(newest=newest)
+            (call,) = self.calls()
+            self.answer(call, queued={})
+            self.answer(call, granted={"fencing_token": 7, "ttl": {"seconds": 30}})
+            (renewal,) = self.calls()
+            self.answer(call, lost={"reason": "LOST_REASON_NOT_ACKED"})
+            self.answer(renewal, renew={"status": "RENEW_STATUS_NOT_HELD"})
+            self.assertEqual(self.events(ticket)[1:], expected)
+            self.assertEqual([it.lock.request_id != call.lock.request_id for it in self.calls()], [] if newest else [True])
+
+    def test_a_heartbeat_only_confirms_what_it_has_renewed(self) -> None:
+        (renewed, _), (skipped, skipped_call), (shorter, shorter_call) = (self.hold(key, ttl=30) for key in "abc")
+        self.run_for(10)
+        later = self.request("later", ttl=20)
+        (message,) = self.sent()
+        self.assertTrue(message.heartbeat)
+        self.answer(message.calls[0], granted={"fencing_token": 8, "ttl": {"seconds": 20}})
+        exceptions = {"not_renewed": [skipped_call.id], "shorter": [{"id": shorter_call.id, "lease_left": {"seconds": 25}}]}
+        self.receive(heartbeat={"as_of": message.number, **exceptions})
+        self.assertEqual([round(it.deadline - 1000, 1) for it in (renewed, skipped, shorter, later)], [39.4, 29.4, 34.5, 29.6])
+
+    def test_no_heartbeat_keeps_a_lock_that_must_end(self) -> None:
+        for is_manual in (True, False):
+            self.setUp()
+            self.hold("kept")
+            ticket, call = self.hold("left", auto_renew=not is_manual)
+            if not is_manual:
+                self.session.detach(ticket)
+            self.run_for(10)
+            (message,) = self.sent()
+            self.assertEqual((message.heartbeat, [it.renew.key for it in message.calls]), (False, ["kept"]))
+            self.answer(call, lost={"reason": "LOST_REASON_EXPIRED"})
+            self.run_for(10)
+            self.assertEqual([it.heartbeat for it in self.sent()], [True])
+
+    def test_renewals_keep_the_length_of_an_extension(self) -> None:
+        ticket, _ = self.hold(ttl=3)
+        self.session.extend(ticket, 30, ticket.observer.on_extended)
+        for _ in range(3):
+            for message in self.sent():
+                for call in message.calls:
+                    self.answer(call, renew={"status": _api.RENEWED, "ttl": {"seconds": 30}})
+                self.receive(heartbeat={"as_of": message.number})
+            self.assertGreater(ticket.deadline - self.now, 29)
+            self.run_for(12)
+        self.assertEqual(self.events(ticket), ["on_extended"])
+
+    def test_a_session_without_renewals_is_not_quiet(self) -> None:
+        self.hold(auto_renew=False)
+        self.run_for(10)
+        self.assertEqual(len(self.calls()), 1)
+
+    def test_an_expired_lock_is_abandoned_after_the_lease_of_the_server(self) -> None:
+        ticket, _ = self.hold(ttl=100, lock_delay=1)
+        self.session.on_stream_lost(BROKEN, self.now)
+        self.run_for(98.1)
+        self.open()
+        self.assertEqual((self.events(ticket), self.calls()), (["on_lost EXPIRED"], []))
+        self.run_for(2)
+        (call,) = self.calls()
+        self.assertEqual((call.unlock.abandoned, call.unlock.outcome.status), (True, _api.OUTCOME_LOST))
+
+    def test_calls_wait_in_the_client_and_unlocks_overtake_them(self) -> None:
+        held, _ = self.hold()
+        tickets = [self.request(str(number), metadata={"a": "b" * 200}) for number in range(3000)]
+        messages = self.sent()
+        self.assertEqual(sum(len(it.calls) for it in messages), 1000)
+        self.assertLess(max(it.ByteSize() for it in messages), 64 * 1024)
+        self.session.unlock(held, None, self.now)
+        self.session.unlock(tickets[1000], None, self.now)
+        for call in messages[0].calls[:2]:
+            self.answer(call, queued={})
+        unlock, lock = self.calls()
+        self.assertEqual((unlock.unlock.key, lock.lock.key, self.events(tickets[1000])), ("k", "1001", ["on_unlocked"]))
+
+    def test_a_full_session_returns_requests(self) -> None:
+        self.session.on_stream_lost(BROKEN, self.now)
+        tickets = [self.request(key) for key in "abc"]
+        self.open(limit=2)
+        self.assertEqual(len(self.calls()), 2)
+        self.assertEqual([self.events(it) for it in tickets], [[], [], ["on_overflow"]])
+
+    def test_only_run_time_counts_against_the_server(self) -> None:
+        self.session.on_stream_lost(BROKEN, self.now)
+        ticket = self.request(wait_timeout=0)
+        for _ in range(10):
+            self.pause(60)
+            self.session.on_stream_lost(BROKEN, self.now)
+        self.assertEqual(self.events(ticket), [])
+        self.run_for(3)
+        self.session.on_stream_lost(BROKEN, self.now)
+        self.assertEqual(self.events(ticket), ["on_answer UNAVAILABLE"])
+        self.assertFalse(self.session.has_work())
+
+    def test_requests_continue_on_a_new_stream(self) -> None:
+        held, first = self.hold("held")
+        self.request("waiting", wait_timeout=20)
+        (second,) = self.calls()
+        self.answer(second, queued={})
+        self.session.on_stream_lost(BROKEN, self.now)
+        self.run_for(5)
+        self.open()
+        again = [(it.lock.request_id, it.lock.attach.mode, round(_api.seconds(it.lock.wait_timeout))) for it in self.calls()]
+        self.assertEqual(again, [(first.lock.request_id, _api.ATTACH_ONLY, 0), (second.lock.request_id, 0, 15)])
+        self.session.on_stream_lost(BROKEN, self.now)
+        self.open(store=b"another")
+        self.assertEqual((self.events(held), [it.lock.key for it in self.calls()]), (["on_lost STORE_CHANGED"], ["waiting"]))
+
+    def test_only_a_repeated_unlock_may_find_its_lock_released(self) -> None:
+        for is_repeated, expected in ((False, "on_unlocked UNLOCKED"), (True, "on_unlocked")):
+            ticket, _ = self.hold()
+            self.session.unlock(ticket, outcome(True, ""), self.now)
+            (call,) = self.calls()
+            if is_repeated:
+                self.session.on_stream_lost(BROKEN, self.now)
+                self.open()
+                (call,) = self.calls()
+            self.answer(call, unlock={"result": _api.ALREADY_RELEASED})
+            self.assertEqual(self.events(ticket), [expected])
+
+    def test_an_idle_session_has_no_deadline(self) -> None:
+        ticket, call = self.hold()
+        self.answer(call, lost={"reason": "LOST_REASON_REVOKED"})
+        self.run_for(60)
+        self.assertEqual((self.events(ticket), self.sent()), (["on_lost REVOKED"], []))
+        self.assertEqual(self.session.next_deadline(self.now), math.inf)
