@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import logging
 import os
 import socket
@@ -15,7 +16,8 @@ from ticketlock._leases import LEASE_PART
 from ticketlock._loops import Loop, Task
 from ticketlock._partitions import Endpoints, Partitions
 from ticketlock._process import clock
-from ticketlock._session import Session, invalid_ttl
+from ticketlock._requests import invalid_ttl
+from ticketlock._session import Session
 from ticketlock._settings import Settings
 from ticketlock._ticket import Done, Phase
 from ticketlock.errors import Error, Unavailable
@@ -144,7 +146,8 @@ class Sessions:
             elif (pause := self.partitions.follow(key, result, connection.servers.current(), hops)) is not None:
                 self.loop.call_later(pause, lambda: self._call(name, key, request, read, done, hops + 1))
             else:
-                done(result)
+                # Many calls can fail with the same error, but each needs its own traceback.
+                done(copy.copy(result))
 
         if self.is_closed:
             done(closed())

@@ -14,8 +14,9 @@ from ticketlock import _process, _sockets
 from ticketlock._grpc import Channel
 from ticketlock._loops import Loop, Task, Timer, Wire
 from ticketlock._process import clock
+from ticketlock._requests import RETRY_SECONDS
 from ticketlock._servers import Servers
-from ticketlock._session import RETRY_SECONDS, STEP_SECONDS, Session
+from ticketlock._session import STEP_SECONDS, Session
 from ticketlock._settings import Settings
 from ticketlock._threads import start_thread
 from ticketlock.errors import Error, Unavailable
@@ -135,7 +136,8 @@ class Connection:
         else:
             self._silent_since = self.session.run_time if self._silent_since is None else self._silent_since
             deadline = min(deadline, now + STEP_SECONDS)
-        if deadline < self._timer_at:
+        # The timers of the loop do not count the sleep of the machine, so one that is long overdue may not be about to fire.
+        if deadline < self._timer_at or self._timer_at < now - _SILENCE_SECONDS:
             if self._timer:
                 self._timer.cancel()
             self._timer, self._timer_at = self._loop.call_later(deadline - now, self._on_timer), deadline

@@ -5,6 +5,7 @@ Only the loop of the sessions may call the methods, except where they say otherw
 
 from __future__ import annotations
 
+import copy
 import logging
 from typing import Any
 
@@ -248,7 +249,8 @@ class Hold:
             return
         pause = self._sessions.partitions.follow(self.ticket.key, error, self.connection.servers.current(), self._hops)
         if pause is None:
-            return self._end(error=error)
+            # Many requests can fail with the same error, but each needs its own traceback.
+            return self._end(error=copy.copy(error))
         self._hops += 1
         self.ticket.start_again()
         self._sessions.loop.call_later(pause, self.send)

@@ -1,0 +1,342 @@
+"""The part of the state machine that follows each ticket and call: what a caller, a response or a failure means for it."""
+
+from __future__ import annotations
+
+import math
+import random
+from collections import deque
+from typing import Any
+
+from ticketlock import _api
+from ticketlock._leases import Leases
+from ticketlock._outbox import Outbox
+from ticketlock._ticket import Call, Done, Phase, Ticket
+from ticketlock.errors import Error, LockLost, NotAcquired, Unavailable, _from_status
+from ticketlock.info import ReleaseRequest
+
+RETRY_SECONDS = 0.2
+# The maximum time until the first server responds to a request.
+_CONNECT_SECONDS = 5.0
+# Without a server, a request with a wait timeout fails this long after its timeout. This is enough to try a second server.
+_EXTRA_SECONDS = 3.0
+# Unlike the default generator, this one does not depend on a seed of the application.
+_random = random.SystemRandom()
+
+
+class Requests:
+    def __init__(self, timeout: float) -> None:
+        # Functions of the layer above with their arguments.
+        self.notifications: deque[tuple[Done, Any]] = deque()
+        # The time in which the client could run, while it was waiting for a server.
+        self.run_time = 0.0
+        self.is_welcomed = False
+        # Set if the stream must be replaced.
+        self.failure: Error | None = None
+        # From `Welcome`.
+        self.tickets_max = math.inf
+        # In the order of their requests.
+        self.tickets: dict[Ticket, None] = {}
+        self._timeout = timeout
+        self._outbox, self._leases = Outbox(), Leases()
+        # The tickets that belong to the stream, by the ids of their `lock` calls.
+        self._attached: dict[int, Ticket] = {}
+        # Why there is no stream, for the message of a loss.
+        self._problem = "no server has responded in time"
+
+    def lock(self, ticket: Ticket) -> None:
+        self.tickets[ticket] = None
+        ticket.unserved_since = None if self.is_welcomed else self.run_time
+        if self.is_welcomed:
+            self._outbox.add(Call("lock", ticket.request, ticket))
+
+    def unlock(self, ticket: Ticket, outcome: Any, now: float) -> None:
+        """Releases a lock, or cancels a request. From now on, only the response tells whether the lock was lost."""
+        if ticket.phase not in (Phase.WAITING, Phase.GRANTED, Phase.HELD):
+            return
+        if not ticket.may_exist:
+            return self._end(ticket, ticket.observer.on_unlocked, None)
+        token = ticket.token if ticket.phase is Phase.HELD else 0
+        ticket.phase = Phase.UNLOCKING
+        self._leases.remove(ticket)
+        body = _api.UnlockRequest(key=ticket.key, fencing_token=token, request_id=ticket.request.request_id, outcome=outcome)
+        self._add(Call("unlock", body, ticket, started=now))
+
+    def extend(self, ticket: Ticket, ttl: float | None, done: Done) -> None:
+        """`done` also gets `None` if the lock ends before the response."""
+        ticket.has_new_ttl |= ttl is not None
+        self._add(Call("renew", _api.RenewItem(key=ticket.key, fencing_token=ticket.token, ttl=_api.duration(ttl)), ticket, done))
+
+    def detach(self, ticket: Ticket) -> None:
+        if ticket.call_id:
+            ticket.phase = Phase.DETACHED
+            self._leases.exclude(ticket)
+        else:
+            self._remove(ticket)
+
+    def call(self, name: str, request: Any, done: Done) -> None:
+        """Repeats a unary call until a server answers. Unlike the calls of a session, it can concern the locks of any owner."""
+        self._add(Call(name, request, None, done))
+
+    def close(self, error: Exception) -> None:
+        """Fails the calls that are left."""
+        calls = self._outbox.take_all() + self._outbox.take_delayed()
+        self.notifications.extend((call.done, error) for call in calls if call.done)
+        self.notifications.extend((it.observer.on_unlocked, error) for it in self.tickets if it.phase is Phase.UNLOCKING)
+
+    def _add(self, call: Call) -> None:
+        call.unserved_since = None if self.is_welcomed else self.run_time
+        self._outbox.add(call)
+
+    def _admit(self, call: Call, call_id: int, now: float) -> bool:
+        """Prepares a call for sending. Returns false to drop it."""
+        if call.is_obsolete():
+            if call.done:
+                self.notifications.append((call.done, None))
+            return False
+        if call.kind != "lock" or not (ticket := call.ticket):
+            return True
+        if not ticket.may_exist and len(self._attached) >= self.tickets_max:
+            self._end(ticket, ticket.observer.on_overflow, None)
+            return False
+        if 0 < ticket.wait_timeout < math.inf:
+            # With a timeout of 0, the reason of a refusal would be another one.
+            ticket.request.wait_timeout.CopyFrom(_api.duration(max(0.001, ticket.wait_end - now)))
+        if ticket.phase is Phase.HELD:
+            ticket.request.attach.mode = _api.ATTACH_ONLY
+        # The outbox counts this attempt. So the number is 1 if, and only if, no server can know the request yet.
+        call.attempts = int(ticket.may_exist)
+        self._attached[call_id], ticket.call_id, ticket.may_exist = ticket, call_id, True
+        return True
+
+    def _renew(self, ticket: Ticket) -> None:
+        ticket.is_renewing = True
+        self._outbox.add(Call("renew", _api.RenewItem(key=ticket.key, fencing_token=ticket.token), ticket))
+
+    def _on_lock_event(self, ticket: Ticket, call: Call | None, kind: str, event: Any, now: float) -> None:
+        """`call` is only set for the first event on a stream."""
+        if kind in ("unlocked", "lost", "refused", "error"):
+            del self._attached[ticket.call_id]
+            ticket.call_id, ticket.granted_as_of = 0, math.inf
+            if ticket.phase is not Phase.UNLOCKING:
+                self._on_last_event(ticket, call, kind, event, now)
+        elif ticket.phase not in (Phase.WAITING, Phase.GRANTED, Phase.HELD):
+            return
+        elif kind == "granted":
+            self._on_granted(ticket, call, event, now)
+        elif kind == "queued":
+            ticket.was_served, ticket.unserved_since = True, None
+            self.notifications.append((ticket.observer.on_queued, event.queued.position))
+        elif kind == "contended":
+            self.notifications.append((ticket.observer.on_contended, event.contended.waiters))
+        elif kind == "revoke_requested":
+            asked = event.revoke_requested
+            request = ReleaseRequest(asked.by, asked.reason, _api.seconds(asked.time_left))
+            self.notifications.append((ticket.observer.on_release_requested, request))
+
+    def _on_granted(self, ticket: Ticket, call: Call | None, event: Any, now: float) -> None:
+        granted = event.granted
+        length = _api.seconds(granted.ttl)
+        ticket.was_served, ticket.unserved_since, ticket.granted_as_of = True, None, event.as_of
+        if not ticket.has_new_ttl:
+            ticket.lease = length
+        if ticket.phase is Phase.HELD:
+            # A repeated request renews the lock.
+            if call and ticket.auto_renew:
+                self._leases.confirm(ticket, call.sent, length, now)
+                self._leases.plan_round(ticket, now)
+            return
+        ticket.phase, ticket.token = Phase.GRANTED, granted.fencing_token
+        ticket.slot = granted.slot if granted.HasField("slot") else None
+        # Only a grant that answers the first attempt needs no acknowledgement.
+        if call and call.attempts == 1:
+            self._leases.confirm(ticket, call.sent, length, now)
+        self._hand_over(ticket, now)
+
+    def _hand_over(self, ticket: Ticket, now: float) -> None:
+        """Gives a grant to the caller if its lease is certain. Otherwise, asks for a lease, which also acknowledges the grant."""
+        if ticket.deadline <= now:
+            return self._renew(ticket)
+        ticket.phase = Phase.HELD
+        self._leases.add(ticket)
+        self._leases.plan_round(ticket, now)
+        self.notifications.append((ticket.observer.on_answer, None))
+
+    def _on_last_event(self, ticket: Ticket, call: Call | None, kind: str, event: Any, now: float) -> None:
+        if kind == "error" and ticket.phase in (Phase.WAITING, Phase.GRANTED, Phase.HELD):
+            self._on_lock_error(ticket, call is not None and call.attempts == 1, self._error(event), now)
+        elif kind == "error" and ticket.phase is Phase.GIVEN_UP:
+            return
+        elif kind == "lost":
+            self._lose(ticket, ticket.loss(event.lost))
+        elif kind == "unlocked":
+            self._lose(ticket, ticket.unlocked_by_other())
+        elif ticket.phase is Phase.WAITING:
+            self._end(ticket, ticket.observer.on_answer, ticket.refusal(event.refused))
+        else:
+            self._lose(ticket, LockLost("EXPIRED", f"the lock {ticket.key} has ended while the connection was lost"))
+
+    def _on_lock_error(self, ticket: Ticket, was_new: bool, error: Error, now: float) -> None:
+        if ticket.phase is Phase.GRANTED:
+            ticket.phase, ticket.token = Phase.WAITING, 0
+        # A key only moves to another partition when it has no tickets.
+        if (was_new and not isinstance(error, Unavailable)) or (error.reason == "WRONG_PARTITION" and ticket.phase is Phase.WAITING):
+            ticket.may_exist = False
+        pause = RETRY_SECONDS
+        if ticket.phase is Phase.HELD:
+            # The lease continues, whatever the error.
+            self._problem = str(error)
+        elif isinstance(error, Unavailable):
+            if self._is_out_of_patience(ticket, now):
+                return self._fail_request(ticket, error, now)
+        else:
+            # The random part keeps the clients from coming back together.
+            pause = (error.retry_after or 0) * _random.uniform(1, 1.5)
+            if error.retry_after is None or now + pause >= ticket.wait_end:
+                return self._fail_request(ticket, error, now)
+            ticket.was_served, ticket.unserved_since = True, None
+        ticket.is_delayed = True
+        self._outbox.add_later(Call("lock", ticket.request, ticket), now + pause)
+
+    def _on_response(self, ticket: Ticket, call: Call, kind: str, event: Any, now: float) -> None:
+        if call.kind == "renew" and not call.done:
+            ticket.is_renewing = False
+        if call.kind == "probe":
+            return
+        if call.is_obsolete():
+            if call.done:
+                self.notifications.append((call.done, None))
+        elif kind == "error":
+            self._on_call_error(call, self._error(event), now)
+        elif kind == "unlock":
+            self._end(ticket, ticket.observer.on_unlocked, call.refusal or ticket.unlock_result(call, event.unlock))
+        elif kind == "renew":
+            self._on_renewed(ticket, call, event.renew, now)
+
+    def _on_renewed(self, ticket: Ticket, call: Call, result: Any, now: float) -> None:
+        error = None
+        if result.status == _api.INVALID_TTL:
+            error = invalid_ttl(_api.seconds(call.body.ttl))
+        elif result.status != _api.RENEWED:
+            # If there is another reason, it has arrived before as an event.
+            self._lose(ticket, LockLost(ticket.expiry_reason, f"the lock {ticket.key} has ended"))
+        else:
+            if call.body.HasField("ttl"):
+                ticket.ttl = ticket.lease = _api.seconds(call.body.ttl)
+            self._leases.confirm(ticket, call.sent, _api.seconds(result.ttl), now)
+            if ticket.phase is Phase.GRANTED:
+                self._hand_over(ticket, now)
+            elif call.done:
+                self._leases.plan_round(ticket, now)
+        if call.done:
+            self.notifications.append((call.done, error))
+
+    def _on_call_error(self, call: Call, error: Error, now: float) -> None:
+        if call.ticket and call.kind == "renew" and not call.done:
+            self._problem = str(error)
+            if call.ticket.phase is Phase.HELD:
+                self._leases.plan_round(call.ticket, now)
+            elif isinstance(error, Unavailable) and not self._is_out_of_patience(call.ticket, now):
+                self._outbox.add_later(call, now + RETRY_SECONDS)
+            else:
+                self._fail_request(call.ticket, error, now)
+        elif not isinstance(error, Unavailable) and not (call.ticket and error.retry_after):
+            self._fail_call(call, error)
+        elif self._keeps_trying(call, error):
+            if call.ticket and call.kind == "unlock":
+                self._leases.exclude(call.ticket)
+            self._outbox.add_later(call, now + RETRY_SECONDS)
+
+    def _keeps_trying(self, call: Call, error: Error) -> bool:
+        """Handles a failed attempt. After the timeout, the caller gets the error, and only an unlock continues."""
+        if call.done and call.is_obsolete():
+            self.notifications.append((call.done, None))
+            return False
+        if call.unserved_since is None:
+            call.unserved_since = self.run_time
+        elif self.run_time - call.unserved_since >= self._timeout:
+            if call.done:
+                self.notifications.append((call.done, error))
+                return False
+            if call.ticket:
+                call.unserved_since = self.run_time
+                self.notifications.append((call.ticket.observer.on_unlock_overdue, error))
+        return True
+
+    def _fail_call(self, call: Call, error: Error) -> None:
+        if call.done:
+            self.notifications.append((call.done, error))
+        elif not (ticket := call.ticket) or call.is_obsolete():
+            return
+        elif ticket.phase is Phase.UNLOCKING and call.body.HasField("outcome"):
+            # The lock must not stay held because of a note that is too long.
+            call.body.ClearField("outcome")
+            call.refusal = error
+            self._outbox.add(call)
+        else:
+            self.detach(ticket)
+            self.notifications.append((ticket.observer.on_unlocked, error))
+
+    def _is_out_of_patience(self, ticket: Ticket, now: float) -> bool:
+        if ticket.unserved_since is None:
+            ticket.unserved_since = self.run_time
+            return False
+        unserved = self.run_time - ticket.unserved_since
+        is_over = now >= ticket.wait_end + _EXTRA_SECONDS and unserved >= _EXTRA_SECONDS
+        return is_over or unserved >= (self._timeout if ticket.was_served else min(self._timeout, _CONNECT_SECONDS))
+
+    def _fail_request(self, ticket: Ticket, error: Error, now: float) -> None:
+        if ticket.may_exist:
+            self.notifications.append((ticket.observer.on_answer, error))
+            self.unlock(ticket, None, now)
+        else:
+            self._end(ticket, ticket.observer.on_answer, error)
+
+    def _lose(self, ticket: Ticket, error: LockLost) -> None:
+        """Handles the end of a lock on the server."""
+        if ticket.phase is Phase.HELD:
+            self._end(ticket, ticket.observer.on_lost, error)
+        elif ticket.phase is Phase.UNLOCKING:
+            self._end(ticket, ticket.observer.on_unlocked, error)
+        elif ticket.phase not in (Phase.WAITING, Phase.GRANTED):
+            self._remove(ticket)
+        elif error.reason != "NOT_ACKED":
+            self._end(ticket, ticket.observer.on_answer, error)
+        elif ticket.request.newest:
+            # A new request could replace one that is really newer.
+            self._end(ticket, ticket.observer.on_answer, NotAcquired("NOT_ACKED", f"the program was paused when {ticket.key} was granted"))
+        else:
+            ticket.start_again()
+            self._outbox.add(Call("lock", ticket.request, ticket))
+
+    def _give_up(self, ticket: Ticket) -> None:
+        problem = f"could not be renewed: {self._problem}" if ticket.auto_renew else "was not extended in time"
+        self.notifications.append((ticket.observer.on_lost, LockLost(ticket.expiry_reason, f"the lock {ticket.key} {problem}")))
+        ticket.phase = Phase.GIVEN_UP
+        self._leases.exclude(ticket)
+        body = _api.UnlockRequest(key=ticket.key, fencing_token=ticket.token, request_id=ticket.request.request_id, abandoned=True)
+        if _api.seconds(ticket.request.lock_delay):
+            # Servers up to version 0.2 ignore `abandoned`, and would skip the lock delay. They refuse this outcome.
+            body.outcome.status = _api.OUTCOME_LOST
+        self._outbox.add_later(Call("unlock", body, ticket), ticket.lease_end)
+
+    def _error(self, event: Any) -> Error:
+        wire = event.error
+        retry_after = _api.seconds(wire.retry_after) if wire.HasField("retry_after") else None
+        error = _from_status(wire.code, wire.message, _api.ErrorDetails(wire.reason, dict(wire.metadata), retry_after))
+        if error.reason == "NOT_ACTIVE":
+            self.failure = error
+        return error
+
+    def _end(self, ticket: Ticket, notify: Done, value: Any) -> None:
+        self._remove(ticket)
+        self.notifications.append((notify, value))
+
+    def _remove(self, ticket: Ticket) -> None:
+        self._attached.pop(ticket.call_id, None)
+        ticket.phase, ticket.call_id = Phase.ENDED, 0
+        self.tickets.pop(ticket, None)
+        self._leases.remove(ticket)
+
+
+def invalid_ttl(ttl: float | None) -> Error:
+    return Error("INVALID_TTL", f"ttl: {ttl} s is out of range; by default, the server allows 0.1 s to 24 h")
