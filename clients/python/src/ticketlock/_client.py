@@ -19,7 +19,7 @@ from ticketlock._process import clock
 from ticketlock._requests import invalid_ttl
 from ticketlock._session import Session
 from ticketlock._settings import Settings
-from ticketlock._ticket import Done, Phase
+from ticketlock._ticket import UNLOCKING, Done
 from ticketlock.errors import Error, Unavailable
 from ticketlock.info import Holder, LockInfo, Waiter
 
@@ -130,7 +130,7 @@ class Sessions:
             return
         for connection in self._all():
             for ticket in connection.session.tickets:
-                if ticket.phase is Phase.UNLOCKING and ticket.deadline:
+                if ticket.phase is UNLOCKING and ticket.deadline:
                     _log.warning("no server has confirmed the release of %s, so it ends with its lease", ticket.key)
             connection.close(Unavailable("UNAVAILABLE", "the client is closed"))
         for done in waiting:

@@ -14,7 +14,7 @@ from ticketlock._client import Sessions, closed
 from ticketlock._connection import Connection
 from ticketlock._options import Options
 from ticketlock._process import clock
-from ticketlock._ticket import Done, Phase, Ticket
+from ticketlock._ticket import ENDED, HELD, Done, Ticket
 from ticketlock.errors import Error, LockLost, Unavailable
 from ticketlock.info import ReleaseRequest
 
@@ -223,11 +223,11 @@ class Hold:
         """Ends the claims. Returns true if a callback has been told."""
         is_told = any("on_lost" in claim.options.callbacks for claim in self.claims)
         for claim in self.claims:
-            if self.ticket.phase is Phase.HELD:
+            if self.ticket.phase is HELD:
                 claim.end(LockLost("CLOSED", f"the client was closed while it held the lock {self.ticket.key}"))
             else:
                 claim.end(error=closed())
-        return is_told and self.ticket.phase is Phase.HELD
+        return is_told and self.ticket.phase is HELD
 
     def on_queued(self, position: int) -> None:
         if not self._has_queued and self._place in self._sessions.own and not self.terms.has_permits:
@@ -287,6 +287,9 @@ class Hold:
     def _end(self, reason: LockLost | None = None, error: Exception | None = None) -> None:
         self._forget()
         claims, self.claims = self.claims, []
+        if claims and self.ticket.phase is ENDED:
+            # Otherwise, only the garbage collector could free both.
+            del self.ticket.observer
         for claim in claims:
             claim.end(reason, error)
 

@@ -13,7 +13,7 @@ from typing import Any, SupportsFloat
 from ticketlock import _api
 
 Seconds = float | datetime.timedelta
-CALLBACKS = ("on_queued", "on_lost", "on_contended", "on_release_requested")
+_CALLBACKS = ("on_queued", "on_lost", "on_contended", "on_release_requested")
 # The limit of `google.protobuf.Duration`.
 _SECONDS_MAX = 315_576_000_000
 
@@ -30,9 +30,11 @@ class Options:
             # This also fails for a value that cannot be a key of the cache, but with a better message.
             self.terms = Terms(*values)
         self.metadata = _metadata(arguments["metadata"]) if arguments["metadata"] is not None else None
-        self.callbacks: dict[str, Callable[[Any], object]] = {name: arguments[name] for name in CALLBACKS if arguments[name] is not None}
-        for name, callback in self.callbacks.items():
-            if not callable(callback):
+        self.callbacks: dict[str, Callable[[Any], object]] = {}
+        for name in _CALLBACKS:
+            if callable(callback := arguments[name]):
+                self.callbacks[name] = callback
+            elif callback:
                 raise TypeError(f"{name}: expected a function with one parameter, not {type(callback).__name__}")
 
     def to_request(self) -> Any:

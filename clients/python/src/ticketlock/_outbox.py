@@ -74,7 +74,9 @@ class Outbox:
                 break
             call, call_id = queue.popleft(), next(self._ids)
             if admit(call, call_id, now):
-                add(id=call_id, **{"unlock" if call.kind == "probe" else call.kind: call.body})
+                entry = add()
+                entry.id = call_id
+                getattr(entry, "unlock" if call.kind == "probe" else call.kind).CopyFrom(call.body)
                 self.in_flight[call_id], call.sent, last = call, now, call
                 call.attempts += 1
                 count, size = count + 1, size + call_size

@@ -10,7 +10,7 @@ from typing import Any
 from ticketlock import _api
 from ticketlock._leases import Leases
 from ticketlock._outbox import Outbox
-from ticketlock._ticket import Call, Done, Phase, Ticket
+from ticketlock._ticket import DETACHED, ENDED, GIVEN_UP, GRANTED, HELD, UNLOCKING, WAITING, Call, Done, Ticket
 from ticketlock.errors import Error, LockLost, NotAcquired, Unavailable, _from_status
 from ticketlock.info import ReleaseRequest
 
@@ -51,12 +51,12 @@ class Requests:
 
     def unlock(self, ticket: Ticket, outcome: Any, now: float) -> None:
         """Releases a lock, or cancels a request. From now on, only the response tells whether the lock was lost."""
-        if ticket.phase not in (Phase.WAITING, Phase.GRANTED, Phase.HELD):
+        if ticket.phase not in (WAITING, GRANTED, HELD):
             return
         if not ticket.may_exist:
             return self._end(ticket, ticket.observer.on_unlocked, None)
-        token = ticket.token if ticket.phase is Phase.HELD else 0
-        ticket.phase = Phase.UNLOCKING
+        token = ticket.token if ticket.phase is HELD else 0
+        ticket.phase = UNLOCKING
         self._leases.remove(ticket)
         body = _api.UnlockRequest(key=ticket.key, fencing_token=token, request_id=ticket.request.request_id, outcome=outcome)
         self._add(Call("unlock", body, ticket, started=now))
@@ -68,7 +68,7 @@ class Requests:
 
     def detach(self, ticket: Ticket) -> None:
         if ticket.call_id:
-            ticket.phase = Phase.DETACHED
+            ticket.phase = DETACHED
             self._leases.exclude(ticket)
         else:
             self._remove(ticket)
@@ -81,7 +81,7 @@ class Requests:
         """Fails the calls that are left."""
         calls = self._outbox.take_all() + self._outbox.take_delayed()
         self.notifications.extend((call.done, error) for call in calls if call.done)
-        self.notifications.extend((it.observer.on_unlocked, error) for it in self.tickets if it.phase is Phase.UNLOCKING)
+        self.notifications.extend((it.observer.on_unlocked, error) for it in self.tickets if it.phase is UNLOCKING)
 
     def _add(self, call: Call) -> None:
         call.unserved_since = None if self.is_welcomed else self.run_time
@@ -89,9 +89,7 @@ class Requests:
 
     def _admit(self, call: Call, call_id: int, now: float) -> bool:
         """Prepares a call for sending. Returns false to drop it."""
-        if call.is_obsolete():
-            if call.done:
-                self.notifications.append((call.done, None))
+        if self._is_dropped(call):
             return False
         if call.kind != "lock" or not (ticket := call.ticket):
             return True
@@ -101,7 +99,7 @@ class Requests:
         if 0 < ticket.wait_timeout < math.inf:
             # With a timeout of 0, the reason of a refusal would be another one.
             ticket.request.wait_timeout.CopyFrom(_api.duration(max(0.001, ticket.wait_end - now)))
-        if ticket.phase is Phase.HELD:
+        if ticket.phase is HELD:
             ticket.request.attach.mode = _api.ATTACH_ONLY
         # The outbox counts this attempt. So the number is 1 if, and only if, no server can know the request yet.
         call.attempts = int(ticket.may_exist)
@@ -112,14 +110,21 @@ class Requests:
         ticket.is_renewing = True
         self._outbox.add(Call("renew", _api.RenewItem(key=ticket.key, fencing_token=ticket.token), ticket))
 
+    def _is_dropped(self, call: Call) -> bool:
+        """Ends a call if its ticket has no more use for it."""
+        is_obsolete = call.is_obsolete()
+        if is_obsolete and call.done:
+            self.notifications.append((call.done, None))
+        return is_obsolete
+
     def _on_lock_event(self, ticket: Ticket, call: Call | None, kind: str, event: Any, now: float) -> None:
         """`call` is only set for the first event on a stream."""
         if kind in ("unlocked", "lost", "refused", "error"):
             del self._attached[ticket.call_id]
             ticket.call_id, ticket.granted_as_of = 0, math.inf
-            if ticket.phase is not Phase.UNLOCKING:
+            if ticket.phase is not UNLOCKING:
                 self._on_last_event(ticket, call, kind, event, now)
-        elif ticket.phase not in (Phase.WAITING, Phase.GRANTED, Phase.HELD):
+        elif ticket.phase not in (WAITING, GRANTED, HELD):
             return
         elif kind == "granted":
             self._on_granted(ticket, call, event, now)
@@ -139,13 +144,13 @@ class Requests:
         ticket.was_served, ticket.unserved_since, ticket.granted_as_of = True, None, event.as_of
         if not ticket.has_new_ttl:
             ticket.lease = length
-        if ticket.phase is Phase.HELD:
+        if ticket.phase is HELD:
             # A repeated request renews the lock.
             if call and ticket.auto_renew:
                 self._leases.confirm(ticket, call.sent, length, now)
                 self._leases.plan_round(ticket, now)
             return
-        ticket.phase, ticket.token = Phase.GRANTED, granted.fencing_token
+        ticket.phase, ticket.token = GRANTED, granted.fencing_token
         ticket.slot = granted.slot if granted.HasField("slot") else None
         # Only a grant that answers the first attempt needs no acknowledgement.
         if call and call.attempts == 1:
@@ -156,33 +161,33 @@ class Requests:
         """Gives a grant to the caller if its lease is certain. Otherwise, asks for a lease, which also acknowledges the grant."""
         if ticket.deadline <= now:
             return self._renew(ticket)
-        ticket.phase = Phase.HELD
+        ticket.phase = HELD
         self._leases.add(ticket)
         self._leases.plan_round(ticket, now)
         self.notifications.append((ticket.observer.on_answer, None))
 
     def _on_last_event(self, ticket: Ticket, call: Call | None, kind: str, event: Any, now: float) -> None:
-        if kind == "error" and ticket.phase in (Phase.WAITING, Phase.GRANTED, Phase.HELD):
+        if kind == "error" and ticket.phase in (WAITING, GRANTED, HELD):
             self._on_lock_error(ticket, call is not None and call.attempts == 1, self._error(event), now)
-        elif kind == "error" and ticket.phase is Phase.GIVEN_UP:
+        elif kind == "error" and ticket.phase is GIVEN_UP:
             return
         elif kind == "lost":
             self._lose(ticket, ticket.loss(event.lost))
         elif kind == "unlocked":
             self._lose(ticket, ticket.unlocked_by_other())
-        elif ticket.phase is Phase.WAITING:
+        elif ticket.phase is WAITING:
             self._end(ticket, ticket.observer.on_answer, ticket.refusal(event.refused))
         else:
             self._lose(ticket, LockLost("EXPIRED", f"the lock {ticket.key} has ended while the connection was lost"))
 
     def _on_lock_error(self, ticket: Ticket, was_new: bool, error: Error, now: float) -> None:
-        if ticket.phase is Phase.GRANTED:
-            ticket.phase, ticket.token = Phase.WAITING, 0
+        if ticket.phase is GRANTED:
+            ticket.phase, ticket.token = WAITING, 0
         # A key only moves to another partition when it has no tickets.
-        if (was_new and not isinstance(error, Unavailable)) or (error.reason == "WRONG_PARTITION" and ticket.phase is Phase.WAITING):
+        if (was_new and not isinstance(error, Unavailable)) or (error.reason == "WRONG_PARTITION" and ticket.phase is WAITING):
             ticket.may_exist = False
         pause = RETRY_SECONDS
-        if ticket.phase is Phase.HELD:
+        if ticket.phase is HELD:
             # The lease continues, whatever the error.
             self._problem = str(error)
         elif isinstance(error, Unavailable):
@@ -200,12 +205,9 @@ class Requests:
     def _on_response(self, ticket: Ticket, call: Call, kind: str, event: Any, now: float) -> None:
         if call.kind == "renew" and not call.done:
             ticket.is_renewing = False
-        if call.kind == "probe":
+        if call.kind == "probe" or self._is_dropped(call):
             return
-        if call.is_obsolete():
-            if call.done:
-                self.notifications.append((call.done, None))
-        elif kind == "error":
+        if kind == "error":
             self._on_call_error(call, self._error(event), now)
         elif kind == "unlock":
             self._end(ticket, ticket.observer.on_unlocked, call.refusal or ticket.unlock_result(call, event.unlock))
@@ -223,7 +225,7 @@ class Requests:
             if call.body.HasField("ttl"):
                 ticket.ttl = ticket.lease = _api.seconds(call.body.ttl)
             self._leases.confirm(ticket, call.sent, _api.seconds(result.ttl), now)
-            if ticket.phase is Phase.GRANTED:
+            if ticket.phase is GRANTED:
                 self._hand_over(ticket, now)
             elif call.done:
                 self._leases.plan_round(ticket, now)
@@ -233,7 +235,7 @@ class Requests:
     def _on_call_error(self, call: Call, error: Error, now: float) -> None:
         if call.ticket and call.kind == "renew" and not call.done:
             self._problem = str(error)
-            if call.ticket.phase is Phase.HELD:
+            if call.ticket.phase is HELD:
                 self._leases.plan_round(call.ticket, now)
             elif isinstance(error, Unavailable) and not self._is_out_of_patience(call.ticket, now):
                 self._outbox.add_later(call, now + RETRY_SECONDS)
@@ -248,8 +250,7 @@ class Requests:
 
     def _keeps_trying(self, call: Call, error: Error) -> bool:
         """Handles a failed attempt. After the timeout, the caller gets the error, and only an unlock continues."""
-        if call.done and call.is_obsolete():
-            self.notifications.append((call.done, None))
+        if self._is_dropped(call):
             return False
         if call.unserved_since is None:
             call.unserved_since = self.run_time
@@ -267,7 +268,7 @@ class Requests:
             self.notifications.append((call.done, error))
         elif not (ticket := call.ticket) or call.is_obsolete():
             return
-        elif ticket.phase is Phase.UNLOCKING and call.body.HasField("outcome"):
+        elif ticket.phase is UNLOCKING and call.body.HasField("outcome"):
             # The lock must not stay held because of a note that is too long.
             call.body.ClearField("outcome")
             call.refusal = error
@@ -293,11 +294,11 @@ class Requests:
 
     def _lose(self, ticket: Ticket, error: LockLost) -> None:
         """Handles the end of a lock on the server."""
-        if ticket.phase is Phase.HELD:
+        if ticket.phase is HELD:
             self._end(ticket, ticket.observer.on_lost, error)
-        elif ticket.phase is Phase.UNLOCKING:
+        elif ticket.phase is UNLOCKING:
             self._end(ticket, ticket.observer.on_unlocked, error)
-        elif ticket.phase not in (Phase.WAITING, Phase.GRANTED):
+        elif ticket.phase not in (WAITING, GRANTED):
             self._remove(ticket)
         elif error.reason != "NOT_ACKED":
             self._end(ticket, ticket.observer.on_answer, error)
@@ -311,7 +312,7 @@ class Requests:
     def _give_up(self, ticket: Ticket) -> None:
         problem = f"could not be renewed: {self._problem}" if ticket.auto_renew else "was not extended in time"
         self.notifications.append((ticket.observer.on_lost, LockLost(ticket.expiry_reason, f"the lock {ticket.key} {problem}")))
-        ticket.phase = Phase.GIVEN_UP
+        ticket.phase = GIVEN_UP
         self._leases.exclude(ticket)
         body = _api.UnlockRequest(key=ticket.key, fencing_token=ticket.token, request_id=ticket.request.request_id, abandoned=True)
         if _api.seconds(ticket.request.lock_delay):
@@ -333,7 +334,7 @@ class Requests:
 
     def _remove(self, ticket: Ticket) -> None:
         self._attached.pop(ticket.call_id, None)
-        ticket.phase, ticket.call_id = Phase.ENDED, 0
+        ticket.phase, ticket.call_id = ENDED, 0
         self.tickets.pop(ticket, None)
         self._leases.remove(ticket)
 

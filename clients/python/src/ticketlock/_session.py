@@ -14,7 +14,7 @@ from typing import Any
 
 from ticketlock import _api
 from ticketlock._requests import Requests
-from ticketlock._ticket import Call, Phase
+from ticketlock._ticket import DETACHED, GIVEN_UP, GRANTED, HELD, UNLOCKING, WAITING, Call
 from ticketlock.errors import Error, LockLost, Unavailable
 
 # While the client waits for a server, it ticks at this interval. A tick that is more than a little late adds no more run time.
@@ -38,7 +38,7 @@ class Session(Requests):
         return bool(self.tickets) or not self._outbox.is_empty()
 
     def has_unlocks(self) -> bool:
-        return any(ticket.phase in (Phase.UNLOCKING, Phase.GIVEN_UP) for ticket in self.tickets)
+        return any(ticket.phase in (UNLOCKING, GIVEN_UP) for ticket in self.tickets)
 
     def has_unary(self) -> bool:
         return self.is_welcomed and self._outbox.has_unary()
@@ -123,9 +123,9 @@ class Session(Requests):
         attached, self._attached = self._attached, {}
         for ticket in attached.values():
             ticket.call_id, ticket.granted_as_of = 0, math.inf
-            if ticket.phase is Phase.GRANTED:
-                ticket.phase, ticket.token = Phase.WAITING, 0
-            elif ticket.phase is Phase.DETACHED:
+            if ticket.phase is GRANTED:
+                ticket.phase, ticket.token = WAITING, 0
+            elif ticket.phase is DETACHED:
                 self._remove(ticket)
         # The others are created again after the next `Welcome`.
         calls = [call for call in self._outbox.take_all() if call.done or call.kind == "unlock"]
@@ -135,10 +135,10 @@ class Session(Requests):
                 self._fail_call(call, error)
             elif self._keeps_trying(call, error):
                 self._outbox.add(call)
-        if too_large and too_large.ticket and too_large.kind == "lock" and too_large.ticket.phase is Phase.WAITING:
+        if too_large and too_large.ticket and too_large.kind == "lock" and too_large.ticket.phase is WAITING:
             too_large.ticket.may_exist = False
             self._fail_request(too_large.ticket, error, now)
-        for ticket in [it for it in self.tickets if it.phase is Phase.WAITING]:
+        for ticket in [it for it in self.tickets if it.phase is WAITING]:
             if is_final or self._is_out_of_patience(ticket, now):
                 self._fail_request(ticket, error, now)
 
@@ -166,5 +166,5 @@ class Session(Requests):
             ticket.is_renewing = False
             if is_new_store and ticket.token:
                 self._lose(ticket, LockLost("STORE_CHANGED", f"the server does not know the lock {ticket.key} any more"))
-            elif ticket.phase in (Phase.WAITING, Phase.HELD) and not ticket.is_delayed:
+            elif ticket.phase in (WAITING, HELD) and not ticket.is_delayed:
                 self._outbox.add(Call("lock", ticket.request, ticket))

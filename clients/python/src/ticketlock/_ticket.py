@@ -53,6 +53,10 @@ class Phase(enum.Enum):
     ENDED = enum.auto()
 
 
+# These are several times as fast as the attributes of an enum.
+WAITING, GRANTED, HELD, UNLOCKING, GIVEN_UP, DETACHED, ENDED = Phase
+
+
 @dataclass(eq=False, slots=True)
 class Ticket:
     """A request for a lock, from the call until the session has no more work with it."""
@@ -66,7 +70,7 @@ class Ticket:
     auto_renew: bool
     wait_timeout: float
     wait_end: float
-    phase: Phase = Phase.WAITING
+    phase: Phase = WAITING
     # The id of the `lock` call on the present stream, until its last event. Otherwise 0.
     call_id: int = 0
     # The request was sent, so a server may know it.
@@ -95,7 +99,7 @@ class Ticket:
     def start_again(self) -> None:
         """Makes this a new request, which no server knows."""
         self.request.request_id = os.urandom(16)
-        self.phase, self.token, self.deadline, self.may_exist = Phase.WAITING, 0, 0.0, False
+        self.phase, self.token, self.deadline, self.may_exist = WAITING, 0, 0.0, False
 
     def loss(self, lost: Any) -> LockLost:
         text = f"{lost.by}: {lost.message}" if lost.by else f"the lock {self.key} was lost"
@@ -148,7 +152,7 @@ class Call:
         if not self.ticket:
             return False
         if self.kind == "unlock":
-            return self.ticket.phase not in (Phase.UNLOCKING, Phase.GIVEN_UP)
+            return self.ticket.phase not in (UNLOCKING, GIVEN_UP)
         if self.kind == "renew":
-            return self.ticket.phase not in (Phase.GRANTED, Phase.HELD) or self.body.fencing_token != self.ticket.token
-        return self.kind == "lock" and self.ticket.phase not in (Phase.WAITING, Phase.HELD)
+            return self.ticket.phase not in (GRANTED, HELD) or self.body.fencing_token != self.ticket.token
+        return self.kind == "lock" and self.ticket.phase not in (WAITING, HELD)

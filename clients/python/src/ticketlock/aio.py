@@ -28,6 +28,7 @@ __all__ = ["Client", "Error", "Lock", "LockLost", "NotAcquired", "Request", "Una
 
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
+_EventLoop = asyncio.AbstractEventLoop
 # The tasks of callbacks that are coroutine functions. The event loop only has weak references to them.
 _callback_tasks: set[asyncio.Task[object]] = set()
 
@@ -57,7 +58,7 @@ class Client:
         self._configuration = Configuration.of(locals())
         self._is_closed = False
         # Entries of the parent process stay, because their finalizers would write to its connections.
-        self._loops: dict[tuple[_process.Process, asyncio.AbstractEventLoop], Sessions] = {}
+        self._loops: dict[tuple[_process.Process, _EventLoop], Sessions] = {}
 
     def lock(
         self,
@@ -154,33 +155,34 @@ class Client:
 
     async def get(self, key: str) -> LockInfo:
         """Returns who holds the key, and who waits for it."""
-        sessions = self._sessions()
-        info: LockInfo = await _ask(sessions, sessions.get, _options.text("key", key))
+        info: LockInfo = await self._ask(Sessions.get, _options.text("key", key))
         return info
 
     async def renew(self, key: str, fencing_token: int, ttl: Seconds | None = None) -> float:
         """Extends the lease of a detached lock. Returns the seconds for which it is certainly held, or 0 if it has ended."""
-        sessions = self._sessions()
-        return float(await _ask(sessions, sessions.renew, *_options.held(key, fencing_token), _options.seconds("ttl", ttl)))
+        return float(await self._ask(Sessions.renew, *_options.held(key, fencing_token), _options.seconds("ttl", ttl)))
 
     async def unlock_token(self, key: str, fencing_token: int, *, success: bool = True, note: str = "") -> bool:
         """Releases a detached lock. Returns False if it had already ended."""
-        sessions = self._sessions()
-        return bool(await _ask(sessions, sessions.unlock_token, *_options.held(key, fencing_token), _options.outcome(success, note)))
+        return bool(await self._ask(Sessions.unlock_token, *_options.held(key, fencing_token), _options.outcome(success, note)))
 
     async def close(self) -> None:
         """Tells the holders of this process with `on_lost`, releases their locks, and closes the connections. Waits at most 5 s."""
-        self._is_closed = True
+        self._is_closed, here = True, asyncio.get_running_loop()
         for (process, loop), sessions in self._loops.copy().items():
             if process == _process.current() and loop.is_running():
                 # Another loop can end before it has finished.
-                await _wait(_ask(sessions, sessions.close, None), None if loop is asyncio.get_running_loop() else CLOSE_SECONDS)
+                await _wait(_ask(here, sessions, sessions.close, None), None if loop is here else CLOSE_SECONDS)
 
     async def __aenter__(self) -> Client:
         return self
 
     async def __aexit__(self, *_: object) -> None:
         await self.close()
+
+    def _ask(self, operation: Callable[..., None], *arguments: object) -> asyncio.Future[Any]:
+        sessions = self._sessions()
+        return _ask(asyncio.get_running_loop(), sessions, operation, sessions, *arguments)
 
     def _request(self, arguments: Mapping[str, Any]) -> Request:
         options = Options(arguments)
@@ -192,12 +194,12 @@ class Client:
         if self._is_closed:
             raise closed()
         place = _process.current(), asyncio.get_running_loop()
-        if place not in self._loops:
+        if not (sessions := self._loops.get(place)):
             for process, loop in self._loops.copy():
                 if process == place[0] and loop.is_closed():
                     self._loops.pop((process, loop), None)
-            self._loops[place] = Sessions(self._configuration, AsyncioLoop(place[1]))
-        return self._loops[place]
+            sessions = self._loops[place] = Sessions(self._configuration, AsyncioLoop(place[1]))
+        return sessions
 
 
 class Request(Awaitable["Lock"]):
@@ -213,10 +215,10 @@ class Request(Awaitable["Lock"]):
     async def __aenter__(self) -> Lock:
         if self._is_used:
             raise RuntimeError("each request can only be used once")
-        self._is_used, claim = True, self._claim
+        self._is_used, claim, here = True, self._claim, asyncio.get_running_loop()
         claim.check_process()
         try:
-            self._lock = Lock(claim, await _ask(claim.sessions, claim.acquire, asyncio.current_task()))
+            self._lock = Lock(claim, await _ask(here, claim.sessions, claim.acquire, asyncio.current_task(here)))
         except asyncio.CancelledError:
             await _withdraw(claim)
             raise
@@ -279,16 +281,15 @@ class Lock(BaseLock):
             raise
 
     def _ask(self, operation: Callable[..., None], *arguments: object) -> asyncio.Future[Any]:
-        claim, loop = self._claim, self._claim.sessions.loop
-        if isinstance(loop, AsyncioLoop) and loop.loop is not asyncio.get_running_loop() and not claim.has_ended:
+        claim, loop, here = self._claim, self._claim.sessions.loop, asyncio.get_running_loop()
+        if isinstance(loop, AsyncioLoop) and loop.loop is not here and not claim.has_ended:
             raise RuntimeError(f"the lock {self.key} belongs to another event loop; use it only there, or use `ticketlock.Client`")
         # A claim that has ended answers without its loop, which may not run any more.
-        return _ask(None if claim.has_ended else claim.sessions, operation, *arguments)
+        return _ask(here, None if claim.has_ended else claim.sessions, operation, *arguments)
 
 
-def _ask(sessions: Sessions | None, operation: Callable[..., None], *arguments: object) -> asyncio.Future[Any]:
+def _ask(here: _EventLoop, sessions: Sessions | None, operation: Callable[..., None], *arguments: object) -> asyncio.Future[Any]:
     """Starts an operation in the loop of the sessions. Its last argument is the function that gets the result."""
-    here = asyncio.get_running_loop()
     future = here.create_future()
 
     def done(result: object) -> None:
@@ -308,7 +309,7 @@ def _ask(sessions: Sessions | None, operation: Callable[..., None], *arguments: 
 
 async def _withdraw(claim: Claim) -> None:
     """Waits a moment for the server, so that the next request of the caller does not meet this one."""
-    await _wait(_ask(claim.sessions, claim.withdraw), CANCEL_SECONDS)
+    await _wait(_ask(asyncio.get_running_loop(), claim.sessions, claim.withdraw), CANCEL_SECONDS)
 
 
 async def _wait(future: asyncio.Future[Any], seconds: float | None) -> None:
