@@ -70,18 +70,16 @@ class Connection:
         if not self._link:
             return
         channel, now = self._link[0], clock()
-        awaited_ping, responses, broken = channel.awaits_ping, [], None
+        awaited_ping, broken = channel.http.awaits_ping, None
         try:
-            for response in channel.receive(data):
-                responses.append(response)
+            channel.receive(data)
         except Exception as error:
             # TLS, HTTP/2 and invalid messages all have their own types.
             broken = error
-        if responses or awaited_ping != channel.awaits_ping:
+        if channel.responses or awaited_ping != channel.http.awaits_ping:
             self._silent_since, self._ping_at = None, now + _PING_SECONDS
-        for stream, response in responses:
-            if self._link:
-                self._on_response(stream, response, now)
+        while self._link and channel.responses:
+            self._on_response(*channel.responses.popleft(), now)
         if self._link and self.session.failure:
             self._fail(self.session.failure)
         if self._link and broken:
@@ -130,7 +128,7 @@ class Connection:
         if not self._attempt and self.session.has_work() and now >= self._retry_at:
             self._connect(now)
         deadline = self.session.next_deadline(now)
-        if not self._attempt or not (self.session.expects_response() or (self._link and self._link[0].awaits_ping)):
+        if not self._attempt or not (self.session.expects_response() or (self._link and self._link[0].http.awaits_ping)):
             self._silent_since = None
             deadline = min(deadline, self._ping_at if self._link and self.session.tickets else math.inf)
         else:
@@ -154,16 +152,17 @@ class Connection:
             self._token_check_at = now + _TOKEN_SECONDS
             if self._settings.headers() != self._headers:
                 return self._fail(self._unavailable("the token has changed"), keeps_server=True)
-        if channel.is_draining and session.has_unary():
+        if channel.http.is_draining and session.has_unary():
             return self._fail(self._unavailable("the peer closes the connection"), keeps_server=True)
         try:
             while message := session.next_message(now):
                 channel.send(self._stream, message)
-            while session.has_unary() and channel.has_room():
+            while session.has_unary() and channel.http.has_room():
                 call_id, call = session.next_unary()
-                self._unary[channel.start(call.kind, self._headers, call.body)] = call_id
-            if now >= self._ping_at and session.tickets and not session.expects_response() and not channel.awaits_ping:
-                channel.ping()
+                self._unary[(stream := channel.start(call.kind, self._headers))] = call_id
+                channel.send(stream, call.body, is_last=True)
+            if now >= self._ping_at and session.tickets and not session.expects_response() and not channel.http.awaits_ping:
+                channel.http.ping()
             data = channel.data_to_send()
         except Exception as error:
             return self._fail(self._unavailable(error))

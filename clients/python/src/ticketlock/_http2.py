@@ -1,0 +1,213 @@
+"""The client's side of HTTP/2 (RFC 9113), from the bytes of a socket to the headers and data of streams and back. It has no I/O.
+
+The package h2 needs more time for a frame than the rest of the client for a lock, and drops the responses that follow GOAWAY.
+"""
+
+from __future__ import annotations
+
+import contextvars
+import dataclasses
+import logging
+import struct
+from typing import Protocol
+
+import hpack
+
+_PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
+# The length and the type share the first number. The others are the flags and the stream.
+_HEADER = struct.Struct(">IBI")
+_DATA, _HEADERS, _RST_STREAM, _SETTINGS, _PING, _GOAWAY, _WINDOW_UPDATE, _CONTINUATION = 0, 1, 3, 4, 6, 7, 8, 9
+_END_STREAM, _ACK, _END_HEADERS, _PADDED, _PRIORITY = 1, 1, 4, 8, 32
+_HEADER_TABLE_SIZE, _ENABLE_PUSH, _MAX_CONCURRENT_STREAMS, _INITIAL_WINDOW_SIZE = 1, 2, 3, 4
+_CANCEL = 8
+_NUMBER_MASK = 2**31 - 1
+# The defaults of the protocol.
+_FRAME_BYTES, _INITIAL_WINDOW_BYTES, _TABLE_BYTES = 16_384, 65_535, 4_096
+# With this window, the server does not have to wait while the client is paused, and the client rarely has to send an update.
+_WINDOW_BYTES = 4 * 1024 * 1024
+_HEADER_BLOCK_BYTES = 256 * 1024
+
+# At level DEBUG, hpack logs all headers, and so the token. Its messages for other libraries remain.
+_is_secret = contextvars.ContextVar("ticketlock_headers", default=False)
+for _name in ("hpack.hpack", "hpack.table"):
+    logging.getLogger(_name).addFilter(lambda _: not _is_secret.get())
+
+
+class StreamReader(Protocol):
+    def on_headers(self, headers: dict[str, str]) -> None: ...
+
+    def on_data(self, data: bytes) -> None: ...
+
+    def on_end(self, problem: str | None) -> None:
+        """`problem` is `RESET` or `GOAWAY`, unless the peer has completed its response."""
+
+
+@dataclasses.dataclass(slots=True)
+class _Stream:
+    reader: StreamReader
+    # The bytes that flow control allows, and those that it holds back.
+    window: int
+    unsent: bytes = b""
+    # The request ends after the unsent bytes.
+    is_complete: bool = False
+    # The bytes since the last window update.
+    received: int = 0
+
+
+class Http2:
+    def __init__(self) -> None:
+        # The peer has sent GOAWAY: open streams continue, but new ones need another connection.
+        self.is_draining = False
+        self.awaits_ping = False
+        self._output = [_PREFACE]
+        # The beginning of the next frame.
+        self._unread = b""
+        self._streams: dict[int, _Stream] = {}
+        self._next_stream, self._streams_max = 1, _NUMBER_MASK
+        self._window = self._stream_window = _INITIAL_WINDOW_BYTES
+        self._received = 0
+        self._encoder, self._decoder = hpack.Encoder(), hpack.Decoder()
+        # The parts of a header block so far, and whether it ends its stream.
+        self._block, self._block_is_last = b"", False
+        self._write(_SETTINGS, 0, 0, struct.pack(">HIHI", _ENABLE_PUSH, 0, _INITIAL_WINDOW_SIZE, _WINDOW_BYTES))
+        self._write(_WINDOW_UPDATE, 0, 0, struct.pack(">I", _WINDOW_BYTES))
+
+    def has_room(self) -> bool:
+        return len(self._streams) < self._streams_max
+
+    def open(self, headers: dict[str, str], reader: StreamReader) -> int:
+        """Starts a request, and returns its stream."""
+        stream, previous = self._next_stream, _is_secret.set(True)
+        try:
+            block = self._encoder.encode([(name, value, name == "authorization") for name, value in headers.items()])
+        finally:
+            _is_secret.reset(previous)
+        for start in range(0, len(block), _FRAME_BYTES):
+            end = start + _FRAME_BYTES
+            self._write(_CONTINUATION if start else _HEADERS, _END_HEADERS if end >= len(block) else 0, stream, block[start:end])
+        self._streams[stream] = _Stream(reader, self._stream_window)
+        self._next_stream += 2
+        self.is_draining |= self._next_stream > _NUMBER_MASK - 2**10
+        return stream
+
+    def send(self, stream: int, data: bytes, *, is_last: bool = False) -> None:
+        state = self._streams[stream]
+        state.unsent += data
+        state.is_complete = is_last
+        self._write_data(stream, state)
+
+    def ping(self) -> None:
+        self.awaits_ping = True
+        self._write(_PING, 0, 0, bytes(8))
+
+    def data_to_send(self) -> bytes:
+        output, self._output = self._output, []
+        return b"".join(output)
+
+    def receive(self, data: bytes) -> None:
+        """Calls the readers of the streams. Any exception means that the connection is broken."""
+        data, start = self._unread + data, 0
+        while len(data) >= start + _HEADER.size:
+            length_and_kind, flags, stream = _HEADER.unpack_from(data, start)
+            length, kind = divmod(length_and_kind, 256)
+            if length > _FRAME_BYTES:
+                raise ConnectionError("the response is not HTTP/2; check the port, and whether the server uses http or https")
+            if len(data) < (end := start + _HEADER.size + length):
+                break
+            self._on_frame(kind, flags, stream & _NUMBER_MASK, data[end - length : end])
+            start = end
+        self._unread = data[start:]
+
+    def _on_frame(self, kind: int, flags: int, stream: int, payload: bytes) -> None:
+        """Unknown types are ignored."""
+        if kind == _DATA:
+            self._on_data(flags, stream, payload)
+        elif kind in (_HEADERS, _CONTINUATION):
+            self._on_headers(kind, flags, stream, payload)
+        elif kind == _WINDOW_UPDATE:
+            increment = int.from_bytes(payload, "big") & _NUMBER_MASK
+            if not stream:
+                self._window += increment
+            elif stream in self._streams:
+                self._streams[stream].window += increment
+            self._write_all_data()
+        elif kind == _SETTINGS and not flags & _ACK:
+            self._on_settings(dict(struct.iter_unpack(">HI", payload)))
+        elif kind == _PING and flags & _ACK:
+            self.awaits_ping = False
+        elif kind == _PING:
+            self._write(_PING, _ACK, 0, payload)
+        elif kind == _RST_STREAM:
+            self._end(stream, "RESET")
+        elif kind == _GOAWAY:
+            last_stream, code = struct.unpack_from(">II", payload)
+            self.is_draining = True
+            for refused in [it for it in self._streams if code or it > last_stream & _NUMBER_MASK]:
+                self._end(refused, "GOAWAY")
+
+    def _on_data(self, flags: int, stream: int, payload: bytes) -> None:
+        self._received = self._update_window(0, self._received + len(payload))
+        if state := self._streams.get(stream):
+            state.reader.on_data(_without_padding(flags, payload))
+            if flags & _END_STREAM:
+                self._end(stream, None)
+            else:
+                state.received = self._update_window(stream, state.received + len(payload))
+
+    def _on_headers(self, kind: int, flags: int, stream: int, payload: bytes) -> None:
+        if kind == _HEADERS:
+            self._block, self._block_is_last = _without_padding(flags, payload)[5 if flags & _PRIORITY else 0 :], bool(flags & _END_STREAM)
+        elif len(self._block) < _HEADER_BLOCK_BYTES:
+            self._block += payload
+        else:
+            raise ConnectionError("the headers of a response are too long")
+        if not flags & _END_HEADERS:
+            return
+        # The block of a stream that has ended still changes the table of the decoder.
+        headers = {name.decode("latin-1"): value.decode("latin-1") for name, value in self._decoder.decode(self._block, raw=True)}
+        if state := self._streams.get(stream):
+            state.reader.on_headers(headers)
+        if self._block_is_last:
+            self._end(stream, None)
+
+    def _on_settings(self, settings: dict[int, int]) -> None:
+        self._write(_SETTINGS, _ACK, 0, b"")
+        if _HEADER_TABLE_SIZE in settings:
+            self._encoder.header_table_size = min(settings[_HEADER_TABLE_SIZE], _TABLE_BYTES)
+        self._streams_max = settings.get(_MAX_CONCURRENT_STREAMS, self._streams_max)
+        change = settings.get(_INITIAL_WINDOW_SIZE, self._stream_window) - self._stream_window
+        self._stream_window += change
+        for state in self._streams.values():
+            state.window += change
+        self._write_all_data()
+
+    def _end(self, stream: int, problem: str | None) -> None:
+        if state := self._streams.pop(stream, None):
+            if not problem and (state.unsent or not state.is_complete):
+                self._write(_RST_STREAM, 0, stream, struct.pack(">I", _CANCEL))
+            state.reader.on_end(problem)
+
+    def _update_window(self, stream: int, received: int) -> int:
+        """Returns the bytes that the peer has not got back yet."""
+        if received < _WINDOW_BYTES // 2:
+            return received
+        self._write(_WINDOW_UPDATE, 0, stream, struct.pack(">I", received))
+        return 0
+
+    def _write_all_data(self) -> None:
+        for stream, state in self._streams.items():
+            self._write_data(stream, state)
+
+    def _write_data(self, stream: int, state: _Stream) -> None:
+        while (size := min(len(state.unsent), state.window, self._window, _FRAME_BYTES)) > 0:
+            data, state.unsent = state.unsent[:size], state.unsent[size:]
+            state.window -= size
+            self._window -= size
+            self._write(_DATA, _END_STREAM if state.is_complete and not state.unsent else 0, stream, data)
+
+    def _write(self, kind: int, flags: int, stream: int, payload: bytes) -> None:
+        self._output.append(_HEADER.pack(len(payload) << 8 | kind, flags, stream) + payload)
+
+
+def _without_padding(flags: int, payload: bytes) -> bytes:
+    return payload[1 : len(payload) - payload[0]] if flags & _PADDED else payload
