@@ -1,5 +1,5 @@
 //! Goal: the first program in the documentation of each client works as it is, with a server at the usual address, and
-//! releases its lock after SIGTERM.
+//! releases its lock after SIGTERM. Python and TypeScript leave SIGTERM to their second program, which their own tests run.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -12,27 +12,25 @@ use test_support::cli_server::ServerProcess;
 
 use super::agent::{clients, java, node, prepared, python};
 
-/// Starts a server in a network of its own, in which the usual port is free. Runs a command there, once to its end, and once until
-/// SIGTERM. The lock must be free after each run.
+/// Starts a server in a network of its own, in which the usual port is free. Runs a command there to its end, after which the
+/// lock must be free.
 const RUN_WITH_SERVER: &str = r#"
     ip link set lo up; "$0" serve --store memory: --log error >/dev/null & trap "kill $!" EXIT
     "$@"
-    "$0" lock reports/daily -n -- true
+    "$0" lock reports/daily -n -- true"#;
+/// Runs the command again, until SIGTERM.
+const RUN_UNTIL_SIGTERM: &str = r#"
     sh -c 'echo $$; exec "$@"' sh "$@" | { read pid; read token; kill $pid || true; cat; }
     "$0" lock reports/daily -n -- true"#;
 
-/// Runs the program, which must take a lock and print its token.
 fn check(program: &Command) {
+    check_with(&format!("{RUN_WITH_SERVER}{RUN_UNTIL_SIGTERM}"), program);
+}
+
+/// Runs the program, which must take a lock and print its token.
+fn check_with(script: &str, program: &Command) {
     let mut command = Command::new("unshare");
-    command.args([
-        "--user",
-        "--map-root-user",
-        "--net",
-        "sh",
-        "-ec",
-        RUN_WITH_SERVER,
-        &binary(),
-    ]);
+    command.args(["--user", "--map-root-user", "--net", "sh", "-ec", script, &binary()]);
     command.arg(program.get_program()).args(program.get_args());
     command.envs(program.get_envs().filter_map(|(name, value)| Some((name, value?))));
     let output = command.stderr(Stdio::inherit()).output().expect("it runs");
@@ -56,7 +54,7 @@ fn first_program(client: &str, language: &str, file: &str) -> (TempDir, PathBuf)
 #[test]
 fn the_first_program_in_python_works() {
     let (_folder, program) = first_program("python", "python", "example.py");
-    check(&python(&program));
+    check_with(RUN_WITH_SERVER, &python(&program));
 }
 
 #[test]
@@ -78,7 +76,7 @@ fn the_first_program_in_typescript_works() {
     ]);
     let compiled = compile.arg(&program).output().expect("it runs");
     assert!(compiled.status.success(), "{compiled:?}");
-    check(&node(&program.with_extension("js")));
+    check_with(RUN_WITH_SERVER, &node(&program.with_extension("js")));
 }
 
 #[test]

@@ -11,6 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from unittest import mock
 
 from agents import ROOT
+from manual import blocks
 from pauses import pause
 from processes import BOUND_SECONDS, Child, Server
 
@@ -73,6 +74,12 @@ class RuntimeTest(unittest.TestCase):
 
         with mock.patch("socket.getaddrinfo", resolve_slowly), ticketlock.Client(self.server.grpc) as client:
             self.assertFalse(client.get("k").holders)
+
+    def test_the_second_program_of_the_readme_releases_its_lock_after_sigterm(self) -> None:
+        program = blocks("clients/python/README.md", "python")[1].replace("127.0.0.1:8476", self.server.grpc).replace("(2)", "(600)")
+        with Child(sys.executable, "-c", program, env=self.environment) as child, ticketlock.Client(self.server.grpc) as client:
+            child.expect("token")
+            self.assertEqual((child.stop(), client.get("reports/daily").holders), (143, []))
 
     def test_gevent(self) -> None:
         self.check("greenlets")
