@@ -87,14 +87,16 @@ conda() {
   micromamba create --quiet --yes --prefix "$(realpath "$tools")/$1" --override-channels --channel conda-forge "${@:2}"
 }
 
+# node_packages FOLDER: installs the packages of its lock file, unless they are newer than that.
+node_packages() {
+  if ! [ "$1/node_modules" -nt "$1/package-lock.json" ]; then npm ci --prefix "$1" --silent --ignore-scripts; fi
+}
+
 typescript() {
   need node nodejs
   need npm npm
-  if [ clients/typescript/node_modules -nt clients/typescript/package-lock.json ]; then
-    npm run build --prefix clients/typescript --silent
-  else
-    npm ci --prefix clients/typescript --silent
-  fi
+  node_packages clients/typescript
+  npm run build --prefix clients/typescript --silent
 }
 
 # Builds the clients that cargo does not build.
@@ -111,6 +113,7 @@ clients() {
     DEBIAN_FRONTEND=noninteractive apt-get install -q -y --no-install-recommends "${packages[@]}"
   fi
   typescript
+  node_packages tests/typescript
   clients/java/build.sh "$target/clients/java"
   # Debian's Netty needs this library for TLS, but looks for it under another name.
   mkdir -p "$target/clients/jni"
@@ -207,7 +210,7 @@ case $goal in
     ;;
   lint)
     typescript
-    if ! [ tools/lint/node_modules -nt tools/lint/package-lock.json ]; then npm ci --prefix tools/lint --silent --ignore-scripts; fi
+    node_packages tools/lint
     venv=$target/lint python tools/lint/requirements.txt
     ;;
   verify)

@@ -1,100 +1,143 @@
-// The messages of the server that this client uses, with the names of its API, and the description of its calls.
+// The calls and messages of proto/ticketlock/v1, with the fields that this client uses. All durations are numbers of milliseconds.
 
-import { readFileSync } from "node:fs";
+import { bytes, converted, enumeration, flag, integer, integers, message, repeated, text, type Message, type ValueOf } from "./wire.js";
 
-import { loadPackageDefinition, type ClientReadableStream, type ServiceClientConstructor } from "@grpc/grpc-js";
-import { loadFileDescriptorSetFromBuffer } from "@grpc/proto-loader";
+const duration = converted(
+  message({ seconds: [1, integer], nanos: [2, integer] }),
+  ({ seconds = 0, nanos = 0 }) => seconds * 1000 + nanos / 1e6,
+  (milliseconds) => ({ seconds: Math.floor(milliseconds / 1000), nanos: Math.floor((milliseconds % 1000) * 1e6) }),
+);
+/** A map is a list of its entries. */
+const entries = repeated(message({ key: [1, text], value: [2, text] }));
+const mode = enumeration("EXCLUSIVE", "SHARED", "PERMITS");
+const lostReason = enumeration("EXPIRED", "DISCONNECTED", "REVOKED", "MAX_HOLD", "NOT_ACKED", "STORE_CHANGED");
+const outcome = message({ status: [1, enumeration("SUCCESS", "FAILURE", "LOST")], note: [2, text] });
 
-const definition = loadFileDescriptorSetFromBuffer(readFileSync(new URL("descriptors.bin", import.meta.url)), {
-  // Ticket numbers and tokens are less than 2^53.
-  longs: Number,
-  enums: String,
-  oneofs: true,
+const lockRequest = message({
+  key: [1, text],
+  requestId: [3, bytes],
+  attach: [4, message({ mode: [2, enumeration("OR_CREATE", "ONLY")] })],
+  mode: [5, mode],
+  permits: [6, integer],
+  capacity: [7, integer],
+  ttl: [8, duration],
+  waitTimeout: [9, duration],
+  onDisconnect: [10, enumeration("RELEASE", "GRACE", "LEASE")],
+  lockDelay: [14, duration],
+  maxHold: [15, duration],
+  metadata: [16, entries],
+  events: [17, message({ queueUpdates: [1, flag], contended: [2, flag] })],
+  minHold: [18, duration],
+  newest: [19, flag],
+  clientRenews: [20, flag],
+});
+const refused = message({
+  reason: [1, enumeration("WOULD_WAIT", "WAIT_TIMEOUT", "CANCELLED", "DEADLOCK", "REVOKED", "NOT_HELD", "DISCONNECTED", "REPLACED")],
+  obstacle: [2, message({ holder: [1, message({ owner: [1, text] })], operator: [4, message({ by: [1, text], message: [2, text] })] })],
 });
 
-interface Packages {
-  ticketlock: { v1: { LockService: ServiceClientConstructor } };
+const unlockRequest = message({
+  key: [1, text],
+  fencingToken: [3, integer],
+  requestId: [4, bytes],
+  outcome: [5, outcome],
+  abandoned: [6, flag],
+});
+const unlockResponse = message({
+  result: [1, enumeration("RELEASED", "ALREADY_RELEASED", "NOT_FOUND", "LOCK_BY_OTHER", "CANCELLED")],
+  endedBy: [2, lostReason],
+});
+
+const renewItem = message({ key: [1, text], fencingToken: [2, integer], ttl: [3, duration] });
+const renewResult = message({ status: [1, enumeration("RENEWED", "NOT_HELD", "INVALID_TTL")], ttl: [2, duration] });
+
+const getLockRequest = message({ key: [1, text], waitersLimit: [3, integer] });
+const holder = message({
+  owner: [1, text],
+  fencingToken: [3, integer],
+  mode: [4, mode],
+  leaseLeft: [8, duration],
+  metadata: [10, entries],
+});
+const waiter = message({ owner: [1, text], mode: [4, mode], waited: [6, duration], metadata: [8, entries] });
+const getLockResponse = message({
+  lock: [1, message({ holders: [2, repeated(holder)], waiters: [3, repeated(waiter)], waitersTotal: [4, integer] })],
+});
+
+const sessionCall = message({
+  id: [1, integer],
+  lock: [2, lockRequest],
+  unlock: [3, unlockRequest],
+  renew: [4, renewItem],
+  get: [5, getLockRequest],
+});
+const sessionRequest = message({
+  number: [1, integer],
+  seen: [2, integer],
+  hello: [3, message({ owner: [1, text], attach: [2, integer], ackPatience: [3, duration] })],
+  heartbeat: [4, flag],
+  calls: [5, repeated(sessionCall)],
+});
+const sessionEvent = message({
+  id: [1, integer],
+  queued: [3, message({ position: [2, integer] })],
+  granted: [4, message({ fencingToken: [2, integer], ttl: [4, duration], slot: [9, integer] })],
+  contended: [5, message({ waiters: [1, integer] })],
+  revokeRequested: [7, message({ by: [1, text], reason: [2, text], timeLeft: [3, duration] })],
+  lost: [8, message({ reason: [2, lostReason], by: [3, text], message: [4, text] })],
+  refused: [9, refused],
+  unlocked: [10, message({})],
+  unlock: [11, unlockResponse],
+  renew: [12, renewResult],
+  error: [15, message({ code: [1, integer], reason: [2, text], message: [3, text], metadata: [4, entries], retryAfter: [5, duration] })],
+});
+const sessionResponse = message({
+  number: [1, integer],
+  welcome: [
+    3,
+    message({ storeId: [1, bytes], heartbeat: [3, duration], locksMax: [5, integer], waitersMax: [6, integer], callsMax: [7, integer] }),
+  ],
+  heartbeat: [4, message({ notRenewed: [2, integers], shorter: [3, repeated(message({ id: [1, integer], leaseLeft: [2, duration] }))] })],
+  events: [5, repeated(sessionEvent)],
+});
+
+/** A call of `LockService`. */
+export interface Method<Request, Response> {
+  name: string;
+  request: Message<Request>;
+  response: Message<Response>;
 }
 
-export const LockService = (loadPackageDefinition(definition) as unknown as Packages).ticketlock.v1.LockService;
+export const SESSION = { name: "Session", request: sessionRequest, response: sessionResponse };
+export const UNLOCK = { name: "Unlock", request: unlockRequest, response: unlockResponse };
+export const GET_LOCK = { name: "GetLock", request: getLockRequest, response: getLockResponse };
+export const RENEW = {
+  name: "Renew",
+  request: message({ items: [2, repeated(renewItem)] }),
+  response: message({ results: [1, repeated(renewResult)] }),
+};
+export const GET_SERVER_INFO = {
+  name: "GetServerInfo",
+  request: message({}),
+  response: message({ active: [8, flag], activeServer: [9, text] }),
+};
 
-export interface Duration {
-  seconds: number;
-  nanos: number;
-}
+/** The messages of google.rpc in the details of an error. */
+export const STATUS = message({ details: [3, repeated(message({ typeUrl: [1, text], value: [2, bytes] }))] });
+export const ERROR_INFO = message({ reason: [1, text], domain: [2, text], metadata: [3, entries] });
+export const RETRY_INFO = message({ retryDelay: [1, duration] });
 
-export interface LockRequest {
-  key: string;
-  owner: string;
-  request_id: Buffer;
-  attach: { number: number; mode: string };
-  on_disconnect: string;
-  client_renews: boolean;
-  mode: string;
-  permits: number;
-  capacity?: number;
-  ttl?: Duration;
-  wait_timeout?: Duration;
-  min_hold?: Duration;
-  max_hold?: Duration;
-  lock_delay?: Duration;
-  newest?: boolean;
-  /** The library does not support maps in descriptions, so this is a list of their entries. */
-  metadata: { key: string; value: string }[];
-  events: { queue_updates: boolean; contended: boolean };
-}
+export type Outcome = ValueOf<typeof outcome>;
+export type LockRequest = ValueOf<typeof lockRequest>;
+export type Refused = ValueOf<typeof refused>;
+export type UnlockResponse = ValueOf<typeof unlockResponse>;
+export type RenewResult = ValueOf<typeof renewResult>;
+export type GetLockResponse = ValueOf<typeof getLockResponse>;
+export type SessionCall = ValueOf<typeof sessionCall>;
+export type SessionRequest = ValueOf<typeof sessionRequest>;
+export type SessionEvent = ValueOf<typeof sessionEvent>;
+export type SessionResponse = ValueOf<typeof sessionResponse>;
 
-export interface Refused {
-  reason: string;
-  obstacle?: { holder?: { owner: string }; operator?: { by: string; message: string } };
-}
-
-export interface LockResponse {
-  store_id?: Buffer;
-  queued?: { position?: number };
-  granted?: { fencing_token: number; slot?: number };
-  contended?: { waiters?: number };
-  revoke_requested?: { by?: string; reason?: string; time_left?: Partial<Duration> };
-  lost?: { reason: string; by?: string; message?: string };
-  refused?: Refused;
-}
-
-export interface RenewResponse {
-  results: { status: string; ttl?: Partial<Duration> }[];
-}
-
-export interface UnlockResponse {
-  result?: string;
-  ended_by?: string;
-}
-
-export interface TicketMessage {
-  owner: string;
-  mode: string;
-  metadata?: { key?: string; value?: string }[];
-}
-
-export interface GetLockResponse {
-  lock: {
-    holders?: (TicketMessage & { fencing_token: number; lease_left?: Partial<Duration> })[];
-    waiters?: (TicketMessage & { waited?: Partial<Duration> })[];
-    waiters_total?: number;
-  };
-}
-
-export type LockStream = ClientReadableStream<LockResponse>;
-
-export function toOutcome(success: boolean, note: string): object {
-  return { status: success ? "OUTCOME_STATUS_SUCCESS" : "OUTCOME_STATUS_FAILURE", note };
-}
-
-export function toDuration(milliseconds: number | undefined): Duration | undefined {
-  if (milliseconds === undefined) {
-    return undefined;
-  }
-  return { seconds: Math.floor(milliseconds / 1000), nanos: Math.round((milliseconds % 1000) * 1e6) };
-}
-
-export function toMilliseconds(duration: Partial<Duration> | undefined): number {
-  return (duration?.seconds ?? 0) * 1000 + (duration?.nanos ?? 0) / 1e6;
+export function toRecord(map: ValueOf<typeof entries> = []): Record<string, string> {
+  return Object.fromEntries(map.map(({ key = "", value = "" }) => [key, value]));
 }

@@ -1,8 +1,17 @@
 // The errors of the client. `reason` is a name for programs: see docs/errors.md of the server.
 
-import { Metadata, status, type ServiceError } from "@grpc/grpc-js";
+import { toRecord, type Refused, type SessionEvent } from "./api.js";
 
-import { readDetails, type ErrorDetails } from "./details.js";
+/** The names of the status codes of gRPC, by their numbers. */
+const CODES = `OK CANCELLED UNKNOWN INVALID_ARGUMENT DEADLINE_EXCEEDED NOT_FOUND ALREADY_EXISTS PERMISSION_DENIED RESOURCE_EXHAUSTED
+  FAILED_PRECONDITION ABORTED OUT_OF_RANGE UNIMPLEMENTED INTERNAL UNAVAILABLE DATA_LOSS UNAUTHENTICATED`.split(/\s+/);
+const TRANSIENT_CODES = ["UNAVAILABLE", "DEADLINE_EXCEEDED", "INTERNAL", "CANCELLED"];
+
+/** The values that the server has sent with an error. */
+export interface ErrorDetails {
+  metadata?: Record<string, string>;
+  retryAfterMs?: number;
+}
 
 /** A failed request. */
 export class TicketlockError extends Error {
@@ -36,33 +45,33 @@ export function closed(): TicketlockError {
   return new TicketlockError("CLOSED", "the client is closed");
 }
 
-/** The error for a stream that has ended without an error or a last event. */
-export function endedEarly(): ServiceError {
-  const details = "the stream has ended without a result";
-  return Object.assign(new Error(details), { code: status.UNKNOWN, details, metadata: new Metadata() });
+/** Converts the status of a call. The result is an `Unavailable` if the same request can succeed later, or at another server. */
+export function fromStatus({ code = 2, reason, message = "", metadata, retryAfter }: NonNullable<SessionEvent["error"]>): TicketlockError {
+  const name = CODES[code] ?? "UNKNOWN";
+  // A status without a reason comes from a proxy or the network, whatever its code.
+  const kind = !reason || TRANSIENT_CODES.includes(name) ? Unavailable : TicketlockError;
+  return new kind(reason || name, message, { metadata: toRecord(metadata), retryAfterMs: retryAfter });
 }
 
-/** Returns true if the same request can succeed later, or at another server. */
-export function isTransient(error: ServiceError): boolean {
-  // A status without a reason comes from a proxy or the network, whatever its code. Version 0.1 only has the reason in its details.
-  const details = error.metadata?.get("grpc-status-details-bin")[0];
-  const hasReason = error.metadata?.get("ticketlock-reason")[0] || details?.includes("ticketlock");
-  const isFromProxy = typeof error.code === "number" && error.metadata !== undefined && !hasReason;
-  return isFromProxy || [status.UNAVAILABLE, status.DEADLINE_EXCEEDED, status.INTERNAL, status.CANCELLED].includes(error.code);
+/** Returns true if the same call can succeed later. */
+export function isTemporary(error: TicketlockError): boolean {
+  return error instanceof Unavailable || error.retryAfterMs !== undefined;
 }
 
-/** Converts the error of a call. The server adds the reason to its trailers. Other errors stay the same. */
-export function fromGrpc(error: ServiceError): Error {
-  if (error.code === undefined) {
-    return error;
+export function notAcquired(key: string, { reason = "UNSPECIFIED", obstacle }: Refused): NotAcquired {
+  let text = `the lock ${key} was not acquired`;
+  if (obstacle?.holder) {
+    text += `, because ${obstacle.holder.owner} holds it`;
+  } else if (obstacle?.operator) {
+    text += `: ${obstacle.operator.by}: ${obstacle.operator.message ?? ""}`;
   }
-  const reason = error.metadata?.get("ticketlock-reason")[0]?.toString() ?? status[error.code] ?? "UNKNOWN";
-  return new (isTransient(error) ? Unavailable : TicketlockError)(reason, error.details, readDetails(error));
+  return new NotAcquired(reason, text);
 }
 
-/** Returns the pause after which a request can be repeated, if the server has refused it for the moment. */
-export function backOffMs(error: ServiceError): number | undefined {
-  const delay = error.code === status.RESOURCE_EXHAUSTED && !isTransient(error) ? readDetails(error).retryAfterMs : undefined;
-  // The random part keeps the clients from coming back together.
-  return delay === undefined ? undefined : delay * (1 + Math.random() / 2);
+export function invalidTtl(ttlMs: number | undefined): TicketlockError {
+  return new TicketlockError("INVALID_TTL", `ttlMs: ${ttlMs} is out of range; by default, the server allows 100 ms to 24 h`);
+}
+
+export function noResponse(): Unavailable {
+  return new Unavailable("DEADLINE_EXCEEDED", "the server does not respond");
 }

@@ -1,7 +1,11 @@
 // Client of Ticketlock, a fair distributed lock service. README.md shows how to use it.
 
+/// <reference types="node" preserve="true" />
+/// <reference lib="esnext.disposable" preserve="true" />
+
 export { Client, type ClientOptions } from "./client.js";
+export type { ReleaseRequest } from "./ticket.js";
 export { LockLost, NotAcquired, TicketlockError, Unavailable } from "./errors.js";
 export type { Holder, LockInfo, Waiter } from "./info.js";
 export type { Lock } from "./lock.js";
-export type { LockOptions, ReleaseRequest } from "./options.js";
+export type { LockOptions, UnlockOptions, WithLockOptions } from "./options.js";

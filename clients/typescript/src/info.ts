@@ -1,6 +1,6 @@
 // What the server reports about a key.
 
-import { toMilliseconds, type GetLockResponse, type TicketMessage } from "./api.js";
+import { toRecord, type GetLockResponse } from "./api.js";
 
 interface Ticket {
   owner: string;
@@ -24,15 +24,15 @@ export interface LockInfo {
   waitersTotal: number;
 }
 
-export function toLockInfo({ lock: { holders = [], waiters = [], waiters_total: waitersTotal = 0 } }: GetLockResponse): LockInfo {
+export function toLockInfo({ lock: { holders = [], waiters = [], waitersTotal = 0 } = {} }: GetLockResponse): LockInfo {
+  const toTicket = ({ owner = "", mode, metadata }: (typeof holders | typeof waiters)[number]): Ticket => ({
+    owner,
+    mode: mode as Ticket["mode"],
+    metadata: toRecord(metadata),
+  });
   return {
-    holders: holders.map((it) => ({ ...toTicket(it), fencingToken: it.fencing_token, leaseLeftMs: toMilliseconds(it.lease_left) })),
-    waiters: waiters.map((it) => ({ ...toTicket(it), waitedMs: toMilliseconds(it.waited) })),
+    holders: holders.map((it) => ({ ...toTicket(it), fencingToken: it.fencingToken ?? 0, leaseLeftMs: it.leaseLeft ?? 0 })),
+    waiters: waiters.map((it) => ({ ...toTicket(it), waitedMs: it.waited ?? 0 })),
     waitersTotal,
   };
-}
-
-function toTicket({ owner, mode, metadata = [] }: TicketMessage): Ticket {
-  const entries = metadata.map(({ key = "", value = "" }) => [key, value]);
-  return { owner, mode: mode.replace("LOCK_MODE_", "") as Ticket["mode"], metadata: Object.fromEntries(entries) };
 }

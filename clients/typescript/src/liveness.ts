@@ -1,29 +1,42 @@
 // Decides when the client keeps the process alive. Its sockets and timers do not, so a script that forgets a lock ends.
 
 import { getEventListeners } from "node:events";
-import { setTimeout as delay } from "node:timers/promises";
+import { clearTimeout, setInterval, setTimeout } from "node:timers";
+
+import { afterRunning } from "./clock.js";
 
 /** Listeners can be removed without notice, so they are counted at this interval. */
 const CHECK_MS = 250;
 
-/** A pause that lets the process end. */
-export function sleep(milliseconds: number): Promise<void> {
-  return delay(Math.max(0, milliseconds), undefined, { ref: false });
+/** One timer serves all work, because a timer for each lock would be a large part of its cost. */
+let anchor: NodeJS.Timeout | undefined;
+let unfinished = 0;
+
+/** Keeps the process alive until `endWork` is called. */
+export function beginWork(): void {
+  if (unfinished++ === 0) {
+    (anchor ??= setInterval(() => undefined, 3_600_000)).ref();
+  }
+}
+
+export function endWork(): void {
+  if (--unfinished === 0) {
+    anchor?.unref();
+  }
 }
 
 /** Keeps the process alive until the work has ended. */
 export function keepAlive<T>(work: Promise<T>): Promise<T> {
-  const timer = setInterval(() => undefined, 60_000);
-  return work.finally(() => clearInterval(timer));
+  beginWork();
+  return work.finally(endWork);
 }
 
 /** Keeps the process alive until the work has ended, or the time is over. Returns true in the first case. */
 export function endsWithin(work: Promise<unknown>, milliseconds: number): Promise<boolean> {
-  return new Promise((resolve, reject) => {
-    // Node.js would replace a longer time with 1 ms.
-    const timer = setTimeout(() => resolve(false), Math.min(milliseconds, 2 ** 31 - 1));
-    work.finally(() => clearTimeout(timer)).then(() => resolve(true), reject);
+  const ended = new Promise<boolean>((resolve, reject) => {
+    work.finally(afterRunning(milliseconds, () => resolve(false))).then(() => resolve(true), reject);
   });
+  return keepAlive(ended);
 }
 
 /** Keeps the process alive while the signal has listeners. Returns a function that ends this. */

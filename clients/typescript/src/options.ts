@@ -1,11 +1,23 @@
-// The options of a request for a lock.
+// The options of a request for a lock, and the checks of all arguments. Plain JavaScript can pass anything.
 
-import { randomBytes } from "node:crypto";
+import { inspect } from "node:util";
 
-import { toDuration, type LockRequest } from "./api.js";
+import type { LockRequest, Outcome } from "./api.js";
+import type { ReleaseRequest, Request } from "./ticket.js";
+import { TicketlockError } from "./errors.js";
+
+/** The longest duration that Protocol Buffers allow: 10,000 years. */
+const DURATION_MAX_MS = 315_576_000_000_000;
+/** At least the size of a call without its key and metadata. */
+const CALL_BYTES = 128;
+/** Names that people try, and the options that they mean. */
+const MISTAKES = new Map([
+  ...["ttl", "waitTimeout", "minHold", "maxHold", "lockDelay"].map((name) => [name, `${name}Ms`] as const),
+  ...["timeout", "timeoutMs", "wait"].map((name) => [name, "waitTimeoutMs"] as const),
+]);
 
 export interface LockOptions {
-  /** Limits the time in the queue. 0 means that the request never waits. Default: no limit. */
+  /** Limits the time in the queue. 0 means that the request never waits. Default: no limit, as with `Infinity`. */
   waitTimeoutMs?: number;
   /** The length of the lease. If this process dies or becomes unreachable, the lock ends after at most this time. Default: 30 s. */
   ttlMs?: number;
@@ -37,35 +49,166 @@ export interface LockOptions {
   onReleaseRequested?: (request: ReleaseRequest) => void;
 }
 
-/** An operator asks for a lock. It is revoked unless it is released in time. */
-export interface ReleaseRequest {
-  by: string;
-  message: string;
-  withinMs: number;
+export interface WithLockOptions extends LockOptions {
+  /** If an enclosing `withLock` of this client holds the key, the callback runs at once with that lock. */
+  reentrant?: boolean;
 }
 
-export function toRequest(key: string, owner: string, options: LockOptions): LockRequest {
-  const hasPermits = options.permits !== undefined || options.capacity !== undefined;
-  if (options.shared && hasPermits) {
+/** The result of the work, for the next holder. */
+export interface UnlockOptions {
+  success?: boolean;
+  note?: string;
+}
+
+export function toRequest(key: string, options: LockOptions, now: number, mayWait: boolean): Request {
+  checkNames(options);
+  const [permits, capacity] = [toCount("permits", options.permits), toCount("capacity", options.capacity)];
+  const [isShared, hasPermits] = [toFlag("shared", options.shared), permits !== undefined || capacity !== undefined];
+  if (isShared && hasPermits) {
     throw new TypeError("shared: a shared lock has no permits; remove `shared`, or `permits` and `capacity`");
   }
+  const { signal, onQueued, onContended } = options;
+  if (signal && typeof signal.addEventListener !== "function") {
+    throw wrongType("signal", signal, "an AbortSignal, such as `controller.signal`");
+  }
+  checkCallback("onQueued", onQueued);
+  checkCallback("onContended", onContended);
+  checkCallback("onReleaseRequested", options.onReleaseRequested);
+  const waitMs = toLimit("waitTimeoutMs", options.waitTimeoutMs, "INVALID_WAIT_TIMEOUT") ?? Infinity;
+  const metadata = toEntries(options.metadata);
+  const message: LockRequest = {
+    key,
+    requestId: undefined,
+    attach: undefined,
+    mode: hasPermits ? "PERMITS" : isShared ? "SHARED" : undefined,
+    permits: permits ?? (hasPermits ? 1 : undefined),
+    capacity,
+    ttl: toDuration("ttlMs", options.ttlMs, "INVALID_TTL") ?? 30_000,
+    waitTimeout: undefined,
+    onDisconnect: "GRACE",
+    lockDelay: toDuration("lockDelayMs", options.lockDelayMs, "INVALID_LOCK_DELAY"),
+    maxHold: toLimit("maxHoldMs", options.maxHoldMs, "INVALID_MAX_HOLD"),
+    metadata,
+    events: onQueued || onContended ? { queueUpdates: Boolean(onQueued), contended: Boolean(onContended) } : undefined,
+    minHold: toDuration("minHoldMs", options.minHoldMs, "INVALID_MIN_HOLD"),
+    newest: toFlag("newest", options.newest),
+    clientRenews: true,
+  };
+  const bytes =
+    CALL_BYTES + Buffer.byteLength(key) + (metadata?.reduce((sum, it) => sum + 12 + Buffer.byteLength(it.key + it.value), 0) ?? 0);
   return {
     key,
-    owner,
-    request_id: randomBytes(16),
-    attach: { number: 0, mode: "ATTACH_MODE_OR_CREATE" },
-    on_disconnect: "ON_DISCONNECT_GRACE",
-    client_renews: true,
-    mode: hasPermits ? "LOCK_MODE_PERMITS" : options.shared ? "LOCK_MODE_SHARED" : "LOCK_MODE_EXCLUSIVE",
-    permits: options.permits ?? Number(hasPermits),
-    capacity: options.capacity,
-    ttl: toDuration(options.ttlMs ?? 30_000),
-    wait_timeout: toDuration(options.waitTimeoutMs),
-    min_hold: toDuration(options.minHoldMs),
-    max_hold: toDuration(options.maxHoldMs),
-    lock_delay: toDuration(options.lockDelayMs),
-    newest: options.newest,
-    metadata: Object.entries(options.metadata ?? {}).map(([key, value]) => ({ key, value })),
-    events: { queue_updates: options.onQueued !== undefined, contended: options.onContended !== undefined },
+    message,
+    bytes,
+    waitEnd: mayWait && waitMs > 0 ? now + waitMs : -Infinity,
+    autoRenew: toFlag("autoRenew", options.autoRenew) ?? true,
   };
+}
+
+export function toOutcome(options: UnlockOptions | undefined): Outcome {
+  const { success, note } = toObject("options", options);
+  return { status: (toFlag("success", success) ?? true) ? "SUCCESS" : "FAILURE", note: note ? String(note) : undefined };
+}
+
+export function toObject<T extends object>(name: string, value: T | undefined | null): Partial<T> {
+  if (typeof (value ?? {}) !== "object" || Array.isArray(value)) {
+    throw wrongType(name, value, "an object");
+  }
+  return value ?? {};
+}
+
+export function toText(name: string, value: unknown): string {
+  if (typeof value === "string") {
+    return value;
+  }
+  // Objects such as URLs and ids have a text of their own.
+  const text = value === undefined || value === null || typeof value === "function" ? undefined : String(value);
+  if (text === undefined || text.startsWith("[object ")) {
+    throw wrongType(name, value, "a string");
+  }
+  return text;
+}
+
+export function toFlag(name: string, value: unknown): boolean | undefined {
+  if (value === undefined || value === null) {
+    return undefined;
+  } else if (typeof value !== "boolean" && value !== 0 && value !== 1) {
+    throw wrongType(name, value, "true or false");
+  }
+  return Boolean(value);
+}
+
+export function toFencingToken(value: unknown): number {
+  return toInteger("fencingToken", value ?? NaN, Number.MAX_SAFE_INTEGER, "INVALID_TOKEN");
+}
+
+/** `reason` is that of the server for other values that are out of range. */
+export function toDuration(name: string, value: unknown, reason: string): number | undefined {
+  if (value === undefined || value === null) {
+    return undefined;
+  }
+  const milliseconds = toNumber(name, value, "a number of milliseconds");
+  if (!(milliseconds >= 0 && milliseconds <= DURATION_MAX_MS)) {
+    throw outOfRange(name, value, reason, "a finite number of milliseconds that is not negative");
+  }
+  return milliseconds;
+}
+
+/** Like `toDuration`, for an option whose absence means that there is no limit. */
+export function toLimit(name: string, value: unknown, reason: string): number | undefined {
+  return typeof value === "number" && value > DURATION_MAX_MS ? undefined : toDuration(name, value, reason);
+}
+
+export function checkCallback(name: string, value: unknown): void {
+  if (value && typeof value !== "function") {
+    throw wrongType(name, value, "a function");
+  }
+}
+
+function checkNames(options: object): void {
+  for (const name in options) {
+    const meant = MISTAKES.get(name);
+    if (meant && !(meant in options)) {
+      MISTAKES.delete(name);
+      process.emitWarning(`${name}: a lock has no such option, so it is ignored; use ${meant}`, { code: "TICKETLOCK_UNKNOWN_OPTION" });
+    }
+  }
+}
+
+function toCount(name: string, value: unknown): number | undefined {
+  return value === undefined || value === null ? undefined : toInteger(name, value, 2 ** 32 - 1, "INVALID_PERMITS");
+}
+
+function toInteger(name: string, value: unknown, max: number, reason: string): number {
+  const number = toNumber(name, value, "a whole number");
+  if (!Number.isInteger(number) || number < 1 || number > max) {
+    throw outOfRange(name, value, reason, "a positive whole number");
+  }
+  return number;
+}
+
+/** Numbers often come from variables or JSON as text. */
+function toNumber(name: string, value: unknown, expected: string): number {
+  const isNumericText = typeof value === "string" && value.trim() !== "" && !Number.isNaN(Number(value));
+  if (typeof value !== "number" && typeof value !== "bigint" && !isNumericText) {
+    throw wrongType(name, value, expected);
+  }
+  return Number(value);
+}
+
+function toEntries(metadata: object | undefined): { key: string; value: string }[] | undefined {
+  if (!metadata) {
+    return undefined;
+  } else if (Symbol.iterator in toObject("metadata", metadata)) {
+    throw wrongType("metadata", metadata, "a plain object, such as the result of Object.fromEntries");
+  }
+  return Object.entries(metadata).map(([key, value]) => ({ key, value: toText(`metadata.${key}`, value ?? "") }));
+}
+
+function wrongType(name: string, value: unknown, expected: string): TypeError {
+  return new TypeError(`${name}: expected ${expected}, but got ${inspect(value, { depth: -1, maxStringLength: 40 })}`);
+}
+
+function outOfRange(name: string, value: unknown, reason: string, expected: string): TicketlockError {
+  return new TicketlockError(reason, `${name}: ${value} is out of range; expected ${expected}`, { metadata: { field: name } });
 }

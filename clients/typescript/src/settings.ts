@@ -2,7 +2,7 @@
 // a path, because people also put the secret itself where its path belongs.
 
 import { X509Certificate } from "node:crypto";
-import { existsSync, readFileSync } from "node:fs";
+import { existsSync, readFileSync, statSync } from "node:fs";
 import { resolve } from "node:path";
 import * as tls from "node:tls";
 
@@ -27,7 +27,13 @@ export interface Credentials {
   certKey?: string;
 }
 
-export function listEndpoints(endpoints: string | string[] = []): string[] {
+export function listEndpoints(endpoints?: string | string[] | null): string[] {
+  endpoints ??= [];
+  if (![endpoints].flat().every((url) => typeof url === "string")) {
+    throw new TypeError(
+      'endpoints: expected a string such as "http://HOST:PORT", or an array of them; the options are the second argument',
+    );
+  }
   const split = (urls: string | string[]) => (typeof urls === "string" ? urls.split(",") : urls).map((url) => url.trim()).filter(Boolean);
   return [endpoints, variable("TICKETLOCK_ENDPOINT")].map(split).find((urls) => urls.length > 0) ?? ["http://127.0.0.1:8476"];
 }
@@ -36,8 +42,20 @@ export function isLoopback({ hostname }: URL): boolean {
   return /^(localhost|\[::1\]|127(\.\d+){3})$/.test(hostname);
 }
 
-function protectsToken(endpoint: URL): boolean {
+export function protectsToken(endpoint: URL): boolean {
   return endpoint.protocol === "https:" || isLoopback(endpoint);
+}
+
+/** Checks the types, because plain JavaScript can pass anything. */
+export function checkCredentials(options: Credentials): void {
+  for (const name of ["token", "tokenFile", "ca", "cert", "certKey"] as const) {
+    const value: unknown = options[name] ?? "";
+    if (typeof value !== "string") {
+      throw new TypeError(
+        `${name}: expected a string${name === "token" ? "" : " with the path of a file"}, but its type is ${typeof value}`,
+      );
+    }
+  }
 }
 
 export function parseEndpoint(url: string): URL {
@@ -75,21 +93,52 @@ export function tokenSource(options: Credentials, endpoints: URL[]): () => strin
   };
 }
 
-/** Returns a function for the TLS settings. It reads the files when it is first called. */
+/** Returns a function for the TLS settings. It reads the files when it is first called, and again whenever one has changed. */
 export function tlsSource(options: Credentials): () => tls.SecureContext {
+  const [ca, cert, key] = [
+    (options.ca ?? variable("TICKETLOCK_CA")) || variable("GRPC_DEFAULT_SSL_ROOTS_FILE_PATH"),
+    options.cert ?? variable("TICKETLOCK_CERT"),
+    options.certKey ?? variable("TICKETLOCK_CERT_KEY"),
+  ].map((file) => file && resolve(file)) as [string, string, string];
+  const certArgument = options.cert || options.certKey;
   let context: tls.SecureContext | undefined;
-  return () => (context ??= createContext(options));
+  let [versions, hasCertificate] = ["", false];
+  const load = (): tls.SecureContext => {
+    const common = { ca: ca ? readAuthorities(ca) : defaultAuthorities(), ciphers: process.env.GRPC_SSL_CIPHER_SUITES };
+    try {
+      const loaded = withCertificate(common, [cert, key]);
+      hasCertificate = true;
+      return loaded;
+    } catch (error) {
+      if (hasCertificate) {
+        throw error;
+      }
+      ignoreIfInherited(error, certArgument);
+      return tls.createSecureContext(common);
+    }
+  };
+  return () => {
+    const current = [...(ca ? [ca] : systemFiles()), cert, key].map(versionOf).join();
+    if (!context || current !== versions) {
+      try {
+        [context, versions] = [load(), current];
+      } catch (error) {
+        // While the files are being replaced, the previous ones stay in use.
+        if (!context) {
+          throw error;
+        }
+      }
+    }
+    return context;
+  };
 }
 
-function createContext(options: Credentials): tls.SecureContext {
-  const caFile = (options.ca ?? variable("TICKETLOCK_CA")) || variable("GRPC_DEFAULT_SSL_ROOTS_FILE_PATH");
-  const ca = caFile ? readAuthorities(caFile) : defaultAuthorities();
-  const common = { ca, ciphers: process.env.GRPC_SSL_CIPHER_SUITES };
+function versionOf(file: string): string {
   try {
-    return withCertificate(common, options);
-  } catch (error) {
-    ignoreIfInherited(error, options.cert || options.certKey);
-    return tls.createSecureContext(common);
+    const { ino, size, ctimeMs } = statSync(file);
+    return `${ino} ${size} ${ctimeMs}`;
+  } catch {
+    return "";
   }
 }
 
@@ -101,9 +150,8 @@ function ignoreIfInherited(error: unknown, argument: string | undefined): void {
   process.emitWarning(`a variable is ignored: ${(error as Error).message}`);
 }
 
-function withCertificate(common: tls.SecureContextOptions, options: Credentials): tls.SecureContext {
+function withCertificate(common: tls.SecureContextOptions, files: string[]): tls.SecureContext {
   const setting = "cert and certKey (TICKETLOCK_CERT, TICKETLOCK_CERT_KEY)";
-  const files = [options.cert ?? variable("TICKETLOCK_CERT"), options.certKey ?? variable("TICKETLOCK_CERT_KEY")];
   const [cert, key] = files.some(Boolean) ? files.map((file) => read(file, setting)) : [];
   try {
     return tls.createSecureContext({ ...common, cert, key });
@@ -126,8 +174,11 @@ function readAuthorities(file: string): Buffer {
 function defaultAuthorities(): string[] {
   // Node.js has this since 22.15. It also reads the stores of Windows and macOS.
   const system = (tls as { getCACertificates?: (type: string) => string[] }).getCACertificates?.("system") ?? [];
-  const files = [variable("SSL_CERT_FILE") || (SYSTEM_FILES.find(existsSync) ?? ""), variable("NODE_EXTRA_CA_CERTS")];
-  return [...tls.rootCertificates, ...system, ...files.filter(existsSync).map((file) => readFileSync(file, "utf8"))];
+  return [...tls.rootCertificates, ...system, ...systemFiles().map((file) => readFileSync(file, "utf8"))];
+}
+
+function systemFiles(): string[] {
+  return [variable("SSL_CERT_FILE") || (SYSTEM_FILES.find(existsSync) ?? ""), variable("NODE_EXTRA_CA_CERTS")].filter(existsSync);
 }
 
 function readToken(file: string): string {
@@ -157,6 +208,6 @@ function read(file: string, setting: string): Buffer {
   }
 }
 
-function variable(name: string): string {
+export function variable(name: string): string {
   return process.env[name]?.trim() ?? "";
 }

@@ -1,0 +1,93 @@
+// Calls that belong to no lock of this client. A session cannot carry them, because it only acts for its own owner.
+
+import type { Method } from "./api.js";
+import { clock, sleep } from "./clock.js";
+import { Unavailable } from "./errors.js";
+import { RETRY_MS, type Servers } from "./servers.js";
+import type { Transport } from "./transport.js";
+
+/** Bound: calls in progress. Further ones wait in the client. Proxies allow about 100 on a connection. */
+const CALLS_MAX = 64;
+
+export class Calls {
+  private transport: Transport | undefined;
+  /** The number of calls in progress on each connection. One that was replaced stays open until its last call has ended. */
+  private readonly users = new Map<Transport, number>();
+  private running = 0;
+  private readonly waiting: (() => void)[] = [];
+  /** The time of the first failure since a server has last responded. */
+  private failingSince = Infinity;
+  private isClosed = false;
+
+  constructor(
+    private readonly servers: Servers,
+    private readonly timeoutMs: number,
+  ) {}
+
+  /** Repeats a call until a server answers, or none has done so for the timeout. */
+  async call<Request, Response>(method: Method<Request, Response>, request: Request): Promise<Response> {
+    const started = clock();
+    if (this.running < CALLS_MAX) {
+      this.running += 1;
+    } else {
+      await new Promise<void>((resolve) => this.waiting.push(resolve));
+    }
+    try {
+      for (let since = Infinity; !this.isClosed; await sleep(RETRY_MS)) {
+        try {
+          return await this.attempt(method, request);
+        } catch (error) {
+          since = Math.min(since, Math.max(started, this.failingSince));
+          if (!(error instanceof Unavailable) || clock() + RETRY_MS > since + this.timeoutMs) {
+            throw error;
+          }
+        }
+      }
+      throw new Unavailable("UNAVAILABLE", "the client is closed");
+    } finally {
+      // The next call takes over the place of this one.
+      const next = this.waiting.shift();
+      this.running -= next ? 0 : 1;
+      next?.();
+    }
+  }
+
+  close(): void {
+    this.isClosed = true;
+    this.users.forEach((_, transport) => transport.close());
+  }
+
+  private async attempt<Request, Response>(method: Method<Request, Response>, request: Request): Promise<Response> {
+    if (!this.transport?.acceptsCalls) {
+      this.transport = this.servers.connect();
+    }
+    const { transport } = this;
+    this.count(transport, 1);
+    try {
+      const response = await transport.call(method, this.servers.headers(), request);
+      this.failingSince = Infinity;
+      return response;
+    } catch (error) {
+      if (error instanceof Unavailable) {
+        this.failingSince = Math.min(this.failingSince, clock());
+        if (transport === this.transport && !this.isClosed) {
+          this.transport = undefined;
+          this.servers.failOver(transport, error);
+        }
+      }
+      throw error;
+    } finally {
+      this.count(transport, -1);
+    }
+  }
+
+  private count(transport: Transport, change: number): void {
+    this.users.set(transport, (this.users.get(transport) ?? 0) + change);
+    for (const [it, calls] of this.users) {
+      if (calls === 0 && it !== this.transport) {
+        this.users.delete(it);
+        it.close();
+      }
+    }
+  }
+}

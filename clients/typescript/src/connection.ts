@@ -1,0 +1,221 @@
+// Runs a session on a stream: it reconnects, watches for a silent server, and delivers notifications. It knows nothing of the rules of locks.
+
+import { clearTimeout, setImmediate, setTimeout } from "node:timers";
+
+import { SESSION, type SessionRequest, type SessionResponse } from "./api.js";
+import { clock, CLOCK_MS, STEP_MS } from "./clock.js";
+import { fromStatus, noResponse, Unavailable, type TicketlockError } from "./errors.js";
+import { RETRY_MS, type Servers } from "./servers.js";
+import type { Session } from "./session.js";
+import { endedEarly, SILENCE_MS, type Transport } from "./transport.js";
+
+/** A quiet connection is checked at this interval. Otherwise, a server that hangs and a broken network would go unnoticed. */
+const PING_MS = 3_000;
+/** A connection without locks is closed after this time, so a client that is never closed does not keep it forever. */
+const IDLE_MS = 300_000;
+
+/** One attempt to run the session. */
+interface Stream {
+  transport: Transport;
+  /** The headers with which it was opened, as text. */
+  credentials: string;
+  send?: (request: SessionRequest) => void;
+  isPinging: boolean;
+  /** On the session's `runMs`: the time since which a response is expected, and none has arrived. */
+  silentSince: number;
+  heardAt: number;
+  checkedAt: number;
+}
+
+export class Connection {
+  private stream: Stream | undefined;
+  /** The earliest time of the next attempt to connect. */
+  private connectAt = 0;
+  private usedAt = 0;
+  private timer: NodeJS.Timeout | undefined;
+  private timerAt = Infinity;
+  private isFlushPlanned = false;
+  private onEmpty: (() => void)[] = [];
+
+  constructor(
+    readonly session: Session,
+    private readonly servers: Servers,
+  ) {}
+
+  /** Call this after a call of the session. All calls that the program makes until it waits share a message. */
+  wake(): void {
+    if (!this.isFlushPlanned) {
+      this.isFlushPlanned = true;
+      process.nextTick(this.flush);
+    }
+  }
+
+  /** Waits until the session has neither locks nor unlocks. */
+  emptied(): Promise<void> {
+    this.wake();
+    return new Promise((resolve) => this.onEmpty.push(resolve));
+  }
+
+  close(): void {
+    this.session.close();
+    this.disconnect(new Unavailable("UNAVAILABLE", "the client is closed"));
+    this.deliver();
+  }
+
+  private readonly flush = (): void => {
+    this.isFlushPlanned = false;
+    const { session } = this;
+    const now = clock();
+    if (!session.isEmpty) {
+      this.usedAt = now;
+      this.stream ??= now >= this.connectAt ? this.connect(now) : undefined;
+    }
+    const { stream } = this;
+    if (stream?.send) {
+      for (let message = session.nextMessage(now); message; message = session.nextMessage(now)) {
+        stream.send(message);
+      }
+    }
+    const check = !stream ? Infinity : session.isAwaiting || stream.isPinging ? now + STEP_MS : stream.heardAt + PING_MS;
+    this.plan(Math.min(session.nextDeadline(now), check, stream || session.isEmpty ? Infinity : this.connectAt), now);
+    this.deliver();
+  };
+
+  private deliver(): void {
+    const { notifications } = this.session;
+    if (notifications.length > 0) {
+      this.session.notifications = [];
+      notifications.forEach(([ticket, notification]) => ticket.observer.onNotification(notification));
+    }
+    if (this.onEmpty.length > 0 && this.session.isEmpty) {
+      this.onEmpty.splice(0).forEach((resolve) => resolve());
+    }
+  }
+
+  private plan(at: number, now: number): void {
+    if (at < this.timerAt) {
+      clearTimeout(this.timer);
+      this.timerAt = at;
+      // A timer stops while the machine sleeps, so none is long.
+      this.timer = setTimeout(this.onTimer, Math.ceil(Math.min(Math.max(1, at - now), PING_MS))).unref();
+    }
+  }
+
+  private readonly onTimer = (): void => {
+    // Order: in a busy program, each turn of the event loop takes long, so renewals leave in this one. Node.js reads its sockets before it
+    // runs immediates, so `tick` knows all that has arrived.
+    this.flush();
+    setImmediate(this.tick);
+  };
+
+  private readonly tick = (): void => {
+    const { session, stream } = this;
+    const now = clock();
+    this.timerAt = Infinity;
+    // Order: what the session plans now has not been sent yet.
+    const wasAwaiting = session.isAwaiting;
+    session.tick(now);
+    if (stream) {
+      stream.silentSince = wasAwaiting || stream.isPinging ? stream.silentSince : session.runMs;
+      this.watch(stream, now);
+    }
+    this.flush();
+  };
+
+  private watch(stream: Stream, now: number): void {
+    const { session } = this;
+    if (session.runMs - stream.silentSince > SILENCE_MS) {
+      return this.fail(stream, noResponse());
+    } else if (session.isEmpty && now > this.usedAt + IDLE_MS) {
+      return this.disconnect(endedEarly());
+    } else if (now >= stream.checkedAt + PING_MS && this.replaceCredentials(stream, now)) {
+      return;
+    }
+    if (now >= stream.heardAt + PING_MS && !session.isAwaiting && !stream.isPinging) {
+      stream.isPinging = true;
+      stream.transport.ping(() => {
+        stream.isPinging = false;
+        stream.heardAt = clock();
+      });
+    }
+  }
+
+  private connect(now: number): Stream {
+    const [transport, headers] = [this.servers.connect(), this.servers.headers()];
+    const stream: Stream = {
+      transport,
+      credentials: JSON.stringify(headers),
+      isPinging: false,
+      silentSince: this.session.runMs,
+      heardAt: now,
+      checkedAt: now,
+    };
+    this.connectAt = now + RETRY_MS;
+    const listener = {
+      onMessage: (response: SessionResponse) => this.onMessage(stream, response),
+      onEnd: (error: TicketlockError = endedEarly()) => this.fail(stream, error),
+    };
+    transport.open(SESSION, headers, listener, (send) => {
+      stream.send = send;
+      stream.silentSince = this.session.runMs;
+      this.session.onStreamOpened();
+      this.wake();
+    });
+    return stream;
+  }
+
+  private onMessage(stream: Stream, response: SessionResponse): void {
+    const now = clock();
+    const errors = response.events?.filter((event) => event.error).map((event) => event.error!) ?? [];
+    // The next stream repeats all calls, so this message is not needed then.
+    if (
+      errors.some(({ reason }) => reason === "UNAUTHENTICATED" || reason === "PERMISSION_DENIED") &&
+      this.replaceCredentials(stream, now)
+    ) {
+      return;
+    }
+    stream.heardAt = now;
+    stream.silentSince = this.session.runMs;
+    this.session.onMessage(response, now);
+    const standby = errors.find(({ reason }) => reason === "NOT_ACTIVE");
+    if (standby) {
+      this.fail(stream, fromStatus(standby));
+    }
+    this.deliver();
+    // The callers that have been woken run first, so that their next calls join the message.
+    queueMicrotask(() => this.wake());
+  }
+
+  /** A stream keeps the token with which it was opened. Ends it, and returns true, if there is a new one. */
+  private replaceCredentials(stream: Stream, now: number): boolean {
+    stream.checkedAt = now;
+    const hasChanged = JSON.stringify(this.servers.headers()) !== stream.credentials;
+    if (hasChanged) {
+      this.disconnect(new Unavailable("UNAVAILABLE", "the credentials have changed"));
+    }
+    return hasChanged;
+  }
+
+  private fail(stream: Stream, error: TicketlockError): void {
+    if (stream !== this.stream) {
+      return;
+    }
+    // If a proxy ends a stream that has worked, the address is probably still the right one.
+    const isReset = this.session.isWelcomed && !stream.transport.error && ["CANCELLED", "INTERNAL", "UNKNOWN"].includes(error.reason);
+    if (error instanceof Unavailable && !isReset) {
+      this.servers.failOver(stream.transport, error);
+    }
+    this.disconnect(error);
+  }
+
+  private disconnect(error: TicketlockError): void {
+    const { stream } = this;
+    const now = clock();
+    this.stream = undefined;
+    stream?.transport.close();
+    // An attempt to connect keeps the process alive. Without a pause between two of them, it could never end.
+    this.connectAt = Math.max(this.connectAt, now + CLOCK_MS);
+    this.session.onStreamLost(error, now);
+    this.wake();
+  }
+}

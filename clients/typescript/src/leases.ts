@@ -1,0 +1,115 @@
+// The part of a session that keeps leases: it decides between a heartbeat and `renew` calls, and finds the leases that have ended.
+//
+// A heartbeat renews all locks on the stream. So none is sent while the stream has a lock that the client must not keep.
+
+import type { SessionResponse } from "./api.js";
+import { CLOCK_MS } from "./clock.js";
+import type { Ticket, Renewal } from "./ticket.js";
+import type { Outbox } from "./outbox.js";
+
+/** The clocks of client and server may differ by 1 %, so the client counts on a shorter lease. */
+const LEASE_PART = 0.98;
+/** The minimum time between two renewals of a lock. */
+const RENEW_MS = 50;
+
+/** Returns the time until which a lock is certainly held, if the request for its lease was sent at `sentAt`. */
+export function certainUntil(sentAt: number, leaseMs: number): number {
+  return sentAt + leaseMs * LEASE_PART - CLOCK_MS;
+}
+
+export class Leases {
+  /** The time of the next `check`. */
+  checkAt = Infinity;
+  /** The heartbeat that has no response yet. Its number is `Infinity` until it is sent. */
+  heartbeat: { number: number; sentAt: number } | undefined;
+
+  constructor(private readonly outbox: Outbox) {}
+
+  /** Records a lease that the server has confirmed, and plans its renewal. It never shortens an earlier one. */
+  extend(ticket: Ticket, sentAt: number, leaseMs: number, now: number): void {
+    if (ticket.request.message.maxHold && leaseMs < ticket.ttlMs * LEASE_PART) {
+      ticket.expiryReason = "MAX_HOLD";
+    }
+    ticket.heldUntil = Math.max(ticket.heldUntil, certainUntil(sentAt, leaseMs));
+    ticket.leaseEnd = Math.max(ticket.leaseEnd, now + leaseMs + CLOCK_MS);
+    if (ticket.request.autoRenew) {
+      // The pause also counts from the request, so a program that reads the response late renews at once.
+      const pauseMs = Math.max(RENEW_MS, (ticket.heldUntil - sentAt) / 3);
+      ticket.renewFrom = sentAt + pauseMs / 2;
+      ticket.renewAt = sentAt + pauseMs;
+    }
+    this.checkAt = Math.min(this.checkAt, ticket.renewAt, ticket.heldUntil);
+  }
+
+  /** Schedules a `renew` call, which also acknowledges a grant. */
+  renew(ticket: Ticket): void {
+    if (!ticket.isRenewing) {
+      ticket.isRenewing = true;
+      this.outbox.addCall(renewal(ticket, false));
+    }
+  }
+
+  /** Starts the renewals that are due, and returns the locks whose lease has ended. It visits each ticket once. */
+  check(tickets: Iterable<Ticket>, now: number): Ticket[] {
+    const [expired, due]: [Ticket[], Ticket[]] = [[], []];
+    let next = Infinity;
+    for (const ticket of tickets) {
+      if (ticket.phase !== "held") {
+        continue;
+      } else if (ticket.heldUntil <= now) {
+        expired.push(ticket);
+        continue;
+      }
+      next = Math.min(next, ticket.heldUntil, now < ticket.renewFrom ? ticket.renewAt : Infinity);
+      // The response to a repeated `lock` call has a new lease, too.
+      if (now >= ticket.renewFrom && (ticket.attachment === "granted" || ticket.isPaused)) {
+        due.push(ticket);
+      }
+    }
+    // A short lease must not make the server renew thousands of long ones.
+    if (expired.length === 0 && 2 * due.length > this.outbox.attached.size && due.some(isKeptByHeartbeats)) {
+      this.startHeartbeat();
+    }
+    const number = this.heartbeat?.number ?? 0;
+    due.forEach((ticket) => (isKeptByHeartbeats(ticket) && ticket.confirmedAfter < number) || this.renew(ticket));
+    this.checkAt = expired.length > 0 ? now : Math.max(next, now + CLOCK_MS);
+    return expired;
+  }
+
+  /** Returns false if a heartbeat would keep a lock that has to end with its lease. */
+  startHeartbeat(): boolean {
+    for (const { phase, request, unlock } of this.outbox.attached.values()) {
+      if (!request.autoRenew || phase === "ended" || unlock?.isAbandoned || unlock?.isDelayed) {
+        return false;
+      }
+    }
+    this.heartbeat ??= { number: Infinity, sentAt: 0 };
+    return true;
+  }
+
+  onHeartbeatDone({ notRenewed = [], shorter = [] }: NonNullable<SessionResponse["heartbeat"]>, now: number): void {
+    const { number = 0, sentAt = 0 } = this.heartbeat ?? {};
+    this.heartbeat = undefined;
+    const exceptions = new Map(shorter.map(({ id, leaseLeft = 0 }) => [id, leaseLeft]));
+    notRenewed.forEach((id) => exceptions.set(id, 0));
+    for (const [id, ticket] of this.outbox.attached) {
+      if (ticket.phase === "held" && ticket.confirmedAfter < number && isKeptByHeartbeats(ticket)) {
+        const leaseMs = exceptions.get(id) ?? ticket.grantedMs;
+        if (leaseMs > 0) {
+          this.extend(ticket, sentAt, leaseMs, now);
+        } else {
+          this.renew(ticket);
+        }
+      }
+    }
+  }
+}
+
+export function renewal(ticket: Ticket, isExtension: boolean, ttlMs?: number): Renewal {
+  return { kind: "renew", ticket, isExtension, ttlMs, sentAt: 0 };
+}
+
+/** The response to a heartbeat confirms at most the lease of the grant, which is too little after `extend` with a longer one. */
+function isKeptByHeartbeats(ticket: Ticket): boolean {
+  return ticket.request.autoRenew && ticket.confirmedAfter < Infinity && ticket.grantedMs >= ticket.ttlMs * LEASE_PART;
+}

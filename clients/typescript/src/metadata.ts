@@ -1,0 +1,59 @@
+// Additional headers of a client, for example for a proxy.
+
+type Value = string | Buffer;
+
+/** Headers, with the methods of the class of the same name in `@grpc/grpc-js`. Names that end with `-bin` have buffers as values. */
+export class Metadata {
+  private readonly values = new Map<string, Value[]>();
+
+  get(name: string): Value[] {
+    return this.values.get(name.toLowerCase()) ?? [];
+  }
+
+  set(name: string, value: Value): void {
+    this.values.set(name.toLowerCase(), [checked(name, value)]);
+  }
+
+  add(name: string, value: Value): void {
+    this.values.set(name.toLowerCase(), [...this.get(name), checked(name, value)]);
+  }
+
+  remove(name: string): void {
+    this.values.delete(name.toLowerCase());
+  }
+
+  /** Adds all values of `other`. */
+  merge(other: { toJSON(): Record<string, Value[]> }): void {
+    Object.entries(other.toJSON()).forEach(([name, values]) => values.forEach((value) => this.add(name, value)));
+  }
+
+  clone(): Metadata {
+    const copy = new Metadata();
+    copy.merge(this);
+    return copy;
+  }
+
+  /** Returns the first value of each name. */
+  getMap(): Record<string, Value> {
+    return Object.fromEntries([...this.values].map(([name, values]) => [name, values[0]!]));
+  }
+
+  toJSON(): Record<string, Value[]> {
+    return Object.fromEntries(this.values);
+  }
+
+  toHttp2Headers(): Record<string, string[]> {
+    const toText = (value: Value): string => (typeof value === "string" ? value : value.toString("base64"));
+    return Object.fromEntries([...this.values].map(([name, values]) => [name, values.map(toText)]));
+  }
+}
+
+function checked(name: string, value: Value): Value {
+  const isValid = /-bin$/i.test(name) ? Buffer.isBuffer(value) : !Buffer.isBuffer(value) && /^[ -~]*$/.test(value);
+  if (!/^[\w.-]+$/.test(name) || !isValid) {
+    throw new TypeError(
+      `metadata "${name}": expected a header name with printable ASCII text, or a name that ends with -bin with a Buffer`,
+    );
+  }
+  return Buffer.isBuffer(value) ? value : String(value);
+}

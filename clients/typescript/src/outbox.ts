@@ -1,0 +1,239 @@
+// The part of a session that decides which calls go into the next message, and remembers those that have no response yet.
+
+import type { SessionCall } from "./api.js";
+import { CLOCK_MS } from "./clock.js";
+import type { TicketlockError } from "./errors.js";
+import type { Attachment, Call, Ticket, Probe, Renewal, Unlock } from "./ticket.js";
+
+/** Bound: calls without a response. New requests only get half of them, so that they cannot delay renewals for long. */
+export const IN_FLIGHT_MAX = 1_000;
+/** A quarter of what a server accepts by default. */
+const MESSAGE_BYTES = 16 * 1024;
+/** The pause before a call is repeated, unless the server asks for another one. */
+const PAUSE_MS = 200;
+const ONLY = { mode: "ONLY" } as const;
+
+export interface Limits {
+  locksMax: number;
+  waitersMax: number;
+  callsMax: number;
+}
+
+export class Outbox {
+  /** The calls to send, in the order of their priority. `resumes` has held locks that the current stream does not know yet. */
+  readonly unlocks = new Set<Unlock>();
+  readonly resumes = new Set<Ticket>();
+  readonly renewals = new Set<Renewal>();
+  readonly probes = new Set<Probe>();
+  requests = new Set<Ticket>();
+  /** The `lock` calls that the server has not ended on this stream, also those of locks that the client has given up. */
+  readonly attached = new Map<number, Ticket>();
+  /** The other calls without a response. */
+  readonly calls = new Map<number, Call>();
+  /** The time of the next retry. */
+  retryAt = Infinity;
+  private retries: { at: number; action: () => void }[] = [];
+  /** The number of attached tickets in each state. */
+  private readonly counts: Record<Attachment, number> = { none: 0, unanswered: 0, queued: 0, granted: 0 };
+  private lastId = 0;
+  private messageBytes = MESSAGE_BYTES;
+  /** The largest message on this stream, and the id of its call if it had only one. */
+  private largest = { bytes: 0, id: 0 };
+  private batch: SessionCall[] = [];
+  private batchBytes = 0;
+
+  constructor(
+    public limits: Limits,
+    private readonly onFull: (ticket: Ticket) => void,
+  ) {}
+
+  get inFlight(): number {
+    return this.calls.size + this.counts.unanswered;
+  }
+
+  /** True if the server would accept another `lock` call after `others`. */
+  hasRoom(others = 0): boolean {
+    return this.attached.size + others < this.limits.locksMax && this.counts.queued < this.limits.waitersMax;
+  }
+
+  /** Schedules the `lock` call of a ticket. */
+  add(ticket: Ticket): void {
+    (ticket.phase === "held" ? this.resumes : this.requests).add(ticket);
+  }
+
+  addCall(call: Call): void {
+    if (call.kind === "unlock") {
+      this.unlocks.add(call);
+    } else if (call.kind === "renew") {
+      this.renewals.add(call);
+    }
+  }
+
+  /** Schedules a call again after a pause. */
+  repeat(call: Call, error: TicketlockError, now: number): void {
+    this.retry(now + pauseMs(error), () => this.addCall(call));
+  }
+
+  retry(at: number, action: () => void): void {
+    this.retries.push({ at, action });
+    this.retryAt = Math.min(this.retryAt, at);
+  }
+
+  runRetries(now: number): void {
+    if (now >= this.retryAt) {
+      const { retries } = this;
+      [this.retries, this.retryAt] = [[], Infinity];
+      retries.forEach(({ at, action }) => (at <= now ? action() : this.retry(at, action)));
+      // Bound: this visits all retries, and thousands of them can be due shortly after each other.
+      this.retryAt = Math.max(this.retryAt, now + CLOCK_MS);
+    }
+  }
+
+  remove(ticket: Ticket): void {
+    if (ticket.attachment === "none") {
+      this.requests.delete(ticket);
+      this.resumes.delete(ticket);
+    }
+  }
+
+  setAttachment(ticket: Ticket, attachment: Attachment): void {
+    this.counts[ticket.attachment] -= 1;
+    this.counts[attachment] += 1;
+    ticket.attachment = attachment;
+    if (attachment === "none") {
+      this.attached.delete(ticket.callId);
+      ticket.confirmedAfter = Infinity;
+    }
+  }
+
+  /** Returns the calls for one message, which count as sent from now on. */
+  take(now: number): SessionCall[] {
+    this.batch = [];
+    this.batchBytes = 0;
+    // Order: the response to a `lock` call tells why a lock has ended, and that to a renewal does not.
+    if (this.takeUnlocks() && this.takeLocks(this.resumes, IN_FLIGHT_MAX, now) && this.takeRenewals(now)) {
+      this.takeLocks(this.requests, IN_FLIGHT_MAX / 2, now);
+    }
+    if (this.batchBytes > this.largest.bytes) {
+      this.largest = { bytes: this.batchBytes, id: this.batch.length === 1 ? this.lastId : 0 };
+    }
+    return this.batch;
+  }
+
+  /** Makes further messages smaller after the server has refused one. If it had a single call, returns its id instead. */
+  onMessageTooLarge(): number {
+    if (!this.largest.id) {
+      this.messageBytes = this.largest.bytes / 2;
+    }
+    return this.largest.id;
+  }
+
+  /** Schedules everything again that the stream has carried. Requests keep their order. */
+  onStreamLost(): void {
+    const unsent = this.requests;
+    this.requests = new Set();
+    for (const ticket of this.attached.values()) {
+      this.setAttachment(ticket, "none");
+      if (ticket.phase !== "unlocking" && ticket.phase !== "ended") {
+        this.add(ticket);
+      }
+    }
+    unsent.forEach((ticket) => this.requests.add(ticket));
+    for (const call of this.calls.values()) {
+      if (call.kind === "unlock") {
+        call.isRepeated = true;
+      }
+      this.addCall(call);
+    }
+    this.calls.clear();
+    this.probes.clear();
+    this.largest = { bytes: 0, id: 0 };
+  }
+
+  /** Returns true if the message has room for a call of this size, and counts it. A call that is too large goes alone. */
+  private reserve(bytes: number, inFlightMax = IN_FLIGHT_MAX): boolean {
+    const { length } = this.batch;
+    if (this.inFlight >= inFlightMax || length >= this.limits.callsMax || (length > 0 && this.batchBytes + bytes > this.messageBytes)) {
+      return false;
+    }
+    this.batchBytes += bytes;
+    return true;
+  }
+
+  private register(call: Call): number {
+    this.calls.set(++this.lastId, call);
+    return this.lastId;
+  }
+
+  private takeUnlocks(): boolean {
+    for (const call of this.unlocks) {
+      const { ticket, outcome } = call;
+      if (ticket.phase === "unlocking") {
+        if (!this.reserve(ticket.request.bytes + 3 * (outcome?.note?.length ?? 0))) {
+          return false;
+        }
+        const abandoned = call.isAbandoned || undefined;
+        const unlock = { key: ticket.request.key, fencingToken: ticket.token, requestId: ticket.requestId, outcome, abandoned };
+        this.batch.push({ id: this.register(call), unlock });
+      }
+      this.unlocks.delete(call);
+    }
+    return true;
+  }
+
+  private takeRenewals(now: number): boolean {
+    for (const call of this.renewals) {
+      const { ticket } = call;
+      if (ticket.phase === "held" || ticket.phase === "granted") {
+        if (!this.reserve(ticket.request.bytes)) {
+          return false;
+        }
+        call.sentAt = now;
+        this.batch.push({ id: this.register(call), renew: { key: ticket.request.key, fencingToken: ticket.token, ttl: call.ttlMs } });
+      } else {
+        ticket.isRenewing = false;
+      }
+      this.renewals.delete(call);
+    }
+    for (const call of this.probes) {
+      if (this.reserve(call.ticket.request.bytes)) {
+        this.batch.push({ id: this.register(call), get: { key: call.ticket.request.key, waitersLimit: 1 } });
+      }
+      this.probes.delete(call);
+    }
+    return true;
+  }
+
+  private takeLocks(tickets: Set<Ticket>, inFlightMax: number, now: number): boolean {
+    const { counts } = this;
+    for (const ticket of tickets) {
+      if (ticket.attempts === 0 && !this.hasRoom()) {
+        this.onFull(ticket);
+        continue;
+      }
+      // The server counts a request as a waiter until it has answered it.
+      const mustWait = counts.unanswered > 0 && counts.unanswered + counts.queued >= this.limits.waitersMax;
+      if (mustWait || !this.reserve(ticket.request.bytes, inFlightMax)) {
+        return false;
+      }
+      tickets.delete(ticket);
+      const { message, waitEnd } = ticket.request;
+      message.requestId = ticket.requestId;
+      // A held lock must not wait for another grant.
+      message.attach = ticket.phase === "held" ? ONLY : undefined;
+      message.waitTimeout = waitEnd === Infinity ? undefined : waitEnd === -Infinity ? 0 : Math.max(1, waitEnd - now);
+      ticket.callId = ++this.lastId;
+      ticket.sentAt = now;
+      ticket.attempts += 1;
+      this.attached.set(ticket.callId, ticket);
+      this.setAttachment(ticket, "unanswered");
+      this.batch.push({ id: ticket.callId, lock: message });
+    }
+    return true;
+  }
+}
+
+/** The random part keeps the clients from coming back together. */
+export function pauseMs(error: TicketlockError): number {
+  return (error.retryAfterMs ?? PAUSE_MS) * (1 + Math.random() / 2);
+}

@@ -1,0 +1,106 @@
+// The sessions of a client, and the choice of one for a key.
+
+import { Calls } from "./calls.js";
+import { Connection } from "./connection.js";
+import { TicketlockError } from "./errors.js";
+import { Servers, type Identity } from "./servers.js";
+import { Session } from "./session.js";
+import { parseEndpoint } from "./settings.js";
+
+/** Bound: remembered prefixes. A store has at most 1,000. */
+const ROUTES_MAX = 2_000;
+
+/** The servers of one partition, and the connections to them. */
+export class Partition {
+  readonly calls: Calls;
+  readonly connections: Connection[] = [];
+
+  constructor(
+    readonly servers: Servers,
+    private readonly owner: string,
+    private readonly timeoutMs: number,
+  ) {
+    this.calls = new Calls(servers, timeoutMs);
+  }
+
+  /** Returns a connection whose session has room for another request. */
+  connection(): Connection {
+    let connection = this.connections.find(({ session }) => session.hasRoom);
+    if (!connection) {
+      connection = new Connection(new Session(this.owner, this.timeoutMs, this.connections[0]?.session.limits), this.servers);
+      this.connections.push(connection);
+    }
+    return connection;
+  }
+
+  close(): void {
+    this.connections.forEach((connection) => connection.close());
+    this.calls.close();
+    this.servers.close();
+  }
+}
+
+export class Partitions {
+  /** The partition of the configured endpoints. */
+  readonly first: Partition;
+  private readonly byEndpoints = new Map<string, Partition>();
+  private readonly byPrefix = new Map<string, Partition>();
+
+  constructor(
+    urls: string[],
+    private readonly identity: Identity,
+    private readonly owner: string,
+    private readonly timeoutMs: number,
+  ) {
+    this.first = this.at(urls);
+  }
+
+  get all(): Partition[] {
+    return [...this.byEndpoints.values()];
+  }
+
+  find(key: string): Partition {
+    return this.byPrefix.size === 0 ? this.first : (this.byPrefix.get(this.longestPrefix(key)) ?? this.first);
+  }
+
+  /** Remembers the partition that a `WRONG_PARTITION` names. Throws that error if the client cannot or must not go there. */
+  follow(key: string, from: Partition, error: TicketlockError): void {
+    const { endpoints = "", prefix = key } = error.metadata;
+    let partition: Partition;
+    try {
+      const urls = endpoints.split(",");
+      if (from.servers.endpoints.some(isEncrypted) && !urls.every(isEncrypted)) {
+        throw new TypeError("the client does not go from https to http; let the servers of that partition advertise https");
+      }
+      partition = this.at(urls);
+    } catch (cause) {
+      const text = `${error.message.replace(`${error.reason}: `, "")} (followPartitions: ${(cause as Error).message})`;
+      throw endpoints ? new TicketlockError(error.reason, text, error) : error;
+    }
+    this.byPrefix.delete(this.longestPrefix(key));
+    if (this.byPrefix.size >= ROUTES_MAX) {
+      this.byPrefix.clear();
+    }
+    this.byPrefix.set(key.startsWith(prefix) ? prefix : key, partition);
+  }
+
+  private longestPrefix(key: string): string {
+    let prefix = key;
+    while (prefix && !this.byPrefix.has(prefix)) {
+      prefix = prefix.slice(0, -1);
+    }
+    return prefix;
+  }
+
+  private at(urls: string[]): Partition {
+    const servers = new Servers(urls, this.identity);
+    const name = [...servers.endpoints].sort().join();
+    const partition = this.byEndpoints.get(name) ?? new Partition(servers, this.owner, this.timeoutMs);
+    this.byEndpoints.set(name, partition);
+    return partition;
+  }
+}
+
+function isEncrypted(url: string): boolean {
+  return parseEndpoint(url).protocol === "https:";
+}

@@ -1,0 +1,109 @@
+// The choice among servers with the same store, of which one is active. An address can be a load balancer, so a new connection to the
+// same address can reach another server.
+
+import type { OutgoingHttpHeaders } from "node:http2";
+import type { SecureContext } from "node:tls";
+
+import { GET_SERVER_INFO } from "./api.js";
+import { sleep } from "./clock.js";
+import type { TicketlockError } from "./errors.js";
+import type { Metadata } from "./metadata.js";
+import { parseEndpoint, protectsToken } from "./settings.js";
+import { Addresses } from "./sockets.js";
+import { Transport } from "./transport.js";
+
+/** The minimum time between two attempts to connect. */
+export const RETRY_MS = 200;
+/** The minimum time between two probes of an address. */
+const PROBE_MS = 1_000;
+
+/** What a client presents to all servers. */
+export interface Identity {
+  token: () => string;
+  tls: () => SecureContext;
+  metadata: Metadata;
+}
+
+export class Servers {
+  readonly endpoints: string[];
+  private current: string;
+  /** The active server according to a standby. It may be unreachable, so it is only used after a successful probe. */
+  private advertised: string | undefined;
+  /** Addresses that are being probed, or were probed a moment ago. */
+  private readonly probes = new Map<string, Transport>();
+  private readonly addresses = new Addresses();
+
+  /** Throws if an address is invalid, or if the token must not go there. */
+  constructor(
+    urls: string[],
+    private readonly identity: Identity,
+  ) {
+    this.endpoints = [...new Set(urls.map((url) => this.parse(url)))];
+    this.current = this.endpoints[0]!;
+  }
+
+  /** Connects to the server that is most likely the active one. */
+  connect(endpoint = this.current): Transport {
+    return new Transport(new URL(endpoint), this.addresses, this.identity.tls);
+  }
+
+  /** Returns the headers for a call, with the current token. */
+  headers(): OutgoingHttpHeaders {
+    const token = this.identity.token();
+    return { ...(token && { authorization: `Bearer ${token}` }), ...this.identity.metadata.toHttp2Headers() };
+  }
+
+  /** Makes the next connection go elsewhere, and looks for the active server. */
+  failOver({ endpoint, address }: Transport, error: TicketlockError): void {
+    this.addresses.demote(address);
+    if (endpoint.href === this.current) {
+      this.current = this.endpoints[(this.endpoints.indexOf(this.current) + 1) % this.endpoints.length]!;
+    }
+    this.advertise(error.metadata.active_server);
+  }
+
+  close(): void {
+    this.probes.forEach((transport) => transport.close());
+  }
+
+  private advertise(url: string | undefined): void {
+    try {
+      this.advertised = url ? this.parse(url) : this.advertised;
+    } catch {
+      // The client continues with the configured addresses.
+    }
+    void this.probe(this.advertised);
+  }
+
+  /** Switches to this address if the active server responds there. If a standby does, probes the address that it names. */
+  private async probe(endpoint: string | undefined): Promise<void> {
+    if (!endpoint || this.probes.has(endpoint)) {
+      return;
+    }
+    const transport = this.connect(endpoint);
+    this.probes.set(endpoint, transport);
+    const info = await transport.call(GET_SERVER_INFO, this.headers(), {}).catch(() => undefined);
+    transport.close();
+    if (info?.active) {
+      this.current = endpoint;
+    } else if (info) {
+      this.advertise(info.activeServer);
+    } else {
+      this.addresses.demote(transport.address);
+    }
+    await sleep(PROBE_MS);
+    this.probes.delete(endpoint);
+  }
+
+  /** Checks an address, and returns its normal form. */
+  private parse(url: string): string {
+    const endpoint = parseEndpoint(url);
+    if (endpoint.protocol === "https:") {
+      // Reports invalid files at once.
+      this.identity.tls();
+    } else if (this.identity.token() && !protectsToken(endpoint)) {
+      throw new TypeError(`endpoint "${url}": the token would be sent without encryption; use https`);
+    }
+    return endpoint.href;
+  }
+}

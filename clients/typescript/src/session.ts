@@ -1,0 +1,426 @@
+// The state machine of one `Session` stream: requests, locks, leases and unlocks. It has no I/O, clock, timer or promise.
+//
+// Calls go in with `lock`, `cancel`, `unlock`, `extend` and `detach`. Events go in with `onStreamOpened`, `onMessage`, `onStreamLost` and
+// `tick`. After each of them, take `nextMessage` until it has none, deliver the `notifications`, and call `tick` by `nextDeadline`.
+
+import type { Outcome, RenewResult, SessionEvent, SessionRequest, SessionResponse } from "./api.js";
+import { STEP_MS } from "./clock.js";
+import type { Notification, Renewal, Ticket } from "./ticket.js";
+import { fromStatus, invalidTtl, isTemporary, LockLost, notAcquired, Unavailable, type TicketlockError } from "./errors.js";
+import { Leases, renewal } from "./leases.js";
+import { Outbox, pauseMs, type Limits } from "./outbox.js";
+import { Unlocks } from "./unlocks.js";
+
+/** The maximum time until the first server responds to a request. */
+const CONNECT_MS = 5_000;
+/** A request whose wait has ended fails after this time without a server. */
+const EXTRA_MS = 3_000;
+/** The time for which the server keeps a grant while this program is too busy to acknowledge it. The lease limits it, too. */
+const ACK_PATIENCE_MS = 60_000;
+/** Applies until a server has sent its own limits. */
+const DEFAULT_LIMITS = { locksMax: 10_000, waitersMax: 10_000, callsMax: 1_000 };
+
+export class Session {
+  notifications: [Ticket, Notification][] = [];
+  /** The time in which the program could run. Only `tick` advances it, by at most one step. */
+  runMs = 0;
+  isWelcomed = false;
+  /** All tickets that have not ended. */
+  private readonly tickets = new Set<Ticket>();
+  private readonly outbox: Outbox;
+  private readonly leases: Leases;
+  private readonly unlocks: Unlocks;
+  private tickedAt = 0;
+  /** On `runMs`: the time of the last event. */
+  private answeredAt = 0;
+  /** The latest reason why a renewal may have failed. */
+  private lastError: TicketlockError | undefined;
+  private storeId = "";
+  private streams = 0;
+  private isOpen = false;
+  private lastSent = 0;
+  private lastReceived = 0;
+  /** Proxies end a quiet stream, so a message follows after at most `quietMs`. */
+  private quietMs = 0;
+  private quietEnd = Infinity;
+  private isMessageDue = false;
+  private mayProbe = true;
+
+  constructor(
+    private readonly owner: string,
+    private readonly timeoutMs: number,
+    limits: Limits = DEFAULT_LIMITS,
+  ) {
+    this.outbox = new Outbox(limits, (ticket) => this.end(ticket, { kind: "full" }));
+    this.leases = new Leases(this.outbox);
+    this.unlocks = new Unlocks(this.outbox, (ticket, error) => this.end(ticket, { kind: "unlocked", error }));
+  }
+
+  get limits(): Limits {
+    return this.outbox.limits;
+  }
+
+  get hasRoom(): boolean {
+    return this.outbox.hasRoom(this.outbox.requests.size + this.outbox.resumes.size);
+  }
+
+  get isEmpty(): boolean {
+    return this.tickets.size === 0;
+  }
+
+  /** True if a server that works would send something now. */
+  get isAwaiting(): boolean {
+    return !this.isWelcomed || this.outbox.inFlight > 0 || this.leases.heartbeat !== undefined;
+  }
+
+  lock(ticket: Ticket): void {
+    ticket.createdAt = this.runMs;
+    this.tickets.add(ticket);
+    this.outbox.add(ticket);
+  }
+
+  /** Leaves the queue, or releases a grant that the caller has not received. */
+  cancel(ticket: Ticket): void {
+    if (ticket.attempts === 0) {
+      return this.end(ticket, { kind: "unlocked" });
+    }
+    // The request id also covers a later grant.
+    ticket.token = 0;
+    this.unlocks.start(ticket, undefined, false);
+  }
+
+  /** Releases a held lock. If that has begun already, its timeout starts again. */
+  unlock(ticket: Ticket, outcome: Outcome | undefined, now: number): void {
+    if (ticket.phase === "held") {
+      this.unlocks.start(ticket, outcome, now < ticket.heldUntil);
+    }
+    if (ticket.unlock) {
+      // The current step of `runMs` has begun earlier.
+      ticket.unlock.overdueAt = this.runMs + this.timeoutMs + STEP_MS;
+    }
+  }
+
+  extend(ticket: Ticket, ttlMs: number | undefined): Renewal {
+    const call = renewal(ticket, true, ttlMs);
+    this.outbox.addCall(call);
+    return call;
+  }
+
+  /** Leaves a held lock to its lease. */
+  detach(ticket: Ticket): void {
+    this.end(ticket);
+  }
+
+  /** Gives up all unlocks that are left. */
+  close(): void {
+    this.unlocks.fail(new Unavailable("UNAVAILABLE", "the client is closed"));
+  }
+
+  onStreamOpened(): void {
+    this.isOpen = true;
+    this.streams += 1;
+    this.lastSent = this.lastReceived = 0;
+  }
+
+  onMessage({ number = 0, welcome, events, heartbeat }: SessionResponse, now: number): void {
+    this.lastReceived = number;
+    if (welcome) {
+      this.onWelcome(welcome, now);
+    }
+    for (const event of events ?? []) {
+      this.answeredAt = this.runMs;
+      const id = event.id ?? 0;
+      const ticket = this.outbox.attached.get(id);
+      if (ticket) {
+        this.onLockEvent(ticket, event, now);
+      } else {
+        this.onResponse(id, event, event.error && fromStatus(event.error), now);
+      }
+    }
+    if (heartbeat) {
+      this.leases.onHeartbeatDone(heartbeat, now);
+    }
+  }
+
+  /** Call this also if a stream could not be opened. Requests fail if no server can be expected in time; held locks keep their leases. */
+  onStreamLost(error: TicketlockError, now: number): void {
+    const id = error.reason === "MESSAGE_TOO_LARGE" ? this.outbox.onMessageTooLarge() : 0;
+    const tooLarge = this.outbox.attached.get(id);
+    if (tooLarge) {
+      this.onLockError(tooLarge, error, now);
+    }
+    this.onResponse(id, {}, error, now);
+    const isRefused = !this.isWelcomed && !isTemporary(error);
+    this.lastError = error;
+    this.isOpen = this.isWelcomed = false;
+    this.quietEnd = Infinity;
+    this.leases.heartbeat = undefined;
+    for (const ticket of this.tickets) {
+      // A grant that is not acknowledged can be withdrawn. The next stream tells.
+      ticket.phase = ticket.phase === "granted" ? "waiting" : ticket.phase;
+      if (ticket.phase === "waiting" && (isRefused || this.hasFailedTooLong(ticket, now))) {
+        this.giveUp(ticket, error);
+      }
+    }
+    this.outbox.onStreamLost();
+    if (isRefused) {
+      this.unlocks.fail(error);
+    }
+  }
+
+  /** Does the work that is due. */
+  tick(now: number): void {
+    this.runMs += Math.min(now - this.tickedAt, STEP_MS);
+    this.tickedAt = now;
+    this.outbox.runRetries(now);
+    if (now >= this.leases.checkAt) {
+      this.leases.check(this.tickets, now).forEach((ticket) => this.expire(ticket));
+    }
+    this.unlocks.reportOverdue(this.runMs, (ticket, error) => this.notify(ticket, { kind: "overdue", error }));
+    if (now >= this.quietEnd) {
+      this.isMessageDue = true;
+      this.quietEnd = Infinity;
+      const [ticket] = this.outbox.attached.values();
+      if (!this.leases.startHeartbeat() && ticket && this.mayProbe) {
+        this.outbox.probes.add({ kind: "probe", ticket });
+      }
+    }
+  }
+
+  /** Returns a message with all that is pending, as far as it fits. The caller must send it at once. */
+  nextMessage(now: number): SessionRequest | undefined {
+    if (this.isOpen && this.lastSent === 0) {
+      return { number: ++this.lastSent, hello: { owner: this.owner, attach: this.streams, ackPatience: ACK_PATIENCE_MS } };
+    } else if (!this.isWelcomed) {
+      return undefined;
+    }
+    if (now >= this.leases.checkAt) {
+      // Renewals need not wait for `tick`, which alone gives up locks.
+      this.leases.check(this.tickets, now);
+    }
+    const calls = this.outbox.take(now);
+    const heartbeat = this.leases.heartbeat?.number === Infinity || undefined;
+    if (calls.length === 0 && !heartbeat && !this.isMessageDue) {
+      return undefined;
+    }
+    const number = ++this.lastSent;
+    if (heartbeat) {
+      this.leases.heartbeat = { number, sentAt: now };
+    }
+    this.isMessageDue = false;
+    this.quietEnd = now + this.quietMs;
+    return { number, seen: this.lastReceived, heartbeat, calls };
+  }
+
+  nextDeadline(now: number): number {
+    const step = this.unlocks.pending.size > 0 || (this.isAwaiting && !this.isEmpty) ? now + STEP_MS : Infinity;
+    return Math.min(step, this.outbox.retryAt, this.leases.checkAt, this.quietEnd);
+  }
+
+  private onWelcome(
+    { storeId, heartbeat = 10_000, locksMax = 1, waitersMax = 1, callsMax = 1 }: NonNullable<SessionResponse["welcome"]>,
+    now: number,
+  ): void {
+    const store = storeId?.toString("hex") ?? "";
+    for (const ticket of store === this.storeId ? [] : this.tickets) {
+      if (ticket.phase === "held" || (ticket.phase === "unlocking" && ticket.token)) {
+        const error = new LockLost("STORE_CHANGED", `the server does not know the lock ${ticket.request.key} any more`);
+        this.end(ticket, { kind: ticket.phase === "held" ? "lost" : "unlocked", error });
+      }
+    }
+    this.storeId = store;
+    this.outbox.limits = { locksMax, waitersMax, callsMax };
+    this.isWelcomed = true;
+    this.lastError = undefined;
+    this.quietMs = heartbeat;
+    this.quietEnd = now + heartbeat;
+  }
+
+  private onLockEvent(
+    ticket: Ticket,
+    { queued, granted, contended, revokeRequested, lost, refused, unlocked, error }: SessionEvent,
+    now: number,
+  ): void {
+    const { key } = ticket.request;
+    const isImmediate = ticket.attachment === "unanswered" && ticket.attempts === 1;
+    if (error) {
+      return this.onLockError(ticket, fromStatus(error), now);
+    } else if (queued || granted) {
+      this.outbox.setAttachment(ticket, queued ? "queued" : "granted");
+      ticket.hasReachedServer = true;
+      ticket.failingSince = undefined;
+    } else if (lost || refused || unlocked) {
+      this.outbox.setAttachment(ticket, "none");
+    }
+    if (ticket.phase === "unlocking" || ticket.phase === "ended") {
+      // Only the response to the unlock tells whether the lock was lost.
+      return;
+    }
+    if (granted) {
+      this.onGranted(ticket, granted, isImmediate, now);
+    } else if (queued) {
+      ticket.phase = "waiting";
+      this.notify(ticket, { kind: "queued", ahead: queued.position ?? 0 });
+    } else if (contended) {
+      this.notify(ticket, { kind: "contended", waiters: contended.waiters ?? 0 });
+    } else if (revokeRequested) {
+      const { by = "", reason = "", timeLeft = 0 } = revokeRequested;
+      this.notify(ticket, { kind: "releaseRequested", request: { by, message: reason, withinMs: timeLeft } });
+    } else if (lost) {
+      this.lose(ticket, lost.reason ?? "UNSPECIFIED", lost.by ? `${lost.by}: ${lost.message ?? ""}` : `the lock ${key} was lost`);
+    } else if (unlocked) {
+      this.lose(ticket, "UNLOCKED", `another program has released the lock ${key}`);
+    } else if (refused && ticket.phase === "held") {
+      this.lose(ticket, "EXPIRED", `the lock ${key} has ended while the connection was lost`);
+    } else if (refused) {
+      this.end(ticket, { kind: "failed", error: notAcquired(key, refused) });
+    }
+  }
+
+  private onGranted(
+    ticket: Ticket,
+    { fencingToken = 0, ttl = 0, slot }: NonNullable<SessionEvent["granted"]>,
+    isImmediate: boolean,
+    now: number,
+  ): void {
+    ticket.grantedMs = ttl;
+    if (ticket.phase !== "held") {
+      ticket.phase = "granted";
+      ticket.token = fencingToken;
+      ticket.slot = slot;
+      ticket.heldUntil = 0;
+    }
+    // If the program has read the grant late, too little of the lease may be left.
+    if (ticket.phase === "granted" && (!isImmediate || now > ticket.sentAt + ttl / 2)) {
+      this.leases.renew(ticket);
+    } else if (ticket.phase === "granted" || ticket.request.autoRenew) {
+      this.confirm(ticket, ticket.sentAt, ttl, now);
+    }
+  }
+
+  /** Records a lease. The caller gets a new lock as soon as it is certainly held. */
+  private confirm(ticket: Ticket, sentAt: number, leaseMs: number, now: number): void {
+    this.leases.extend(ticket, sentAt, leaseMs, now);
+    if (ticket.attachment === "granted") {
+      ticket.confirmedAfter = Math.min(ticket.confirmedAfter, this.lastSent);
+    }
+    if (ticket.phase === "granted" && ticket.heldUntil > now) {
+      ticket.phase = "held";
+      this.notify(ticket, { kind: "granted" });
+    } else if (ticket.phase === "granted") {
+      this.leases.renew(ticket);
+    }
+  }
+
+  private onLockError(ticket: Ticket, error: TicketlockError, now: number): void {
+    const isRefusal = !(error instanceof Unavailable);
+    // A refused call has changed nothing.
+    ticket.attempts -= Number(isRefusal && ticket.attachment === "unanswered");
+    this.outbox.setAttachment(ticket, "none");
+    if (ticket.phase === "unlocking" || ticket.phase === "ended") {
+      return;
+    }
+    const at = now + pauseMs(error);
+    if (ticket.phase === "held") {
+      // Until the stream has the lock again, `renew` calls keep it.
+      this.leases.checkAt = now;
+    } else if (isRefusal ? !isTemporary(error) || at >= ticket.request.waitEnd : this.hasFailedTooLong(ticket, now)) {
+      return this.giveUp(ticket, error);
+    } else {
+      ticket.phase = "waiting";
+    }
+    if (isRefusal) {
+      ticket.hasReachedServer = true;
+      ticket.failingSince = undefined;
+    }
+    ticket.isPaused = true;
+    this.outbox.retry(at, () => {
+      ticket.isPaused = false;
+      if (ticket.phase === "waiting" || ticket.phase === "held") {
+        this.outbox.add(ticket);
+      }
+    });
+  }
+
+  private onResponse(id: number, { renew, unlock }: SessionEvent, error: TicketlockError | undefined, now: number): void {
+    const call = this.outbox.calls.get(id);
+    this.outbox.calls.delete(id);
+    if (call?.kind === "probe") {
+      // The client may lack the permission. Further attempts would only fill the log of the server.
+      this.mayProbe &&= !error || isTemporary(error);
+    } else if (call?.kind === "unlock" && call.ticket.phase === "unlocking") {
+      return error ? this.unlocks.onError(call, error, now) : this.unlocks.onResponse(call, unlock ?? {});
+    } else if (call?.kind === "renew") {
+      this.onRenewed(call, renew ?? {}, error, now);
+    }
+  }
+
+  private onRenewed(call: Renewal, { status, ttl = 0 }: RenewResult, error: TicketlockError | undefined, now: number): void {
+    const { ticket } = call;
+    const isActive = ticket.phase === "held" || ticket.phase === "granted";
+    // A holder tries until its lease ends, whatever the error.
+    if (isActive && error && (isTemporary(error) || (ticket.phase === "held" && !call.isExtension))) {
+      this.lastError = error;
+      return this.outbox.repeat(call, error, now);
+    }
+    ticket.isRenewing &&= call.isExtension;
+    if (!isActive) {
+      return;
+    } else if (error && !call.isExtension) {
+      return this.giveUp(ticket, error);
+    } else if (status === "RENEWED") {
+      ticket.ttlMs = call.ttlMs ?? ticket.ttlMs;
+      this.confirm(ticket, call.sentAt, ttl, now);
+    } else if (!error && status !== "INVALID_TTL") {
+      // If there was another reason, an event has reported it before.
+      return this.lose(ticket, ticket.phase === "held" ? ticket.expiryReason : "NOT_ACKED", `the lock ${ticket.request.key} has ended`);
+    }
+    if (call.isExtension) {
+      this.notify(ticket, { kind: "extended", renewal: call, error: status === "INVALID_TTL" ? invalidTtl(call.ttlMs) : error });
+    }
+  }
+
+  private expire(ticket: Ticket): void {
+    const problem = ticket.request.autoRenew
+      ? `could not be renewed: ${this.lastError ?? "this program or the server was too busy"}`
+      : "was not extended in time";
+    this.notify(ticket, { kind: "lost", error: new LockLost(ticket.expiryReason, `the lock ${ticket.request.key} ${problem}`) });
+    this.unlocks.abandon(ticket);
+  }
+
+  /** Call this after a failure. The time that a request spends in the outbox does not count while the server answers others. */
+  private hasFailedTooLong(ticket: Ticket, now: number): boolean {
+    const wasAnswered = ticket.attachment === "queued" || ticket.attachment === "granted";
+    const since = ticket.failingSince ?? (wasAnswered ? this.runMs : Math.max(ticket.createdAt, this.answeredAt));
+    ticket.failingSince = ticket.attempts > 0 ? since : undefined;
+    const limitMs = Math.min(
+      this.timeoutMs,
+      ticket.hasReachedServer ? Infinity : CONNECT_MS,
+      now > ticket.request.waitEnd ? EXTRA_MS : Infinity,
+    );
+    return this.runMs - since >= limitMs;
+  }
+
+  private giveUp(ticket: Ticket, error: TicketlockError): void {
+    this.notify(ticket, { kind: "failed", error });
+    this.cancel(ticket);
+  }
+
+  private lose(ticket: Ticket, reason: string, text: string): void {
+    this.end(ticket, { kind: ticket.phase === "held" ? "lost" : "failed", error: new LockLost(reason, text) });
+  }
+
+  private end(ticket: Ticket, notification?: Notification): void {
+    ticket.phase = "ended";
+    this.tickets.delete(ticket);
+    this.outbox.remove(ticket);
+    this.unlocks.pending.delete(ticket.unlock!);
+    if (notification) {
+      this.notify(ticket, notification);
+    }
+  }
+
+  private notify(ticket: Ticket, notification: Notification): void {
+    this.notifications.push([ticket, notification]);
+  }
+}

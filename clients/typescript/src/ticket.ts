@@ -1,0 +1,121 @@
+// What a session knows about one lock, from the request until its end.
+
+import type { LockRequest, Outcome } from "./api.js";
+import type { LockLost, TicketlockError } from "./errors.js";
+
+/** A request with checked options. It stays the same if it is made again in another session. */
+export interface Request {
+  key: string;
+  /** The session sets `requestId`, `attach` and `waitTimeout` whenever it sends this. */
+  message: LockRequest;
+  /** At least the size of a call for this lock, without a note. */
+  bytes: number;
+  /** The time at which the wait ends: `Infinity` without a limit, and `-Infinity` if the request must not wait at all. */
+  waitEnd: number;
+  autoRenew: boolean;
+}
+
+/** An operator asks for a lock. It is revoked unless it is released in time. */
+export interface ReleaseRequest {
+  by: string;
+  message: string;
+  withinMs: number;
+}
+
+/** What a session tells the owner of a ticket. */
+export type Notification =
+  | { kind: "queued"; ahead: number }
+  | { kind: "granted" }
+  /** The request has ended without a lock. */
+  | { kind: "failed"; error: TicketlockError }
+  /** The session has no room for the request, and has not sent it. */
+  | { kind: "full" }
+  | { kind: "contended"; waiters: number }
+  | { kind: "releaseRequested"; request: ReleaseRequest }
+  | { kind: "extended"; renewal: Renewal; error?: TicketlockError }
+  | { kind: "lost"; error: LockLost }
+  /** The unlock or cancellation has finished. With a `LockLost`, the lock had ended before. */
+  | { kind: "unlocked"; error?: TicketlockError }
+  /** No server has confirmed the unlock in time. It continues. */
+  | { kind: "overdue"; error: TicketlockError };
+
+/** A grant is `granted` until its lease is certain, and `held` from the moment at which the caller gets it. */
+export type Phase = "waiting" | "granted" | "held" | "unlocking" | "ended";
+/** The state of a `lock` call on the current stream. */
+export type Attachment = "none" | "unanswered" | "queued" | "granted";
+
+export class Ticket {
+  phase: Phase = "waiting";
+  attachment: Attachment = "none";
+  /** The id of the `lock` call, and the time at which it was sent. */
+  callId = 0;
+  sentAt = 0;
+  /** The number of `lock` calls that a server may have executed. */
+  attempts = 0;
+  /** A server has reported a position or a grant, or has asked for a pause. */
+  hasReachedServer = false;
+  /** The `lock` call waits for a retry. */
+  isPaused = false;
+  /** On the session's `runMs`: the time of the request, and since when no server has answered it. */
+  createdAt = 0;
+  failingSince: number | undefined;
+  token = 0;
+  slot: number | undefined;
+  /** The lock is certainly held until this time. The server ends the lease by `leaseEnd`. */
+  heldUntil = 0;
+  leaseEnd = 0;
+  /** The next renewal is due at `renewAt`. From `renewFrom` on, it joins those of other locks. */
+  renewFrom = Infinity;
+  renewAt = Infinity;
+  isRenewing = false;
+  /** The length of the lease that a renewal asks for, and of the one in the grant, which a heartbeat repeats. */
+  ttlMs: number;
+  grantedMs = 0;
+  /** The number of the last message that was sent before the lease became certain on this stream. Only later heartbeats count. */
+  confirmedAfter = Infinity;
+  expiryReason = "EXPIRED";
+  unlock: Unlock | undefined;
+
+  constructor(
+    readonly request: Request,
+    readonly requestId: Buffer,
+    readonly observer: { onNotification(notification: Notification): void },
+  ) {
+    this.ttlMs = request.message.ttl ?? 0;
+  }
+}
+
+export interface Renewal {
+  kind: "renew";
+  ticket: Ticket;
+  /** Set if the application has asked for it, and waits for the result. */
+  isExtension: boolean;
+  ttlMs: number | undefined;
+  sentAt: number;
+}
+
+export interface Unlock {
+  kind: "unlock";
+  ticket: Ticket;
+  outcome: Outcome | undefined;
+  /** The lease has ended in the client, so the server has to treat the lock as lost. */
+  isAbandoned: boolean;
+  /** The lease was certain when the unlock began. */
+  wasHeld: boolean;
+  /** A server may have executed an earlier attempt. */
+  isRepeated: boolean;
+  /** The server has refused an attempt, so the lock may stay on the stream for some time. */
+  isDelayed: boolean;
+  /** On the session's `runMs`: the time at which the caller stops waiting. */
+  overdueAt: number;
+  /** The server has refused the outcome. The caller gets this after the attempt without it. */
+  error: TicketlockError | undefined;
+}
+
+/** A call that only shows whether the server responds. */
+export interface Probe {
+  kind: "probe";
+  ticket: Ticket;
+}
+
+export type Call = Renewal | Unlock | Probe;

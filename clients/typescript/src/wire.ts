@@ -1,0 +1,220 @@
+// The encoding of Protocol Buffers, as far as the API uses it. The messages are plain code, so a bundle needs no further file.
+
+/** Reads and writes the values of one type. */
+export interface Codec<T> {
+  /** 0 for integers, and 2 for values that begin with their length. */
+  wireType: 0 | 2;
+  /** `earlier` is the result for the previous occurrence of the field. */
+  read(reader: Reader, earlier?: T): T;
+  /** Writes the whole field. */
+  write(writer: Writer, tag: number, value: T): void;
+}
+
+export type ValueOf<C> = C extends Codec<infer T> ? T : never;
+
+export class Reader {
+  position = 0;
+
+  constructor(readonly bytes: Buffer) {}
+
+  /** All integers of the API are less than 2^53. */
+  integer(): number {
+    for (let value = 0, factor = 1; this.position < this.bytes.length; factor *= 128) {
+      const byte = this.bytes[this.position++]!;
+      value += (byte & 127) * factor;
+      if (byte < 128) {
+        return value;
+      }
+    }
+    throw new RangeError("the message is incomplete");
+  }
+
+  /** Reads a length, and returns the position at which its value ends. */
+  end(): number {
+    const end = this.integer() + this.position;
+    if (end > this.bytes.length) {
+      throw new RangeError("the message is incomplete");
+    }
+    return end;
+  }
+
+  slice(): Buffer {
+    const end = this.end();
+    return this.bytes.subarray(this.position, (this.position = end));
+  }
+
+  skip(wireType: number): void {
+    if (wireType === 0) {
+      this.integer();
+    } else {
+      this.position = wireType === 2 ? this.end() : this.position + (wireType === 1 ? 8 : 4);
+    }
+  }
+}
+
+export class Writer {
+  bytes = Buffer.allocUnsafe(1024);
+  position = 0;
+
+  reserve(length: number): void {
+    if (this.position + length > this.bytes.length) {
+      const bytes = Buffer.allocUnsafe(2 * (this.position + length));
+      this.bytes.copy(bytes, 0, 0, this.position);
+      this.bytes = bytes;
+    }
+  }
+
+  integer(value: number): void {
+    this.reserve(10);
+    for (; value > 127; value = Math.floor(value / 128)) {
+      this.bytes[this.position++] = (value & 127) | 128;
+    }
+    this.bytes[this.position++] = value;
+  }
+
+  /** Begins a value whose length is not known yet, and leaves one byte for it. Returns the argument for `finish`. */
+  begin(tag: number): number {
+    this.integer(tag);
+    return ++this.position;
+  }
+
+  finish(start: number): void {
+    const length = this.position - start;
+    if (length < 128) {
+      this.bytes[start - 1] = length;
+      return;
+    }
+    const further = Math.ceil((32 - Math.clz32(length)) / 7) - 1;
+    this.reserve(further + 10);
+    this.bytes.copyWithin(start + further, start, start + length);
+    this.position = start - 1;
+    this.integer(length);
+    this.position += length;
+  }
+}
+
+export const integer: Codec<number> = {
+  wireType: 0,
+  read: (reader) => reader.integer(),
+  write(writer, tag, value) {
+    writer.integer(tag);
+    writer.integer(value);
+  },
+};
+
+export const bytes: Codec<Buffer> = {
+  wireType: 2,
+  read: (reader) => reader.slice(),
+  write(writer, tag, value) {
+    integer.write(writer, tag, value.length);
+    writer.reserve(value.length);
+    writer.bytes.set(value, writer.position);
+    writer.position += value.length;
+  },
+};
+
+export const text: Codec<string> = {
+  wireType: 2,
+  read: (reader) => reader.slice().toString(),
+  write(writer, tag, value) {
+    const start = writer.begin(tag);
+    writer.reserve(3 * value.length);
+    writer.position += writer.bytes.write(value, start);
+    writer.finish(start);
+  },
+};
+
+/** A repeated integer in a response, which servers pack into one value. */
+export const integers = converted(
+  bytes,
+  (packed) => {
+    const [reader, values] = [new Reader(packed), [] as number[]];
+    while (reader.position < packed.length) {
+      values.push(reader.integer());
+    }
+    return values;
+  },
+  () => {
+    throw new TypeError("no request has repeated integers");
+  },
+);
+
+export const flag = converted(integer, Boolean, Number);
+
+/** The names have the numbers 1, 2 and so on. Other numbers are read as `UNSPECIFIED`. */
+export function enumeration<Name extends string>(...names: Name[]): Codec<Name | "UNSPECIFIED"> {
+  return converted<number, Name | "UNSPECIFIED">(
+    integer,
+    (number) => names[number - 1] ?? "UNSPECIFIED",
+    (name) => names.indexOf(name as Name) + 1,
+  );
+}
+
+export function repeated<T>(codec: Codec<T>): Codec<T[]> {
+  return {
+    wireType: codec.wireType,
+    read(reader, values = []) {
+      values.push(codec.read(reader));
+      return values;
+    },
+    write: (writer, tag, values) => values.forEach((value) => codec.write(writer, tag, value)),
+  };
+}
+
+/** Gives the values of a type another form. */
+export function converted<Wire, T>(codec: Codec<Wire>, fromWire: (value: Wire) => T, toWire: (value: T) => Wire): Codec<T> {
+  return {
+    wireType: codec.wireType,
+    read: (reader) => fromWire(codec.read(reader)),
+    write: (writer, tag, value) => codec.write(writer, tag, toWire(value)),
+  };
+}
+
+export interface Message<T> extends Codec<T> {
+  decode(bytes: Buffer): T;
+  /** Appends the fields. */
+  encode(writer: Writer, value: T): void;
+}
+
+/** Describes a message by the name, number and type of each field. Unknown fields are skipped, and absent ones are undefined. */
+export function message<Fields extends Record<string, [number, Codec<unknown>]>>(
+  description: Fields,
+): Message<{ [Name in keyof Fields]?: ValueOf<Fields[Name][1]> }> {
+  type Values = Record<string, unknown>;
+  const fields = Object.entries(description).map(([name, [number, codec]]) => ({ name, codec, tag: number * 8 + codec.wireType }));
+  const byTag: (typeof fields)[number][] = [];
+  fields.forEach((field) => (byTag[field.tag] = field));
+  const readUntil = (reader: Reader, end: number): Values => {
+    const values: Values = {};
+    while (reader.position < end) {
+      const tag = reader.integer();
+      const field = byTag[tag];
+      if (field) {
+        values[field.name] = field.codec.read(reader, values[field.name]);
+      } else {
+        reader.skip(tag & 7);
+      }
+    }
+    return values;
+  };
+  const encode = (writer: Writer, values: Values): void => {
+    for (const { name, codec, tag } of fields) {
+      const value = values[name];
+      if (value !== undefined) {
+        codec.write(writer, tag, value);
+      }
+    }
+  };
+  const codec: Message<Values> = {
+    wireType: 2,
+    read: (reader) => readUntil(reader, reader.end()),
+    write(writer, tag, values) {
+      const start = writer.begin(tag);
+      encode(writer, values);
+      writer.finish(start);
+    },
+    decode: (bytes) => readUntil(new Reader(bytes), bytes.length),
+    encode,
+  };
+  return codec as never;
+}

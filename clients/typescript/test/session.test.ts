@@ -1,0 +1,347 @@
+// Goal: the state machine follows the rules of locks for each order of messages and times. The tests play the server and the clock.
+
+import assert from "node:assert/strict";
+import { randomBytes } from "node:crypto";
+import { test } from "node:test";
+
+import type { SessionCall, SessionEvent, SessionRequest, SessionResponse } from "../dist/api.js";
+import { noResponse, TicketlockError } from "../dist/errors.js";
+import { toRequest, type LockOptions } from "../dist/options.js";
+import { IN_FLIGHT_MAX } from "../dist/outbox.js";
+import { Session } from "../dist/session.js";
+import { Ticket } from "../dist/ticket.js";
+
+const WELCOME = { storeId: Buffer.from("first"), heartbeat: 10_000, locksMax: 10_000, waitersMax: 10_000, callsMax: 1_000 };
+const GRANT = { granted: { fencingToken: 7, ttl: 9_000 } };
+const RENEWED = { renew: { status: "RENEWED", ttl: 9_000 } } as const;
+
+class Driver {
+  readonly session = new Session("ann", 30_000);
+  now = 1_000;
+
+  constructor(welcome: Partial<typeof WELCOME> = {}) {
+    this.open(welcome);
+  }
+
+  open(welcome: Partial<typeof WELCOME> = {}): void {
+    this.session.onStreamOpened();
+    assert(this.session.nextMessage(this.now)?.hello);
+    this.receive({ welcome: { ...WELCOME, ...welcome } });
+  }
+
+  reconnect(welcome: Partial<typeof WELCOME> = {}): void {
+    this.session.onStreamLost(noResponse(), this.now);
+    this.open(welcome);
+  }
+
+  request(key: string, options: LockOptions = {}): Ticket {
+    const ticket = new Ticket(toRequest(key, { ttlMs: 9_000, ...options }, this.now, true), randomBytes(16), { onNotification() {} });
+    this.session.lock(ticket);
+    return ticket;
+  }
+
+  hold(key: string, options: LockOptions = {}): Ticket {
+    const ticket = this.request(key, options);
+    this.answer({ granted: { fencingToken: 7, ttl: options.ttlMs ?? 9_000 } });
+    assert.deepEqual(this.told(), [`${key} granted`]);
+    return ticket;
+  }
+
+  messages(): SessionRequest[] {
+    const message = this.session.nextMessage(this.now);
+    return message ? [message, ...this.messages()] : [];
+  }
+
+  calls(): SessionCall[] {
+    return this.messages().flatMap((it) => it.calls ?? []);
+  }
+
+  /** Describes what the session sends now. */
+  sent(): string[] {
+    const describe = ({ lock, unlock, renew, get }: SessionCall): string =>
+      lock ? `lock ${lock.key}` : unlock ? `unlock ${unlock.key}` : renew ? `renew ${renew.key}` : `get ${get?.key}`;
+    return this.messages().flatMap(({ heartbeat, calls = [] }) => [...(heartbeat ? ["heartbeat"] : []), ...calls.map(describe)]);
+  }
+
+  /** Gives all pending calls the same response, and returns them. */
+  answer(event: SessionEvent): SessionCall[] {
+    const calls = this.calls();
+    this.receive({ events: calls.map(({ id }) => ({ id, ...event })) });
+    return calls;
+  }
+
+  push({ callId }: Ticket, event: SessionEvent): void {
+    this.receive({ events: [{ id: callId, ...event }] });
+  }
+
+  receive(message: SessionResponse): void {
+    this.session.onMessage(message, this.now);
+  }
+
+  /** Lets time pass for a program that can run. */
+  wait(milliseconds: number): void {
+    for (const end = this.now + milliseconds; this.now < end; this.session.tick(this.now)) {
+      this.now = Math.min(end, Math.max(this.now + 1, this.session.nextDeadline(this.now)));
+    }
+  }
+
+  /** Lets time pass for a program that cannot run. */
+  block(milliseconds: number): void {
+    this.session.tick((this.now += milliseconds));
+  }
+
+  told(): string[] {
+    const all = this.session.notifications.splice(0);
+    return all.map(([{ request }, it]) => `${request.key} ${it.kind}${"error" in it && it.error ? ` ${it.error.reason}` : ""}`);
+  }
+}
+
+test("calls share a message, and a lease counts from when it was sent", () => {
+  const driver = new Driver();
+  const [first] = [driver.request("a"), driver.request("b")];
+  driver.now = 2_000;
+  assert.deepEqual(
+    driver.messages().map((it) => it.calls?.length),
+    [2],
+  );
+  driver.now = 2_500;
+  driver.push(first, GRANT);
+  assert.deepEqual([driver.told(), driver.sent(), first.heldUntil], [["a granted"], [], 2_000 + 8_820 - 10]);
+});
+
+test("a grant after a wait reaches the caller when its acknowledgement is confirmed", () => {
+  const driver = new Driver();
+  const ticket = driver.request("a");
+  driver.answer({ queued: {} });
+  driver.push(ticket, GRANT);
+  assert.deepEqual(driver.told(), ["a queued"]);
+  assert.equal(driver.answer(RENEWED)[0]?.renew?.fencingToken, 7);
+  assert.deepEqual(driver.told(), ["a granted"]);
+});
+
+test("a grant that is read after its lease is renewed before the caller gets it", () => {
+  const driver = new Driver();
+  const ticket = driver.request("a");
+  driver.calls();
+  driver.block(9_000);
+  driver.push(ticket, GRANT);
+  assert.deepEqual([driver.told(), driver.sent()], [[], ["renew a"]]);
+});
+
+test("one heartbeat renews all locks, with the exceptions in its response", () => {
+  const driver = new Driver();
+  const [full, shorter, missed] = [driver.hold("full"), driver.hold("shorter"), driver.hold("missed")];
+  driver.wait(3_000);
+  const late = driver.request("late");
+  assert.deepEqual(driver.sent(), ["heartbeat", "lock late"]);
+  driver.push(late, { granted: { fencingToken: 8, ttl: 9_000 } });
+  driver.receive({ heartbeat: { notRenewed: [missed.callId], shorter: [{ id: shorter.callId, leaseLeft: 7_000 }] } });
+  assert.deepEqual(
+    [full, shorter, missed].map((it) => it.heldUntil),
+    [12_810, 10_850, 9_810],
+  );
+  assert.deepEqual(driver.sent(), ["renew missed"]);
+});
+
+test("no heartbeat keeps a lock that is detached, or not renewed automatically", () => {
+  for (const autoRenew of [true, false]) {
+    const driver = new Driver();
+    const [other] = [driver.hold("other", { autoRenew }), driver.hold("a"), driver.hold("b")];
+    if (autoRenew) {
+      driver.session.detach(other);
+    }
+    driver.wait(3_000);
+    assert.deepEqual(
+      driver.answer(RENEWED).map((it) => it.renew?.key),
+      ["a", "b"],
+    );
+    driver.push(other, { lost: { reason: "EXPIRED" } });
+    driver.wait(3_000);
+    assert.deepEqual(driver.sent(), ["heartbeat"]);
+  }
+});
+
+test("a quiet session with a manual lock shows that it is alive, also without the permission to read", () => {
+  const driver = new Driver();
+  driver.hold("a", { autoRenew: false, ttlMs: 60_000 });
+  driver.wait(10_000);
+  assert(driver.answer({ error: { code: 7, reason: "PERMISSION_DENIED" } })[0]?.get);
+  driver.wait(10_000);
+  assert.deepEqual(
+    driver.messages().map((it) => [it.heartbeat, it.calls]),
+    [[undefined, []]],
+  );
+});
+
+test("a short lease and an extended one have renewals of their own", () => {
+  const driver = new Driver();
+  const [extended] = [driver.hold("extended"), driver.hold("long", { ttlMs: 600_000 }), driver.hold("short", { ttlMs: 6_000 })];
+  driver.session.extend(extended, 90_000);
+  driver.answer({ renew: { status: "RENEWED", ttl: 90_000 } });
+  driver.wait(2_000);
+  assert.deepEqual([driver.told(), driver.sent()], [["extended extended"], ["renew short"]]);
+});
+
+test("a lease ends in real time, and the server learns of it when its own lease is over", () => {
+  const driver = new Driver();
+  driver.hold("a", { lockDelayMs: 1_000 });
+  driver.block(8_900);
+  assert.deepEqual([driver.told(), driver.sent()], [["a lost EXPIRED"], []]);
+  driver.wait(200);
+  const [{ unlock } = {}] = driver.calls();
+  assert.deepEqual([unlock?.abandoned, unlock?.outcome?.status], [true, "LOST"]);
+});
+
+test("requests wait in the client while too many are unanswered, and renewals overtake them", () => {
+  const driver = new Driver();
+  driver.hold("held", { autoRenew: false });
+  const held = driver.hold("extended");
+  Array.from({ length: 5_000 }, (_, number) => driver.request(`${number}`));
+  assert.equal(driver.calls().length, IN_FLIGHT_MAX / 2);
+  driver.session.extend(held, undefined);
+  assert.deepEqual([driver.sent(), driver.told()], [["renew extended"], []]);
+});
+
+test("only time in which the program could run counts against the server", () => {
+  const driver = new Driver();
+  driver.session.onStreamLost(noResponse(), driver.now);
+  driver.request("a");
+  driver.block(60_000);
+  driver.session.onStreamLost(noResponse(), driver.now);
+  assert.deepEqual(driver.told(), []);
+  driver.wait(5_000);
+  driver.session.onStreamLost(noResponse(), driver.now);
+  assert.deepEqual([driver.told()[0], driver.session.isEmpty], ["a failed DEADLINE_EXCEEDED", true]);
+});
+
+test("a new stream repeats held locks first, and waiters in their order", () => {
+  const driver = new Driver();
+  driver.request("first");
+  driver.answer({ queued: {} });
+  driver.told();
+  driver.hold("held");
+  driver.request("second");
+  driver.reconnect();
+  assert.deepEqual(
+    driver.calls().map(({ lock }) => [lock?.key, lock?.attach?.mode]),
+    [
+      ["held", "ONLY"],
+      ["first", undefined],
+      ["second", undefined],
+    ],
+  );
+});
+
+test("a grant for a repeated request needs an acknowledgement", () => {
+  const driver = new Driver();
+  driver.request("a");
+  driver.calls();
+  driver.reconnect();
+  driver.answer(GRANT);
+  assert.deepEqual([driver.told(), driver.sent()], [[], ["renew a"]]);
+});
+
+test("an acknowledgement that is lost with its stream is sent for the next grant", () => {
+  const driver = new Driver();
+  const ticket = driver.request("a");
+  driver.answer({ queued: {} });
+  driver.push(ticket, GRANT);
+  assert.deepEqual(driver.sent(), ["renew a"]);
+  driver.reconnect();
+  driver.answer({ granted: { fencingToken: 8, ttl: 9_000 } });
+  assert.deepEqual(
+    driver.answer(RENEWED).map((it) => it.renew?.fencingToken),
+    [8],
+  );
+  assert.deepEqual(driver.told(), ["a queued", "a granted"]);
+});
+
+test("the time in the queue does not count as time without a server", () => {
+  const driver = new Driver();
+  driver.request("a");
+  driver.answer({ queued: {} });
+  driver.wait(60_000);
+  driver.reconnect();
+  assert.deepEqual([driver.told(), driver.sent()], [["a queued"], ["lock a"]]);
+});
+
+test("another store ends held locks and their unlocks", () => {
+  const driver = new Driver();
+  driver.hold("held");
+  driver.session.unlock(driver.hold("unlocking"), undefined, driver.now);
+  driver.request("waiting");
+  driver.reconnect({ storeId: Buffer.from("second") });
+  assert.deepEqual([driver.told(), driver.sent()], [["held lost STORE_CHANGED", "unlocking unlocked STORE_CHANGED"], ["lock waiting"]]);
+});
+
+test("a lock that has already ended counts as released only if a response was lost", () => {
+  for (const [isRepeated, expected] of [
+    [false, "a unlocked UNLOCKED"],
+    [true, "a unlocked"],
+  ]) {
+    const driver = new Driver();
+    driver.session.unlock(driver.hold("a"), undefined, driver.now);
+    if (isRepeated) {
+      driver.calls();
+    }
+    driver.reconnect();
+    driver.answer({ unlock: { result: "ALREADY_RELEASED" } });
+    assert.deepEqual(driver.told(), [expected]);
+  }
+});
+
+test("an unlock without a response is reported, and continues", () => {
+  const driver = new Driver();
+  driver.session.unlock(driver.hold("a"), undefined, driver.now);
+  driver.session.onStreamLost(noResponse(), driver.now);
+  driver.block(60_000);
+  assert.deepEqual(driver.told(), []);
+  driver.wait(30_400);
+  driver.open();
+  assert.deepEqual([driver.told(), driver.sent()], [["a overdue UNAVAILABLE"], ["unlock a"]]);
+});
+
+test("a cancellation only reaches the server if the request has", () => {
+  const driver = new Driver();
+  const sent = driver.request("sent");
+  driver.calls();
+  [sent, driver.request("unsent")].forEach((ticket) => driver.session.cancel(ticket));
+  driver.push(sent, GRANT);
+  assert.deepEqual([driver.told(), driver.sent()], [["unsent unlocked"], ["unlock sent"]]);
+});
+
+test("a request that is refused for the moment is repeated with the rest of its wait", () => {
+  const driver = new Driver();
+  const busy = { error: { code: 8, reason: "SHARD_BUSY", retryAfter: 500 } };
+  driver.request("a", { waitTimeoutMs: 1_000 });
+  driver.answer(busy);
+  driver.wait(499);
+  assert.deepEqual(driver.sent(), []);
+  driver.wait(251);
+  assert.equal(driver.answer(busy)[0]?.lock?.waitTimeout, 250);
+  assert.deepEqual([driver.told()[0], driver.sent()], ["a failed SHARD_BUSY", []]);
+});
+
+test("a session gives back the requests that exceed its limits", () => {
+  const driver = new Driver({ locksMax: 3, waitersMax: 2 });
+  ["a", "b", "c", "d"].forEach((key) => driver.request(key));
+  assert.deepEqual(
+    [driver.answer(GRANT).length, driver.sent(), driver.told().at(-1), driver.session.hasRoom],
+    [2, ["lock c"], "d full", false],
+  );
+});
+
+test("a message that is too large is split, and only a single call fails for it", () => {
+  const driver = new Driver();
+  driver.request("a");
+  driver.request("b", { metadata: { large: "x".repeat(5_000) } });
+  for (const sizes of [[2], [1, 1]]) {
+    assert.deepEqual(
+      driver.messages().map((it) => it.calls?.length),
+      sizes,
+    );
+    driver.session.onStreamLost(new TicketlockError("MESSAGE_TOO_LARGE", ""), driver.now);
+    driver.open();
+  }
+  assert.deepEqual([driver.told(), driver.sent()], [["b failed MESSAGE_TOO_LARGE"], ["unlock b", "lock a"]]);
+});
