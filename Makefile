@@ -131,4 +131,5 @@ bench:
 bench-clients:
 	scripts/prepare.sh test
 	cargo build --profile dist --locked --features jemalloc --bin ticketlock
+	npm run build --prefix tools/benches/clients/typescript --silent
 	$(TARGET)/venv/bin/python -B tools/benches/clients/compare.py $(ARGUMENTS)

@@ -97,6 +97,7 @@ typescript() {
   need npm npm
   node_packages clients/typescript
   npm run build --prefix clients/typescript --silent
+  node_packages tools/benches/clients/typescript
 }
 
 # Builds the clients that cargo does not build.

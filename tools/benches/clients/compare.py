@@ -33,6 +33,7 @@ Command = list[str | Path]
 CLIENTS: dict[str, Command] = {
     "python-asyncio": [sys.executable, HERE / "python_client.py", "asyncio"],
     "python-blocking": [sys.executable, HERE / "python_client.py", "blocking"],
+    "typescript": ["node", HERE / "typescript/main.js"],
 }
 # The title, the numbers of workers and of keys, and the figure.
 COMPARISONS = {
