@@ -61,7 +61,8 @@ class Leases:
         renewed = [ticket for ticket in self._held if ticket.auto_renew]
         shortest = min((ticket.lease for ticket in renewed), default=math.inf)
         self.round_at = now + max(_PAUSE_SECONDS, min(self.interval, shortest / 3))
-        by_call = (ticket for ticket in renewed if ticket.has_new_ttl or not allows_heartbeat)
+        # A heartbeat misses a lock whose `lock` call the server has refused on this stream.
+        by_call = (ticket for ticket in renewed if ticket.has_new_ttl or ticket.granted_as_of == math.inf or not allows_heartbeat)
         return allows_heartbeat, [it for it in by_call if it.deadline - now < it.lease * _DUE_PART and not it.is_renewing]
 
     def on_heartbeat(self, done: Any, sent: float, now: float) -> None:
@@ -72,6 +73,9 @@ class Leases:
                 self.plan_round(ticket, now)
             elif ticket.granted_as_of < as_of and ticket.auto_renew and not ticket.has_new_ttl:
                 self.confirm(ticket, sent, shorter.get(ticket.call_id, ticket.lease), now)
+                # Somebody has shortened the lease with `renew`. Near the end of `max_hold`, more rounds would not help.
+                if ticket.call_id in shorter and not ticket.request.HasField("max_hold"):
+                    self.plan_round(ticket, now)
 
     def expired(self, now: float) -> list[Ticket]:
         if now < self.expiry_at:

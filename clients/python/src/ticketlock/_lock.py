@@ -5,6 +5,7 @@ Only the loop of the sessions may call the methods, except where they say otherw
 
 from __future__ import annotations
 
+import asyncio
 import copy
 import logging
 from typing import Any
@@ -175,7 +176,7 @@ class Claim:
         try:
             if callback := self.options.callbacks.get(name):
                 callback(value)
-        except Exception:
+        except (Exception, asyncio.CancelledError):
             _log.exception("a callback has failed")
 
     def _not_held(self) -> LockLost:

@@ -190,6 +190,7 @@ class Requests:
         if ticket.phase is HELD:
             # The lease continues, whatever the error.
             self._problem = str(error)
+            self._leases.plan_round(ticket, now)
         elif isinstance(error, Unavailable):
             if self._is_out_of_patience(ticket, now):
                 return self._fail_request(ticket, error, now)

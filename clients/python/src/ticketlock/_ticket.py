@@ -100,6 +100,8 @@ class Ticket:
         """Makes this a new request, which no server knows."""
         self.request.request_id = os.urandom(16)
         self.phase, self.token, self.deadline, self.may_exist = WAITING, 0, 0.0, False
+        # An acknowledgement that was not sent yet is dropped, and gets no response.
+        self.is_renewing = False
 
     def loss(self, lost: Any) -> LockLost:
         text = f"{lost.by}: {lost.message}" if lost.by else f"the lock {self.key} was lost"

@@ -11,6 +11,7 @@ import asyncio
 import contextvars
 import functools
 import inspect
+import weakref
 from collections.abc import Awaitable, Callable, Coroutine, Generator, Mapping, Sequence
 from pathlib import Path
 from types import TracebackType
@@ -217,8 +218,11 @@ class Request(Awaitable["Lock"]):
             raise RuntimeError("each request can only be used once")
         self._is_used, claim, here = True, self._claim, asyncio.get_running_loop()
         claim.check_process()
+        # The lock must not keep a task alive whose loop was closed.
+        caller = weakref.ref(task) if (task := asyncio.current_task(here)) else None
+        del task
         try:
-            self._lock = Lock(claim, await _ask(here, claim.sessions, claim.acquire, asyncio.current_task(here)))
+            self._lock = Lock(claim, await _ask(here, claim.sessions, claim.acquire, caller))
         except asyncio.CancelledError:
             await _withdraw(claim)
             raise

@@ -115,8 +115,14 @@ class Client:
 
             async def call_coroutine(*arguments: Any, **keywords: Any) -> Any:
                 request = {**(self.lock.__kwdefaults__ or {}), **options, "key": key_of(*arguments, **keywords)}
-                async with aio.Request(self._runtime().claim(request)):
-                    return await function(*arguments, **keywords)
+                claim = self._runtime().claim(request)
+                try:
+                    async with aio.Request(claim):
+                        return await function(*arguments, **keywords)
+                finally:
+                    # If the event loop was closed before the task had ended, the thread of the client would renew the lock for ever.
+                    if not claim.is_stopped and not claim.is_inherited():
+                        claim.sessions.loop.post(functools.partial(claim.withdraw, lambda _: None))
 
             if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
                 raise TypeError(f"locked: {function!r} is a generator, whose body runs after the call; use `with client.lock(key)` in it")
