@@ -91,7 +91,8 @@ export class Client {
     const request = toRequest(toText("key", key), options, clock(), true);
     const entered = toFlag("reentrant", options.reentrant) ? this.reenter(request) : undefined;
     const lock = entered?.lock ?? (await this.acquire(request, options));
-    const scope = entered ?? { client: this, lock, mode: request.message.mode, users: 0, hasWarned: false, outer: currentScope() };
+    const { mode, permits, capacity } = request.message;
+    const scope = entered ?? { client: this, lock, mode, permits, capacity, users: 0, hasWarned: false, outer: currentScope() };
     scope.users += 1;
     let result: T;
     try {
@@ -170,6 +171,8 @@ export class Client {
     const scope = findScope(this, key);
     if (scope?.mode && scope.mode !== message.mode) {
       throw new TypeError(`reentrant: this task holds ${key} in the mode ${scope.mode}; use the same mode, or an exclusive outer lock`);
+    } else if (scope?.mode === "PERMITS" && (scope.permits !== message.permits || scope.capacity !== message.capacity)) {
+      throw new TypeError(`reentrant: this task holds ${key} with other values of permits or capacity; use the same ones`);
     }
     scope?.lock.checkHeld();
     return scope;

@@ -1,5 +1,6 @@
 // A lock as the application sees it: promises, a signal and callbacks for one ticket of a session.
 
+import { AsyncResource } from "node:async_hooks";
 import { randomBytes } from "node:crypto";
 import { setImmediate } from "node:timers";
 import { inspect } from "node:util";
@@ -61,7 +62,7 @@ export class Lock {
   constructor(owner: Owner, connection: Connection, request: Request, options: LockOptions) {
     this.owner = owner;
     this.connection = connection;
-    this.options = options;
+    this.options = keptOptions(options);
     this.ticket = new Ticket(request, newRequestId(), this);
     const { signal } = options;
     signal?.addEventListener("abort", (this.cancel = () => this.giveUp(signal.reason)));
@@ -233,8 +234,8 @@ export class Lock {
 
   private onQueued(ahead: number): void {
     try {
-      if (this.state === "waiting" && this.options.onQueued) {
-        outsideOfScopes(() => this.options.onQueued?.(ahead));
+      if (this.state === "waiting") {
+        this.options.onQueued?.(ahead);
       }
     } catch (error) {
       this.giveUp(error);
@@ -275,7 +276,7 @@ export class Lock {
 
   /** Runs a callback after the application has received the lock, because it probably uses it. */
   private callLater(callback: () => void): void {
-    const call = (): void => void setImmediate(() => this.state === "held" && outsideOfScopes(callback));
+    const call = (): void => void setImmediate(() => this.state === "held" && callback());
     this.grant.promise.then(call, () => undefined);
   }
 
@@ -327,6 +328,14 @@ export function ignoreUnavailable(error: unknown): void {
   if (!(error instanceof Unavailable)) {
     throw error;
   }
+}
+
+/** The caller can reuse its options. Each callback runs in the asynchronous context of its request, and not in that of the connection. */
+function keptOptions(options: LockOptions): LockOptions {
+  const bind = <T>(callback: ((value: T) => void) | undefined) =>
+    callback && AsyncResource.bind((value: T) => outsideOfScopes(() => callback.call(options, value)));
+  const { signal, onQueued, onContended, onReleaseRequested } = options;
+  return { signal, onQueued: bind(onQueued), onContended: bind(onContended), onReleaseRequested: bind(onReleaseRequested) };
 }
 
 let randomPool = Buffer.alloc(0);

@@ -10,6 +10,8 @@ export interface Scope {
   client: object;
   lock: Lock;
   mode: LockRequest["mode"];
+  permits: number | undefined;
+  capacity: number | undefined;
   /** The number of callbacks that run under the lock. The last one releases it. */
   users: number;
   hasWarned: boolean;
