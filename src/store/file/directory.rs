@@ -147,8 +147,8 @@ impl Directory {
         while left > 0 {
             left = left.saturating_sub(PIECE_BYTES);
             reserve.set_len(left)?;
-            // An error means that another program was faster, or that the file system does not support this. Then the space is just free.
-            if rustix::fs::fallocate(&receiver, FallocateFlags::KEEP_SIZE, end, PIECE_BYTES).is_ok() {
+            // If another program was faster, or if the system does not support this, the space is just free.
+            if allocate_behind(&receiver, end) {
                 end += PIECE_BYTES;
             }
         }
@@ -160,6 +160,17 @@ impl Directory {
         let disk = rustix::fs::statvfs(&self.path)?;
         Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
     }
+}
+
+/// Allocates a piece of space at `end`, without changing the size of the file.
+#[cfg(target_os = "linux")]
+fn allocate_behind(file: &File, end: u64) -> bool {
+    rustix::fs::fallocate(file, FallocateFlags::KEEP_SIZE, end, PIECE_BYTES).is_ok()
+}
+
+#[cfg(not(target_os = "linux"))]
+fn allocate_behind(_file: &File, _end: u64) -> bool {
+    false
 }
 
 fn encode_number(number: u64) -> [u8; NUMBER_BYTES] {
