@@ -16,7 +16,7 @@ const CONNECT_MS = 5_000;
 /** A request whose wait has ended fails after this time without a server. */
 const EXTRA_MS = 3_000;
 /** The time for which the server keeps a grant while this program is too busy to acknowledge it. The lease limits it, too. */
-const ACK_PATIENCE_MS = 60_000;
+const ACK_PATIENCE_MS = 15_000;
 /** Applies until a server has sent its own limits. */
 const DEFAULT_LIMITS = { locksMax: 10_000, waitersMax: 10_000, callsMax: 1_000 };
 
