@@ -2,6 +2,7 @@
 
 import asyncio
 import contextvars
+import gc
 import math
 import os
 import pathlib
@@ -47,6 +48,36 @@ class HabitTest(unittest.IsolatedAsyncioTestCase):
             with self.assertRaises(ZeroDivisionError):
                 await coroutine(0)
             self.assertEqual(self.holders("k"), 0)
+
+    async def test_a_decorator_reports_that_close_has_released_the_lock(self) -> None:
+        first, second = (ticketlock.Client(self.server.grpc) for _ in range(2))
+
+        @first.locked("k")
+        async def coroutine() -> None:
+            first.close()
+
+        for call in (coroutine, self.aio.locked("k")(self.aio.close)):
+            with self.assertRaisesRegex(ticketlock.LockLost, "CLOSED"):
+                await call()
+        self.assertRaisesRegex(ticketlock.LockLost, "CLOSED", second.locked("k")(second.close))
+        self.assertRaises(ZeroDivisionError, self.client.locked("k")(lambda: self.client.close() or 1 / 0))
+
+    def test_a_decorated_coroutine_does_not_keep_its_lock_after_its_loop_is_closed(self) -> None:
+        loop = asyncio.new_event_loop()
+
+        @self.client.locked("k")
+        async def coroutine() -> None:
+            loop.stop()
+            await loop.create_future()
+
+        # Python reports the pending task, and the error of its unlock without a loop.
+        loop.set_exception_handler(lambda *_: None)
+        self.enterContext(mock.patch("sys.unraisablehook"))
+        loop.create_task(coroutine())
+        loop.run_forever()
+        loop.close()
+        gc.collect()
+        self.assertTrue(self.client.lock("k", wait_timeout=BOUND_SECONDS).release())
 
     def test_a_decorator_refuses_what_it_cannot_lock(self) -> None:
         self.assertRaisesRegex(TypeError, "is a generator", self.client.locked("k"), lambda: (yield))
@@ -124,6 +155,14 @@ class HabitTest(unittest.IsolatedAsyncioTestCase):
         variable.set("request")
         await self.aio.lock("k", on_queued=on_queued)
         self.assertEqual(seen, ["request"])
+
+    async def test_a_callback_that_raises_cancelled_error_does_not_hide_the_loss(self) -> None:
+        lock = await self.aio.lock("k", on_lost=mock.Mock(side_effect=asyncio.CancelledError))
+        lost = asyncio.create_task(lock.lost())
+        with self.assertLogs("ticketlock", "ERROR") as logs:
+            await self.aio.unlock_token("k", lock.fencing_token)
+            self.assertEqual((await asyncio.wait_for(lost, BOUND_SECONDS)).reason, "UNLOCKED")
+        self.assertIn("a callback has failed", logs.output[0])
 
     def test_programs_of_version_0_2(self) -> None:
         self.assertIs(ticketlock.aio.from_grpc, ticketlock.errors.from_grpc)

@@ -118,6 +118,39 @@ class SessionTest(unittest.TestCase):
             self.assertEqual(self.events(ticket)[1:], expected)
             self.assertEqual([it.lock.request_id != call.lock.request_id for it in self.calls()], [] if newest else [True])
 
+    def test_a_request_that_starts_again_forgets_its_unsent_acknowledgement(self) -> None:
+        ticket = self.request()
+        (call,) = self.calls()
+        self.answer(call, queued={})
+        self.answer(call, granted={"fencing_token": 7, "ttl": {"seconds": 30}})
+        self.answer(call, lost={"reason": "LOST_REASON_NOT_ACKED"})
+        (call,) = self.calls()
+        self.answer(call, granted={"fencing_token": 8, "ttl": {"seconds": 30}})
+        self.assertEqual(self.events(ticket), ["on_queued", "on_answer"])
+        # This lock rules out heartbeats, so the first one needs `renew` calls.
+        self.hold("manual", auto_renew=False)
+        self.run_for(10)
+        self.assertEqual([it.renew.fencing_token for it in self.calls()], [8])
+
+    def test_a_lock_is_renewed_while_the_new_stream_refuses_it(self) -> None:
+        self.hold(ttl=3)
+        self.session.on_stream_lost(BROKEN, self.now)
+        self.open()
+        (call,) = self.calls()
+        self.answer(call, error={"code": 8, "reason": "TOO_MANY_LOCKS"})
+        self.run_for(1.5)
+        self.assertEqual([it.renew.fencing_token for it in self.calls() if it.HasField("renew")], [7])
+
+    def test_a_shortened_lease_is_renewed_before_it_ends(self) -> None:
+        _, call = self.hold(ttl=30)
+        for _ in range(2):
+            self.run_for(10)
+            (message,) = self.sent()
+            self.receive(heartbeat={"as_of": message.number, "shorter": [{"id": call.id, "lease_left": {"seconds": 3}}]})
+        # The first lease ends after 29.4 s, before the next regular round.
+        self.run_for(5)
+        self.assertEqual([it.heartbeat for it in self.sent()], [True])
+
     def test_a_heartbeat_only_confirms_what_it_has_renewed(self) -> None:
         (renewed, _), (skipped, skipped_call), (shorter, shorter_call) = (self.hold(key, ttl=30) for key in "abc")
         self.run_for(10)

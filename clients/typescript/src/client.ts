@@ -80,7 +80,7 @@ export class Client {
 
   /**
    * Waits for a lock, runs `work`, releases the lock, and returns the result of the work. The next holder learns whether the work has
-   * thrown. If it has not, but the lock was lost meanwhile, this throws `LockLost`.
+   * thrown. If it has not, but the lock was lost meanwhile or released by `close`, this throws `LockLost`.
    */
   withLock<T>(key: string, work: Work<T>): Promise<T>;
   withLock<T>(key: string, options: WithLockOptions | undefined, work: Work<T>): Promise<T>;
@@ -107,6 +107,7 @@ export class Client {
     } else if (!lock.isHeld) {
       await lock.unlock();
     }
+    lock.checkNotClosed();
     return result;
   }
 

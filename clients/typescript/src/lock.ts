@@ -190,6 +190,13 @@ export class Lock {
     }
   }
 
+  /** @internal Throws the loss that `unlock` does not report. */
+  checkNotClosed(): void {
+    if (this.isClosed) {
+      throw this.loss;
+    }
+  }
+
   /** @internal */
   finish(outcome: Outcome | undefined): Promise<void> {
     if (this.state === "ended") {

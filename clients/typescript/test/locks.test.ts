@@ -1,6 +1,7 @@
 // Goal: the API of locks keeps its promises with a real server, also under load and in a busy program.
 
 import assert from "node:assert/strict";
+import { AsyncLocalStorage } from "node:async_hooks";
 import { execFileSync } from "node:child_process";
 import { once } from "node:events";
 import { test } from "node:test";
@@ -115,6 +116,18 @@ test("withLock returns the result or the error of its work, and reports a loss",
   );
 });
 
+test("withLock reports that close has released the lock during the work, also in a re-entry", async (t) => {
+  const client = connect(t, (await serve(t)).url);
+  const loss = { name: "LockLost", reason: "CLOSED" };
+  const enter = (): Promise<void> => client.withLock("k", { reentrant: true }, () => client.close());
+  let inner = Promise.resolve();
+  await assert.rejects(
+    client.withLock("k", () => (inner = enter()).catch(() => undefined)),
+    loss,
+  );
+  await assert.rejects(inner, loss);
+});
+
 test("only the task that holds a lock enters it again, and the last callback releases it", async (t) => {
   const client = connect(t, (await serve(t)).url);
   const options = { reentrant: true, waitTimeoutMs: 0 };
@@ -131,6 +144,32 @@ test("only the task that holds a lock enters it again, and the last callback rel
   assert.equal(await inner, token);
   const upgrade = client.withLock("k", { ...options, shared: true }, () => client.withLock("k", options, () => {}));
   await assert.rejects(upgrade, /reentrant: this task holds k in the mode SHARED/);
+});
+
+test("a re-entry needs the permits and the capacity of its lock", async (t) => {
+  const client = connect(t, (await serve(t)).url);
+  const options = { reentrant: true, permits: 1, capacity: 3 };
+  await client.withLock("k", options, async (outer) => {
+    const enter = (changes: LockOptions): Promise<boolean> => client.withLock("k", { ...options, ...changes }, (lock) => lock === outer);
+    await assert.rejects(enter({ permits: 2 }), /other values of permits or capacity/);
+    await assert.rejects(enter({ capacity: 4 }), /other values of permits or capacity/);
+    assert.deepEqual([await enter({}), await enter({ permits: undefined })], [true, true]);
+  });
+});
+
+test("a callback keeps the context and the options of its request", async (t) => {
+  const client = connect(t, (await serve(t)).url);
+  const [storage, seen] = [new AsyncLocalStorage<string>(), [] as unknown[]];
+  const held = await storage.run("connection", () => client.lock("k"));
+  const record = (name: string) => (): void => {
+    seen.push(name, storage.getStore());
+    void held.unlock();
+  };
+  const options = { onQueued: record("first") };
+  const next = storage.run("request", () => client.lock("k", options));
+  options.onQueued = record("replaced");
+  await next;
+  assert.deepEqual(seen, ["first", "request"]);
 });
 
 test("a task that waits for its own lock gets a warning", async (t) => {

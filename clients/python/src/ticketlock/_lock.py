@@ -81,6 +81,15 @@ class Claim:
         if self.is_inherited():
             raise RuntimeError(f"the lock {self.options.key} belongs to the parent process; acquire it after the fork, or use `detach`")
 
+    def is_closed(self) -> bool:
+        """True if `close` has released the lock. Any thread may call this."""
+        return self.reason is not None and self.reason.reason == "CLOSED"
+
+    def check_not_closed(self) -> None:
+        """Raises the loss that `unlock` does not report. Any thread may call this."""
+        if self.reason and self.is_closed():
+            raise self.reason
+
     def acquire(self, caller: object, done: Done) -> None:
         """`caller` stands for the thread or task. The result is the ticket."""
         self._answer = done

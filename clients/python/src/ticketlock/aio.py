@@ -136,7 +136,8 @@ class Client:
     ) -> Callable[[Callable[_P, Coroutine[Any, Any, _T]]], Callable[_P, Coroutine[Any, Any, _T]]]:
         """Decorates a coroutine function, so that each call holds the lock. The options are those of `lock`.
 
-        If `key` is a function, it gets the arguments of each call, and returns the key.
+        If `key` is a function, it gets the arguments of each call, and returns the key. A call raises `LockLost` if the lock was
+        lost meanwhile, or released by `close`.
         """
         key_of = _options.key_function(self.lock, key, options)
 
@@ -146,8 +147,9 @@ class Client:
 
             @functools.wraps(function)
             async def call(*arguments: _P.args, **keywords: _P.kwargs) -> _T:
-                async with self.lock(key_of(*arguments, **keywords), **options):
+                async with self.lock(key_of(*arguments, **keywords), **options) as lock:
                     result: _T = await function(*arguments, **keywords)
+                    lock._claim.check_not_closed()
                 return result
 
             return call

@@ -104,21 +104,32 @@ class Client:
     def locked(self, key: str | Callable[..., str], **options: Any) -> Callable[[_Function], _Function]:
         """Decorates a function or a coroutine function, so that each call holds the lock. The options are those of `lock`.
 
-        If `key` is a function, it gets the arguments of each call, and returns the key.
+        If `key` is a function, it gets the arguments of each call, and returns the key. A call raises `LockLost` if the lock was
+        lost meanwhile, or released by `close`.
         """
         key_of = _options.key_function(self.lock, key, options)
 
         def decorate(function: _Function) -> _Function:
             def call(*arguments: Any, **keywords: Any) -> Any:
-                with self.lock(key_of(*arguments, **keywords), **options):
-                    return function(*arguments, **keywords)
+                with contextlib.ExitStack() as stack:
+                    claim = stack.enter_context(self.lock(key_of(*arguments, **keywords), **options))._claim
+                    try:
+                        result = function(*arguments, **keywords)
+                    finally:
+                        if claim.is_closed():
+                            # The unlock of a closed client raises `RuntimeError`, which would hide the loss or the error of the function.
+                            stack.pop_all()
+                claim.check_not_closed()
+                return result
 
             async def call_coroutine(*arguments: Any, **keywords: Any) -> Any:
                 request = {**(self.lock.__kwdefaults__ or {}), **options, "key": key_of(*arguments, **keywords)}
                 claim = self._runtime().claim(request)
                 try:
                     async with aio.Request(claim):
-                        return await function(*arguments, **keywords)
+                        result = await function(*arguments, **keywords)
+                        claim.check_not_closed()
+                    return result
                 finally:
                     # If the event loop was closed before the task had ended, the thread of the client would renew the lock for ever.
                     if not claim.is_stopped and not claim.is_inherited():
