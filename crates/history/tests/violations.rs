@@ -10,9 +10,10 @@
 mod lock_model;
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use lock_model::{NEVER, Random};
+use rustix::time::{ClockId, clock_gettime};
 use ticketlock_history::{Event, EventKind, History, Mode, Property, Time, UnlockAnswer};
 
 fn s(seconds: u64) -> Time {
@@ -375,9 +376,11 @@ fn a_million_events_are_checked_in_seconds() {
         events,
         complete: false,
     };
-    let started = Instant::now();
+    // Other programs can take the processor away, so only the time of this thread counts.
+    let used = || Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).expect("not negative");
+    let started = used();
     assert_eq!(history.violations(), []);
-    let elapsed = started.elapsed();
+    let elapsed = used() - started;
     eprintln!("{} events checked in {elapsed:?}", history.events.len());
     assert!(elapsed < Duration::from_secs(20), "checked in {elapsed:?}");
 }
