@@ -2,6 +2,7 @@
 # test:     runs the tests of `cargo test --workspace`, and those that need root and other programs, which it installs.
 # test-long: runs the others: load, series of faults, the simulation and the checker of interleavings.
 # compatibility: builds the releases from the history, and tests their crates, clients and servers with this version.
+#           ONLY=NAME selects tests.
 # test-databases: runs the tests of databases on MySQL, Valkey, Redis and PostgreSQL from conda-forge. Needs micromamba.
 # test-chart: checks the Helm chart, and starts servers with its arguments and files. Needs helm or micromamba.
 # test-systems: compiles for macOS and Windows, and runs a job under a lock on arm64 with qemu. Needs micromamba.
@@ -59,7 +60,7 @@ test-programs:
 RELEASED = cd tests/released && TICKETLOCK_BIN=$(TARGET)/debug/ticketlock PYTHONPATH=../python $(TARGET)/venv/bin/python -B
 compatibility: test-programs
 	scripts/prepare.sh compatibility
-	$(RELEASED) -m unittest --verbose mixed_versions
+	$(RELEASED) -m unittest --verbose $(addprefix -k ,$(ONLY)) mixed_versions
 	@echo "make compatibility: passed"
 
 samples: test-programs

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Unpacks a release from the history into target/releases/VERSION, and builds its program there as `ticketlock`.
+# Unpacks a release from the history into target/releases/VERSION, and builds its program there as `ticketlock`, unless the second
+# argument is --unpack.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 case ${1:-} in
@@ -7,7 +8,7 @@ case ${1:-} in
   0.2) commit=a7d3427 ;;
   # This release also has the version number 0.2.0.
   43d8861) commit=43d8861 ;;
-  *) echo "usage: build-release.sh 0.1|0.2|43d8861" >&2; exit 2 ;;
+  *) echo "usage: build-release.sh 0.1|0.2|43d8861 [--unpack]" >&2; exit 2 ;;
 esac
 releases=$(realpath -m "${CARGO_TARGET_DIR:-target}/releases")
 folder=$releases/$1
@@ -23,5 +24,6 @@ git archive "$commit" | tar -x --touch -C "$folder"
 # The profiles of this tree build several times as fast.
 sed -i '/^\[profile/,$d' "$folder/Cargo.toml"
 sed -n '/^\[profile/,$p' Cargo.toml >>"$folder/Cargo.toml"
+if [ "${2:-}" = --unpack ]; then exit; fi
 cargo build --locked --manifest-path "$folder/Cargo.toml" --target-dir "$releases/build" --bin ticketlock
 cp "$releases/build/debug/ticketlock" "$folder"

@@ -14,7 +14,7 @@ import interface
 import stored_locks
 from agents import PROGRAMS
 from processes import Child
-from versions import PRESENT, ROOT, TARGET, Server, cargo_test_in_release, output_of, release, run
+from versions import PRESENT, ROOT, TARGET, Server, cargo_test_in_release, output_of, release, run, source_tree
 
 # The packages and features of `make test`, so that nothing is built again.
 CARGO_TEST = "cargo test --locked --workspace"
@@ -37,27 +37,35 @@ def describe_crates(tree: Path, folder: Path) -> None:
     shutil.move(target / "doc", folder)
 
 
-class MixedVersionsTest(unittest.TestCase):
-    version = "0.2"
-    published_crates = 11
+class PublicItemsTest(unittest.TestCase):
+    def test_those_of_0_2_are_kept(self) -> None:
+        self.compare("0.2", published_crates=11)
 
-    def setUp(self) -> None:
-        self.old = release(self.version)
-        self.folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
+    def test_those_of_the_latest_release_are_kept(self) -> None:
+        self.compare("43d8861", published_crates=13)
 
-    def test_public_rust_items_are_kept(self) -> None:
-        released = self.old.with_name("rustdoc-" + output_of("rustc", "--version").split()[1])
+    def compare(self, version: str, published_crates: int) -> None:
+        released = TARGET / f"releases/rustdoc-{version}-{output_of('rustc', '--version').split()[1]}"
         if not released.exists():
-            describe_crates(self.old.parent, released)
-        describe_crates(ROOT, self.folder / "doc")
+            describe_crates(source_tree(version), released)
+        present = Path(self.enterContext(tempfile.TemporaryDirectory())) / "doc"
+        describe_crates(ROOT, present)
         crates = sorted(released.glob("*.json"))
-        self.assertEqual(len(crates), self.published_crates)
+        self.assertEqual(len(crates), published_crates)
         for crate in crates:
-            files = ["--baseline-rustdoc", crate, "--current-rustdoc", self.folder / "doc" / crate.name]
+            files = ["--baseline-rustdoc", crate, "--current-rustdoc", present / crate.name]
             done = run(TARGET / "tools/bin/cargo-semver-checks", "semver-checks", "--release-type=minor", *files, timeout=None)
             failures = set(re.findall(r"--- failure (\w+)", done.stdout))
             with self.subTest(crate.stem):
                 assert done.returncode == 0 or set() < failures <= ALLOWED.get(crate.stem, set()), done.stdout + done.stderr
+
+
+class MixedVersionsTest(unittest.TestCase):
+    version = "0.2"
+
+    def setUp(self) -> None:
+        self.old = release(self.version)
+        self.folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
 
     def test_commands_work_with_the_other_server(self) -> None:
         released = self.folder / "interface.txt"
@@ -96,7 +104,6 @@ class MixedVersionsTest(unittest.TestCase):
 
 class MixedWith43d8861Test(MixedVersionsTest):
     version = "43d8861"
-    published_crates = 13
 
 
 class EarlyReleasesTest(unittest.TestCase):
