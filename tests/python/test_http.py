@@ -78,7 +78,11 @@ class HttpTest(unittest.TestCase):
 
     def test_responses_match_the_description(self):
         schemathesis = pathlib.Path(sys.executable).with_name("schemathesis")
-        run = [schemathesis, "run", f"{self.url}/openapi.json", "--url", self.url, "--exclude-path", "/v1/watch", "--checks", CHECKS]
+        # Generated requests repeat their keys, and then wait for the lease of an earlier one.
+        server = Server("--ttl-default", "100ms", "--ttl-max", "100ms", "--grace-default", "0s", "--grace-max", "0s")
+        self.addCleanup(server.stop)
+        url = f"http://{server.grpc}"
+        run = [schemathesis, "run", f"{url}/openapi.json", "--url", url, "--exclude-path", "/v1/watch", "--checks", CHECKS]
         run += ["--max-examples", "20", "--generation-deterministic", "--no-color"]
         with tempfile.TemporaryDirectory() as folder:
             done = subprocess.run(run, cwd=folder, capture_output=True, text=True, timeout=300)
