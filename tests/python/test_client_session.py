@@ -267,3 +267,11 @@ class SessionTest(unittest.TestCase):
         self.run_for(60)
         self.assertEqual((self.events(ticket), self.sent()), (["on_lost REVOKED"], []))
         self.assertEqual(self.session.next_deadline(self.now), math.inf)
+
+    def test_a_renewal_can_start_without_a_tick_and_ends_no_lock(self) -> None:
+        ticket, _ = self.hold()
+        self.assertFalse(self.session.renew_if_due(self.now))
+        # The responses that have arrived in this time are not read yet.
+        self.now += 3600
+        self.assertTrue(self.session.renew_if_due(self.now))
+        self.assertEqual(([it.heartbeat for it in self.sent()], self.events(ticket)), ([True], []))

@@ -57,6 +57,9 @@ class Connection:
         if not self._is_woken:
             self._is_woken = True
             self._loop.call_soon(self._on_woken)
+        elif self._link and self.session.renew_if_due(clock()) and self._process == _process.current():
+            # Thousands of tasks can make their calls in one turn, and no timer runs until its end.
+            self._send(*self._link)
 
     def close(self, error: Exception) -> None:
         self._is_closed = True

@@ -61,8 +61,14 @@ class Session(Requests):
                 call.ticket.is_delayed = False
             if self.is_welcomed or call.kind != "lock":
                 self._outbox.add(call)
-        if self.is_welcomed and now >= self._leases.round_at:
+        self.renew_if_due(now)
+
+    def renew_if_due(self, now: float) -> bool:
+        """The part of `tick` that needs no messages to be read first. Returns true if a round has started."""
+        is_due = self.is_welcomed and now >= self._leases.round_at
+        if is_due:
             self._start_round(now)
+        return is_due
 
     def next_message(self, now: float) -> Any:
         """Returns the next `SessionRequest`, or `None`."""
