@@ -79,7 +79,7 @@ class HttpTest(unittest.TestCase):
     def test_responses_match_the_description(self):
         schemathesis = pathlib.Path(sys.executable).with_name("schemathesis")
         # Generated requests repeat their keys, and then wait for the lease of an earlier one.
-        server = Server("--ttl-default", "100ms", "--ttl-max", "100ms", "--grace-default", "0s", "--grace-max", "0s")
+        server = Server(*"--ttl-default=100ms --ttl-max=100ms --grace-default=0s --grace-max=0s --lock-delay-max=0s".split())
         self.addCleanup(server.stop)
         url = f"http://{server.grpc}"
         run = [schemathesis, "run", f"{url}/openapi.json", "--url", url, "--exclude-path", "/v1/watch", "--checks", CHECKS]
