@@ -131,6 +131,6 @@ bench:
 
 bench-clients:
 	scripts/prepare.sh test
-	cargo build --profile dist --locked --features jemalloc --bin ticketlock
+	cargo build --release --locked --bin ticketlock
 	npm run build --prefix tools/benches/clients/typescript --silent
 	$(TARGET)/venv/bin/python -B tools/benches/clients/compare.py $(ARGUMENTS)

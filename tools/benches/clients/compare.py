@@ -53,7 +53,7 @@ def main() -> None:
     parser.add_argument("--burst", type=int, default=10_000, help="the number of requests at once")
     parser.add_argument("--held", type=int, default=20_000, help="the number of locks to hold")
     parser.add_argument("--hold-seconds", type=float, default=60)
-    parser.add_argument("--ticketlock", type=Path, default=TARGET / "dist/ticketlock", help="the program of the server")
+    parser.add_argument("--ticketlock", type=Path, default=TARGET / "release/ticketlock", help="the program of the server")
     parser.add_argument("--servers", type=Path, default=TARGET / "tools/servers", help="the folder in which Redis is unpacked")
     arguments = parser.parse_args()
     if comparisons := [it for it in arguments.parts if it in COMPARISONS]:
