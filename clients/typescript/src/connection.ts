@@ -7,12 +7,16 @@ import { clock, CLOCK_MS, STEP_MS } from "./clock.js";
 import { fromStatus, noResponse, Unavailable, type TicketlockError } from "./errors.js";
 import { RETRY_MS, type Servers } from "./servers.js";
 import type { Session } from "./session.js";
+import type { Notification, Ticket } from "./ticket.js";
 import { endedEarly, SILENCE_MS, type Transport } from "./transport.js";
 
 /** A quiet connection is checked at this interval. Otherwise, a server that hangs and a broken network would go unnoticed. */
 const PING_MS = 3_000;
 /** A connection without locks is closed after this time, so a client that is never closed does not keep it forever. */
 const IDLE_MS = 300_000;
+
+/** From this number of results in one message on, half of the callers get theirs in the next turn of the event loop. */
+const SPLIT_MIN = 16;
 
 /** One attempt to run the session. */
 interface Stream {
@@ -35,6 +39,7 @@ export class Connection {
   private timer: NodeJS.Timeout | undefined;
   private timerAt = Infinity;
   private isFlushPlanned = false;
+  private postponed: Session["notifications"] = [];
   private onEmpty: (() => void)[] = [];
 
   constructor(
@@ -85,12 +90,21 @@ export class Connection {
     const { notifications } = this.session;
     if (notifications.length > 0) {
       this.session.notifications = [];
-      notifications.forEach(([ticket, notification]) => ticket.observer.onNotification(notification));
+      this.deliverPostponed();
+      // If all callers ran together, client and server would wait for each other in turns. This way, the server executes the calls of the
+      // first half while the second one runs.
+      if (notifications.length >= SPLIT_MIN && !this.session.isAwaiting && notifications.every(isResult)) {
+        this.postponed = notifications.splice(notifications.length >> 1);
+        setImmediate(this.deliverPostponed);
+      }
+      notifications.forEach(notify);
     }
     if (this.onEmpty.length > 0 && this.session.isEmpty) {
       this.onEmpty.splice(0).forEach((resolve) => resolve());
     }
   }
+
+  private readonly deliverPostponed = (): void => this.postponed.splice(0).forEach(notify);
 
   private plan(at: number, now: number): void {
     if (at < this.timerAt) {
@@ -218,4 +232,12 @@ export class Connection {
     this.session.onStreamLost(error, now);
     this.wake();
   }
+}
+
+function notify([ticket, notification]: [Ticket, Notification]): void {
+  ticket.observer.onNotification(notification);
+}
+
+function isResult([, { kind }]: [Ticket, Notification]): boolean {
+  return kind === "granted" || kind === "unlocked";
 }

@@ -119,7 +119,12 @@ export const text: Codec<string> = {
   write(writer, tag, value) {
     const start = writer.begin(tag);
     writer.reserve(3 * value.length);
-    writer.position += writer.bytes.write(value, start);
+    // For the usual short ASCII text, this loop is faster than a call of native code.
+    let length = 0;
+    for (let code; length < value.length && (code = value.charCodeAt(length)) < 128; length++) {
+      writer.bytes[start + length] = code;
+    }
+    writer.position += length < value.length ? writer.bytes.write(value, start) : length;
     writer.finish(start);
   },
 };
