@@ -74,7 +74,8 @@ export function toRequest(key: string, options: LockOptions, now: number, mayWai
   checkCallback("onQueued", onQueued);
   checkCallback("onContended", onContended);
   checkCallback("onReleaseRequested", options.onReleaseRequested);
-  const waitMs = toLimit("waitTimeoutMs", options.waitTimeoutMs, "INVALID_WAIT_TIMEOUT") ?? Infinity;
+  // Programs in JavaScript can pass `null` for a request that never waits.
+  const waitMs = options.waitTimeoutMs === null ? 0 : (toLimit("waitTimeoutMs", options.waitTimeoutMs, "INVALID_WAIT_TIMEOUT") ?? Infinity);
   const metadata = toEntries(options.metadata);
   const message: LockRequest = {
     key,

@@ -140,6 +140,7 @@ test("only the task that holds a lock enters it again, and the last callback rel
     return { inner, token: outer.fencingToken };
   });
   assert.equal(await client.tryLock("k"), null);
+  await assert.rejects(client.lock("k", { waitTimeoutMs: null as never }), { reason: "WOULD_WAIT" });
   leave();
   assert.equal(await inner, token);
   const upgrade = client.withLock("k", { ...options, shared: true }, () => client.withLock("k", options, () => {}));
