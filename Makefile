@@ -133,4 +133,6 @@ bench-clients:
 	scripts/prepare.sh test
 	cargo build --release --locked --bin ticketlock
 	npm run build --prefix tools/benches/clients/typescript --silent
+	tools/benches/clients/go/build.sh $(TARGET)/benches/go
+	tools/benches/clients/java/build.sh $(TARGET)/benches/java
 	$(TARGET)/venv/bin/python -B tools/benches/clients/compare.py $(ARGUMENTS)

@@ -206,14 +206,11 @@ fn a_standby_takes_over(language: Language) {
     assert!(holder.is_held("held"));
     holder.unlock("held");
     waiter.expect_grant("waiting");
-    // The gRPC libraries for Java and Go send pings too rarely to be sure that the place in the queue is kept.
-    if !matches!(language, Language::Java | Language::Go) {
-        let history = standby.run(&["history", "k"]);
-        assert!(
-            !String::from_utf8_lossy(&history.stdout).contains("DISCONNECTED"),
-            "{history:?}"
-        );
-    }
+    let history = standby.run(&["history", "k"]);
+    assert!(
+        !String::from_utf8_lossy(&history.stdout).contains("DISCONNECTED"),
+        "{history:?}"
+    );
 }
 
 /// A client that has never reached a server ends soon, because no server can know its requests. The Rust client only starts with a server.

@@ -4,7 +4,8 @@
 Each client has a program in `CLIENTS`. It gets one of these tasks as its arguments, and prints one line of JSON:
 
     pairs SERVICE ADDRESS WORKERS KEYS SECONDS   {"pairs_per_second": …, "median_microseconds": …}
-        SERVICE is `ticketlock` or `redis`. Worker N locks and unlocks the key N % KEYS. A warm-up is not measured.
+        SERVICE is `ticketlock`, `redis`, or one of `FURTHER_RIVALS`.
+        Worker N locks and unlocks the key N % KEYS. A warm-up is not measured.
     burst ADDRESS COUNT                          {"failures": …, "seconds": …}
         Requests COUNT free keys at once, and then releases them at once.
     hold ADDRESS COUNT TTL SECONDS               {"lost": …, "cpu_percent": …}
@@ -34,7 +35,11 @@ CLIENTS: dict[str, Command] = {
     "python-asyncio": [sys.executable, HERE / "python_client.py", "asyncio"],
     "python-blocking": [sys.executable, HERE / "python_client.py", "blocking"],
     "typescript": ["node", HERE / "typescript/main.js"],
+    "go": [TARGET / "benches/go/bench"],
+    "java": ["java", f"@{TARGET}/benches/java/options", "Bench"],
 }
+# Libraries that build other locks on Redis than the usual one.
+FURTHER_RIVALS = {"go": ["redsync"], "java": ["redisson"]}
 # The title, the numbers of workers and of keys, and the figure.
 COMPARISONS = {
     "pairs": ("pairs per second, 64 workers", 64, 64, "pairs_per_second"),
@@ -57,7 +62,7 @@ def main() -> None:
     parser.add_argument("--servers", type=Path, default=TARGET / "tools/servers", help="the folder in which Redis is unpacked")
     arguments = parser.parse_args()
     if comparisons := [it for it in arguments.parts if it in COMPARISONS]:
-        print_header("client", "measure", "Ticketlock", "Redis", "ratio: median", "lowest", "highest")
+        print_header("client", "measure", "rival", "Ticketlock", "the rival", "ratio: median", "lowest", "highest")
         for client in arguments.clients:
             for comparison in comparisons:
                 compare(client, comparison, arguments)
@@ -70,16 +75,18 @@ def main() -> None:
 
 def compare(client: str, comparison: str, arguments: argparse.Namespace) -> None:
     title, workers, keys, figure = COMPARISONS[comparison]
-    figures: dict[str, list[float]] = {"ticketlock": [], "redis": []}
+    rivals = ["redis", *FURTHER_RIVALS.get(client, [])]
+    figures: dict[str, list[float]] = {service: [] for service in ["ticketlock", *rivals]}
     with ticketlock(arguments.ticketlock) as ours, redis(arguments.servers) as theirs:
-        services = [("ticketlock", ours), ("redis", theirs)]
+        services = [("ticketlock", ours), *((rival, theirs) for rival in rivals)]
         for _ in range(arguments.rounds):
             for service, address in services:
                 figures[service].append(run(client, "pairs", service, address, workers, keys, arguments.seconds)[figure])
             services.reverse()
-    ratios = [one / other for one, other in zip(*figures.values(), strict=True)]
-    medians = (f"{statistics.median(it):,.0f}" for it in figures.values())
-    print_row(client, title, *medians, *(f"{choose(ratios):.2f}" for choose in (statistics.median, min, max)))
+    for rival in rivals:
+        ratios = [one / other for one, other in zip(figures["ticketlock"], figures[rival], strict=True)]
+        medians = (f"{statistics.median(figures[service]):,.0f}" for service in ("ticketlock", rival))
+        print_row(client, title, rival, *medians, *(f"{choose(ratios):.2f}" for choose in (statistics.median, min, max)))
 
 
 def load(client: str, kind: str, is_busy: bool, arguments: argparse.Namespace) -> bool:
