@@ -44,6 +44,34 @@ pub(crate) struct LockOptions {
 }
 
 impl LockOptions {
+    /// Returns true if the request has one of the options that few requests have.
+    pub(crate) fn has_further_options(&self) -> bool {
+        // Without `..`, so that a new field cannot be forgotten.
+        let Self {
+            key: _,
+            request_id: _,
+            has_chosen_id: _,
+            mode: _,
+            ttl: _,
+            wait: _,
+            deadline: _,
+            on_disconnect: _,
+            same_owner: _,
+            on_suspended: _,
+            lock_delay,
+            max_hold,
+            min_hold,
+            newest,
+            detect_deadlock,
+            metadata,
+            on_queued,
+            report_contention,
+        } = self;
+        let has_times = !lock_delay.is_zero() || max_hold.is_some() || !min_hold.is_zero();
+        let has_events = on_queued.is_some() || *report_contention;
+        has_times || has_events || *newest || *detect_deadlock || !metadata.is_empty()
+    }
+
     /// Rejects a request that does not fit into a message, because it would end the stream that all locks share.
     pub(crate) fn check_size(&self, owner: &str) -> Result<(), Error> {
         let metadata: usize = self.metadata.iter().map(|(name, value)| name.len() + value.len()).sum();

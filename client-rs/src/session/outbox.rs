@@ -1,6 +1,6 @@
 //! The calls that are not sent yet. Each is encoded where it is made, into the message that will contain it.
 //!
-//! Only the fields that each call has are written by their numbers, which saves copies. `prost` writes all others.
+//! Only the fields that most calls have are written by their numbers, which saves copies. `prost` writes all others.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -40,10 +40,23 @@ impl Outbox {
 
     /// Adds a `LockRequest`, which requests the lock or resumes an earlier request.
     pub(super) fn lock(&mut self, id: u64, options: &LockOptions, attach: v1::AttachMode) {
+        let (mode, permits, capacity) = convert::mode_to_wire(options.mode);
+        let policy = options.on_disconnect.map(convert::on_disconnect_to_wire);
+        let (on_disconnect, grace) = policy.unwrap_or((v1::OnDisconnect::Grace.into(), None));
+        let client_renews = true;
         self.add(id, 2, |it| {
             it.text(1, &options.key).bytes(3, Some(&options.request_id));
             it.message(4, |it| it.signed(2, i32::from(attach)));
-            it.merge(&further_options(options))
+            it.signed(5, mode).number(6, permits).number(7, capacity);
+            it.duration(8, options.ttl.map(convert::duration_to_wire));
+            it.duration(9, options.wait.map(convert::duration_to_wire));
+            it.signed(10, on_disconnect).duration(11, grace);
+            it.signed(12, convert::same_owner_to_wire(options.same_owner));
+            it.number(20, client_renews);
+            match options.has_further_options() {
+                true => it.merge(&further_options(options)),
+                false => it,
+            }
         });
     }
 
@@ -82,11 +95,7 @@ impl Outbox {
 }
 
 /// Returns the fields of a lock request that [`Outbox::lock`] does not write itself.
-#[inline]
 fn further_options(options: &LockOptions) -> v1::LockRequest {
-    let (mode, permits, capacity) = convert::mode_to_wire(options.mode);
-    let policy = options.on_disconnect.map(convert::on_disconnect_to_wire);
-    let (on_disconnect, grace) = policy.unwrap_or((v1::OnDisconnect::Grace.into(), None));
     let non_zero = |duration: Duration| (!duration.is_zero()).then(|| convert::duration_to_wire(duration));
     let events = v1::EventOptions {
         queue_updates: options.on_queued.is_some(),
@@ -94,14 +103,6 @@ fn further_options(options: &LockOptions) -> v1::LockRequest {
         ..v1::EventOptions::default()
     };
     v1::LockRequest {
-        mode,
-        permits,
-        capacity,
-        ttl: options.ttl.map(convert::duration_to_wire),
-        wait_timeout: options.wait.map(convert::duration_to_wire),
-        on_disconnect,
-        grace,
-        same_owner: convert::same_owner_to_wire(options.same_owner),
         detect_deadlock: options.detect_deadlock,
         lock_delay: non_zero(options.lock_delay),
         max_hold: options.max_hold.map(convert::duration_to_wire),
@@ -109,7 +110,6 @@ fn further_options(options: &LockOptions) -> v1::LockRequest {
         events: (events != v1::EventOptions::default()).then_some(events),
         min_hold: non_zero(options.min_hold),
         newest: options.newest,
-        client_renews: true,
         ..v1::LockRequest::default()
     }
 }
