@@ -1,225 +1,236 @@
-// Package ticketlock is the client of Ticketlock, a fair distributed lock service. Start with NewClient and Client.Lock.
 package ticketlock
 
 import (
 	"context"
-	"fmt"
 	"math"
-	"os"
+	"strings"
 	"sync"
 	"time"
-
-	"google.golang.org/protobuf/types/known/durationpb"
 
 	pb "ticketlock/v1"
 )
 
-const (
-	// The maximum time for which Close waits for releases.
-	closeTimeout = 5 * time.Second
-	never        = time.Duration(math.MaxInt64)
-)
+// The maximum time for which Close waits for releases.
+const closeTimeout = 5 * time.Second
 
-// Client connects to the active one of several servers. Goroutines can share it.
+// Client connects to the active one of several servers. Goroutines can share it, and all their calls share one stream.
 type Client struct {
-	owner   string
-	timeout time.Duration
-	pool    *serverPool
-	server  pb.LockServiceClient
-	// Ends when Close has finished its releases.
-	open       context.Context
-	disconnect context.CancelFunc
+	*shared
+	owner             string
+	timeout           time.Duration
+	followsPartitions bool
+	closing           *sync.Once
+	// Closed when Close has finished its releases.
+	disconnected chan struct{}
 
-	mutex    sync.Mutex
 	isClosed bool
-	// Locks that are requested, held, or being released.
-	locks map[*Lock]struct{}
+	routes   routes
+	// By their endpoints, with commas between them.
+	connections map[string][]*connection
 }
 
 // NewClient checks the options. It connects with the first call.
 func NewClient(options ClientOptions) (*Client, error) {
+	if err := options.complete(); err != nil {
+		return nil, err
+	}
 	settings, err := newSettings(options)
 	if err != nil {
 		return nil, err
 	}
-	c := &Client{owner: options.Owner, timeout: options.Timeout, locks: map[*Lock]struct{}{}}
-	if c.owner == "" {
-		host, _ := os.Hostname()
-		c.owner = fmt.Sprintf("%s/%d", host, os.Getpid())
-	}
-	if c.timeout == 0 {
-		c.timeout = 30 * time.Second
-	}
-	c.open, c.disconnect = context.WithCancel(context.Background())
-	c.pool = newServerPool(c.open, settings)
-	c.server = pb.NewLockServiceClient(c.pool)
-	return c, nil
+	return &Client{
+		shared:            &shared{settings: settings},
+		owner:             options.Owner,
+		timeout:           options.Timeout,
+		followsPartitions: options.FollowPartitions,
+		closing:           &sync.Once{},
+		disconnected:      make(chan struct{}),
+		routes:            routes{},
+		connections:       map[string][]*connection{},
+	}, nil
 }
 
 // Lock waits for a lock. The context only limits the wait: if it ends, the request leaves the queue in the background.
 func (c *Client) Lock(ctx context.Context, key string, options LockOptions) (*Lock, error) {
-	request, err := options.request(key, c.owner)
-	if err != nil {
-		return nil, err
+	if options.WaitTimeout == 0 {
+		options.WaitTimeout = never
 	}
-	return c.acquire(ctx, request, options)
+	return c.acquire(ctx, key, options)
 }
 
 // TryLock returns the lock if it is free, and ErrNotAcquired otherwise.
 func (c *Client) TryLock(ctx context.Context, key string, options LockOptions) (*Lock, error) {
-	request, err := options.request(key, c.owner)
-	if err != nil {
-		return nil, err
-	}
-	request.WaitTimeout = durationpb.New(0)
-	return c.acquire(ctx, request, options)
+	options.WaitTimeout = 0
+	return c.acquire(ctx, key, options)
 }
 
 // Get returns who holds the key, and its first 100 waiters in the order of the queue.
 func (c *Client) Get(ctx context.Context, key string) (*pb.LockInfo, error) {
-	var response *pb.GetLockResponse
-	err := c.retry(ctx, now()+c.timeout, false, func(ctx context.Context) (err error) {
-		response, err = c.server.GetLock(ctx, &pb.GetLockRequest{Key: key})
-		return err
+	response, err := c.call(ctx, key, func(ctx context.Context, server pb.LockServiceClient) (any, error) {
+		return server.GetLock(ctx, &pb.GetLockRequest{Key: key})
 	})
-	return response.GetLock(), err
+	if err != nil {
+		return nil, err
+	}
+	return response.(*pb.GetLockResponse).Lock, nil
 }
 
 // Renew extends the lease of a detached lock. It returns the time for which the lock is certainly held, or 0 if it has ended.
 func (c *Client) Renew(ctx context.Context, key string, fencingToken uint64, ttl time.Duration) (time.Duration, error) {
-	sent := now()
-	lease, err := c.sendRenewal(ctx, &pb.RenewItem{Key: key, FencingToken: fencingToken, Ttl: optional(ttl)}, sent+c.timeout, false)
-	return later(0, sent+certainPart(lease)-now()), err
+	if ttl < 0 {
+		return 0, invalidTTL(ttl)
+	}
+	started := now()
+	response, err := c.call(ctx, key, func(ctx context.Context, server pb.LockServiceClient) (any, error) {
+		return server.Renew(ctx, &pb.RenewRequest{Items: []*pb.RenewItem{{Key: key, FencingToken: fencingToken, Ttl: optional(ttl)}}})
+	})
+	if err != nil {
+		return 0, err
+	}
+	results := response.(*pb.RenewResponse).Results
+	if len(results) == 0 {
+		return 0, nil
+	} else if results[0].Status == pb.RenewStatus_RENEW_STATUS_INVALID_TTL {
+		return 0, invalidTTL(ttl)
+	}
+	return later(0, certainPart(results[0].Ttl.AsDuration())-(now()-started)), nil
 }
 
 // UnlockToken releases a detached lock. It returns false if the lock had already ended.
 func (c *Client) UnlockToken(ctx context.Context, key string, fencingToken uint64) (bool, error) {
-	response, err := c.sendUnlock(ctx, &pb.UnlockRequest{Key: key, FencingToken: fencingToken}, now()+c.timeout)
-	return response.GetResult() == pb.UnlockResult_UNLOCK_RESULT_RELEASED, err
+	response, err := c.call(ctx, key, func(ctx context.Context, server pb.LockServiceClient) (any, error) {
+		return server.Unlock(ctx, &pb.UnlockRequest{Key: key, FencingToken: fencingToken})
+	})
+	return err == nil && response.(*pb.UnlockResponse).Result == pb.UnlockResult_UNLOCK_RESULT_RELEASED, err
 }
 
-// Close releases all locks, cancels all requests, and closes the connections. It returns ErrUnavailable if no server confirms
-// that within 5 s. The locks then end with their leases.
-func (c *Client) Close() error {
-	defer c.pool.close()
-	defer c.disconnect()
-	c.mutex.Lock()
-	locks := c.locks
-	c.isClosed, c.locks = true, nil
-	c.mutex.Unlock()
-	for lock := range locks {
-		lock.leave(ErrClosed)
-	}
-	end := now() + closeTimeout
-	for lock := range locks {
-		if pause(lock.running, end-now()) {
-			return ErrUnavailable
+// Close releases all locks, cancels all requests, and closes the connections. It first ends the context of each lock, with ErrClosed
+// in Lock.Err, but does not wait for the work. It returns ErrUnavailable if no server confirms the releases within 5 s. The locks then
+// end with their leases.
+//
+// All goroutines of the client end, except for one in a callback that has not returned.
+func (c *Client) Close() (err error) {
+	c.closing.Do(func() {
+		timeout := time.NewTimer(closeTimeout)
+		defer timeout.Stop()
+		released := c.unlockAll()
+		select {
+		case <-released:
+		case <-timeout.C:
 		}
-	}
-	return nil
-}
-
-func (c *Client) acquire(ctx context.Context, request *pb.LockRequest, options LockOptions) (*Lock, error) {
-	if err := ctx.Err(); err != nil {
-		return nil, err
-	}
-	c.mutex.Lock()
-	if c.isClosed {
+		c.mutex.Lock()
+		if c.hasUnlocks() {
+			err = ErrUnavailable
+		}
+		c.eachConnection((*connection).close)
 		c.mutex.Unlock()
-		return nil, ErrClosed
-	}
-	lock := newLock(c, request, options)
-	c.locks[lock] = struct{}{}
-	c.mutex.Unlock()
-	go lock.follow()
-	select {
-	case <-lock.confirmed:
-		return lock, nil
-	case <-lock.held.Done():
-		return nil, lock.Err()
-	case <-ctx.Done():
-		lock.leave(ctx.Err())
-		return nil, ctx.Err()
-	}
+		close(c.disconnected)
+		c.running.Wait()
+	})
+	return err
 }
 
-func (c *Client) forget(lock *Lock) {
+// unlockAll returns a channel that is closed when the servers have confirmed all releases.
+func (c *Client) unlockAll() <-chan struct{} {
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
-	delete(c.locks, lock)
-}
-
-// sendRenewal returns the length of the new lease, or 0 if the lock has ended. A holder retries after all errors.
-func (c *Client) sendRenewal(ctx context.Context, item *pb.RenewItem, end time.Duration, isHolder bool) (time.Duration, error) {
-	request := &pb.RenewRequest{Items: []*pb.RenewItem{item}}
-	// A detached lock can have any owner. Servers of version 0.1 require one.
-	if isHolder {
-		request.Owner = c.owner
+	c.isClosed = true
+	released, isReleased := make(chan struct{}), false
+	check := func() {
+		if !isReleased && !c.hasUnlocks() {
+			isReleased = true
+			close(released)
+		}
 	}
-	var response *pb.RenewResponse
-	err := c.retry(ctx, end, isHolder, func(ctx context.Context) (err error) {
-		response, err = c.server.Renew(ctx, request)
-		return err
+	c.eachConnection(func(it *connection) {
+		it.session.unlockAll(now())
+		it.wake()
+		it.onProgress = check
 	})
-	if err != nil || len(response.Results) == 0 {
-		return 0, err
-	}
-	if response.Results[0].Status == pb.RenewStatus_RENEW_STATUS_INVALID_TTL {
-		problem := fmt.Sprintf("ttl: %s is out of range; by default, the server allows 100 ms to 24 h", item.Ttl.AsDuration())
-		return 0, &Error{Reason: "INVALID_TTL", Message: problem}
-	}
-	return response.Results[0].Ttl.AsDuration(), nil
+	check()
+	return released
 }
 
-func (c *Client) sendUnlock(ctx context.Context, request *pb.UnlockRequest, end time.Duration) (response *pb.UnlockResponse, err error) {
-	err = c.retry(ctx, end, false, func(ctx context.Context) (err error) {
-		response, err = c.server.Unlock(ctx, request)
-		return err
-	})
-	return response, err
+func (c *Client) hasUnlocks() (hasUnlocks bool) {
+	c.eachConnection(func(it *connection) { hasUnlocks = hasUnlocks || it.session.hasUnlocks() })
+	return hasUnlocks
 }
 
-// retry repeats a call until a server answers, or the time is over. With retriesAll, it also does so after errors of the server.
-func (c *Client) retry(ctx context.Context, end time.Duration, retriesAll bool, call func(context.Context) error) error {
-	for c.open.Err() == nil {
-		if err := ctx.Err(); err != nil {
-			return err
+func (c *Client) eachConnection(visit func(*connection)) {
+	for _, connections := range c.connections {
+		for _, connection := range connections {
+			visit(connection)
 		}
-		attempt, cancel := context.WithTimeout(ctx, earlier(callTimeout, end-now()))
-		err := call(attempt)
-		cancel()
-		if err == nil {
-			return nil
-		}
-		if !isTransient(err) && !retriesAll || now()+retryPause > end {
-			return fromGRPC(err)
-		}
-		pause(ctx, retryPause)
 	}
-	return ErrClosed
 }
 
-// pause waits until the time is over or the context ends. It returns true if the context has not ended.
-func pause(ctx context.Context, duration time.Duration) bool {
-	timer := time.NewTimer(duration)
-	defer timer.Stop()
+// connectionFor opens another session if the others have reached the limits of the server, and the key needs room in one.
+func (c *Client) connectionFor(key string, needsRoom bool) *connection {
+	endpoints := c.settings.endpoints
+	if prefix, isFound := c.routes.longestPrefix(key); isFound {
+		endpoints = c.routes[prefix]
+	}
+	ticketsMax := math.MaxInt
+	for _, connection := range c.connections[endpoints] {
+		if !needsRoom || connection.session.hasRoom() {
+			return connection
+		}
+		ticketsMax = connection.session.ticketsMax
+	}
+	connection := newConnection(c.shared, strings.Split(endpoints, ","), newSession(c.owner, c.timeout, ticketsMax))
+	c.connections[endpoints] = append(c.connections[endpoints], connection)
+	return connection
+}
+
+// result is the end of a call.
+type result struct {
+	response any
+	err      error
+}
+
+// call repeats a unary call until the server of the key answers.
+func (c *Client) call(ctx context.Context, key string, invoke func(context.Context, pb.LockServiceClient) (any, error)) (any, error) {
+	if err := checkKey(key); err != nil {
+		return nil, err
+	}
+	for hops := 0; ; hops++ {
+		ctxErr := ctx.Err()
+		c.mutex.Lock()
+		if c.isClosed {
+			c.mutex.Unlock()
+			return nil, ErrClosed
+		} else if ctxErr != nil {
+			c.mutex.Unlock()
+			return nil, ctxErr
+		}
+		results := make(chan result, 1)
+		pending := &call{kind: unaryCall, invoke: invoke, done: func(response any, err error) { results <- result{response, err} }}
+		connection := c.connectionFor(key, false)
+		connection.session.add(pending)
+		connection.step(now())
+		c.mutex.Unlock()
+		it := c.await(ctx, pending, results, c.disconnected)
+		if it.err == nil {
+			return it.response, nil
+		} else if err := c.follow(ctx, key, it.err, connection, hops); err != nil {
+			return nil, err
+		}
+	}
+}
+
+// await returns the result of a call. It gives the call up when the context ends, and with ErrClosed when the last channel is closed.
+func (c *Client) await(ctx context.Context, pending *call, results <-chan result, closed <-chan struct{}) result {
+	err := ErrClosed
 	select {
-	case <-timer.C:
+	case it := <-results:
+		return it
 	case <-ctx.Done():
+		err = ctx.Err()
+	case <-closed:
 	}
-	return ctx.Err() == nil
-}
-
-func earlier(a, b time.Duration) time.Duration {
-	if a < b {
-		return a
-	}
-	return b
-}
-
-func later(a, b time.Duration) time.Duration {
-	if a > b {
-		return a
-	}
-	return b
+	c.mutex.Lock()
+	defer c.mutex.Unlock()
+	// This has no effect if the result has arrived meanwhile.
+	pending.finish(nil, err)
+	return <-results
 }

@@ -3,14 +3,15 @@ package ticketlock
 import (
 	"errors"
 	"fmt"
+	"net/url"
 	"strings"
 	"time"
 
+	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
-	"google.golang.org/protobuf/encoding/protowire"
-	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/types/known/durationpb"
+
+	pb "ticketlock/v1"
 )
 
 // The kinds of errors, for errors.Is.
@@ -21,6 +22,9 @@ var (
 	ErrClosed      = errors.New("the client is closed")
 )
 
+// The reason of the errors that come from the network or a proxy.
+const noReason = "UNAVAILABLE"
+
 // Error is a failed request.
 type Error struct {
 	// Reason is a name for programs, such as WAIT_TIMEOUT. docs/errors.md of the server lists them.
@@ -29,8 +33,8 @@ type Error struct {
 	// RetryAfter is the pause before a retry that the server requests, or 0.
 	RetryAfter time.Duration
 	kind       error
-	// The encoded google.rpc.ErrorInfo. With a map, errors could not be compared.
-	info string
+	// Encoded like the query of a URL. With a map, errors could not be compared.
+	metadata string
 }
 
 func (e *Error) Error() string { return e.Reason + ": " + e.Message }
@@ -41,81 +45,66 @@ func (e *Error) Unwrap() error { return e.kind }
 // Metadata returns additional values, such as "partition" and "endpoints" for WRONG_PARTITION.
 func (e *Error) Metadata() map[string]string {
 	metadata := map[string]string{}
-	for _, entry := range textFields(e.info, 3) {
-		metadata[textField(entry, 1)] = textField(entry, 2)
+	values, _ := url.ParseQuery(e.metadata)
+	for name := range values {
+		metadata[name] = values.Get(name)
 	}
 	return metadata
 }
 
-// fromGRPC converts the error of a call.
-func fromGRPC(err error) error {
-	result := &Error{Reason: serverReason(err), Message: status.Convert(err).Message(), RetryAfter: retryDelay(err)}
-	result.info = errorDetail(err, "google.rpc.ErrorInfo")
-	if result.Reason == "" {
-		result.Reason = "UNAVAILABLE"
-	}
-	if isTransient(err) {
-		result.kind = ErrUnavailable
-	}
-	return result
-}
-
 // isTransient returns true if the same request can succeed later, or at another server.
-func isTransient(err error) bool {
-	code := status.Code(err)
-	// An error without a reason comes from a proxy or the network, whatever its code.
-	return serverReason(err) == "" || code == codes.Unavailable || code == codes.DeadlineExceeded || code == codes.Internal
+func (e *Error) isTransient() bool { return e.kind == ErrUnavailable }
+
+// copy gives each caller an error of its own, because the fields can be changed.
+func (e *Error) copy() *Error {
+	other := *e
+	return &other
 }
 
-// isRefusedForNow returns true if the server has changed nothing, and asks to repeat the request after a delay.
-func isRefusedForNow(err error) bool {
-	return status.Code(err) == codes.ResourceExhausted && !isTransient(err) && retryDelay(err) > 0
+func unavailable(problem string) *Error {
+	return &Error{Reason: noReason, Message: problem, kind: ErrUnavailable}
 }
 
-// serverReason returns the reason (field 1) in the google.rpc.ErrorInfo of an error, if its domain (field 2) is that of Ticketlock.
-func serverReason(err error) string {
-	if info := errorDetail(err, "google.rpc.ErrorInfo"); textField(info, 2) == "ticketlock" {
-		return textField(info, 1)
+// invalid returns the error that the server would return for a field, but with the name of the option.
+func invalid(field, option, problem string) *Error {
+	return newError(codes.InvalidArgument, "INVALID_"+strings.ToUpper(field), option+": "+problem, map[string]string{"field": field})
+}
+
+func invalidTTL(ttl time.Duration) *Error {
+	return invalid("ttl", "ttl", fmt.Sprintf("%s is out of range; by default, the server allows 100 ms to 24 h", ttl))
+}
+
+func newError(code codes.Code, reason, message string, metadata map[string]string) *Error {
+	values := url.Values{}
+	for name, value := range metadata {
+		values.Set(name, value)
 	}
-	return ""
-}
-
-// retryDelay returns the delay in the google.rpc.RetryInfo of an error, or 0.
-func retryDelay(err error) time.Duration {
-	var delay durationpb.Duration
-	if proto.Unmarshal([]byte(textField(errorDetail(err, "google.rpc.RetryInfo"), 1)), &delay) != nil {
-		return 0
+	err := &Error{Reason: reason, Message: message, metadata: values.Encode()}
+	if code == codes.Unavailable || code == codes.DeadlineExceeded || code == codes.Internal {
+		err.kind = ErrUnavailable
 	}
-	return delay.AsDuration()
+	return err
 }
 
-// errorDetail returns the encoded detail of this type. The generated types are in different modules for different versions of gRPC,
-// so this file reads their fields itself.
-func errorDetail(err error, name string) string {
-	for _, detail := range status.Convert(err).Proto().GetDetails() {
-		if strings.HasSuffix(detail.TypeUrl, name) {
-			return string(detail.Value)
+func fromEvent(event *pb.SessionError) *Error {
+	err := newError(codes.Code(event.Code), event.Reason, event.Message, event.Metadata)
+	err.RetryAfter = event.RetryAfter.AsDuration()
+	return err
+}
+
+// fromGRPC converts the error of a call. One without a reason comes from a proxy or the network, whatever its code.
+func fromGRPC(cause error) *Error {
+	state := status.Convert(cause)
+	err, retryAfter := unavailable(state.Message()), time.Duration(0)
+	for _, detail := range state.Details() {
+		if info, ok := detail.(*errdetails.ErrorInfo); ok && info.Domain == "ticketlock" && info.Reason != "" {
+			err = newError(state.Code(), info.Reason, state.Message(), info.Metadata)
+		} else if retry, ok := detail.(*errdetails.RetryInfo); ok {
+			retryAfter = retry.RetryDelay.AsDuration()
 		}
 	}
-	return ""
-}
-
-func textField(message string, wanted protowire.Number) string {
-	return strings.Join(textFields(message, wanted), "")
-}
-
-func textFields(message string, wanted protowire.Number) (texts []string) {
-	for rest := []byte(message); ; {
-		number, _, length := protowire.ConsumeField(rest)
-		if length < 0 {
-			return texts
-		}
-		if number == wanted {
-			text, _ := protowire.ConsumeString(rest[protowire.SizeTag(number):])
-			texts = append(texts, text)
-		}
-		rest = rest[length:]
-	}
+	err.RetryAfter = retryAfter
+	return err
 }
 
 // withoutPrefix returns the name of a reason, such as EXPIRED for LOST_REASON_EXPIRED.

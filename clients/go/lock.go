@@ -4,63 +4,85 @@ import (
 	"context"
 	"errors"
 	"strings"
-	"sync"
-	"sync/atomic"
 	"time"
 
 	pb "ticketlock/v1"
 )
 
-// The maximum time for the release of a request to which no server has ever responded. Probably none knows it.
-const unknownRequestTimeout = time.Second
+// If more callbacks of a lock wait for one that blocks, the oldest is dropped.
+const callbacksMax = 100
 
 // Lock is a lock that this client holds. It is renewed until it is released or lost. Goroutines can share it.
 type Lock struct {
-	client  *Client
-	request *pb.LockRequest
-	options LockOptions
-	// Closed after the first renewal, because only its response tells for how long the lock is held.
-	confirmed chan struct{}
-	// The first context ends with the renewals, and the second one when nothing more has to be sent.
-	held, running context.Context
-	stop, finish  context.CancelFunc
-	// Locked from the start of a stream until its first response.
-	opening sync.Mutex
-	// The number of attempts that the server has refused with a delay. They have changed nothing. Protected by opening.
-	refusals uint64
-	// True if a server has responded to the request.
-	isKnown atomic.Bool
-	grant   atomic.Pointer[pb.Granted]
+	hold               *hold
+	token              uint64
+	slot               uint32
+	ctx                context.Context
+	cancel             context.CancelFunc
+	onContended        func(uint64)
+	onReleaseRequested func(ReleaseRequest)
 
-	mutex sync.Mutex
-	lease lease
-	err   error
-}
-
-func newLock(client *Client, request *pb.LockRequest, options LockOptions) *Lock {
-	l := &Lock{client: client, request: request, options: options, confirmed: make(chan struct{}), lease: newLease(options.TTL)}
-	l.held, l.stop = context.WithCancel(context.Background())
-	l.running, l.finish = context.WithCancel(context.Background())
-	return l
+	// The mutex of the client protects the following fields. A lock stops when its unlock begins, and ends with the result.
+	isStopped, hasEnded bool
+	err                 error
+	// The callbacks that have not started yet, and whether a goroutine runs them.
+	callbacks     []func()
+	isCallingBack bool
 }
 
 // Key returns the name of the lock.
-func (l *Lock) Key() string { return l.request.Key }
+func (l *Lock) Key() string { return l.hold.ticket.key }
 
 // FencingToken is higher than all earlier tokens of the key. Send it with each write, so that the resource can refuse older ones.
-func (l *Lock) FencingToken() uint64 { return l.grant.Load().GetFencingToken() }
+func (l *Lock) FencingToken() uint64 { return l.token }
 
 // Slot returns a number from 0 to Capacity - 1 that no other holder of permits has.
-func (l *Lock) Slot() uint32 { return l.grant.Load().GetSlot() }
+func (l *Lock) Slot() uint32 { return l.slot }
 
-// Context ends when the lock is lost, released or detached. Pass it to everything that must stop then.
-func (l *Lock) Context() context.Context { return l.held }
+// Context ends when the lock is lost, released or detached, and when the client is closed. Pass it to everything that must stop then.
+// It also identifies the holder for LockOptions.Reentrant.
+func (l *Lock) Context() context.Context { return l.ctx }
 
 // Err returns why the lock has ended, such as ErrLockLost. It is nil while the lock is held, and after Unlock or Detach succeeded.
 func (l *Lock) Err() error {
-	l.mutex.Lock()
-	defer l.mutex.Unlock()
+	l.hold.client.mutex.Lock()
+	defer l.hold.client.mutex.Unlock()
 	return l.err
+}
+
+// IsHeld returns true if the lock is certainly held at this moment.
+func (l *Lock) IsHeld() bool { return l.ValidFor() > 0 }
+
+// ValidFor returns the time for which the lock is certainly held without another renewal.
+func (l *Lock) ValidFor() time.Duration {
+	l.hold.client.mutex.Lock()
+	defer l.hold.client.mutex.Unlock()
+	if l.isStopped {
+		return 0
+	}
+	return l.hold.validFor()
+}
+
+// Extend starts a new lease now, with a new length unless ttl is 0. The lock never ends earlier for it. It returns ErrLockLost if
+// the lock has ended.
+func (l *Lock) Extend(ctx context.Context, ttl time.Duration) error {
+	h, results := l.hold, make(chan result, 1)
+	if err := l.checkHeld(); err != nil {
+		return err
+	} else if ttl < 0 {
+		return invalidTTL(ttl)
+	} else if err := ctx.Err(); err != nil {
+		return err
+	}
+	h.client.mutex.Lock()
+	pending := h.connection.session.extend(&h.ticket, ttl, func(_ any, err error) { results <- result{err: err} })
+	h.connection.wake()
+	h.client.mutex.Unlock()
+	err := h.client.await(ctx, pending, results, l.ctx.Done()).err
+	if loss := l.checkHeld(); loss != nil {
+		return loss
+	}
+	return err
 }
 
 // Unlock releases the lock. It returns ErrLockLost if the lock was lost before. After ErrUnavailable, the release continues in
@@ -91,101 +113,108 @@ func (l *Lock) Release() (bool, error) {
 
 // Detach leaves the lock to its lease. It returns the fencing token, with which any client can call Renew and UnlockToken.
 func (l *Lock) Detach() (uint64, error) {
-	if !l.IsHeld() || !l.end(nil, nil) {
-		return 0, l.notHeld()
+	h := l.hold
+	h.client.mutex.Lock()
+	defer h.client.mutex.Unlock()
+	if err := l.notHeld(); err != nil {
+		return 0, err
+	} else if len(h.entries) > 1 {
+		return 0, errors.New("the lock " + l.Key() + " has been re-entered; unlock the other entries before Detach")
 	}
-	return l.FencingToken(), nil
+	h.connection.session.detach(&h.ticket)
+	h.onEnded(nil)
+	return l.token, nil
 }
 
 func (l *Lock) unlock(outcome *pb.Outcome) (isFirst bool, err error) {
-	wasHeld := l.IsHeld()
-	isFirst = l.end(nil, func() {
-		err := l.release(outcome, wasHeld)
-		l.mutex.Lock()
-		defer l.mutex.Unlock()
-		l.err = err
-	})
-	if l.Err() == nil && pause(l.running, l.client.timeout) {
-		problem := "no server has confirmed the release of " + l.Key() + "; the client tries until it is closed"
-		return isFirst, &Error{Reason: "UNAVAILABLE", Message: problem, kind: ErrUnavailable}
+	c := l.hold.client
+	c.mutex.Lock()
+	isFirst = !l.isStopped
+	if isFirst {
+		l.leave(outcome)
 	}
-	return isFirst, l.Err()
+	if l.hasEnded {
+		defer c.mutex.Unlock()
+		return isFirst, l.err
+	}
+	unlocked := make(chan error, 1)
+	l.hold.unlockers = append(l.hold.unlockers, unlocked)
+	c.mutex.Unlock()
+	select {
+	case err = <-unlocked:
+		return isFirst, err
+	case <-c.disconnected:
+	}
+	c.mutex.Lock()
+	defer c.mutex.Unlock()
+	l.hold.onEnded(ErrClosed)
+	return isFirst, l.err
 }
 
-// leave releases the lock or leaves the queue in the background. After an error, the lock ends with its lease.
-func (l *Lock) leave(cause error) {
-	l.end(cause, func() {
-		l.opening.Lock()
-		mayBeKnown := l.request.Attach.Number > l.refusals
-		l.opening.Unlock()
-		if mayBeKnown {
-			l.sendUnlock(nil, false)
-		}
-	})
-}
-
-// end stops the renewals, and runs tellServer in the background. Only the first call has an effect, and returns true.
-func (l *Lock) end(err error, tellServer func()) bool {
-	l.mutex.Lock()
-	defer l.mutex.Unlock()
-	if l.held.Err() != nil {
-		return false
-	}
-	l.err = err
+// leave ends this entry, and releases the lock if it was the last one.
+func (l *Lock) leave(outcome *pb.Outcome) {
+	h := l.hold
 	l.stop()
-	go func() {
-		if tellServer != nil {
-			tellServer()
+	if len(h.entries) == 1 {
+		h.isOver.Store(true)
+		h.connection.session.unlock(&h.ticket, outcome, now())
+		h.connection.wake()
+		return
+	}
+	// If the lease is over, this ends all entries with the loss.
+	h.validFor()
+	for i, entry := range h.entries {
+		if entry == l {
+			l.hasEnded, h.entries = true, append(h.entries[:i:i], h.entries[i+1:]...)
+			return
 		}
-		l.finish()
-		l.client.forget(l)
-	}()
-	return true
+	}
 }
 
-func (l *Lock) release(outcome *pb.Outcome, wasHeld bool) error {
-	response, err := l.sendUnlock(outcome, false)
-	if err != nil && outcome != nil {
-		// The lock must not stay held because of a note that is too long.
-		l.sendUnlock(nil, false)
+func (l *Lock) stop() {
+	l.isStopped = true
+	l.cancel()
+}
+
+// checkHeld is notHeld for callers without the mutex.
+func (l *Lock) checkHeld() error {
+	l.hold.client.mutex.Lock()
+	defer l.hold.client.mutex.Unlock()
+	return l.notHeld()
+}
+
+// notHeld returns nil if the lock is held.
+func (l *Lock) notHeld() error {
+	if !l.isStopped && l.hold.validFor() > 0 {
+		return nil
+	} else if l.err != nil {
+		return l.err
 	}
-	switch {
-	case err != nil || response.Result == pb.UnlockResult_UNLOCK_RESULT_RELEASED:
-		return err
-	case response.EndedBy != pb.LostReason_LOST_REASON_UNSPECIFIED:
-		return l.lost(withoutPrefix(response.EndedBy), "was lost")
-	case response.Result == pb.UnlockResult_UNLOCK_RESULT_ALREADY_RELEASED && wasHeld:
-		// The response to an earlier attempt was lost.
+	return l.hold.ticket.lost("EXPIRED", "has ended")
+}
+
+// callBack runs a function in another goroutine, after the earlier ones. It can block without delaying the end of the lock.
+func (l *Lock) callBack(callback func()) {
+	if l.callbacks = append(l.callbacks, callback); len(l.callbacks) > callbacksMax {
+		popFirst(&l.callbacks)
+	}
+	if l.isCallingBack {
+		return
+	}
+	l.isCallingBack = true
+	go func() {
+		for next := l.nextCallback(); next != nil; next = l.nextCallback() {
+			next()
+		}
+	}()
+}
+
+func (l *Lock) nextCallback() func() {
+	l.hold.client.mutex.Lock()
+	defer l.hold.client.mutex.Unlock()
+	if len(l.callbacks) == 0 {
+		l.isCallingBack = false
 		return nil
 	}
-	return l.lost("EXPIRED", "was lost")
-}
-
-func (l *Lock) sendUnlock(outcome *pb.Outcome, abandoned bool) (*pb.UnlockResponse, error) {
-	// Order: an unlock that overtakes its request has no effect.
-	l.opening.Lock()
-	defer l.opening.Unlock()
-	end := never
-	if !l.isKnown.Load() {
-		end = now() + unknownRequestTimeout
-	}
-	return l.client.sendUnlock(l.client.open, &pb.UnlockRequest{
-		Key:          l.Key(),
-		Owner:        l.request.Owner,
-		RequestId:    l.request.RequestId,
-		FencingToken: l.FencingToken(),
-		Outcome:      outcome,
-		Abandoned:    abandoned,
-	}, end)
-}
-
-func (l *Lock) notHeld() error {
-	if err := l.Err(); err != nil {
-		return err
-	}
-	return l.lost("EXPIRED", "has ended")
-}
-
-func (l *Lock) lost(reason, problem string) error {
-	return &Error{Reason: reason, Message: "the lock " + l.Key() + " " + problem, kind: ErrLockLost}
+	return popFirst(&l.callbacks)
 }

@@ -1,12 +1,12 @@
 package ticketlock
 
 import (
-	"crypto/rand"
 	"errors"
 	"fmt"
+	"os"
+	"strings"
 	"time"
-
-	"google.golang.org/protobuf/types/known/durationpb"
+	"unicode/utf8"
 
 	pb "ticketlock/v1"
 )
@@ -21,13 +21,17 @@ type ClientOptions struct {
 	Token string `json:"-"`
 	// TokenFile contains the token, and can be replaced while the client runs. Default: TICKETLOCK_TOKEN_FILE.
 	TokenFile string
-	// CA is a PEM file with the authorities to trust. Default: TICKETLOCK_CA, or those of the operating system.
+	// CA is a PEM file with the authorities to trust. Default: TICKETLOCK_CA, or those of the operating system. The client reads it again
+	// for each new connection, and also Cert and CertKey.
 	CA string
 	// Cert and CertKey are PEM files for servers that require a certificate. Default: TICKETLOCK_CERT and TICKETLOCK_CERT_KEY.
 	Cert, CertKey string
 	// Timeout is the time without any server after which a call fails with ErrUnavailable. A new request for a lock fails after
-	// at most 5 s. Default: 30 s.
+	// at most 5 s. Only the time in which the program can run counts. Default: 30 s.
 	Timeout time.Duration
+	// FollowPartitions lets the client go to the servers that a WRONG_PARTITION error names, and remember them. It never goes from TLS
+	// to a plain address.
+	FollowPartitions bool
 }
 
 // Format prints the options without the credentials.
@@ -45,6 +49,10 @@ type LockOptions struct {
 	TTL time.Duration
 	// NoAutoRenew lets the lock end with its lease unless the application calls Extend.
 	NoAutoRenew bool
+	// Reentrant lets the request join a lock of the same key and client, if its context is derived from Lock.Context of that lock. It
+	// gets the same fencing token and lease, and the lock is released when its last entry is. Otherwise, such a request waits for
+	// itself, and the client logs a warning.
+	Reentrant bool
 	// Shared lets other shared requests hold the key at the same time.
 	Shared bool
 	// Capacity makes the key a semaphore with this number of permits. Permits is the part to take, by default 1.
@@ -71,46 +79,80 @@ type ReleaseRequest struct {
 	Within      time.Duration
 }
 
-func (o *LockOptions) request(key, owner string) (*pb.LockRequest, error) {
-	request := &pb.LockRequest{
-		Key:          key,
-		Owner:        owner,
-		RequestId:    make([]byte, 16),
-		Attach:       &pb.Attach{},
-		OnDisconnect: pb.OnDisconnect_ON_DISCONNECT_GRACE,
-		ClientRenews: true,
-		Permits:      o.Permits,
-		Capacity:     o.Capacity,
-		Ttl:          optional(o.TTL),
-		WaitTimeout:  optional(o.WaitTimeout),
-		MinHold:      optional(o.MinHold),
-		MaxHold:      optional(o.MaxHold),
-		LockDelay:    optional(o.LockDelay),
-		Newest:       o.Newest,
-		Metadata:     map[string]string{},
-		Events:       &pb.EventOptions{QueueUpdates: o.OnQueued != nil, Contended: o.OnContended != nil},
+// complete checks the options that are not about connections, and sets their defaults.
+func (o *ClientOptions) complete() error {
+	if o.Timeout < 0 {
+		return fmt.Errorf("Timeout: expected a positive time, or 0 for the default, not %s", o.Timeout)
+	} else if o.Timeout == 0 {
+		o.Timeout = 30 * time.Second
 	}
-	for name, value := range o.Metadata {
-		request.Metadata[name] = value
+	if o.Owner == "" {
+		host, _ := os.Hostname()
+		o.Owner = fmt.Sprintf("%s/%d", strings.ToValidUTF8(host, "?"), os.Getpid())
 	}
-	switch hasPermits := o.Permits != 0 || o.Capacity != 0; {
-	case o.Shared && hasPermits:
-		return nil, errors.New("Shared: a shared lock has no permits; remove Shared, or Permits and Capacity")
-	case o.Shared:
-		request.Mode = pb.LockMode_LOCK_MODE_SHARED
-	case hasPermits:
-		request.Mode = pb.LockMode_LOCK_MODE_PERMITS
-		if o.Permits == 0 {
-			request.Permits = 1
-		}
-	}
-	_, err := rand.Read(request.RequestId)
-	return request, err
+	return checkText("owner", "Owner", o.Owner)
 }
 
-func optional(duration time.Duration) *durationpb.Duration {
-	if duration == 0 {
-		return nil
+// complete checks the options, sets their defaults, and copies what the caller could change later. The server checks the ranges,
+// because they depend on its limits.
+func (o *LockOptions) complete(key string) error {
+	if err := checkKey(key); err != nil {
+		return err
 	}
-	return durationpb.New(duration)
+	for _, it := range [...]struct {
+		field, option string
+		value         time.Duration
+	}{
+		{"wait_timeout", "WaitTimeout", o.WaitTimeout},
+		{"ttl", "TTL", o.TTL},
+		{"min_hold", "MinHold", o.MinHold},
+		{"max_hold", "MaxHold", o.MaxHold},
+		{"lock_delay", "LockDelay", o.LockDelay},
+	} {
+		if it.value < 0 {
+			return invalid(it.field, it.option, "expected a positive time, or 0 for the default, not "+it.value.String())
+		}
+	}
+	if o.MaxHold == never {
+		o.MaxHold = 0
+	}
+	if o.Shared && (o.Permits != 0 || o.Capacity != 0) {
+		return errors.New("Shared: a shared lock has no permits; remove Shared, or Permits and Capacity")
+	} else if o.Capacity != 0 && o.Permits == 0 {
+		o.Permits = 1
+	}
+	return o.copyMetadata()
+}
+
+func (o *LockOptions) copyMetadata() error {
+	given := o.Metadata
+	if o.Metadata = nil; len(given) > 0 {
+		o.Metadata = make(map[string]string, len(given))
+	}
+	for name, value := range given {
+		if !utf8.ValidString(name) || !utf8.ValidString(value) {
+			return invalid("metadata", "Metadata", fmt.Sprintf("the entry %q is not valid UTF-8", name))
+		}
+		o.Metadata[name] = value
+	}
+	return nil
+}
+
+func (o *LockOptions) mode() pb.LockMode {
+	if o.Shared {
+		return pb.LockMode_LOCK_MODE_SHARED
+	} else if o.Permits != 0 {
+		return pb.LockMode_LOCK_MODE_PERMITS
+	}
+	return pb.LockMode_LOCK_MODE_UNSPECIFIED
+}
+
+func checkKey(key string) error { return checkText("key", "key", key) }
+
+// checkText keeps a text out of a batch that could not be encoded with it.
+func checkText(field, option, text string) error {
+	if !utf8.ValidString(text) {
+		return invalid(field, option, fmt.Sprintf("%q is not valid UTF-8", text))
+	}
+	return nil
 }

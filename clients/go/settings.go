@@ -6,15 +6,15 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"log"
 	"net"
+	"net/http"
 	"net/url"
 	"os"
+	"path/filepath"
 	"regexp"
 	"strings"
 	"sync/atomic"
-
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/credentials"
 )
 
 var (
@@ -26,10 +26,14 @@ var (
 // settings contains the addresses and credentials of a client. Its errors name the setting, but never its value or a path, because
 // people also put the secret itself where its path belongs.
 type settings struct {
-	endpoints []string
-	// Unlike fields, functions show nothing when they are logged.
-	token tokenSource
-	tls   func() (*tls.Config, error)
+	// With commas between them.
+	endpoints string
+	hasToken  bool
+	// Unlike fields, functions show nothing when they are logged. They all can block.
+	token   tokenSource
+	tls     func() (*tls.Config, error)
+	resolve func(ctx context.Context, peer string) ([]string, error)
+	proxy   func(*http.Request) (*url.URL, error)
 }
 
 func newSettings(options ClientOptions) (*settings, error) {
@@ -37,21 +41,29 @@ func newSettings(options ClientOptions) (*settings, error) {
 	if err != nil {
 		return nil, err
 	}
-	config, tlsError := loadTLS(options)
-	s := &settings{token: token, tls: func() (*tls.Config, error) { return config, tlsError }}
-	urls := strings.Fields(strings.ReplaceAll(orVariable(options.Endpoints, "TICKETLOCK_ENDPOINT"), ",", " "))
+	s := &settings{hasToken: token() != "", token: token, tls: newTLSSource(options), resolve: resolve, proxy: http.ProxyFromEnvironment}
+	urls := splitEndpoints(orVariable(options.Endpoints, "TICKETLOCK_ENDPOINT"))
 	if len(urls) == 0 {
 		urls = []string{"http://127.0.0.1:8476"}
 	}
+	var endpoints []string
+	isListed := map[string]bool{}
 	for _, text := range urls {
 		endpoint, err := s.parse(text)
+		if err == nil && isTLS(endpoint) {
+			_, err = s.tls()
+		}
 		if err != nil {
 			return nil, err
+		} else if !isListed[endpoint] {
+			endpoints, isListed[endpoint] = append(endpoints, endpoint), true
 		}
-		s.endpoints = append(s.endpoints, endpoint)
 	}
+	s.endpoints = strings.Join(endpoints, ",")
 	return s, nil
 }
+
+func splitEndpoints(list string) []string { return strings.Fields(strings.ReplaceAll(list, ",", " ")) }
 
 // parse checks that an address can be used, and returns it as SCHEME://HOST:PORT.
 func (s *settings) parse(text string) (string, error) {
@@ -62,29 +74,37 @@ func (s *settings) parse(text string) (string, error) {
 	if err != nil || endpoint.Scheme != "http" && endpoint.Scheme != "https" || endpoint.Hostname() == "" || endpoint.Port() == "" {
 		return "", fmt.Errorf("endpoint %q: expected http://HOST:PORT or https://HOST:PORT", text)
 	}
-	if host := endpoint.Hostname(); endpoint.Scheme == "https" {
-		_, err = s.tls()
-	} else if s.token() != "" && host != "localhost" && !net.ParseIP(host).IsLoopback() {
-		err = fmt.Errorf("endpoint %q: the token would be sent without encryption; use https", text)
+	if host := endpoint.Hostname(); endpoint.Scheme == "http" && s.hasToken && host != "localhost" && !net.ParseIP(host).IsLoopback() {
+		return "", fmt.Errorf("endpoint %q: the token would be sent without encryption; use https", text)
 	}
-	return endpoint.Scheme + "://" + endpoint.Host, err
+	return endpoint.Scheme + "://" + endpoint.Host, nil
 }
 
-// dial connects to an address that parse has accepted.
-func (s *settings) dial(endpoint string, option grpc.DialOption) (*grpc.ClientConn, error) {
-	scheme, address, _ := strings.Cut(endpoint, "://")
-	security := grpc.WithInsecure()
-	if scheme == "https" {
-		config, _ := s.tls()
-		security = grpc.WithTransportCredentials(credentials.NewTLS(config))
+// newTLSSource returns a function that reads the files for a new connection. While they are being replaced, it returns the previous
+// configuration.
+func newTLSSource(options ClientOptions) func() (*tls.Config, error) {
+	ca := absolute(orVariable(options.CA, "TICKETLOCK_CA"))
+	cert, key := absolute(orVariable(options.Cert, "TICKETLOCK_CERT")), absolute(orVariable(options.CertKey, "TICKETLOCK_CERT_KEY"))
+	var previous atomic.Pointer[tls.Config]
+	var hasWarned atomic.Bool
+	return func() (*tls.Config, error) {
+		config, err := loadTLS(ca, cert, key)
+		if err == nil {
+			previous.Store(config)
+			hasWarned.Store(false)
+		} else if previous.Load() == nil {
+			return nil, err
+		} else if !hasWarned.Swap(true) {
+			log.Printf("ticketlock: the previous certificates are used: %v", err)
+		}
+		return previous.Load(), nil
 	}
-	return grpc.Dial(address, security, grpc.WithPerRPCCredentials(s.token), option)
 }
 
-func loadTLS(options ClientOptions) (*tls.Config, error) {
+func loadTLS(caFile, certFile, keyFile string) (*tls.Config, error) {
 	config := &tls.Config{}
-	if file := orVariable(options.CA, "TICKETLOCK_CA"); file != "" {
-		content, err := readFile(file, "CA (TICKETLOCK_CA)")
+	if caFile != "" {
+		content, err := readFile(caFile, "CA (TICKETLOCK_CA)")
 		if err != nil {
 			return nil, err
 		}
@@ -92,7 +112,6 @@ func loadTLS(options ClientOptions) (*tls.Config, error) {
 			return nil, errors.New("CA (TICKETLOCK_CA): invalid content; expected a PEM file with certificates")
 		}
 	}
-	certFile, keyFile := orVariable(options.Cert, "TICKETLOCK_CERT"), orVariable(options.CertKey, "TICKETLOCK_CERT_KEY")
 	if certFile == "" && keyFile == "" {
 		return config, nil
 	}
@@ -124,6 +143,7 @@ func newTokenSource(token, file string) (tokenSource, error) {
 	if err != nil || token != "" || file == "" {
 		return func() string { return token }, err
 	}
+	file = absolute(file)
 	token, err = readToken(file)
 	var current atomic.Pointer[string]
 	current.Store(&token)
@@ -135,17 +155,6 @@ func newTokenSource(token, file string) (tokenSource, error) {
 		return *current.Load()
 	}, err
 }
-
-// GetRequestMetadata implements credentials.PerRPCCredentials.
-func (s tokenSource) GetRequestMetadata(context.Context, ...string) (map[string]string, error) {
-	if token := s(); token != "" {
-		return map[string]string{"authorization": "Bearer " + token}, nil
-	}
-	return nil, nil
-}
-
-// RequireTransportSecurity implements credentials.PerRPCCredentials. Only loopback addresses get a token without TLS: see parse.
-func (tokenSource) RequireTransportSecurity() bool { return false }
 
 func readToken(file string) (string, error) {
 	const setting = "TokenFile (TICKETLOCK_TOKEN_FILE)"
@@ -175,6 +184,16 @@ func readFile(file, setting string) ([]byte, error) {
 		return nil, fmt.Errorf("%s: %w; expected the path of a readable file", setting, errors.Unwrap(err))
 	}
 	return content, nil
+}
+
+// absolute keeps a path valid if the program changes its working directory. Unlike filepath.Abs, it keeps the meaning of ".." after a
+// symbolic link.
+func absolute(file string) string {
+	directory, err := os.Getwd()
+	if err != nil || file == "" || os.IsPathSeparator(file[0]) || filepath.VolumeName(file) != "" {
+		return file
+	}
+	return directory + string(filepath.Separator) + file
 }
 
 func orVariable(value, name string) string {

@@ -1,0 +1,310 @@
+package ticketlock
+
+import (
+	"context"
+	"errors"
+	"io"
+	"runtime"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+
+	pb "ticketlock/v1"
+)
+
+const (
+	// The run time that a server has for a connection, and for its next response.
+	silenceMax = 2 * time.Second
+	// A quiet server gets a ping after this time. Otherwise, it could hang unnoticed between two heartbeats.
+	pingInterval = 2500 * time.Millisecond
+	// The minimum time between two reads of the token file.
+	tokenInterval = time.Second
+)
+
+// shared is the part of a client that all its connections use.
+type shared struct {
+	settings *settings
+	// Protects all state of the client, its connections, their sessions, and its locks.
+	mutex sync.Mutex
+	// Counts the goroutines of the connections.
+	running sync.WaitGroup
+}
+
+func (s *shared) start(work func()) {
+	s.running.Add(1)
+	go func() {
+		defer s.running.Done()
+		work()
+	}()
+}
+
+// connection runs a session on a stream, and replaces the stream if it fails or stays silent. It connects when the session has work,
+// and knows nothing about the rules of locks. Call wake after each call of the session.
+//
+// The methods need the mutex, except for those that take a link, and onTimer.
+type connection struct {
+	*shared
+	session *session
+	servers *servers
+	// Called after each step, if it is set.
+	onProgress func()
+	isClosed   bool
+
+	timer   *time.Timer
+	timerAt time.Duration
+	// The present attempt to connect, until its stream ends. The next one does not begin before retryAt.
+	link    *link
+	retryAt time.Duration
+}
+
+// link is one socket with one stream of the session.
+type link struct {
+	endpoint string
+	// Its end closes the socket, and ends all goroutines of the link.
+	ctx    context.Context
+	cancel context.CancelFunc
+	// Tells the writer that the session has a message.
+	hasMessage chan struct{}
+	// Set when the stream is open.
+	server pb.LockServiceClient
+	// The run time since which the server has owed a response, or never.
+	silentSince time.Duration
+	pingAt      time.Duration
+	isPinging   bool
+}
+
+func newConnection(shared *shared, endpoints []string, session *session) *connection {
+	return &connection{shared: shared, session: session, servers: newServers(shared.settings, endpoints), timerAt: never}
+}
+
+// wake lets the writer send the new calls. All calls until it runs share a message.
+func (c *connection) wake() {
+	if c.session.isWelcomed && c.session.hasMessage() {
+		c.link.wakeWriter()
+	} else {
+		c.step(now())
+	}
+}
+
+func (l *link) wakeWriter() {
+	select {
+	case l.hasMessage <- struct{}{}:
+	default:
+	}
+}
+
+func (c *connection) close() {
+	c.isClosed = true
+	if c.link != nil {
+		c.fail(unavailable("the client is closed"), true)
+	}
+	if c.timer != nil {
+		c.timer.Stop()
+	}
+}
+
+// step does all that the session asks for.
+func (c *connection) step(now time.Duration) {
+	if c.isClosed {
+		return
+	}
+	if c.session.failure != nil {
+		c.fail(c.session.failure, false)
+	}
+	if c.link == nil && c.session.hasWork() && now >= c.retryAt {
+		c.connect(now)
+	}
+	deadline := never
+	if l := c.link; l != nil {
+		if c.session.hasMessage() {
+			l.wakeWriter()
+		}
+		for call := c.session.nextUnary(now); call != nil; call = c.session.nextUnary(now) {
+			call := call
+			c.start(func() { c.invoke(l, call) })
+		}
+		deadline = c.watchSilence(now)
+	}
+	c.setTimer(earlier(deadline, c.session.nextDeadline(now)), now)
+	if c.onProgress != nil {
+		c.onProgress()
+	}
+}
+
+// watchSilence returns the time at which it has to be called again.
+func (c *connection) watchSilence(now time.Duration) time.Duration {
+	l := c.link
+	if !c.session.expectsResponse() && !l.isPinging {
+		l.silentSince = never
+		if len(c.session.tickets) == 0 {
+			return never
+		} else if now < l.pingAt {
+			return l.pingAt
+		}
+		l.isPinging = true
+		c.start(func() { c.ping(l) })
+	}
+	l.silentSince = earlier(l.silentSince, c.session.waitStart())
+	return now + tickInterval
+}
+
+func (c *connection) setTimer(deadline, now time.Duration) {
+	// Timers do not count the sleep of the machine, so one that is long overdue may not be about to fire.
+	if deadline == never || deadline >= c.timerAt && c.timerAt >= now-silenceMax {
+		return
+	}
+	if c.timerAt = deadline; c.timer == nil {
+		c.timer = time.AfterFunc(deadline-now, c.onTimer)
+	} else {
+		c.timer.Reset(deadline - now)
+	}
+}
+
+func (c *connection) onTimer() {
+	// The scheduler prefers timers to goroutines that wait for the network. In a busy program, ticks must wait as long as these do.
+	runtime.Gosched()
+	c.mutex.Lock()
+	defer c.mutex.Unlock()
+	c.timerAt = never
+	now := now()
+	c.session.tick(now)
+	if c.link != nil && c.session.hasWaited(c.link.silentSince, silenceMax) {
+		c.fail(unavailable(c.link.endpoint+" does not respond"), false)
+	}
+	c.step(now)
+}
+
+func (c *connection) connect(now time.Duration) {
+	l := &link{endpoint: c.servers.next(), hasMessage: make(chan struct{}, 1), silentSince: never}
+	l.ctx, l.cancel = context.WithCancel(context.Background())
+	c.link, c.retryAt = l, now+retryPause
+	c.start(func() {
+		err := c.read(l)
+		c.update(l, func(time.Duration) { c.onStreamEnd(err) })
+	})
+}
+
+func (c *connection) onStreamEnd(cause error) {
+	err := fromGRPC(cause)
+	if errors.Is(cause, io.EOF) {
+		err = unavailable("the stream has ended without a result")
+	}
+	// If a proxy resets a stream that has worked, or the server refuses a message, the address is probably still the right one.
+	isGone := status.Code(cause) == codes.Unavailable || err.Reason != noReason && err.isTransient()
+	c.fail(err, c.session.isWelcomed && !isGone)
+}
+
+func (c *connection) fail(err *Error, keepsServer bool) {
+	c.link.cancel()
+	c.link = nil
+	now := now()
+	if keepsServer {
+		c.servers.keep()
+	} else {
+		c.servers.failOver(err, now)
+	}
+	c.session.onStreamLost(err, now)
+}
+
+// update changes the state on behalf of a link, unless that has been replaced.
+func (c *connection) update(l *link, change func(now time.Duration)) {
+	c.mutex.Lock()
+	defer c.mutex.Unlock()
+	if c.link == l {
+		now := now()
+		change(now)
+		c.step(now)
+	}
+}
+
+func (l *link) onResponse(now time.Duration) { l.silentSince, l.pingAt = never, now+pingInterval }
+
+// read connects, and passes the messages of the stream to the session. It returns why the stream has ended.
+func (c *connection) read(l *link) error {
+	channel, err := c.dial(l)
+	if err != nil {
+		return err
+	}
+	c.start(func() {
+		<-l.ctx.Done()
+		// The only error is that of a second call.
+		_ = channel.Close()
+	})
+	server, token := pb.NewLockServiceClient(channel), c.settings.token()
+	stream, err := server.Session(withToken(l.ctx, token))
+	if err != nil {
+		return err
+	}
+	c.update(l, func(time.Duration) {
+		l.server = server
+		c.session.onStreamOpened()
+	})
+	c.start(func() { c.write(l, stream, token) })
+	for {
+		message, err := stream.Recv()
+		if err != nil {
+			return err
+		}
+		c.update(l, func(now time.Duration) {
+			l.onResponse(now)
+			c.session.onMessage(message, now)
+		})
+	}
+}
+
+func (c *connection) write(l *link, stream pb.LockService_SessionClient, token string) {
+	for tokenRead := time.Now(); ; {
+		select {
+		case <-l.hasMessage:
+		case <-l.ctx.Done():
+			return
+		}
+		if time.Since(tokenRead) >= tokenInterval {
+			if tokenRead = time.Now(); c.settings.token() != token {
+				c.update(l, func(time.Duration) { c.fail(unavailable("the token has changed"), true) })
+				return
+			}
+		}
+		var message *pb.SessionRequest
+		c.update(l, func(now time.Duration) { message = c.session.nextMessage(now) })
+		// After an error, the reader gets the status of the stream.
+		if message != nil && stream.Send(message) != nil {
+			return
+		}
+	}
+}
+
+func (c *connection) invoke(l *link, call *call) {
+	response, cause := call.invoke(withToken(l.ctx, c.settings.token()), l.server)
+	c.update(l, func(now time.Duration) {
+		var err *Error
+		if cause != nil {
+			err = fromGRPC(cause)
+		}
+		l.onResponse(now)
+		c.session.onUnaryResult(call, response, err, now)
+		// After GOAWAY, the stream continues, but further calls need a new connection.
+		if status.Code(cause) == codes.Unavailable && err.Reason == noReason {
+			c.fail(err, true)
+		}
+	})
+}
+
+// ping makes a call, because gRPC for Go sends a ping of HTTP/2 at most every 10 s. An error is a response, too.
+func (c *connection) ping(l *link) {
+	_, _ = l.server.GetServerInfo(withToken(l.ctx, c.settings.token()), &pb.GetServerInfoRequest{})
+	c.update(l, func(now time.Duration) {
+		l.isPinging = false
+		l.onResponse(now)
+	})
+}
+
+func withToken(ctx context.Context, token string) context.Context {
+	if token == "" {
+		return ctx
+	}
+	return metadata.AppendToOutgoingContext(ctx, "authorization", "Bearer "+token)
+}

@@ -1,0 +1,211 @@
+//go:build linux
+
+// Goal: the client finds a server that works, with the credentials of today, and only sends them where they are safe.
+
+package ticketlock
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"net/url"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+)
+
+// newCertificate replaces the one certificate that servers and clients use and trust. It returns the flags of a server.
+func newCertificate(folder string) (cert, key string, flags []string) {
+	command := exec.Command("openssl", strings.Fields(`req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -keyout key
+		-out cert -subj /CN=test -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=critical,CA:FALSE`)...)
+	command.Dir = folder
+	must(command.Output())
+	cert, key = filepath.Join(folder, "cert"), filepath.Join(folder, "key")
+	return cert, key, []string{"--tls-cert", cert, "--tls-key", key}
+}
+
+// This test runs alone, so that no other server takes the port during a restart.
+func TestRenewedCertificatesAndAuthoritiesAreUsed(t *testing.T) {
+	folder := t.TempDir()
+	cert, key, flags := newCertificate(folder)
+	flags = append(flags, "--tls-client-ca", cert, "--store", "file:"+folder+"/store")
+	server := startServer(t, flags...)
+	client := newTestClient(t, ClientOptions{Endpoints: "https://" + server.address, CA: cert, Cert: cert, CertKey: key})
+	lock := must(client.Lock(background, "k", LockOptions{}))
+	server.kill()
+	newCertificate(folder)
+	flags = append(flags, "--listen", server.address)
+	server = startServer(t, flags...)
+	check(t, lock.Unlock(), nil)
+	// An idle client only connects with its next request. Then the key is in the middle of an update.
+	server.kill()
+	startServer(t, flags...)
+	must(0, os.Truncate(key, 50))
+	check(t, must(client.Lock(background, "k", LockOptions{})).Unlock(), nil)
+	check(t, warnings.contains("the previous certificates are used"), true)
+}
+
+func TestNewTokenIsUsedOnAnOpenConnection(t *testing.T) {
+	t.Parallel()
+	access, file := filepath.Join(t.TempDir(), "access"), filepath.Join(t.TempDir(), "token")
+	must(0, os.WriteFile(access, []byte("[[rule]]\nidentity = \"*\"\nallow = [\"acquire\", \"inspect\"]\n"), 0o600))
+	first, second := runCommand("new-token", "first", "--access", access), runCommand("new-token", "second", "--access", access)
+	must(0, os.WriteFile(file, []byte(first), 0o600))
+	client := newTestClient(t, ClientOptions{Endpoints: startServer(t, "--access", access).address, TokenFile: file})
+	number := 0
+	identity := func() string {
+		number++
+		key := strconv.Itoa(number)
+		must(must(client.Lock(background, key, LockOptions{})).Detach())
+		name, _, _ := strings.Cut(must(client.Get(background, key)).Holders[0].Owner, "/")
+		return name
+	}
+	check(t, identity(), "first")
+	must(0, os.WriteFile(file, []byte(second), 0o600))
+	check(t, eventually(func() bool { return identity() == "second" }), true)
+}
+
+func TestNextAddressOfANameFollowsAServerThatHangs(t *testing.T) {
+	t.Parallel()
+	hanging, working := startServer(t), startServer(t)
+	hanging.hang()
+	client := newTestClient(t, ClientOptions{Endpoints: hanging.address})
+	client.settings.resolve = func(context.Context, string) ([]string, error) {
+		return []string{hanging.address, working.address}, nil
+	}
+	check(t, must(client.Lock(background, "k", LockOptions{})).Unlock(), nil)
+}
+
+func TestServerThatHangsIsNoticedWithoutACall(t *testing.T) {
+	t.Parallel()
+	hanging, other := startServer(t), startServer(t)
+	client := newTestClient(t, ClientOptions{Endpoints: hanging.address + "," + other.address})
+	lock := must(client.Lock(background, "k", LockOptions{TTL: time.Hour}))
+	hanging.hang()
+	started := time.Now()
+	receive(lock.Context().Done())
+	check(t, reasonOf(lock.Err()), "STORE_CHANGED")
+	// The usual time is below 5 s. With only the heartbeat, it would be 12 s.
+	t.Log("noticed after", time.Since(started))
+	check(t, time.Since(started) < 10*second, true)
+}
+
+func TestCallsEndWithTheirContextOrTheTimeout(t *testing.T) {
+	t.Parallel()
+	server := startServer(t)
+	client := newTestClient(t, ClientOptions{Endpoints: server.address, Timeout: 3 * second})
+	lock := must(client.Lock(background, "k", LockOptions{TTL: time.Hour}))
+	server.hang()
+	for _, call := range []func(context.Context) error{
+		func(ctx context.Context) error { return errorOf(client.Get(ctx, "k")) },
+		func(ctx context.Context) error { return lock.Extend(ctx, 0) },
+	} {
+		ctx, cancel := context.WithTimeout(background, 10*time.Millisecond)
+		check(t, call(ctx), context.DeadlineExceeded)
+		cancel()
+		check(t, errors.Is(call(background), ErrUnavailable), true)
+	}
+	check(t, lock.IsHeld(), true)
+}
+
+func TestHTTPProxyIsUsed(t *testing.T) {
+	t.Parallel()
+	server := startServer(t)
+	proxy := httptest.NewServer(http.HandlerFunc(func(response http.ResponseWriter, request *http.Request) {
+		if request.Host != server.address || request.Header.Get("Proxy-Authorization") != "Basic YW5uOnNlY3JldA==" {
+			response.WriteHeader(http.StatusProxyAuthRequired)
+			return
+		}
+		socket, _, err := response.(http.Hijacker).Hijack()
+		must(fmt.Fprint(must(socket, err), "HTTP/1.1 200 OK\r\n\r\n"))
+		upstream := must(net.Dial("tcp", server.address))
+		relay := func(to, from net.Conn) {
+			_, _ = io.Copy(to, from)
+			_ = to.Close()
+		}
+		go relay(upstream, socket)
+		relay(socket, upstream)
+	}))
+	t.Cleanup(proxy.Close)
+	for password, want := range map[string]string{"secret": "<nil>", "wrong": "refuses with status 407"} {
+		client := newTestClient(t, ClientOptions{Endpoints: server.address})
+		client.settings.proxy = http.ProxyURL(&url.URL{Host: proxy.Listener.Addr().String(), User: url.UserPassword("ann", password)})
+		if err := errorOf(client.Lock(background, "k", LockOptions{})); !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("got %v, want %s", err, want)
+		}
+	}
+}
+
+var etcdCount atomic.Int32
+
+// startPartitions returns the server of the default partition, which has the flags, the one that owns "orders/", and their store.
+func startPartitions(t *testing.T, flags ...string) (first, orders *process, store string) {
+	// A loopback address of its own has free ports.
+	host := fmt.Sprintf("127.%d.%d.%d", 1+os.Getpid()/256%254, os.Getpid()%256, etcdCount.Add(1)%250+1)
+	clients, peers, store := "http://"+host+":12379", "http://"+host+":12380", "etcd://"+host+":12379"
+	tools := filepath.Join(target, "tools/servers/usr")
+	etcd := exec.Command(tools+"/bin/etcd", "--data-dir", t.TempDir(), "--initial-cluster", "default="+peers, "--listen-client-urls", clients,
+		"--advertise-client-urls", clients, "--listen-peer-urls", peers, "--initial-advertise-peer-urls", peers)
+	etcd.Env = append(os.Environ(), "LD_LIBRARY_PATH="+strings.Join(must(filepath.Glob(tools+"/lib/*-linux-gnu")), ":"))
+	t.Cleanup(launch(etcd).kill)
+	await := func(address string) {
+		web := http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
+		check(t, eventually(func() bool {
+			response, err := web.Get(address)
+			return err == nil && response.Body.Close() == nil && response.StatusCode == http.StatusOK
+		}), true)
+	}
+	await(clients + "/health")
+	first = startServer(t, append(flags, "--store", store+"?partition=default", "--http", host+":18477")...)
+	await("http://" + host + ":18477/readyz")
+	orders = startServer(t, "--store", store+"?partition=orders", "--http", host+":18478")
+	await("http://" + host + ":18478/readyz")
+	runCommand("move", "orders/", "orders", "--store", store)
+	return first, orders, store
+}
+
+func TestClientFollowsAPrefixThereAndBack(t *testing.T) {
+	t.Parallel()
+	first, orders, store := startPartitions(t)
+	plain, owner := newTestClient(t, ClientOptions{Endpoints: first.address}), newTestClient(t, ClientOptions{Endpoints: orders.address})
+	following := ClientOptions{Endpoints: first.address, FollowPartitions: true}
+	client := newTestClient(t, following)
+	var refusal *Error
+	check(t, errors.As(errorOf(plain.Lock(background, "orders/1", LockOptions{})), &refusal), true)
+	check(t, refusal.Reason+" "+refusal.Metadata()["partition"], "WRONG_PARTITION orders")
+	checkHeldAt := func(at *Client, key string) {
+		lock := must(client.Lock(background, key, LockOptions{}))
+		check(t, len(must(at.Get(background, key)).Holders), 1)
+		check(t, lock.Unlock(), nil)
+	}
+	checkHeldAt(owner, "orders/1")
+	checkHeldAt(plain, "other")
+	token := must(must(owner.Lock(background, "orders/2", LockOptions{})).Detach())
+	check(t, must(newTestClient(t, following).UnlockToken(background, "orders/2", token)), true)
+	runCommand("move", "orders/", "default", "--store", store)
+	checkHeldAt(plain, "orders/1")
+}
+
+func TestClientDoesNotFollowFromTLSToAPlainServer(t *testing.T) {
+	t.Parallel()
+	cert, _, flags := newCertificate(t.TempDir())
+	first, _, _ := startPartitions(t, flags...)
+	client := newTestClient(t, ClientOptions{Endpoints: "https://" + first.address, CA: cert, FollowPartitions: true})
+	check(t, reasonOf(errorOf(client.Lock(background, "orders/1", LockOptions{}))), "WRONG_PARTITION")
+	check(t, warnings.contains("does not change from TLS"), true)
+}
+
+// Nothing connects here: the settings only read the addresses.
+func TestTokenOnlyFollowsOverTLSOrToLoopback(t *testing.T) {
+	settings := must(newSettings(ClientOptions{Token: "secret"}))
+	check(t, settings.safeEndpoints("http://a.invalid:1,https://b.invalid:1,127.0.0.1:1,:", false), "https://b.invalid:1,http://127.0.0.1:1")
+}

@@ -1,0 +1,121 @@
+package ticketlock_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"ticketlock"
+)
+
+// Without Endpoints, a client uses TICKETLOCK_ENDPOINT, or the server on this machine.
+func Example() {
+	client, err := ticketlock.NewClient(ticketlock.ClientOptions{})
+	if err != nil {
+		panic(err)
+	}
+	defer client.Close()
+
+	lock, err := client.Lock(context.Background(), "reports/daily", ticketlock.LockOptions{WaitTimeout: time.Minute})
+	if err != nil {
+		panic(err)
+	}
+	// Do the work here, with lock.Context() and lock.FencingToken().
+	fmt.Println("holding", lock.Key())
+	if err := lock.Unlock(); err != nil {
+		fmt.Println("another holder may have overlapped:", err)
+	}
+	// Output: holding reports/daily
+}
+
+// A job that several hosts start at about the same time runs only once. MinHold keeps the key taken after a short run.
+func ExampleClient_TryLock() {
+	client, err := ticketlock.NewClient(ticketlock.ClientOptions{})
+	if err != nil {
+		panic(err)
+	}
+	defer client.Close()
+
+	for _, host := range []string{"first", "second"} {
+		lock, err := client.TryLock(context.Background(), "jobs/backup", ticketlock.LockOptions{MinHold: 5 * time.Minute})
+		if errors.Is(err, ticketlock.ErrNotAcquired) {
+			fmt.Println(host, "skips the job")
+			continue
+		} else if err != nil {
+			panic(err)
+		}
+		fmt.Println(host, "runs the job")
+		if err := lock.Unlock(); err != nil {
+			panic(err)
+		}
+	}
+	// Output:
+	// first runs the job
+	// second skips the job
+}
+
+// The context of a lock lets a function take the lock that its caller already holds.
+func ExampleClient_Lock_reentrant() {
+	client, err := ticketlock.NewClient(ticketlock.ClientOptions{})
+	if err != nil {
+		panic(err)
+	}
+	defer client.Close()
+
+	outer, err := client.Lock(context.Background(), "orders/17", ticketlock.LockOptions{})
+	if err != nil {
+		panic(err)
+	}
+	inner, err := client.Lock(outer.Context(), "orders/17", ticketlock.LockOptions{Reentrant: true})
+	if err != nil {
+		panic(err)
+	}
+	fmt.Println("same token:", inner.FencingToken() == outer.FencingToken())
+	fmt.Println("inner:", inner.Unlock(), "still held:", outer.IsHeld())
+	fmt.Println("outer:", outer.Unlock())
+	// Output:
+	// same token: true
+	// inner: <nil> still held: true
+	// outer: <nil>
+}
+
+// Work that hangs loses its lock after MaxHold, and the context tells it to stop.
+func ExampleLock_Context() {
+	client, err := ticketlock.NewClient(ticketlock.ClientOptions{})
+	if err != nil {
+		panic(err)
+	}
+	defer client.Close()
+
+	lock, err := client.Lock(context.Background(), "imports/feed", ticketlock.LockOptions{MaxHold: 2 * time.Second})
+	if err != nil {
+		panic(err)
+	}
+	<-lock.Context().Done()
+	var details *ticketlock.Error
+	if errors.As(lock.Err(), &details) {
+		fmt.Println("lost:", details.Reason)
+	}
+	// Output: lost: MAX_HOLD
+}
+
+// Any process that knows the key and the token can renew and release a detached lock.
+func ExampleLock_Detach() {
+	client, err := ticketlock.NewClient(ticketlock.ClientOptions{})
+	if err != nil {
+		panic(err)
+	}
+	defer client.Close()
+
+	lock, err := client.Lock(context.Background(), "deployments/shop", ticketlock.LockOptions{TTL: 10 * time.Minute})
+	if err != nil {
+		panic(err)
+	}
+	token, err := lock.Detach()
+	if err != nil {
+		panic(err)
+	}
+	fmt.Println(client.UnlockToken(context.Background(), "deployments/shop", token))
+	// Output: true <nil>
+}

@@ -1,0 +1,177 @@
+package ticketlock
+
+// This part of the session decides after each failure whether to try again.
+
+import "time"
+
+const (
+	retryPause = 200 * time.Millisecond
+	// The maximum time until the first server responds to a request.
+	connectTimeout = 5 * time.Second
+	// Without a server, a request with a wait timeout fails this long after its timeout. This is enough to try a second server.
+	extraTime = 3 * time.Second
+)
+
+// onStreamLost also reports a failed attempt to open a stream.
+func (s *session) onStreamLost(err *Error, now time.Duration) {
+	// A stream that has worked is opened again in any case, because there may be a new token.
+	isFinal := !s.isWelcomed && !err.isTransient()
+	var tooLarge *call
+	if err.Reason == "MESSAGE_TOO_LARGE" {
+		tooLarge = s.outbox.onTooLarge()
+	}
+	s.forgetStream()
+	s.problem = err
+	transient := err.copy()
+	transient.kind = ErrUnavailable
+	for _, c := range s.outbox.takeAll() {
+		switch {
+		case !c.isNeeded():
+		case c == tooLarge && c.kind == lockCall && c.ticket.phase == waiting:
+			s.refuse(c.ticket, err.copy())
+		case c.done == nil && c.kind != unlockCall:
+			// The next Welcome creates such calls again.
+		case c == tooLarge || isFinal:
+			s.failCall(c, err.copy())
+		default:
+			c.failure, c.unservedSince = transient, earlier(c.unservedSince, s.waitStart())
+			s.outbox.add(c)
+		}
+	}
+	for t := range s.tickets {
+		if t.phase == waiting && isFinal {
+			s.failRequest(t, err.copy(), now)
+		} else if t.phase == waiting && s.isOutOfPatience(t, now) {
+			s.failRequest(t, transient.copy(), now)
+		}
+	}
+}
+
+func (s *session) forgetStream() {
+	for _, t := range s.attached {
+		t.callID, t.isOnStream = 0, false
+		if t.phase == granted {
+			t.phase, t.token = waiting, 0
+		} else if t.phase == detached {
+			s.remove(t)
+		}
+	}
+	s.isWelcomed, s.needsHello, s.needsHeartbeat = false, false, false
+	s.attached, s.failure, s.heartbeatSent = map[uint64]*ticket{}, nil, never
+}
+
+// noted returns the error of a call. It asks for another stream if the server has become a standby.
+func (s *session) noted(err *Error) *Error {
+	if err.Reason == "NOT_ACTIVE" {
+		s.failure = err
+	}
+	return err
+}
+
+// onLockError handles the error of a lock call. If the request was new, no server knew it before this attempt.
+func (s *session) onLockError(t *ticket, wasNew bool, err *Error, now time.Duration) {
+	if t.phase == granted {
+		t.phase, t.token = waiting, 0
+	}
+	// A key only moves to another partition when it has no tickets.
+	if wasNew && !err.isTransient() || err.Reason == "WRONG_PARTITION" && t.phase == waiting {
+		t.mayExist = false
+	}
+	pause := retryPause
+	switch {
+	case t.phase == held:
+		// The lease continues, whatever the error.
+		s.problem = err
+		s.planRound(t, now)
+	case err.isTransient():
+		if s.isOutOfPatience(t, now) {
+			s.failRequest(t, err.copy(), now)
+			return
+		}
+	default:
+		// The random part keeps the clients from coming back together.
+		pause = after(err.RetryAfter, err.RetryAfter/512*time.Duration(randomBytes(1)[0]))
+		if pause <= 0 || after(now, pause) >= t.waitEnd {
+			s.failRequest(t, err, now)
+			return
+		}
+		t.wasServed, t.unservedSince = true, never
+	}
+	t.isDelayed = true
+	s.outbox.addLater(&call{kind: lockCall, ticket: t}, now+pause)
+}
+
+// onCallError handles the error of any other call.
+func (s *session) onCallError(c *call, err *Error, now time.Duration) {
+	switch t := c.ticket; {
+	case c.kind == renewCall && t.phase == held:
+		s.problem = err
+		s.planRound(t, now)
+	case c.kind == renewCall && (!err.isTransient() || s.isOutOfPatience(t, now)):
+		s.failRequest(t, err.copy(), now)
+	case !err.isTransient() && (c.kind == unaryCall || err.RetryAfter == 0):
+		s.failCall(c, err)
+	default:
+		if c.kind == unlockCall {
+			t.isUnlockDelayed = true
+		}
+		c.failure = err
+		s.outbox.addLater(c, now+retryPause)
+	}
+}
+
+// checkTimeout tells the caller if no server has served a call for the timeout of the client. Only an unlock continues then.
+func (s *session) checkTimeout(c *call) {
+	if !s.hasWaited(c.unservedSince, s.timeout) {
+		return
+	}
+	if c.done != nil {
+		c.finish(nil, orSilence(c.failure).copy())
+	} else if c.kind == unlockCall && c.ticket.phase == unlocking {
+		c.unservedSince = s.runTime
+		c.ticket.observer.onUnlockOverdue()
+	}
+}
+
+// failCall handles an error that a retry would not change.
+func (s *session) failCall(c *call, err *Error) {
+	switch t := c.ticket; {
+	case c.kind != unlockCall:
+		c.finish(nil, err)
+	case t.phase == unlocking && c.outcome != nil:
+		// The lock must not stay held because of a note that is too long.
+		c.outcome, c.refusal = nil, err
+		s.outbox.add(c)
+	default:
+		s.detach(t)
+		t.observer.onEnded(err)
+	}
+}
+
+// isOutOfPatience is asked after each failed attempt of a request.
+func (s *session) isOutOfPatience(t *ticket, now time.Duration) bool {
+	if t.unservedSince == never {
+		t.unservedSince = s.waitStart()
+		return false
+	}
+	patience := s.timeout
+	if now >= after(t.waitEnd, extraTime) {
+		patience = earlier(patience, extraTime)
+	} else if !t.wasServed {
+		patience = earlier(patience, connectTimeout)
+	}
+	return s.hasWaited(t.unservedSince, patience)
+}
+
+// failRequest tells the caller, and cancels the request if a server may know it.
+func (s *session) failRequest(t *ticket, err error, now time.Duration) {
+	t.observer.onAnswer(err)
+	s.unlock(t, nil, now)
+}
+
+func orSilence(err *Error) *Error {
+	if err == nil {
+		return unavailable("no server has responded in time")
+	}
+	return err
+}

@@ -1,0 +1,160 @@
+package ticketlock
+
+// This part of the session knows when locks must be renewed, and when they expire. All locks are renewed together, in rounds.
+
+import (
+	"time"
+
+	pb "ticketlock/v1"
+)
+
+// The minimum time between two rounds, and between two searches for expired locks. Both visit all tickets.
+const roundPause = 50 * time.Millisecond
+
+// certainPart shortens a lease, because the clocks of client and server may differ by 1 %.
+func certainPart(length time.Duration) time.Duration { return length - length/50 }
+
+// confirm records a lease that counts from the time at which its call was sent.
+func (t *ticket) confirm(sent, length, now time.Duration) {
+	t.deadline = later(t.deadline, after(sent, certainPart(length)))
+	t.leaseEnd = later(t.leaseEnd, after(now, length))
+	if t.options.MaxHold != 0 && length < certainPart(t.ttl) {
+		t.isAtMaxHold = true
+	}
+}
+
+func (t *ticket) isRenewed() bool { return t.phase == held && !t.options.NoAutoRenew }
+
+// mustExpire returns true if a heartbeat would renew the lock, although it has to end with its lease.
+func (t *ticket) mustExpire() bool {
+	return t.callID != 0 && (t.phase == held && t.options.NoAutoRenew || t.phase == givenUp || t.phase == detached || t.isUnlockDelayed)
+}
+
+// planRound makes sure that there is a round after a third of the time that a lock has left.
+func (s *session) planRound(t *ticket, now time.Duration) {
+	if !t.options.NoAutoRenew {
+		s.roundAt = earlier(s.roundAt, now+later(roundPause, earlier(t.lease, t.deadline-now)/3))
+	}
+}
+
+// startRound renews the locks with a heartbeat if it can, and with renew calls otherwise.
+func (s *session) startRound(now time.Duration) {
+	var anyTicket *ticket
+	allowsHeartbeat, interval := true, s.roundInterval
+	for t := range s.tickets {
+		anyTicket, allowsHeartbeat = t, allowsHeartbeat && !t.mustExpire()
+		if t.isRenewed() {
+			interval = earlier(interval, t.lease/3)
+		}
+	}
+	if anyTicket == nil {
+		s.roundAt = never
+		return
+	}
+	s.roundAt = now + later(roundPause, interval)
+	s.needsHeartbeat = allowsHeartbeat && s.heartbeatSent == never
+	for t := range s.tickets {
+		// A heartbeat misses a lock whose lock call the server has refused on this stream.
+		needsCall := !allowsHeartbeat || t.hasNewTTL || !t.isOnStream
+		if t.isRenewed() && needsCall && !t.isRenewing && t.deadline-now < t.lease-t.lease/5 {
+			s.renew(t)
+		}
+	}
+	if !s.hasMessage() && !s.expectsResponse() {
+		// Proxies end a stream without messages.
+		s.add(&call{kind: probeCall, ticket: anyTicket})
+	}
+}
+
+func (s *session) renew(t *ticket) {
+	t.isRenewing = true
+	s.add(&call{kind: renewCall, ticket: t, token: t.token})
+}
+
+func (s *session) onHeartbeat(done *pb.HeartbeatDone, now time.Duration) {
+	// The locks that did not get their usual lease, with the length that they got instead.
+	exceptions := map[uint64]time.Duration{}
+	for _, shorter := range done.Shorter {
+		exceptions[shorter.Id] = shorter.LeaseLeft.AsDuration()
+	}
+	for _, id := range done.NotRenewed {
+		exceptions[id] = 0
+	}
+	for id, t := range s.attached {
+		if !t.isRenewed() {
+			continue
+		}
+		length, isException := exceptions[id]
+		if !isException {
+			length = t.lease
+		}
+		if length > 0 && t.isOnStream && t.grantedAsOf < done.AsOf && !t.hasNewTTL {
+			t.confirm(s.heartbeatSent, length, now)
+		}
+		// Somebody may have shortened the lease with Renew. Near the end of MaxHold, more rounds would not help.
+		if isException && (length == 0 || t.options.MaxHold == 0) {
+			s.planRound(t, now)
+		}
+	}
+}
+
+func (s *session) onRenewed(c *call, result *pb.RenewResult, now time.Duration) {
+	t := c.ticket
+	if result.Status == pb.RenewStatus_RENEW_STATUS_INVALID_TTL {
+		c.finish(nil, invalidTTL(c.ttl))
+		return
+	} else if result.Status != pb.RenewStatus_RENEW_STATUS_RENEWED {
+		// If there is another reason, it has arrived before as an event.
+		s.lose(t, t.expired("has ended"))
+		return
+	}
+	if c.ttl != 0 {
+		t.ttl, t.lease = c.ttl, c.ttl
+	}
+	t.confirm(c.sent, result.Ttl.AsDuration(), now)
+	if t.phase == granted {
+		s.handOver(t, now)
+	} else if c.kind == extendCall || t.options.MaxHold == 0 {
+		s.planRound(t, now)
+	}
+	c.finish(nil, nil)
+}
+
+// validFor returns the time for which a lock is certainly held. Once that was 0, it stays 0, even if a late renewal succeeds.
+func (s *session) validFor(t *ticket, now time.Duration) time.Duration {
+	if t.phase == held && t.deadline <= now {
+		s.giveUp(t)
+	}
+	if t.phase != held {
+		return 0
+	}
+	return t.deadline - now
+}
+
+func (s *session) giveUpExpired(now time.Duration) {
+	if now < s.expiryAt {
+		return
+	}
+	earliest := never
+	for t := range s.tickets {
+		if s.validFor(t, now) > 0 {
+			earliest = earlier(earliest, t.deadline)
+		}
+	}
+	s.expiryAt = later(earliest, now+roundPause)
+}
+
+func (s *session) giveUp(t *ticket) {
+	t.phase = givenUp
+	if t.options.NoAutoRenew {
+		t.observer.onEnded(t.expired("was not extended in time"))
+	} else {
+		t.observer.onEnded(t.expired("could not be renewed: " + orSilence(s.problem).Error()))
+	}
+	c := &call{kind: unlockCall, ticket: t, token: t.token, unservedSince: never}
+	if t.options.LockDelay != 0 {
+		// Servers up to version 0.2 ignore `abandoned`, and would skip the lock delay. They refuse this outcome.
+		c.outcome = &pb.Outcome{Status: pb.OutcomeStatus_OUTCOME_STATUS_LOST}
+	}
+	s.outbox.addLater(c, t.leaseEnd)
+}

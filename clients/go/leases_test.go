@@ -1,0 +1,147 @@
+// Goal: the state machine renews the locks that it should, and never counts on more time than the server has promised.
+
+package ticketlock
+
+import (
+	"testing"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	pb "ticketlock/v1"
+)
+
+func (m *machine) answerHeartbeat(done *pb.HeartbeatDone) {
+	done.AsOf = m.lastSent
+	m.onMessage(&pb.SessionResponse{Heartbeat: done}, m.now)
+}
+
+func shorter(call *pb.SessionCall, left time.Duration) []*pb.ShorterLease {
+	return []*pb.ShorterLease{{Id: call.Id, LeaseLeft: durationpb.New(left)}}
+}
+
+func TestLeaseCountsFromTheRequest(t *testing.T) {
+	m := newMachine(t)
+	r, call := m.request("k", LockOptions{TTL: 100 * second}), m.onlyCall()
+	m.pause(5 * second)
+	m.answer(call, grantEvent(7, 100*second))
+	check(t, r.take()+m.summary(), "answer ok")
+	check(t, m.validFor(&r.ticket, m.now), 93*second)
+}
+
+func TestLeaseThatIsOverOnArrivalIsRenewedFirst(t *testing.T) {
+	m := newMachine(t)
+	r, call := m.request("k", LockOptions{TTL: second}), m.onlyCall()
+	m.pause(second)
+	m.answer(call, grantEvent(7, second))
+	check(t, r.take()+m.summary(), "renew k")
+}
+
+func TestLeaseDoesNotComeBackAfterItsEnd(t *testing.T) {
+	m := newMachine(t)
+	r, _ := m.hold("k", LockOptions{})
+	m.runFor(10 * second)
+	check(t, m.summary(), "heartbeat")
+	m.now += 20 * second
+	check(t, m.validFor(&r.ticket, m.now), 0)
+	m.answerHeartbeat(&pb.HeartbeatDone{})
+	check(t, m.validFor(&r.ticket, m.now), 0)
+	check(t, r.take(), "ended EXPIRED")
+}
+
+func TestLeaseIsRenewedWhileTheNewStreamRefusesItsLock(t *testing.T) {
+	m := newMachine(t)
+	m.hold("k", LockOptions{TTL: 3 * second})
+	m.disconnect()
+	m.open("store", 10)
+	m.answer(m.onlyCall(), errorEvent(codes.ResourceExhausted, "TOO_MANY_LOCKS"))
+	m.runFor(1500 * time.Millisecond)
+	check(t, m.summary(), "heartbeat, lock k, renew k")
+}
+
+func TestLeaseThatWasShortenedIsRenewedBeforeItEnds(t *testing.T) {
+	m := newMachine(t)
+	_, call := m.hold("k", LockOptions{})
+	for i := 0; i < 2; i++ {
+		m.runFor(10 * second)
+		check(t, m.summary(), "heartbeat")
+		m.answerHeartbeat(&pb.HeartbeatDone{Shorter: shorter(call, 3*second)})
+	}
+	// The first lease ends after 29.4 s, before the next regular round.
+	m.runFor(5 * second)
+	check(t, m.summary(), "heartbeat")
+}
+
+func TestHeartbeatOnlyConfirmsWhatItHasRenewed(t *testing.T) {
+	m := newMachine(t)
+	renewed, _ := m.hold("a", LockOptions{})
+	skipped, skippedCall := m.hold("b", LockOptions{})
+	shortened, shortenedCall := m.hold("c", LockOptions{})
+	m.runFor(10 * second)
+	late := m.request("d", LockOptions{TTL: 20 * second})
+	m.answer(m.onlyCall(), grantEvent(8, 20*second))
+	m.answerHeartbeat(&pb.HeartbeatDone{NotRenewed: []uint64{skippedCall.Id}, Shorter: shorter(shortenedCall, 25*second)})
+	for r, want := range map[*recorder]int64{renewed: 39_400, skipped: 29_400, shortened: 34_500, late: 29_600} {
+		check(t, (r.deadline - startTime).Milliseconds(), want)
+	}
+}
+
+func TestHeartbeatNeverKeepsALockThatMustEnd(t *testing.T) {
+	for _, isManual := range []bool{true, false} {
+		m := newMachine(t)
+		m.hold("kept", LockOptions{})
+		left, call := m.hold("left", LockOptions{NoAutoRenew: isManual})
+		if !isManual {
+			m.detach(&left.ticket)
+		}
+		m.runFor(10 * second)
+		check(t, m.summary(), "renew kept")
+		m.answer(call, lostEvent(pb.LostReason_LOST_REASON_EXPIRED))
+		m.runFor(10 * second)
+		check(t, m.summary(), "heartbeat")
+	}
+}
+
+func TestLeaseKeepsTheLengthOfAnExtension(t *testing.T) {
+	m := newMachine(t)
+	r, _ := m.hold("k", LockOptions{TTL: 3 * second})
+	m.extend(&r.ticket, 30*second, r.done)
+	for i := 0; i < 3; i++ {
+		m.answer(m.onlyCall(), renewedEvent(30*second))
+		m.answerHeartbeat(&pb.HeartbeatDone{})
+		check(t, m.validFor(&r.ticket, m.now) > 29*second, true)
+		m.runFor(12 * second)
+	}
+	check(t, r.take(), "done ok")
+}
+
+func TestSessionWithoutRenewalsIsNotQuiet(t *testing.T) {
+	m := newMachine(t)
+	m.hold("k", LockOptions{NoAutoRenew: true})
+	m.runFor(10 * second)
+	probe := m.onlyCall().GetUnlock()
+	check(t, []int{len(probe.RequestId), int(probe.FencingToken)}, []int{16, 0})
+}
+
+func TestExpiredLockIsAbandonedAfterTheLeaseOfTheServer(t *testing.T) {
+	m := newMachine(t)
+	r, _ := m.hold("k", LockOptions{TTL: 100 * second, LockDelay: second})
+	m.disconnect()
+	m.runFor(98_100 * time.Millisecond)
+	m.open("store", 10)
+	check(t, r.take()+m.summary(), "ended EXPIRED")
+	m.runFor(2 * second)
+	unlock := m.onlyCall().GetUnlock()
+	check(t, unlock.Abandoned, true)
+	check(t, unlock.Outcome.Status, pb.OutcomeStatus_OUTCOME_STATUS_LOST)
+}
+
+func TestIdleSessionHasNoDeadline(t *testing.T) {
+	m := newMachine(t)
+	r, call := m.hold("k", LockOptions{})
+	m.answer(call, lostEvent(pb.LostReason_LOST_REASON_REVOKED))
+	m.runFor(time.Minute)
+	check(t, r.take()+m.summary(), "ended REVOKED")
+	check(t, m.nextDeadline(m.now), never)
+}

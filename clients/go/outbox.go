@@ -1,0 +1,190 @@
+package ticketlock
+
+import (
+	"container/heap"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	pb "ticketlock/v1"
+)
+
+const (
+	// Further calls wait in the client, so that a renewal is never far behind in the queue of the server.
+	inFlightMax = 1000
+	// Proxies allow about 100 streams on a connection.
+	unaryMax = 64
+	// Half of the server's default limit for a message.
+	defaultBatchBytes = 32 * 1024
+	// The tag and the length in front of a call.
+	callPrefixBytes = 4
+)
+
+// outbox keeps calls until they are answered, and limits how many of them are in flight.
+type outbox struct {
+	// The limits of a message. The first one is from Welcome.
+	callsMax, batchBytes int
+	lastID               uint64
+	// The calls of the stream by their ids, and the unary calls.
+	inFlight      map[uint64]*call
+	unaryInFlight map[*call]struct{}
+	// Calls for existing locks overtake the requests for new ones.
+	urgent, requests, unary []*call
+	delayed                 delayedCalls
+	// The size of the largest message on this stream, and its call if it had only one.
+	largestBytes int
+	largestCall  *call
+}
+
+func newOutbox() outbox {
+	return outbox{batchBytes: defaultBatchBytes, inFlight: map[uint64]*call{}, unaryInFlight: map[*call]struct{}{}}
+}
+
+func (o *outbox) expectsResponse() bool { return len(o.inFlight)+len(o.unaryInFlight) > 0 }
+
+func (o *outbox) isEmpty() bool {
+	return !o.expectsResponse() && len(o.urgent)+len(o.requests)+len(o.unary)+len(o.delayed) == 0
+}
+
+func (o *outbox) hasBatch() bool {
+	return len(o.urgent)+len(o.requests) > 0 && len(o.inFlight) < inFlightMax
+}
+
+func (o *outbox) add(c *call) {
+	switch {
+	case c.kind == unaryCall:
+		o.unary = append(o.unary, c)
+	case c.kind == lockCall && !c.ticket.mayExist:
+		o.requests = append(o.requests, c)
+	default:
+		o.urgent = append(o.urgent, c)
+	}
+}
+
+func (o *outbox) addLater(c *call, at time.Duration) {
+	o.lastID++
+	heap.Push(&o.delayed, delayedCall{c, at, o.lastID})
+}
+
+func (o *outbox) nextRetry() time.Duration {
+	if len(o.delayed) == 0 {
+		return never
+	}
+	return o.delayed[0].at
+}
+
+// popRetry returns a delayed call whose time has come, or nil.
+func (o *outbox) popRetry(now time.Duration) *call {
+	if o.nextRetry() > now {
+		return nil
+	}
+	return heap.Pop(&o.delayed).(delayedCall).call
+}
+
+// nextBatch returns the calls for a message. It drops those that admit refuses, and passes the others to onSent.
+func (o *outbox) nextBatch(now time.Duration, admit func(*call) bool, onSent func(c *call, id uint64)) (batch []*pb.SessionCall) {
+	var last *call
+	bytes := 0
+	for o.hasBatch() && len(batch) < o.callsMax {
+		queue := &o.urgent
+		if len(o.urgent) == 0 {
+			queue = &o.requests
+		}
+		if !admit((*queue)[0]) {
+			popFirst(queue)
+			continue
+		}
+		message := (*queue)[0].message(o.lastID+1, now)
+		size := proto.Size(message) + callPrefixBytes
+		if len(batch) > 0 && bytes+size > o.batchBytes {
+			break
+		}
+		last, batch, bytes = popFirst(queue), append(batch, message), bytes+size
+		o.lastID, o.inFlight[message.Id] = message.Id, last
+		onSent(last, message.Id)
+	}
+	if bytes > o.largestBytes {
+		if o.largestBytes, o.largestCall = bytes, nil; len(batch) == 1 {
+			o.largestCall = last
+		}
+	}
+	return batch
+}
+
+// nextUnary returns a unary call that can start now, or nil.
+func (o *outbox) nextUnary() *call {
+	for len(o.unary) > 0 && len(o.unaryInFlight) < unaryMax {
+		if c := popFirst(&o.unary); c.isNeeded() {
+			o.unaryInFlight[c] = struct{}{}
+			return c
+		}
+	}
+	return nil
+}
+
+// onTooLarge handles a message that the server has refused for its size. It returns the call that is too large by itself, or makes
+// the batches smaller.
+func (o *outbox) onTooLarge() *call {
+	if o.largestCall == nil && o.largestBytes > 0 {
+		o.batchBytes = o.largestBytes / 2
+	}
+	return o.largestCall
+}
+
+// each visits all calls, with or without the delayed ones.
+func (o *outbox) each(withDelayed bool, visit func(*call)) {
+	for _, c := range o.inFlight {
+		visit(c)
+	}
+	for c := range o.unaryInFlight {
+		visit(c)
+	}
+	for _, queue := range [][]*call{o.urgent, o.requests, o.unary} {
+		for _, c := range queue {
+			visit(c)
+		}
+	}
+	for i := 0; withDelayed && i < len(o.delayed); i++ {
+		visit(o.delayed[i].call)
+	}
+}
+
+// takeAll removes the calls of a stream that has ended. Delayed calls stay.
+func (o *outbox) takeAll() (calls []*call) {
+	o.each(false, func(c *call) { calls = append(calls, c) })
+	o.inFlight, o.unaryInFlight = map[uint64]*call{}, map[*call]struct{}{}
+	o.urgent, o.requests, o.unary, o.largestBytes, o.largestCall = nil, nil, nil, 0, nil
+	return calls
+}
+
+func popFirst[T any](queue *[]T) (first T) {
+	// The array must not keep the item alive.
+	first, (*queue)[0] = (*queue)[0], first
+	*queue = (*queue)[1:]
+	return first
+}
+
+type delayedCall struct {
+	call *call
+	at   time.Duration
+	// Keeps the order of calls with the same time.
+	number uint64
+}
+
+// delayedCalls implements heap.Interface.
+type delayedCalls []delayedCall
+
+func (d delayedCalls) Len() int      { return len(d) }
+func (d delayedCalls) Swap(i, j int) { d[i], d[j] = d[j], d[i] }
+func (d *delayedCalls) Push(it any)  { *d = append(*d, it.(delayedCall)) }
+
+func (d delayedCalls) Less(i, j int) bool {
+	return d[i].at < d[j].at || d[i].at == d[j].at && d[i].number < d[j].number
+}
+
+func (d *delayedCalls) Pop() any {
+	end := len(*d) - 1
+	last := (*d)[end]
+	(*d)[end], *d = delayedCall{}, (*d)[:end]
+	return last
+}

@@ -1,0 +1,97 @@
+package ticketlock
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log"
+	"strings"
+	"time"
+)
+
+const (
+	// Two partitions can refer to each other until both have read a new assignment, so all hops but the first have a pause.
+	hopsMax  = 8
+	hopPause = 200 * time.Millisecond
+	// A store has at most 1,000 prefixes. Older servers do not name the prefix, and then each key needs an entry.
+	routesMax = 4096
+)
+
+// routes remembers which servers own which keys. It maps prefixes to endpoints with commas between them.
+type routes map[string]string
+
+// longestPrefix returns the entry for a key, if there is one.
+func (r routes) longestPrefix(key string) (prefix string, isFound bool) {
+	for length := len(key); length >= 0 && len(r) > 0; length-- {
+		if _, isFound := r[key[:length]]; isFound {
+			return key[:length], true
+		}
+	}
+	return "", false
+}
+
+func (r routes) learn(key, prefix, endpoints string) {
+	// Longer prefixes are out of date, and would lead to the wrong server again.
+	for known, isFound := r.longestPrefix(key); isFound && len(known) >= len(prefix); known, isFound = r.longestPrefix(key) {
+		delete(r, known)
+	}
+	for other := range r {
+		if len(r) < routesMax {
+			break
+		}
+		delete(r, other)
+	}
+	r[prefix] = endpoints
+}
+
+// follow learns from the error that a connection has returned for a key. It returns nil if the call should be repeated, and otherwise
+// the error for the caller. The mutex must not be locked.
+func (c *Client) follow(ctx context.Context, key string, cause error, source *connection, hops int) error {
+	var err *Error
+	if !c.followsPartitions || hops >= hopsMax || !errors.As(cause, &err) || err.Reason != "WRONG_PARTITION" {
+		return cause
+	}
+	metadata := err.Metadata()
+	c.mutex.Lock()
+	needsTLS := source.servers.hasUsedTLS
+	c.mutex.Unlock()
+	endpoints := c.settings.safeEndpoints(metadata["endpoints"], needsTLS)
+	if endpoints == "" {
+		return cause
+	}
+	prefix, isNamed := metadata["prefix"]
+	if !isNamed || !strings.HasPrefix(key, prefix) {
+		prefix = key
+	}
+	c.mutex.Lock()
+	c.routes.learn(key, prefix, endpoints)
+	c.mutex.Unlock()
+	if hops == 0 {
+		return nil
+	}
+	pause := time.NewTimer(hopPause)
+	defer pause.Stop()
+	select {
+	case <-pause.C:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// safeEndpoints returns those endpoints of a list to which the credentials may go.
+func (s *settings) safeEndpoints(list string, needsTLS bool) string {
+	var safe []string
+	for _, text := range splitEndpoints(list) {
+		endpoint, err := s.parse(text)
+		if err == nil && needsTLS && !isTLS(endpoint) {
+			err = fmt.Errorf("endpoint %q: the client does not change from TLS to a plain connection; use https", text)
+		}
+		if err != nil {
+			log.Printf("ticketlock: a partition is not followed to %v", err)
+			continue
+		}
+		safe = append(safe, endpoint)
+	}
+	return strings.Join(safe, ",")
+}

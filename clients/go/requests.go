@@ -1,0 +1,238 @@
+package ticketlock
+
+// This part of the session follows each ticket and call: what a caller or a response means for it.
+
+import (
+	"errors"
+	"time"
+
+	pb "ticketlock/v1"
+)
+
+// errSessionFull answers a request that the session has dropped before it was sent.
+var errSessionFull = errors.New("the session has reached the limits of the server")
+
+func (s *session) lock(t *ticket) {
+	s.requested++
+	t.number, t.unservedSince, s.tickets[t] = s.requested, never, struct{}{}
+	if s.isWelcomed {
+		s.add(&call{kind: lockCall, ticket: t})
+	} else {
+		t.unservedSince = s.waitStart()
+	}
+}
+
+// unlock releases a lock, or cancels a request. From now on, only the response tells whether the lock was lost.
+func (s *session) unlock(t *ticket, outcome *pb.Outcome, now time.Duration) {
+	if !t.isWanted() {
+		return
+	}
+	if !t.mayExist {
+		s.remove(t)
+		return
+	}
+	c := &call{kind: unlockCall, ticket: t, outcome: outcome, started: now}
+	if t.phase == held {
+		c.token = t.token
+	}
+	t.phase = unlocking
+	s.add(c)
+}
+
+// extend does not call done if the lock ends before the response. Set the done of the result to nil to stop waiting.
+func (s *session) extend(t *ticket, ttl time.Duration, done func(any, error)) *call {
+	t.hasNewTTL = t.hasNewTTL || ttl != 0
+	c := &call{kind: extendCall, ticket: t, token: t.token, ttl: ttl, done: done}
+	s.add(c)
+	return c
+}
+
+// detach leaves a lock to its lease.
+func (s *session) detach(t *ticket) {
+	if t.callID != 0 {
+		t.phase = detached
+	} else {
+		s.remove(t)
+	}
+}
+
+// unlockAll tells the observers that the client closes, and then releases their locks.
+func (s *session) unlockAll(now time.Duration) {
+	for t := range s.tickets {
+		if t.phase == held {
+			t.observer.onEnded(ErrClosed)
+		} else if t.isWanted() {
+			t.observer.onAnswer(ErrClosed)
+		}
+		s.unlock(t, nil, now)
+	}
+}
+
+// add accepts a new call. While the stream works, the time until the call is sent does not count for the timeout.
+func (s *session) add(c *call) {
+	if c.unservedSince = never; !s.isWelcomed {
+		c.unservedSince = s.waitStart()
+	}
+	s.outbox.add(c)
+}
+
+// admit returns false to drop a call instead of sending it.
+func (s *session) admit(c *call) bool {
+	if !c.isNeeded() {
+		return false
+	}
+	if c.kind == lockCall && !c.ticket.mayExist && len(s.attached) >= s.ticketsMax {
+		s.refuse(c.ticket, errSessionFull)
+		return false
+	}
+	return true
+}
+
+func (s *session) onSent(c *call, id uint64, now time.Duration) {
+	c.sent, c.isFirstAttempt, c.wasSent = now, !c.wasSent, true
+	c.unservedSince = earlier(c.unservedSince, s.waitStart())
+	if t := c.ticket; c.kind == lockCall {
+		c.isFirstAttempt = !t.mayExist
+		s.attached[id], t.callID, t.mayExist = t, id, true
+	}
+}
+
+// onLockEvent handles an event of a lock call. The call is only set for its first event.
+func (s *session) onLockEvent(t *ticket, c *call, event *pb.SessionEvent, now time.Duration) {
+	switch event.Event.(type) {
+	case *pb.SessionEvent_Unlocked, *pb.SessionEvent_Lost, *pb.SessionEvent_Refused, *pb.SessionEvent_Error:
+		delete(s.attached, t.callID)
+		t.callID, t.isOnStream = 0, false
+		if t.phase != unlocking {
+			s.onLastEvent(t, c, event, now)
+		}
+		return
+	}
+	if !t.isWanted() {
+		return
+	}
+	switch it := event.Event.(type) {
+	case *pb.SessionEvent_Granted:
+		t.isOnStream, t.grantedAsOf = true, event.AsOf
+		s.onGranted(t, c, it.Granted, now)
+	case *pb.SessionEvent_Queued:
+		t.wasServed, t.unservedSince = true, never
+		t.observer.onQueued(it.Queued.Position)
+	case *pb.SessionEvent_Contended:
+		t.observer.onContended(it.Contended.Waiters)
+	case *pb.SessionEvent_RevokeRequested:
+		asked := it.RevokeRequested
+		t.observer.onReleaseRequested(ReleaseRequest{By: asked.By, Message: asked.Reason, Within: asked.TimeLeft.AsDuration()})
+	}
+}
+
+func (s *session) onGranted(t *ticket, c *call, grant *pb.Granted, now time.Duration) {
+	length := grant.Ttl.AsDuration()
+	t.wasServed, t.unservedSince = true, never
+	if !t.hasNewTTL {
+		t.lease = length
+	}
+	if t.phase == held {
+		// A repeated request renews the lock.
+		if c != nil && !t.options.NoAutoRenew {
+			t.confirm(c.sent, length, now)
+			s.planRound(t, now)
+		}
+		return
+	}
+	t.phase, t.token, t.slot = granted, grant.FencingToken, grant.GetSlot()
+	// Only a grant that answers the first attempt needs no acknowledgement.
+	if c != nil && c.isFirstAttempt {
+		t.confirm(c.sent, length, now)
+	}
+	s.handOver(t, now)
+}
+
+// handOver gives a grant to the caller if its lease is certain. Otherwise, it asks for a lease, which also acknowledges the grant.
+func (s *session) handOver(t *ticket, now time.Duration) {
+	if t.deadline <= now {
+		s.renew(t)
+		return
+	}
+	t.phase, s.expiryAt = held, earlier(s.expiryAt, t.deadline)
+	s.planRound(t, now)
+	t.observer.onAnswer(nil)
+}
+
+func (s *session) onLastEvent(t *ticket, c *call, event *pb.SessionEvent, now time.Duration) {
+	switch it := event.Event.(type) {
+	case *pb.SessionEvent_Error:
+		if err := s.noted(fromEvent(it.Error)); t.isWanted() {
+			s.onLockError(t, c != nil && c.isFirstAttempt, err, now)
+		} else if t.phase == detached {
+			s.remove(t)
+		}
+	case *pb.SessionEvent_Lost:
+		if isWaiting := t.phase == waiting || t.phase == granted; isWaiting && it.Lost.Reason == pb.LostReason_LOST_REASON_NOT_ACKED {
+			s.onGrantWithdrawn(t)
+		} else {
+			s.lose(t, t.loss(it.Lost))
+		}
+	case *pb.SessionEvent_Unlocked:
+		s.lose(t, t.unlockedByOther())
+	case *pb.SessionEvent_Refused:
+		if t.phase == waiting {
+			s.refuse(t, t.refusal(it.Refused))
+		} else {
+			s.lose(t, t.lost("EXPIRED", "has ended while the connection was lost"))
+		}
+	}
+}
+
+func (s *session) onGrantWithdrawn(t *ticket) {
+	if t.options.Newest {
+		// A new request could replace one that is really newer.
+		s.refuse(t, t.notAcquired("NOT_ACKED", ", because the program was paused when it was granted"))
+		return
+	}
+	t.startAgain()
+	s.add(&call{kind: lockCall, ticket: t})
+}
+
+// onResponse handles the only event of an unlock or a renewal.
+func (s *session) onResponse(c *call, event *pb.SessionEvent, now time.Duration) {
+	if c.kind == renewCall {
+		c.ticket.isRenewing = false
+	}
+	if c.kind == probeCall || c.isObsolete() {
+		return
+	}
+	switch it := event.Event.(type) {
+	case *pb.SessionEvent_Error:
+		s.onCallError(c, s.noted(fromEvent(it.Error)), now)
+	case *pb.SessionEvent_Unlock:
+		s.remove(c.ticket)
+		c.ticket.observer.onEnded(c.unlockResult(it.Unlock))
+	case *pb.SessionEvent_Renew:
+		s.onRenewed(c, it.Renew, now)
+	}
+}
+
+// lose handles the end of a lock on the server.
+func (s *session) lose(t *ticket, err error) {
+	before := t.phase
+	s.remove(t)
+	switch before {
+	case waiting, granted:
+		t.observer.onAnswer(err)
+	case held, unlocking:
+		t.observer.onEnded(err)
+	}
+}
+
+// refuse ends a request that no server knows any more.
+func (s *session) refuse(t *ticket, err error) {
+	s.remove(t)
+	t.observer.onAnswer(err)
+}
+
+func (s *session) remove(t *ticket) {
+	delete(s.attached, t.callID)
+	delete(s.tickets, t)
+	t.phase, t.callID = ended, 0
+}

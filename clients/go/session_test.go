@@ -1,0 +1,325 @@
+// Goal: the state machine keeps its rules for orders of events and times that a real server rarely produces.
+
+package ticketlock
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"reflect"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	pb "ticketlock/v1"
+)
+
+const second = time.Second
+
+func check[T any](t *testing.T, got, want T) {
+	t.Helper()
+	if !reflect.DeepEqual(got, want) {
+		t.Fatalf("got %+v, want %+v", got, want)
+	}
+}
+
+// reasonOf returns the reason of an *Error, and the text of other errors.
+func reasonOf(err error) string {
+	var details *Error
+	if errors.As(err, &details) {
+		return details.Reason
+	} else if err == nil {
+		return "ok"
+	}
+	return err.Error()
+}
+
+// recorder is a ticket that records its notifications.
+type recorder struct {
+	ticket
+	events []string
+}
+
+func (r *recorder) onQueued(uint64)                   { r.events = append(r.events, "queued") }
+func (r *recorder) onAnswer(err error)                { r.events = append(r.events, "answer "+reasonOf(err)) }
+func (r *recorder) onContended(uint64)                { r.events = append(r.events, "contended") }
+func (r *recorder) onReleaseRequested(ReleaseRequest) { r.events = append(r.events, "asked") }
+func (r *recorder) onEnded(err error)                 { r.events = append(r.events, "ended "+reasonOf(err)) }
+func (r *recorder) onUnlockOverdue()                  { r.events = append(r.events, "overdue") }
+func (r *recorder) done(_ any, err error)             { r.events = append(r.events, "done "+reasonOf(err)) }
+
+func (r *recorder) take() string {
+	events := strings.Join(r.events, ", ")
+	r.events = nil
+	return events
+}
+
+// machine is a session with simulated time, whose test plays the server.
+type machine struct {
+	*session
+	t   *testing.T
+	now time.Duration
+}
+
+const startTime = 1000 * second
+
+func newMachine(t *testing.T) *machine {
+	m := &machine{newSession("owner", 30*second, 10_000), t, startTime}
+	m.open("store", 10_000)
+	return m
+}
+
+func (m *machine) open(store string, limit uint32) {
+	m.onStreamOpened()
+	check(m.t, m.sent()[0].Hello.AckPatience.AsDuration(), 15*second)
+	welcome := &pb.Welcome{StoreId: []byte(store), Heartbeat: durationpb.New(10 * second), LocksMax: limit, WaitersMax: limit, CallsMax: 300}
+	m.onMessage(&pb.SessionResponse{Welcome: welcome}, m.now)
+}
+
+func (m *machine) disconnect() { m.onStreamLost(unavailable("broken"), m.now) }
+
+func (m *machine) sent() (messages []*pb.SessionRequest) {
+	for m.hasMessage() {
+		if message := m.nextMessage(m.now); message != nil {
+			messages = append(messages, message)
+		}
+	}
+	return messages
+}
+
+func (m *machine) calls() (calls []*pb.SessionCall) {
+	for _, message := range m.sent() {
+		calls = append(calls, message.Calls...)
+	}
+	return calls
+}
+
+func (m *machine) onlyCall() *pb.SessionCall {
+	m.t.Helper()
+	calls := m.calls()
+	check(m.t, len(calls), 1)
+	return calls[0]
+}
+
+// summary returns what the session sends now, such as "heartbeat, renew k".
+func (m *machine) summary() string {
+	var parts []string
+	for _, message := range m.sent() {
+		if message.Heartbeat {
+			parts = append(parts, "heartbeat")
+		}
+		for _, it := range message.Calls {
+			kind := strings.ToLower(strings.TrimPrefix(fmt.Sprintf("%T", it.Call), "*ticketlockv1.SessionCall_"))
+			parts = append(parts, kind+" "+it.GetLock().GetKey()+it.GetUnlock().GetKey()+it.GetRenew().GetKey())
+		}
+	}
+	return strings.Join(parts, ", ")
+}
+
+func (m *machine) answer(call *pb.SessionCall, event *pb.SessionEvent) {
+	event.Id, event.AsOf = call.Id, m.lastSent
+	m.onMessage(&pb.SessionResponse{Events: []*pb.SessionEvent{event}}, m.now)
+}
+
+// pause lets time pass in which the client cannot run.
+func (m *machine) pause(duration time.Duration) {
+	m.now += duration
+	m.tick(m.now)
+}
+
+func (m *machine) runFor(duration time.Duration) {
+	for end := m.now + duration; m.now < end; {
+		m.pause(later(0, earlier(end, m.nextDeadline(m.now))-m.now))
+	}
+}
+
+func (m *machine) request(key string, options LockOptions) *recorder {
+	if options.WaitTimeout == 0 {
+		options.WaitTimeout = never
+	}
+	r := &recorder{}
+	r.ticket = newTicket(r, key, options, after(m.now, options.WaitTimeout))
+	m.lock(&r.ticket)
+	return r
+}
+
+func (m *machine) hold(key string, options LockOptions) (*recorder, *pb.SessionCall) {
+	r, call := m.request(key, options), m.onlyCall()
+	m.answer(call, grantEvent(7, r.ttl))
+	check(m.t, r.take(), "answer ok")
+	return r, call
+}
+
+func queuedEvent() *pb.SessionEvent {
+	return &pb.SessionEvent{Event: &pb.SessionEvent_Queued{Queued: &pb.Queued{}}}
+}
+
+func grantEvent(token uint64, ttl time.Duration) *pb.SessionEvent {
+	return &pb.SessionEvent{Event: &pb.SessionEvent_Granted{Granted: &pb.Granted{FencingToken: token, Ttl: durationpb.New(ttl)}}}
+}
+
+func lostEvent(reason pb.LostReason) *pb.SessionEvent {
+	return &pb.SessionEvent{Event: &pb.SessionEvent_Lost{Lost: &pb.Lost{Reason: reason}}}
+}
+
+func renewedEvent(ttl time.Duration) *pb.SessionEvent {
+	result := &pb.RenewResult{Status: pb.RenewStatus_RENEW_STATUS_RENEWED, Ttl: durationpb.New(ttl)}
+	return &pb.SessionEvent{Event: &pb.SessionEvent_Renew{Renew: result}}
+}
+
+func unlockEvent(result pb.UnlockResult) *pb.SessionEvent {
+	return &pb.SessionEvent{Event: &pb.SessionEvent_Unlock{Unlock: &pb.UnlockResponse{Result: result}}}
+}
+
+func errorEvent(code codes.Code, reason string) *pb.SessionEvent {
+	return &pb.SessionEvent{Event: &pb.SessionEvent_Error{Error: &pb.SessionError{Code: int32(code), Reason: reason}}}
+}
+
+func TestSessionAcknowledgesAGrantAfterAWait(t *testing.T) {
+	m := newMachine(t)
+	r, call := m.request("k", LockOptions{}), m.onlyCall()
+	m.answer(call, queuedEvent())
+	m.answer(call, grantEvent(7, 30*second))
+	renewal := m.onlyCall()
+	check(t, r.take(), "queued")
+	m.answer(renewal, renewedEvent(30*second))
+	check(t, r.take(), "answer ok")
+}
+
+func TestSessionQueuesAgainAfterAWithdrawnGrant(t *testing.T) {
+	for _, isNewest := range []bool{false, true} {
+		m := newMachine(t)
+		r, call := m.request("k", LockOptions{Newest: isNewest}), m.onlyCall()
+		m.answer(call, queuedEvent())
+		m.answer(call, grantEvent(7, 30*second))
+		m.answer(call, lostEvent(pb.LostReason_LOST_REASON_NOT_ACKED))
+		if isNewest {
+			check(t, r.take()+m.summary(), "queued, answer NOT_ACKED")
+			continue
+		}
+		again := m.onlyCall()
+		check(t, bytes.Equal(again.GetLock().RequestId, call.GetLock().RequestId), false)
+		m.answer(again, grantEvent(8, 30*second))
+		check(t, r.take(), "queued, answer ok")
+	}
+}
+
+func TestSessionIgnoresUnknownEvents(t *testing.T) {
+	m := newMachine(t)
+	r, call := m.request("k", LockOptions{}), m.onlyCall()
+	m.answer(call, &pb.SessionEvent{})
+	m.answer(call, grantEvent(7, 30*second))
+	check(t, r.take(), "answer ok")
+}
+
+func TestSessionLimitsCallsAndSendsUnlocksFirst(t *testing.T) {
+	m := newMachine(t)
+	holder, _ := m.hold("k", LockOptions{})
+	var requests []*recorder
+	for i := 0; i < 3000; i++ {
+		requests = append(requests, m.request(strconv.Itoa(i), LockOptions{Metadata: map[string]string{"a": strings.Repeat("b", 200)}}))
+	}
+	messages := m.sent()
+	for _, message := range messages {
+		check(t, proto.Size(message) < 64*1024, true)
+	}
+	check(t, len(m.outbox.inFlight), 1000)
+	m.unlock(&holder.ticket, nil, m.now)
+	m.unlock(&requests[1000].ticket, nil, m.now)
+	m.answer(messages[0].Calls[0], queuedEvent())
+	m.answer(messages[0].Calls[1], queuedEvent())
+	check(t, m.summary(), "unlock k, lock 1001")
+}
+
+func TestSessionReturnsRequestsAboveItsLimit(t *testing.T) {
+	m := newMachine(t)
+	m.disconnect()
+	m.request("a", LockOptions{})
+	m.request("b", LockOptions{})
+	last := m.request("c", LockOptions{})
+	m.open("store", 2)
+	check(t, m.summary(), "lock a, lock b")
+	check(t, last.take(), "answer "+errSessionFull.Error())
+}
+
+func TestSessionOnlyCountsRunTimeAgainstTheServer(t *testing.T) {
+	m := newMachine(t)
+	holder, _ := m.hold("held", LockOptions{TTL: time.Hour})
+	m.disconnect()
+	r := m.request("k", LockOptions{WaitTimeout: second})
+	m.extend(&holder.ticket, 0, holder.done)
+	for i := 0; i < 10; i++ {
+		m.pause(time.Minute)
+		m.disconnect()
+	}
+	check(t, r.take()+holder.take(), "")
+	m.runFor(3 * second)
+	m.disconnect()
+	check(t, r.take()+holder.take(), "answer UNAVAILABLE")
+	m.runFor(27 * second)
+	check(t, holder.take(), "done UNAVAILABLE")
+}
+
+func TestSessionContinuesAnUnlockAfterItsTimeout(t *testing.T) {
+	m := newMachine(t)
+	r, _ := m.hold("k", LockOptions{TTL: time.Hour})
+	m.unlock(&r.ticket, nil, m.now)
+	m.disconnect()
+	m.runFor(31 * second)
+	check(t, r.take(), "overdue")
+	m.open("store", 10)
+	m.answer(m.onlyCall(), unlockEvent(pb.UnlockResult_UNLOCK_RESULT_RELEASED))
+	check(t, r.take(), "ended ok")
+	check(t, m.hasWork(), false)
+}
+
+func TestSessionContinuesOnANewStream(t *testing.T) {
+	m := newMachine(t)
+	holder, first := m.hold("held", LockOptions{})
+	m.request("waiting", LockOptions{WaitTimeout: 20 * second})
+	waiter := m.onlyCall()
+	m.answer(waiter, queuedEvent())
+	m.disconnect()
+	m.runFor(5 * second)
+	m.open("store", 10)
+	again := m.calls()
+	check(t, again[0].GetLock().RequestId, first.GetLock().RequestId)
+	check(t, again[0].GetLock().Attach.Mode, pb.AttachMode_ATTACH_MODE_ONLY)
+	check(t, again[1].GetLock().RequestId, waiter.GetLock().RequestId)
+	check(t, again[1].GetLock().WaitTimeout.AsDuration(), 15*second)
+	m.disconnect()
+	m.open("another", 10)
+	check(t, holder.take(), "ended STORE_CHANGED")
+	check(t, m.summary(), "lock waiting")
+}
+
+func TestSessionOnlyLetsARepeatedUnlockFindItsLockReleased(t *testing.T) {
+	for isRepeated, want := range map[bool]string{false: "ended UNLOCKED", true: "ended ok"} {
+		m := newMachine(t)
+		r, _ := m.hold("k", LockOptions{})
+		m.unlock(&r.ticket, nil, m.now)
+		call := m.onlyCall()
+		if isRepeated {
+			m.disconnect()
+			m.open("store", 10)
+			call = m.onlyCall()
+		}
+		m.answer(call, unlockEvent(pb.UnlockResult_UNLOCK_RESULT_ALREADY_RELEASED))
+		check(t, r.take(), want)
+	}
+}
+
+func TestSessionLeavesAServerThatHasBecomeAStandby(t *testing.T) {
+	m := newMachine(t)
+	r := m.request("k", LockOptions{})
+	m.answer(m.onlyCall(), errorEvent(codes.Unavailable, "NOT_ACTIVE"))
+	m.onStreamLost(m.failure, m.now)
+	m.open("store", 10)
+	m.runFor(retryPause)
+	check(t, r.take()+m.summary(), "lock k")
+}

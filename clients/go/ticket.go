@@ -1,0 +1,298 @@
+package ticketlock
+
+import (
+	"context"
+	"crypto/rand"
+	"time"
+
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	pb "ticketlock/v1"
+)
+
+// The lease of a request without a TTL.
+const defaultTTL = 30 * time.Second
+
+// observer receives the notifications about one ticket. Its methods must neither block nor call the session.
+type observer interface {
+	onQueued(ahead uint64)
+	// onAnswer reports that the lock is held, or that the request has failed.
+	onAnswer(err error)
+	onContended(waiters uint64)
+	onReleaseRequested(request ReleaseRequest)
+	// onEnded reports the loss of a lock, the result of its unlock, or that the client closes.
+	onEnded(err error)
+	// onUnlockOverdue reports that no server has confirmed the unlock within the timeout. The session continues to try.
+	onUnlockOverdue()
+}
+
+type phase uint8
+
+const (
+	waiting phase = iota
+	// The caller gets the lock when the server has answered the acknowledgement.
+	granted
+	held
+	unlocking
+	// The lease has ended in the client. A server that restarts would start it again, so it still needs an unlock.
+	givenUp
+	// The client has no use for the lock, but it still belongs to the stream.
+	detached
+	ended
+)
+
+// ticket is a request for a lock, from the call until the session has no more work with it.
+type ticket struct {
+	observer  observer
+	key       string
+	options   LockOptions
+	requestID []byte
+	// The end of options.WaitTimeout. Both are never if the wait has no limit, and a timeout of 0 means not to wait.
+	waitEnd time.Duration
+	// The order of the requests of a session.
+	number uint64
+
+	phase phase
+	// The id of the lock call on the present stream, until its last event. Otherwise 0.
+	callID uint64
+	// The request was sent, so a server may know it.
+	mayExist bool
+	// A server has answered the request at least once.
+	wasServed bool
+	// The request is sent again after a pause, and not earlier because of a new stream.
+	isDelayed bool
+	// The run time since which the request has had no server, or never.
+	unservedSince time.Duration
+
+	token uint64
+	slot  uint32
+	// The lock is certainly held until the deadline. The server ends the lease a little later, at most at leaseEnd.
+	deadline, leaseEnd time.Duration
+	// The length of the lease that the caller wants, and the length that a renewal gives.
+	ttl, lease time.Duration
+	// The lock was granted on the present stream, and heartbeats with a higher number than grantedAsOf renew it.
+	isOnStream  bool
+	grantedAsOf uint64
+	// Heartbeats only confirm the length in the grant, so a lock with another length needs renew calls.
+	hasNewTTL bool
+	// An automatic renew call has no response yet.
+	isRenewing bool
+	// The server has refused the unlock for now, so heartbeats must not keep the lock.
+	isUnlockDelayed bool
+	// The lease is shorter than the TTL, because MaxHold is almost over.
+	isAtMaxHold bool
+}
+
+func newTicket(observer observer, key string, options LockOptions, waitEnd time.Duration) ticket {
+	t := ticket{observer: observer, key: key, options: options, waitEnd: waitEnd, ttl: options.TTL}
+	if t.ttl == 0 {
+		t.ttl = defaultTTL
+	}
+	t.startAgain()
+	return t
+}
+
+// startAgain makes this a new request, which no server knows.
+func (t *ticket) startAgain() {
+	t.requestID = randomBytes(16)
+	t.phase, t.token, t.deadline, t.mayExist = waiting, 0, 0, false
+	// An acknowledgement that was not sent yet is dropped, and gets no response.
+	t.isRenewing = false
+}
+
+// isWanted returns true if a caller waits for the lock or holds it.
+func (t *ticket) isWanted() bool { return t.phase <= held }
+
+// request returns a new message for each attempt, because gRPC may still be reading the previous one.
+func (t *ticket) request(now time.Duration) *pb.LockRequest {
+	o := &t.options
+	request := &pb.LockRequest{
+		Key:          t.key,
+		RequestId:    t.requestID,
+		OnDisconnect: pb.OnDisconnect_ON_DISCONNECT_GRACE,
+		ClientRenews: true,
+		Mode:         o.mode(),
+		Permits:      o.Permits,
+		Capacity:     o.Capacity,
+		Ttl:          optional(o.TTL),
+		MinHold:      optional(o.MinHold),
+		MaxHold:      optional(o.MaxHold),
+		LockDelay:    optional(o.LockDelay),
+		Newest:       o.Newest,
+		Metadata:     o.Metadata,
+	}
+	if o.OnQueued != nil || o.OnContended != nil {
+		request.Events = &pb.EventOptions{QueueUpdates: o.OnQueued != nil, Contended: o.OnContended != nil}
+	}
+	if o.WaitTimeout == 0 {
+		request.WaitTimeout = durationpb.New(0)
+	} else if t.waitEnd != never {
+		// With a timeout of 0, the reason of a refusal would be another one.
+		request.WaitTimeout = durationpb.New(later(time.Millisecond, t.waitEnd-now))
+	}
+	if t.phase == held {
+		request.Attach = &pb.Attach{Mode: pb.AttachMode_ATTACH_MODE_ONLY}
+	}
+	return request
+}
+
+func (t *ticket) lost(reason, problem string) error {
+	return &Error{Reason: reason, Message: "the lock " + t.key + " " + problem, kind: ErrLockLost}
+}
+
+func (t *ticket) expired(problem string) error {
+	if t.isAtMaxHold {
+		return t.lost("MAX_HOLD", problem)
+	}
+	return t.lost("EXPIRED", problem)
+}
+
+func (t *ticket) unlockedByOther() error {
+	return t.lost("UNLOCKED", "was released by another program")
+}
+
+func (t *ticket) loss(lost *pb.Lost) error {
+	problem := "was lost"
+	if lost.By != "" {
+		problem += ": " + lost.By + ": " + lost.Message
+	}
+	return t.lost(withoutPrefix(lost.Reason), problem)
+}
+
+func (t *ticket) notAcquired(reason, cause string) error {
+	return &Error{Reason: reason, Message: "the lock " + t.key + " was not acquired" + cause, kind: ErrNotAcquired}
+}
+
+func (t *ticket) refusal(refused *pb.Refused) error {
+	cause := ""
+	if holder := refused.GetObstacle().GetHolder(); holder != nil {
+		cause = ", because " + holder.Owner + " holds it"
+	} else if operator := refused.GetObstacle().GetOperator(); operator != nil {
+		cause = ": " + operator.By + ": " + operator.Message
+	}
+	return t.notAcquired(withoutPrefix(refused.GetReason()), cause)
+}
+
+type callKind uint8
+
+const (
+	lockCall callKind = iota
+	unlockCall
+	// A renewal or an acknowledgement, which the session sends by itself.
+	renewCall
+	// A renewal for which a caller waits.
+	extendCall
+	// A call without any effect.
+	probeCall
+	// A gRPC call of its own. Unlike the calls of a session, it can concern the locks of any owner.
+	unaryCall
+)
+
+// call is a call that has no response yet.
+type call struct {
+	kind callKind
+	// It is nil for a unary call.
+	ticket *ticket
+	// The lock that an unlock or a renewal concerns. It is 0 for the cancellation of a request.
+	token uint64
+	// The new length of the lease for an extension, or 0.
+	ttl time.Duration
+	// For an unlock. If the server refuses the outcome, the caller gets the refusal after an unlock without it.
+	outcome *pb.Outcome
+	refusal error
+	// The connection runs this for a unary call.
+	invoke func(context.Context, pb.LockServiceClient) (any, error)
+	// Set as long as a caller waits for an extension or a unary call. It must neither block nor call the session.
+	done func(response any, err error)
+
+	// The times of the caller's request, and of the last attempt. A lease counts from the latter.
+	started, sent time.Duration
+	// No server can know the call before its last attempt.
+	isFirstAttempt bool
+	wasSent        bool
+	// The run time from which the timeout counts, or never.
+	unservedSince time.Duration
+	// Why the last attempt has failed.
+	failure *Error
+}
+
+// finish tells the caller, who then waits no more.
+func (c *call) finish(response any, err error) {
+	if done := c.done; done != nil {
+		c.done = nil
+		done(response, err)
+	}
+}
+
+// isObsolete returns true if the response to the call would change nothing.
+func (c *call) isObsolete() bool {
+	switch t := c.ticket; c.kind {
+	case lockCall:
+		return t.phase != waiting && t.phase != held
+	case unlockCall:
+		return t.phase != unlocking && t.phase != givenUp
+	case renewCall, extendCall:
+		return t.phase != granted && t.phase != held || c.token != t.token
+	}
+	return false
+}
+
+// isNeeded returns true if the call should be sent, or sent again.
+func (c *call) isNeeded() bool {
+	isAbandoned := c.done == nil && (c.kind == extendCall || c.kind == unaryCall)
+	return !isAbandoned && !c.isObsolete()
+}
+
+// message returns the call for a batch.
+func (c *call) message(id uint64, now time.Duration) *pb.SessionCall {
+	t, message := c.ticket, &pb.SessionCall{Id: id}
+	switch c.kind {
+	case lockCall:
+		message.Call = &pb.SessionCall_Lock{Lock: t.request(now)}
+	case unlockCall:
+		unlock := &pb.UnlockRequest{Key: t.key, FencingToken: c.token, RequestId: t.requestID, Outcome: c.outcome}
+		unlock.Abandoned = t.phase == givenUp
+		message.Call = &pb.SessionCall_Unlock{Unlock: unlock}
+	case probeCall:
+		// This cancels a request that does not exist. Unlike a get, it needs no further permission.
+		message.Call = &pb.SessionCall_Unlock{Unlock: &pb.UnlockRequest{Key: t.key, RequestId: []byte("a probe, no lock")}}
+	default:
+		message.Call = &pb.SessionCall_Renew{Renew: &pb.RenewItem{Key: t.key, FencingToken: c.token, Ttl: optional(c.ttl)}}
+	}
+	return message
+}
+
+// unlockResult returns the loss if the lock had ended before its unlock.
+func (c *call) unlockResult(response *pb.UnlockResponse) error {
+	switch t := c.ticket; {
+	case c.refusal != nil:
+		return c.refusal
+	case response.Result == pb.UnlockResult_UNLOCK_RESULT_RELEASED || c.token == 0:
+		return nil
+	case response.EndedBy != pb.LostReason_LOST_REASON_UNSPECIFIED:
+		return t.lost(withoutPrefix(response.EndedBy), "was lost")
+	case response.Result != pb.UnlockResult_UNLOCK_RESULT_ALREADY_RELEASED || c.started >= t.deadline:
+		return t.expired("was lost")
+	case c.isFirstAttempt:
+		return t.unlockedByOther()
+	}
+	// The response to an earlier attempt was lost.
+	return nil
+}
+
+func optional(duration time.Duration) *durationpb.Duration {
+	if duration == 0 {
+		return nil
+	}
+	return durationpb.New(duration)
+}
+
+// randomBytes does not use math/rand, which is the same in all processes before Go 1.20.
+func randomBytes(count int) []byte {
+	bytes := make([]byte, count)
+	if _, err := rand.Read(bytes); err != nil {
+		// From Go 1.24 on, rand.Read itself ends the program.
+		panic(err)
+	}
+	return bytes
+}
