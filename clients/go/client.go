@@ -109,7 +109,8 @@ func (c *Client) UnlockToken(ctx context.Context, key string, fencingToken uint6
 // end with their leases.
 //
 // All goroutines of the client end, except for one in a callback that has not returned.
-func (c *Client) Close() (err error) {
+func (c *Client) Close() error {
+	var err error
 	c.closing.Do(func() {
 		timeout := time.NewTimer(closeTimeout)
 		defer timeout.Stop()

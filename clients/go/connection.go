@@ -262,6 +262,8 @@ func (c *connection) write(l *link, stream pb.LockService_SessionClient, token s
 		case <-l.ctx.Done():
 			return
 		}
+		// Other callers that are ready to run can add their calls to the same message.
+		runtime.Gosched()
 		if time.Since(tokenRead) >= tokenInterval {
 			if tokenRead = time.Now(); c.settings.token() != token {
 				c.update(l, func(time.Duration) { c.fail(unavailable("the token has changed"), true) })
