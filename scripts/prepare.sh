@@ -104,7 +104,7 @@ typescript() {
 clients() {
   local packages=(default-jdk-headless protobuf-compiler protobuf-compiler-grpc-java-plugin libprotobuf-dev libgrpc-java
     libprotobuf-java libnetty-java libguava-java libperfmark-java libgeronimo-annotation-1.3-spec-java golang-go protoc-gen-go
-    protoc-gen-go-grpc golang-google-grpc-dev golang-github-golang-protobuf-1-5-dev libnetty-tcnative-java)
+    protoc-gen-go-grpc golang-google-grpc-dev golang-github-golang-protobuf-1-5-dev)
   if ! dpkg-query --show "${packages[@]}" >/dev/null 2>&1; then
     if [ "$(id -u)" != 0 ]; then
       echo "prepare: install these packages, or run this script as root: ${packages[*]}" >&2
@@ -115,10 +115,8 @@ clients() {
   fi
   typescript
   node_packages tests/typescript
+  need mvn maven
   clients/java/build.sh "$target/clients/java"
-  # Debian's Netty needs this library for TLS, but looks for it under another name.
-  mkdir -p "$target/clients/jni"
-  cp -u /usr/lib/*/jni/libnetty-tcnative.so "$target/clients/jni/libnetty_tcnative.so"
   clients/go/build.sh "$target/clients/go"
 }
 

@@ -112,15 +112,8 @@ pub fn node(program: &Path) -> Command {
 /// Returns a command that runs a class or a source file with the Java client.
 pub fn java(program: &Path) -> Command {
     let mut command = Command::new("java");
-    let options = std::fs::read_to_string(prepared("clients/java/options")).expect("the options");
-    let (flags, class_path) = options.trim_end().split_once(" -cp ").expect("a class path");
-    // Debian's Netty needs this library for TLS.
-    let class_path = format!(
-        "{class_path}{}",
-        prepared("/usr/share/java/netty-tcnative.jar").display()
-    );
-    command.arg(format!("-Djava.library.path={}", prepared("clients/jni").display()));
-    command.args(flags.split(' ')).args(["-cp", &class_path]).arg(program);
+    command.arg(format!("@{}", prepared("clients/java/options").display()));
+    command.arg(program);
     command
 }
 

@@ -1,5 +1,6 @@
 //! Goal: the first program in the documentation of each client works as it is, with a server at the usual address, and
 //! releases its lock after SIGTERM. Python and TypeScript leave SIGTERM to their second program, which their own tests run.
+//! In Java, that is also the second program.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -8,7 +9,6 @@ use std::process::{Command, Stdio};
 
 use tempfile::TempDir;
 use test_support::built::binary;
-use test_support::cli_server::ServerProcess;
 
 use super::agent::{clients, java, node, prepared, python};
 
@@ -42,8 +42,13 @@ fn check_with(script: &str, program: &Command) {
 
 /// Writes the first program in the documentation of a client to a file.
 fn first_program(client: &str, language: &str, file: &str) -> (TempDir, PathBuf) {
+    nth_program(1, client, language, file)
+}
+
+fn nth_program(number: usize, client: &str, language: &str, file: &str) -> (TempDir, PathBuf) {
     let text = fs::read_to_string(clients().join(client).join("README.md")).expect("the documentation exists");
-    let (_, program) = text.split_once(&format!("```{language}\n")).expect("a program");
+    let start = format!("```{language}\n");
+    let program = text.split(&start).nth(number).expect("a program");
     let (program, _) = program.split_once("```").expect("its end");
     let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().join(file);
@@ -82,16 +87,13 @@ fn the_first_program_in_typescript_works() {
 #[test]
 fn the_first_program_in_java_works() {
     let (_folder, program) = first_program("java", "java", "Example.java");
-    check(&java(&program));
+    check_with(RUN_WITH_SERVER, &java(&program));
 }
 
 #[test]
-fn the_provider_for_shedlock_works() {
-    let server = ServerProcess::start();
-    let output = java("ShedLockCheck".as_ref())
-        .env("TICKETLOCK_ENDPOINT", &server.endpoint)
-        .output();
-    assert!(output.as_ref().is_ok_and(|it| it.status.success()), "{output:?}");
+fn the_second_program_in_java_releases_its_lock_after_sigterm() {
+    let (_folder, program) = nth_program(2, "java", "java", "Example.java");
+    check(&java(&program));
 }
 
 /// `build.sh` compiles the program in the documentation.

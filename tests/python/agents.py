@@ -21,7 +21,7 @@ PROGRAMS: dict[str, list] = {
     "Rust plain": [TARGET / "debug/examples/rust_agent", "plain"],
     "Python": [sys.executable, ROOT / "clients/python/tests/agent.py"],
     "TypeScript": ["node", ROOT / "clients/typescript/test/agent.js"],
-    "Java": ["java", "-XX:+UseSerialGC", f"@{TARGET}/clients/java/options", "Agent"],
+    "Java": ["java", f"@{TARGET}/clients/java/options", "Agent"],
     "Go": [TARGET / "clients/go/agent"],
     HTTP: [sys.executable, ROOT / "tests/python/http_agent.py"],
 }

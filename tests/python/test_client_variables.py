@@ -8,7 +8,7 @@ import tempfile
 import unittest
 from unittest import mock
 
-from agents import PROGRAMS, TARGET, Agent
+from agents import Agent
 from processes import Server
 
 
@@ -38,8 +38,5 @@ class InheritedVariablesTest(unittest.TestCase):
         command = "openssl req -x509 -newkey rsa:2048 -nodes -keyout key -out cert -subj /CN=test -addext subjectAltName=IP:127.0.0.1"
         subprocess.run(command.split(), cwd=self.folder, check=True, capture_output=True)
         server = self.enterContext(Server("--tls-cert", self.folder / "cert", "--tls-key", self.folder / "key"))
-        # Debian's Netty needs this library for TLS.
-        options = (TARGET / "clients/java/options").read_text().strip() + "/usr/share/java/netty-tcnative.jar"
-        self.enterContext(mock.patch.dict(PROGRAMS, Java=["java", f"-Djava.library.path={TARGET}/clients/jni", *options.split(), "Agent"]))
         self.check(f"https://{server.grpc}", CA="cert", CERT="cert", CERT_KEY="missing")
         self.check(f"https://{server.grpc}", CA="cert", CERT="cert", CERT_KEY="token")

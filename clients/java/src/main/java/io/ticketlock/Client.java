@@ -1,32 +1,27 @@
 package io.ticketlock;
 
-import io.grpc.MethodDescriptor;
+import com.google.protobuf.Message;
 import io.ticketlock.v1.GetLockRequest;
+import io.ticketlock.v1.GetLockResponse;
 import io.ticketlock.v1.LockInfo;
-import io.ticketlock.v1.LockRequest;
-import io.ticketlock.v1.LockServiceGrpc;
 import io.ticketlock.v1.RenewItem;
 import io.ticketlock.v1.RenewRequest;
+import io.ticketlock.v1.RenewResponse;
+import io.ticketlock.v1.RenewResult;
 import io.ticketlock.v1.RenewStatus;
 import io.ticketlock.v1.UnlockRequest;
+import io.ticketlock.v1.UnlockResponse;
 import io.ticketlock.v1.UnlockResult;
 import java.time.Duration;
-import java.util.HashSet;
-import java.util.List;
-import java.util.Set;
+import java.util.Deque;
+import java.util.Map;
 import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.CompletionException;
-import java.util.concurrent.ExecutorService;
-import java.util.concurrent.Executors;
-import java.util.concurrent.RejectedExecutionException;
-import java.util.concurrent.ScheduledExecutorService;
-import java.util.concurrent.ScheduledThreadPoolExecutor;
-import java.util.concurrent.ThreadFactory;
-import java.util.concurrent.TimeUnit;
-import java.util.function.Supplier;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.ExecutionException;
 
 /**
- * Connects to the active one of several servers. Threads can share a client.
+ * Connects to the active one of several servers. Threads should share a client, because it sends their requests together. A wait does
+ * not pin a virtual thread.
  *
  * <pre>{@code
  * try (var client = new Client(); var lock = client.lock("reports/daily")) {
@@ -35,27 +30,23 @@ import java.util.function.Supplier;
  * }</pre>
  */
 public final class Client implements AutoCloseable {
-    /** The maximum time for which {@link #close} waits for releases. */
-    private static final long CLOSE_MS = 5_000;
-    private static final ThreadFactory THREADS = task -> {
-        Thread thread = new Thread(task, "ticketlock");
-        thread.setDaemon(true);
-        return thread;
-    };
+    /** Work with a result, for {@link Client#withLock}. {@code E} is the checked exception that it throws, if any. */
+    @FunctionalInterface
+    public interface Work<T, E extends Exception> {
+        /** Runs while the lock is held. */
+        T run(Lock lock) throws E;
+    }
 
-    /** Its single thread makes all changes to locks and connections. */
-    final ScheduledExecutorService executor = newExecutor();
-    /** Runs the callbacks of the application, so that they can block. */
-    final ExecutorService callbacks = Executors.newSingleThreadExecutor(THREADS);
-    /** The requests that wait or hold a lock. */
-    final Set<Lock> locks = new HashSet<>();
-    /** Releases in progress. */
-    final Set<CompletableFuture<?>> releases = new HashSet<>();
-    final Servers servers;
-    final String owner;
-    final long timeoutMs;
-    /** True if new requests are refused. */
-    boolean isClosing;
+    /** Work without a result, for {@link Client#runWithLock}. */
+    @FunctionalInterface
+    public interface Task<E extends Exception> {
+        /** Runs while the lock is held. */
+        void run(Lock lock) throws E;
+    }
+
+    final Sessions sessions;
+    /** The state that all objects from {@link #reentrantLock} share. */
+    private final Map<Hold.Place, Deque<Lock>> entries = new ConcurrentHashMap<>();
 
     /** Connects to the servers in the variable TICKETLOCK_ENDPOINT, by default to {@code http://127.0.0.1:8476}. */
     public Client() {
@@ -69,9 +60,7 @@ public final class Client implements AutoCloseable {
 
     /** Connects with options, for example for TLS. If {@code endpoints} is empty, the default applies. */
     public Client(String endpoints, ClientOptions options) {
-        servers = new Servers(endpoints, options, executor);
-        owner = options.owner;
-        timeoutMs = options.timeout.toMillis();
+        sessions = new Sessions(new Settings(Arguments.required("endpoints", endpoints), Arguments.required("options", options)));
     }
 
     /** Waits for a lock. If the thread is interrupted, the request leaves the queue. */
@@ -81,7 +70,18 @@ public final class Client implements AutoCloseable {
 
     /** Waits for a lock, with options. Throws {@link NotAcquiredException} if the request ends without a lock. */
     public Lock lock(String key, LockOptions options) throws InterruptedException {
-        return new Lock(this, options, options.request.clone().setKey(key)).acquire();
+        if (Thread.interrupted()) {
+            throw new InterruptedException();
+        }
+        Claim claim = request(key, options);
+        try {
+            return claim.answer.get();
+        } catch (InterruptedException error) {
+            sessions.loop.post(() -> claim.unlock(null, new CompletableFuture<>()));
+            throw error;
+        } catch (ExecutionException error) {
+            throw Sessions.forCaller(error.getCause());
+        }
     }
 
     /** Returns the lock if it is free, and {@code null} otherwise. */
@@ -91,97 +91,112 @@ public final class Client implements AutoCloseable {
 
     /** Returns the lock if it is free, and {@code null} otherwise. */
     public Lock tryLock(String key, LockOptions options) throws InterruptedException {
-        LockRequest.Builder request = options.request.clone().setKey(key);
         try {
-            return new Lock(this, options, request.setWaitTimeout(Messages.toProto(Duration.ZERO))).acquire();
+            return lock(key, Arguments.required("options", options).copy().waitTimeout(Duration.ZERO));
         } catch (NotAcquiredException error) {
             return null;
         }
     }
 
+    /** Like {@link #withLock(String, LockOptions, Work)}, with the default options. */
+    public <T, E extends Exception> T withLock(String key, Work<T, E> work) throws E, InterruptedException {
+        return withLock(key, new LockOptions(), work);
+    }
+
+    /**
+     * Waits for a lock, runs the work in this thread, releases the lock, and returns the result of the work. The next holder learns
+     * whether the work has thrown. If the lock was lost or the client was closed meanwhile, this throws {@link LockLostException}, or adds
+     * it as a suppressed exception to that of the work.
+     */
+    public <T, E extends Exception> T withLock(String key, LockOptions options, Work<T, E> work) throws E, InterruptedException {
+        Arguments.required("work", work);
+        Lock lock = lock(key, options);
+        T result;
+        try {
+            result = work.run(lock);
+        } catch (Throwable error) {
+            try {
+                lock.endWork(Messages.FAILURE);
+            } catch (TicketlockException loss) {
+                error.addSuppressed(loss);
+            }
+            throw error;
+        }
+        lock.endWork(Messages.SUCCESS);
+        return result;
+    }
+
+    /** Like {@link #runWithLock(String, LockOptions, Task)}, with the default options. */
+    public <E extends Exception> void runWithLock(String key, Task<E> task) throws E, InterruptedException {
+        runWithLock(key, new LockOptions(), task);
+    }
+
+    /** Like {@link #withLock(String, LockOptions, Work)}, for work without a result. */
+    public <E extends Exception> void runWithLock(String key, LockOptions options, Task<E> task) throws E, InterruptedException {
+        Arguments.required("task", task);
+        withLock(key, options, lock -> {
+            task.run(lock);
+            return null;
+        });
+    }
+
+    /** Returns the key as a {@link java.util.concurrent.locks.Lock}. This does not lock it yet. */
+    public ReentrantKeyLock reentrantLock(String key) {
+        return reentrantLock(key, new LockOptions());
+    }
+
+    /** Returns the key as a {@link java.util.concurrent.locks.Lock}, whose requests have these options. */
+    public ReentrantKeyLock reentrantLock(String key, LockOptions options) {
+        return new ReentrantKeyLock(this, key, options, entries);
+    }
+
     /** Returns who holds the key, and its first 100 waiters in the order of the queue. */
     public LockInfo get(String key) {
-        return call(LockServiceGrpc.getGetLockMethod(), GetLockRequest.newBuilder().setKey(key).build()).getLock();
+        return ((GetLockResponse) call(key, GetLockRequest.newBuilder().setKey(Arguments.required("key", key)).build())).getLock();
     }
 
     /** Extends the lease of a detached lock. Returns the time for which it is certainly held, or zero if it has ended. */
     public Duration renew(String key, long fencingToken, Duration ttl) {
-        long sent = Clock.millis();
-        long milliseconds = join(submit(() -> sendRenewal(key, fencingToken, ttl, sent + timeoutMs, false)));
-        return Duration.ofMillis(Math.max(0, sent + Lease.certainPart(milliseconds) - Clock.millis()));
+        RenewItem item = Messages.renewItem(Arguments.required("key", key), fencingToken, ttl);
+        double sent = Clock.now();
+        RenewResult result = ((RenewResponse) call(key, RenewRequest.newBuilder().addItems(item).build())).getResults(0);
+        if (result.getStatus() == RenewStatus.RENEW_STATUS_INVALID_TTL) {
+            throw TicketlockException.invalidTtl(item);
+        }
+        return Clock.duration(Math.max(0, sent + Messages.seconds(result.getTtl()) * Leases.CERTAIN_PART - Clock.now()));
     }
 
     /** Releases a detached lock. Returns false if it had already ended. */
     public boolean unlockToken(String key, long fencingToken) {
-        UnlockRequest request = UnlockRequest.newBuilder().setKey(key).setFencingToken(fencingToken).build();
-        return call(LockServiceGrpc.getUnlockMethod(), request).getResult() == UnlockResult.UNLOCK_RESULT_RELEASED;
+        UnlockRequest request = UnlockRequest.newBuilder().setKey(Arguments.required("key", key)).setFencingToken(fencingToken).build();
+        return ((UnlockResponse) call(key, request)).getResult() == UnlockResult.UNLOCK_RESULT_RELEASED;
     }
 
-    /** Releases all locks, cancels all requests, and closes the connections. Waits at most 5 s for a server. */
+    /**
+     * Releases all locks, cancels all requests, and closes the connections. Before that, each holder's {@link LockOptions#onLost} is
+     * called with the reason {@code CLOSED}. Waits at most 5 s, of which these callbacks can use 1 s.
+     */
     @Override
     public void close() {
-        if (!executor.isShutdown()) {
-            join(submit(() -> {
-                isClosing = true;
-                List.copyOf(locks).forEach(Lock::leave);
-                return CompletableFuture.allOf(releases.toArray(CompletableFuture[]::new))
-                        .orTimeout(CLOSE_MS, TimeUnit.MILLISECONDS)
-                        .exceptionally(error -> null);
-            }));
-            join(submit(servers::close));
-            executor.shutdown();
-            callbacks.shutdown();
-        }
-    }
-
-    /** The result is the length of the new lease in milliseconds, or zero if the lock has ended. A holder retries after all errors. */
-    CompletableFuture<Long> sendRenewal(String key, long fencingToken, Duration ttl, long deadline, boolean isHolder) {
-        RenewItem.Builder item = RenewItem.newBuilder().setKey(key).setFencingToken(fencingToken);
-        RenewRequest request = RenewRequest.newBuilder()
-                // A detached lock can have any owner. Servers of version 0.1 require one.
-                .setOwner(isHolder ? owner : "")
-                .addItems(ttl == null ? item : item.setTtl(Messages.toProto(ttl)))
-                .build();
-        return servers.call(LockServiceGrpc.getRenewMethod(), request, deadline, isHolder).thenApply(response -> {
-            if (response.getResults(0).getStatus() == RenewStatus.RENEW_STATUS_INVALID_TTL) {
-                throw new TicketlockException(
-                        "INVALID_TTL", "ttl: " + ttl + " is out of range; by default, the server allows 100 ms to 24 h");
-            }
-            return Messages.fromProto(response.getResults(0).getTtl()).toMillis();
+        sessions.<Void>ask(result -> {
+            sessions.close();
+            result.complete(null);
         });
+        sessions.callbacks.runPendingIfInCallback();
+        sessions.closed.join();
     }
 
-    private <Q, R> R call(MethodDescriptor<Q, R> method, Q request) {
-        return join(submit(() -> servers.call(method, request, Clock.millis() + timeoutMs, false)));
+    Lock lockUninterruptibly(String key, LockOptions options) {
+        return Sessions.join(request(key, options).answer);
     }
 
-    /** Runs a task in the thread of the client. */
-    <T> CompletableFuture<T> submit(Supplier<CompletableFuture<T>> task) {
-        try {
-            return CompletableFuture.supplyAsync(task, executor).thenCompose(result -> result);
-        } catch (RejectedExecutionException error) {
-            throw new IllegalStateException("the client is closed", error);
-        }
+    private Claim request(String key, LockOptions options) {
+        Claim claim = new Claim(sessions, key, options);
+        sessions.loop.post(claim::acquire);
+        return claim;
     }
 
-    /** Waits for a result, also if the thread is interrupted. */
-    static <T> T join(CompletableFuture<T> result) {
-        try {
-            return result.join();
-        } catch (CompletionException error) {
-            throw withStackTrace(error.getCause());
-        }
-    }
-
-    /** Returns an error of the client's thread with the stack trace of the current thread. */
-    static RuntimeException withStackTrace(Throwable error) {
-        error.fillInStackTrace();
-        return error instanceof RuntimeException exception ? exception : new IllegalStateException(error);
-    }
-
-    private static ScheduledExecutorService newExecutor() {
-        ScheduledThreadPoolExecutor executor = new ScheduledThreadPoolExecutor(1, THREADS);
-        executor.setRemoveOnCancelPolicy(true);
-        return executor;
+    private Message call(String key, Message request) {
+        return sessions.ask(result -> sessions.call(key, request, result, 0));
     }
 }

@@ -1,27 +1,34 @@
 package io.ticketlock;
 
-import static io.ticketlock.Messages.toProto;
+import static io.ticketlock.Arguments.duration;
+import static io.ticketlock.Arguments.required;
 
 import io.ticketlock.v1.LockMode;
 import io.ticketlock.v1.LockRequest;
+import io.ticketlock.v1.OnDisconnect;
 import java.time.Duration;
 import java.util.Map;
 import java.util.function.Consumer;
 import java.util.function.LongConsumer;
 
-/** The options of {@link Client#lock(String, LockOptions)}. Callbacks run in a thread of the client. */
+/** The options of {@link Client#lock(String, LockOptions)}. Callbacks run one after another in a thread of the client. */
 public final class LockOptions {
-    final LockRequest.Builder request = LockRequest.newBuilder();
+    private static final LockRequest DEFAULTS =
+            LockRequest.newBuilder().setClientRenews(true).setOnDisconnect(OnDisconnect.ON_DISCONNECT_GRACE).build();
+
+    /** The request without its key and its id. It is immutable, so that threads can share the options. */
+    LockRequest terms = DEFAULTS;
     LongConsumer onQueued;
     Consumer<LockLostException> onLost;
     LongConsumer onContended;
     Consumer<ReleaseRequest> onReleaseRequested;
     boolean autoRenew = true;
+    boolean isReentrant;
 
-    /** Limits the time in the queue. Zero means that the request never waits. Default: no limit. */
+    /** Limits the time in the queue. Zero means that the request never waits, and 100 years or more no limit. Default: no limit. */
     public LockOptions waitTimeout(Duration timeout) {
-        request.setWaitTimeout(toProto(timeout));
-        return this;
+        LockRequest.Builder request = terms.toBuilder().setWaitTimeout(duration("waitTimeout", timeout));
+        return with(Arguments.isEndless(timeout) ? request.clearWaitTimeout() : request);
     }
 
     /**
@@ -29,26 +36,23 @@ public final class LockOptions {
      * Default: 30 s.
      */
     public LockOptions ttl(Duration ttl) {
-        request.setTtl(toProto(ttl));
-        return this;
+        return with(terms.toBuilder().setTtl(duration("ttl", ttl)));
     }
 
     /** The lock blocks others for at least this time, even if it is released earlier. Default: zero. */
     public LockOptions minHold(Duration minHold) {
-        request.setMinHold(toProto(minHold));
-        return this;
+        return with(terms.toBuilder().setMinHold(duration("minHold", minHold)));
     }
 
-    /** The lock is lost after this time, even if it is renewed. Default: no limit. */
+    /** The lock is lost after this time, even if it is renewed. 100 years or more mean no limit. Default: no limit. */
     public LockOptions maxHold(Duration maxHold) {
-        request.setMaxHold(toProto(maxHold));
-        return this;
+        LockRequest.Builder request = terms.toBuilder().setMaxHold(duration("maxHold", maxHold));
+        return with(Arguments.isEndless(maxHold) ? request.clearMaxHold() : request);
     }
 
     /** If the lock is lost, it still blocks others for this time. Default: zero. */
     public LockOptions lockDelay(Duration delay) {
-        request.setLockDelay(toProto(delay));
-        return this;
+        return with(terms.toBuilder().setLockDelay(duration("lockDelay", delay)));
     }
 
     /** If false, the lock ends with its lease unless the application calls {@link Lock#extend}. Default: true. */
@@ -57,38 +61,43 @@ public final class LockOptions {
         return this;
     }
 
+    /**
+     * If this thread already holds the key, the request joins that lock instead of waiting for it. The lock is released when its last
+     * entry ends, and keeps the limits of the first one. {@link #shared} and {@link #permits} must be the same in all entries.
+     */
+    public LockOptions reentrant() {
+        isReentrant = true;
+        return this;
+    }
+
     /** Other shared requests can hold the key at the same time. */
     public LockOptions shared() {
-        request.setMode(LockMode.LOCK_MODE_SHARED).clearPermits().clearCapacity();
-        return this;
+        return with(terms.toBuilder().setMode(LockMode.LOCK_MODE_SHARED).clearPermits().clearCapacity());
     }
 
     /** Makes the key a semaphore with {@code capacity} permits, and takes some of them. */
     public LockOptions permits(int permits, int capacity) {
-        request.setMode(LockMode.LOCK_MODE_PERMITS).setPermits(permits).setCapacity(capacity);
-        return this;
+        return with(terms.toBuilder().setMode(LockMode.LOCK_MODE_PERMITS).setPermits(permits).setCapacity(capacity));
     }
 
     /** A newer request with this option replaces this one while it waits. */
     public LockOptions newest() {
-        request.setNewest(true);
-        return this;
+        return with(terms.toBuilder().setNewest(true));
     }
 
     /** Information for everybody who can see the lock. */
     public LockOptions metadata(Map<String, String> metadata) {
-        request.putAllMetadata(metadata);
-        return this;
+        required("metadata", metadata).forEach((name, value) -> required("metadata " + required("a name in metadata", name), value));
+        return with(terms.toBuilder().putAllMetadata(metadata));
     }
 
     /** Called with the number of requests ahead, whenever it changes. */
     public LockOptions onQueued(LongConsumer onQueued) {
         this.onQueued = onQueued;
-        request.getEventsBuilder().setQueueUpdates(true);
-        return this;
+        return with(terms.toBuilder().setEvents(terms.getEvents().toBuilder().setQueueUpdates(true)));
     }
 
-    /** Called if the lock is lost. */
+    /** Called if the lock is lost, and with the reason {@code CLOSED} before {@link Client#close} releases it. */
     public LockOptions onLost(Consumer<LockLostException> onLost) {
         this.onLost = onLost;
         return this;
@@ -97,13 +106,29 @@ public final class LockOptions {
     /** Called with the number of waiters while the lock is held. */
     public LockOptions onContended(LongConsumer onContended) {
         this.onContended = onContended;
-        request.getEventsBuilder().setContended(true);
-        return this;
+        return with(terms.toBuilder().setEvents(terms.getEvents().toBuilder().setContended(true)));
     }
 
     /** Called if an operator asks for the lock. */
     public LockOptions onReleaseRequested(Consumer<ReleaseRequest> onReleaseRequested) {
         this.onReleaseRequested = onReleaseRequested;
+        return this;
+    }
+
+    LockOptions copy() {
+        LockOptions copy = new LockOptions();
+        copy.terms = terms;
+        copy.onQueued = onQueued;
+        copy.onLost = onLost;
+        copy.onContended = onContended;
+        copy.onReleaseRequested = onReleaseRequested;
+        copy.autoRenew = autoRenew;
+        copy.isReentrant = isReentrant;
+        return copy;
+    }
+
+    private LockOptions with(LockRequest.Builder request) {
+        terms = request.build();
         return this;
     }
 }

@@ -1,29 +1,33 @@
 package io.ticketlock;
 
+import com.google.protobuf.Any;
+import com.google.protobuf.InvalidProtocolBufferException;
+import com.google.rpc.ErrorInfo;
+import com.google.rpc.RetryInfo;
 import io.grpc.Metadata;
 import io.grpc.Status;
-import java.nio.charset.StandardCharsets;
+import io.ticketlock.v1.RenewItem;
+import io.ticketlock.v1.SessionError;
 import java.time.Duration;
-import java.util.EnumSet;
+import java.util.List;
 import java.util.Map;
 import java.util.Optional;
-import java.util.Set;
+import java.util.function.BiFunction;
 
 /** A failed request. */
 public class TicketlockException extends RuntimeException {
-    private static final Metadata.Key<String> REASON =
-            Metadata.Key.of("ticketlock-reason", Metadata.ASCII_STRING_MARSHALLER);
-    private static final Metadata.Key<byte[]> DETAILS =
-            Metadata.Key.of("grpc-status-details-bin", Metadata.BINARY_BYTE_MARSHALLER);
-    private static final Set<Status.Code> TRANSIENT =
-            EnumSet.of(Status.Code.UNAVAILABLE, Status.Code.DEADLINE_EXCEEDED, Status.Code.INTERNAL);
+    private static final Metadata.Key<String> REASON = Metadata.Key.of("ticketlock-reason", Metadata.ASCII_STRING_MARSHALLER);
+    private static final Metadata.Key<byte[]> DETAILS = Metadata.Key.of("grpc-status-details-bin", Metadata.BINARY_BYTE_MARSHALLER);
 
     private final String reason;
-    private ErrorDetails details = ErrorDetails.NONE;
+    private final String text;
+    private Map<String, String> metadata = Map.of();
+    private Duration retryAfter;
 
-    TicketlockException(String reason, String message) {
-        super(reason + ": " + message);
+    TicketlockException(String reason, String text) {
+        super(reason + ": " + text);
         this.reason = reason;
+        this.text = text;
     }
 
     /** The name of the error for programs, such as {@code WAIT_TIMEOUT}. docs/errors.md of the server lists them. */
@@ -33,47 +37,80 @@ public class TicketlockException extends RuntimeException {
 
     /** Additional values, such as {@code partition} and {@code endpoints} for {@code WRONG_PARTITION}. */
     public Map<String, String> metadata() {
-        return details.metadata();
+        return metadata;
     }
 
     /** The pause before a retry, if the server requests one. */
     public Optional<Duration> retryAfter() {
-        return Optional.ofNullable(details.retryAfter());
+        return Optional.ofNullable(retryAfter);
     }
 
-    /** Returns the requested pause if the server has refused a request for the moment. */
-    static Optional<Duration> backOffDelay(Throwable error) {
-        boolean isRefused = Status.fromThrowable(error).getCode() == Status.Code.RESOURCE_EXHAUSTED && !isTransient(error);
-        return isRefused ? fromGrpc(error).retryAfter() : Optional.empty();
+    /** Many calls can fail with the same error, but each needs its own stack trace and suppressed errors. */
+    TicketlockException copy() {
+        return copyAs(this instanceof LockLostException ? LockLostException::new
+                : this instanceof NotAcquiredException ? NotAcquiredException::new
+                : this instanceof UnavailableException ? UnavailableException::new : TicketlockException::new);
     }
 
-    /** Returns true if the same request can succeed later, or at another server. */
-    static boolean isTransient(Throwable error) {
-        Metadata trailers = Status.trailersFromThrowable(error);
-        // An error without a reason comes from a proxy or the network, whatever its code.
-        boolean isFromProxy = trailers == null || !hasReason(trailers);
-        return isFromProxy || TRANSIENT.contains(Status.fromThrowable(error).getCode());
+    TicketlockException asUnavailable() {
+        return copyAs(UnavailableException::new);
     }
 
-    /** Servers of version 0.1 only have the reason in the details. */
-    private static boolean hasReason(Metadata trailers) {
-        byte[] details = trailers.get(DETAILS);
-        return trailers.containsKey(REASON) || details != null && new String(details, StandardCharsets.ISO_8859_1).contains("ticketlock");
+    private TicketlockException copyAs(BiFunction<String, String, TicketlockException> constructor) {
+        TicketlockException copy = constructor.apply(reason, text);
+        copy.metadata = metadata;
+        copy.retryAfter = retryAfter;
+        copy.initCause(getCause());
+        return copy;
     }
 
-    /** Converts the error of a call. The server adds the reason to its trailers. */
-    static TicketlockException fromGrpc(Throwable error) {
-        Status status = Status.fromThrowable(error);
-        Metadata trailers = Status.trailersFromThrowable(error);
-        String sent = trailers == null ? null : trailers.get(REASON);
-        String reason = sent == null ? status.getCode().name() : sent;
+    static TicketlockException invalidTtl(RenewItem item) {
+        Duration ttl = Messages.fromProto(item.getTtl());
+        return new TicketlockException("INVALID_TTL", "ttl: " + ttl + " is out of range; by default, the server allows 100 ms to 24 h");
+    }
+
+    static TicketlockException fromSession(SessionError error) {
+        boolean isTransient = switch (Status.fromCodeValue(error.getCode()).getCode()) {
+            case UNAVAILABLE, DEADLINE_EXCEEDED, INTERNAL -> true;
+            default -> false;
+        };
+        TicketlockException result = isTransient ? new UnavailableException(error.getReason(), error.getMessage())
+                : new TicketlockException(error.getReason(), error.getMessage());
+        result.metadata = Map.copyOf(error.getMetadataMap());
+        result.retryAfter = error.hasRetryAfter() ? Messages.fromProto(error.getRetryAfter()) : null;
+        return result;
+    }
+
+    /** Converts the status of a call. One without a reason comes from a proxy or the network, whatever its code. */
+    static TicketlockException fromGrpc(Status status, Metadata trailers) {
         // For a failed connection, only the cause contains the address and the problem.
         Throwable cause = status.getCause();
-        String text = cause == null || cause.getMessage() == null ? status.getDescription() : cause.getMessage();
+        String text = String.valueOf(cause == null || cause.getMessage() == null ? status.getDescription() : cause.getMessage());
+        SessionError.Builder error = SessionError.newBuilder().setCode(status.getCode().value()).setMessage(text);
+        readDetails(trailers.get(DETAILS), error);
+        if (trailers.containsKey(REASON)) {
+            error.setReason(trailers.get(REASON));
+        }
         TicketlockException result =
-                isTransient(error) ? new UnavailableException(reason, text) : new TicketlockException(reason, text);
-        result.details = ErrorDetails.parse(trailers == null ? null : trailers.get(DETAILS));
-        result.initCause(error);
+                error.getReason().isEmpty() ? new UnavailableException(status.getCode().name(), text) : fromSession(error.build());
+        result.initCause(status.asRuntimeException(trailers));
         return result;
+    }
+
+    private static void readDetails(byte[] status, SessionError.Builder error) {
+        try {
+            for (Any detail : status == null ? List.<Any>of() : com.google.rpc.Status.parseFrom(status).getDetailsList()) {
+                if (detail.getTypeUrl().endsWith("/google.rpc.ErrorInfo")) {
+                    ErrorInfo info = ErrorInfo.parseFrom(detail.getValue());
+                    if (info.getDomain().equals("ticketlock")) {
+                        error.setReason(info.getReason()).putAllMetadata(info.getMetadataMap());
+                    }
+                } else if (detail.getTypeUrl().endsWith("/google.rpc.RetryInfo")) {
+                    error.setRetryAfter(RetryInfo.parseFrom(detail.getValue()).getRetryDelay());
+                }
+            }
+        } catch (InvalidProtocolBufferException ignored) {
+            // The code and the reason in the trailers still describe the error.
+        }
     }
 }

@@ -1,8 +1,8 @@
 package io.ticketlock;
 
 import io.grpc.ChannelCredentials;
-import io.grpc.Grpc;
 import io.grpc.TlsChannelCredentials;
+import io.grpc.netty.shaded.io.grpc.netty.NettyChannelBuilder;
 import java.io.ByteArrayInputStream;
 import java.io.File;
 import java.io.IOException;
@@ -23,16 +23,51 @@ import javax.net.ssl.TrustManagerFactory;
 import javax.net.ssl.X509TrustManager;
 
 /** The files for encrypted connections. Errors have no cause, because the text of a library could quote a key. */
-record Tls(String ca, String cert, String certKey, boolean isCertInherited) {
+final class Tls {
     private static final Pattern CERTIFICATE = Pattern.compile("-BEGIN [A-Z0-9 ]*CERTIFICATE-+([^-]+)");
 
-    ChannelCredentials load() {
+    private final String ca;
+    private final String cert;
+    private final String certKey;
+    private final boolean isCertInherited;
+    /** The text from which {@link #trusted} was made. Parsing the authorities of a system takes long. */
+    private String authorities;
+    private TrustManager[] trusted;
+    private ChannelCredentials credentials;
+    private boolean hasCertificate;
+    /** The last warning, so that each attempt to connect does not repeat it. */
+    private String warning = "";
+
+    Tls(ClientOptions options) {
+        ca = options.ca;
+        cert = options.cert;
+        certKey = options.certKey;
+        isCertInherited = options.isCertInherited;
+    }
+
+    /** Reads the files again. If they are unusable, for example in the middle of an update, the previous ones remain. */
+    ChannelCredentials current() {
+        try {
+            credentials = load();
+        } catch (IllegalArgumentException error) {
+            if (credentials == null) {
+                throw error;
+            }
+            warn("the previous files remain in use: " + error.getMessage());
+        }
+        return credentials;
+    }
+
+    private ChannelCredentials load() {
         TlsChannelCredentials.Builder builder = TlsChannelCredentials.newBuilder().trustManager(trusted());
         ChannelCredentials anonymous = builder.build();
         try {
             return cert.isEmpty() && certKey.isEmpty() ? anonymous : withCertificate(builder);
         } catch (IllegalArgumentException error) {
-            ClientOptions.ignoreIfInherited(error, isCertInherited);
+            if (!isCertInherited || hasCertificate) {
+                throw error;
+            }
+            warn(ClientOptions.IGNORED + error.getMessage());
             return anonymous;
         }
     }
@@ -42,10 +77,11 @@ record Tls(String ca, String cert, String certKey, boolean isCertInherited) {
         InputStream chain = new ByteArrayInputStream(ClientOptions.read(cert, setting));
         InputStream key = new ByteArrayInputStream(ClientOptions.read(certKey, setting));
         try {
-            ChannelCredentials credentials = builder.keyManager(chain, key).build();
+            ChannelCredentials loaded = builder.keyManager(chain, key).build();
             // The library only parses the files here. This opens no connection.
-            Grpc.newChannelBuilder("localhost", credentials);
-            return credentials;
+            NettyChannelBuilder.forTarget("localhost", loaded);
+            hasCertificate = true;
+            return loaded;
         } catch (IOException | RuntimeException error) {
             throw new IllegalArgumentException(
                     setting + ": invalid content; expected PEM files of a certificate and its unencrypted key in PKCS #8");
@@ -56,27 +92,43 @@ record Tls(String ca, String cert, String certKey, boolean isCertInherited) {
         String setting = ca.isEmpty() ? "authorities of the system (SSL_CERT_FILE)" : "ca (TICKETLOCK_CA)";
         String file = ca.isEmpty() ? systemFile() : ca;
         String text = file.isEmpty() ? "" : new String(ClientOptions.read(file, setting), StandardCharsets.ISO_8859_1);
+        if (!text.equals(authorities)) {
+            trusted = parseAuthorities(text, setting);
+            authorities = text;
+        }
+        return trusted;
+    }
+
+    private TrustManager[] parseAuthorities(String text, String setting) {
         try {
-            List<Certificate> authorities = new ArrayList<>();
+            List<Certificate> certificates = new ArrayList<>();
             if (ca.isEmpty()) {
-                authorities.addAll(List.of(((X509TrustManager) trustManagers(null)[0]).getAcceptedIssuers()));
+                certificates.addAll(List.of(((X509TrustManager) trustManagers(null)[0]).getAcceptedIssuers()));
             }
-            for (Matcher found = CERTIFICATE.matcher(text); found.find(); ) {
+            Matcher found = CERTIFICATE.matcher(text);
+            while (found.find()) {
                 InputStream encoded = new ByteArrayInputStream(Base64.getMimeDecoder().decode(found.group(1)));
-                authorities.add(CertificateFactory.getInstance("X.509").generateCertificate(encoded));
+                certificates.add(CertificateFactory.getInstance("X.509").generateCertificate(encoded));
             }
             KeyStore store = KeyStore.getInstance(KeyStore.getDefaultType());
             store.load(null, null);
-            for (Certificate authority : authorities) {
+            for (Certificate authority : certificates) {
                 store.setCertificateEntry("authority" + store.size(), authority);
             }
             if (store.size() > 0) {
                 return trustManagers(store);
             }
-        } catch (GeneralSecurityException | IOException | IllegalArgumentException error) {
+        } catch (GeneralSecurityException | IOException | IllegalArgumentException ignored) {
             // Reported like a file without certificates.
         }
         throw new IllegalArgumentException(setting + ": invalid content; expected a PEM file with certificates");
+    }
+
+    private void warn(String text) {
+        if (!text.equals(warning)) {
+            warning = text;
+            Settings.LOG.log(System.Logger.Level.WARNING, text);
+        }
     }
 
     /** Finds the authorities of Debian and Alpine, Red Hat, SUSE, or macOS, unless the application has chosen its own. */

@@ -21,7 +21,10 @@ final class Token {
             value = read();
             endpoints.forEach(this::checkEncryption);
         } catch (IllegalArgumentException error) {
-            ClientOptions.ignoreIfInherited(error, options.isTokenFileInherited && !file.isEmpty());
+            if (!options.isTokenFileInherited || file.isEmpty()) {
+                throw error;
+            }
+            Settings.LOG.log(System.Logger.Level.WARNING, ClientOptions.IGNORED + error.getMessage());
             file = "";
             value = "";
         }
@@ -39,7 +42,7 @@ final class Token {
     String current() {
         try {
             value = read();
-        } catch (IllegalArgumentException error) {
+        } catch (IllegalArgumentException ignored) {
             // The file is being replaced.
         }
         return value;

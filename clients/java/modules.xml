@@ -1,0 +1,29 @@
+<?xml version="1.0" encoding="UTF-8"?>
+<project xmlns="http://maven.apache.org/POM/4.0.0" xmlns:xsi="http://www.w3.org/2001/XMLSchema-instance"
+    xsi:schemaLocation="http://maven.apache.org/POM/4.0.0 https://maven.apache.org/xsd/maven-4.0.0.xsd">
+  <modelVersion>4.0.0</modelVersion>
+  <!-- Builds both artifacts in one run. pom.xml cannot list modules, because it describes a jar. -->
+  <groupId>io.ticketlock</groupId>
+  <artifactId>ticketlock-modules</artifactId>
+  <version>0.2.0</version>
+  <packaging>pom</packaging>
+
+  <modules>
+    <module>pom.xml</module>
+    <module>shedlock</module>
+  </modules>
+
+  <properties>
+    <ticketlock.output>${project.basedir}/target</ticketlock.output>
+  </properties>
+
+  <build>
+    <directory>${ticketlock.output}/modules</directory>
+    <plugins>
+      <plugin>
+        <artifactId>maven-dependency-plugin</artifactId>
+        <version>3.8.1</version>
+      </plugin>
+    </plugins>
+  </build>
+</project>

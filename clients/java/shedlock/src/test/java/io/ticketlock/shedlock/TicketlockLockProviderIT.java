@@ -1,0 +1,135 @@
+package io.ticketlock.shedlock;
+
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertNotNull;
+import static org.junit.jupiter.api.Assertions.assertNull;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import io.ticketlock.Client;
+import io.ticketlock.LockOptions;
+import io.ticketlock.TicketlockException;
+import java.time.Duration;
+import java.time.Instant;
+import java.util.concurrent.Executors;
+import java.util.concurrent.ScheduledExecutorService;
+import net.javacrumbs.shedlock.core.DefaultLockingTaskExecutor;
+import net.javacrumbs.shedlock.core.LockAssert;
+import net.javacrumbs.shedlock.core.LockConfiguration;
+import net.javacrumbs.shedlock.core.LockExtender;
+import net.javacrumbs.shedlock.core.LockingTaskExecutor;
+import net.javacrumbs.shedlock.core.SimpleLock;
+import net.javacrumbs.shedlock.support.KeepAliveLockProvider;
+import org.junit.jupiter.api.AfterEach;
+import org.junit.jupiter.api.Test;
+
+/** Goal: with ShedLock itself, tasks keep both time limits, also after an extension. Needs a server in TICKETLOCK_ENDPOINT. */
+class TicketlockLockProviderIT {
+    private static final Duration HOUR = Duration.ofHours(1);
+    private static final LockOptions PATIENT = new LockOptions().waitTimeout(Duration.ofSeconds(60));
+
+    private final Client client = new Client();
+    private final Client other = new Client();
+    private final TicketlockLockProvider provider = new TicketlockLockProvider(client);
+
+    @AfterEach
+    void closeClients() {
+        client.close();
+        other.close();
+    }
+
+    @Test
+    void aTaskIsSkippedWhileItRunsElsewhere() throws Throwable {
+        LockingTaskExecutor elsewhere = new DefaultLockingTaskExecutor(new TicketlockLockProvider(other));
+        ScheduledExecutorService thread = Executors.newSingleThreadScheduledExecutor();
+        run("skipped", HOUR, Duration.ZERO, () -> {
+            LockAssert.assertLocked();
+            assertTrue(thread.submit(() -> new TicketlockLockProvider(other).lock(task("skipped", HOUR, Duration.ZERO))).get().isEmpty());
+        });
+        assertEquals(7, elsewhere.executeWithLock(() -> 7, task("skipped", HOUR, Duration.ZERO)).getResult());
+        thread.shutdown();
+    }
+
+    @Test
+    void theMinimumOutlivesTheClient() throws Throwable {
+        run("minimum", HOUR, HOUR, () -> { });
+        run("extended minimum", HOUR, Duration.ZERO, () -> LockExtender.extendActiveLock(HOUR, HOUR));
+        client.close();
+        assertNull(other.tryLock("minimum"));
+        assertTrue(other.get("extended minimum").getHolders(0).getLeaseLeft().getSeconds() > 600);
+    }
+
+    @Test
+    void aShortMinimumEndsBeforeTheLease() throws Throwable {
+        run("short minimum", HOUR, Duration.ZERO, () -> LockExtender.extendActiveLock(HOUR, Duration.ofMillis(500)));
+        assertNotNull(other.lock("short minimum", new LockOptions().waitTimeout(Duration.ofSeconds(20))));
+    }
+
+    @Test
+    void aMinimumThatTheServerRefusesDoesNotKeepTheLock() throws Throwable {
+        Duration month = Duration.ofDays(30);
+        assertThrows(TicketlockException.class, () -> run("month", HOUR, Duration.ZERO, () -> LockExtender.extendActiveLock(month, month)));
+        assertNotNull(other.tryLock("month"));
+    }
+
+    @Test
+    void anExtensionOutlivesTheFirstLimit() throws Throwable {
+        // The limit counts from the configuration, so the connection has to be there before.
+        client.get("extended");
+        run("extended", Duration.ofSeconds(4), Duration.ZERO, () -> {
+            LockExtender.extendActiveLock(HOUR, Duration.ZERO);
+            assertThrows(TicketlockException.class, () -> other.lock("extended", new LockOptions().waitTimeout(Duration.ofSeconds(5))));
+        });
+        assertNotNull(other.tryLock("extended"));
+    }
+
+    @Test
+    void aTaskThatHangsLosesItsLockAndCannotExtendIt() {
+        assertThrows(LockExtender.LockCanNotBeExtendedException.class, () -> run("hanging", Duration.ofSeconds(1), Duration.ZERO, () -> {
+            other.lock("hanging", PATIENT);
+            LockExtender.extendActiveLock(HOUR, Duration.ZERO);
+        }));
+        assertEquals(1, other.get("hanging").getHoldersCount());
+    }
+
+    @Test
+    void aLossDoesNotHideTheErrorOfTheTask() {
+        assertThrows(ArithmeticException.class, () -> run("lost", HOUR, Duration.ZERO, () -> {
+            assertTrue(other.unlockToken("lost", other.get("lost").getHolders(0).getFencingToken()));
+            throw new ArithmeticException();
+        }));
+    }
+
+    @Test
+    void anExtensionReplacesTheFirstObject() throws InterruptedException {
+        SimpleLock first = provider.lock(task("replaced", HOUR, Duration.ZERO)).orElseThrow();
+        SimpleLock second = first.extend(HOUR, Duration.ZERO).orElseThrow();
+        assertThrows(IllegalStateException.class, first::unlock);
+        assertNull(other.tryLock("replaced"));
+        second.unlock();
+        assertNotNull(other.tryLock("replaced"));
+    }
+
+    @Test
+    void theKeepAliveProviderAcceptsThisOne() throws InterruptedException {
+        ScheduledExecutorService timers = Executors.newSingleThreadScheduledExecutor();
+        SimpleLock lock = new KeepAliveLockProvider(provider, timers).lock(task("alive", HOUR, Duration.ZERO)).orElseThrow();
+        assertFalse(other.get("alive").getHoldersList().isEmpty());
+        lock.unlock();
+        assertNotNull(other.tryLock("alive"));
+        timers.shutdownNow();
+    }
+
+    private void run(String name, Duration atMost, Duration atLeast, LockingTaskExecutor.Task work) throws Throwable {
+        LockingTaskExecutor.TaskWithResult<Void> call = () -> {
+            work.call();
+            return null;
+        };
+        assertTrue(new DefaultLockingTaskExecutor(provider).executeWithLock(call, task(name, atMost, atLeast)).wasExecuted());
+    }
+
+    private static LockConfiguration task(String name, Duration atMost, Duration atLeast) {
+        return new LockConfiguration(Instant.now(), name, atMost, atLeast);
+    }
+}
