@@ -147,6 +147,43 @@ tests:
         eval_time: 15m
         exp_samples:
           - {labels: '{alertname="TicketlockNoActiveServer"}', value: 1}
+  - name: a partition disappears, while another installation has one with the same name
+    interval: 15s
+    input_series:
+      - series: 'ticketlock_partition_info{job="a-default", instance="default", partition="default"}'
+        values: "1x80"
+      - series: 'ticketlock_partition_prefixes{job="a-default", instance="default", partition="default", server="a-default"}'
+        values: "1x80"
+      - series: 'ticketlock_partition_prefixes{job="a-default", instance="default", partition="orders", server="a-orders"}'
+        values: "1x80"
+      - series: 'ticketlock_partition_info{job="a-orders", instance="orders", partition="orders"}'
+        values: "1x20 stale"
+      - series: 'ticketlock_partition_prefixes{job="a-orders", instance="orders", partition="default", server="a-default"}'
+        values: "1x20 stale"
+      - series: 'ticketlock_partition_prefixes{job="a-orders", instance="orders", partition="orders", server="a-orders"}'
+        values: "1x20 stale"
+      - series: 'ticketlock_partition_info{job="b", instance="default", partition="default"}'
+        values: "1x80"
+      - series: 'ticketlock_partition_prefixes{job="b", instance="default", partition="default", server="b-default"}'
+        values: "1x80"
+      - series: 'ticketlock_partition_prefixes{job="b", instance="default", partition="orders", server="b-orders"}'
+        values: "1x80"
+      - series: 'ticketlock_partition_info{job="b", instance="orders", partition="orders"}'
+        values: "1x80"
+      - series: 'ticketlock_partition_prefixes{job="b", instance="orders", partition="default", server="b-default"}'
+        values: "1x80"
+      - series: 'ticketlock_partition_prefixes{job="b", instance="orders", partition="orders", server="b-orders"}'
+        values: "1x80"
+      # A standby does not serve its partition.
+      - series: 'ticketlock_partition_info{job="a-orders", instance="standby", partition="orders"}'
+        values: "1x80"
+    promql_expr_test:
+      - expr: ALERTS{alertname="TicketlockPartitionDown"}
+        eval_time: 4m
+      - expr: count by (job, partition, server) (ALERTS{alertname="TicketlockPartitionDown", alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{job="a-default", partition="orders", server="a-orders"}', value: 1}
   - name: a deadlock
     interval: 15s
     input_series:

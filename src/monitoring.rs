@@ -159,11 +159,13 @@ async fn metrics(State(state): State<HttpState>) -> impl IntoResponse {
     (headers, text)
 }
 
-/// Returns `ready`, or the reasons why the server is not ready, one per line. The last line describes the store and its
-/// durability.
+/// Returns `ready`, or the reasons why the server is not ready, one per line. Then come the partition if there is one, and the
+/// store with its durability.
 async fn readiness(State(state): State<HttpState>) -> impl IntoResponse {
     let store = state.service.store();
-    let store = format!("store {}: {}\n", store.name(), store.durability());
+    let partition = store.partition().map(|it| format!("partition {}\n", it.name()));
+    let partition = partition.unwrap_or_default();
+    let store = format!("{partition}store {}: {}\n", store.name(), store.durability());
     match state.service.ready() {
         Ok(()) => (StatusCode::OK, format!("ready\n{store}")),
         Err(reasons) => (

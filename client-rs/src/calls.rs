@@ -15,7 +15,9 @@ use crate::client::Client;
 use crate::client_state::ClientState;
 use crate::explanation::Explanation;
 use crate::token::Channel;
-use crate::types::{Drained, Holder, LockInfo, Outcome, RenewResult, ServerInfo, TokenCheck, UnlockResult};
+use crate::types::{
+    Drained, Holder, LockInfo, Outcome, PartitionScope, RenewResult, ServerInfo, TokenCheck, UnlockResult,
+};
 use crate::watch_events::{PastEvent, WatchEvent};
 use crate::{Error, convert, probe};
 
@@ -25,9 +27,9 @@ impl ClientState {
     }
 
     /// Connects to the current server as an operator.
-    async fn admin_channel(&self) -> Result<Channel, Error> {
-        let socket = self.get_server_info().await?.admin_socket;
-        self.pool.admin_channel(&socket).await
+    async fn admin_client(&self) -> Result<AdminServiceClient<Channel>, Error> {
+        let info = self.get_server_info().await?;
+        Ok(AdminServiceClient::new(self.admin_channel(&info).await?))
     }
 
     /// Ends the hold or the wait that `request` names.
@@ -85,7 +87,12 @@ impl Client {
     }
 
     /// Sends a request to the partition of a key or a prefix.
-    async fn unary<Q, A, F>(&self, key: &str, request: Q, call: fn(Channel, Request<Q>) -> F) -> Result<A, Error>
+    pub(crate) async fn unary<Q, A, F>(
+        &self,
+        key: &str,
+        request: Q,
+        call: fn(Channel, Request<Q>) -> F,
+    ) -> Result<A, Error>
     where
         Q: Clone + Send + 'static,
         A: Send + 'static,
@@ -222,10 +229,18 @@ impl Client {
     /// # Errors
     /// An error if the server does not respond to the request for one of the pages.
     pub async fn list(&self, prefix: &str) -> Result<Vec<LockInfo>, Error> {
+        Ok(self.list_with_scope(prefix).await?.0)
+    }
+
+    /// As [`list`](Self::list). If the store has partitions, the list only covers one of them, so this also returns whose keys are missing.
+    ///
+    /// # Errors
+    /// The same errors as `list`.
+    pub async fn list_with_scope(&self, prefix: &str) -> Result<(Vec<LockInfo>, Option<PartitionScope>), Error> {
         with_largest_page(|size| self.list_pages(prefix, size)).await
     }
 
-    async fn list_pages(&self, prefix: &str, page_size: u32) -> Result<Vec<LockInfo>, Error> {
+    async fn list_pages(&self, prefix: &str, page_size: u32) -> Result<(Vec<LockInfo>, Option<PartitionScope>), Error> {
         let mut request = v1::ListLocksRequest {
             prefix: prefix.to_owned(),
             page_size,
@@ -237,7 +252,7 @@ impl Client {
             let page: v1::ListLocksResponse = self.unary(prefix, request.clone(), call).await?;
             found.extend(page.locks.into_iter().map(convert::lock_info));
             if page.next_page_token.is_empty() {
-                return Ok(found);
+                return Ok((found, page.scope.map(convert::scope)));
             }
             request.page_token = page.next_page_token;
         }
@@ -257,7 +272,7 @@ impl Client {
             LockServiceClient::new(channel).watch_locks(request.into_inner()).await
         };
         let events = self.unary(prefix, request, call).await?;
-        Ok(Watch { events })
+        Ok(Watch { events, scope: None })
     }
 
     /// Returns the URL of the server that this client uses at the moment.
@@ -275,16 +290,23 @@ impl Client {
             .await
     }
 
+    /// Returns the name of the partition of the server, or `None` if its store has no partitions.
+    ///
+    /// # Errors
+    /// An error if the server does not respond.
+    pub async fn partition(&self) -> Result<Option<String>, Error> {
+        let info = self.run(|inner| async move { inner.get_server_info().await }).await?;
+        Ok(Some(info.partition).filter(|name| !name.is_empty()))
+    }
+
     /// Returns a copy of the server's store at one point in time. Its parts form a file for `ticketlock restore`.
     ///
     /// # Errors
     /// An error if the store does not support backups or the server does not respond.
     pub async fn backup(&self) -> Result<Backup, Error> {
         self.run(|inner| async move {
-            let parts = AdminServiceClient::new(inner.admin_channel().await?)
-                .backup(v1::BackupRequest {})
-                .await?
-                .into_inner();
+            let mut admin = inner.admin_client().await?;
+            let parts = admin.backup(v1::BackupRequest {}).await?.into_inner();
             Ok(Backup { parts })
         })
         .await
@@ -303,7 +325,7 @@ impl Client {
             by: by.to_owned(),
         };
         self.run(|inner| async move {
-            let mut admin = AdminServiceClient::new(inner.admin_channel().await?);
+            let mut admin = inner.admin_client().await?;
             let answer = admin.drain(request).await?.into_inner();
             Ok(Drained {
                 kept: answer.kept,
@@ -357,9 +379,17 @@ impl Backup {
 #[derive(Debug)]
 pub struct Watch {
     events: Streaming<v1::WatchLocksResponse>,
+    scope: Option<PartitionScope>,
 }
 
 impl Watch {
+    /// Returns which keys the watch covers if the store has partitions. [`next`](Self::next) sets it with the first event, and updates it
+    /// after a part of the keys was moved.
+    #[must_use]
+    pub fn scope(&self) -> Option<&PartitionScope> {
+        self.scope.as_ref()
+    }
+
     /// Returns the next event, or `None` after the server has ended the watch normally.
     ///
     /// # Errors
@@ -367,7 +397,10 @@ impl Watch {
     pub async fn next(&mut self) -> Option<Result<WatchEvent, Error>> {
         loop {
             match self.events.message().await {
-                Ok(Some(message)) => {
+                Ok(Some(mut message)) => {
+                    if let Some(scope) = message.scope.take() {
+                        self.scope = Some(convert::scope(scope));
+                    }
                     // Skip events that this version of the client does not know.
                     if let Some(event) = convert::watch_event(message) {
                         return Some(Ok(event));

@@ -8,8 +8,8 @@ use ticketlock_proto::v1;
 use crate::explanation::{Explanation, WaitStep};
 use crate::refusal::{DeadlockStep, Obstacle, RefusedReason};
 use crate::types::{
-    ForceUnlockResult, Holder, LockInfo, LostReason, Mode, OnDisconnect, Outcome, OutcomeStatus, Queued, RenewResult,
-    SameOwner, ServerInfo, TokenCheck, UnlockResult, WaitReason, Waiter,
+    ForceUnlockResult, Holder, LockInfo, LostReason, Mode, OnDisconnect, Outcome, OutcomeStatus, PartitionScope,
+    Queued, RenewResult, SameOwner, ServerInfo, TokenCheck, UnlockResult, WaitReason, Waiter,
 };
 use crate::watch_events::{EventEnd, LockEvent, LockEventKind, PastEvent, WatchChange, WatchEvent};
 
@@ -357,6 +357,13 @@ fn lock_event(wire: v1::LockEvent) -> LockEvent {
         metadata: wire.metadata.into_iter().collect(),
         address: wire.address,
         end,
+    }
+}
+
+pub(crate) fn scope(wire: v1::PartitionScope) -> PartitionScope {
+    PartitionScope {
+        partition: wire.partition,
+        other_partitions: wire.other_partitions,
     }
 }
 

@@ -39,6 +39,7 @@
 
 #![warn(missing_docs)]
 
+mod admin_socket;
 pub mod blocking;
 mod calls;
 mod client;
@@ -77,7 +78,7 @@ pub use explanation::{Explanation, WaitStep};
 pub use first_release::*;
 pub use guard::{Guard, GuardEvent, GuardEvents};
 pub use lock::{LockBuilder, LockFuture, TryLockBuilder};
-pub use operator::ManualHold;
+pub use operator::{ManualHold, PendingRevoke};
 pub use refusal::{DeadlockStep, Obstacle, RefusedReason};
 pub use tls::ClientTls;
 pub use types::*;

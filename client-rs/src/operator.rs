@@ -7,6 +7,7 @@ use ticketlock_proto::v1;
 
 use crate::client::Client;
 use crate::client_state::ClientState;
+use crate::token::Channel;
 use crate::types::ForceUnlockResult;
 use crate::{Error, convert};
 
@@ -20,6 +21,18 @@ pub struct ManualHold {
     pub is_held: bool,
     /// The end of the lock or the wait, according to the clock of the server.
     pub until: SystemTime,
+}
+
+/// A lock that will be taken away unless its holder releases it first.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PendingRevoke {
+    /// The token of the holder.
+    pub fencing_token: u64,
+    /// The name of the operator who has asked for the lock.
+    pub by: String,
+    /// The time that the holder still has.
+    pub left: Duration,
 }
 
 /// The paths of a call on the socket and on the port for clients. Servers up to 0.2 only have the first one.
@@ -44,9 +57,9 @@ impl ClientState {
         Q: Message + Clone + 'static,
         A: Message + Default + 'static,
     {
-        let socket = self.get_server_info().await?.admin_socket;
+        let info = self.get_server_info().await?;
         option.map(|option| self.check_server_knows(option)).transpose()?;
-        let error = match self.pool.admin_channel(&socket).await {
+        let error = match self.admin_channel(&info).await {
             Ok(channel) => match channel
                 .unary(local, self.with_timeout(request.clone()))
                 .await
@@ -136,6 +149,22 @@ impl Client {
         };
         let option = (!within.is_zero()).then_some("revoke");
         convert::force_unlock(self.operate(FORCE_UNLOCK, key, request, option).await?)
+    }
+
+    /// Returns the deadlines that [`revoke`](Self::revoke) has set for the first 100 holders of a key.
+    ///
+    /// # Errors
+    /// An error if the key is malformed, the client may not inspect it, or the server does not respond or has version 0.2 or older.
+    pub async fn pending_revokes(&self, key: &str) -> Result<Vec<PendingRevoke>, Error> {
+        let request = v1::GetKeyReportRequest { key: key.to_owned() };
+        let call = |channel: Channel, request| channel.unary("/ticketlock.v1.OperatorService/GetKeyReport", request);
+        let report: v1::GetKeyReportResponse = self.unary(key, request, call).await?;
+        let pending = report.revokes.into_iter().map(|it| PendingRevoke {
+            fencing_token: it.fencing_token,
+            by: it.by,
+            left: it.left.map(convert::duration).unwrap_or_default(),
+        });
+        Ok(pending.collect())
     }
 
     /// Takes a lock by hand: exclusively, and for `duration` from now, at most 30 days, without a client that renews it. If the key is in

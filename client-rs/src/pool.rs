@@ -13,9 +13,8 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::{sleep, timeout};
-use tonic::transport::Endpoint;
 
-use crate::connector::{KnownServer, TransportOptions, root_cause, server, servers};
+use crate::connector::{KnownServer, TransportOptions, server, servers};
 use crate::error::{ConnectFailure, Error};
 use crate::platform::Dial;
 use crate::probe::{ASK_NEXT_AFTER, Answer, probe};
@@ -350,28 +349,6 @@ impl Pool {
             search.unasked.retain(|index| *index != active);
             search.unasked.push_front(active);
         }
-    }
-
-    /// Connects as an operator: over the unix socket of the current server if it has one, and otherwise over the current connection,
-    /// which only embedded servers accept.
-    pub(crate) async fn admin_channel(&self, socket: &str) -> Result<Channel, Error> {
-        if socket.is_empty() {
-            return Ok(self.unary_channel()?.0);
-        }
-        let failed = |error| {
-            Error::Connect(vec![ConnectFailure {
-                endpoint: socket.to_owned(),
-                message: format!(
-                    "{}. Run this command on the machine of the server, as its user",
-                    root_cause(&error)
-                ),
-                is_retryable: false,
-            }])
-        };
-        let endpoint = Endpoint::from_shared(format!("unix:{socket}")).map_err(failed)?;
-        let channel = endpoint.connect().await.map_err(failed)?;
-        // The server knows the user.
-        Ok(Channel::new(channel, None))
     }
 
     /// The URL of the current endpoint.

@@ -62,6 +62,11 @@ impl ClientToken {
         }))
     }
 
+    /// Lets the next request read the file, because the server has refused the token.
+    pub(crate) fn expire(&self) {
+        self.header.lock().unwrap_or_else(PoisonError::into_inner).1 = Duration::ZERO;
+    }
+
     /// Returns the header. A file that has changed is used within a second; if it is missing or invalid, the earlier token.
     fn header(&self) -> HeaderValue {
         let mut current = self.header.lock().unwrap_or_else(PoisonError::into_inner);

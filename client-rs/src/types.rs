@@ -417,3 +417,13 @@ pub struct ServerInfo {
     /// The limits by name. Durations are in milliseconds, sizes in bytes.
     pub limits: BTreeMap<String, u64>,
 }
+
+/// The part of the requested keys that a list or a watch covers. Keys of other partitions are missing in it, whether they are free or not.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PartitionScope {
+    /// The name of the partition that has answered.
+    pub partition: String,
+    /// The other partitions that own keys with the requested prefix.
+    pub other_partitions: Vec<String>,
+}

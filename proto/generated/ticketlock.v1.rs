@@ -650,6 +650,9 @@ pub struct GetHistoryResponse {
     /// The events, the latest first.
     #[prost(message, repeated, tag = "1")]
     pub events: ::prost::alloc::vec::Vec<PastEvent>,
+    /// The partition that has answered. Missing if the store has no partitions.
+    #[prost(message, optional, tag = "2")]
+    pub scope: ::core::option::Option<PartitionScope>,
 }
 /// The end of a lock or of a wait.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -749,6 +752,19 @@ pub struct ListLocksResponse {
     /// The token to request the next page. Empty on the last page.
     #[prost(string, tag = "2")]
     pub next_page_token: ::prost::alloc::string::String,
+    /// The partition that has answered. Missing if the store has no partitions.
+    #[prost(message, optional, tag = "3")]
+    pub scope: ::core::option::Option<PartitionScope>,
+}
+/// The part of the requested keys that a response covers. Keys of other partitions are missing in it, whether they are free or not.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PartitionScope {
+    /// The name of the partition of this server.
+    #[prost(string, tag = "1")]
+    pub partition: ::prost::alloc::string::String,
+    /// The other partitions that own keys with the requested prefix, at most 100. Empty if the response covers all of these keys.
+    #[prost(string, repeated, tag = "2")]
+    pub other_partitions: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Watches the keys with a prefix.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -772,6 +788,10 @@ pub struct WatchLocksResponse {
     /// The revision of the shard, which increases with each of its events within an epoch.
     #[prost(uint64, tag = "3")]
     pub revision: u64,
+    /// The partition that is watched. Only set in the first message and in the next one after it has changed, and only if the store has
+    /// partitions.
+    #[prost(message, optional, tag = "8")]
+    pub scope: ::core::option::Option<PartitionScope>,
     /// The event itself. Always set, except in the messages that `keepalive` requests.
     #[prost(oneof = "watch_locks_response::Event", tags = "4, 5, 6, 7")]
     pub event: ::core::option::Option<watch_locks_response::Event>,
@@ -887,6 +907,12 @@ pub struct GetServerInfoResponse {
     /// The path of the unix socket for AdminService. Empty if the client runs on another machine.
     #[prost(string, tag = "11")]
     pub admin_socket: ::prost::alloc::string::String,
+    /// A random id of this process, 16 bytes. The unix socket answers this call, too: it only belongs to this server if it has the same id.
+    #[prost(bytes = "vec", tag = "12")]
+    pub boot_id: ::prost::alloc::vec::Vec<u8>,
+    /// The name of the partition of this server. Empty if the store has no partitions.
+    #[prost(string, tag = "13")]
+    pub partition: ::prost::alloc::string::String,
 }
 /// Determines who else can hold the same key at the same time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -3495,6 +3521,9 @@ pub struct GetOverviewResponse {
     /// Continues `keys`. Empty after the last page.
     #[prost(string, tag = "12")]
     pub next_page_token: ::prost::alloc::string::String,
+    /// The partition that has answered. Missing if the store has no partitions.
+    #[prost(message, optional, tag = "13")]
+    pub scope: ::core::option::Option<PartitionScope>,
 }
 /// The identity of a client, and what it may do.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

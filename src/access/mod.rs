@@ -1,10 +1,11 @@
 //! Identities and permissions: who a client is, and which keys it may use.
 //!
-//! A file contains hashes of tokens and rules. It is loaded again when it changes, and every call checks the current rules. Without the
-//! file, all clients may do everything.
+//! A file contains hashes of tokens and rules. It is loaded again when it changes, and every call and every open stream checks the
+//! current rules. Without the file, all clients may do everything.
 
 mod file;
 mod header;
+pub(crate) mod stream;
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -65,6 +66,16 @@ enum Allowed {
     Revoke,
     Cancel,
     Hold,
+}
+
+impl From<Permission> for Allowed {
+    fn from(permission: Permission) -> Self {
+        match permission {
+            Permission::Acquire => Self::Acquire,
+            Permission::Inspect => Self::Inspect,
+            Permission::Check => Self::Check,
+        }
+    }
 }
 
 /// The reason why the file with tokens and rules cannot be used.
@@ -185,6 +196,15 @@ impl AccessRules {
         known.ok_or_else(|| refused(header::explain_unknown(unwrapped)))
     }
 
+    /// Returns the prefixes of the rules that give a client this permission.
+    fn prefixes<'a>(&'a self, caller: &'a Identified, permission: Allowed) -> impl Iterator<Item = &'a str> + Clone {
+        let applies = move |rule: &&Rule| {
+            let is_everybody = rule.identity == EVERYBODY && caller.token.is_some();
+            (is_everybody || *rule.identity == *caller.identity) && rule.allow.contains(&permission)
+        };
+        self.rules.iter().filter(applies).map(|rule| rule.prefix.as_str())
+    }
+
     /// Returns the identity of a valid token.
     fn identity(&self, token: &str) -> Result<Arc<str>, Failure> {
         let found = self.tokens.get(token);
@@ -249,12 +269,7 @@ impl Caller {
         if self.is_unrestricted() {
             return Ok(());
         }
-        let allowed = match permission {
-            Permission::Acquire => Allowed::Acquire,
-            Permission::Inspect => Allowed::Inspect,
-            Permission::Check => Allowed::Check,
-        };
-        self.check_rules(allowed, prefix)
+        self.check_rules(permission.into(), prefix)
     }
 
     /// As [`check`](Self::check), but nobody may act without an access file or without a token. Returns the identity.
@@ -287,11 +302,7 @@ impl Caller {
         let Some((caller, rules)) = self.current_rules()? else {
             return Ok(());
         };
-        let applies = |rule: &&Rule| {
-            let is_everybody = rule.identity == EVERYBODY && caller.token.is_some();
-            (is_everybody || *rule.identity == *caller.identity) && rule.allow.contains(&permission)
-        };
-        let mut allowed = rules.rules.iter().filter(applies).map(|rule| rule.prefix.as_str());
+        let mut allowed = rules.prefixes(caller, permission);
         if allowed.clone().any(|allowed| prefix.starts_with(allowed)) {
             return Ok(());
         }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::ValueEnum;
 use serde_json::{Value, json};
 pub use ticketlock::text::{printable, printable_json, shown_key};
-use ticketlock_client::{Holder, LockInfo, Mode, Outcome, Waiter};
+use ticketlock_client::{Holder, LockInfo, Mode, Outcome, PartitionScope, Waiter};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Format {
@@ -17,12 +17,62 @@ pub enum Format {
     Json,
 }
 
-/// Prints a message for people to standard error.
+/// Prints a message for people to standard error. It can have several lines, so texts that may contain line ends need [`printable`].
 pub fn print_message(text: &str) {
     // Write the whole line in one call, so that it is not mixed with lines of other processes.
     let _ = io::stderr()
         .lock()
-        .write_all(format!("ticketlock: {text}\n").as_bytes());
+        .write_all(format!("ticketlock: {}\n", printable_lines(text)).as_bytes());
+}
+
+/// As [`printable`], but keeps line ends and tabs.
+pub fn printable_lines(text: &str) -> String {
+    let parts = text.split_inclusive(['\n', '\t']).map(|part| {
+        let content = part.trim_end_matches(['\n', '\t']);
+        printable(content) + part.get(content.len()..).unwrap_or_default()
+    });
+    parts.collect()
+}
+
+/// Returns a text as one argument for POSIX shells and fish. Characters that cannot be printed are written as their bytes.
+pub fn shell_word(text: &str) -> String {
+    if !text.is_empty()
+        && text
+            .chars()
+            .all(|it| it.is_ascii_alphanumeric() || "@%+:,./-_".contains(it))
+    {
+        return text.to_owned();
+    }
+    let quoted = text.chars().map(|letter| match letter.to_string() {
+        // Outside of the quotes, because fish also knows escapes inside of them.
+        letter if letter == "'" || letter == "\\" => format!("'\\{letter}'"),
+        letter if printable(&letter) == letter => letter,
+        letter => {
+            let bytes: String = letter.bytes().map(|byte| format!("\\{byte:03o}")).collect();
+            format!("'\"$(printf '{bytes}')\"'")
+        }
+    });
+    format!("'{}'", quoted.collect::<String>())
+}
+
+/// Tells the reader of a list which keys it does not contain.
+pub fn print_scope(scope: &PartitionScope) {
+    let others = match scope.other_partitions.join(", ") {
+        names if names.is_empty() => names,
+        names => format!("; further keys belong to {names}, and may be held there"),
+    };
+    print_message(&format!(
+        "these are the keys of the partition {}{others}",
+        scope.partition
+    ));
+}
+
+/// Adds a field to a JSON object, unless it has no value.
+pub fn with_field(mut object: Value, name: &str, value: Option<impl Into<Value>>) -> Value {
+    if let Some((fields, value)) = object.as_object_mut().zip(value) {
+        fields.insert(name.to_owned(), value.into());
+    }
+    object
 }
 
 /// Returns true if an error only means that the reader of our output has closed it.
@@ -84,23 +134,23 @@ pub fn mode_text(mode: Mode) -> String {
 
 /// Formats metadata as `name=value` pairs, separated by spaces.
 pub fn pairs(metadata: &BTreeMap<String, String>) -> String {
-    let pairs: Vec<String> = metadata
-        .iter()
-        .map(|(name, value)| pair(&printable(name), value))
-        .collect();
+    let pairs: Vec<String> = metadata.iter().map(|(name, value)| pair(name, value)).collect();
     pairs.join(" ")
 }
 
-/// Formats `name=value`. The value is quoted if it is empty or contains spaces or quotes.
+/// Formats `name=value`. Each part is quoted if it could be taken for further pairs.
 pub fn pair(name: &str, value: &str) -> String {
-    if value.is_empty() || value.contains([' ', '"']) {
-        format!("{name}={:?}", printable(value))
-    } else {
-        format!("{name}={}", printable(value))
-    }
+    let word = |text: &str, has_separator: bool| {
+        if has_separator || text.is_empty() || text.contains(|it: char| it.is_whitespace() || it == '"') {
+            format!("{:?}", printable(text))
+        } else {
+            printable(text)
+        }
+    };
+    format!("{}={}", word(name, name.contains('=')), word(value, false))
 }
 
-fn ms(duration: Duration) -> u64 {
+pub fn ms(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 

@@ -19,11 +19,11 @@ use super::net::deadline::Deadline;
 use super::net::proxy_headers::is_from_other_site;
 use super::net::session_body_limit::limit_session;
 use crate::access::{Access, Caller};
-use crate::http_api::{error_response, is_grpc, is_http_api, read_rest};
+use crate::http_api::{HttpRefusal, error_response, is_grpc, is_http_api, read_rest};
 use crate::service::Service as LockService;
 use crate::status::{ErrorReason, Failure, REASON_TRAILER};
 use crate::store::BoxFuture;
-use crate::telemetry::{Rpc, Telemetry};
+use crate::telemetry::{RefusedCall, Rpc, Telemetry};
 
 /// The second call does not exist, and the load balancers of AWS expect to be told so.
 const HEALTH_CHECKS: [&str; 2] = ["/grpc.health.v1.Health/Check", "/AWS.ALB/healthcheck"];
@@ -112,6 +112,7 @@ where
                 _ => Body::new(LimitedRequest::new(body, Arc::clone(connection), unread_max)),
             });
         }
+        let other_call = (rpc == Rpc::Other).then(|| request.uri().clone());
         let deadline = Deadline::of(request.headers(), self.locks.clock(), &telemetry);
         let responding = self.inner.call(request);
         Box::pin(async move {
@@ -119,6 +120,17 @@ where
                 Some(deadline) => deadline.limit(responding).await?,
                 None => responding.await?,
             };
+            let log_refusal = |reason: &str, message: &str| {
+                let call = RefusedCall {
+                    client: connection.as_ref().map_or("unknown", |it| it.0.address()),
+                    identity: caller.identity(),
+                    name: Some(other_call.as_ref().map_or(rpc.label(), http::Uri::path)),
+                };
+                telemetry.log_refused_call(&call, reason, message);
+            };
+            if let Some(HttpRefusal { reason, message }) = response.extensions().get::<HttpRefusal>() {
+                log_refusal(reason, message);
+            }
             let error = Status::from_header_map(response.headers()).filter(|status| status.code() != Code::Ok);
             let Some(status) = error else {
                 telemetry.record_request(rpc, Code::Ok, started);
@@ -129,25 +141,9 @@ where
                     response.map(|body| Body::new(LimitedBody::new(body, connection, telemetry, unread_max, caller)))
                 );
             };
-            let failure = if status.details().is_empty() {
-                missing_reason(rpc, &status)
-            } else {
-                None
-            };
-            let code = failure.as_ref().map_or(status.code(), |failure| failure.reason.code());
+            let (code, reason, response) = with_reason(&telemetry, rpc, &status, response);
             telemetry.record_request(rpc, code, started);
-            let response = match failure {
-                Some(failure) => replace_status(&response, telemetry.failure_status(failure)),
-                None => response,
-            };
-            let reason = response
-                .headers()
-                .get(REASON_TRAILER)
-                .and_then(|reason| reason.to_str().ok());
-            let client = connection
-                .as_ref()
-                .map_or("unknown", |connection| connection.0.address());
-            telemetry.log_refusal(client, reason.unwrap_or(rpc.label()), status.message());
+            log_refusal(&reason, status.message());
             Ok(response)
         })
     }
@@ -162,9 +158,15 @@ impl<S> ObservedService<S> {
         failure: Failure,
         code: Code,
     ) -> BoxFuture<'static, Result<http::Response<Body>, Infallible>> {
-        let (telemetry, client) = (&self.telemetry, client.map_or("unknown", |client| client.address()));
-        telemetry.log_refusal(client, failure.reason.name(), &failure.message);
-        telemetry.record_request(Rpc::of_path(request.uri().path()), code, telemetry.now());
+        let (telemetry, path) = (&self.telemetry, request.uri().path());
+        let rpc = Rpc::of_path(path);
+        let call = RefusedCall {
+            client: client.map_or("unknown", |client| client.address()),
+            identity: None,
+            name: Some(if rpc == Rpc::Other { path } else { rpc.label() }),
+        };
+        telemetry.log_refused_call(&call, failure.reason.name(), &failure.message);
+        telemetry.record_request(rpc, code, telemetry.now());
         let status = telemetry.failure_status(failure);
         let (details, metadata) = (status.details().to_vec().into(), status.metadata().clone());
         let status = Status::with_details_and_metadata(code, status.message(), details, metadata);
@@ -198,6 +200,25 @@ fn identify(access: Option<&Arc<Access>>, request: &http::Request<Body>, rpc: Rp
         return Err(Failure::new(ErrorReason::PermissionDenied, text));
     }
     Ok(caller)
+}
+
+/// Returns the code, the reason and the response for an error status, whose reason is added if it is missing.
+fn with_reason(
+    telemetry: &Telemetry,
+    rpc: Rpc,
+    status: &Status,
+    response: http::Response<Body>,
+) -> (Code, String, http::Response<Body>) {
+    let failure = status.details().is_empty().then(|| missing_reason(rpc, status));
+    let (code, response) = match failure.flatten() {
+        Some(failure) => (
+            failure.reason.code(),
+            replace_status(&response, telemetry.failure_status(failure)),
+        ),
+        None => (status.code(), response),
+    };
+    let reason = response.headers().get(REASON_TRAILER).and_then(|it| it.to_str().ok());
+    (code, reason.unwrap_or(rpc.label()).to_owned(), response)
 }
 
 /// Returns a response with another status. After a refused compression, it still names the encodings that the client can use.

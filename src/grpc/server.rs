@@ -38,6 +38,8 @@ use crate::telemetry::Telemetry;
 const HEALTH_INTERVAL: Duration = Duration::from_millis(500);
 /// The shutdown time divided by this number is reserved for closing connections.
 const CLOSING_DIVISOR: u32 = 5;
+/// The only call of `LockService` on the socket for operators. With it, they check that the socket belongs to the server they mean.
+const SERVER_INFO_CALL: &str = "/ticketlock.v1.LockService/GetServerInfo";
 
 /// The reason why a server could not start or has stopped.
 #[derive(Debug, thiserror::Error)]
@@ -185,9 +187,11 @@ impl Server {
         if config.admin == AdminAccess::AllClients {
             routes = routes.add_service(admin.clone());
         }
+        let socket_routes = Routes::new(admin).add_service(local_operators).into_axum_router();
+        let socket_routes = socket_routes.route_service(SERVER_INFO_CALL, locks.clone());
         let serving_admins = async {
             let Some(socket) = admin_socket else { return };
-            let (socket, routes) = (Box::new(socket), Routes::new(admin).add_service(local_operators));
+            let (socket, routes) = (Box::new(socket), Routes::from(socket_routes));
             self.serve(socket, (None, None), (routes, None), &connections, stopped.clone())
                 .await;
         };
@@ -227,7 +231,8 @@ impl Server {
     fn log_address(&self, listener: &dyn Listen) {
         let Ok(address) = listener.local_addr() else { return };
         let (store, tls) = (self.service.store(), &self.service.config().tls);
-        tracing::info!(%address, store = store.name(), durability = store.durability(), "serving");
+        let partition = store.partition().map(|it| it.name());
+        tracing::info!(%address, store = store.name(), partition, durability = store.durability(), "serving");
         let has_client_certificates = tls.as_ref().is_some_and(|tls| tls.client_ca.is_some());
         if !address.ip().is_loopback() && !has_client_certificates && self.access.is_none() {
             tracing::warn!(%address, "everybody who can reach this address can acquire and release locks, because there is no authentication");
@@ -252,7 +257,7 @@ impl Server {
                 .and_then(|it| AdminSocket::default_path(it.port())),
         };
         let name = path.as_ref().map(|path| path.display().to_string()).unwrap_or_default();
-        match path.and_then(|path| AdminSocket::bind(&path)) {
+        match path.and_then(|path| AdminSocket::bind_unused(&path)) {
             Ok(socket) => Some(socket),
             Err(error) => {
                 tracing::warn!(%error, path = name, "operators cannot use this server, because its socket cannot be created");

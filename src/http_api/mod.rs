@@ -32,8 +32,10 @@ use tonic::metadata::MetadataMap;
 use tonic::service::Routes;
 
 use crate::status::{ErrorReason, Failure};
+use crate::text::printable_json;
 use codec::DynamicCodec;
 use json::{convert_uuid, find_invalid, parse_body};
+pub(crate) use problem::HttpRefusal;
 use problem::Problem;
 
 const SERVICES: [&str; 2] = ["ticketlock.v1.LockService", "ticketlock.v1.OperatorService"];
@@ -202,7 +204,7 @@ impl HttpApi {
         } else {
             StatusCode::OK
         };
-        Ok((status, axum::Json(message)).into_response())
+        Ok((status, json_response(&message)).into_response())
     }
 
     /// Sends each message of the gRPC response as one server-sent event.
@@ -213,10 +215,10 @@ impl HttpApi {
             let event = match message {
                 // The stream was quiet, and proxies would end it.
                 Ok(message) if message.fields().next().is_none() => Event::DEFAULT_KEEP_ALIVE,
-                Ok(message) => Event::default().data(to_json(&message).to_string()),
+                Ok(message) => Event::default().data(printable_json(&to_json(&message).to_string())),
                 Err(status) => Event::default()
                     .event("error")
-                    .data(Problem::from(status).to_json().to_string()),
+                    .data(printable_json(&Problem::from(status).to_json().to_string())),
             };
             Ok::<_, Infallible>(event)
         });
@@ -228,7 +230,7 @@ impl HttpApi {
     async fn last_message(&self, call: &str, request: Request) -> Result<Value, Problem> {
         let (method, message) = self.convert(call, request, true).await?;
         let mut responses = self.start(&method, message).await?;
-        while let Some(message) = responses.next().await.transpose()? {
+        while let Some(message) = responses.next().await.transpose().map_err(Problem::of_stream)? {
             let message = to_json(&message);
             if !method.is_server_streaming() || message.get("granted").or(message.get("refused")).is_some() {
                 return Ok(message);
@@ -313,6 +315,12 @@ impl HttpApi {
 fn find_method(types: &DescriptorPool, call: &str) -> Option<MethodDescriptor> {
     let mut services = SERVICES.iter().filter_map(|name| types.get_service_by_name(name));
     services.find_map(|service| service.methods().find(|method| method.name() == call))
+}
+
+/// Escapes the characters with which the texts of other clients could control a terminal, in which people read the output of curl.
+fn json_response(message: &Value) -> impl IntoResponse + use<> {
+    let content_type = [(header::CONTENT_TYPE, "application/json")];
+    (content_type, printable_json(&message.to_string()))
 }
 
 /// Converts a message into JSON, with all its fields.

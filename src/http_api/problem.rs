@@ -1,5 +1,6 @@
 //! Errors of the HTTP API, as problem details (RFC 9457) with the same reasons as in gRPC.
 
+use axum::Extension;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::MethodFilter;
@@ -9,6 +10,14 @@ use tonic_types::StatusExt as _;
 
 use super::ROUTES;
 use crate::status::{ErrorReason, REASON_TRAILER};
+use crate::text::printable_json;
+
+/// Response extension: the request was refused, and this is not in the log yet.
+#[derive(Clone)]
+pub(crate) struct HttpRefusal {
+    pub reason: String,
+    pub message: String,
+}
 
 /// An error of the HTTP API.
 pub(super) struct Problem {
@@ -19,6 +28,8 @@ pub(super) struct Problem {
     metadata: Value,
     /// The whole seconds after which the request can be repeated.
     retry_after: Option<u128>,
+    /// True if the error has ended a stream, which logs it itself.
+    is_logged: bool,
 }
 
 impl Problem {
@@ -34,6 +45,7 @@ impl Problem {
             detail: format!("there is no page {path} on this port; {hint}"),
             metadata: Value::Null,
             retry_after: None,
+            is_logged: false,
         }
     }
 
@@ -49,6 +61,7 @@ impl Problem {
             detail: format!("{path} only supports {method}; /openapi.json describes the API"),
             metadata: Value::Null,
             retry_after: None,
+            is_logged: false,
         }
     }
 
@@ -59,6 +72,15 @@ impl Problem {
             detail: format!("the request is too large, the limit is {limit} bytes"),
             metadata: json!({ "limit": limit.to_string() }),
             retry_after: None,
+            is_logged: false,
+        }
+    }
+
+    /// Converts the error with which a stream of responses has ended.
+    pub(super) fn of_stream(status: Status) -> Self {
+        Self {
+            is_logged: true,
+            ..status.into()
         }
     }
 
@@ -68,7 +90,13 @@ impl Problem {
             .then_some([(header::WWW_AUTHENTICATE, "Bearer realm=\"ticketlock\"")]);
         let retry = self.retry_after.map(|it| [(header::RETRY_AFTER, it.to_string())]);
         let reason = [(REASON_TRAILER, self.reason.as_str())];
-        (self.status, reason, challenge, retry, body).into_response()
+        let refusal = (!self.is_logged).then(|| {
+            Extension(HttpRefusal {
+                reason: self.reason.clone(),
+                message: self.detail.clone(),
+            })
+        });
+        (self.status, reason, challenge, retry, refusal, body).into_response()
     }
 
     pub(super) fn to_json(&self) -> Value {
@@ -94,6 +122,7 @@ impl From<Status> for Problem {
             detail: status.message().to_owned(),
             metadata: json!(details.as_ref().map(|it| &it.metadata)),
             retry_after: delay.map(|it| it.as_millis().div_ceil(1_000)),
+            is_logged: false,
         }
     }
 }
@@ -101,7 +130,7 @@ impl From<Status> for Problem {
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
         let content_type = [(header::CONTENT_TYPE, "application/problem+json")];
-        self.with_body((content_type, self.to_json().to_string()))
+        self.with_body((content_type, printable_json(&self.to_json().to_string())))
     }
 }
 

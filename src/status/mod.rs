@@ -97,6 +97,13 @@ impl ApiError {
         error
     }
 
+    /// Creates the error that ends a session whose client has lost a permission. Clients resume their locks after it, and so learn which
+    /// of them are still allowed.
+    pub(crate) fn rules_changed(denied: &Failure) -> Self {
+        let message = format!("the rules have changed, so the session ends: {}", denied.message);
+        Self::later(Reason::RulesChanged, message)
+    }
+
     pub(crate) fn retry_after(&self) -> Option<Duration> {
         self.reason.released().retry_after()
     }

@@ -110,9 +110,10 @@ pub struct LogFilter(Targets);
 impl FromStr for LogFilter {
     type Err = LoggingError;
 
-    /// Parses a level or a list of directives, such as `info,ticketlock=debug`. The frames of HTTP/2 must be selected explicitly.
+    /// Parses a level or a list of directives, such as `info,ticketlock=debug`. The frames of HTTP/2 must be selected explicitly,
+    /// and the actions of operators are recorded at every level.
     fn from_str(filter: &str) -> Result<Self, LoggingError> {
-        let targets: Targets = format!("h2=error,{filter}")
+        let targets: Targets = format!("h2=error,ticketlock::audit=info,{filter}")
             .parse()
             .map_err(|error| LoggingError::Filter(filter.to_owned(), error))?;
         let is_module = |word: &str| word.contains(['=', ':']) || word.starts_with("ticketlock");

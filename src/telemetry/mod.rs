@@ -41,6 +41,19 @@ struct ModeSeries {
     hold: Histogram,
 }
 
+/// Bound: characters of a text from a request in a line of the log.
+const LOGGED_CHARACTERS_MAX: usize = 1_024;
+
+/// The sender and the name of a call that was refused.
+pub(crate) struct RefusedCall<'a> {
+    /// The address of the client, or its user on the socket for operators.
+    pub client: &'a str,
+    /// The identity of its token, if it has a valid one.
+    pub identity: Option<&'a str>,
+    /// The name of a gRPC call, or a path.
+    pub name: Option<&'a str>,
+}
+
 /// The metrics of one server, and the limits of its log.
 pub struct Telemetry {
     recorder: Recorder,
@@ -77,6 +90,8 @@ pub struct Telemetry {
     losses_log: LogLimit,
     /// Bound: log lines about refused requests.
     refusals_log: LogLimit,
+    /// The same for missing tokens and permissions, so that the refusals of an overload do not hide them.
+    denials_log: LogLimit,
 }
 
 impl Telemetry {
@@ -120,6 +135,7 @@ impl Telemetry {
             session_calls: SessionCall::ALL.map(|call| recorder.histogram(&names::SESSION_CALL, &[call.label()])),
             losses_log: LogLimit::default(),
             refusals_log: LogLimit::default(),
+            denials_log: LogLimit::default(),
             recorder,
         })
     }
@@ -159,8 +175,22 @@ impl Telemetry {
 
     /// Logs a rejected request, unless there are too many of them.
     pub fn log_refusal(&self, client: &str, reason: &str, message: &str) {
-        if self.refusals_log.admits(self.clock.now()) {
-            tracing::info!(client, reason, problem = message, "request refused");
+        let (identity, name) = (None, None);
+        self.log_refused_call(&RefusedCall { client, identity, name }, reason, message);
+    }
+
+    pub(crate) fn log_refused_call(&self, call: &RefusedCall<'_>, reason: &str, message: &str) {
+        let denials = [ErrorReason::Unauthenticated, ErrorReason::PermissionDenied];
+        let limit = if denials.iter().any(|it| it.name() == reason) {
+            &self.denials_log
+        } else {
+            &self.refusals_log
+        };
+        if limit.admits(self.clock.now()) {
+            let shorten = |text: &str| text.chars().take(LOGGED_CHARACTERS_MAX).collect::<String>();
+            let (client, identity, problem) = (call.client, call.identity, shorten(message));
+            let call = call.name.map(shorten);
+            tracing::info!(client, identity, call, reason, problem, "request refused");
         }
     }
 
@@ -242,7 +272,36 @@ impl Telemetry {
     #[must_use]
     pub fn render(&self, service: &Service) -> String {
         self.update_gauges(service);
-        self.recorder.render()
+        self.recorder.render() + &self.render_descriptions(service)
+    }
+
+    /// Renders the series whose labels can change. They get a new recorder each time, because a recorder never drops a series.
+    fn render_descriptions(&self, service: &Service) -> String {
+        let (recorder, store) = (Recorder::new(self.is_enabled), service.store());
+        recorder
+            .gauge(&names::STORE_INFO, &[store.name(), store.durability()])
+            .set(1.0);
+        let moving = recorder.gauge(&names::MOVING_PREFIXES, &[]);
+        let Some(partition) = store.partition() else {
+            return recorder.render();
+        };
+        recorder.gauge(&names::PARTITION_INFO, &[partition.name()]).set(1.0);
+        // A standby does not follow the assignment.
+        if service.active_for().is_some() {
+            let assignment = &partition.known().assignment;
+            let prefixes_of = |name: &str| {
+                let server = assignment.addresses.get(name).and_then(|it| it.first());
+                recorder.gauge(&names::PARTITION_PREFIXES, &[name, server.map_or("", String::as_str)])
+            };
+            prefixes_of(partition.name()).set(0.0);
+            for owner in assignment.prefixes.values() {
+                prefixes_of(&owner.partition).increment(1.0);
+                if owner.moving_to.is_some() && owner.partition == partition.name() {
+                    moving.increment(1.0);
+                }
+            }
+        }
+        recorder.render()
     }
 
     /// Updates the gauges that depend on the current state of the service.
@@ -292,9 +351,6 @@ impl Telemetry {
         self.recorder
             .counter(&names::STORE_REPEATED_WRITES, &[])
             .absolute(usage.repeated_writes);
-        self.recorder
-            .gauge(&names::STORE_INFO, &[store.name(), store.durability()])
-            .set(1.0);
     }
 
     /// Adds the commits that were only counted to the histograms.

@@ -129,6 +129,13 @@ metrics! {
         "Always 1. The label contains the release of the server.";
     STORE_INFO = Gauge, "ticketlock_store_info", ["store", "durability"],
         "Always 1. The labels contain the name of the store and what it guarantees for acknowledged changes.";
+    PARTITION_INFO = Gauge, "ticketlock_partition_info", ["partition"],
+        "Always 1. The label contains the partition of this server. Missing if the store has no partitions.";
+    PARTITION_PREFIXES = Gauge, "ticketlock_partition_prefixes", ["partition", "server"],
+        "Prefixes that each partition owns, with the address of its latest active server. Each active server reports \
+         all partitions. Missing on a standby, and if the store has no partitions.";
+    MOVING_PREFIXES = Gauge, "ticketlock_moving_prefixes", [],
+        "Prefixes that are being moved from this partition to another one. 0 on a standby.";
 }
 
 #[cfg(test)]

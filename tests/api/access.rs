@@ -44,7 +44,7 @@ fn write_access(path: &Path, identities: &[&str]) {
     fs::write(path, tokens.collect::<String>() + &expired + rules).expect("written");
 }
 
-fn with_token<T>(identity: Option<&str>, message: T) -> Request<T> {
+pub fn with_token<T>(identity: Option<&str>, message: T) -> Request<T> {
     let mut request = Request::new(message);
     if let Some(identity) = identity {
         let value = format!("Bearer secret of {identity}");
@@ -247,7 +247,7 @@ async fn the_health_check_of_aws_needs_no_token() {
     assert_eq!(status.expect("a status").code(), Code::Unimplemented);
 }
 
-async fn connect(server: &TestServer, identity: &str) -> Client {
+pub async fn connect(server: &TestServer, identity: &str) -> Client {
     let builder = Client::builder().endpoint(&server.endpoint).owner("same name");
     let builder = builder.token(&format!("secret of {identity}")).expect("valid");
     builder.connect().await.expect("connected")
@@ -424,7 +424,7 @@ fn named_unlock(token: u64) -> Request<v1::UnlockRequest> {
     with_token(Some("other"), unlock("deploy/k", "a", token))
 }
 
-fn watch_request(prefix: &str) -> v1::WatchLocksRequest {
+pub fn watch_request(prefix: &str) -> v1::WatchLocksRequest {
     v1::WatchLocksRequest {
         prefix: prefix.into(),
         keepalive: false,

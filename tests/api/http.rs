@@ -54,12 +54,12 @@ async fn metrics_are_those_of_the_table() {
         .filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next())
         .filter(|name| !name.starts_with("process_"))
         .collect();
-    // The memory store has no disk.
-    let on_disk = names::STORE_FREE.name;
+    // The memory store has no disk and no partitions.
+    let missing = [names::STORE_FREE, names::PARTITION_INFO, names::PARTITION_PREFIXES].map(|metric| metric.name);
     let table = names::ALL
         .iter()
         .map(|metric| metric.name)
-        .filter(|name| *name != on_disk);
+        .filter(|name| !missing.contains(name));
     let table: BTreeSet<&str> = table.collect();
     assert_eq!(scraped, table, "left: /metrics, right: the table");
     for line in [

@@ -4,6 +4,7 @@
 //! in `tests/long`.
 
 mod access;
+mod admin_socket;
 mod deadlock;
 mod errors;
 mod headers;
@@ -16,5 +17,6 @@ mod operators;
 mod overload;
 mod proxied;
 mod reflection;
+mod removed_rules;
 mod session;
 mod tls;

@@ -3,13 +3,14 @@
 
 #![expect(clippy::expect_used, clippy::indexing_slicing, reason = "tests")]
 
-use std::io::BufReader;
-use std::process::{ChildStderr, Command};
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::net::{TcpListener, TcpStream};
+use std::process::{ChildStderr, Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use test_support::built::binary;
-use test_support::cli_server::ServerProcess;
+use test_support::cli_server::{ServerProcess, exit_code};
 
 /// A server process that writes all log messages as JSON.
 struct LoggingServer {
@@ -19,9 +20,13 @@ struct LoggingServer {
 
 impl LoggingServer {
     fn start(store: &str) -> Self {
+        Self::start_with(store, &["--log", "debug"])
+    }
+
+    fn start_with(store: &str, options: &[&str]) -> Self {
         let mut command = Command::new(binary());
         command.args(["serve", "--store", store, "--listen=127.0.0.1:0", "--http=127.0.0.1:0"]);
-        let (process, lines) = ServerProcess::spawn_with_log(command.args(["--log", "debug", "--log-format", "json"]));
+        let (process, lines) = ServerProcess::spawn_with_log(command.args(options).arg("--log-format=json"));
         Self { process, lines }
     }
 
@@ -103,4 +108,104 @@ fn each_change_of_a_lock_is_one_log_line() {
             .count(),
         0
     );
+}
+
+/// Goal: a refusal is logged once, with its client and its call, whichever interface it has used.
+#[test]
+fn refusals_are_logged_through_every_interface() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let access = dir.path().join("access.toml");
+    let hash = ticketlock::access::hash("secret");
+    std::fs::write(&access, format!("[[token]]\nidentity = \"team\"\nsha256 = {hash:?}\n")).expect("written");
+    let mut server = LoggingServer::start_with("memory:", &["--access", access.to_str().expect("text")]);
+    let address = server.process.endpoint.trim_start_matches("http://").to_owned();
+    let hold = r#"{"key": "k", "duration": "60s", "reason": "r"}"#;
+    for (start, token, body, reason) in [
+        ("POST /v1/hold", "secret", hold, "PERMISSION_DENIED"),
+        (
+            "POST /lock",
+            "secret",
+            r#"{"key": "k", "owner": "a"}"#,
+            "PERMISSION_DENIED",
+        ),
+        ("GET /v1/overview", "secret", "", "PERMISSION_DENIED"),
+        ("POST /v1/unlock", "secret", "{", "MALFORMED_REQUEST"),
+        ("POST /v1/hold", "wrong", hold, "UNAUTHENTICATED"),
+    ] {
+        let (mut stream, length) = (TcpStream::connect(&address).expect("connects"), body.len());
+        let headers =
+            format!("Host: test\r\nConnection: close\r\nAuthorization: Bearer {token}\r\nContent-Length: {length}");
+        write!(stream, "{start} HTTP/1.1\r\n{headers}\r\n\r\n{body}").expect("sent");
+        stream.read_to_end(&mut Vec::new()).expect("a response");
+        let line = server.wait_for("request refused");
+        assert_eq!(line["reason"], reason, "{line}");
+        assert_eq!(line["call"].as_str(), start.split(' ').nth(1));
+        assert_eq!(line["identity"].as_str(), (token == "secret").then_some("team"));
+        assert_eq!(line["client"], stream.local_addr().expect("an address").to_string());
+    }
+    let user = format!("user {}", rustix::process::geteuid().as_raw());
+    for (command, call, client) in [
+        ("lock k --no-wait true", "Session", "127.0.0.1:"),
+        ("watch", "WatchLocks", "127.0.0.1:"),
+        (
+            "hold k --for=99d --reason=r",
+            "/ticketlock.v1.OperatorService/Hold",
+            &user,
+        ),
+    ] {
+        let mut command = server.process.command(&command.split(' ').collect::<Vec<_>>());
+        let output = command.env("TICKETLOCK_TOKEN", "secret").output().expect("it runs");
+        assert!(!output.status.success());
+        let line = server.wait_for("request refused");
+        assert_eq!(line["call"], call, "{line}");
+        assert!(
+            line["client"].as_str().is_some_and(|it| it.starts_with(client)),
+            "{line}"
+        );
+    }
+}
+
+/// Goal: without an audit log, the actions of operators are in the log even if its level hides all other information.
+#[test]
+fn actions_are_logged_at_every_level() {
+    let mut server = LoggingServer::start_with("memory:", &["--log=error"]);
+    server.run(&["hold", "k", "--for=1h", "--reason=freeze"]);
+    server.run(&["drain"]);
+    let record = server.wait_for("{");
+    assert!(
+        record["message"].as_str().is_some_and(|it| it.contains("freeze")),
+        "{record}"
+    );
+}
+
+/// Goal: a server that waits for its database says so, and ends at a signal or after its time. A wrong URL is not tried again.
+#[test]
+fn a_server_can_wait_for_its_database() {
+    let database = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let url = format!(
+        "postgres://a@{}/a?sslmode=disable",
+        database.local_addr().expect("bound")
+    );
+    std::thread::spawn(move || database.incoming().for_each(drop));
+    let serve = |url: &str, wait| {
+        let mut command = Command::new(binary());
+        command.args([
+            "serve",
+            "--listen=127.0.0.1:0",
+            "--http=off",
+            "--store",
+            url,
+            "--wait-for-store",
+            wait,
+        ]);
+        command
+    };
+    assert_eq!(exit_code(&serve(&url, "100ms").output().expect("it runs")), 1);
+    let invalid = serve(&format!("{url}&prefix=UPPER"), "1h").output();
+    assert_eq!(exit_code(&invalid.expect("it runs")), 78);
+    let mut server = serve(&url, "1h").stderr(Stdio::piped()).spawn().expect("it starts");
+    let mut log = BufReader::new(server.stderr.take().expect("piped")).lines();
+    let is_waiting = log.any(|line| line.expect("text").contains("waiting for the database"));
+    kill_process(Pid::from_child(&server), Signal::TERM).expect("it runs");
+    assert!(server.wait().expect("it ends").success() && is_waiting);
 }

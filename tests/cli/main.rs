@@ -11,3 +11,4 @@ mod options;
 mod restart;
 mod revoke;
 mod store;
+mod texts;

@@ -11,6 +11,8 @@ import urllib.request
 PATH = pathlib.Path(__file__).resolve().parents[2] / "grafana" / "dashboards" / "ticketlock.json"
 PANEL_TYPES = {"timeseries", "stat", "table"}
 METRIC = re.compile(r"\bticketlock_[a-z0-9_]+")
+# Only servers with partitions have these metrics.
+PARTITION_METRICS = {"ticketlock_partition_info", "ticketlock_partition_prefixes"}
 HISTOGRAM_PARTS = re.compile(r"_(bucket|sum|count)$")
 
 
@@ -122,9 +124,11 @@ def find_format_problems(dashboard):
                 found.append(f"{title}: the interval of a rate is not $__rate_interval")
             selectors = re.findall(METRIC.pattern + r"\{([^}]*)\}", target["expr"])
             if len(selectors) != len(METRIC.findall(target["expr"])) or any(
-                'job=~"$job", instance=~"$instance"' not in selector for selector in selectors
+                'job=~"$job", instance=~"$instance"' not in selector and selector != 'job=~".+"' for selector in selectors
             ):
                 found.append(f"{title}: a metric is not filtered by job and instance")
+            if re.search(r"\bprocess_\w+\{[^}]*\}(?! and on \(job, instance\) ticketlock_)", target["expr"]):
+                found.append(f"{title}: the metric of a process also counts other programs")
     return found
 
 
@@ -132,7 +136,7 @@ def find_missing_data(dashboard, prometheus, exposed, start, end, quiet=()):
     """Finds queries without data. Only panels in `quiet` may show zero during the whole time."""
     found = []
     for name in sorted(metric_names(dashboard)):
-        if name not in exposed:
+        if name not in exposed | PARTITION_METRICS:
             found.append(f"{name}: no such metric in /metrics")
     values = variables(dashboard, prometheus)
     for title, expr, legend in queries(dashboard):
@@ -142,6 +146,8 @@ def find_missing_data(dashboard, prometheus, exposed, start, end, quiet=()):
             continue
         series = prometheus.series(expanded, start, end)
         numbers = [value for _, points in series for value in points if not math.isnan(value)]
+        if not numbers and set(METRIC.findall(expr)) <= PARTITION_METRICS:
+            continue
         if not numbers:
             found.append(f"{title}: no data for {expanded}")
         elif title not in quiet and not any(numbers):

@@ -19,6 +19,7 @@ SCRAPES_MIN = 12
 BOUND_SECONDS = 90.0
 # Panels that show zero for a healthy server.
 ZERO_PANELS = {"Connections refused", "Store failures", "Broken invariants", "Log lines dropped", "Take-overs", "Repeated writes"}
+ZERO_PANELS |= {"Prefixes being moved"}
 
 CONFIG = """
 global: {{scrape_interval: 1s, evaluation_interval: 1s}}
@@ -93,7 +94,8 @@ class DashboardTest(unittest.TestCase):
     def test_a_renamed_metric_is_noticed(self):
         """The check above detects each metric that is renamed in a copy of the dashboard."""
         text = json.dumps(dashboard.load())
-        names = sorted({dashboard.HISTOGRAM_PARTS.sub("", name) for name in dashboard.metric_names(json.loads(text))})
+        exposed = dashboard.metric_names(json.loads(text)) - dashboard.PARTITION_METRICS
+        names = sorted({dashboard.HISTOGRAM_PARTS.sub("", name) for name in exposed})
         self.assertGreater(len(names), 10)
         for name in names:
             renamed = json.loads(re.sub(rf"\b{name}", f"{name}_renamed", text))

@@ -171,15 +171,17 @@ class ActionsTest(PageTest):
 
     def test_without_an_access_file_the_page_shows_commands_that_work(self) -> None:
         self.start()
-        key = ODD_TEXTS[1]
+        text = ODD_TEXTS[1] + "\\"
+        key = text + "\u202e"
         self.post("lock", key=key, owner="ann", ttl="60s")
         self.open_key(key)
         self.environment["PATH"] = f"{os.path.dirname(binary('TICKETLOCK_BIN'))}:{os.environ['PATH']}"
         steps = [("Ask to finish", "ann"), ("Take away", "Free."), ("Freeze", "0"), ("Extend", "1"), ("Release", "Free.")]
         for label, then in steps:
-            self.open_action(label, f"{key} step {then}")
+            self.open_action(label, f"{text} step {then}")
             expect(self.page.locator("#refusal")).to_contain_text("only reads")
             command = self.page.locator("#command").inner_text()
+            self.assertNotIn("\u202e", command)
             self.page.locator("#confirm").evaluate("button => { button.hidden = false; button.click(); }")
             expect(self.page.locator("#action-problem")).to_contain_text("no access file")
             self.page.keyboard.press("Escape")

@@ -83,6 +83,11 @@ impl SessionTask {
                         // A proxy may have answered. The next connection can lead to another one.
                         inner.pool.renew_channels();
                     }
+                    if error.as_ref().is_some_and(|it| it.reason() == "UNAUTHENTICATED")
+                        && let Some(token) = self.inner.upgrade().and_then(|it| it.transport.token.clone())
+                    {
+                        token.expire();
+                    }
                     self.session.on_stream_lost();
                     // The token was replaced, or a proxy has cut off a message. Neither affects the next stream.
                     let is_temporary = |error: &Error| {

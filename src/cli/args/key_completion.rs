@@ -17,7 +17,7 @@ Add this to the file that your shell reads at startup:
   zsh   source <(ticketlock completions zsh)
   fish  ticketlock completions fish | source
 
-The keys are those that `ticketlock ls` lists, with settings such as TICKETLOCK_ENDPOINT and TICKETLOCK_TOKEN_FILE. Keys that contain spaces or other special characters of the shell are not completed.";
+The keys are those that `ticketlock ls` lists, with settings such as TICKETLOCK_ENDPOINT and TICKETLOCK_TOKEN_FILE. Keys that start with a hyphen, or contain spaces or other special characters of the shell, are not completed.";
 
 /// Returns the keys that start with the word before the cursor.
 pub fn complete_keys(word: &OsStr) -> Vec<CompletionCandidate> {
@@ -36,8 +36,9 @@ pub fn complete_keys(word: &OsStr) -> Vec<CompletionCandidate> {
     else {
         return Vec::new();
     };
-    // The completion scripts do not quote candidates, so the shell would interpret other characters.
-    let is_plain = |key: &String| key.chars().all(|it| it.is_alphanumeric() || "/_.-@%+,".contains(it));
+    // The completion scripts do not quote candidates, so the shell would interpret other characters. A hyphen would begin an option.
+    let is_plain =
+        |key: &String| !key.starts_with('-') && key.chars().all(|it| it.is_alphanumeric() || "/_.-@%+,".contains(it));
     let locks = serde_json::Deserializer::from_slice(&listed.stdout)
         .into_iter::<Value>()
         .map_while(Result::ok);

@@ -9,7 +9,7 @@ use clap::builder::BoolishValueParser;
 use ticketlock::telemetry::logging::{LogFilter, LogFormat};
 
 use super::limits::LimitArgs;
-use crate::cli::args::values::{StoreUrl, parse_positive, parse_store};
+use crate::cli::args::values::{StoreUrl, parse_duration, parse_positive, parse_store};
 
 #[derive(Debug, clap::Args)]
 #[command(
@@ -74,6 +74,7 @@ pub struct ServeArgs {
     pub insecure: bool,
     /// Path of the unix socket for operators, which only the user of this process can open: for force-unlock, revoke, cancel, hold, drain and backup.
     /// Default: `admin.sock` in the directory of the file store, otherwise a file in $RUNTIME_DIRECTORY, $XDG_RUNTIME_DIR, /run or /tmp.
+    /// If another server uses the path, a number is appended to it.
     #[arg(long, env = "TICKETLOCK_ADMIN_SOCKET", value_name = "FILE")]
     pub admin_socket: Option<PathBuf>,
     /// File that records who has used these commands, and the results. If it cannot be written, the server refuses them. Default: the
@@ -85,6 +86,9 @@ pub struct ServeArgs {
     /// an etcd cluster. With ?partition=NAME, both can have several active servers: see docs/scaling.md. memory: loses them when the server stops.
     #[arg(long, env = "TICKETLOCK_STORE", hide_env_values = true, default_value = "file:ticketlock-data", value_parser = parse_store)]
     pub store: StoreUrl,
+    /// Wait for up to this time at the start if the database does not respond. Default: exit at once.
+    #[arg(long, env = "TICKETLOCK_WAIT_FOR_STORE", value_name = "DURATION", value_parser = parse_duration)]
+    pub wait_for_store: Option<Duration>,
     /// Number of shards of the store, which work in parallel: a power of two from 1 to 1024. It cannot be changed after the
     /// store was created.
     #[arg(long, env = "TICKETLOCK_SHARDS", default_value = "32", value_parser = parse_shards)]

@@ -21,7 +21,7 @@ use tokio::time::{sleep, timeout};
 use super::args::connection::{DEFAULT_ENDPOINT, HOST_FILE};
 use super::args::{LockArgs, OnLost};
 use super::exit;
-use super::output::{Format, print_json, print_message, printable, short_duration};
+use super::output::{Format, print_json, print_message, printable, printable_lines, short_duration};
 use super::signals::{self, ForwardedSignals};
 use super::supervisor::ipc::Job;
 use acquire::{KILL_MARGIN, acquire_soon, command_line, connect};
@@ -34,6 +34,8 @@ const LEASE_UPDATE_EVERY: Duration = Duration::from_secs(1);
 /// Before the program exits, it waits up to this time until the server has released its lock or cancelled its request. After
 /// that, the supervisor tries again.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+/// Bound: characters of the note of the previous holder in the environment. The system starts no program with a variable above 128 KiB.
+const NOTE_CHARACTERS_MAX: usize = 4_096;
 
 pub async fn run(args: Box<LockArgs>, has_default_endpoint: bool) -> anyhow::Result<ExitCode> {
     let started = BootClock.now();
@@ -144,6 +146,13 @@ fn job(client: &Client, guard: &Guard, args: &LockArgs) -> Job {
 
 /// Returns the environment variables of the command.
 fn variables(client: &Client, guard: &Guard) -> Vec<(String, String)> {
+    // Another client has written this text. With a NUL in it, the command could not be started.
+    let note: String = guard
+        .previous_outcome()
+        .note
+        .chars()
+        .take(NOTE_CHARACTERS_MAX)
+        .collect();
     let mut variables = vec![
         ("TICKETLOCK_KEY", guard.key().to_owned()),
         (
@@ -157,7 +166,7 @@ fn variables(client: &Client, guard: &Guard) -> Vec<(String, String)> {
             "TICKETLOCK_PREVIOUS_STATUS",
             guard.previous_outcome().status.as_str().to_owned(),
         ),
-        ("TICKETLOCK_PREVIOUS_NOTE", guard.previous_outcome().note.clone()),
+        ("TICKETLOCK_PREVIOUS_NOTE", printable_lines(&note)),
     ];
     variables.extend(guard.slot().map(|slot| ("TICKETLOCK_SLOT", slot.to_string())));
     variables

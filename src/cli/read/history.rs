@@ -9,12 +9,18 @@ use ticketlock_client::PastEvent;
 use super::watch::{changed_json, end_fields};
 use crate::cli::args::HistoryArgs;
 use crate::cli::client::connect_without_owner;
-use crate::cli::output::{Format, print_json, printable, short_duration, table};
+use crate::cli::output::{Format, print_json, print_message, printable, short_duration, table, with_field};
 
 /// Prints the latest holds and waits that have ended, the latest first.
 pub async fn run(args: HistoryArgs) -> anyhow::Result<ExitCode> {
     let client = connect_without_owner(&args.server).await?;
     let events = client.history(&args.key).await?;
+    let partition = client.partition().await?;
+    if let Some(name) = &partition {
+        print_message(&format!(
+            "this is the history in the partition {name}; events from before a move stay in the earlier one"
+        ));
+    }
     if args.output == Format::Json {
         for past in &events {
             let mut object = changed_json(&past.event);
@@ -23,7 +29,7 @@ pub async fn run(args: HistoryArgs) -> anyhow::Result<ExitCode> {
                 fields.insert("event".to_owned(), past.event.kind.as_str().into());
                 fields.insert("lasted_ms".to_owned(), json!(past.lasted.as_millis()));
             }
-            print_json(&object)?;
+            print_json(&with_field(object, "partition", partition.as_deref()))?;
         }
         return Ok(ExitCode::SUCCESS);
     }

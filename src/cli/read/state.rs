@@ -6,18 +6,21 @@ use std::io::Write as _;
 use std::process::ExitCode;
 
 use serde_json::json;
-use ticketlock_client::{Error, Holder, LockInfo};
+use ticketlock_client::{Client, Error, FailureKind, Holder, LockInfo, PendingRevoke};
 use unicode_normalization::UnicodeNormalization as _;
 
 use crate::cli::args::{HealthArgs, LsArgs, ShowArgs, Sort};
 use crate::cli::client::{connect, connect_without_owner};
 use crate::cli::exit;
 use crate::cli::output::{
-    Format, info_json, mode_text, pairs, print_json, printable, short_duration, shown_key, table,
+    Format, info_json, mode_text, ms, pairs, print_json, print_message, print_scope, printable, shell_word,
+    short_duration, shown_key, table, with_field,
 };
 
 pub async fn ls(args: LsArgs) -> anyhow::Result<ExitCode> {
-    let mut locks = connect_without_owner(&args.server).await?.list(&args.prefix).await?;
+    let client = connect_without_owner(&args.server).await?;
+    let (mut locks, scope) = client.list_with_scope(&args.prefix).await?;
+    scope.iter().for_each(print_scope);
     if let Some(owner) = &args.owner {
         locks.retain(|info| info.holders.iter().any(|it| it.owner == *owner));
     }
@@ -29,7 +32,8 @@ pub async fn ls(args: LsArgs) -> anyhow::Result<ExitCode> {
     let mut stdout = std::io::stdout().lock();
     if args.output == Format::Json {
         for info in &locks {
-            print_json(&info_json(info))?;
+            let partition = scope.as_ref().map(|it| it.partition.as_str());
+            print_json(&with_field(info_json(info), "partition", partition))?;
         }
         return Ok(ExitCode::SUCCESS);
     }
@@ -86,9 +90,13 @@ fn ls_rows(info: &LockInfo) -> Vec<Vec<String>> {
 pub async fn show(args: ShowArgs) -> anyhow::Result<ExitCode> {
     let client = connect(&args.connection).await?;
     let info = client.get(&args.key).await?;
+    let revokes = pending_revokes(&client, &info).await;
     let mut stdout = std::io::stdout();
     if args.output == Format::Json {
-        print_json(&info_json(&info))?;
+        let revoke =
+            |it: PendingRevoke| json!({ "fencing_token": it.fencing_token, "by": it.by, "left_ms": ms(it.left) });
+        let revokes = revokes.map(|all| all.into_iter().map(revoke).collect::<Vec<_>>());
+        print_json(&with_field(info_json(&info), "revokes", revokes))?;
         return Ok(ExitCode::SUCCESS);
     }
     if info.holders.is_empty() && info.waiters_total == 0 && info.lock_delay_left.is_none() {
@@ -103,11 +111,9 @@ pub async fn show(args: ShowArgs) -> anyhow::Result<ExitCode> {
     if let Some(left) = info.lock_delay_left {
         writeln!(
             stdout,
-            "blocked for another {} by the lock delay or minimum hold time of the last holder. To unblock it now: \
-             ticketlock force-unlock {} --token {} --reason REASON",
+            "blocked for another {} by the lock delay or minimum hold time of the last holder. To unblock it now: {}",
             short_duration(left),
-            printable(&args.key),
-            info.lock_delay_token.unwrap_or_default()
+            force_unlock_command(&args.key, info.lock_delay_token.unwrap_or_default())
         )?;
     }
     write!(stdout, "{}", table(&show_rows(&info)))?;
@@ -117,6 +123,9 @@ pub async fn show(args: ShowArgs) -> anyhow::Result<ExitCode> {
     ];
     for holder in info.holders.iter().filter(|it| it.recovered) {
         writeln!(stdout, "{}", recovered_hint(&info.key, holder))?;
+    }
+    for revoke in revokes.iter().flatten() {
+        writeln!(stdout, "{}", describe_revoke(&info, revoke))?;
     }
     for (total, shown, verb) in shown {
         let hidden = total.saturating_sub(u64::try_from(shown)?);
@@ -137,15 +146,55 @@ pub async fn show(args: ShowArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
+/// Returns the deadlines of `revoke`, or `None` if the server does not tell them.
+async fn pending_revokes(client: &Client, info: &LockInfo) -> Option<Vec<PendingRevoke>> {
+    if info.holders.is_empty() {
+        return Some(Vec::new());
+    }
+    // An older server with an access file refuses the calls that it does not know.
+    let unknown_call = [FailureKind::Unimplemented, FailureKind::PermissionDenied];
+    match client.pending_revokes(&info.key).await {
+        Ok(revokes) => return Some(revokes),
+        Err(Error::Failed(failure)) if unknown_call.contains(&failure.kind) => {}
+        Err(error) => print_message(&format!(
+            "cannot tell if a holder was asked to release the lock: {error}"
+        )),
+    }
+    None
+}
+
+fn describe_revoke(info: &LockInfo, revoke: &PendingRevoke) -> String {
+    let holder = info.holders.iter().find(|it| it.fencing_token == revoke.fencing_token);
+    let by = if revoke.by.is_empty() {
+        "an operator"
+    } else {
+        &revoke.by
+    };
+    printable(&format!(
+        "{} was asked by {by} to release the lock, and loses it in {}",
+        holder.map_or("a holder", |it| &it.owner),
+        short_duration(revoke.left)
+    ))
+}
+
+/// Returns a command that the operator can paste into a shell, whatever the key contains.
+fn force_unlock_command(key: &str, token: u64) -> String {
+    let (word, options) = (shell_word(key), format!("--token {token} --reason REASON"));
+    if key.starts_with('-') {
+        format!("ticketlock force-unlock {options} -- {word}")
+    } else {
+        format!("ticketlock force-unlock {word} {options}")
+    }
+}
+
 /// Describes a holder that has not reconnected since a restart of the server, and how to end its lock.
 fn recovered_hint(key: &str, holder: &Holder) -> String {
     format!(
         "{} has not been heard from since the server restarted. Unless it reconnects, the lock ends in {}. \
-         To end it now: ticketlock force-unlock {} --token {} --reason REASON",
+         To end it now: {}",
         printable(&holder.owner),
         short_duration(holder.lease_left),
-        printable(key),
-        holder.fencing_token
+        force_unlock_command(key, holder.fencing_token)
     )
 }
 
@@ -209,9 +258,9 @@ fn or_dash(text: &str) -> String {
 pub async fn health(args: HealthArgs) -> anyhow::Result<ExitCode> {
     let client = connect(&args.connection).await?;
     let is_serving = client.health().await?;
-    let info = match client.server_info().await {
-        Ok(info) => Some(info),
-        Err(error) if error.is_unavailable() => None,
+    let (info, partition) = match tokio::try_join!(biased; client.server_info(), client.partition()) {
+        Ok((info, partition)) => (Some(info), partition),
+        Err(error) if error.is_unavailable() => (None, None),
         Err(error) => return Err(Error::into(error)),
     };
     let mut stdout = std::io::stdout().lock();
@@ -224,6 +273,7 @@ pub async fn health(args: HealthArgs) -> anyhow::Result<ExitCode> {
                 "active_ms": info.as_ref().and_then(|it| u64::try_from(it.active_for?.as_millis()).ok()),
                 "version": info.as_ref().map(|it| it.version.clone()),
                 "store": info.as_ref().map(|it| it.store.clone()),
+                "partition": partition,
                 "shards": info.as_ref().map(|it| it.shards),
                 "uptime_ms": info.as_ref().and_then(|it| u64::try_from(it.uptime.as_millis()).ok()),
             });
@@ -232,10 +282,11 @@ pub async fn health(args: HealthArgs) -> anyhow::Result<ExitCode> {
         Format::Table => match info {
             Some(it) => writeln!(
                 stdout,
-                "{status} {} {} store={} up {}, active for {}",
+                "{status} {} {} store={}{} up {}, active for {}",
                 client.server_url(),
                 it.version,
                 it.store,
+                partition.map(|name| format!(" partition={name}")).unwrap_or_default(),
                 short_duration(it.uptime),
                 short_duration(it.active_for.unwrap_or_default())
             )?,

@@ -1,20 +1,23 @@
 //! The subcommand `ticketlock watch`, which prints events of locks.
 
 use std::process::ExitCode;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use serde_json::{Value, json};
 use ticketlock_client::{
     Client, Error, EventEnd, LockEvent, LockInfo, LostReason, Obstacle, OutcomeStatus, WatchChange, WatchEvent,
 };
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::cli::args::WatchArgs;
 use crate::cli::client::{RETRY_PAUSE, connect, is_moving};
 use crate::cli::output::{
     Format, info_json, mode_json, mode_text, outcome_json, pair, pairs, print_json, print_line, print_message,
-    printable, shown_key,
+    print_scope, printable, shown_key, with_field,
 };
+
+/// The interval at which a watch without events checks if a part of its keys was moved to another partition.
+const SCOPE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Prints events until the reader closes standard output. Reconnects if the server restarts.
 pub async fn run(args: WatchArgs) -> anyhow::Result<ExitCode> {
@@ -39,8 +42,18 @@ pub async fn run(args: WatchArgs) -> anyhow::Result<ExitCode> {
 /// Prints events until the server ends the watch.
 async fn print_events(client: &Client, args: &WatchArgs, is_connected: &mut bool) -> anyhow::Result<()> {
     let mut watch = client.watch(&args.prefix).await?;
-    while let Some(event) = watch.next().await {
-        let event = event?;
+    let mut scope = None;
+    loop {
+        let next = timeout(SCOPE_CHECK_INTERVAL, watch.next()).await;
+        if watch.scope() != scope.as_ref() {
+            scope = watch.scope().cloned();
+            scope.iter().for_each(print_scope);
+        }
+        let event = match next {
+            Ok(Some(event)) => event?,
+            Ok(None) => return Ok(()),
+            Err(_) => continue,
+        };
         if !*is_connected {
             *is_connected = true;
             print_message("reconnected; the current state follows");
@@ -49,12 +62,12 @@ async fn print_events(client: &Client, args: &WatchArgs, is_connected: &mut bool
                 print_json(&json!({ "time": now(), "event": "resync", "shard": null }))?;
             }
         }
+        let partition = scope.as_ref().map(|it| it.partition.as_str());
         match args.output {
-            Format::Json => print_json(&json_line(&event))?,
+            Format::Json => print_json(&with_field(json_line(&event), "partition", partition))?,
             Format::Table => text_line(&event).map_or(Ok(()), |line| print_line(&line))?,
         }
     }
-    Ok(())
 }
 
 /// Returns the current time. Events do not contain a time, so they are printed with the time at which they arrive.

@@ -9,12 +9,17 @@ use ticketlock_client::WaitStep;
 use crate::cli::args::WhyArgs;
 use crate::cli::client::connect_without_owner;
 use crate::cli::lock::progress::describe_holders;
-use crate::cli::output::{Format, info_json, print_json, printable, short_duration, shown_key};
+use crate::cli::output::{Format, info_json, print_json, print_message, printable, short_duration, shown_key};
 
 /// Prints the holders of a key, and the keys for which they wait themselves.
 pub async fn run(args: WhyArgs) -> anyhow::Result<ExitCode> {
     let client = connect_without_owner(&args.server).await?;
     let explanation = client.explain_wait(&args.key).await?;
+    if let Some(name) = client.partition().await? {
+        print_message(&format!(
+            "these are the waits in the partition {name}; a holder may also wait for keys of other partitions"
+        ));
+    }
     if args.output == Format::Json {
         let steps = explanation
             .steps

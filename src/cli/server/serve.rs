@@ -35,6 +35,8 @@ use crate::cli::signals::ServerSignals;
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(9);
 /// The process ends this long after a signal, whatever it is doing.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The pause before the next attempt to reach the database at the start.
+const STORE_RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// File descriptors that clients of the API cannot use: for the store, the HTTP server and the log.
 const RESERVED_FILES: u32 = 128;
 
@@ -71,29 +73,20 @@ pub async fn run(args: ServeArgs, settings: Settings) -> anyhow::Result<ExitCode
         .clone()
         .unwrap_or_else(|| default_address(&grpc, config.tls.is_some()));
     let is_new = matches!(&args.store, StoreUrl::File(dir) if !file::exists(dir));
-    let opened = open_store(&args.store, address, &ids, config.shards).await;
-    let (store, store_failure) = opened.map_err(|error| match error.downcast_ref() {
-        // A database that does not respond may be started later.
-        Some(DriverError::Unknown(_)) => error,
-        _ => ConfigurationError(error).into(),
-    })?;
+    let open = async || open_store(&args.store, address.clone(), &ids, config.shards).await;
+    let (store, store_failure) = tokio::select! {
+        biased;
+        opened = wait_for_store(open, args.wait_for_store.unwrap_or_default()) => opened?,
+        () = until_stopped(&mut signals, has_terminal), if args.wait_for_store.is_some() => return Ok(ExitCode::SUCCESS),
+    };
     let addresses = ready_line(&grpc, http.as_ref())?;
     let server = Server::start(store, config, ids).await?;
     log_store(&args.store, is_new, &server);
     print_ready(&addresses);
     let (reloader, log_filter) = (server.reloader(), log.filter_handle());
     let serving = server.run(grpc, http, async move {
-        loop {
-            match signals.next().await {
-                // SIGHUP also means that the terminal of the server was closed. Then it stops.
-                Signal::HUP if std::io::stderr().is_terminal() == has_terminal => {
-                    reload(&settings, &reloader, &log_filter).await;
-                }
-                signal => {
-                    let name = format!("{signal:?}").replace("Signal::", "SIG");
-                    return tracing::info!(signal = name.trim_matches('"'), "received a signal to stop");
-                }
-            }
+        while wants_reload(&mut signals, has_terminal).await {
+            reload(&settings, &reloader, &log_filter).await;
         }
     });
     tokio::select! {
@@ -107,6 +100,48 @@ pub async fn run(args: ServeArgs, settings: Settings) -> anyhow::Result<ExitCode
         result = serving => result?,
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Waits for a signal. Returns true if it asks to read the settings again, and false if the server has to stop.
+async fn wants_reload(signals: &mut ServerSignals, has_terminal: bool) -> bool {
+    match signals.next().await {
+        // SIGHUP also means that the terminal of the server was closed. Then it stops.
+        Signal::HUP if std::io::stderr().is_terminal() == has_terminal => true,
+        signal => {
+            let name = format!("{signal:?}").replace("Signal::", "SIG");
+            tracing::info!(signal = name.trim_matches('"'), "received a signal to stop");
+            false
+        }
+    }
+}
+
+/// Waits for a signal to stop while the server is starting.
+async fn until_stopped(signals: &mut ServerSignals, has_terminal: bool) {
+    while wants_reload(signals, has_terminal).await {
+        tracing::warn!("the configuration is not read again before the server has started");
+    }
+}
+
+/// Repeats `open` for up to `limit` while the database does not respond. All other errors are faults of the configuration.
+async fn wait_for_store<T>(open: impl AsyncFn() -> anyhow::Result<T>, limit: Duration) -> anyhow::Result<T> {
+    let (clock, mut logged) = (Clock::new(), String::new());
+    let end = clock.now().after(limit);
+    loop {
+        let error = match open().await {
+            Ok(opened) => return Ok(opened),
+            Err(error) => error,
+        };
+        match error.downcast_ref::<DriverError>() {
+            Some(DriverError::Unknown(_)) if clock.now() >= end => return Err(error),
+            Some(DriverError::Unknown(problem)) if *problem == logged => {}
+            Some(DriverError::Unknown(problem)) => {
+                tracing::warn!(problem, "waiting for the database");
+                logged.clone_from(problem);
+            }
+            _ => return Err(ConfigurationError(error).into()),
+        }
+        clock.sleep(STORE_RETRY_PAUSE).await;
+    }
 }
 
 /// Tells the operator which directory is used, and what it contains.

@@ -317,6 +317,7 @@ pub fn watch_response(event: WatchEvent, bytes_max: usize) -> v1::WatchLocksResp
         epoch: event.epoch,
         revision: event.revision,
         event: Some(content),
+        scope: None,
     }
 }
 
@@ -330,6 +331,7 @@ pub fn history(past: Vec<PastTicket>, bytes_max: usize) -> v1::GetHistoryRespons
     });
     v1::GetHistoryResponse {
         events: events.collect(),
+        scope: None,
     }
 }
 

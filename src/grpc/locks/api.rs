@@ -16,6 +16,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::calls::{self, REPLY_OVERHEAD_BYTES, WAITERS_PER_READ};
 use super::keepalive::QuietTimer;
+use super::scope::{self, WatchedScope};
 use super::server_info::{is_own_address, server_info};
 use super::session::SessionResponses;
 use super::streams::{CountedStream, LockResponses, WatchResponses};
@@ -103,7 +104,8 @@ impl LockApi {
         let limits = self.stream_limits(&request);
         let mut request = requests::lock_with_options(request.into_inner(), &limits)?;
         self.identify(&connection, &caller, &mut request)?;
-        let stream = CountedStream::for_lock(&connection, &self.telemetry, &limits)?;
+        let mut stream = CountedStream::for_lock(&connection, &self.telemetry, &limits)?;
+        stream.require(&caller, Permission::Acquire, Some(&request.spec.key));
         let shard = self.service.shards().shard_of(&request.spec.key);
         let mode = request.spec.mode;
         let probe: DetachProbe = Arc::new(move || connection.detach_cause());
@@ -221,8 +223,14 @@ impl LockApi {
             None => calls::check_prefix(&self.service, &caller, &prefix)?,
         }
         let limit = requests::result_limit("limit", request.limit, limits.page_default, &limits)?;
+        let scope = match key {
+            Some(_) => scope::of_own_key(&self.service),
+            None => scope::of_prefix(&self.service, &prefix),
+        };
+        let scope_bytes = scope.as_ref().map_or(0, |it| it.encoded_len() + 8);
         let past = self.service.history(key, prefix, limit).await?;
-        Ok(responses::history(past, limits.reply_bytes_max))
+        let events = responses::history(past, limits.reply_bytes_max.saturating_sub(scope_bytes)).events;
+        Ok(v1::GetHistoryResponse { events, scope })
     }
 
     async fn read_token_status(
@@ -235,6 +243,13 @@ impl LockApi {
         calls::check_key(&self.service, &caller, Permission::Check, &key)?;
         let token = requests::token("fencing_token", request.fencing_token)?;
         Ok(responses::checked_token(self.service.check_token(&key, token).await?))
+    }
+
+    fn empty_page(&self, prefix: &str) -> v1::ListLocksResponse {
+        v1::ListLocksResponse {
+            scope: scope::of_prefix(&self.service, prefix),
+            ..v1::ListLocksResponse::default()
+        }
     }
 
     /// Reads the keys with the most waiters, or as many as fit into a reply.
@@ -251,7 +266,7 @@ impl LockApi {
             .limits()
             .reply_bytes_max
             .saturating_sub(REPLY_OVERHEAD_BYTES);
-        let mut page = v1::ListLocksResponse::default();
+        let mut page = self.empty_page(prefix);
         for key in self.service.most_contended(prefix, limit).await? {
             let state = self.service.get(&key, waiters_limit, None).await?;
             let info = responses::lock_info(state, bytes_left);
@@ -276,7 +291,7 @@ impl LockApi {
         let mut after = requests::page_token(&request.page_token, limits)?;
         let bytes_max = limits.reply_bytes_max.saturating_sub(REPLY_OVERHEAD_BYTES);
         let keys_per_read = (WAITERS_PER_READ / waiters_limit.max(1)).clamp(1, KEYS_PER_READ_MAX);
-        let mut page = v1::ListLocksResponse::default();
+        let mut page = self.empty_page(&prefix);
         let mut bytes = 0;
         loop {
             // One more key than requested shows that there is a next page.
@@ -322,10 +337,13 @@ impl LockApi {
     fn open_watch(&self, request: &Request<v1::WatchLocksRequest>) -> Result<WatchResponses, ApiError> {
         let limits = &self.stream_limits(request);
         let prefix = requests::prefix(&request.get_ref().prefix, limits)?;
-        calls::check_prefix(&self.service, &caller_of(request), &prefix)?;
-        let stream = CountedStream::for_watch(&connection_of(request)?, &self.telemetry, limits)?;
+        let caller = caller_of(request);
+        calls::check_prefix(&self.service, &caller, &prefix)?;
+        let mut stream = CountedStream::for_watch(&connection_of(request)?, &self.telemetry, limits)?;
+        stream.require(&caller, Permission::Inspect, Some(&prefix));
         let bytes_max = limits.reply_bytes_max.saturating_sub(REPLY_OVERHEAD_BYTES);
-        let mut responses = WatchResponses::new(self.service.watch(prefix)?, stream, bytes_max);
+        let mut responses = WatchResponses::new(self.service.watch(Arc::clone(&prefix))?, stream, bytes_max);
+        responses.scope = Some(WatchedScope::new(self.service.clone(), prefix));
         if request.get_ref().keepalive {
             responses.quiet = QuietTimer::new(self.service.clock(), self.service.config().quiet_max());
         }

@@ -3,6 +3,7 @@
 pub mod api;
 pub(super) mod calls;
 mod keepalive;
+pub(super) mod scope;
 pub mod server_info;
 pub mod session;
 mod session_protocol;

@@ -32,6 +32,8 @@ pub fn server_info(service: &Service, admin_socket: Option<&Path>) -> v1::GetSer
         uptime: Some(responses::proto_duration(uptime)),
         limits: limits(&service.limits()),
         admin_socket: admin_socket.map(|path| path.display().to_string()).unwrap_or_default(),
+        boot_id: service.boot_id().to_vec(),
+        partition: store.partition().map(|it| it.name().to_owned()).unwrap_or_default(),
     }
 }
 

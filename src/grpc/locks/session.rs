@@ -113,7 +113,7 @@ impl SessionResponses {
     /// Ends the session, with the status of an error if there is one.
     fn end(&mut self, error: Option<ApiError>) -> NextResponse {
         self.has_ended = true;
-        Poll::Ready(error.map(|error| Err(self.protocol.final_status(error))))
+        Poll::Ready(error.map(|error| Err(self.protocol.stream.final_status(error))))
     }
 }
 
@@ -127,6 +127,10 @@ impl Stream for SessionResponses {
         }
         if this.steps >= STEPS_PER_TURN {
             return this.end_turn(context);
+        }
+        if let Err(status) = this.protocol.check_access(context) {
+            this.has_ended = true;
+            return Poll::Ready(Some(Err(status)));
         }
         if let Err(failure) = this.read_requests(context) {
             return this.end(Some(failure.into()));

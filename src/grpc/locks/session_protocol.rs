@@ -13,9 +13,10 @@ use ticketlock_proto::v1::session_event::Event as CallEvent;
 use tonic::Status;
 
 use super::calls::{self, REPLY_OVERHEAD_BYTES, WAITERS_PER_READ};
+use super::scope;
 use super::session_responses::{self, ResponseBuffer};
 use super::streams::CountedStream;
-use crate::access::Caller;
+use crate::access::{Caller, Permission};
 use crate::config::limits::Limits;
 use crate::grpc::convert::{requests, responses};
 use crate::service::{CallReply, Service, ServiceError, Session, SessionItem};
@@ -34,7 +35,9 @@ pub(super) struct Protocol {
     pub buffer: ResponseBuffer,
     telemetry: Arc<Telemetry>,
     caller: Caller,
-    stream: CountedStream,
+    pub stream: CountedStream,
+    /// The scope of the list that is being read. A session reads one at a time.
+    list_scope: Option<v1::PartitionScope>,
     /// Set by the first message, which contains `Hello`.
     identity: Option<SessionIdentity>,
     /// Reused, to avoid an allocation per message.
@@ -57,9 +60,10 @@ impl Protocol {
         session: Session,
         service: Service,
         telemetry: Arc<Telemetry>,
-        stream: CountedStream,
+        mut stream: CountedStream,
         caller: Caller,
     ) -> Self {
+        stream.require(&caller, Permission::Acquire, None);
         let bytes_max = service.limits().reply_bytes_max.saturating_sub(REPLY_OVERHEAD_BYTES);
         Self {
             session,
@@ -68,10 +72,27 @@ impl Protocol {
             telemetry,
             caller,
             stream,
+            list_scope: None,
             identity: None,
             items: Vec::new(),
             measured: None,
         }
+    }
+
+    /// Returns the status that ends the session if its token is gone, or a rule that one of its locks may need.
+    #[inline]
+    pub(super) fn check_access(&mut self, context: &mut Context<'_>) -> Result<(), Status> {
+        let Err(failure) = self.stream.check_access(context) else {
+            return Ok(());
+        };
+        if failure.reason != ErrorReason::PermissionDenied {
+            return Err(self.stream.deny(failure.into()));
+        }
+        if self.session.holding() + self.session.waiting() > 0 {
+            return Err(self.stream.deny(ApiError::rules_changed(&failure)));
+        }
+        self.stream.access.iter_mut().for_each(|access| access.clear());
+        self.check_access(context)
     }
 
     /// Handles everything in a message except its calls. An error ends the session.
@@ -84,8 +105,7 @@ impl Protocol {
             (Some(_), Some(_)) => return invalid("only allowed in the first message"),
             (None, None) => return invalid("missing in the first message"),
         }
-        // Otherwise, the leases end.
-        if message.heartbeat && self.caller.is_valid() {
+        if message.heartbeat {
             self.session.heartbeat();
         }
         Ok(())
@@ -146,6 +166,9 @@ impl Protocol {
                 let connection = self.stream.connection();
                 calls::admit_lock(&self.service, &self.caller, &mut request, connection)?;
                 check_limits(&self.session, limits)?;
+                if let Some(access) = &mut self.stream.access {
+                    access.add_key(&request.spec.key);
+                }
                 self.session.lock_with_kind(StreamKind::Session, id, request);
             }
             Some(Call::Unlock(request)) => {
@@ -175,6 +198,7 @@ impl Protocol {
                 let after = requests::page_token(&request.page_token, limits)?;
                 // Bound: waiters per page. So the page may be shorter than requested.
                 let page = page.min((WAITERS_PER_READ / waiters.max(1)).max(1));
+                self.list_scope = scope::of_prefix(&self.service, &prefix);
                 self.session.list(id, prefix, after.map(Arc::from), page, waiters);
             }
             None => {
@@ -187,8 +211,7 @@ impl Protocol {
 
     fn send_error(&mut self, id: u64, error: ApiError) {
         self.telemetry.count_error(error.reason);
-        self.telemetry
-            .log_refusal(self.stream.client(), error.reason.name(), &error.message);
+        self.stream.log_refusal(&error);
         self.send_event(id, 0, CallEvent::Error(session_responses::call_error(error)));
     }
 
@@ -254,7 +277,10 @@ impl Protocol {
             CallReply::List(wanted, Ok(views), _reservation) => {
                 let bytes_max = self.service.limits().reply_bytes_max;
                 let bytes_max = bytes_max.saturating_sub(2 * REPLY_OVERHEAD_BYTES);
-                CallEvent::List(session_responses::locks_page(views, wanted, bytes_max))
+                CallEvent::List(v1::ListLocksResponse {
+                    scope: self.list_scope.take(),
+                    ..session_responses::locks_page(views, wanted, bytes_max)
+                })
             }
             CallReply::Heartbeat(result) => return self.buffer.set_heartbeat(result),
             CallReply::Draining(left) => return self.buffer.set_draining(left),
@@ -266,13 +292,6 @@ impl Protocol {
             | CallReply::List(_, Err(error), _) => return self.send_error(id, error.into()),
         };
         self.send_event(id, as_of, event);
-    }
-
-    /// Logs and counts the error that ends the session.
-    pub(super) fn final_status(&self, error: ApiError) -> Status {
-        self.telemetry
-            .log_refusal(self.stream.client(), error.reason.name(), &error.message);
-        self.telemetry.error_status(error)
     }
 }
 

@@ -1,4 +1,4 @@
-//! The responses of `Lock` and `WatchLocks`, and the limits for long-lived streams of a connection.
+//! The responses of `Lock` and `WatchLocks`, and what all long-lived streams share: their limits, permissions and errors.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -14,13 +14,15 @@ use tonic::Status;
 
 use super::calls;
 use super::keepalive::QuietTimer;
-use crate::access::Caller;
+use super::scope::WatchedScope;
+use crate::access::stream::StreamAccess;
+use crate::access::{Caller, Permission};
 use crate::config::limits::Limits;
 use crate::grpc::convert::responses;
 use crate::grpc::net::connection::Connection;
 use crate::service::{LockItem, LockStream, ServiceError, WatchStream};
-use crate::status::{ErrorReason, Failure};
-use crate::telemetry::{Rpc, Telemetry};
+use crate::status::{ApiError, ErrorReason, Failure};
+use crate::telemetry::{RefusedCall, Rpc, Telemetry};
 
 /// Counts a long-lived stream towards the limits of its connection until it is dropped.
 pub struct CountedStream {
@@ -28,6 +30,8 @@ pub struct CountedStream {
     telemetry: Arc<Telemetry>,
     rpc: Rpc,
     ticket_state: TicketState,
+    /// `None` without an access file.
+    pub(super) access: Option<Box<StreamAccess>>,
 }
 
 /// The state of the ticket that belongs to a stream.
@@ -102,6 +106,42 @@ impl CountedStream {
         &self.connection
     }
 
+    /// Makes the stream depend on the token of its client, and on a permission for a key or a prefix.
+    pub(super) fn require(&mut self, caller: &Caller, permission: Permission, prefix: Option<&Arc<str>>) {
+        let access = || StreamAccess::new(caller.clone(), permission, prefix.cloned(), self.connection.clock());
+        self.access = (!caller.is_unrestricted()).then(access).map(Box::new);
+    }
+
+    /// Call this before each message. After an error, the stream must end with [`deny`](Self::deny).
+    #[inline]
+    pub(super) fn check_access(&mut self, context: &mut Context<'_>) -> Result<(), Failure> {
+        self.access.as_mut().map_or(Ok(()), |access| access.check(context))
+    }
+
+    /// Returns the status for a stream that has lost its permission. Its locks stay, because the client still relies on their leases.
+    pub(super) fn deny(&self, error: ApiError) -> Status {
+        if matches!(self.ticket_state, TicketState::Holding | TicketState::Session) {
+            self.connection.unread_responses().end_response();
+        }
+        self.final_status(error)
+    }
+
+    /// Logs and counts the error that ends the stream.
+    pub(super) fn final_status(&self, error: ApiError) -> Status {
+        self.log_refusal(&error);
+        self.telemetry.error_status(error)
+    }
+
+    pub(super) fn log_refusal(&self, error: &ApiError) {
+        let call = RefusedCall {
+            client: self.client(),
+            identity: self.access.as_ref().and_then(|it| it.caller.identity()),
+            name: Some(self.rpc.label()),
+        };
+        self.telemetry
+            .log_refused_call(&call, error.reason.name(), &error.message);
+    }
+
     /// Counts a stream. Some streams of each connection are reserved for unary calls, so that an unlock is always possible.
     fn open(
         connection: &Arc<Connection>,
@@ -117,6 +157,7 @@ impl CountedStream {
             telemetry: Arc::clone(telemetry),
             rpc,
             ticket_state: TicketState::None,
+            access: None,
         };
         let limit = limits
             .streams_per_connection_max
@@ -202,6 +243,10 @@ impl LockResponses {
         if self.has_ended {
             return Poll::Ready(None);
         }
+        if let Err(failure) = self.stream.check_access(context) {
+            self.has_ended = true;
+            return Poll::Ready(Some(Err(self.stream.deny(failure.into()))));
+        }
         let item = match ready!(Pin::new(&mut self.events).poll_next(context)) {
             None => return Poll::Ready(None),
             Some(Err(error)) => return Poll::Ready(Some(Err(self.fail(error)))),
@@ -231,7 +276,7 @@ impl LockResponses {
     /// Ends the stream with an error status.
     fn fail(&mut self, error: ServiceError) -> Status {
         self.has_ended = true;
-        self.stream.telemetry.error_status(error.into())
+        self.stream.final_status(error.into())
     }
 }
 
@@ -253,6 +298,7 @@ pub struct WatchResponses {
     /// Bound: size of one message.
     bytes_max: usize,
     pub(super) quiet: QuietTimer,
+    pub(super) scope: Option<WatchedScope>,
 }
 
 impl WatchResponses {
@@ -264,6 +310,7 @@ impl WatchResponses {
             stream,
             bytes_max,
             quiet: QuietTimer::default(),
+            scope: None,
         }
     }
 }
@@ -273,11 +320,17 @@ impl Stream for WatchResponses {
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = self.get_mut();
+        if let Err(failure) = this.stream.check_access(context) {
+            return Poll::Ready(Some(Err(this.stream.deny(failure.into()))));
+        }
         let next = Pin::new(&mut this.events).poll_next(context).map(|event| match event {
             None => None,
-            Some(Err(error)) => Some(Err(this.stream.telemetry.error_status(error.into()))),
+            Some(Err(error)) => Some(Err(this.stream.final_status(error.into()))),
             Some(Ok(event)) => Some(Ok(responses::watch_response(event, this.bytes_max))),
         });
-        this.quiet.or_empty(next, context)
+        this.quiet.or_empty(next, context).map_ok(|mut message| {
+            message.scope = this.scope.as_mut().and_then(WatchedScope::take_change);
+            message
+        })
     }
 }

@@ -7,8 +7,9 @@ use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use rustix::process::geteuid;
-use tokio::net::{UnixListener, UnixSocket};
+use tokio::net::{UnixListener, UnixSocket, UnixStream};
 
 use super::connection::{Accepted, Listen, Peer};
 use crate::store::BoxFuture;
@@ -17,31 +18,48 @@ use crate::store::BoxFuture;
 const BACKLOG: u32 = 1024;
 /// The interval at which a socket that was removed, for example by a cleanup of `/tmp`, is created again.
 const RESTORE_INTERVAL: Duration = Duration::from_secs(1);
+/// Bound: servers on one machine that want the same path.
+const SERVERS_MAX: u32 = 100;
 
-/// Accepts connections of operators. Removes the socket when it is dropped.
+/// Accepts connections of operators. Removes its socket when it is dropped.
 pub struct AdminSocket {
     listener: UnixListener,
     path: PathBuf,
+    /// Distinguishes the socket from one that another server has created at the same path.
+    file: FileId,
     /// The owner of the directory of the socket.
     directory_owner: u32,
 }
 
 impl AdminSocket {
-    /// Creates the socket. A socket of an earlier server at this path is replaced.
+    /// Creates the socket. One that an earlier server has left at this path is replaced. If it is still in use, the error is
+    /// [`io::ErrorKind::AddrInUse`].
     pub fn bind(path: &Path) -> io::Result<Self> {
-        if let Err(error) = fs::remove_file(path)
-            && error.kind() != io::ErrorKind::NotFound
-        {
-            return Err(error);
-        }
-        let listener = listen(path)?;
+        let (listener, file) = listen(path)?;
         let path = fs::canonicalize(path)?;
         let directory_owner = fs::metadata(path.with_file_name(""))?.uid();
         Ok(Self {
             listener,
             path,
+            file,
             directory_owner,
         })
+    }
+
+    /// As [`bind`](Self::bind), but while the path is in use, it continues with `PATH.2`, `PATH.3` and so on.
+    pub(in crate::grpc) fn bind_unused(wanted: &Path) -> io::Result<Self> {
+        let mut path = wanted.to_owned();
+        for number in 2..=SERVERS_MAX {
+            match Self::bind(&path) {
+                Err(error) if error.kind() == io::ErrorKind::AddrInUse => {}
+                bound => return bound,
+            }
+            let mut next = wanted.as_os_str().to_owned();
+            next.push(format!(".{number}"));
+            tracing::warn!(?path, ?next, "another server uses this socket for operators");
+            path = next.into();
+        }
+        Self::bind(&path)
     }
 
     /// Returns the path for a server with this port, in a directory that only its user can open. The temporary directory is the last
@@ -66,14 +84,18 @@ impl AdminSocket {
 
     /// Creates the socket again if it was removed, but not in a directory that another user has created in the meantime.
     fn restore(&mut self) -> io::Result<()> {
-        let Some(dir) = self.path.parent().filter(|_| !self.path.exists()) else {
+        let Some(dir) = self.path.parent().filter(|_| !self.is_at_path()) else {
             return Ok(());
         };
         if !fs::symlink_metadata(dir).is_ok_and(|found| found.uid() == self.directory_owner) {
             create_private(dir)?;
         }
-        self.listener = listen(&self.path)?;
+        (self.listener, self.file) = listen(&self.path)?;
         Ok(())
+    }
+
+    fn is_at_path(&self) -> bool {
+        file_id(&self.path).is_ok_and(|found| found == self.file)
     }
 
     /// Returns the absolute path.
@@ -85,8 +107,10 @@ impl AdminSocket {
 
 impl Drop for AdminSocket {
     fn drop(&mut self) {
-        // After an error, the next server replaces the file.
-        let _ = fs::remove_file(&self.path);
+        if self.is_at_path() {
+            // After an error, the next server replaces the file.
+            let _ = fs::remove_file(&self.path);
+        }
     }
 }
 
@@ -111,12 +135,27 @@ impl Listen for AdminSocket {
     }
 }
 
-fn listen(path: &Path) -> io::Result<UnixListener> {
+/// The device and the inode of a file.
+type FileId = (u64, u64);
+
+fn file_id(path: &Path) -> io::Result<FileId> {
+    fs::symlink_metadata(path).map(|found| (found.dev(), found.ino()))
+}
+
+/// Creates a socket. A file at this path is only replaced if no process listens there.
+fn listen(path: &Path) -> io::Result<(UnixListener, FileId)> {
+    // The system answers at once. A server that is stopped or overloaded still counts as listening.
+    match UnixStream::connect(path).now_or_never() {
+        Some(Err(error)) if error.kind() == io::ErrorKind::NotFound => {}
+        Some(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => fs::remove_file(path)?,
+        Some(Err(error)) if error.kind() != io::ErrorKind::WouldBlock => return Err(error),
+        _ => return Err(io::ErrorKind::AddrInUse.into()),
+    }
     // Order: nobody can connect before `listen`. A umask would also apply to the files that other threads create.
     let socket = UnixSocket::new_stream()?;
     socket.bind(path)?;
     fs::set_permissions(path, fs::Permissions::from_mode(0o600))?;
-    socket.listen(BACKLOG)
+    Ok((socket.listen(BACKLOG)?, file_id(path)?))
 }
 
 /// Creates a directory if it is missing, and checks that this user, and no other, can create files in it.

@@ -1,5 +1,4 @@
-//! Limits the memory for incomplete requests and for responses that clients do not read, and ends responses to clients whose token is not
-//! valid any more.
+//! Limits the memory for incomplete requests and for responses that clients do not read.
 //!
 //! The HTTP/2 library keeps a part of each response until the client accepts it. Here, the buffers themselves count how long they are
 //! kept, because the library does not tell.
@@ -8,7 +7,6 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
 
 use bytes::Bytes;
 use http::HeaderMap;
@@ -19,16 +17,13 @@ use tonic::body::Body;
 use super::connection::Connection;
 use crate::access::Caller;
 use crate::status::{ErrorReason, Failure};
-use crate::telemetry::Telemetry;
+use crate::telemetry::{RefusedCall, Telemetry};
 
 /// Bound: bytes of a connection, if the clients of its address have too many.
 const CONNECTION_SHARE: usize = 64 * 1024;
 
 /// Bound: bytes of a stream, if its connection has too many. So a client does not suffer from others behind the same proxy.
 const STREAM_SHARE: usize = 1024;
-
-/// The interval at which tokens of open streams are checked.
-const TOKEN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Counts bytes that the server keeps for clients: for a connection, and for all connections with the same client address.
 #[derive(Default)]
@@ -53,6 +48,11 @@ impl ByteCount {
     #[must_use]
     pub fn has_ended_response(&self) -> bool {
         self.has_ended_response.load(Ordering::Relaxed)
+    }
+
+    /// Records that the server ends a response. The client counts as unreachable from now on, so its leases last as long as promised.
+    pub(in crate::grpc) fn end_response(&self) {
+        self.has_ended_response.store(true, Ordering::Relaxed);
     }
 
     /// Returns true if a stream that needs `stream_bytes` must end.
@@ -181,9 +181,8 @@ pub struct LimitedBody {
     telemetry: Arc<Telemetry>,
     /// Bound: unread bytes of all connections with the same client address.
     unread_max: usize,
+    /// For the log.
     caller: Caller,
-    /// The time until the token is checked again.
-    next_check: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
 }
 
 impl LimitedBody {
@@ -205,47 +204,24 @@ impl LimitedBody {
             telemetry,
             unread_max,
             caller,
-            next_check: None,
         }
     }
 
     /// Ends the response with an error.
     fn fail(&mut self, failure: Failure) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        // The client counts as unreachable from now on, because it may not know yet that the response has ended.
-        self.unread
-            .connection
-            .unread_responses()
-            .has_ended_response
-            .store(true, Ordering::Relaxed);
+        let connection = &self.unread.connection;
+        connection.unread_responses().end_response();
+        let call = RefusedCall {
+            client: connection.address(),
+            identity: self.caller.identity(),
+            name: None,
+        };
+        self.telemetry
+            .log_refused_call(&call, failure.reason.name(), &failure.message);
         self.inner = None;
         let mut trailers = HeaderMap::new();
         let added = self.telemetry.failure_status(failure).add_header(&mut trailers);
         Poll::Ready(Some(added.map(|()| Frame::trailers(trailers))))
-    }
-
-    fn refuse_token(&mut self) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let text = "the token has expired or was removed";
-        self.fail(Failure::new(ErrorReason::Unauthenticated, text))
-    }
-
-    /// Returns true if the token is not valid any more. Checks it from time to time while the response has to wait.
-    fn has_lost_access(&mut self, context: &mut Context<'_>) -> bool {
-        if !self.caller.has_identity() {
-            return false;
-        }
-        let clock = self.unread.connection.clock();
-        loop {
-            let next_check = self
-                .next_check
-                .get_or_insert_with(|| Box::pin(async move { clock.sleep(TOKEN_CHECK_INTERVAL).await }));
-            if next_check.as_mut().poll(context).is_pending() {
-                return false;
-            }
-            self.next_check = None;
-            if !self.caller.is_valid() {
-                return true;
-            }
-        }
     }
 }
 
@@ -258,19 +234,10 @@ impl http_body::Body for LimitedBody {
         let Some(inner) = &mut this.inner else {
             return Poll::Ready(None);
         };
-        let Poll::Ready(frame) = Pin::new(inner).poll_frame(context) else {
-            if this.has_lost_access(context) {
-                return this.refuse_token();
-            }
-            return Poll::Pending;
-        };
+        let frame = ready!(Pin::new(inner).poll_frame(context));
         let Some(data) = frame.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref()) else {
             return Poll::Ready(frame);
         };
-        // It may have expired while a request was waiting. Then the client does not receive the grant.
-        if this.caller.has_identity() && !this.caller.is_valid() {
-            return this.refuse_token();
-        }
         let unread = this.unread.bytes.load(Ordering::Relaxed) + data.len();
         if this
             .unread

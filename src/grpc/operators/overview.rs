@@ -16,7 +16,8 @@ use ticketlock_proto::v1;
 use super::admin::PendingRevokes;
 use crate::access::{Action, Caller, Permission};
 use crate::grpc::convert::{requests, responses};
-use crate::grpc::locks::calls::REPLY_OVERHEAD_BYTES;
+use crate::grpc::locks::calls::{REPLY_OVERHEAD_BYTES, check_prefix};
+use crate::grpc::locks::scope;
 use crate::service::{Service, ServiceError};
 use crate::status::ApiError;
 use crate::system::clock::unix_seconds;
@@ -42,7 +43,7 @@ impl ReportSources<'_> {
     pub(super) async fn overview(&self, request: &v1::GetOverviewRequest) -> Result<v1::GetOverviewResponse, ApiError> {
         let limits = self.service.limits();
         let prefix = requests::prefix(&request.prefix, &limits)?;
-        self.caller.check(Permission::Inspect, &prefix)?;
+        check_prefix(self.service, &self.caller, &prefix)?;
         let after = requests::page_token(&request.page_token, &limits)?;
         let (surveys, unusual): (Vec<Survey>, Vec<_>) = self.survey(&prefix).await?.into_iter().unzip();
         let mut manual: Vec<_> = surveys.iter().flat_map(|it| &it.manual).collect();
@@ -73,6 +74,7 @@ impl ReportSources<'_> {
             losses: responses::history(losses, usize::MAX).events,
             keys: page.iter().map(|view| self.summary(view)).collect(),
             next_page_token: String::new(),
+            scope: scope::of_prefix(self.service, &prefix),
         };
         Ok(shorten(response, limits.reply_bytes_max))
     }

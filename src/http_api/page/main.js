@@ -49,7 +49,8 @@ async function load() {
   } else {
     const isDenied = [401, 403].includes(error.status);
     if (isDenied) state.viewer = { identity: state.token ? state.viewer.identity : "", has_access_file: true, permissions: [] };
-    if (isDenied || link(place) !== link(state.place)) state.data = null;
+    // After 421, the keys belong to another partition, in which they can be held.
+    if (isDenied || error.status === 421 || link(place) !== link(state.place)) state.data = null;
     const kept = state.data ? ` This is the state of ${clockTime(state.loadedAt)}. The page keeps trying.` : "";
     state.problem = isDenied && !state.token ? "Sign in to see these locks." : error.message + kept;
   }

@@ -56,6 +56,12 @@ function totals(data) {
     tile("Lost, last 15 min", rows(data.losses), data.losses.length > 0));
 }
 
+/** Names the partition of the server, and the others whose keys are missing here. */
+function scopeBanner({ partition, other_partitions }) {
+  const others = other_partitions.length > 0 && ` Further keys belong to ${other_partitions.join(", ")}, and may be held there.`;
+  return element("p", { id: "scope", class: "banner" }, `These are the keys of the partition ${partition}.`, others);
+}
+
 function overview(data, { prefix, page }) {
   const keys = (title, rows, options) => table(title, keyColumns(title), rows, { rowsShown: ROWS_SHOWN, ...options });
   const partial = !data.are_lists_exact && "There are too many keys to compare all of them. A longer prefix makes this list exact.";
@@ -63,9 +69,11 @@ function overview(data, { prefix, page }) {
   const pages = [page && pageLink("First page", ""), data.next_page_token && pageLink("Next page", data.next_page_token)].filter(Boolean);
   const all = keys("All locks", data.keys, { rowsShown: Infinity, footer: pages.length > 0 && pages });
   const title = element("h1", {}, prefix ? `Keys that start with ${shownKey(prefix)}` : "All keys");
-  if (page) return [title, totals(data), all ?? element("p", {}, "There are no further keys. ", pages)];
+  const scope = data.scope && scopeBanner(data.scope);
+  if (page) return [title, scope, totals(data), all ?? element("p", {}, "There are no further keys. ", pages)];
   return [
     title,
+    scope,
     totals(data),
     keys("Held much longer than usual", data.unusual, { kind: "bad" }),
     keys("Taken by hand", data.manual, { kind: "manual" }),
@@ -73,6 +81,7 @@ function overview(data, { prefix, page }) {
     table("Lost in the last 15 minutes", LOSS_COLUMNS, data.losses, { rowsShown: ROWS_SHOWN }),
     // With a few keys, this would only repeat the last list.
     data.keys.length > ROWS_SHOWN && keys("Longest holds", data.longest_holds, { footer: partial }),
-    all ?? element("p", {}, "Nobody holds or waits for such a lock. To see the past of a key or to freeze it, type its name above."),
+    all ?? element("p", {}, `Nobody holds or waits for such a lock${scope ? " in this partition" : ""}.`,
+      " To see the past of a key or to freeze it, type its name above."),
   ];
 }

@@ -68,5 +68,10 @@ function endText({ lost, refused, outcome }) {
   return outcome?.note ? `${text}: ${outcome.note}` : text;
 }
 
-/** Quotes an argument for a POSIX shell. */
-const quoted = text => /^[\w@%+:,./-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`;
+/** Quotes an argument for POSIX shells and fish, as `ticketlock show` does. Invisible characters are written as their bytes. */
+function quoted(text) {
+  if (/^[\w@%+:,./-]+$/.test(text)) return text;
+  const bytes = letter => [...new TextEncoder().encode(letter)].map(byte => "\\" + byte.toString(8).padStart(3, "0")).join("");
+  const escaped = letter => `'\\`.includes(letter) ? `\\${letter}` : `"$(printf '${bytes(letter)}')"`;
+  return `'${text.replace(/['\\\p{Cc}\p{DI}\u2028\u2029]/gu, letter => `'${escaped(letter)}'`)}'`;
+}

@@ -26,6 +26,19 @@ groups:
         annotations:
           summary: "All servers of {{ $labels.job }} are standbys"
           description: "No lock can be acquired, renewed or released. The servers probably cannot reach their database."
+      # Each active server reports all partitions that own keys. A partition is served if a server in any job reports itself. The label
+      # `server` distinguishes partitions with the same name in different installations.
+      - alert: TicketlockPartitionDown
+        expr: >-
+          max by (job, partition, server) (ticketlock_partition_prefixes) > 0
+          unless on (partition, server)
+          (ticketlock_partition_prefixes{job=~".+"} and on (job, instance, partition) ticketlock_partition_info{job=~".+"})
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The partition {{ $labels.partition }} has no active server"
+          description: "No lock of its keys can be acquired, renewed or released. The label `server` names its latest active server."
       - alert: TicketlockDiskFull
         expr: min by (job, instance) (ticketlock_accepts_new_locks) == 0
         for: 1m

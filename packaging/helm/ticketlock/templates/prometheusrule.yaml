@@ -1,17 +1,18 @@
 {{- /*
 Restricts each selector in the alerts to the job of this release. So a healthy release does not hide a failed one, and no alert fires
-once per release. files/alerts.yml is a symbolic link, which `helm package` replaces with its content.
+once per release. Selectors that name all jobs stay as they are, because they look for other partitions.
 */ -}}
 {{- if .Values.prometheusRule.enabled -}}
 {{- $job := include "ticketlock.job" . -}}
 {{- $matcher := printf "job=%q" $job -}}
 {{- $groups := (.Files.Get "files/alerts.yml" | fromYaml).groups -}}
-{{- $_ := required "files/alerts.yml has no rules: check out the repository with symbolic links" $groups -}}
+{{- $_ := required "files/alerts.yml has no rules" $groups -}}
 {{- range $groups -}}
   {{- range .rules -}}
     {{- $query := replace `job="ticketlock"` $matcher .expr -}}
     {{- $query = regexReplaceAll `\b(ticketlock_\w+)\{` $query (printf "${1}{%s, " $matcher) -}}
     {{- $query = regexReplaceAll `\b(ticketlock_\w+)([^\w{]|$)` $query (printf "${1}{%s}${2}" $matcher) -}}
+    {{- $query = replace (printf "%s, job=~" $matcher) "job=~" $query -}}
     {{- $_ := set . "expr" $query -}}
     {{- $_ := set .annotations "description" (replace "job `ticketlock`" (printf "job `%s`" $job) .annotations.description) -}}
     {{- /* The queries drop this label, but the routes of an AlertmanagerConfig need it. */ -}}

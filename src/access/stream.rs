@@ -1,0 +1,80 @@
+//! Checks that an open stream still has the token and the permission with which it was opened.
+//!
+//! The rules are only compared after they have changed, so their number does not slow a stream down.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::Context;
+use std::time::Duration;
+
+use super::{AccessRules, Caller, Permission};
+use crate::status::Failure;
+use crate::system::clock::Clock;
+
+/// The interval at which a stream is checked while it has nothing to send.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The permission that one stream needs.
+pub(crate) struct StreamAccess {
+    pub(crate) caller: Caller,
+    permission: Permission,
+    /// The stream needs the permission for all keys that begin with one of these.
+    prefixes: Vec<Arc<str>>,
+    /// The latest rules that are known to allow that.
+    checked: Option<Arc<AccessRules>>,
+    clock: Clock,
+    next_check: Option<Pin<Box<dyn Future<Output = ()> + Send + Sync>>>,
+}
+
+impl StreamAccess {
+    pub(crate) fn new(caller: Caller, permission: Permission, prefix: Option<Arc<str>>, clock: Clock) -> Self {
+        Self {
+            caller,
+            permission,
+            prefixes: prefix.into_iter().collect(),
+            checked: None,
+            clock,
+            next_check: None,
+        }
+    }
+
+    /// Adds a key that a session was allowed to use. Only the prefix of its rule is kept, so the list does not grow with the locks.
+    pub(crate) fn add_key(&mut self, key: &str) {
+        if self.prefixes.iter().any(|prefix| key.starts_with(&**prefix)) {
+            return;
+        }
+        let Some(caller) = &self.caller.0 else { return };
+        let rules = caller.access.current();
+        let allowed = rules.prefixes(caller, self.permission.into());
+        let longest = allowed.filter(|it| key.starts_with(it)).max_by_key(|it| it.len());
+        // If the rule has just been removed, the next check fails for the key itself.
+        self.prefixes.push(longest.unwrap_or(key).into());
+    }
+
+    /// Forgets all keys, because the session has no locks any more.
+    pub(crate) fn clear(&mut self) {
+        self.prefixes.clear();
+    }
+
+    /// Fails if the token or the permission is gone. Otherwise, the task is woken for the next check.
+    pub(crate) fn check(&mut self, context: &mut Context<'_>) -> Result<(), Failure> {
+        let Some((_, rules)) = self.caller.current_rules()? else {
+            return Ok(());
+        };
+        if self.checked.as_ref().is_none_or(|it| !Arc::ptr_eq(it, &rules)) {
+            let mut prefixes = self.prefixes.iter();
+            prefixes.try_for_each(|prefix| self.caller.check(self.permission, prefix))?;
+            self.checked = Some(Arc::clone(&rules));
+        }
+        let clock = self.clock;
+        loop {
+            let next_check = self
+                .next_check
+                .get_or_insert_with(|| Box::pin(async move { clock.sleep(CHECK_INTERVAL).await }));
+            if next_check.as_mut().poll(context).is_pending() {
+                return Ok(());
+            }
+            self.next_check = None;
+        }
+    }
+}

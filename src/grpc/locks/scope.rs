@@ -1,0 +1,65 @@
+//! Tells the readers of lists and watches which of the requested keys belong to other partitions.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use ticketlock_proto::v1;
+
+use crate::service::Service;
+use crate::store::journal::AssignmentVersion;
+
+/// Bound: names of other partitions in a response.
+const OTHERS_MAX: usize = 100;
+
+/// Returns the partition of this server, and the others that own keys with this prefix. `None` if the store has no partitions.
+pub(in crate::grpc) fn of_prefix(service: &Service, prefix: &str) -> Option<v1::PartitionScope> {
+    let partition = service.store().partition()?;
+    let assignment = &partition.known().assignment;
+    let longer = assignment.prefixes.iter().filter(|(it, _)| it.starts_with(prefix));
+    let owners = longer.map(|it| it.1).chain(assignment.find(prefix).map(|it| it.1));
+    let mut others: BTreeSet<&str> = owners.map(|it| it.partition.as_str()).collect();
+    others.remove(partition.name());
+    Some(v1::PartitionScope {
+        partition: partition.name().to_owned(),
+        other_partitions: others.into_iter().take(OTHERS_MAX).map(str::to_owned).collect(),
+    })
+}
+
+/// The same for a single key of this partition.
+pub(super) fn of_own_key(service: &Service) -> Option<v1::PartitionScope> {
+    service.store().partition().map(|partition| v1::PartitionScope {
+        partition: partition.name().to_owned(),
+        other_partitions: Vec::new(),
+    })
+}
+
+/// The scope of a watch. It changes if a part of its keys is moved.
+pub(super) struct WatchedScope {
+    service: Service,
+    prefix: Arc<str>,
+    /// The assignment for which `sent` is right.
+    checked: Option<Arc<AssignmentVersion>>,
+    sent: Option<v1::PartitionScope>,
+}
+
+impl WatchedScope {
+    pub(super) fn new(service: Service, prefix: Arc<str>) -> Self {
+        Self {
+            service,
+            prefix,
+            checked: None,
+            sent: None,
+        }
+    }
+
+    /// Returns the scope at the first call, and after it has changed.
+    pub(super) fn take_change(&mut self) -> Option<v1::PartitionScope> {
+        let known = self.service.store().partition()?.known();
+        if self.checked.as_ref().is_some_and(|it| Arc::ptr_eq(it, &known)) {
+            return None;
+        }
+        self.checked = Some(Arc::clone(&known));
+        let scope = of_prefix(&self.service, &self.prefix).filter(|it| self.sent.as_ref() != Some(it))?;
+        Some(self.sent.insert(scope).clone())
+    }
+}
