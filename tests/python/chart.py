@@ -34,12 +34,12 @@ def helm(*arguments: str | Path, values: Tree, status: int = 0) -> str:
 class Release:
     """The rendered chart. `objects` contains the objects by their kind."""
 
-    def __init__(self, values: Tree, name: str = "locks", namespace: str = "apps", chart: Path = CHART) -> None:
+    def __init__(self, values: Tree, name: str = "locks", namespace: str = "apps", chart: Path = CHART, version: str = "1.37") -> None:
         # Only `helm install` prints the notes, but in Helm 3 even its dry run contacts a cluster. So a copy renders them as an object.
         with tempfile.TemporaryDirectory(prefix="ticketlock-chart-") as folder:
             copy = Path(shutil.copytree(chart, Path(folder, "ticketlock")))
             (copy / "templates/notes.yaml").write_text(NOTES, encoding="utf-8")
-            output = helm("template", name, copy, f"--namespace={namespace}", values=values)
+            output = helm("template", name, copy, f"--namespace={namespace}", f"--kube-version={version}.0", values=values)
         self.objects: dict[str, Tree] = {it["kind"]: it for it in yaml.safe_load_all(output) if it}
         self.notes: str = self.objects.pop("Notes")["text"]
         self.stateful_set: Tree = self.objects["StatefulSet"]["spec"]

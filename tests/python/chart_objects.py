@@ -2,6 +2,7 @@
 
 import json
 import re
+import shutil
 import tempfile
 import unittest
 from pathlib import Path
@@ -42,11 +43,11 @@ class ObjectsTest(unittest.TestCase):
         single = {**SECURE, "volume": {"storageClass": "1"}}
         for name, values in (("locks", {**IMAGE, "insecure": True}), ("no", single), ("ticketlock", SEVERAL), ("y", EVERYTHING)):
             helm("lint", "--strict", CHART, values=values)
-            for kind, found in Release(values, name, namespace="123").objects.items():
-                # The schemas of the Prometheus Operator are not available, so only the metadata of its objects are checked.
-                if kind in ("ServiceMonitor", "PrometheusRule"):
-                    found = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": found["metadata"]}
-                for version in ("1.25", "1.37"):
+            for version in ("1.25", "1.37"):
+                for kind, found in Release(values, name, namespace="123", version=version).objects.items():
+                    # The schemas of the Prometheus Operator are not available, so only the metadata of its objects are checked.
+                    if kind in ("ServiceMonitor", "PrometheusRule"):
+                        found = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": found["metadata"]}
                     with self.subTest(name=name, kind=kind, version=version):
                         kubernetes_validate.validate(found, version, strict=True)
 
@@ -107,6 +108,31 @@ class ObjectsTest(unittest.TestCase):
         self.assertEqual(several.objects["PodDisruptionBudget"]["spec"]["maxUnavailable"], 1)
         self.assertIn("valid for *.locks-ticketlock.apps.svc.cluster.local", several.notes)
 
+    def test_a_missing_database_causes_no_long_pauses_and_blocks_no_drain(self) -> None:
+        """The server waits for longer than the ten minutes after which Kubernetes forgets earlier exits, and no probe ends it before."""
+        release = Release(SEVERAL)
+        (wait,) = (it["value"] for it in release.container["env"] if it["name"] == "TICKETLOCK_WAIT_FOR_STORE")
+        probe, minutes = release.container["startupProbe"], int(wait.removesuffix("m"))
+        self.assertTrue(10 < minutes < probe["periodSeconds"] * probe["failureThreshold"] / 60)
+        self.assertEqual(release.objects["PodDisruptionBudget"]["spec"]["unhealthyPodEvictionPolicy"], "AlwaysAllow")
+
+    def test_the_chart_is_a_dependency_of_another(self) -> None:
+        """The parent uses it twice, with a condition, an alias and global values, and passes the endpoints to its own pods."""
+        parent = Path(self.enterContext(tempfile.TemporaryDirectory(prefix="ticketlock-chart-")))
+        shutil.copytree(CHART, parent / "charts/ticketlock")
+        common = {"name": "ticketlock", "version": "*"}
+        dependencies = [{**common, "condition": "ticketlock.enabled"}, {**common, "alias": "order_Locks"}]
+        description = {"apiVersion": "v2", "name": "shop", "version": "1.0.0", "dependencies": dependencies}
+        (parent / "Chart.yaml").write_text(json.dumps(description))
+        (parent / "templates").mkdir()
+        (parent / "templates/own.yaml").write_text('kind: Own\nendpoint: {{ include "ticketlock.endpoint" .Subcharts.order_Locks }}\n')
+        for is_enabled, expected in ((True, {"shop-ticketlock", "shop-order-locks"}), (False, {"shop-order-locks"})):
+            values = {"global": {"team": "a"}, "ticketlock": {**SECURE, "enabled": is_enabled}, "order_Locks": SEVERAL}
+            objects = [it for it in yaml.safe_load_all(helm("template", "shop", parent, "--namespace=apps", values=values)) if it]
+            self.assertEqual({it["metadata"]["name"] for it in objects if it["kind"] != "Own"}, expected)
+            urls = [f"https://shop-order-locks-{number}.shop-order-locks.apps.svc.cluster.local:8476" for number in range(2)]
+            self.assertIn({"kind": "Own", "endpoint": ",".join(urls)}, objects)
+
     def test_releases_share_no_names_and_no_pods(self) -> None:
         first, second = Release(SEVERAL, "a"), Release(SEVERAL, "b")
         for kind, found in first.objects.items():
@@ -140,7 +166,10 @@ class ObjectsTest(unittest.TestCase):
             self.assertEqual(json.loads(re.sub(any_job, "", text)), json.loads(re.sub(any_job, "", json.dumps(expected))))
 
     def test_a_healthy_release_does_not_hide_a_failed_one(self) -> None:
-        """Prometheus evaluates the rules of three releases together. Each fault fires one alert, which names its release."""
+        """Prometheus evaluates the rules of three releases together. Each fault fires one alert, which names its release.
+
+        The first release has a partition. It finds a second one in another job, and misses a third.
+        """
         folder = Path(self.enterContext(tempfile.TemporaryDirectory(prefix="ticketlock-chart-")))
         series, files = [], []
         for name, namespace, active in (("a", "apps", [1, 0]), ("b", "apps", [0, 0]), ("a", "other", [])):
@@ -152,7 +181,12 @@ class ObjectsTest(unittest.TestCase):
                 series += [{"series": f"up{labels}", "values": "1x10"}, {"series": f"ticketlock_active{labels}", "values": f"{value}x10"}]
             files.append(f"{namespace}-{name}.yml")
             (folder / files[-1]).write_text(json.dumps(objects["PrometheusRule"]["spec"]), encoding="utf-8")
+        first, second = 'job="apps/a-ticketlock", instance="0"', 'job="apps/c-ticketlock", instance="0"'
+        for server, own, known in ((first, "default", ["default", "mail", "orders"]), (second, "orders", ["orders"])):
+            names = [f'info{{{server}, partition="{own}"}}', *(f'prefixes{{{server}, partition="{it}", server="{it}"}}' for it in known)]
+            series += [{"series": f"ticketlock_partition_{name}", "values": "1x10"} for name in names]
         firing = [
+            {"labels": '{alertname="TicketlockPartitionDown", job="apps/a-ticketlock", namespace="apps"}', "value": 1},
             {"labels": '{alertname="TicketlockNoActiveServer", job="apps/b-ticketlock", namespace="apps"}', "value": 1},
             {"labels": '{alertname="TicketlockMissing", job="other/a-ticketlock", namespace="other"}', "value": 1},
         ]

@@ -1,7 +1,9 @@
 {{/* Names, labels and addresses that several objects share. */}}
 
 {{- define "ticketlock.name" -}}
-{{- $name := ternary .Release.Name (printf "%s-%s" .Release.Name .Chart.Name) (contains .Chart.Name .Release.Name) -}}
+{{- /* The alias of a dependency replaces the name of the chart, and may contain capital letters and underscores. */ -}}
+{{- $chart := lower .Chart.Name | replace "_" "-" -}}
+{{- $name := ternary .Release.Name (printf "%s-%s" .Release.Name $chart) (contains $chart .Release.Name) -}}
 {{- .Values.fullnameOverride | default $name -}}
 {{- end -}}
 
@@ -35,4 +37,13 @@ labels: {{- merge $labels (last . | default dict) | toYaml | nindent 2 }}
 {{- $root := first . -}}
 {{ if $root.Values.tls.secret }}https{{ else }}http{{ end }}://
 {{- if $root.Values.database.url }}{{ last . }}.{{ end }}{{ include "ticketlock.serviceHost" $root }}:8476
+{{- end -}}
+
+{{/* The value of TICKETLOCK_ENDPOINT for clients. A parent chart passes `.Subcharts.NAME`. */}}
+{{- define "ticketlock.endpoint" -}}
+{{- $urls := list -}}
+{{- range until (int .Values.replicas) -}}
+  {{- $urls = append $urls (include "ticketlock.url" (list $ (printf "%s-%d" (include "ticketlock.name" $) .))) -}}
+{{- end -}}
+{{- join "," $urls -}}
 {{- end -}}

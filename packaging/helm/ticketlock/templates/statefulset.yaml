@@ -77,6 +77,12 @@ spec:
             # For commands that operators run with `kubectl exec`.
             - name: TICKETLOCK_ENDPOINT
               value: {{ $url }}
+            {{- if .Values.database.url }}
+            # After each exit, Kubernetes would pause longer, up to five minutes. It starts again with a short pause if the container has
+            # run for ten minutes. This is a variable, because older images would refuse the option.
+            - name: TICKETLOCK_WAIT_FOR_STORE
+              value: 15m
+            {{- end }}
             {{- range .Values.env }}
             - {{ toJson . }}
             {{- end }}
@@ -88,7 +94,8 @@ spec:
           startupProbe:
             httpGet: {path: /healthz, port: monitoring}
             periodSeconds: 2
-            failureThreshold: 150
+            # Five minutes to open the store, after the wait for a database.
+            failureThreshold: {{ if .Values.database.url }}600{{ else }}150{{ end }}
           readinessProbe:
             httpGet: {path: /healthz, port: monitoring}
             {{- if gt (int .Values.replicas) 1 }}
