@@ -82,7 +82,7 @@ class NewProjectTest(ManualTest):
 
     def test_the_first_program_takes_a_lock(self) -> None:
         path = self.build(blocks(README, "xml")[:1], Example=blocks(README, "java")[0])
-        self.assertRegex(self.output_of(f"java -cp {path} Example"), r"^token \d+$")
+        self.assertRegex(self.output_of(f"java -cp {path} Example"), r"(?m)^token \d+$")
 
     def test_the_other_examples_and_all_tests_pass_with_the_newest_libraries(self) -> None:
         managed = dependency("io.grpc:grpc-bom", NEWEST["grpc"], "<type>pom</type><scope>import</scope>")

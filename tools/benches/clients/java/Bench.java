@@ -2,6 +2,8 @@ import io.ticketlock.Client;
 import io.ticketlock.Lock;
 import io.ticketlock.LockOptions;
 import io.ticketlock.TicketlockException;
+import java.lang.management.CompilationMXBean;
+import java.lang.management.ManagementFactory;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
@@ -10,6 +12,7 @@ import java.util.UUID;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.FutureTask;
+import java.util.concurrent.atomic.AtomicLong;
 import java.util.function.Supplier;
 import java.util.stream.LongStream;
 import org.redisson.Redisson;
@@ -27,8 +30,9 @@ import redis.clients.jedis.params.SetParams;
  * that compares and deletes. It polls a taken lock every millisecond. The rival {@code redisson} is Redisson's fair lock with its defaults.
  */
 final class Bench {
-    /** The compiler of the JVM needs this long while the workers use all cores. */
-    private static final long WARM_UP_NANOS = Duration.ofSeconds(Long.getLong("warmUpSeconds", 8)).toNanos();
+    /** The warm-up ends when the compiler of the JVM has worked for less than a twentieth of the last step. */
+    private static final long WARM_UP_STEP_MS = 2_000;
+    private static final int WARM_UP_STEPS_MAX = 12;
     private static final long POLL_MS = 1;
     private static final long TTL_MS = 30_000;
     private static final long STACK_BYTES = 256 * 1024;
@@ -106,17 +110,19 @@ final class Bench {
 
     private static String pairs(Supplier<Pair> service, int workers, int keys, double seconds)
             throws InterruptedException, ExecutionException {
-        long start = System.nanoTime() + WARM_UP_NANOS;
-        long end = start + (long) (seconds * 1e9);
+        AtomicLong start = new AtomicLong(System.nanoTime() + Duration.ofHours(1).toNanos());
+        long length = (long) (seconds * 1e9);
+        new Thread(new FutureTask<>(() -> start.getAndSet(awaitWarmUp()))).start();
         long[] durations = inThreads(workers, number -> {
             Pair pair = service.get();
             String key = "key/" + number % keys;
             LongStream.Builder own = LongStream.builder();
             long started = System.nanoTime();
-            while (started < end) {
+            while (started - start.get() < length) {
                 pair.run(key);
                 long now = System.nanoTime();
-                if (now >= start && now < end) {
+                long measured = now - start.get();
+                if (measured >= 0 && measured < length) {
                     own.add(now - started);
                 }
                 started = now;
@@ -124,6 +130,19 @@ final class Bench {
             return own.build();
         }).stream().flatMapToLong(own -> own).sorted().toArray();
         return json("pairs_per_second", durations.length / seconds, "median_microseconds", durations[durations.length / 2] / 1e3);
+    }
+
+    /** Returns the time of its end. */
+    private static long awaitWarmUp() throws InterruptedException {
+        CompilationMXBean compiler = ManagementFactory.getCompilationMXBean();
+        for (int step = 0; step < WARM_UP_STEPS_MAX; step++) {
+            long before = compiler.getTotalCompilationTime();
+            Thread.sleep(WARM_UP_STEP_MS);
+            if (compiler.getTotalCompilationTime() - before < WARM_UP_STEP_MS / 20) {
+                break;
+            }
+        }
+        return System.nanoTime();
     }
 
     /** The API blocks, so each request has a thread. The time does not include their start. */
