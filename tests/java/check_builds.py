@@ -20,7 +20,7 @@ from processes import Server
 
 README = "clients/java/README.md"
 CHECKS = TARGET / "clients/java-checks"
-NEWEST = {"grpc": "1.85.1", "protobuf": "4.36.2", "shedlock": "7.2.1"}
+NEWEST = {"grpc": "1.85.1", "protobuf": "4.36.2", "shedlock": "7.10.1"}
 # The artifacts that the README installs must not end up in the repository of the user.
 MAVEN_OPTS = f"-XX:TieredStopAtLevel=1 -XX:+UseSerialGC -Dmaven.repo.local={CHECKS}/repository"
 PROJECT = """<project>

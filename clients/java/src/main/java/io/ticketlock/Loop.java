@@ -2,11 +2,11 @@ package io.ticketlock;
 
 import io.grpc.netty.shaded.io.netty.channel.EventLoop;
 import io.grpc.netty.shaded.io.netty.channel.nio.NioEventLoopGroup;
+import io.grpc.netty.shaded.io.netty.util.concurrent.DefaultThreadFactory;
 import java.util.Queue;
 import java.util.concurrent.ConcurrentLinkedQueue;
 import java.util.concurrent.Future;
 import java.util.concurrent.RejectedExecutionException;
-import java.util.concurrent.ThreadFactory;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.DoubleSupplier;
@@ -22,7 +22,7 @@ final class Loop {
     /** After this many tasks, the I/O gets its turn. */
     private static final int TASKS_MAX = 1_024;
 
-    final EventLoop events = new NioEventLoopGroup(1, (ThreadFactory) task -> daemon(task, "ticketlock")).next();
+    final EventLoop events = new NioEventLoopGroup(1, new DefaultThreadFactory("ticketlock", true)).next();
     private final Queue<Runnable> tasks = new ConcurrentLinkedQueue<>();
     /** True while a turn is scheduled or running. */
     private final AtomicBoolean isBusy = new AtomicBoolean();

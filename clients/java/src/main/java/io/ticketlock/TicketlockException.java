@@ -83,9 +83,7 @@ public class TicketlockException extends RuntimeException {
 
     /** Converts the status of a call. One without a reason comes from a proxy or the network, whatever its code. */
     static TicketlockException fromGrpc(Status status, Metadata trailers) {
-        // For a failed connection, only the cause contains the address and the problem.
-        Throwable cause = status.getCause();
-        String text = String.valueOf(cause == null || cause.getMessage() == null ? status.getDescription() : cause.getMessage());
+        String text = describe(status);
         SessionError.Builder error = SessionError.newBuilder().setCode(status.getCode().value()).setMessage(text);
         readDetails(trailers.get(DETAILS), error);
         if (trailers.containsKey(REASON)) {
@@ -95,6 +93,19 @@ public class TicketlockException extends RuntimeException {
                 error.getReason().isEmpty() ? new UnavailableException(status.getCode().name(), text) : fromSession(error.build());
         result.initCause(status.asRuntimeException(trailers));
         return result;
+    }
+
+    /** For a failed connection, only the cause contains the address. After a failed handshake, only the last cause has the problem. */
+    private static String describe(Status status) {
+        Throwable cause = status.getCause();
+        if (cause == null || cause.getMessage() == null) {
+            return String.valueOf(status.getDescription());
+        }
+        Throwable last = cause;
+        while (last.getCause() != null && last.getCause().getMessage() != null) {
+            last = last.getCause();
+        }
+        return cause.getMessage().contains(last.getMessage()) ? cause.getMessage() : cause.getMessage() + ": " + last.getMessage();
     }
 
     private static void readDetails(byte[] status, SessionError.Builder error) {

@@ -17,8 +17,8 @@ import io.ticketlock.v1.RenewRequest;
 import io.ticketlock.v1.SessionRequest;
 import io.ticketlock.v1.SessionResponse;
 import io.ticketlock.v1.UnlockRequest;
-import java.io.IOException;
 import java.net.InetSocketAddress;
+import java.net.SocketException;
 import java.net.URI;
 import java.util.concurrent.TimeUnit;
 
@@ -84,7 +84,7 @@ final class Transport {
 
             @Override
             public void onClose(Status status, Metadata trailers) {
-                boolean isUnreachable = !isConnected && status.getCause() instanceof IOException;
+                boolean isUnreachable = !isConnected && status.getCause() instanceof SocketException;
                 report(() -> listener.onEnded(error(status, trailers), isUnreachable));
             }
         }, headers());

@@ -2,6 +2,7 @@ package io.ticketlock;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import io.ticketlock.v1.SessionError;
@@ -51,6 +52,17 @@ class ConnectionsIT extends WithServers {
         Future<String> warning = warning("previous files");
         assertTrue(client.lock("k").release());
         assertTrue(warning.isDone());
+    }
+
+    @Test
+    void anUnknownAuthorityIsNamedAsTheProblem() throws Exception {
+        newCertificate();
+        Path other = Files.move(folder.resolve("cert"), folder.resolve("other"));
+        newCertificate();
+        String endpoint = "https://" + serve("--tls-cert cert --tls-key key").address();
+        Client client = connect(endpoint, new ClientOptions().ca(other).timeout(Duration.ZERO));
+        String message = assertThrows(UnavailableException.class, () -> client.lock("k")).getMessage();
+        assertTrue(message.matches("(?i).*(signature|certification path|trust anchor).*"), message);
     }
 
     @Test
