@@ -7,7 +7,7 @@ use core::time::Duration;
 
 use crate::command::Reply;
 use crate::deadlock::DeadlockStep;
-use crate::record::Change;
+use crate::record::{Change, Revoke, TicketExtras};
 use crate::types::{LockSpec, LostReason, Outcome, RefusedReason, StreamId, TicketId, Time, Token};
 
 /// The result of a command, or of timers that have expired.
@@ -19,6 +19,8 @@ pub struct Step {
     pub reply: Reply,
     /// The changes to persist before anything else of this step becomes visible (G1).
     pub changes: Vec<Change>,
+    /// The extras of those [`Change::PutTicket`] that have some, by their index in `changes`.
+    pub(crate) extras: Vec<(usize, TicketExtras)>,
     /// The time at which the latest step was created.
     pub(crate) now: Time,
     /// The events to send, in this order.
@@ -32,6 +34,14 @@ pub struct Step {
 }
 
 impl Step {
+    /// Removes the first `count` changes for a commit. Also returns the extras of their tickets, with the index of each change.
+    pub fn take_changes(&mut self, count: usize) -> (Vec<Change>, Vec<(usize, TicketExtras)>) {
+        let taken = self.extras.partition_point(|(index, _)| *index < count);
+        let extras = self.extras.drain(..taken).collect();
+        self.extras.iter_mut().for_each(|(index, _)| *index -= count);
+        (self.changes.drain(..count).collect(), extras)
+    }
+
     /// Returns the streams that will receive a grant of the latest step.
     pub fn granted_streams(&self) -> impl Iterator<Item = StreamId> {
         let first = self.effects.len() - self.lengths.back().map_or(0, |it| it.0);
@@ -222,6 +232,16 @@ pub struct KeyView {
     pub lock_delay_token: Option<Token>,
     /// The outcome for the next holder (G5).
     pub pending_outcome: Option<Outcome>,
+}
+
+/// A hold whose client was asked to release it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PendingRevoke {
+    pub key: Arc<str>,
+    pub ticket: TicketId,
+    pub revoke: Revoke,
+    pub deadline: Time,
 }
 
 /// The state of a fencing token.

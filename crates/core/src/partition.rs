@@ -2,13 +2,14 @@
 //!
 //! Invariants:
 //! - P1: each key has exactly one owner, that of its longest prefix in the assignment.
-//! - P2: only [`Assignment::hand_over`] changes the owner of a key. Its owner calls this when the prefix accepts no new tickets and has
-//!   none left.
+//! - P2: only [`Assignment::hand_over`] changes the owner of a key. Whoever has taken over the journal of the owner last calls this,
+//!   when the prefix accepts no new tickets and has none left.
 //! - P3: the tokens of the new owner are greater than [`Assignment::last_token`], and so than all earlier tokens of the key.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::ops::Bound;
 
@@ -139,15 +140,31 @@ impl Assignment {
     /// Returns true if a shard has a holder, a waiter or a lock delay whose longest prefix is `prefix`.
     #[must_use]
     pub fn is_in_use(&self, prefix: &str, shard: &Shard) -> bool {
+        self.keys_in_use(prefix, shard).next().is_some()
+    }
+
+    /// Returns the keys of a shard whose longest prefix is `prefix`, in byte order.
+    pub fn keys_in_use<'a>(&'a self, prefix: &'a str, shard: &'a Shard) -> impl Iterator<Item = &'a Arc<str>> {
         let mut after = None::<String>;
-        while let Some(key) = shard.next_key(prefix, after.as_deref()) {
-            match self.find(key) {
-                // Skips the other keys of the longer prefix.
-                Some((longer, _)) if longer != prefix => after = Some(format!("{longer}{}", char::MAX).max(key.into())),
-                _ => return true,
+        core::iter::from_fn(move || {
+            loop {
+                let key = shard.next_key(prefix, after.as_deref())?;
+                after = Some(String::from(&**key));
+                match self.find(key) {
+                    // Skips the other keys of the longer prefix.
+                    Some((longer, _)) if longer != prefix => {
+                        after = after.take().max(Some(format!("{longer}{}", char::MAX)))
+                    }
+                    _ => return Some(key),
+                }
             }
-        }
-        false
+        })
+    }
+
+    /// Returns true if a key belongs to this partition, even if it is being moved away.
+    #[must_use]
+    pub fn owns(&self, partition: &str, key: &str) -> bool {
+        self.find(key).is_some_and(|(_, owner)| owner.partition == partition)
     }
 
     /// Completes the move of a prefix (P2). `last_token` is the greatest number that its owner has assigned.

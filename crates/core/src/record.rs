@@ -1,7 +1,7 @@
 //! The records that a store keeps for a shard: one for each ticket, remembered end and pending outcome.
 //!
-//! Records contain durations but no points in time, because leases, timeouts and delays start again after a restart (T4). The only
-//! exception are active periods: the times between the start of a server and its end.
+//! Records contain durations but no points in time, because leases, timeouts and delays start again after a restart (T4). The
+//! exceptions are a [`Revoke`], and active periods: the times between the start of a server and its end.
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -50,6 +50,29 @@ pub struct TicketRecord {
     pub hold: Option<Box<HoldRecord>>,
     /// The latest active period in which the client has sent a message for this ticket, or was granted the lock.
     pub seen_in: ActivePeriod,
+}
+
+/// The facts about a ticket for which the released [`TicketRecord`] has no field. They are written, replaced and deleted with that record.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TicketExtras {
+    pub revoke: Option<Revoke>,
+    /// For a grant that is not acknowledged: the highest ticket that may receive its `previous_outcome` if it is withdrawn (G5). `None`
+    /// stands for the number before its token.
+    pub outcome_last_ticket: Option<u64>,
+}
+
+/// The request of an operator to release a lock within some time (T9).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Revoke {
+    pub token: Token,
+    /// The name of the operator.
+    pub by: Arc<str>,
+    pub message: Arc<str>,
+    pub within: Duration,
+    /// The time of the request on the wall clock, since 1970. Only a recovery uses it.
+    pub unix_time: Duration,
 }
 
 /// Identifies an active period by the total length of all earlier ones.

@@ -186,9 +186,7 @@ impl Shard {
     }
 
     pub(super) fn newest_waiter(&self, key: &str) -> Option<TicketIndex> {
-        let key = &self.keys[self.find_key(key)?];
-        let mut queue = key.queue.iter(&self.tickets);
-        queue.find(|(_, ticket)| ticket.spec.newest).map(|(index, _)| index)
+        self.keys[self.find_key(key)?].queue.newest()
     }
 
     pub(super) fn end_unlocked(&mut self, index: TicketIndex, outcome: Outcome, step: &mut Step) {

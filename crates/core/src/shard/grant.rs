@@ -5,7 +5,6 @@
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;
-use alloc::vec::Vec;
 
 use crate::output::{Event, KeyEventKind};
 use crate::record::{Change, OutcomeRecord};
@@ -19,7 +18,7 @@ impl Shard {
     /// a hold has just ended. If the step reaches its limit, the next one continues.
     pub(super) fn grant_waiters(&mut self, key: KeyIndex, handoff: bool, step: &mut Step) {
         while !self.keys[key].queue.is_empty()
-            && let Some((index, skipped)) = self.next_grantable(key, step.now)
+            && let Some(index) = self.next_grantable(key, step.now)
         {
             if step.grant_count >= self.config.batch_max {
                 if !core::mem::replace(&mut self.keys[key].is_in_backlog, true) {
@@ -27,9 +26,12 @@ impl Shard {
                 }
                 break;
             }
+            let mut ahead = self.keys[key].queue.head().filter(|head| *head != index);
+            let last_ahead = TicketList::previous(&self.tickets, index);
             self.grant(index, handoff, step);
-            for index in skipped {
-                self.skip_ticket(index, step);
+            while let Some(skipped) = ahead {
+                ahead = TicketList::next(&self.tickets, skipped).filter(|_| ahead != last_ahead);
+                self.skip_ticket(skipped, step);
             }
             step.grant_count += 1;
         }
@@ -50,27 +52,27 @@ impl Shard {
         }
     }
 
-    /// Returns the ticket to grant now, and the tickets that the queue skips because their clients have been disconnected for too
+    /// Returns the ticket to grant now. The queue skips all that are ahead of it, because their clients have been disconnected for too
     /// long (Q2).
     ///
     /// If the client at the head is disconnected, this starts its `away_wait`, together with that of the disconnected clients
     /// directly behind it. Several dead clients in a row therefore cost one `away_wait` in total. No `away_wait` starts while the
     /// key is locked exclusively.
-    fn next_grantable(&mut self, key: KeyIndex, now: Time) -> Option<(TicketIndex, Vec<TicketIndex>)> {
-        let mut skipped = Vec::new();
+    fn next_grantable(&mut self, key: KeyIndex, now: Time) -> Option<TicketIndex> {
         let mut started = 0;
         let occupied = self.keys[key].occupied;
-        let mut cursor = self.keys[key].queue.head().filter(|_| occupied.exclusive == 0);
+        let first = self.keys[key].queue.after_skipped(&self.tickets);
+        let mut cursor = first.filter(|_| occupied.exclusive == 0);
         while let Some(index) = cursor {
             let ticket = &mut self.tickets[index];
             // A `TryLock` has no stream, but its client is connected.
             if ticket.is_connected() || self.created_ticket == Some(index) {
-                return (started == 0 && occupied.admits(ticket.spec.mode)).then_some((index, skipped));
+                return (started == 0 && occupied.admits(ticket.spec.mode)).then_some(index);
             }
             match ticket.wait.skip_at {
                 None if started == 0 && ticket.wait.away_wait_left.is_zero() => {
                     ticket.wait.skip_at = Some(now);
-                    skipped.push(index);
+                    self.keys[key].queue.skip(index);
                 }
                 None if started < self.config.batch_max => {
                     ticket.wait.skip_at = Some(now.after(ticket.wait.away_wait_left));
@@ -80,9 +82,12 @@ impl Shard {
                 None => return None,
                 Some(until) if until > now => return None,
                 Some(_) if started > 0 => return None,
-                Some(_) => skipped.push(index),
+                Some(_) => self.keys[key].queue.skip(index),
             }
-            cursor = TicketList::next(&self.tickets, index);
+            cursor = match started {
+                0 => self.keys[key].queue.after_skipped(&self.tickets),
+                _ => TicketList::next(&self.tickets, index),
+            };
         }
         None
     }
@@ -277,6 +282,9 @@ impl Shard {
         }
         if hold.token.0 != ticket.id.0 {
             self.tickets_by_number.remove(&hold.token.0);
+        }
+        if !self.revokes.is_empty() {
+            self.revokes.remove(&hold.token);
         }
         key.occupied.remove(mode);
         if let Some(slot) = hold.permit_slot {

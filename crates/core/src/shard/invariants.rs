@@ -54,6 +54,8 @@ impl Shard {
             "each ticket must be in exactly one list"
         );
         assert_eq!(holders, self.holds.len());
+        let mut revokes = self.revokes.values();
+        assert!(revokes.all(|it| self.find_hold(&it.key, it.revoke.token).is_some()));
         self.check_indexes();
     }
 
@@ -111,8 +113,7 @@ impl Shard {
             assert!(ticket.hold.is_none() && ticket.order > last, "the queue is not sorted");
             last = ticket.order;
         }
-        let newest = key.queue.iter(&self.tickets).filter(|(_, ticket)| ticket.spec.newest);
-        assert!(newest.count() <= 1, "several requests with `newest` are waiting (Q6)");
+        key.queue.check_indexes(&self.tickets, self.now);
         // The last step has reached its limit, so the next one continues with this key.
         if key.is_in_backlog || self.timers.entries.first().is_some_and(|(at, _)| *at <= self.now) {
             return;

@@ -11,8 +11,11 @@ use crate::output::{Event, Granted, KeyEventKind, Obstacle, Queued, WaitReason};
 use crate::record::EndReason;
 use crate::shard::lookup::RequestIdentity;
 use crate::shard::state::{Claim, KeyIndex, Ticket, TicketIndex, Wait};
+use crate::shard::ticket_list::TicketList;
 use crate::shard::{Shard, Step};
-use crate::types::{EventOptions, Mode, OnDisconnect, RefusedReason, SameOwner, Stream, StreamKind, TicketId, Time};
+use crate::types::{
+    EventOptions, LockSpec, Mode, OnDisconnect, RefusedReason, SameOwner, Stream, StreamKind, TicketId, Time,
+};
 
 type Request = WithOptions<LockRequest>;
 
@@ -103,10 +106,8 @@ impl Shard {
             });
         }
         // A client that has been disconnected for too long is skipped, so it does not delay this request.
-        let ahead = key
-            .queue
-            .iter(&self.tickets)
-            .find(|(_, ticket)| !ticket.is_skipped(now));
+        let mut queue = <TicketList>::iter_from(&self.tickets, key.queue.after_skipped(&self.tickets));
+        let ahead = queue.find(|(_, ticket)| !ticket.is_skipped(now));
         ahead.map(|(index, _)| Obstacle::Waiter(self.waiter_view(index, 0, now)))
     }
 
@@ -211,16 +212,24 @@ impl Shard {
         }
         // The disconnect of this client may have been the only reason for not granting the lock. In this case, `grant_waiters`
         // sends the event.
+        self.keys[key].queue.stop_skipping(&self.tickets, index);
         self.grant_waiters(key, false, step);
         if self.tickets[index].hold.is_none() {
-            let queue = self.keys[key].queue.iter(&self.tickets);
-            self.push_queued(index, queue.take_while(|(at, _)| *at != index).count() as u64, step);
+            let position = self.keys[key].queue.position(&self.tickets, index);
+            self.push_queued(index, position, step);
         }
     }
 
     fn push_queued(&mut self, index: TicketIndex, position: u64, step: &mut Step) {
         self.tickets[index].wait.sent_position = position;
         self.push_to_claims(index, || Event::Queued(self.queued_event(index, position)), step);
+    }
+
+    /// Returns true if the request would join a hold of its owner, and so needs no new ticket (I2).
+    #[must_use]
+    pub fn is_reentry(&self, spec: &LockSpec) -> bool {
+        let holder = self.find_holder(&spec.key, &spec.owner);
+        spec.same_owner == SameOwner::Reenter && holder.is_some_and(|it| !self.tickets[it].is_manual)
     }
 
     /// Applies the `same_owner` policy if the owner already holds the key (I2). Returns the ticket if the request has joined the

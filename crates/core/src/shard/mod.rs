@@ -41,6 +41,7 @@
 //! - **T7** An unlock on behalf of a dead client ends its request as a disconnect does, whatever its `on_disconnect` is.
 //! - **T8** A manual hold has no client. It waits like a connected request, and ends at a fixed time as if it was unlocked. Clients can
 //!   neither renew nor unlock it.
+//! - **T9** If an operator asks a holder to release its lock, the earliest deadline is kept until the hold ends, also across restarts.
 //!
 //! Identity
 //! - **I1** The key, the owner and the request id identify a request. A retry attaches to the existing ticket, and its stream
@@ -53,13 +54,13 @@
 //!
 //! # Files
 //!
-//! - `state`: the data structures, with `ticket_list` (the queue), `lookup`, `hash_index` and `timer_heap`
+//! - `state`: the data structures, with `queue`, `ticket_list`, `lookup`, `hash_index` and `timer_heap`
 //! - `lock`: new requests and retries (Q1, Q5, I1, I2)
 //! - `grant`: grants to waiters, and withdrawn grants (Q1, Q2, G2, G3, G5)
 //! - `lease`: start and extension of leases (T1, T2, T6), and `hold_end`: when a hold ends, and why
 //! - `end`: the end of a hold or a wait (Q2, G4, G5, T7), and `disconnect`: that of a stream (T3)
 //! - `lock_delay`: ended holds that keep a key locked (T5)
-//! - `manual`: locks that are taken by hand (T8)
+//! - `manual`: locks that are taken by hand (T8), and `extras`: the deadlines of operators (T9)
 //! - `ended_requests`: the memory of ended requests (I1)
 //! - `timers`: expired leases and other deadlines (T1 to T3)
 //! - `recover`: creation of a shard from its records (T4)
@@ -86,6 +87,7 @@
 mod disconnect;
 mod end;
 mod ended_requests;
+mod extras;
 mod grant;
 mod hash_index;
 mod hold_end;
@@ -95,6 +97,7 @@ mod lock;
 mod lock_delay;
 mod lookup;
 mod manual;
+mod queue;
 mod recover;
 mod state;
 mod survey;
@@ -117,7 +120,7 @@ use slab::Slab;
 use crate::command::{Command, LockRequest, Reply};
 use crate::config::Config;
 use crate::options::WithOptions;
-use crate::output::{Effect, Event, KeyEvent, KeyEventKind, Step};
+use crate::output::{Effect, Event, KeyEvent, KeyEventKind, PendingRevoke, Step};
 use crate::record::{ActivePeriod, Change, EndRecord};
 use crate::types::{EventOptions, LockSpec, StreamId, TicketId, Time, Token};
 use hash_index::HashIndex;
@@ -173,6 +176,7 @@ pub struct Shard {
     /// All holders, in the order of their grants.
     holds: TicketList<ALL_HOLDS>,
     manual_tickets: BTreeSet<TicketIndex>,
+    revokes: BTreeMap<Token, PendingRevoke>,
     /// The time of the last step, to detect a clock that goes backwards.
     now: Time,
     /// The time of the last stall. Deadlines up to this time are not extended again (T1).
@@ -321,8 +325,9 @@ impl Shard {
             let ttl = left.map_or(ttl, |left| ttl.min(left));
             self.start_lease(ticket, ttl, *sent_at.get_or_insert_with(&clock));
         }
-        // Frees the memory of a burst.
-        if steps.lengths.is_empty() && steps.effects.capacity().max(steps.changes.capacity()) > 256 {
+        // Frees the memory of a burst, and extras that the caller has not taken.
+        let is_large = steps.effects.capacity().max(steps.changes.capacity()) > 256;
+        if steps.lengths.is_empty() && (is_large || !steps.extras.is_empty()) {
             *steps = Step::default();
         }
     }
@@ -376,7 +381,15 @@ impl Shard {
             };
             ticket.is_dirty = false;
             ticket.is_stored = true;
-            step.changes.push(Change::PutTicket(Box::new(ticket.record())));
+            let record = Box::new(ticket.record());
+            if record
+                .hold
+                .as_ref()
+                .is_some_and(|it| it.unacked || !self.revokes.is_empty())
+            {
+                self.write_extras(index, step);
+            }
+            step.changes.push(Change::PutTicket(record));
         }
     }
 

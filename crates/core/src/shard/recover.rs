@@ -23,7 +23,7 @@ use crate::shard::state::{Claim, Hold, Spares, Ticket, UNSORTED_KEYS, Wait};
 use crate::shard::ticket_list::TicketList;
 use crate::shard::timer_heap::TimerHeap;
 use crate::shard::{Shard, Step};
-use crate::types::{EventOptions, Mode, OnDisconnect, TicketId, Time};
+use crate::types::{EventOptions, Mode, OnDisconnect, Outcome, TicketId, Time};
 
 impl Shard {
     /// Creates a shard from the records in a store. For a new store, only `mark` and `base` are set.
@@ -59,6 +59,7 @@ impl Shard {
             created_ticket: None,
             holds: TicketList::default(),
             manual_tickets: BTreeSet::new(),
+            revokes: BTreeMap::new(),
             now,
             stall_handled_until: now,
             config,
@@ -195,6 +196,7 @@ impl Shard {
         let max_hold_end = ticket.spec.max_hold.map_or(Time::NEVER, |it| start.after(it));
         let lease_end = start.after(ticket.ttl.max(record.longest_lease)).min(max_hold_end);
         let is_manual = ticket.spec.stored_options().is_manual;
+        let has_outcome = record.unacked && record.previous_outcome != Outcome::default();
         let ack_time = self.config.ack_timeout.max(self.config.recovery_grace);
         Hold {
             token: record.token,
@@ -206,7 +208,7 @@ impl Shard {
             max_hold_end,
             ack_deadline: record.unacked.then(|| start.after(ack_time)),
             previous_outcome: record.previous_outcome.clone(),
-            outcome_last_ticket: record.unacked.then_some(ticket.ticket.0),
+            outcome_last_ticket: has_outcome.then(|| record.token.0.saturating_sub(1)),
             permit_slot: record.permit_slot,
             recovered: !is_manual,
             ..Hold::default()

@@ -10,6 +10,7 @@ use smallvec::SmallVec;
 
 use crate::options::RequestOptions;
 use crate::record::{ActivePeriod, ClaimRecord, DelayRecord, HoldRecord, TicketRecord};
+use crate::shard::queue::Queue;
 use crate::shard::ticket_list::{Links, TicketList};
 use crate::types::{EventOptions, LockSpec, Mode, Outcome, Stream, StreamKind, TicketId, Time, Token};
 
@@ -27,8 +28,7 @@ pub(super) const UNSORTED_KEYS: usize = 64;
 pub(crate) struct Key {
     pub name: Arc<str>,
     pub hash: u64,
-    /// The waiters, sorted by `order`.
-    pub queue: TicketList,
+    pub queue: Queue,
     /// The holders, sorted by token.
     pub holders: TicketList,
     /// The holders by owner, unless there can be only one.
@@ -64,7 +64,7 @@ impl Key {
         Self {
             name,
             hash,
-            queue: TicketList::default(),
+            queue: Queue::default(),
             holders: TicketList::default(),
             holders_by_owner: BTreeMap::new(),
             occupied: Occupancy::default(),

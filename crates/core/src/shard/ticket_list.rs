@@ -21,15 +21,15 @@ pub(crate) struct Links {
 
 /// An optional [`TicketIndex`] in four bytes: the index plus one, or 0 for none.
 #[derive(Clone, Copy, Debug, Default)]
-struct Link(u32);
+pub(super) struct Link(u32);
 
 impl Link {
-    fn to(index: Option<TicketIndex>) -> Self {
+    pub(super) fn to(index: Option<TicketIndex>) -> Self {
         let link = index.map_or(0, |index| index + 1);
         Self(u32::try_from(link).expect("a shard cannot have more than 2^32 - 1 tickets"))
     }
 
-    fn get(self) -> Option<TicketIndex> {
+    pub(super) fn get(self) -> Option<TicketIndex> {
         (self.0 as TicketIndex).checked_sub(1)
     }
 }
@@ -85,7 +85,13 @@ impl<const LINKS: usize> TicketList<LINKS> {
         &self,
         tickets: &'a Slab<Box<Ticket>>,
     ) -> impl Iterator<Item = (TicketIndex, &'a Ticket)> + use<'a, LINKS> {
-        let mut cursor = self.head();
+        Self::iter_from(tickets, self.head())
+    }
+
+    pub(crate) fn iter_from(
+        tickets: &Slab<Box<Ticket>>,
+        mut cursor: Option<TicketIndex>,
+    ) -> impl Iterator<Item = (TicketIndex, &Ticket)> {
         core::iter::from_fn(move || {
             let index = cursor?;
             let ticket: &Ticket = &tickets[index];
@@ -115,5 +121,9 @@ impl<const LINKS: usize> TicketList<LINKS> {
 impl TicketList {
     pub(crate) fn next(tickets: &Slab<Box<Ticket>>, index: TicketIndex) -> Option<TicketIndex> {
         tickets[index].links[OF_KEY].next.get()
+    }
+
+    pub(crate) fn previous(tickets: &Slab<Box<Ticket>>, index: TicketIndex) -> Option<TicketIndex> {
+        tickets[index].links[OF_KEY].prev.get()
     }
 }

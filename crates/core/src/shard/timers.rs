@@ -140,7 +140,7 @@ impl Shard {
         let state = &mut self.keys[key];
         state.next_update_at = None;
         state.last_update_at = Some(step.now);
-        let (queue, holders) = (state.queue, state.holders);
+        let (queue, holders) = (*state.queue, state.holders);
         let (mut cursor, mut position) = (queue.head(), 0);
         while let Some(index) = cursor {
             if core::mem::replace(&mut self.tickets[index].wait.sent_position, position) != position {

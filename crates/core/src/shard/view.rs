@@ -66,8 +66,8 @@ impl Shard {
         page.map(|key| self.key_view(key, waiters_limit, now)).collect()
     }
 
-    pub(crate) fn next_key(&self, prefix: &str, after: Option<&str>) -> Option<&str> {
-        self.page_of_keys(prefix, after, 1).first().map(|key| &*key.name)
+    pub(crate) fn next_key(&self, prefix: &str, after: Option<&str>) -> Option<&Arc<str>> {
+        self.page_of_keys(prefix, after, 1).first().map(|key| &key.name)
     }
 
     /// Returns the duration of the longest current hold and of the longest current wait among the keys with these indexes, or

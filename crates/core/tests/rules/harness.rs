@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use ticketlock_core::command::{Command, LockRequest, Reply};
+use ticketlock_core::command::{Command, ForceReply, LockRequest, Reply};
 use ticketlock_core::options::WithOptions;
 use ticketlock_core::output::{Effect, Event};
-use ticketlock_core::record::{ActivePeriod, Change, Records};
+use ticketlock_core::record::{ActivePeriod, Change, Records, Revoke, TicketExtras};
 use ticketlock_core::shard::ManualChange;
 use ticketlock_core::types::{LockSpec, RequestId, Stream, StreamId, StreamKind, TicketId, Time, Token};
 use ticketlock_core::{Config, Shard, Step};
@@ -26,6 +26,9 @@ pub struct ShardHarness {
     pub shard: Shard,
     pub now: Time,
     pub records: Records,
+    extras: BTreeMap<TicketId, TicketExtras>,
+    /// The time since 1970 that a restart sees.
+    pub wall_clock: Duration,
     /// The open streams, with the keys and tickets that they follow.
     pub streams: BTreeMap<u64, (Arc<str>, TicketId)>,
     /// All grants that were sent so far, in the order of their tokens for each key.
@@ -50,6 +53,8 @@ impl ShardHarness {
             shard: Shard::recover(config.clone(), Records::default(), now),
             now,
             records: Records::default(),
+            extras: BTreeMap::new(),
+            wall_clock: Duration::from_secs(1 << 30),
             streams: BTreeMap::new(),
             grants: Vec::new(),
             config,
@@ -96,6 +101,15 @@ impl ShardHarness {
         is_found
     }
 
+    /// Asks the holder with this token to release its lock.
+    pub fn request_revoke(&mut self, key: &str, token: Token, within: Duration) -> ForceReply {
+        let (mut step, mut revoke) = (Step::default(), Revoke::default());
+        (revoke.token, revoke.within, revoke.unix_time) = (token, within, self.wall_clock);
+        let reply = self.shard.request_revoke(key, revoke, self.now, &mut step);
+        self.commit_and_release(step);
+        reply
+    }
+
     /// Lets time pass. Each timer is handled at its deadline.
     pub fn advance(&mut self, by: Duration, mut at_deadline: impl FnMut(Time, Vec<SentEvent>, &Shard)) {
         let target = self.now.after(by);
@@ -129,6 +143,9 @@ impl ShardHarness {
         self.now = self.now.after(Duration::from_nanos(1));
         self.records.periods.push(ActivePeriod(self.now.since(START)));
         self.shard = Shard::recover(self.config.clone(), self.records.clone(), self.now);
+        for (ticket, extras) in &self.extras {
+            self.shard.restore_extras(*ticket, extras.clone(), self.wall_clock);
+        }
         self.shard.check_invariants();
     }
 
@@ -162,15 +179,31 @@ impl ShardHarness {
         );
     }
 
-    fn commit_and_release(&mut self, mut step: Step) -> Vec<SentEvent> {
+    /// Stores the changes of a step, and returns the tickets that it has deleted.
+    fn commit(&mut self, step: &mut Step) -> BTreeSet<TicketId> {
         let mut deleted = BTreeSet::new();
         assert!(step.changes.len() < 4_000, "the step has too many changes");
-        for change in step.changes.drain(..) {
-            if let Change::DeleteTicket(ticket, _) = &change {
-                deleted.insert(*ticket);
+        let (changes, extras) = step.take_changes(step.changes.len());
+        let mut extras = BTreeMap::from_iter(extras);
+        for (index, change) in changes.into_iter().enumerate() {
+            match &change {
+                Change::DeleteTicket(ticket, _) => {
+                    deleted.insert(*ticket);
+                    self.extras.remove(ticket);
+                }
+                Change::PutTicket(record) => {
+                    self.extras
+                        .insert(record.ticket, extras.remove(&index).unwrap_or_default());
+                }
+                _ => {}
             }
             self.store_change(change);
         }
+        deleted
+    }
+
+    fn commit_and_release(&mut self, mut step: Step) -> Vec<SentEvent> {
+        let deleted = self.commit(&mut step);
         let (mut sent, mut effects) = (Vec::new(), Vec::new());
         self.shard.release(step, || self.now, |effect| effects.push(effect));
         for effect in effects {

@@ -10,12 +10,14 @@
 mod deadlocks;
 mod harness;
 mod invariants;
+mod long_queue;
 mod manual;
 mod model;
 mod model_comparison;
 mod operations;
 mod options;
 mod partitions;
+mod revokes;
 mod script;
 mod survey;
 

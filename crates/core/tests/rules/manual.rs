@@ -37,7 +37,7 @@ fn owners_after(harness: &mut ShardHarness, time: Duration) -> String {
     holders.chain(waiters).collect::<Vec<_>>().join(" ")
 }
 
-fn unlock(harness: &mut ShardHarness) {
+pub fn unlock(harness: &mut ShardHarness) {
     let token = harness.shard.get("k", 0, None, harness.now).holders[0].token;
     harness.apply(Command::Unlock(Unlock {
         key: "k".into(),

@@ -42,7 +42,8 @@ impl Model {
                 hold.lease_end = hold.max_hold_end.map_or(hold.lease_end, |max| hold.lease_end.min(max));
                 hold.promised_end = hold.lease_end;
                 hold.ack_deadline = hold.ack_deadline.map(|_| recovered);
-                hold.outcome_limit = hold.ack_deadline.map(|_| ticket.number + 1);
+                let has_outcome = hold.ack_deadline.is_some() && hold.previous_outcome != Default::default();
+                hold.outcome_limit = hold.outcome_limit.filter(|_| has_outcome);
             }
             for claim in &mut ticket.claims {
                 claim.stream = None;

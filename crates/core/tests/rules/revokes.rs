@@ -1,0 +1,48 @@
+//! Goal: the deadline of an operator is kept until the hold ends, whatever restarts and wall clocks do (T9).
+
+use std::time::Duration;
+
+use ticketlock_core::Config;
+use ticketlock_core::command::ForceReply;
+
+use crate::harness::ShardHarness;
+use crate::manual::{lock, unlock};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+fn seconds_left(harness: &ShardHarness) -> Vec<u64> {
+    let pending = harness.shard.pending_revokes();
+    pending.map(|it| it.deadline.since(harness.now).as_secs()).collect()
+}
+
+#[test]
+fn the_earliest_deadline_survives_restarts() {
+    let mut harness = ShardHarness::new(Config::default());
+    lock(&mut harness, "k", "ann");
+    let token = harness.grants[0].token;
+    for within in [20, 10, 15] {
+        let reply = harness.request_revoke("k", token, within * SECOND);
+        assert!(matches!(reply, ForceReply::Requested { .. }), "{reply:?}");
+    }
+    assert_eq!(seconds_left(&harness), [10]);
+    let asked_at = harness.wall_clock;
+    for (wall_clock, left) in [(asked_at + 4 * SECOND, 6), (asked_at / 2, 10), (asked_at * 2, 0)] {
+        harness.wall_clock = wall_clock;
+        harness.restart();
+        assert_eq!(seconds_left(&harness), [left]);
+    }
+}
+
+#[test]
+fn the_deadline_ends_with_its_hold() {
+    let mut harness = ShardHarness::new(Config::default());
+    lock(&mut harness, "k", "ann");
+    lock(&mut harness, "k", "bob");
+    let token = harness.grants[0].token;
+    harness.request_revoke("k", token, SECOND);
+    unlock(&mut harness);
+    assert_eq!(harness.request_revoke("k", token, SECOND), ForceReply::AlreadyReleased);
+    assert_eq!(seconds_left(&harness), []);
+    harness.restart();
+    assert_eq!(seconds_left(&harness), []);
+}
