@@ -1,6 +1,8 @@
 //! Opens connections to the host that accepts writes.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
@@ -173,7 +175,10 @@ impl Connector {
             // As in psql: the handshake can fail, and `pg_hba.conf` can refuse TLS.
             Err(error) if config.get_ssl_mode() == SslMode::Prefer && may_work_without_tls(&error) => {
                 let plain = config.ssl_mode(SslMode::Disable).connect(self.tls.clone()).await;
-                plain.map_err(|second| ConnectError::join(vec![error.into(), second.into()]))?
+                let error = ConnectError::from(error);
+                let plain = plain.map_err(|second| ConnectError::join(vec![error.clone(), second.into()]))?;
+                warn_about_plain_connection(&host.label, &error);
+                plain
             }
             connected => connected?,
         };
@@ -188,6 +193,17 @@ impl Connector {
         while messages.try_recv().is_ok() {}
         let host = host.label.clone();
         Ok(Connection { client, host, messages })
+    }
+}
+
+/// Warns once for each host, because a program opens many connections.
+fn warn_about_plain_connection(host: &str, error: &ConnectError) {
+    static HOSTS: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+    if HOSTS.lock().is_ok_and(|mut hosts| hosts.insert(host.to_owned())) {
+        tracing::warn!(
+            "the connection to PostgreSQL at {host} is not encrypted, because TLS has failed: {error}. \
+             Choose sslmode=verify-full to require TLS, or sslmode=disable"
+        );
     }
 }
 

@@ -75,6 +75,11 @@ impl From<tokio_postgres::Error> for ConnectError {
         };
         let advice = match io.and_then(|io| io.get_ref()?.downcast_ref()) {
             Some(rustls::Error::InvalidCertificate(cause)) => match cause {
+                // rustls does not export the type of this cause.
+                CertificateError::Other(other) if other.to_string().contains("UnsupportedCertVersion") => {
+                    " (the certificate of the database has X.509 version 1, which is not supported: sign it again with a \
+                     subjectAltName, for example with `openssl x509 -req -extfile`)"
+                }
                 CertificateError::UnknownIssuer | CertificateError::BadSignature | CertificateError::Other(_) => {
                     " (name the authority of the database in the URL: sslrootcert=FILE)"
                 }

@@ -147,6 +147,16 @@ impl Settings {
         self.values.get(name).map(|value| value.to_string_lossy().into_owned())
     }
 
+    /// Returns a description and the way out if psql would connect to another host with these settings.
+    #[must_use]
+    pub fn warning(&self) -> Option<&'static str> {
+        let has_both = self.get("host").is_some() && self.authority.iter().any(|(name, _)| !name.is_empty());
+        has_both.then_some(
+            "the URL has a host before its path, and also the parameter host=. psql only uses the parameter, but Ticketlock tries \
+             the other host first. Remove one of them, as in postgres://USER@/DATABASE?host=HOST",
+        )
+    }
+
     pub(crate) fn get(&self, name: &str) -> Option<&OsString> {
         self.values.get(name).filter(|value| !value.is_empty())
     }
@@ -289,6 +299,20 @@ mod tests {
             ("a?gssencmode=require", "disable"),
         ] {
             assert!(describe(url).contains(expected), "{url}: {}", describe(url));
+        }
+    }
+
+    /// Goal: only a URL that psql reads differently causes a warning.
+    #[test]
+    fn two_kinds_of_hosts_cause_a_warning() {
+        for (rest, warns) in [
+            ("a/db?host=b", true),
+            ("a,b/db", false),
+            ("me@:5433/db?host=/run", false),
+            ("a/db?host=", false),
+        ] {
+            let settings = Settings::parse(&format!("postgres://{rest}"), &[]).expect(rest);
+            assert_eq!(settings.warning().is_some(), warns, "{rest}");
         }
     }
 

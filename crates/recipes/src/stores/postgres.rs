@@ -338,6 +338,9 @@ fn connector(config: &SqlConfig) -> Result<Connector, ConfigError> {
     } else {
         settings.set_default("sslmode", "disable");
     }
+    settings
+        .warning()
+        .inspect(|warning| tracing::warn!("{field}: {warning}"));
     let mut connector = Connector::new(&settings).map_err(invalid)?;
     if config.tls.is_some() && !connector.requires_tls() {
         return Err(ConfigError::field(
