@@ -307,7 +307,7 @@ impl Client {
         self.run(|inner| async move {
             let mut admin = inner.admin_client().await?;
             let parts = admin.backup(v1::BackupRequest {}).await?.into_inner();
-            Ok(Backup { parts })
+            Ok(Backup { parts, _admin: admin })
         })
         .await
     }
@@ -362,6 +362,8 @@ async fn with_largest_page<T, F: Future<Output = Result<T, Error>>>(read: impl F
 #[derive(Debug)]
 pub struct Backup {
     parts: Streaming<v1::BackupResponse>,
+    /// Keeps the connection to the socket open.
+    _admin: AdminServiceClient<Channel>,
 }
 
 impl Backup {

@@ -312,7 +312,11 @@ impl Pool {
             };
             search.unanswered.retain(|it| *it != index);
             match answer {
-                Ok(Answer { info, .. }) if !info.active && !self.transport.accepts_standby => {
+                Ok(Answer { server, info, .. }) if !info.active && !self.transport.accepts_standby => {
+                    // The servers may have a restored store now, in which another one is active.
+                    if let Some((known, _)) = self.state().store.as_mut().filter(|it| it.1 == server.url) {
+                        *known = info.store_id;
+                    }
                     self.on_standby(search, index, &info.active_server);
                 }
                 Ok(answer) => match self.state().switch_to(search.generation, index, answer) {
