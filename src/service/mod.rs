@@ -5,7 +5,7 @@
 //! |---|---|
 //! | how a command is applied, committed and answered | `shard/` |
 //! | what a client sees of its locks | `streams/` |
-//! | locks that are taken by hand | `manual` |
+//! | locks that are taken by hand, and deadlines of operators | `manual`, `revokes` |
 //! | how a prefix is moved to another partition | `partition` |
 //! | how a server stops | `shutdown` |
 //! | what happens if another server is active | `standby` |
@@ -19,6 +19,7 @@
 mod context;
 mod manual;
 mod partition;
+mod revokes;
 mod shard;
 mod shutdown;
 mod standby;
@@ -169,8 +170,14 @@ impl Service {
         let mut replies = Vec::with_capacity(renewals.len());
         for renew in renewals {
             let (sender, reply) = oneshot::channel();
-            let shard = self.shards.for_key(&renew.key);
-            shard.call(Command::Renew(renew), |result| drop(sender.send(result)));
+            // A restored journal can contain locks that another partition may grant.
+            let partition = self.store().partition();
+            if partition.is_some_and(|it| !it.known().assignment.owns(it.name(), &renew.key)) {
+                drop(sender.send(self.check_active().map(|()| Reply::Renew(None))));
+            } else {
+                let shard = self.shards.for_key(&renew.key);
+                shard.call(Command::Renew(renew), |result| drop(sender.send(result)));
+            }
             replies.push(reply);
         }
         let mut leases = Vec::with_capacity(replies.len());
@@ -260,7 +267,7 @@ impl Service {
         for shard in self.shards.iter() {
             let (sender, reply) = oneshot::channel();
             shard.read_for_client(
-                0,
+                shard::RESERVED_STEPS,
                 |rules, now| read(shard.number, rules, now),
                 |result| drop(sender.send(result)),
             );

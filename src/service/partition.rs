@@ -3,36 +3,88 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use ticketlock_core::partition::{Assignment, PrefixOwner};
+
 use super::context::error::PREFIX_MOVING;
 use super::{Service, ServiceError};
-use crate::store::journal::Partition;
+use crate::store::journal::{AssignmentVersion, DriverError, Partition};
 
 /// The interval at which the active server reads the assignment.
 const READ_INTERVAL: Duration = Duration::from_millis(400);
 
 impl Service {
     pub(super) async fn follow_assignment(self) {
-        let mut earlier = None;
+        // The versions for which the changes were handled, and the keys of other partitions were searched.
+        let (mut handled, mut searched) = (None::<Arc<AssignmentVersion>>, None);
+        let mut has_warned = false;
         while let Some(partition) = self.store().partition().filter(|_| !self.shards.context.is_closed()) {
-            if self.check_active().is_ok()
-                && let Err(error) = self.hand_over_unused(partition).await
-            {
-                tracing::debug!(%error, "the assignment of the partitions is read again later");
+            let is_active = self.check_active().is_ok();
+            if is_active {
+                let error = self.hand_over_unused(partition).await.err();
+                let lasting = error.as_ref().and_then(|it| it.downcast_ref());
+                let is_lasting = matches!(lasting, Some(DriverError::Failed(_) | DriverError::Damaged(_)));
+                match (error, std::mem::replace(&mut has_warned, is_lasting)) {
+                    (Some(error), false) if is_lasting => {
+                        tracing::warn!(%error, "the assignment of the partitions cannot be read")
+                    }
+                    (Some(error), _) => tracing::debug!(%error, "the assignment of the partitions is read again later"),
+                    (None, _) => {}
+                }
             }
             let known = Arc::clone(&partition.known());
-            if earlier
-                .replace(Arc::clone(&known))
-                .is_none_or(|it| !Arc::ptr_eq(&it, &known))
-            {
-                let is_moved =
-                    |prefix: &str| !prefix.is_empty() && !known.assignment.has_keys(partition.name(), prefix);
+            let (own, assignment) = (partition.name(), &known.assignment);
+            let is_new = |earlier: &Option<Arc<_>>| earlier.as_ref().is_none_or(|it| !Arc::ptr_eq(it, &known));
+            if is_new(&handled) {
+                let is_moved = |prefix: &str| !prefix.is_empty() && !assignment.has_keys(own, prefix);
                 // Each shard knows all watches.
                 self.shards
                     .get(0)
                     .end_watches(is_moved, &ServiceError::limit(PREFIX_MOVING, 0));
+                log_moves(own, handled.as_ref().map(|it| &it.assignment), assignment);
+                handled = Some(Arc::clone(&known));
+            }
+            if is_active && is_new(&searched) && self.end_foreign_locks(partition).await.is_ok() {
+                searched = Some(Arc::clone(&known));
             }
             self.clock().sleep(READ_INTERVAL).await;
         }
+    }
+
+    /// Warns about locks on the keys of other partitions, which a restore or a replaced assignment can leave. Those with a stream are ended,
+    /// because that would keep them. The others are not renewed, and a manual hold applies again if its key is moved here.
+    async fn end_foreign_locks(&self, partition: &Partition) -> Result<(), ServiceError> {
+        let found = self.read_shards(|_, rules, now| {
+            let assignment = &partition.known().assignment;
+            let foreign = assignment
+                .prefixes
+                .iter()
+                .filter(|(_, it)| it.partition != partition.name());
+            let keys = foreign.flat_map(|(prefix, _)| assignment.keys_in_use(prefix, rules));
+            keys.map(|key| rules.get(key, usize::MAX, None, now))
+                .collect::<Vec<_>>()
+        });
+        let views = found.await?.concat();
+        let Some(first) = views.first() else { return Ok(()) };
+        tracing::warn!(
+            keys = views.len(),
+            first = &*first.key,
+            "this partition has locks on keys that belong to another one, which can grant them again; they are not renewed"
+        );
+        let (by, message): (Arc<str>, Arc<str>) = ("server".into(), "the key belongs to another partition".into());
+        for view in views {
+            let texts = || (Arc::clone(&view.key), Arc::clone(&by), Arc::clone(&message));
+            // Order: the end of a hold would grant the next ticket.
+            for waiter in view.waiters.iter().filter(|it| it.connected && !it.spec.is_manual()) {
+                let (key, by, message) = texts();
+                self.cancel_ticket(key, waiter.ticket, by, message).await?;
+            }
+            for holder in view.holders.iter().filter(|it| it.connected && !it.spec.is_manual()) {
+                let (key, by, message) = texts();
+                self.force_unlock(key, holder.token, by, message, Duration::ZERO)
+                    .await?;
+            }
+        }
+        Ok(())
     }
 
     /// Order: the shards refuse new tickets as soon as the move was read, and are checked after that. The hand-over fails if the assignment
@@ -63,5 +115,32 @@ impl Service {
             );
         }
         Ok(())
+    }
+}
+
+/// Logs the moves from and to a partition that have started, have changed their target, or were cancelled.
+fn log_moves(own: &str, earlier: Option<&Assignment>, assignment: &Assignment) {
+    for (prefix, owner) in &assignment.prefixes {
+        if let Some(target) = &owner.moving_to
+            && [&owner.partition, target].iter().any(|it| *it == own)
+            && earlier.is_none_or(|it| it.prefixes.get(prefix) != Some(owner))
+        {
+            tracing::info!(
+                prefix,
+                from = owner.partition,
+                to = target,
+                "the prefix is being moved, and takes no new locks"
+            );
+        }
+    }
+    for (prefix, before) in earlier.iter().flat_map(|it| &it.prefixes) {
+        let is_settled = |(_, it): (_, &PrefixOwner)| it.partition == own && it.moving_to.is_none();
+        if before.moving_to.is_some() && assignment.find(prefix).is_some_and(is_settled) {
+            tracing::info!(
+                prefix,
+                was_cancelled = before.partition == own,
+                "the prefix takes new locks in this partition"
+            );
+        }
     }
 }

@@ -14,7 +14,7 @@ mod types;
 use std::time::Duration;
 
 use ticketlock_core::options::RequestOptions;
-use ticketlock_core::record::Change;
+use ticketlock_core::record::{Change, TicketExtras};
 use ticketlock_core::types::TicketId;
 
 use crate::sync::watch;
@@ -98,9 +98,27 @@ pub trait Store: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// Returns the extras that the tickets of a shard had when it was acquired, or `None` if this store does not keep extras.
+    fn take_extras(&self, _shard: u32) -> Option<Vec<(TicketId, TicketExtras)>> {
+        None
+    }
+
     /// Commits all changes in their order, or none of them. `epoch` is that of [`acquire_shard`](Self::acquire_shard). The caller
     /// must not start the next commit of a shard before `callback` was called, unless the store keeps their order.
     fn commit(&self, shard: u32, epoch: u64, changes: Vec<Change>, callback: CommitCallback);
+
+    /// As [`commit`](Self::commit), with the extras of some [`Change::PutTicket`], by their index in `changes`. A store that leaves them out
+    /// forgets the deadline of `revoke --within` at a restart.
+    fn commit_with_extras(
+        &self,
+        shard: u32,
+        epoch: u64,
+        changes: Vec<Change>,
+        _extras: Vec<(usize, TicketExtras)>,
+        callback: CommitCallback,
+    ) {
+        self.commit(shard, epoch, changes, callback);
+    }
 
     /// True if a shard may have several commits in progress. A commit must then only succeed if all earlier ones of its epoch have.
     fn keeps_commit_order(&self) -> bool {

@@ -65,6 +65,16 @@ impl<Tag: Clone + Default> ShardRecords<Tag> {
         self.tickets.values().filter(|it| it.record.hold.is_some()).count()
     }
 
+    pub(super) fn mark(&self) -> u64 {
+        self.mark.record
+    }
+
+    /// Returns the key of each ticket and lock delay.
+    pub(super) fn keys_in_use(&self) -> impl Iterator<Item = &Arc<str>> {
+        let of_tickets = self.tickets.values().map(|it| &it.record.spec.key);
+        of_tickets.chain(self.delays.values().map(|it| &it.record.key))
+    }
+
     /// Returns the tag of a ticket if it had the same hold as in `newer`, or has waited in both.
     pub(super) fn tag_of_same_phase(&self, newer: &TicketRecord) -> Option<&Tag> {
         let token = |record: &TicketRecord| record.hold.as_ref().map(|hold| hold.token);

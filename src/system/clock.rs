@@ -1,8 +1,8 @@
 //! The only file of the server that reads the time.
 //!
 //! All timers and leases use the monotonic clock of tokio, so tests and simulations can pause and advance the time of the whole
-//! server. The wall clock is read for the counter of a new store, and for times that people see. The only decision that depends on it is
-//! the end of a manual hold after a restart.
+//! server. The wall clock is read for the start of the counters, and for times that people see. The only decisions that depend on it are
+//! the end of a manual hold and the deadline of a revoke, and only after a restart.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -107,7 +107,10 @@ pub fn timestamp() -> String {
 /// The wall clock time in seconds since 1970, or 0 if the clock is set to an earlier time.
 #[must_use]
 pub fn unix_seconds() -> u64 {
-    SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .map_or(0, |since| since.as_secs())
+    unix_time().as_secs()
+}
+
+/// As [`unix_seconds`], with the fraction of a second.
+pub(crate) fn unix_time() -> Duration {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }

@@ -65,3 +65,20 @@ fn a_holder_that_does_not_react_loses_the_lock() {
     let history = String::from_utf8_lossy(&history.stdout);
     assert!(history.contains("revoked") && history.contains("urgent"), "{history}");
 }
+
+#[test]
+fn the_deadline_survives_a_kill_of_the_server() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let store = format!("file:{}", dir.path().display());
+    let server = ServerProcess::start_with(&store, "127.0.0.1:0");
+    for (key, within) in [("soon", "3s"), ("later", "1h")] {
+        assert_eq!(exit_code(&server.run(&["lock", key, "--detach", "--ttl", "10m"])), 0);
+        assert_eq!(
+            exit_code(&server.run(&["revoke", key, "--within", within, "--reason", "urgent"])),
+            0
+        );
+    }
+    let server = server.kill_and_restart(&store);
+    assert_eq!(exit_code(&server.run(&["lock", "soon", "--wait", "30s", "true"])), 0);
+    assert_eq!(exit_code(&server.run(&["lock", "later", "--no-wait", "true"])), 75);
+}

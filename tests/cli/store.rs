@@ -102,6 +102,41 @@ fn a_backup_can_be_restored() {
     assert!(none.contains("the memory store does not support backups"), "{none}");
 }
 
+/// The original is restarted quickly after the backup, and the same backup is restored twice.
+#[test]
+fn tokens_never_fall_after_a_restore() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let text = |name: &str| dir.path().join(name).display().to_string();
+    let (mut store, mut highest) = (format!("file:{}", text("original")), 0);
+    let mut server = ServerProcess::start_with(&store, "127.0.0.1:0");
+    stdout_of(server.run(&["backup", &text("copy")]));
+    for (name, floor) in [("first", 0), ("second", 0), ("raised", 7_000_000_000_000_000_u64)] {
+        for _ in 0..4 {
+            let token = acquire(&server, "k");
+            assert!(token > highest, "{store}: {token} after {highest}");
+            stdout_of(server.run(&["unlock", "k", "--token", &token.to_string()]));
+            (highest, server) = (token, server.kill_and_restart(&store));
+        }
+        let said = stdout_of(run(&[
+            "restore",
+            &text("copy"),
+            &text(name),
+            "--tokens-above",
+            &floor.to_string(),
+        ]));
+        let start = said
+            .trim_end()
+            .rsplit_once("fencing tokens start above ")
+            .expect("a line")
+            .1;
+        let start: u64 = start.parse().expect("a number");
+        assert!(start >= highest.max(floor), "{name}: {start} after {highest}");
+        (highest, store) = (start, format!("file:{}", text(name)));
+        server = ServerProcess::start_with(&store, "127.0.0.1:0");
+    }
+    assert!(acquire(&server, "k") > highest);
+}
+
 #[test]
 fn concurrent_backups_are_complete() {
     let dir = tempfile::tempdir().expect("a directory");

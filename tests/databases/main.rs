@@ -2,5 +2,6 @@
 
 mod contract;
 mod etcd;
+mod partitions;
 mod postgres;
 mod standby;

@@ -4,9 +4,11 @@
 
 use std::fs;
 use std::future::Future;
+use std::process::Command;
 
 use rustix::process::Signal;
 use test_support::built::binary;
+use test_support::cli_server::ServerProcess;
 use test_support::databases::setups::wait_for;
 use test_support::databases::{Certificate, Database, DatabaseKind, PASSWORD, replacement};
 use test_support::small_disk::SmallDisk;
@@ -226,6 +228,68 @@ async fn settings_are_checked() {
     }
 }
 
+/// The reported durability follows the replicas of the database.
+#[test]
+fn a_new_replica_changes_the_durability() {
+    let database = Database::start_with(DatabaseKind::Postgres, &["-c", "fsync=on"]);
+    let server = ServerProcess::start_with(&url(&database), "127.0.0.1:0");
+    let is_asynchronous = || {
+        let info = Command::new("curl")
+            .arg(format!("{}/v1/info", server.endpoint))
+            .output();
+        String::from_utf8_lossy(&info.expect("it runs").stdout).contains("asynchronous")
+    };
+    assert!(!is_asynchronous());
+    let _replica = database.start_postgres_replica();
+    database.set_in_postgres("synchronous_standby_names", "");
+    wait_for("the new durability", is_asynchronous);
+    database.set_in_postgres("synchronous_standby_names", "*");
+    wait_for("the earlier durability", || !is_asynchronous());
+}
+
+/// psql would only use the second host of such a URL.
+#[test]
+fn a_url_with_two_kinds_of_hosts_creates_no_store() {
+    let database = Database::start(DatabaseKind::Postgres, None);
+    let mut serve = Command::new(binary());
+    serve
+        .args(["serve", "--listen=127.0.0.1:0", "--http=off", "--store"])
+        .arg(url(&database) + "?host=/nowhere");
+    let refused = serve.output().expect("it runs");
+    assert_eq!(refused.status.code(), Some(78), "{refused:?}");
+    assert_eq!(database.psql("select to_regclass('journal')"), "");
+    drop(ServerProcess::start_with(&url(&database), "127.0.0.1:0"));
+    let (_server, log) = ServerProcess::spawn_with_log(&mut serve);
+    assert!(
+        log.map_while(Result::ok)
+            .any(|line| line.contains("psql only uses the parameter"))
+    );
+}
+
+/// The commands in the manual of PostgreSQL create such a certificate.
+#[test]
+fn a_certificate_of_version_1_is_explained() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let (certificate, key) = (&folder.path().join("own"), &folder.path().join("key"));
+    let script = "umask 077 && openssl genrsa -out key 2048 && \
+                  openssl req -new -key key -subj /CN=localhost | openssl x509 -req -signkey key -out own";
+    let made = Command::new("sh").args(["-c", script]).current_dir(&folder).output();
+    assert!(made.as_ref().is_ok_and(|it| it.status.success()), "{made:?}");
+    let database = Database::start(DatabaseKind::Postgres, Some(Certificate { certificate, key }));
+    for (parameters, is_plain) in [("sslmode=verify-ca&sslrootcert=own", false), ("sslmode=prefer", true)] {
+        let mut inspect = Command::new(binary());
+        inspect
+            .args(["inspect", &format!("{}?{parameters}", url(&database))])
+            .current_dir(&folder);
+        let stderr = String::from_utf8(inspect.output().expect("it runs").stderr).expect("text");
+        assert!(
+            stderr.contains("X.509 version 1") && !stderr.contains("sslrootcert=FILE"),
+            "{stderr}"
+        );
+        assert_eq!(stderr.contains("is not encrypted"), is_plain, "{stderr}");
+    }
+}
+
 /// A database without encryption is refused if the URL requires it.
 #[tokio::test]
 async fn encryption_is_not_skipped() {
@@ -285,7 +349,7 @@ fn connections_can_be_encrypted() {
         let columns: Vec<_> = case.split('|').map(str::trim).collect();
         let [start, parameters, variable, expected] = columns.try_into().expect("four columns");
         let url = format!("postgres://{start}:{}/postgres?{parameters}", database.port);
-        let mut inspect = std::process::Command::new(binary());
+        let mut inspect = Command::new(binary());
         inspect
             .args(["inspect", &url])
             .current_dir(&folder)

@@ -4,7 +4,12 @@
 //! A trigger slows PostgreSQL down. Half of the holders share their sessions with the load. With `TICKETLOCK_OVERLOAD=SECONDS`, this is
 //! a benchmark: it also runs with twice the load, and checks the throughput and the memory of the server.
 
-#![expect(clippy::expect_used, clippy::print_stderr, reason = "tests")]
+#![expect(
+    clippy::expect_used,
+    clippy::indexing_slicing,
+    clippy::print_stderr,
+    reason = "tests"
+)]
 
 use std::time::Duration;
 
@@ -73,6 +78,17 @@ async fn slowest_pair(client: Client, is_over: watch::Receiver<()>) -> Duration 
     slowest
 }
 
+/// Waits for the overload, and then does what an operator would do. The list must not wait for the store once for each shard.
+async fn look_and_act(client: &Client) {
+    let refusal = async { while lock_and_unlock(client.clone(), "probe".to_owned()).await {} };
+    tokio::time::timeout(TTL * 3, refusal).await.expect("an overload");
+    for number in 0..3 {
+        let hold = client.hold(&format!("frozen/{number}"), TTL, "incident", "ops").await;
+        hold.expect("an operator is not refused");
+    }
+    assert_eq!(client.list("held/99").await.expect("listed in time").len(), 11);
+}
+
 fn peak_mebibytes(server: &ServerProcess) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{}/status", server.child.id())).expect("the server runs");
     let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
@@ -118,7 +134,8 @@ async fn holders_keep_their_locks() {
     let (running, is_over) = watch::channel(());
     let neighbour = tokio::spawn(slowest_pair(neighbour, is_over));
     for factor in benchmark.map(|_| 2.0).into_iter().chain([10.0]) {
-        let (throughput, refused) = overload(loading, normal * factor, benchmark.unwrap_or(TTL * 3 / 2)).await;
+        let load = overload(loading, normal * factor, benchmark.unwrap_or(TTL * 3 / 2));
+        let ((throughput, refused), ()) = tokio::join!(load, look_and_act(&clients[CLIENTS - 2]));
         let (lost, peak) = (
             guards.iter().filter(|it| !it.is_held()).count(),
             peak_mebibytes(&server),

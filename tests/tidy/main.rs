@@ -88,6 +88,7 @@ const LAYERS: &[BannedWords] = &[
             "src/cli/server/partitions.rs",
             "src/cli/server/serve.rs",
             "src/cli/server/backups.rs",
+            "src/cli/server/store_warnings.rs",
             "src/cli/args/values.rs",
         ],
         words: &[

@@ -131,7 +131,7 @@ pub struct LockArgs {
     /// Keep the lock until all processes that the command started have ended, including those in the background.
     #[arg(long)]
     pub tree: bool,
-    /// Exit status if the lock is not acquired.
+    /// Exit status if somebody else has the lock. An overloaded server, a limit or a moving prefix still gives 75.
     #[arg(short = 'E', long = "conflict-exit-code", value_name = "CODE", default_value_t = exit::NOT_ACQUIRED)]
     pub not_acquired_code: u8,
     /// Acquire the lock, print its fencing token, and exit without running a command. The lock is held until `ticketlock unlock`,

@@ -167,10 +167,16 @@ pub struct RestoreArgs {
     /// The new store, as in `serve --store`, or the name of a directory. It must not contain a store yet.
     #[arg(value_parser = parse_store_or_directory)]
     pub store: StoreUrl,
+    /// Start above this fencing token, such as the highest one that a resource has stored. It can only raise the start.
+    #[arg(long, value_name = "TOKEN", value_parser = clap::value_parser!(u64).range(..=RESTORED_TOKEN_MAX))]
+    pub tokens_above: Option<u64>,
     /// Format of the output.
     #[arg(short, long, default_value = "table")]
     pub output: Format,
 }
+
+/// Tokens stay below 2^53, and this leaves room for many more of them.
+const RESTORED_TOKEN_MAX: u64 = 8_000_000_000_000_000;
 
 #[derive(Debug, clap::Args)]
 pub struct InspectArgs {

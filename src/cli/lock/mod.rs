@@ -93,7 +93,13 @@ async fn report_refusal(client: &Client, args: &LockArgs, error: Error) -> Resul
         let text = describe_refusal(client, &args.key, &error).await;
         print_message(&format!("{}: {text}", printable(&args.key)));
     }
-    Ok(args.not_acquired_code)
+    // After an overload or a limit, no other host runs the job either.
+    let is_conflict = matches!(error, Error::NotAcquired { .. });
+    Ok(if is_conflict {
+        args.not_acquired_code
+    } else {
+        exit::NOT_ACQUIRED
+    })
 }
 
 async fn detach(client: &Client, guard: Guard, format: Format) -> anyhow::Result<ExitCode> {

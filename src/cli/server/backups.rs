@@ -1,19 +1,25 @@
 //! The subcommands `backup`, `restore` and `inspect`, which copy and read durable stores.
 
+use std::collections::BTreeSet;
 use std::io::Write as _;
 use std::path::Path;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use anyhow::Context as _;
 use serde_json::json;
 use ticketlock::service::IdSource;
-use ticketlock::store::journal::{JournalContent, restored_entry};
+use ticketlock::store::journal::{Backup, Database, JournalContent, Journals};
 use ticketlock::store::{etcd, file, postgres};
 
+use super::store_warnings::show_warnings;
 use crate::cli::args::values::StoreUrl;
 use crate::cli::args::{BackupArgs, InspectArgs, RestoreArgs};
 use crate::cli::client::operator_builder;
-use crate::cli::output::{Format, print_json, printable_json};
+use crate::cli::output::{Format, print_json, print_line, print_message, printable_json, shell_word, short_duration};
+
+/// Clocks that differ by less than this need no warning.
+const CLOCK_LEAD_MAX: Duration = Duration::from_secs(60);
 
 /// Writes a backup. The file gets its final name only when it is complete.
 pub async fn backup(args: BackupArgs) -> anyhow::Result<ExitCode> {
@@ -41,47 +47,94 @@ pub async fn backup(args: BackupArgs) -> anyhow::Result<ExitCode> {
 }
 
 pub async fn restore(args: RestoreArgs) -> anyhow::Result<ExitCode> {
+    let _log = show_warnings()?;
     let file = args.file.display();
     let backup = std::fs::read(&args.file).with_context(|| format!("cannot read {file}"))?;
     anyhow::ensure!(
         !backup.starts_with(b"redb"),
-        "{file} is a backup of version 0.1. Convert it with `ticketlock-migrate {file} NEW-BACKUP`: see docs/updates.md"
+        "{file} is a backup of version 0.1. Convert it with `ticketlock-migrate {} NEW-BACKUP`: see docs/updates.md",
+        shell_word(&file.to_string())
     );
-    let restored = restored_entry(&backup, &IdSource::system());
-    let (identity, entry) = restored.with_context(|| format!("{file} is not a valid backup"))?;
+    let mut backup = Backup::read(&backup).with_context(|| format!("{file} is not a valid backup"))?;
+    backup.tokens_above = backup.tokens_above.max(args.tokens_above.unwrap_or(0));
     let store = match &args.store {
         StoreUrl::File(dir) => {
-            file::create(dir, &entry)?;
+            file::create(dir, &backup.first_entry(&IdSource::system()))?;
+            if let Some(name) = backup.partition.as_ref().filter(|_| backup.is_partial()) {
+                print_message(&format!(
+                    "warning: the backup only has the locks of the partition {name}, but a server with this directory grants all keys"
+                ));
+            }
             format!("file:{}", dir.display())
         }
         StoreUrl::Postgres(url) => {
-            postgres::create(url, &entry).await?;
+            restore_in(&postgres::database(url)?, &mut backup).await?;
             "postgres://…".to_owned()
         }
         StoreUrl::Etcd(url) => {
-            etcd::create(url, &entry).await?;
+            restore_in(&etcd::database(url)?, &mut backup).await?;
             "etcd://…".to_owned()
         }
         StoreUrl::Memory => anyhow::bail!("the memory store cannot be restored"),
     };
-    let shards = identity.shards.get();
-    let mut stdout = std::io::stdout().lock();
+    if backup.clock_lead > CLOCK_LEAD_MAX && args.tokens_above.is_none() {
+        print_message(&format!(
+            "warning: the clock of the backup is {} ahead of this machine's, so the tokens that were issued after it are unknown. If a \
+             resource has stored a higher one, restore it into another empty store with --tokens-above",
+            short_duration(backup.clock_lead)
+        ));
+    }
+    let (shards, tokens_above) = (backup.shards(), backup.tokens_above);
     match args.output {
-        Format::Table => writeln!(
-            stdout,
-            "restored {shards} shards. Start the server with: ticketlock serve --store {store}"
-        )?,
-        Format::Json => print_json(&json!({ "store": store, "shards": shards }))?,
+        Format::Table => {
+            let store = if store.starts_with("file:") {
+                shell_word(&store)
+            } else {
+                store
+            };
+            print_line(&format!(
+                "restored {shards} shards. Start the server with: ticketlock serve --store {store}"
+            ))?;
+            print_line(&format!("fencing tokens start above {tokens_above}"))?;
+        }
+        Format::Json => print_json(&json!({ "store": store, "shards": shards, "tokens_above": tokens_above }))?,
     }
     Ok(ExitCode::SUCCESS)
 }
 
+/// Restores a backup into a database, and tells what is left to do for its partitions.
+async fn restore_in(database: &Database<impl Journals>, backup: &mut Backup<'_>) -> anyhow::Result<()> {
+    database.restore(backup, &IdSource::system()).await?;
+    if database.0.partition().is_empty() {
+        return Ok(());
+    }
+    if backup.partition.is_none() {
+        print_message(
+            "warning: this backup is from an earlier version, and contains neither its partition nor the assignment of keys. Check both \
+             with `ticketlock partitions`, and keep clients away until you have moved the prefixes to their partitions",
+        );
+    }
+    // The restore is complete, even if the database does not respond any more.
+    if let (Ok(names), Ok(read)) = (database.0.names().await, database.partition()?.read().await) {
+        let owners = read.assignment.prefixes.values().map(|it| &it.partition);
+        let missing = BTreeSet::from_iter(owners.filter(|it| !names.contains(it)).map(String::as_str));
+        if !missing.is_empty() && backup.partition.is_some() {
+            let missing = Vec::from_iter(missing).join(", ");
+            print_message(&format!(
+                "restore these partitions, too, before you start a server: {missing}"
+            ));
+        }
+    }
+    Ok(())
+}
+
 /// Checks a store, and lists its holders and waiters.
 pub async fn inspect(args: InspectArgs) -> anyhow::Result<ExitCode> {
+    let _log = show_warnings()?;
     let JournalContent { newest, shards } = match &args.store {
         StoreUrl::File(path) if path.is_file() => anyhow::bail!(
             "{0} is a file. To inspect a backup, restore it first: ticketlock restore {0} NEW-DIRECTORY",
-            path.display()
+            shell_word(&path.to_string_lossy())
         ),
         StoreUrl::File(dir) => file::inspect(dir).await?,
         StoreUrl::Postgres(url) => postgres::inspect(url).await?,
@@ -136,13 +189,8 @@ pub async fn inspect(args: InspectArgs) -> anyhow::Result<ExitCode> {
                 "null" => String::new(),
                 token => format!(" token {token}"),
             };
-            writeln!(
-                stdout,
-                "{what} {} {} ticket {}{token}",
-                text("key"),
-                text("owner"),
-                text("ticket")
-            )?;
+            let [key, owner, ticket] = ["key", "owner", "ticket"].map(text);
+            writeln!(stdout, "{what} {key} {owner} ticket {ticket}{token}")?;
         }
     }
     Ok(ExitCode::SUCCESS)

@@ -4,4 +4,5 @@ pub mod backups;
 pub mod new_token;
 pub mod partitions;
 pub mod serve;
+mod store_warnings;
 pub mod verify;

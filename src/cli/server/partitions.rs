@@ -6,12 +6,14 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use serde_json::json;
-use ticketlock::store::journal::{DriverError, Partition};
+use ticketlock::service::IdSource;
+use ticketlock::store::journal::{Database, DriverError, Journals, Partition};
 use ticketlock::store::{etcd, postgres};
 use ticketlock_client::Error;
 use ticketlock_core::partition::{Assignment, MoveRefusal, PREFIXES_MAX};
 use tokio::time::{sleep, timeout};
 
+use super::store_warnings::show_warnings;
 use crate::cli::args::values::{StoreUrl, parse_duration, parse_store};
 use crate::cli::exit;
 use crate::cli::output::{Format, print_json, print_line, print_message, printable};
@@ -20,11 +22,23 @@ use crate::cli::output::{Format, print_json, print_line, print_message, printabl
 const READ_INTERVAL: Duration = Duration::from_millis(200);
 /// The active servers of all partitions know a change of the assignment after this time.
 const SPREAD_TIME: Duration = Duration::from_millis(800);
+/// The time for reading the keys in use, and the number of them that a message names.
+const KEYS_TIMEOUT: Duration = Duration::from_secs(10);
+const KEYS_NAMED_MAX: usize = 10;
 /// The longest key that a server accepts by default.
 const PREFIX_BYTES_MAX: usize = 512;
 
 #[derive(Debug, clap::Args)]
 pub struct PartitionsArgs {
+    /// Create a lost assignment again, with these prefixes. All other keys belong to the partition default.
+    #[arg(long, value_name = "PREFIX=PARTITION", num_args = 0.., value_parser = parse_owner)]
+    recreate: Option<Vec<(String, String)>>,
+    #[command(flatten)]
+    database: DatabaseArgs,
+}
+
+#[derive(Debug, clap::Args)]
+struct DatabaseArgs {
     /// The database, as in `serve --store` of any partition.
     #[arg(long, env = "TICKETLOCK_STORE", hide_env_values = true, value_name = "URL", value_parser = parse_store)]
     store: StoreUrl,
@@ -36,7 +50,8 @@ pub struct PartitionsArgs {
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "The keys take no new locks until their holders and waiting clients have finished. The servers complete the move, also if \
-    this command is ended. To cancel it, move the prefix to the partition that still owns it.\n\n\
+    this command is ended. If the present owner has no server and no such locks, this command completes it. To cancel a move, move the \
+    prefix to the partition that still owns it.\n\n\
     Exit status: 0 moved, 75 not finished in time, 64 refused, 1 another error."
 )]
 pub struct MoveArgs {
@@ -49,7 +64,7 @@ pub struct MoveArgs {
     #[arg(short, long, value_name = "DURATION", value_parser = parse_duration)]
     wait: Option<Duration>,
     #[command(flatten)]
-    database: PartitionsArgs,
+    database: DatabaseArgs,
 }
 
 fn parse_prefix(text: &str) -> Result<String, String> {
@@ -61,27 +76,52 @@ fn parse_prefix(text: &str) -> Result<String, String> {
     Ok(text.to_owned())
 }
 
-/// Returns the assignment in a database, and a way to change it.
-async fn open(store: &StoreUrl) -> anyhow::Result<(Partition, Assignment)> {
-    let partition = match store {
-        StoreUrl::Postgres(url) => postgres::partition(url)?,
-        StoreUrl::Etcd(url) => etcd::partition(url)?,
-        _ => Err(Error::Argument(
-            "--store: partitions need postgres://… or etcd://…".to_owned(),
-        ))?,
-    };
+fn parse_owner(text: &str) -> Result<(String, String), String> {
+    let (prefix, partition) = text
+        .rsplit_once('=')
+        .ok_or("expected PREFIX=PARTITION, such as orders/=orders")?;
+    Ok((parse_prefix(prefix)?, partition.to_owned()))
+}
+
+pub async fn list(args: PartitionsArgs) -> anyhow::Result<ExitCode> {
+    let _log = show_warnings()?;
+    match &args.database.store {
+        StoreUrl::Postgres(url) => list_in(&postgres::database(url)?, &args).await,
+        StoreUrl::Etcd(url) => list_in(&etcd::database(url)?, &args).await,
+        _ => Err(no_database()),
+    }
+}
+
+pub async fn move_prefix(args: MoveArgs) -> anyhow::Result<ExitCode> {
+    let _log = show_warnings()?;
+    match &args.database.store {
+        StoreUrl::Postgres(url) => move_in(&postgres::database(url)?, &args).await,
+        StoreUrl::Etcd(url) => move_in(&etcd::database(url)?, &args).await,
+        _ => Err(no_database()),
+    }
+}
+
+fn no_database() -> anyhow::Error {
+    Error::Argument("--store: partitions need postgres://… or etcd://…".to_owned()).into()
+}
+
+async fn read(partition: &Partition) -> anyhow::Result<Assignment> {
     let read = partition.read().await.map_err(|error| match error {
         DriverError::Unknown(_) => anyhow::Error::from(error),
         _ => {
             anyhow::Error::from(error).context("found no partitions; they need servers with partition=NAME in --store")
         }
     })?;
-    Ok((partition, read.assignment.clone()))
+    Ok(read.assignment.clone())
 }
 
-pub async fn list(args: PartitionsArgs) -> anyhow::Result<ExitCode> {
-    let (_, assignment) = open(&args.store).await?;
-    if args.output == Format::Json {
+async fn list_in(database: &Database<impl Journals>, args: &PartitionsArgs) -> anyhow::Result<ExitCode> {
+    if let Some(owners) = &args.recreate {
+        let owners = owners.iter().cloned().collect();
+        database.recreate_assignment(owners, &IdSource::system()).await?;
+    }
+    let assignment = read(&database.partition()?).await?;
+    if args.database.output == Format::Json {
         let prefixes = assignment.prefixes.iter();
         let prefixes = prefixes
             .map(|(prefix, it)| json!({ "prefix": prefix, "partition": it.partition, "moving_to": it.moving_to }));
@@ -94,7 +134,7 @@ pub async fn list(args: PartitionsArgs) -> anyhow::Result<ExitCode> {
     names.dedup();
     let mut stdout = std::io::stdout().lock();
     for name in names {
-        let addresses = assignment.addresses.get(name);
+        let addresses = assignment.addresses.get(name).filter(|it| !it.is_empty());
         let addresses = addresses.map_or(format!("(no server has partition={name} yet)"), |it| it.join(","));
         writeln!(stdout, "{}", printable(&format!("{name} {addresses}")))?;
         for (prefix, owner) in assignment.prefixes.iter().filter(|(_, it)| it.partition == *name) {
@@ -110,14 +150,15 @@ pub async fn list(args: PartitionsArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-pub async fn move_prefix(args: MoveArgs) -> anyhow::Result<ExitCode> {
-    let (partition, before) = open(&args.database.store).await?;
+async fn move_in(database: &Database<impl Journals>, args: &MoveArgs) -> anyhow::Result<ExitCode> {
+    let partition = database.partition()?;
+    let before = read(&partition).await?;
     let (prefix, target) = (&args.prefix, &args.partition);
     let started = partition.change(|assignment| assignment.start_move(prefix, target));
     let started = started
         .await
         .context("the move may have started: see `ticketlock partitions`")?;
-    started.map_err(|refusal| Error::Argument(printable(&describe(refusal, &args, &before))))?;
+    started.map_err(|refusal| Error::Argument(printable(&describe(refusal, args, &before))))?;
     let owner = || {
         partition
             .known()
@@ -126,10 +167,15 @@ pub async fn move_prefix(args: MoveArgs) -> anyhow::Result<ExitCode> {
             .map(|(_, owner)| owner.clone())
     };
     let moving = || owner().filter(|it| it.moving_to.as_ref() == Some(target));
-    if let Some(source) = moving().map(|it| it.partition) {
+    let source = moving().map(|it| it.partition);
+    if let Some(source) = &source {
+        if prefix.is_empty() {
+            print_message(
+                "the prefix is empty, so this moves all keys that have no longer prefix in `ticketlock partitions`",
+            );
+        }
         print_message(&format!(
-            "waiting until the locks of {prefix:?} in the partition {source} have ended; `ticketlock ls` shows them. \
-             Its active server completes the move, so it must be running with partition={source}"
+            "waiting until the locks of {prefix:?} in the partition {source} have ended"
         ));
     }
     let moved = async {
@@ -139,8 +185,18 @@ pub async fn move_prefix(args: MoveArgs) -> anyhow::Result<ExitCode> {
             let _ = partition.read().await;
         }
     };
-    if timeout(args.wait.unwrap_or(Duration::MAX), moved).await.is_err() {
-        print_message("the move is not complete yet, and goes on");
+    let completing = async {
+        tokio::select! {
+            biased;
+            () = moved => {}
+            () = assist(database, &partition, prefix, source.as_deref().unwrap_or_default()) => {}
+        }
+    };
+    let waiting = timeout(args.wait.unwrap_or(Duration::MAX), completing);
+    let (completed, ()) = tokio::join!(waiting, check_target(database, args, source.as_deref()));
+    if completed.is_err() {
+        let keys = blockers(database, &partition, prefix).await.unwrap_or_default();
+        print_message(&format!("the move is not complete yet, and goes on{keys}"));
         return Ok(ExitCode::from(exit::NOT_ACQUIRED));
     }
     let is_moved = owner().is_some_and(|it| it.partition == *target);
@@ -154,6 +210,75 @@ pub async fn move_prefix(args: MoveArgs) -> anyhow::Result<ExitCode> {
         Format::Json => print_json(&json!({ "prefix": prefix, "partition": target }))?,
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Warns if no server could grant the keys after the move.
+async fn check_target(database: &Database<impl Journals>, args: &MoveArgs, source: Option<&str>) {
+    let target = &args.partition;
+    if !database.has_active_server(target).await.unwrap_or(false) {
+        let way_back = source.map(|it| format!(", or move the prefix to {it} again"));
+        print_message(&format!(
+            "warning: the partition {target} has no active server, so nobody can lock these keys there. Start one{}",
+            way_back.unwrap_or_default()
+        ));
+    }
+}
+
+/// Names the keys for which a move waits, and completes it if its owner has no server. Returns after that.
+async fn assist(database: &Database<impl Journals>, partition: &Partition, prefix: &str, source: &str) {
+    let mut named = None;
+    loop {
+        match database.hand_over_without_server(prefix, &IdSource::system()).await {
+            // The caller checks the result in the known assignment.
+            Ok(true) if partition.read().await.is_ok() => {
+                return print_message(&format!(
+                    "the partition {source} has no active server, so this command has completed the move"
+                ));
+            }
+            Err(DriverError::Failed(problem)) if named.is_none() => {
+                print_message(&format!(
+                    "the journal of the partition {source} cannot be read, so start its server: {problem}"
+                ));
+                named = Some(String::new());
+            }
+            _ => {}
+        }
+        sleep(SPREAD_TIME).await;
+        if named.is_none() {
+            named = blockers(database, partition, prefix).await;
+            named.iter().for_each(|keys| {
+                print_message(&format!(
+                    "the prefix takes no new locks until the move is complete{keys}"
+                ))
+            });
+        }
+    }
+}
+
+/// Returns the end of a message that names the keys in use, or `None` if there are none, or the database does not respond.
+async fn blockers(database: &Database<impl Journals>, partition: &Partition, prefix: &str) -> Option<String> {
+    let assignment = partition.known().assignment.clone();
+    let (owner, keys) = (
+        &assignment.find(prefix)?.1.partition,
+        database.keys_in_use(&assignment, prefix),
+    );
+    let keys = timeout(KEYS_TIMEOUT, keys)
+        .await
+        .ok()?
+        .ok()
+        .filter(|it| !it.is_empty())?;
+    let mut names: Vec<_> = keys.iter().take(KEYS_NAMED_MAX).map(|key| format!("{key:?}")).collect();
+    names.extend(
+        keys.len()
+            .checked_sub(KEYS_NAMED_MAX)
+            .filter(|more| *more > 0)
+            .map(|more| format!("and {more} more")),
+    );
+    Some(printable(&format!(
+        ". It waits for {}. `ticketlock show` tells how to free a key, which needs an active server of the partition {owner}. To cancel \
+         the move, move the prefix to {owner}",
+        names.join(", ")
+    )))
 }
 
 fn describe(refusal: MoveRefusal, args: &MoveArgs, assignment: &Assignment) -> String {

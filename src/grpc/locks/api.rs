@@ -6,6 +6,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use futures_util::future::try_join_all;
 use prost::Message as _;
 use ticketlock_core::command::{LockRequest, Renew, TryReply};
 use ticketlock_core::options::WithOptions;
@@ -267,15 +268,23 @@ impl LockApi {
             .reply_bytes_max
             .saturating_sub(REPLY_OVERHEAD_BYTES);
         let mut page = self.empty_page(prefix);
-        for key in self.service.most_contended(prefix, limit).await? {
-            let state = self.service.get(&key, waiters_limit, None).await?;
-            let info = responses::lock_info(state, bytes_left);
-            let bytes = info.encoded_len() + 8;
-            if bytes > bytes_left {
-                break;
+        for keys in self
+            .service
+            .most_contended(prefix, limit)
+            .await?
+            .chunks(KEYS_PER_READ_MAX)
+        {
+            // Each read waits for the store, so they do that together.
+            let reads = Vec::from_iter(keys.iter().map(|key| self.service.get(key, waiters_limit, None)));
+            for state in try_join_all(reads).await? {
+                let info = responses::lock_info(state, bytes_left);
+                let bytes = info.encoded_len() + 8;
+                if bytes > bytes_left {
+                    return Ok(page);
+                }
+                bytes_left -= bytes;
+                page.locks.push(info);
             }
-            bytes_left -= bytes;
-            page.locks.push(info);
         }
         Ok(page)
     }

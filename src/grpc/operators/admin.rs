@@ -1,13 +1,13 @@
 //! The `AdminService` of the API, for operators.
 
-use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use ticketlock_core::types::{Time, Token};
+use ticketlock_core::output::PendingRevoke;
+use ticketlock_core::types::Token;
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::admin_service_server::AdminService;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -30,15 +30,11 @@ const PART_BYTES_MAX: usize = 64 * 1024;
 /// A backup ends if its client does not read it for this time.
 const BACKUP_READ_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The earliest deadline and its operator, by the key and the token of each holder that was asked to release its lock.
-pub(super) type PendingRevokes = Mutex<BTreeMap<(Arc<str>, Token), (Time, Arc<str>)>>;
-
 /// Implements the calls of `AdminService`.
 pub struct AdminApi {
     pub(super) service: Service,
     pub(super) telemetry: Arc<Telemetry>,
     pub(super) audit_log: Arc<AuditLog>,
-    pub(super) revokes: Arc<PendingRevokes>,
     /// Has a single permit, for the backup in progress.
     backups: Arc<Semaphore>,
 }
@@ -47,11 +43,13 @@ impl AdminApi {
     /// Creates the API of a service.
     #[must_use]
     pub fn new(service: Service, telemetry: Arc<Telemetry>, audit_log: AuditLog) -> Self {
+        let audit_log = Arc::new(audit_log);
+        let (own_service, own_log) = (service.clone(), Arc::clone(&audit_log));
+        service.enforce_revokes(move |due| revoke_now(own_service.clone(), Arc::clone(&own_log), due));
         Self {
             service,
             telemetry,
-            audit_log: Arc::new(audit_log),
-            revokes: Arc::default(),
+            audit_log,
             backups: Arc::new(Semaphore::new(1)),
         }
     }
@@ -67,23 +65,7 @@ impl AdminApi {
         let operation = self
             .audit_log
             .start(request, "ForceUnlock", force_details(&force, within))?;
-        let response = force_unlock(&self.service, &force, within, operation).await?;
-        if response.result() == v1::ForceUnlockResult::Requested {
-            let (holder, revokes) = ((Arc::clone(&force.key), force.target), Arc::clone(&self.revokes));
-            let new = (self.service.clock().now().after(within), Arc::clone(&force.by));
-            let keep_earlier = |old: &mut (Time, Arc<str>)| *old = new.clone().min(old.clone());
-            revokes
-                .lock()
-                .entry(holder.clone())
-                .and_modify(keep_earlier)
-                .or_insert(new);
-            let revoking = revoke_later(self.service.clone(), Arc::clone(&self.audit_log), force, within);
-            tokio::spawn(async move {
-                revoking.await;
-                revokes.lock().remove(&holder);
-            });
-        }
-        Ok(response)
+        Ok(force_unlock(&self.service, &force, within, operation).await?)
     }
 
     pub(super) async fn remove_ticket(
@@ -166,26 +148,36 @@ async fn force_unlock(
     operation: AuditedOperation<'_>,
 ) -> Result<v1::ForceUnlockResponse, Failure> {
     let (key, by, reason) = (Arc::clone(&force.key), Arc::clone(&force.by), Arc::clone(&force.reason));
-    let reply = service.force_unlock(key, force.target, by, reason, within).await;
+    let reply = if within.is_zero() {
+        service.force_unlock(key, force.target, by, reason, within).await
+    } else {
+        service.request_revoke(&key, force.target, (by, reason), within).await
+    };
     let result = reply.map(|reply| responses::force_response(&reply));
     operation.end(result.map_err(Failure::from), |it| json!(it.result().as_str_name()))
 }
 
-/// Revokes a lock if its holder has not released it within this time.
-async fn revoke_later(service: Service, audit_log: Arc<AuditLog>, force: OperatorRequest<Token>, within: Duration) {
-    service.clock().sleep(within).await;
+/// Revokes a lock that its holder has not released in time. Returns false if this has to be repeated.
+async fn revoke_now(service: Service, audit_log: Arc<AuditLog>, due: PendingRevoke) -> bool {
+    let force = OperatorRequest {
+        key: due.key,
+        target: due.revoke.token,
+        by: due.revoke.by,
+        reason: due.revoke.message,
+    };
     let details = force_details(&force, Duration::ZERO);
     let result = match audit_log.start_for("server", "ForceUnlock", details) {
         Ok(operation) => force_unlock(&service, &force, Duration::ZERO, operation).await,
         Err(failure) => Err(failure),
     };
-    if let Err(failure) = result {
+    if let Err(failure) = &result {
         tracing::error!(
             key = &*force.key,
             error = failure.message,
-            "cannot revoke a lock, although its holder was asked to release it"
+            "cannot revoke a lock yet, although its holder was asked to release it"
         );
     }
+    result.is_ok()
 }
 
 /// The messages of a backup.

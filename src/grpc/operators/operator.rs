@@ -135,7 +135,6 @@ impl OperatorApi {
         ReportSources {
             service: &self.admin.service,
             statistics: &self.admin.telemetry.statistics,
-            revokes: &self.admin.revokes,
             caller: caller_of(request),
         }
     }

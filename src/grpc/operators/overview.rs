@@ -7,13 +7,12 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use prost::Message as _;
-use ticketlock_core::output::KeyView;
+use ticketlock_core::output::{KeyView, PendingRevoke};
 use ticketlock_core::record::EndReason;
 use ticketlock_core::shard::Survey;
 use ticketlock_core::types::Token;
 use ticketlock_proto::v1;
 
-use super::admin::PendingRevokes;
 use crate::access::{Action, Caller, Permission};
 use crate::grpc::convert::{requests, responses};
 use crate::grpc::locks::calls::{REPLY_OVERHEAD_BYTES, check_prefix};
@@ -35,7 +34,6 @@ const LOSS_SECONDS: u64 = 15 * 60;
 pub(super) struct ReportSources<'a> {
     pub service: &'a Service,
     pub statistics: &'a Statistics,
-    pub revokes: &'a PendingRevokes,
     pub caller: Caller,
 }
 
@@ -135,7 +133,8 @@ impl ReportSources<'_> {
         let limits = self.service.limits();
         let key = requests::key(key, &limits)?;
         crate::grpc::locks::calls::check_key(self.service, &self.caller, Permission::Inspect, &key)?;
-        let mut view = self.service.get(&key, TICKETS_MAX, None).await?;
+        let (mut view, revokes) =
+            tokio::try_join!(biased; self.service.get(&key, TICKETS_MAX, None), self.service.pending_revokes(&key))?;
         self.service.pace_reads(view.holders.len() + view.waiters.len()).await;
         // The history also has the waits without a grant, and short holds that the statistics have left out.
         let history = self
@@ -152,11 +151,7 @@ impl ReportSources<'_> {
             lock: None,
             holds: past.holds.into_iter().map(|it| span(it, true)).collect(),
             waits: past.waits.into_iter().map(|it| span(it, false)).collect(),
-            revokes: view
-                .holders
-                .iter()
-                .filter_map(|it| self.revoke(&key, it.token))
-                .collect(),
+            revokes: revokes.iter().take(TICKETS_MAX).map(|it| self.revoke(it)).collect(),
         };
         let bytes_left = limits
             .reply_bytes_max
@@ -165,13 +160,12 @@ impl ReportSources<'_> {
         Ok(report)
     }
 
-    fn revoke(&self, key: &Arc<str>, token: Token) -> Option<v1::PendingRevoke> {
-        let (deadline, by) = self.revokes.lock().get(&(Arc::clone(key), token))?.clone();
-        Some(v1::PendingRevoke {
-            fencing_token: token.0,
-            by: by.to_string(),
-            left: responses::duration_field(deadline.since(self.service.clock().now())),
-        })
+    fn revoke(&self, pending: &PendingRevoke) -> v1::PendingRevoke {
+        v1::PendingRevoke {
+            fencing_token: pending.revoke.token.0,
+            by: pending.revoke.by.to_string(),
+            left: responses::duration_field(pending.deadline.since(self.service.clock().now())),
+        }
     }
 
     fn viewer(&self, prefix: &str) -> v1::Viewer {

@@ -43,6 +43,8 @@ pub(in crate::service) struct Context {
     pub(in crate::service) draining: AtomicBool,
     /// Notified when a lock stream ends while the server shuts down.
     pub(in crate::service) stream_ended: Notify,
+    /// Notified when a shard may have a new deadline of an operator.
+    pub(in crate::service) revoke_added: Notify,
     /// True if all shards are closed. The tasks of the service end then.
     pub(in crate::service) closed: watch::Sender<bool>,
     pub(in crate::service) latest_requests: Arc<LatestRequests>,
@@ -73,6 +75,7 @@ impl Context {
             observer,
             draining: AtomicBool::new(false),
             stream_ended: Notify::new(),
+            revoke_added: Notify::new(),
             closed: watch::channel(false).0,
             latest_requests: Arc::default(),
             last_id: AtomicU64::new(0),

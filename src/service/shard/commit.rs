@@ -7,9 +7,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
-use ticketlock_core::record::Change;
-
-use super::commit_queue::highest_mark;
+use super::commit_queue::{CommitContent, highest_mark};
 use super::state::{Shard, ShardFailure, ShardPhase, ShardState, panic_message};
 use crate::store::{CommitCallback, StoreError};
 use crate::sync::MutexGuard;
@@ -53,11 +51,15 @@ impl Shard {
         false
     }
 
-    fn start_commit(self: &Arc<Self>, number: u64, epoch: u64, changes: Vec<Change>) {
+    fn start_commit(self: &Arc<Self>, number: u64, epoch: u64, (changes, extras): CommitContent) {
         let shard = Arc::clone(self);
         // If the store panics, the callback is dropped, which reports an unknown result.
         let callback = CommitCallback::new(move |result| shard.add_result(number, result));
-        let call = || self.context.store.commit(self.number, epoch, changes, callback);
+        let call = || {
+            self.context
+                .store
+                .commit_with_extras(self.number, epoch, changes, extras, callback)
+        };
         if let Err(panic) = catch_unwind(AssertUnwindSafe(call)) {
             self.context.observer.panicked(self.number, &panic_message(&*panic));
         }

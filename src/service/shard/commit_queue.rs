@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use ticketlock_core::command::Reply;
 use ticketlock_core::output::Step;
-use ticketlock_core::record::Change;
+use ticketlock_core::record::{Change, TicketExtras};
 use ticketlock_core::types::{StreamId, Time};
 
 use super::event_queue::{CallReply, EventQueue};
@@ -16,6 +16,9 @@ use crate::system::clock::Clock;
 
 /// A reply that was released after its commit, with the position of the shard at that time.
 pub(in crate::service) type CommittedReply<T> = Result<(T, HistoryPosition), ServiceError>;
+
+/// The changes of a commit, and the extras of their tickets.
+pub(super) type CommitContent = (Vec<Change>, Vec<(usize, TicketExtras)>);
 
 /// The remaining work after a step was committed and its events were sent. The shard is locked at that time.
 pub(in crate::service) enum AfterCommit {
@@ -97,7 +100,7 @@ impl CommitQueue {
     }
 
     /// Starts a commit, and returns its changes. Bound: all commits in progress fit into `limits`, but a step is never split.
-    pub(super) fn begin_commit(&mut self, number: u64, limits: CommitLimits, clock: Clock) -> Option<Vec<Change>> {
+    pub(super) fn begin_commit(&mut self, number: u64, limits: CommitLimits, clock: Clock) -> Option<CommitContent> {
         let (mut size, mut changes) = (CommitSize::default(), self.output.changes.iter());
         for step in self.steps.range(self.in_progress.steps..) {
             let bytes: usize = changes.by_ref().take(step.changes).map(change_bytes).sum();
@@ -109,14 +112,14 @@ impl CommitQueue {
             size.add_step(step.changes, bytes);
             self.in_progress.add_step(step.changes, bytes);
         }
-        let changes: Vec<_> = (size.steps > 0).then(|| self.output.changes.drain(..size.changes).collect())?;
+        let (changes, extras) = (size.steps > 0).then(|| self.output.take_changes(size.changes))?;
         self.commits.push_back(Commit {
             number,
             size,
             mark: highest_mark(&changes),
             began: clock.now(),
         });
-        Some(changes)
+        Some((changes, extras))
     }
 
     /// Removes the oldest commit if it is durable.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use ticketlock_core::output::KeyView;
 
 use super::Shards;
+use super::reads::Reads;
 use crate::service::context::error::ServiceError;
 
 /// Bound: keys in an explanation.
@@ -39,7 +40,8 @@ pub(in crate::service) async fn explain(
     key: &str,
     is_visible: impl Fn(&str) -> bool,
 ) -> Result<Explanation, ServiceError> {
-    let awaited = awaited_keys(shards).await?;
+    let mut reads = Reads::default();
+    let awaited = awaited_keys(shards, &mut reads).await?;
     let mut result = Explanation::default();
     let mut path: Vec<Arc<str>> = Vec::new();
     let mut open: Vec<(Arc<str>, Option<Arc<str>>)> = vec![(key.into(), None)];
@@ -57,9 +59,9 @@ pub(in crate::service) async fn explain(
         if is_known || result.steps.len() >= STEPS_MAX || !is_visible(&key) {
             continue;
         }
-        let view = shards
-            .for_key(&key)
-            .read_and_wait(|rules, now| rules.get(&key, WAITERS_SHOWN, None, now));
+        let view = reads.read(shards.for_key(&key), |rules, now| {
+            rules.get(&key, WAITERS_SHOWN, None, now)
+        });
         let view = view.await?;
         for holder in view.holders.iter().map(|holder| &holder.spec.owner) {
             for awaited in awaited.get(holder).into_iter().flatten() {
@@ -70,16 +72,16 @@ pub(in crate::service) async fn explain(
         path.push(key);
         result.steps.push(WaitStep { view, owner, depth });
     }
-    Ok(result)
+    reads.confirm().await.map(|()| result)
 }
 
 /// Returns the keys for which each owner waits.
-async fn awaited_keys(shards: &Shards) -> Result<HashMap<Arc<str>, Vec<Arc<str>>>, ServiceError> {
+async fn awaited_keys(shards: &Shards, reads: &mut Reads) -> Result<HashMap<Arc<str>, Vec<Arc<str>>>, ServiceError> {
     let mut awaited: HashMap<Arc<str>, Vec<Arc<str>>> = HashMap::new();
     for shard in shards.iter() {
         let mut next = Some(0);
         while let Some(cursor) = next {
-            let read = shard.read_and_wait(|rules, _| rules.waiting_owners(cursor, KEYS_AT_ONCE));
+            let read = reads.read(shard, |rules, _| rules.waiting_owners(cursor, KEYS_AT_ONCE));
             let waiting;
             (waiting, next) = read.await?;
             let context = &shards.context;

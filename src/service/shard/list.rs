@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use ticketlock_core::output::KeyView;
 
+use super::reads::Reads;
 use super::{Shard, Shards};
 use crate::service::context::error::ServiceError;
 
@@ -42,10 +43,10 @@ pub(in crate::service) async fn list(shards: &Shards, query: &ListQuery<'_>) -> 
     let chunk = (2 * query.limit / shards.iter().len().max(1))
         .max(CHUNK_MIN)
         .min(query.limit.max(1));
-    let mut sources = Vec::new();
+    let (mut sources, mut reads) = (Vec::new(), Reads::default());
     let mut heads = BinaryHeap::new();
     for (index, shard) in shards.iter().enumerate() {
-        let source = fetch(shard, query, query.after, chunk).await?;
+        let source = fetch(&mut reads, shard, query, query.after, chunk).await?;
         heads.extend(source.views.front().map(|view| Reverse((Arc::clone(&view.key), index))));
         sources.push((shard, source));
     }
@@ -59,13 +60,13 @@ pub(in crate::service) async fn list(shards: &Shards, query: &ListQuery<'_>) -> 
         };
         page.extend(source.views.pop_front());
         if source.views.is_empty() && source.has_more {
-            *source = fetch(shard, query, Some(&key), chunk).await?;
+            *source = fetch(&mut reads, shard, query, Some(&key), chunk).await?;
         }
         heads.extend(source.views.front().map(|view| Reverse((Arc::clone(&view.key), index))));
     }
     let context = &shards.context;
     context.clock.sleep_until(context.next_read(count_of(&page))).await;
-    Ok(page)
+    reads.confirm().await.map(|()| page)
 }
 
 /// Returns the keys with the most waiters, at most `limit`, in this order.
@@ -75,11 +76,11 @@ pub(in crate::service) async fn most_contended(
     limit: usize,
 ) -> Result<Vec<Arc<str>>, ServiceError> {
     let context = &shards.context;
-    let mut longest = BinaryHeap::new();
+    let (mut longest, mut reads) = (BinaryHeap::new(), Reads::default());
     for shard in shards.iter() {
         let mut next = Some(0);
         while let Some(cursor) = next {
-            let read = shard.read_and_wait(|rules, _| rules.contended_keys(cursor, CONTENDED_AT_ONCE));
+            let read = reads.read(shard, |rules, _| rules.contended_keys(cursor, CONTENDED_AT_ONCE));
             let keys;
             (keys, next) = read.await?;
             context
@@ -94,6 +95,7 @@ pub(in crate::service) async fn most_contended(
             }
         }
     }
+    reads.confirm().await?;
     let sorted = longest.into_sorted_vec().into_iter();
     Ok(sorted.map(|Reverse((_, Reverse(key)))| key).collect())
 }
@@ -106,13 +108,16 @@ pub(in crate::service) fn count_of(views: &[KeyView]) -> usize {
 
 /// Reads the next few keys of a shard.
 async fn fetch(
+    reads: &mut Reads,
     shard: &Arc<Shard>,
     query: &ListQuery<'_>,
     after: Option<&str>,
     chunk: usize,
 ) -> Result<ShardKeys, ServiceError> {
-    let views = shard
-        .read_and_wait(|rules, now| rules.list(query.prefix, after, chunk, query.waiters_limit, now))
+    let views = reads
+        .read(shard, |rules, now| {
+            rules.list(query.prefix, after, chunk, query.waiters_limit, now)
+        })
         .await?;
     Ok(ShardKeys {
         has_more: views.len() >= chunk,

@@ -9,7 +9,8 @@
 //! Start with [`Shard::call`]. `admission` refuses calls. Steps wait in `commit_queue`, `commit` passes them to the store, and `release`
 //! sends their events and replies. `recover` acquires the shard from the store and handles failures. `timer` handles deadlines.
 //! `subscriber` and `watcher` receive events, and `event_queue` stores them until the client reads them. `watcher_index` finds the
-//! watches of a key. `deadlock` refuses requests that would never be granted. `state` contains the data of the shard.
+//! watches of a key. `deadlock` refuses requests that would never be granted. `list` and `explain` combine the `reads` of several shards.
+//! `state` contains the data of the shard.
 
 mod admission;
 mod commit;
@@ -18,6 +19,7 @@ mod deadlock;
 mod event_queue;
 mod explain;
 mod list;
+mod reads;
 mod recover;
 mod release;
 mod state;
@@ -32,7 +34,7 @@ use std::time::Duration;
 
 use ticketlock_core::command::{Command, LockRequest, Renew, Reply};
 use ticketlock_core::options::WithOptions;
-use ticketlock_core::output::Step;
+use ticketlock_core::output::{PendingRevoke, Step};
 use ticketlock_core::shard::Totals;
 use ticketlock_core::sharding::ShardCount;
 use ticketlock_core::types::{DetachCause, StreamId, Time};
@@ -290,16 +292,6 @@ impl Shard {
         self.advance(state);
     }
 
-    /// As [`read`](Self::read), but waits for the result.
-    pub(super) async fn read_and_wait<T: Send + 'static>(
-        self: &Arc<Self>,
-        read: impl FnOnce(&Rules, Time) -> T,
-    ) -> Result<T, ServiceError> {
-        let (sender, value) = oneshot::channel();
-        self.read(read, |result| drop(sender.send(result.map(|(value, _)| value))));
-        value.await.unwrap_or(Err(ServiceError::StoreUnavailable))
-    }
-
     /// Applies a command to the lock rules, and queues the step. Returns the reply, which must not be sent
     /// yet, or `None` if `then` has received an error. If the rules panic, which is a bug, the shard is recovered from the store.
     fn apply<'a>(
@@ -396,6 +388,19 @@ impl Shard {
             ShardPhase::Open(open) => open.rules.totals(),
             ShardPhase::Recovering { .. } | ShardPhase::Closed => Totals::default(),
         }
+    }
+
+    /// Adds the revokes that are due, also if they are not committed yet, and returns the earliest deadline of the others.
+    pub(super) fn find_due_revokes(&self, due: &mut Vec<PendingRevoke>) -> Time {
+        let (mut state, now, mut next) = (self.state.lock(), self.context.clock.now(), Time::NEVER);
+        for pending in state.open().into_iter().flat_map(|it| it.rules.pending_revokes()) {
+            if pending.deadline <= now {
+                due.push(pending.clone());
+            } else {
+                next = next.min(pending.deadline);
+            }
+        }
+        next
     }
 
     /// The duration of the longest current hold and of the longest current wait.

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ticketlock_core::command::Reply;
+use ticketlock_core::record::TicketExtras;
 use ticketlock_core::types::{StreamId, Time};
 
 use super::commit_queue::{AfterCommit, CommitQueue};
@@ -17,7 +18,7 @@ use super::subscriber::Subscriber;
 use super::watcher::HistoryPosition;
 use crate::service::context::error::ServiceError;
 use crate::store::{AcquiredShard, StoreError};
-use crate::system::clock::ManualEnd;
+use crate::system::clock::{ManualEnd, unix_time};
 
 /// Added to the counter of ticket and token numbers if the store has lost committed changes.
 const MARK_JUMP: u64 = 1 << 20;
@@ -99,6 +100,11 @@ impl Shard {
             rules.set_age(ticket, age);
         }
         rules.restore_manual_ends(|spec| ManualEnd::time_left(&spec.metadata));
+        let earlier = std::mem::take(&mut state.earlier_extras);
+        for (ticket, extras) in self.context.store.take_extras(self.number).unwrap_or(earlier) {
+            rules.restore_extras(ticket, extras, unix_time());
+            self.context.revoke_added.notify_one();
+        }
         state.phase = ShardPhase::Open(Box::new(OpenShard {
             rules,
             position: HistoryPosition {
@@ -197,6 +203,11 @@ impl Shard {
             return;
         };
         state.failures = state.failures.saturating_add(1);
+        for pending in open.rules.pending_revokes() {
+            let mut extras = TicketExtras::default();
+            extras.revoke = Some(pending.revoke.clone());
+            state.earlier_extras.push((pending.ticket, extras));
+        }
         for watcher in state.watchers.iter() {
             watcher.shard_closed(self.number);
         }

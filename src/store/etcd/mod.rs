@@ -3,6 +3,8 @@
 //! Each entry has its own key, which contains its number and its writer. A transaction adds an entry if its predecessor exists and no
 //! other entry has the same number, so two servers can never both write.
 
+mod prefixes;
+mod requests;
 mod reserve;
 mod url;
 
@@ -11,17 +13,18 @@ use std::time::Duration;
 use ticketlock_core::partition::DEFAULT_PARTITION;
 use ticketlock_core::sharding::ShardCount;
 use ticketlock_etcd::{
-    COMPARE_CREATE, COMPARE_GREATER, Client, Compare, Config, DeleteRangeRequest, Error, MemberStatus, Operation,
-    PutRequest, RangeRequest, RequestOp, TxnRequest,
+    Client, Config, DeleteRangeRequest, MemberStatus, Operation, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 
 use crate::store::journal::{
-    ASSIGNMENT_MARK, DriverError, EntryHeader, EntryId, JournalContent, JournalDriver, JournalStore, Partition,
-    StoreIdentity, entry_for, first_entry,
+    ASSIGNMENT_MARK, Database, DriverError, EntryHeader, EntryId, JournalContent, JournalDriver, JournalStore,
+    Journals, Partition, StoreIdentity, first_entry,
 };
 use crate::sync::{AtomicU64, Handle, Mutex, Ordering};
 use crate::system::clock::Clock;
 use crate::system::random::IdSource;
+use prefixes::Prefixes;
+use requests::{check_version, driver_error, exists, if_permitted, no_keys};
 use reserve::Reserve;
 use url::ClusterUrl;
 
@@ -49,48 +52,32 @@ pub async fn open(
 ) -> Result<JournalStore, DriverError> {
     let driver = EtcdDriver::new(url)?;
     let durability = driver.check_cluster().await?;
+    let partition = Some(database(url)?.partition_for_server(ids).await?);
     driver
         .create(&first_entry(StoreIdentity::new(shards, ids), &[]))
         .await?;
-    driver
-        .try_members(async |client| driver.reserve.create(client).await)
-        .await?;
+    let client = driver.client()?;
+    let reserved = client.try_members(|| driver.reserve.create(&client)).await;
+    reserved.map_err(|error| driver_error(&error))?;
     // The connections belong to the runtime in which they are first used, and the journal has its own.
     *driver.client.lock() = None;
-    if !driver.partition.is_empty() {
-        EtcdDriver::of(url, Some(ASSIGNMENT_MARK))?
-            .create(&Partition::first_entry(ids))
-            .await?;
-    }
-    JournalStore::start_partition(
-        Some(partition(url)?),
-        driver,
-        ("etcd", durability),
-        address,
-        shards,
-        clock,
-        ids,
-    )
-    .await
+    JournalStore::start_partition(partition, driver, ("etcd", durability), address, shards, clock, ids).await
 }
 
 /// Prepares the use of the assignment of keys in a cluster, for the partition that the URL names.
 pub fn partition(url: &str) -> Result<Partition, DriverError> {
-    let name = EtcdDriver::new(url)?.partition;
-    Ok(Partition::new(&name, EtcdDriver::of(url, Some(ASSIGNMENT_MARK))?))
+    database(url)?.partition()
 }
 
 /// Creates a journal with this entry in a cluster without one.
 pub async fn create(url: &str, first_entry: &[u8]) -> Result<(), DriverError> {
-    let driver = EtcdDriver::new(url)?;
-    driver.check_cluster().await?;
-    if driver.create(&entry_for(&driver.partition, first_entry)?).await? {
-        return Ok(());
-    }
-    let prefix = &driver.prefix;
-    Err(DriverError::Failed(format!(
-        "the cluster already contains a store (prefix {prefix}); nothing was changed"
-    )))
+    database(url)?.create(first_entry).await
+}
+
+#[doc(hidden)]
+pub fn database(url: &str) -> Result<Database<impl Journals + use<>>, DriverError> {
+    let (url, partition) = (url.to_owned(), EtcdDriver::new(url)?.partition);
+    Ok(Database(Prefixes { url, partition }))
 }
 
 /// Reads the store in a cluster.
@@ -158,19 +145,13 @@ impl EtcdDriver {
         }
     }
 
-    /// Sends a request when the server starts. If a member of the cluster does not respond, it tries the next one.
-    async fn try_members<T>(&self, request: impl AsyncFn(&Client) -> Result<T, Error>) -> Result<T, DriverError> {
-        let client = self.client()?;
-        let result = client.try_members(|| request(&client)).await;
-        result.map_err(|error| driver_error(&error))
-    }
-
     /// Checks the version of etcd. Returns which failures a confirmed entry survives.
     async fn check_cluster(&self) -> Result<&'static str, DriverError> {
-        match self
-            .try_members(async |client| if_permitted(client.status().await))
-            .await?
-        {
+        let client = self.client()?;
+        let status = client
+            .try_members(|| async { if_permitted(client.status().await) })
+            .await;
+        match status.map_err(|error| driver_error(&error))? {
             Some(MemberStatus { version, .. }) => {
                 check_version(&version).map_err(|problem| DriverError::Failed(format!("etcd {version}: {problem}")))?;
             }
@@ -179,8 +160,8 @@ impl EtcdDriver {
                  and an operator has to free its space if it is full"
             ),
         }
-        let members = self.try_members(async |client| if_permitted(client.member_count().await));
-        Ok(match members.await? {
+        let members = client.try_members(|| async { if_permitted(client.member_count().await) });
+        Ok(match members.await.map_err(|error| driver_error(&error))? {
             None => "survives a restart of etcd, whose number of nodes is unknown",
             Some(0..=2) => "survives a restart of etcd, but not the loss of a node",
             Some(3 | 4) => "survives the loss of one node of etcd",
@@ -199,8 +180,9 @@ impl EtcdDriver {
             success: self.put_entry(EntryId::default(), first_entry).await?,
             failure: Vec::new(),
         };
-        let response = self.try_members(async |client| client.txn(request.clone()).await);
-        Ok(response.await?.succeeded)
+        let client = self.client()?;
+        let response = client.try_members(|| client.txn(request.clone())).await;
+        Ok(response.map_err(|error| driver_error(&error))?.succeeded)
     }
 
     /// Returns the start of the newest entry, or `None` if there is no journal.
@@ -427,70 +409,5 @@ impl JournalDriver for EtcdDriver {
                 tracing::debug!(%error, "old entries were not deleted yet");
             }
         });
-    }
-}
-
-/// Returns `None` if the user lacks the permission for a request. The status code for this depends on the version of etcd.
-fn if_permitted<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
-    match result {
-        Err(error) if error.to_string().contains("permission denied") => Ok(None),
-        result => result.map(Some),
-    }
-}
-
-/// The condition that a key exists.
-fn exists(key: Vec<u8>) -> Compare {
-    Compare {
-        result: COMPARE_GREATER,
-        ..no_keys(key, Vec::new())
-    }
-}
-
-/// The condition that no key from `key` up to `range_end` exists.
-fn no_keys(key: Vec<u8>, range_end: Vec<u8>) -> Compare {
-    Compare {
-        result: 0,
-        target: COMPARE_CREATE,
-        key,
-        create_revision: Some(0),
-        range_end,
-    }
-}
-
-/// Refuses versions that can lose confirmed changes.
-fn check_version(version: &str) -> Result<(), &'static str> {
-    let mut numbers = version
-        .split(['.', '-'])
-        .map(|number| number.parse::<u32>().unwrap_or(0));
-    let mut next = || numbers.next().unwrap_or(0);
-    match (next(), next(), next()) {
-        (3, 4, ..22) => Err("this version can lose data after a crash; update it to 3.4.22 or later"),
-        (3, 5, ..6) => Err("this version can lose data after a crash; update it to 3.5.6 or later"),
-        (..3, ..) | (3, ..4, _) => Err("this version is not supported; update it to 3.4.22 or later"),
-        _ => Ok(()),
-    }
-}
-
-fn driver_error(error: &Error) -> DriverError {
-    match error {
-        Error::Unavailable(problem) if problem.contains("space exceeded") => DriverError::Full,
-        Error::Refused(problem) => DriverError::Failed(format!("etcd: {problem}")),
-        other => DriverError::Unknown(format!("etcd: {other}")),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::check_version;
-
-    /// Goal: versions that can lose data are refused, and all later ones are accepted.
-    #[test]
-    fn versions_with_known_data_loss_are_refused() {
-        for version in ["2.3.8", "3.3.27", "3.4.21", "3.5.0", "3.5.5", "3.5.0-rc.1"] {
-            assert!(check_version(version).is_err(), "{version}");
-        }
-        for version in ["3.4.22", "3.4.23", "3.5.6", "3.6.0", "4.0.0"] {
-            assert_eq!(check_version(version), Ok(()), "{version}");
-        }
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ticketlock_etcd::{Client, Config, DeleteRangeRequest, Error, Operation, PutRequest, TxnRequest};
 
-use super::{driver_error, exists, if_permitted};
+use super::requests::{driver_error, exists, if_permitted};
 use crate::store::journal::DriverError;
 use crate::sync::{AtomicBool, AtomicU64, Handle, Ordering};
 

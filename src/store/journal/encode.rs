@@ -2,16 +2,42 @@
 
 use std::time::Duration;
 
-use ticketlock_core::record::{Change, EndReason, TicketRecord};
+use ticketlock_core::record::{Change, EndReason, TicketExtras, TicketRecord};
 use ticketlock_core::types::{LockSpec, LostReason, Mode, OnDisconnect, Outcome, RequestId};
 use ticketlock_proto::fields::Fields;
 
-use super::record_format::{OUTCOME_STATUSES, REASONS, REVOKED, SAME_OWNERS, decode_change, period_to_wire};
+use super::record_format::{
+    OUTCOME_STATUSES, REASONS, REVOKED, SAME_OWNERS, TicketNotes, decode_change, period_to_wire,
+};
+
+/// The changes of a commit. The caller encodes them, so that the writer has its time for writing.
+pub(super) struct EncodedChanges {
+    pub(super) changes: Vec<Change>,
+    pub(super) extras: Vec<(usize, TicketExtras)>,
+    /// The changes without their [`TicketNotes`].
+    pub(super) bytes: Vec<u8>,
+}
+
+impl EncodedChanges {
+    pub(super) fn new(shard: u32, changes: Vec<Change>, extras: Vec<(usize, TicketExtras)>) -> Self {
+        let mut bytes = Vec::with_capacity(256);
+        for change in &changes {
+            encode_change(shard, change, &TicketNotes::default(), &mut bytes);
+        }
+        Self { changes, extras, bytes }
+    }
+}
 
 /// Appends a change of a shard to an entry. Returns its size in bytes.
-pub(super) fn encode_change(shard: u32, change: &Change, since: u32, entry: &mut Vec<u8>) -> usize {
+pub(super) fn encode_change(shard: u32, change: &Change, notes: &TicketNotes, entry: &mut Vec<u8>) -> usize {
     let (start, mut fields) = (entry.len(), Fields(std::mem::take(entry)));
-    fields.with_length(|it| write_change(it.number(1, shard), change).number(12, since));
+    fields.with_length(|it| {
+        write_change(it.number(1, shard), change).number(12, notes.since);
+        match &notes.extras {
+            Some(extras) => it.message(13, |it| write_extras(it, extras)),
+            None => it,
+        }
+    });
     *entry = fields.0;
     entry.len() - start
 }
@@ -21,12 +47,12 @@ pub(super) fn encode_change(shard: u32, change: &Change, since: u32, entry: &mut
 /// # Panics
 /// Panics if the result differs.
 pub fn fuzz_record(mut bytes: &[u8]) {
-    if let Ok((shard, change, since)) = decode_change(&mut bytes) {
+    if let Ok((shard, change, notes)) = decode_change(&mut bytes) {
         let mut encoded = Vec::new();
-        encode_change(shard, &change, since, &mut encoded);
+        encode_change(shard, &change, &notes, &mut encoded);
         assert_eq!(
             decode_change(&mut encoded.as_slice()),
-            Ok((shard, change, since)),
+            Ok((shard, change, notes)),
             "the encoded change differs"
         );
     }
@@ -82,6 +108,18 @@ fn write_ticket<'a>(fields: &'a mut Fields, record: &TicketRecord) -> &'a mut Fi
     }
     fields.number(6, record.ticket.0);
     fields.number(7, period_to_wire(record.seen_in))
+}
+
+fn write_extras<'a>(fields: &'a mut Fields, extras: &TicketExtras) -> &'a mut Fields {
+    if let Some(revoke) = &extras.revoke {
+        fields.message(1, |it| {
+            it.number(1, revoke.token.0)
+                .text(2, &revoke.by)
+                .text(3, &revoke.message);
+            it.number(4, nanos(revoke.within)).number(5, nanos(revoke.unix_time))
+        });
+    }
+    fields.optional(2, extras.outcome_last_ticket)
 }
 
 fn write_spec<'a>(fields: &'a mut Fields, spec: &LockSpec) -> &'a mut Fields {
@@ -252,9 +290,13 @@ mod tests {
                     started_in: ActivePeriod(LONG),
                 }),
             ];
+            let notes = TicketNotes {
+                since: u32::MAX,
+                extras: None,
+            };
             for (number, change) in changes.iter().enumerate() {
                 let (size, estimate) = (
-                    encode_change(u32::MAX, change, u32::MAX, &mut Vec::new()),
+                    encode_change(u32::MAX, change, &notes, &mut Vec::new()),
                     change_bytes(change),
                 );
                 assert!(size <= estimate, "change {number} has {size} bytes, not {estimate}");

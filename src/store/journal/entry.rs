@@ -99,6 +99,20 @@ struct WireHeader {
     unix_seconds: u64,
     #[prost(string, tag = "13")]
     partition: String,
+    /// Only in backups, which every version can read. They must not have the format of a partition.
+    #[prost(message, optional, tag = "14")]
+    origin: Option<BackupOrigin>,
+}
+
+/// The store from which a backup was taken.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct BackupOrigin {
+    /// Empty if the store has no partitions.
+    #[prost(string, tag = "1")]
+    pub(super) partition: String,
+    /// The newest entry of the assignment.
+    #[prost(bytes = "vec", optional, tag = "2")]
+    pub(super) assignment: Option<Vec<u8>>,
 }
 
 impl EntryHeader {
@@ -123,7 +137,18 @@ impl EntryHeader {
 
     /// As [`encode`](Self::encode), but only the servers of `partition` can take over after this entry, unless it is empty.
     pub(super) fn encode_for(&self, partition: &str, changes: &[u8], entry: &mut Vec<u8>) {
+        self.encode_with(partition, None, changes, entry);
+    }
+
+    pub(super) fn encode_backup(&self, origin: BackupOrigin, changes: &[u8]) -> Vec<u8> {
+        let mut backup = Vec::new();
+        self.encode_with("", Some(origin), changes, &mut backup);
+        backup
+    }
+
+    fn encode_with(&self, partition: &str, origin: Option<BackupOrigin>, changes: &[u8], entry: &mut Vec<u8>) {
         let header = WireHeader {
+            origin,
             format: format_of(partition),
             partition: partition.to_owned(),
             number: self.id.number,
@@ -162,7 +187,7 @@ impl EntryHeader {
         )))
     }
 
-    fn decode_with_partition(mut entry: &[u8]) -> Result<(Self, String, &[u8]), Unreadable> {
+    pub(in crate::store) fn decode_with_partition(mut entry: &[u8]) -> Result<(Self, String, &[u8]), Unreadable> {
         let header = WireHeader::decode_length_delimited(&mut entry).map_err(Unreadable::new)?;
         let (found, known) = (header.format, format_of(&header.partition));
         if found > known {
@@ -191,6 +216,13 @@ impl EntryHeader {
         };
         Ok((decoded, header.partition, entry))
     }
+}
+
+/// Returns `None` for the backups of versions that did not record their origin.
+pub(super) fn origin_of(backup: &[u8]) -> Result<Option<BackupOrigin>, Unreadable> {
+    Ok(WireHeader::decode_length_delimited(backup)
+        .map_err(Unreadable::new)?
+        .origin)
 }
 
 fn format_of(partition: &str) -> u32 {

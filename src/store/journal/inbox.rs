@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ticketlock_core::record::Change;
+use ticketlock_core::record::TicketExtras;
 use ticketlock_core::types::{TicketId, Time};
 
 use super::capacity::{CHANGE_BYTES, FIRST_BACKLOG_BYTES};
 use super::driver::DriverError;
+use super::encode::EncodedChanges;
 use crate::store::types::{AcquiredShard, CommitCallback, HistoryQuery, PastTicket, Role, StoreError};
 use crate::sync::{AtomicBool, AtomicU64, AtomicUsize, Mutex, Notify, Ordering, oneshot, watch};
 use crate::system::clock::Clock;
@@ -16,8 +17,7 @@ pub(super) enum WriterRequest {
     Commit {
         shard: u32,
         epoch: u64,
-        changes: Vec<Change>,
-        encoded: Vec<u8>,
+        changes: EncodedChanges,
         callback: CommitCallback,
     },
     Acquire {
@@ -33,7 +33,7 @@ pub(super) enum WriterRequest {
 impl WriterRequest {
     pub(super) fn bytes(&self) -> usize {
         match self {
-            Self::Commit { encoded, .. } => encoded.len(),
+            Self::Commit { changes, .. } => changes.bytes.len(),
             _ => 0,
         }
     }
@@ -50,6 +50,8 @@ pub(super) struct Inbox {
     pub(super) problem: Mutex<Option<String>>,
     /// The ages of the tickets of each shard that was acquired and has not taken them yet.
     pub(super) ages: Mutex<BTreeMap<u32, Vec<(TicketId, Duration)>>>,
+    /// The same for their extras.
+    pub(super) extras: Mutex<BTreeMap<u32, Vec<(TicketId, TicketExtras)>>>,
     /// True after the writer has ended.
     pub(super) ended: watch::Sender<bool>,
     /// True if there is no space for new locks.
@@ -81,6 +83,7 @@ impl Inbox {
             .0,
             problem: Mutex::default(),
             ages: Mutex::default(),
+            extras: Mutex::default(),
             ended: watch::channel(false).0,
             is_full: AtomicBool::new(false),
             backlog: AtomicUsize::new(0),

@@ -3,15 +3,16 @@
 //! An entry is needed as long as it contains the latest version of a record. If the journal becomes much larger than the current
 //! records, each new entry also repeats records of the oldest entries, which can then be deleted.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
-use ticketlock_core::record::{Change, Records};
+use ticketlock_core::record::{Change, Records, TicketExtras};
 use ticketlock_core::types::TicketId;
 
-use super::encode::encode_change;
+use super::encode::{EncodedChanges, encode_change};
 use super::entry::{EntryHeader, check_entry};
-use super::record_format::{Unreadable, decode_change};
+use super::record_format::{TicketNotes, Unreadable, decode_change};
 use crate::store::shard_records::{RecordKey, ShardRecords};
 use crate::store::types::{HistoryQuery, PastTicket};
 
@@ -23,12 +24,11 @@ const REWRITE_BYTES_MIN: u64 = 64 * 1024;
 const OUTDATED_BYTES: u64 = 16;
 
 /// The entry that contains the latest version of a record, and its size there.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Location {
     entry: u64,
     bytes: u32,
-    /// For a ticket: the start of its hold or wait in seconds since 1970, or zero if it is unknown.
-    since: u32,
+    notes: TicketNotes,
 }
 
 /// The records that an entry has written. Some of them may have newer versions.
@@ -74,13 +74,11 @@ impl LiveRecords {
         self.start_entry(header.id.number, header.unix_seconds);
         while !changes.is_empty() {
             let before = changes.len();
-            let (shard, change, since) = decode_change(&mut changes)?;
-            let since = if since > 0 {
-                since
-            } else {
-                self.start_of(shard, &change)
-            };
-            self.apply(shard, change, since, before - changes.len());
+            let (shard, change, mut notes) = decode_change(&mut changes)?;
+            if notes.since == 0 {
+                notes.since = self.start_of(shard, &change);
+            }
+            self.apply(shard, change, notes, before - changes.len());
         }
         self.finish_entry(entry.len());
         Ok(header)
@@ -96,21 +94,26 @@ impl LiveRecords {
         });
     }
 
-    /// Applies changes, and adds them to the current entry. `encoded` contains them without the field `since`.
-    pub(super) fn add(&mut self, shard: u32, changes: Vec<Change>, mut encoded: &[u8], entry: &mut Vec<u8>) {
-        for change in changes {
+    /// Applies the changes of a commit, and adds them to the current entry.
+    pub(super) fn add(&mut self, shard: u32, commit: EncodedChanges, entry: &mut Vec<u8>) {
+        let (mut encoded, mut extras) = (commit.bytes.as_slice(), commit.extras.into_iter().peekable());
+        for (index, change) in commit.changes.into_iter().enumerate() {
             let length = prost::decode_length_delimiter(encoded).unwrap_or_default();
             let (own, rest) = encoded.split_at(prost::length_delimiter_len(length) + length);
             encoded = rest;
-            let since = self.start_of(shard, &change);
-            let bytes = if since == 0 || u64::from(since) == self.unix_seconds {
+            let notes = TicketNotes {
+                since: self.start_of(shard, &change),
+                extras: extras.next_if(|it| it.0 == index).map(|it| Box::new(it.1)),
+            };
+            // An earlier start has to be repeated, because the entry with the earlier version will be deleted.
+            let is_start_implied = notes.since == 0 || u64::from(notes.since) == self.unix_seconds;
+            let bytes = if is_start_implied && notes.extras.is_none() {
                 entry.extend_from_slice(own);
                 own.len()
             } else {
-                // The entry with the earlier version will be deleted.
-                encode_change(shard, &change, since, entry)
+                encode_change(shard, &change, &notes, entry)
             };
-            self.apply(shard, change, since, bytes);
+            self.apply(shard, change, notes, bytes);
         }
     }
 
@@ -121,23 +124,20 @@ impl LiveRecords {
             .shards
             .get(shard as usize)
             .and_then(|it| it.tag_of_same_phase(record));
-        earlier.map_or(u32::try_from(self.unix_seconds).unwrap_or(0), |it| it.since)
+        earlier.map_or(u32::try_from(self.unix_seconds).unwrap_or(0), |it| it.notes.since)
     }
 
-    fn apply(&mut self, shard: u32, change: Change, since: u32, bytes: usize) {
+    fn apply(&mut self, shard: u32, change: Change, notes: TicketNotes, bytes: usize) {
         let Some(content) = self.entries.back_mut() else { return };
         let Some(records) = usize::try_from(shard).ok().and_then(|it| self.shards.get_mut(it)) else {
             return;
         };
-        let location = Location {
-            entry: content.number,
-            bytes: u32::try_from(bytes).unwrap_or(u32::MAX),
-            since,
-        };
+        let (entry, bytes) = (content.number, u32::try_from(bytes).unwrap_or(u32::MAX));
+        let location = Location { entry, bytes, notes };
         let (written, earlier) = records.apply(change, location, || self.unix_seconds);
         self.live_bytes -= earlier.map_or(0, |earlier| u64::from(earlier.bytes));
         if let Some(key) = written {
-            self.live_bytes += u64::from(location.bytes);
+            self.live_bytes += u64::from(bytes);
             content.records.push((shard, key));
         }
     }
@@ -163,8 +163,8 @@ impl LiveRecords {
                 && location.entry == number
             {
                 work += u64::from(location.bytes);
-                let bytes = encode_change(shard, &change, location.since, entry);
-                self.apply(shard, change, location.since, bytes);
+                let bytes = encode_change(shard, &change, &location.notes, entry);
+                self.apply(shard, change, location.notes.clone(), bytes);
             }
         }
     }
@@ -204,7 +204,7 @@ impl LiveRecords {
         let mut changes = Vec::new();
         for (shard, records) in (0..).zip(&self.shards) {
             for (location, change) in records.keys().filter_map(|key| records.get(&key)) {
-                encode_change(shard, &change, location.since, &mut changes);
+                encode_change(shard, &change, &location.notes, &mut changes);
             }
         }
         changes
@@ -220,14 +220,35 @@ impl LiveRecords {
 
     /// Returns the ages of the tickets of a shard at the time of the current entry.
     pub(super) fn ages(&self, shard: u32) -> Vec<(TicketId, Duration)> {
-        let tickets = self
-            .shards
-            .get(shard as usize)
-            .into_iter()
-            .flat_map(ShardRecords::ticket_tags);
-        let known = tickets.filter(|(_, location)| location.since > 0);
+        let known = self.notes(shard).filter(|(_, notes)| notes.since > 0);
         let age = |since: u32| Duration::from_secs(self.unix_seconds.saturating_sub(since.into()));
-        known.map(|(ticket, location)| (ticket, age(location.since))).collect()
+        known.map(|(ticket, notes)| (ticket, age(notes.since))).collect()
+    }
+
+    pub(super) fn extras(&self, shard: u32) -> Vec<(TicketId, TicketExtras)> {
+        let extras = |(ticket, notes): (_, &TicketNotes)| Some((ticket, notes.extras.as_deref()?.clone()));
+        self.notes(shard).filter_map(extras).collect()
+    }
+
+    fn notes(&self, shard: u32) -> impl Iterator<Item = (TicketId, &TicketNotes)> {
+        let records = self.shards.get(shard as usize).into_iter();
+        records
+            .flat_map(ShardRecords::ticket_tags)
+            .map(|(ticket, it)| (ticket, &it.notes))
+    }
+
+    /// No ticket or token in the journal is greater than this number.
+    pub(super) fn highest_mark(&self) -> u64 {
+        self.shards.iter().map(ShardRecords::mark).max().unwrap_or(0)
+    }
+
+    /// Returns the keys that have a holder, a waiter or a lock delay.
+    pub(super) fn keys_in_use(&self) -> BTreeSet<Arc<str>> {
+        self.shards
+            .iter()
+            .flat_map(ShardRecords::keys_in_use)
+            .cloned()
+            .collect()
     }
 
     /// Returns a copy of the records of a shard.
@@ -239,8 +260,6 @@ impl LiveRecords {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use ticketlock_core::record::{ActivePeriod, ClaimRecord, TicketRecord};
     use ticketlock_core::sharding::ShardCount;
     use ticketlock_core::types::LockSpec;
@@ -269,7 +288,7 @@ mod tests {
         }))
     }
 
-    /// Goal: the start of a wait outlives the entry that has recorded it, whether a change or the compaction writes the ticket again.
+    /// Goal: the start of a wait and the extras outlive the entry that has recorded them, whether a change or the compaction writes the ticket again.
     #[test]
     fn ages_survive_the_deletion_of_old_entries() -> Result<(), Box<dyn std::error::Error>> {
         let mut header = EntryHeader {
@@ -287,13 +306,19 @@ mod tests {
             unix_seconds: 0,
         };
         let (mut live, mut journal) = (LiveRecords::new(&header), Vec::new());
+        let mut extras = TicketExtras::default();
+        extras.outcome_last_ticket = Some(7);
         for number in 0..=40 {
             (header.id.number, header.unix_seconds) = (number, 1_000 + number);
             live.start_entry(number, header.unix_seconds);
             let change = put(if number == 0 { 1 } else { 2 });
-            let (mut encoded, mut changes, mut entry) = Default::default();
-            encode_change(0, &change, 0, &mut encoded);
-            live.add(0, vec![change], &encoded, &mut changes);
+            let (mut changes, mut entry) = Default::default();
+            let of_first = (number == 0).then(|| (0, extras.clone()));
+            live.add(
+                0,
+                EncodedChanges::new(0, vec![change], Vec::from_iter(of_first)),
+                &mut changes,
+            );
             live.compact(&mut changes);
             header.encode(&changes, &mut entry);
             live.finish_entry(entry.len());
@@ -304,6 +329,7 @@ mod tests {
         for entry in journal.iter().skip(live.low() as usize) {
             assert!(loaded.load_entry(entry).is_ok());
         }
+        assert_eq!(loaded.extras(0), [(TicketId(1), extras)]);
         let mut ages = loaded.ages(0);
         ages.sort_unstable();
         assert_eq!(

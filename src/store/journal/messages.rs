@@ -170,6 +170,32 @@ pub(super) struct WireChange {
     /// The start of the hold or wait of a ticket, in seconds since 1970. Zero if it is that of an earlier version, or the time of the entry.
     #[prost(uint32, tag = "12")]
     pub(super) since: u32,
+    #[prost(message, optional, boxed, tag = "13")]
+    pub(super) extras: Option<Box<WireExtras>>,
+}
+
+/// Facts about the ticket of a change that earlier versions may drop.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct WireExtras {
+    #[prost(message, optional, tag = "1")]
+    pub(super) revoke: Option<WireRevoke>,
+    #[prost(uint64, optional, tag = "2")]
+    pub(super) outcome_last_ticket: Option<u64>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct WireRevoke {
+    #[prost(uint64, tag = "1")]
+    pub(super) token: u64,
+    #[prost(string, tag = "2")]
+    pub(super) by: String,
+    #[prost(string, tag = "3")]
+    pub(super) message: String,
+    #[prost(uint64, tag = "4")]
+    pub(super) within: u64,
+    /// In nanoseconds since 1970.
+    #[prost(uint64, tag = "5")]
+    pub(super) unix_time: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]

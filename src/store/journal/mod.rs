@@ -2,11 +2,15 @@
 //!
 //! The server keeps all records in memory, and reads the journal only when it starts. `writer` combines the changes of all shards
 //! into one entry at a time. `live` knows which entries are still needed. A [`JournalDriver`] stores the entries; `entry` and
-//! `messages` define their content, which `encode` writes and `record_format` reads.
+//! `messages` define their content, which `encode` writes and `record_format` reads. `counters` keeps tokens growing, also after a `backup`
+//! was restored. `partition` and `database` concern several journals.
 //!
 //! Invariant: an entry is only appended directly after the newest one, so two servers can never both write.
 
+mod backup;
 mod capacity;
+mod counters;
+mod database;
 mod driver;
 mod driver_checks;
 mod encode;
@@ -22,7 +26,7 @@ mod writer;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ticketlock_core::record::{Change, Records};
+use ticketlock_core::record::{Change, Records, TicketExtras};
 use ticketlock_core::sharding::ShardCount;
 use ticketlock_core::types::TicketId;
 
@@ -31,25 +35,28 @@ use super::{
     StoreUsage,
 };
 use crate::sync::thread::{self, JoinHandle};
-use crate::sync::{Handle, Ordering, block_on, oneshot, watch};
+use crate::sync::{Handle, Mutex, Ordering, block_on, oneshot, watch};
 use crate::system::clock::{Clock, unix_seconds};
 use crate::system::random::IdSource;
+use encode::EncodedChanges;
 use inbox::{Inbox, WriterRequest};
-use live::LiveRecords;
 use writer::JournalWriter;
 
+pub use backup::Backup;
+pub use database::{Database, Journals};
 pub use driver::{DriverError, JournalDriver};
 pub use driver_checks::check_driver;
 pub use encode::fuzz_record;
 pub use entry::{EntryHeader, EntryId, StoreIdentity};
-pub(super) use partition::ASSIGNMENT_MARK;
-pub use partition::{AssignmentVersion, Partition};
+pub use partition::{ASSIGNMENT_MARK, AssignmentVersion, Partition};
 pub use record_format::Unreadable;
 pub use writer::JournalOptions;
 
 /// A durable store on top of a [`JournalDriver`].
 pub struct JournalStore {
     options: JournalOptions,
+    /// Begins with that of the options, and follows the database.
+    pub(super) durability: Arc<Mutex<&'static str>>,
     identity: StoreIdentity,
     inbox: Arc<Inbox>,
     is_shared: bool,
@@ -70,7 +77,9 @@ impl JournalStore {
         Self::start_in(None, driver, options, clock, ids).await
     }
 
-    async fn start_in(
+    /// As [`start`](Self::start), but the journal only contains the keys of a partition, unless its name is empty.
+    #[doc(hidden)]
+    pub async fn start_in(
         assignment: Option<Arc<Partition>>,
         driver: impl JournalDriver,
         options: JournalOptions,
@@ -114,6 +123,7 @@ impl JournalStore {
         let identity = started.await.unwrap_or_else(|_| Err(ended()))?;
         let (is_shared, driver) = (driver.is_shared(), Arc::downgrade(&driver));
         Ok(Self {
+            durability: Arc::new(Mutex::new(options.durability)),
             options,
             identity,
             inbox,
@@ -156,7 +166,7 @@ impl JournalStore {
         let store = Self::start_in(partition.map(Arc::new), driver, options, clock, ids.clone()).await?;
         let recorded = store.identity.shards;
         if recorded == shards {
-            if let Some(partition) = &store.partition {
+            if let Some(partition) = store.partition.as_ref().filter(|it| !it.was_lost) {
                 partition.add_server(&store.options.address, false).await?;
             }
             return Ok(store);
@@ -210,23 +220,8 @@ pub fn first_entry(store: StoreIdentity, changes: &[u8]) -> Vec<u8> {
 ///
 /// The store gets a new id, because its history differs from that of the original from now on.
 pub fn restored_entry(backup: &[u8], ids: &IdSource) -> Result<(StoreIdentity, Vec<u8>), Unreadable> {
-    let (mut header, changes) = entry::check_entry(backup)?;
-    LiveRecords::new(&header).load_entry(backup)?;
-    header.id = EntryId::default();
-    header.low = 0;
-    header.is_shutdown = true;
-    header.store.store_id = ids.draw_id();
-    let mut entry = Vec::new();
-    header.encode(changes, &mut entry);
-    Ok((header.store, entry))
-}
-
-/// Returns the first entry of a journal, which only the servers of `partition` can use.
-pub(super) fn entry_for(partition: &str, first_entry: &[u8]) -> Result<Vec<u8>, Unreadable> {
-    let (header, changes) = entry::check_entry(first_entry)?;
-    let mut entry = Vec::new();
-    header.encode_for(partition, changes, &mut entry);
-    Ok(entry)
+    let entry = Backup::read(backup)?.first_entry(ids);
+    Ok((EntryHeader::decode(&entry)?.0.store, entry))
 }
 
 /// The content of a journal that no server uses.
@@ -265,7 +260,7 @@ impl Store for JournalStore {
     }
 
     fn durability(&self) -> &'static str {
-        self.options.durability
+        *self.durability.lock()
     }
 
     fn is_persistent(&self) -> bool {
@@ -322,16 +317,25 @@ impl Store for JournalStore {
     }
 
     fn commit(&self, shard: u32, epoch: u64, changes: Vec<Change>, callback: CommitCallback) {
-        // The caller encodes, so that the writer has its time for writing.
-        let mut encoded = Vec::with_capacity(256);
-        for change in &changes {
-            encode::encode_change(shard, change, 0, &mut encoded);
-        }
+        self.commit_with_extras(shard, epoch, changes, Vec::new(), callback);
+    }
+
+    fn take_extras(&self, shard: u32) -> Option<Vec<(TicketId, TicketExtras)>> {
+        Some(self.inbox.extras.lock().remove(&shard).unwrap_or_default())
+    }
+
+    fn commit_with_extras(
+        &self,
+        shard: u32,
+        epoch: u64,
+        changes: Vec<Change>,
+        extras: Vec<(usize, TicketExtras)>,
+        callback: CommitCallback,
+    ) {
         self.inbox.push(WriterRequest::Commit {
             shard,
             epoch,
-            changes,
-            encoded,
+            changes: EncodedChanges::new(shard, changes, extras),
             callback,
         });
     }

@@ -22,7 +22,10 @@ use crate::system::clock::Clock;
 use crate::system::random::IdSource;
 
 /// Marks the entries of the assignment in the place of the name of a partition, so that no server takes them for its journal.
-pub(in crate::store) const ASSIGNMENT_MARK: &str = "(the assignment)";
+#[doc(hidden)]
+pub const ASSIGNMENT_MARK: &str = "(the assignment)";
+pub(super) const ASSIGNMENT_LOST: &str = "the assignment of keys to partitions is missing, and a new one could give a key a second owner. \
+    State the prefixes again with `ticketlock partitions --recreate PREFIX=PARTITION…`";
 /// The timeout for reading or writing the assignment, including a new connection.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 /// A change is repeated for this time if other changes come first, or if the database does not respond.
@@ -34,6 +37,8 @@ pub struct Partition {
     name: String,
     journal: Box<dyn AssignmentJournal>,
     known: ArcSwap<AssignmentVersion>,
+    /// True if the database had no assignment at the start of the server.
+    pub(super) was_lost: bool,
     clock: Clock,
     ids: IdSource,
 }
@@ -44,6 +49,17 @@ pub struct Partition {
 pub struct AssignmentVersion {
     pub assignment: Assignment,
     header: EntryHeader,
+    /// The version in a backup from which this assignment was created.
+    pub(super) restored_from: Option<VersionId>,
+}
+
+/// Identifies a version among those of all assignments.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct VersionId {
+    #[prost(bytes = "vec", tag = "1")]
+    pub(super) journal: Vec<u8>,
+    #[prost(uint64, tag = "2")]
+    pub(super) number: u64,
 }
 
 impl Partition {
@@ -54,6 +70,7 @@ impl Partition {
             name: name.to_owned(),
             journal: Box::new(journal),
             known: ArcSwap::from_pointee(AssignmentVersion::first(Assignment::default(), &ids)),
+            was_lost: false,
             clock: Clock::new(),
             ids,
         }
@@ -68,11 +85,6 @@ impl Partition {
         is_valid
             .then_some(())
             .ok_or("partition must have 1 to 24 of the characters a-z, 0-9, - and _")
-    }
-
-    /// Returns the entry with which the assignment is created.
-    pub(in crate::store) fn first_entry(ids: &IdSource) -> Vec<u8> {
-        AssignmentVersion::first(Assignment::initial(), ids).encode()
     }
 
     #[must_use]
@@ -119,7 +131,12 @@ impl Partition {
         let mut header = before.header.clone();
         (header.low, header.id.number) = (header.id.number + 1, header.id.number + 1);
         header.id.writer = self.ids.draw_id();
-        let next = AssignmentVersion { assignment, header };
+        let restored_from = before.restored_from.clone();
+        let next = AssignmentVersion {
+            assignment,
+            header,
+            restored_from,
+        };
         self.request(self.journal.write(next, before.header.id)).await.map(drop)
     }
 
@@ -130,6 +147,15 @@ impl Partition {
             Ok(())
         };
         self.change(add).await?
+    }
+
+    /// Fails as long as the assignment is lost.
+    pub(super) async fn check_exists(&self) -> Result<(), DriverError> {
+        if !self.was_lost || !self.known().assignment.prefixes.is_empty() {
+            return Ok(());
+        }
+        let read = self.read().await.map(drop);
+        read.map_err(|_| DriverError::Failed(ASSIGNMENT_LOST.to_owned()))
     }
 
     /// Refuses a server without a partition if the database has several. Call this if its journal is new, and so has no mark.
@@ -204,6 +230,8 @@ struct WireAssignment {
     partitions: Vec<WirePartition>,
     #[prost(uint64, tag = "3")]
     last_token: u64,
+    #[prost(message, optional, tag = "4")]
+    restored_from: Option<VersionId>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -225,12 +253,21 @@ struct WirePartition {
 }
 
 impl AssignmentVersion {
-    fn first(assignment: Assignment, ids: &IdSource) -> Self {
+    pub(super) fn first(assignment: Assignment, ids: &IdSource) -> Self {
         let header = EntryHeader::first(StoreIdentity::new(ShardCount::ONE, ids));
-        Self { assignment, header }
+        Self {
+            assignment,
+            header,
+            restored_from: None,
+        }
     }
 
-    fn encode(&self) -> Vec<u8> {
+    pub(super) fn id(&self) -> VersionId {
+        let (journal, number) = (self.header.store.store_id.to_vec(), self.header.id.number);
+        VersionId { journal, number }
+    }
+
+    pub(super) fn encode(&self) -> Vec<u8> {
         let assignment = self.assignment.clone();
         let prefixes = assignment.prefixes.into_iter().map(|(prefix, owner)| WirePrefix {
             prefix,
@@ -244,6 +281,7 @@ impl AssignmentVersion {
                 .map(|(name, addresses)| WirePartition { name, addresses })
                 .collect(),
             last_token: assignment.last_token,
+            restored_from: self.restored_from.clone(),
         };
         let mut entry = Vec::new();
         self.header
@@ -251,7 +289,7 @@ impl AssignmentVersion {
         entry
     }
 
-    fn decode(entry: &[u8]) -> Result<Self, Unreadable> {
+    pub(super) fn decode(entry: &[u8]) -> Result<Self, Unreadable> {
         let (header, content) = check_entry(entry)?;
         let wire = WireAssignment::decode(content).map_err(Unreadable::new)?;
         let mut assignment = Assignment::default();
@@ -261,7 +299,11 @@ impl AssignmentVersion {
             .collect();
         assignment.addresses = wire.partitions.into_iter().map(|it| (it.name, it.addresses)).collect();
         assignment.last_token = wire.last_token;
-        Ok(Self { assignment, header })
+        Ok(Self {
+            assignment,
+            header,
+            restored_from: wire.restored_from,
+        })
     }
 }
 

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use prost::Message as _;
 use ticketlock_core::record::{
-    ActivePeriod, Change, ClaimRecord, DelayRecord, EndReason, EndRecord, HoldRecord, OutcomeRecord, TicketEnd,
-    TicketRecord,
+    ActivePeriod, Change, ClaimRecord, DelayRecord, EndReason, EndRecord, HoldRecord, OutcomeRecord, Revoke, TicketEnd,
+    TicketExtras, TicketRecord,
 };
 use ticketlock_core::types::{
     LockSpec, LostReason, Mode, OnDisconnect, Outcome, OutcomeStatus, RefusedReason, RequestId, SameOwner, TicketId,
@@ -18,7 +18,8 @@ use ticketlock_core::types::{
 
 use super::driver::DriverError;
 use super::messages::{
-    WireChange, WireChangeKind, WireClaim, WireDelay, WireEnd, WireOutcome, WireSpec, WireTicket, WireTicketEnd,
+    WireChange, WireChangeKind, WireClaim, WireDelay, WireEnd, WireExtras, WireOutcome, WireSpec, WireTicket,
+    WireTicketEnd,
 };
 
 /// The code of [`LostReason::Revoked`], which has further fields.
@@ -92,8 +93,16 @@ fn unknown(field: &str, value: impl std::fmt::Display) -> Unreadable {
     Unreadable::newer(format!("{field}: {value} is not known to this version"))
 }
 
-/// Removes the first change from `entry`, and returns it with its shard and its field `since`.
-pub(super) fn decode_change(entry: &mut &[u8]) -> Result<(u32, Change, u32), Unreadable> {
+/// What the journal keeps about a ticket beside its record.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct TicketNotes {
+    /// The start of its hold or wait in seconds since 1970, or zero if that is unknown or left out.
+    pub(super) since: u32,
+    pub(super) extras: Option<Box<TicketExtras>>,
+}
+
+/// Removes the first change from `entry`, and returns it with its shard.
+pub(super) fn decode_change(entry: &mut &[u8]) -> Result<(u32, Change, TicketNotes), Unreadable> {
     let change = WireChange::decode_length_delimited(entry).map_err(Unreadable::new)?;
     let kind = change.kind.ok_or_else(|| unknown("change", "it"))?;
     let decoded = match kind {
@@ -114,7 +123,20 @@ pub(super) fn decode_change(entry: &mut &[u8]) -> Result<(u32, Change, u32), Unr
         WireChangeKind::PutDelay(wire) => Change::PutDelay(delay_from_wire(wire)?),
         WireChangeKind::DeleteDelay(token) => Change::DeleteDelay(Token(token)),
     };
-    Ok((change.shard, decoded, change.since))
+    let (since, extras) = (change.since, change.extras.map(|it| Box::new(extras_from_wire(*it))));
+    Ok((change.shard, decoded, TicketNotes { since, extras }))
+}
+
+fn extras_from_wire(wire: WireExtras) -> TicketExtras {
+    let mut extras = TicketExtras::default();
+    extras.outcome_last_ticket = wire.outcome_last_ticket;
+    extras.revoke = wire.revoke.map(|wire| {
+        let mut revoke = Revoke::default();
+        (revoke.token, revoke.by, revoke.message) = (Token(wire.token), wire.by.into(), wire.message.into());
+        (revoke.within, revoke.unix_time) = (Duration::from_nanos(wire.within), Duration::from_nanos(wire.unix_time));
+        revoke
+    });
+    extras
 }
 
 fn ticket_from_wire(wire: WireTicket) -> Result<TicketRecord, Unreadable> {

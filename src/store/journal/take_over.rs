@@ -7,12 +7,14 @@ use std::time::Duration;
 use ticketlock_core::record::ActivePeriod;
 use ticketlock_core::types::Time;
 
+use super::counters::{after_take_over, number_at};
 use super::driver::{DriverError, JournalDriver};
 use super::entry::{EntryHeader, EntryId};
 use super::inbox::WriterRequest;
 use super::live::LiveRecords;
 use super::writer::{JournalWriter, SILENCE_MAX, Stop, name_of};
 use crate::store::types::{Role, StoreError};
+use crate::system::clock::unix_time;
 
 /// The interval at which a standby server looks for new entries, and at which the active server appends them.
 const CHECK_INTERVAL: Duration = Duration::from_millis(400);
@@ -24,8 +26,6 @@ const SHORT_PERIOD: Duration = Duration::from_secs(10);
 const LOAD_PAUSE: Duration = Duration::from_secs(5);
 /// The number of active periods that an entry contains.
 const PERIODS_MAX: usize = 16;
-/// Added to the counters of a shard if its last mark is ahead of the clock, because the store may have lost later ones.
-const MARK_JUMP: u64 = 1 << 24;
 
 impl<D: JournalDriver> JournalWriter<D> {
     /// Waits until this server is the active one, and has loaded the journal.
@@ -69,6 +69,9 @@ impl<D: JournalDriver> JournalWriter<D> {
             let mut newest = Err(DriverError::Unknown(format!("no response within {timeout:?}")));
             let check = async { newest = self.driver.newest().await };
             self.clock.run_until(self.clock.now().after(timeout), check).await;
+            if let Some(partition) = self.partition.as_ref().filter(|_| newest.is_ok()) {
+                newest = partition.check_exists().await.and(newest);
+            }
             let now = self.clock.now();
             self.inbox.set_problem(newest.as_ref().err());
             match newest {
@@ -131,12 +134,15 @@ impl<D: JournalDriver> JournalWriter<D> {
         };
         self.append_empty(before.id).await?;
         self.live = self.load().await?;
-        let start = (self.unix_seconds)() << 20;
-        let ids = &self.ids;
-        self.live.raise_marks(|mark| match mark {
-            mark if mark <= start => start,
-            mark => mark + MARK_JUMP + ids.draw() % MARK_JUMP,
+        // The clock of the options only has whole seconds.
+        let (seconds, exact) = (Duration::from_secs((self.unix_seconds)()), unix_time());
+        let now = number_at(if exact.as_secs() == seconds.as_secs() {
+            exact
+        } else {
+            seconds
         });
+        self.live
+            .raise_marks(|mark| after_take_over(mark, before.unix_seconds, now, &self.ids));
         self.epochs = vec![0; self.newest.store.shards.get() as usize];
         self.inbox.set_full(!self.driver.reserve_space());
         Ok(())

@@ -9,7 +9,7 @@ use ticketlock_core::types::Time;
 
 use super::capacity::Capacity;
 use super::driver::{DriverError, JournalDriver};
-use super::entry::{EntryHeader, EntryId};
+use super::entry::{BackupOrigin, EntryHeader, EntryId};
 use super::inbox::{Inbox, WriterRequest};
 use super::live::LiveRecords;
 use super::partition::Partition;
@@ -289,14 +289,13 @@ impl<D: JournalDriver> JournalWriter<D> {
                 shard,
                 epoch,
                 changes,
-                encoded,
                 callback,
             } => {
                 let current = usize::try_from(shard).ok().and_then(|it| self.epochs.get(it));
                 if current != Some(&epoch) {
                     return callback.report(Err(StoreError::Fenced));
                 }
-                self.live.add(shard, changes, &encoded, &mut self.changes);
+                self.live.add(shard, changes, &mut self.changes);
                 replies.push(PendingReply::Commit(callback));
             }
             WriterRequest::Acquire { shard, reply } => {
@@ -308,6 +307,7 @@ impl<D: JournalDriver> JournalWriter<D> {
                 *epoch = number.max(*epoch + 1);
                 records.periods = self.newest.periods.clone();
                 self.inbox.ages.lock().insert(shard, self.live.ages(shard));
+                self.inbox.extras.lock().insert(shard, self.live.extras(shard));
                 let acquired = AcquiredShard { epoch: *epoch, records };
                 replies.push(PendingReply::Acquire(reply, acquired));
             }
@@ -315,9 +315,11 @@ impl<D: JournalDriver> JournalWriter<D> {
             // The client may have disconnected.
             WriterRequest::Backup(reply) if reply.is_closed() => {}
             WriterRequest::Backup(reply) => {
-                let mut backup = Vec::new();
-                self.newest.encode(&self.live.encode_all(), &mut backup);
-                drop(reply.send(backup));
+                let origin = BackupOrigin {
+                    partition: name_of(self.partition.as_ref()).to_owned(),
+                    assignment: self.partition.as_ref().map(|it| it.known().encode()),
+                };
+                drop(reply.send(self.newest.encode_backup(origin, &self.live.encode_all())));
             }
         }
     }

@@ -1,5 +1,6 @@
 //! The URL of a PostgreSQL store, and the connections to its database.
 
+use std::sync::Once;
 use std::time::Duration;
 
 use ticketlock_postgres::{ConnectErrorKind, Connection, Connector, Settings};
@@ -19,6 +20,8 @@ pub(super) struct DatabaseUrl {
     pub(super) prefix: String,
     /// Empty if there are no partitions.
     pub(super) partition: String,
+    /// Describes why psql may use another database with this URL.
+    pub(super) warning: Option<&'static str>,
 }
 
 impl DatabaseUrl {
@@ -39,10 +42,16 @@ impl DatabaseUrl {
             .map_or(Ok(()), Partition::check_name)
             .map_err(invalid_url)?;
         let connector = Connector::new(&settings).map_err(invalid_url)?;
+        // A URL is parsed for each table, and for each attempt to open the store.
+        static WARNED: Once = Once::new();
+        if let Some(warning) = settings.warning() {
+            WARNED.call_once(|| tracing::warn!("{warning}. If a store exists, keep its host"));
+        }
         Ok(Self {
             connector,
             prefix,
             partition: partition.unwrap_or_default(),
+            warning: settings.warning(),
         })
     }
 

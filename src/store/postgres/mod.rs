@@ -4,8 +4,9 @@
 //! disconnects never cancels a statement.
 
 mod connection;
+mod tables;
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use ticketlock_core::partition::DEFAULT_PARTITION;
@@ -15,13 +16,14 @@ use tokio_postgres::Statement;
 use tokio_postgres::error::SqlState;
 
 use crate::store::journal::{
-    ASSIGNMENT_MARK, DriverError, EntryHeader, EntryId, JournalContent, JournalDriver, JournalStore, Partition,
-    StoreIdentity, entry_for, first_entry,
+    ASSIGNMENT_MARK, Database, DriverError, EntryHeader, EntryId, JournalContent, JournalDriver, JournalStore,
+    Journals, Partition, StoreIdentity, first_entry,
 };
 use crate::sync::{AtomicBool, Handle, Mutex, Ordering};
 use crate::system::clock::Clock;
 use crate::system::random::IdSource;
 use connection::{DatabaseUrl, has_warning};
+use tables::Tables;
 
 /// The part of an entry that is read to get its header.
 const HEADER_BYTES_MAX: i32 = 1024;
@@ -35,6 +37,8 @@ const START_TIMEOUT: Duration = Duration::from_secs(10);
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// The timeout for reading the header of the newest entry.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(1);
+/// The interval at which the server asks the database for its replicas.
+const DURABILITY_INTERVAL: Duration = Duration::from_secs(2);
 /// The timeout for reading [`READ_COUNT`] entries.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -46,38 +50,31 @@ pub async fn open(
     clock: Clock,
     ids: &IdSource,
 ) -> Result<JournalStore, DriverError> {
-    let driver = PostgresDriver::new(url)?;
-    driver
-        .create(&first_entry(StoreIdentity::new(shards, ids), &[]))
-        .await?;
-    let properties = ("postgres", driver.durability().await?);
-    if !driver.database.partition.is_empty() {
-        PostgresDriver::for_assignment(url)?
-            .create(&Partition::first_entry(ids))
-            .await?;
-    }
-    JournalStore::start_partition(Some(partition(url)?), driver, properties, address, shards, clock, ids).await
+    let (database, driver) = (database(url)?, PostgresDriver::new(url)?);
+    let partition = database.partition_for_server(ids).await?;
+    let first = first_entry(StoreIdentity::new(shards, ids), &[]);
+    database.0.create(database.0.partition(), &first).await?;
+    let observer = PostgresDriver::new(url)?;
+    let properties = ("postgres", observer.durability().await?);
+    let store = JournalStore::start_partition(Some(partition), driver, properties, address, shards, clock, ids).await?;
+    Handle::current().spawn(observer.follow_durability(Arc::downgrade(&store.durability), clock));
+    Ok(store)
 }
 
 /// Prepares the use of the assignment of keys in a database, for the partition that the URL names.
 pub fn partition(url: &str) -> Result<Partition, DriverError> {
-    let name = DatabaseUrl::parse(url)?.partition;
-    Ok(Partition::new(&name, PostgresDriver::for_assignment(url)?))
+    database(url)?.partition()
 }
 
 /// Creates a journal with this entry in a database without one.
 pub async fn create(url: &str, first_entry: &[u8]) -> Result<(), DriverError> {
-    let driver = PostgresDriver::new(url)?;
-    if driver
-        .create(&entry_for(&driver.database.partition, first_entry)?)
-        .await?
-    {
-        return Ok(());
-    }
-    let table = &driver.table;
-    Err(DriverError::Failed(format!(
-        "the database already contains a store (table {table}); nothing was changed"
-    )))
+    database(url)?.create(first_entry).await
+}
+
+#[doc(hidden)]
+pub fn database(url: &str) -> Result<Database<impl Journals + use<>>, DriverError> {
+    let (url, parsed) = (url.to_owned(), DatabaseUrl::parse(url)?);
+    Ok(Database(Tables { url, parsed }))
 }
 
 /// Reads the store in a database. A server may use it at the same time.
@@ -109,10 +106,17 @@ pub struct PostgresDriver {
 impl PostgresDriver {
     /// Prepares the use of the database at this URL. Connections are opened when they are needed.
     pub fn new(url: &str) -> Result<Self, DriverError> {
-        let database = DatabaseUrl::parse(url)?;
+        Self::of(url, None)
+    }
+
+    /// `partition` replaces the one in the URL.
+    fn of(url: &str, partition: Option<&str>) -> Result<Self, DriverError> {
+        let mut database = DatabaseUrl::parse(url)?;
+        database.partition = partition.unwrap_or(&database.partition).to_owned();
         Ok(Self {
             table: match database.partition.as_str() {
                 "" | DEFAULT_PARTITION => format!("{}journal", database.prefix),
+                ASSIGNMENT_MARK => format!("{}journal_partitions", database.prefix),
                 name => format!("{}partition_{}_journal", database.prefix, name.replace('-', "_")),
             },
             database,
@@ -120,13 +124,6 @@ impl PostgresDriver {
             reads: Mutex::default(),
             is_unconfirmed: AtomicBool::new(false),
         })
-    }
-
-    fn for_assignment(url: &str) -> Result<Self, DriverError> {
-        let mut driver = Self::new(url)?;
-        driver.table = format!("{}journal_partitions", driver.database.prefix);
-        ASSIGNMENT_MARK.clone_into(&mut driver.database.partition);
-        Ok(driver)
     }
 
     /// Creates the table with its first entry. Returns false if it exists already.
@@ -162,11 +159,12 @@ impl PostgresDriver {
 
     /// Derives from the settings of the database which failures a confirmed entry survives.
     pub async fn durability(&self) -> Result<&'static str, DriverError> {
-        let connection = self.database.connect(START_TIMEOUT).await?;
+        let connection = self.reader(START_TIMEOUT).await?;
         let query = "select current_setting('fsync') = 'on', current_setting('synchronous_standby_names') = '' \
                      and exists (select from pg_stat_replication)";
         let row = connection.client.query_one(query, &[]).await;
         let row = row.map_err(|error| driver_error(&error))?;
+        *self.reads.lock() = Some(connection);
         Ok(match (row.get(0), row.get(1)) {
             (false, _) => "may lose the last changes if the machine of the database fails (fsync=off)",
             (true, true) => "may lose what a replica has not received (asynchronous replication)",
@@ -174,13 +172,36 @@ impl PostgresDriver {
         })
     }
 
+    /// Updates the durability of a store as long as it exists, because replicas come and go.
+    async fn follow_durability(self, reported: Weak<Mutex<&'static str>>, clock: Clock) {
+        while reported.strong_count() > 0 {
+            clock.sleep(DURABILITY_INTERVAL).await;
+            if let Ok(Ok(durability)) = tokio::time::timeout(START_TIMEOUT, self.durability()).await
+                && let Some(reported) = reported.upgrade()
+                && std::mem::replace(&mut *reported.lock(), durability) != durability
+            {
+                tracing::warn!(durability, "the durability of the store has changed");
+            }
+        }
+    }
+
+    /// Returns the start of the newest entry.
+    async fn newest_entry(&self) -> Result<Vec<u8>, DriverError> {
+        let (table, header) = (&self.table, format!("substring(data for {HEADER_BYTES_MAX})"));
+        let newest = self
+            .query(&header, 0, "number desc limit 1", HEADER_TIMEOUT)
+            .await?
+            .pop();
+        newest.ok_or_else(|| DriverError::Damaged(format!("the table {table} is empty")))
+    }
+
     /// Returns the connection for reads. The caller has to put it back after a success.
-    async fn reader(&self) -> Result<Arc<Connection>, DriverError> {
+    async fn reader(&self, timeout: Duration) -> Result<Arc<Connection>, DriverError> {
         let open = self.reads.lock().take().filter(|it| !it.client.is_closed());
         if let Some(connection) = open {
             return Ok(connection);
         }
-        let mut connection = self.database.connect(CONNECT_TIMEOUT).await?;
+        let mut connection = self.database.connect(timeout).await?;
         connection.messages.close();
         Ok(Arc::new(connection))
     }
@@ -193,7 +214,7 @@ impl PostgresDriver {
         order: &str,
         timeout: Duration,
     ) -> Result<Vec<Vec<u8>>, DriverError> {
-        let connection = self.reader().await?;
+        let connection = self.reader(CONNECT_TIMEOUT).await?;
         let unknown = |problem| DriverError::Unknown(format!("PostgreSQL at {}: {problem}", connection.host));
         let query = format!(
             "select {column}, pg_is_in_recovery() or current_setting('default_transaction_read_only')::bool \
@@ -239,12 +260,10 @@ impl JournalDriver for PostgresDriver {
         if self.is_unconfirmed.swap(false, Ordering::Relaxed) {
             *self.reads.lock() = None;
         }
-        let (table, header) = (&self.table, format!("substring(data for {HEADER_BYTES_MAX})"));
-        let newest = self.query(&header, 0, "number desc limit 1", HEADER_TIMEOUT).await?;
-        let newest = newest
-            .first()
-            .ok_or_else(|| DriverError::Damaged(format!("the table {table} is empty")))?;
-        Ok(EntryHeader::decode_for(&self.database.partition, newest)?)
+        Ok(EntryHeader::decode_for(
+            &self.database.partition,
+            &self.newest_entry().await?,
+        )?)
     }
 
     async fn append(&self, id: EntryId, entry: &[u8], after: EntryId) -> Result<(), DriverError> {
@@ -292,7 +311,7 @@ impl JournalDriver for PostgresDriver {
     }
 
     async fn trim(&self, low: u64, because: EntryId) {
-        let Ok(connection) = self.reader().await else {
+        let Ok(connection) = self.reader(CONNECT_TIMEOUT).await else {
             return;
         };
         *self.reads.lock() = Some(Arc::clone(&connection));

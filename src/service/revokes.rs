@@ -1,0 +1,69 @@
+//! The deadlines that operators set for holders (rule T9 of `ticketlock-core`).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use ticketlock_core::command::ForceReply;
+use ticketlock_core::output::PendingRevoke;
+use ticketlock_core::record::Revoke;
+use ticketlock_core::types::{Time, Token};
+
+use super::{Service, ServiceError};
+use crate::system::clock::unix_time;
+
+/// The pause before revokes that are still due are tried again.
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+impl Service {
+    /// Asks a holder to release its lock, and stores the deadline.
+    pub(crate) async fn request_revoke(
+        &self,
+        key: &str,
+        token: Token,
+        (by, message): (Arc<str>, Arc<str>),
+        within: Duration,
+    ) -> Result<ForceReply, ServiceError> {
+        let mut revoke = Revoke::default();
+        (revoke.token, revoke.by, revoke.message) = (token, by, message);
+        (revoke.within, revoke.unix_time) = (within, unix_time());
+        let shard = self.shards.for_key(key);
+        let requested = shard.change_and_wait(|rules, now, steps| {
+            // Order: the task can only read the shard after this step, and does so even if the caller has stopped waiting.
+            self.shards.context.revoke_added.notify_one();
+            rules.request_revoke(key, revoke, now, steps)
+        });
+        requested.await
+    }
+
+    pub(crate) async fn pending_revokes(&self, key: &str) -> Result<Vec<PendingRevoke>, ServiceError> {
+        self.read(key, 0, |rules, _| {
+            rules.pending_revokes().filter(|it| *it.key == *key).cloned().collect()
+        })
+        .await
+    }
+
+    /// Starts the task that calls `end_hold` at each deadline, and again until that returns true.
+    pub(crate) fn enforce_revokes<F>(&self, end_hold: impl Fn(PendingRevoke) -> F + Send + Sync + 'static)
+    where
+        F: Future<Output = bool> + Send,
+    {
+        let shards = Arc::clone(&self.shards);
+        self.shards.context.spawn(async move {
+            let (context, mut closed) = (&shards.context, shards.context.closed.subscribe());
+            loop {
+                let mut due = Vec::new();
+                let deadlines = shards.iter().map(|shard| shard.find_due_revokes(&mut due));
+                let mut next = deadlines.min().unwrap_or(Time::NEVER);
+                let ending: Vec<F> = due.into_iter().map(&end_hold).collect();
+                if futures_util::future::join_all(ending).await.contains(&false) {
+                    next = next.min(context.clock.now().after(RETRY_PAUSE));
+                }
+                tokio::select! {
+                    biased;
+                    _ = closed.wait_for(|closed| *closed) => return,
+                    _ = context.clock.run_until(next, context.revoke_added.notified()) => {}
+                }
+            }
+        });
+    }
+}

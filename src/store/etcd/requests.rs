@@ -1,0 +1,70 @@
+//! The conditions of transactions, and the meaning of etcd's responses.
+
+use ticketlock_etcd::{COMPARE_CREATE, COMPARE_GREATER, Compare, Error};
+
+use crate::store::journal::DriverError;
+
+/// Returns `None` if the user lacks the permission for a request. The status code for this depends on the version of etcd.
+pub(super) fn if_permitted<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
+    match result {
+        Err(error) if error.to_string().contains("permission denied") => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+/// The condition that a key exists.
+pub(super) fn exists(key: Vec<u8>) -> Compare {
+    Compare {
+        result: COMPARE_GREATER,
+        ..no_keys(key, Vec::new())
+    }
+}
+
+/// The condition that no key from `key` up to `range_end` exists.
+pub(super) fn no_keys(key: Vec<u8>, range_end: Vec<u8>) -> Compare {
+    Compare {
+        result: 0,
+        target: COMPARE_CREATE,
+        key,
+        create_revision: Some(0),
+        range_end,
+    }
+}
+
+/// Refuses versions that can lose confirmed changes.
+pub(super) fn check_version(version: &str) -> Result<(), &'static str> {
+    let mut numbers = version
+        .split(['.', '-'])
+        .map(|number| number.parse::<u32>().unwrap_or(0));
+    let mut next = || numbers.next().unwrap_or(0);
+    match (next(), next(), next()) {
+        (3, 4, ..22) => Err("this version can lose data after a crash; update it to 3.4.22 or later"),
+        (3, 5, ..6) => Err("this version can lose data after a crash; update it to 3.5.6 or later"),
+        (..3, ..) | (3, ..4, _) => Err("this version is not supported; update it to 3.4.22 or later"),
+        _ => Ok(()),
+    }
+}
+
+pub(super) fn driver_error(error: &Error) -> DriverError {
+    match error {
+        Error::Unavailable(problem) if problem.contains("space exceeded") => DriverError::Full,
+        Error::Refused(problem) => DriverError::Failed(format!("etcd: {problem}")),
+        other => DriverError::Unknown(format!("etcd: {other}")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::check_version;
+
+    /// Goal: versions that can lose data are refused, and all later ones are accepted.
+    #[test]
+    fn versions_with_known_data_loss_are_refused() {
+        for version in ["2.3.8", "3.3.27", "3.4.21", "3.5.0", "3.5.5", "3.5.0-rc.1"] {
+            assert!(check_version(version).is_err(), "{version}");
+        }
+        for version in ["3.4.22", "3.4.23", "3.5.6", "3.6.0", "4.0.0"] {
+            assert_eq!(check_version(version), Ok(()), "{version}");
+        }
+    }
+}

@@ -1,0 +1,88 @@
+//! Reads a backup, and turns it into the first entry of a new journal.
+
+use std::time::Duration;
+
+use ticketlock_core::record::Change;
+
+use super::counters::{after_restore, number_at};
+use super::encode::encode_change;
+use super::entry::{EntryHeader, EntryId, check_entry, origin_of};
+use super::live::LiveRecords;
+use super::partition::AssignmentVersion;
+use super::record_format::{TicketNotes, Unreadable};
+use crate::system::clock::unix_time;
+use crate::system::random::IdSource;
+
+/// A backup whose content was checked.
+#[doc(hidden)]
+pub struct Backup<'a> {
+    /// The partition from which it was taken, or an empty text for a store without partitions. `None` if its version did not record that.
+    pub partition: Option<String>,
+    /// All tokens of the restored store are greater than this number. The caller may raise it.
+    pub tokens_above: u64,
+    /// The time by which the clock of its server was ahead of the present one.
+    pub clock_lead: Duration,
+    pub(super) assignment: Option<AssignmentVersion>,
+    header: EntryHeader,
+    changes: &'a [u8],
+}
+
+impl<'a> Backup<'a> {
+    pub fn read(backup: &'a [u8]) -> Result<Self, Unreadable> {
+        let (header, changes) = check_entry(backup)?;
+        let mut records = LiveRecords::new(&header);
+        records.load_entry(backup)?;
+        let (partition, assignment) = origin_of(backup)?.map(|it| (it.partition, it.assignment)).unzip();
+        let assignment = assignment
+            .flatten()
+            .map(|it| AssignmentVersion::decode(&it))
+            .transpose()?;
+        let of_earlier_owners = assignment.as_ref().map_or(0, |it| it.assignment.last_token);
+        let (highest, now) = (records.highest_mark().max(of_earlier_owners), unix_time());
+        Ok(Self {
+            partition,
+            tokens_above: after_restore(highest, header.unix_seconds, number_at(now)),
+            clock_lead: Duration::from_secs(header.unix_seconds).saturating_sub(now),
+            assignment,
+            header,
+            changes,
+        })
+    }
+
+    /// Raises the start of the tokens as if the backup contained this one.
+    pub(super) fn start_after(&mut self, token: u64) {
+        let start = after_restore(token, self.header.unix_seconds, number_at(unix_time()));
+        self.tokens_above = self.tokens_above.max(start);
+    }
+
+    #[must_use]
+    pub fn shards(&self) -> u32 {
+        self.header.store.shards.get()
+    }
+
+    /// Returns true if some keys belonged to another partition than that of the backup.
+    #[must_use]
+    pub fn is_partial(&self) -> bool {
+        let mut owners = self.assignment.iter().flat_map(|it| it.assignment.prefixes.values());
+        owners.any(|owner| Some(&owner.partition) != self.partition.as_ref())
+    }
+
+    /// Returns the first entry of a new journal. The store gets a new id, because its history differs from that of the original from now on.
+    #[must_use]
+    pub fn first_entry(&self, ids: &IdSource) -> Vec<u8> {
+        let (mut header, mut changes, mut entry) = (self.header.clone(), self.changes.to_vec(), Vec::new());
+        (header.id, header.low, header.is_shutdown) = (EntryId::default(), 0, true);
+        // The first take-over must not add the age of the backup to the counters again.
+        (header.store.store_id, header.unix_seconds) = (ids.draw_id(), unix_time().as_secs());
+        for shard in 0..self.shards() {
+            encode_change(
+                shard,
+                &Change::Mark(self.tokens_above),
+                &TicketNotes::default(),
+                &mut changes,
+            );
+        }
+        header.encode(&changes, &mut entry);
+        entry
+    }
+}

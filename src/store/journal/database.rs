@@ -1,0 +1,346 @@
+//! The work that concerns several journals of a database: creating the assignment, restoring a partition, and moving a prefix away from a
+//! partition without a server.
+//!
+//! Invariant: an assignment is created before the journal of any partition but `default`. So if it is missing beside such a journal, it was
+//! lost, and a new one would give keys a second owner.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ticketlock_core::partition::{Assignment, DEFAULT_PARTITION, PrefixOwner};
+
+use super::backup::Backup;
+use super::counters::{after_take_over, number_at};
+use super::driver::{DriverError, JournalDriver};
+use super::entry::{EntryHeader, EntryId, check_entry};
+use super::live::LiveRecords;
+use super::partition::{ASSIGNMENT_LOST, ASSIGNMENT_MARK, AssignmentVersion, Partition, VersionId};
+use super::take_over::load_records;
+use super::writer::SILENCE_MAX;
+use crate::system::clock::{Clock, unix_time};
+use crate::system::random::IdSource;
+
+/// The interval at which a journal is checked for new entries.
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// A standby takes over within this time after the silence has ended.
+const TAKE_OVER_TIME: Duration = Duration::from_millis(600);
+
+/// The journals in a database. Each has the name of its partition, or [`ASSIGNMENT_MARK`].
+#[doc(hidden)]
+pub trait Journals: Send + Sync {
+    type Driver: JournalDriver;
+
+    /// The partition that the URL names, or an empty text.
+    fn partition(&self) -> &str;
+
+    fn driver(&self, name: &str) -> Result<Self::Driver, DriverError>;
+
+    /// Creates a journal with its first entry. Returns false if it exists already.
+    fn create(&self, name: &str, first_entry: &[u8]) -> impl Future<Output = Result<bool, DriverError>> + Send;
+
+    /// Returns the names of the existing journals. It must look for the assignment last.
+    fn names(&self) -> impl Future<Output = Result<Vec<String>, DriverError>> + Send;
+}
+
+/// A database with partitions.
+#[doc(hidden)]
+pub struct Database<J>(pub J);
+
+impl<J: Journals> Database<J> {
+    /// Prepares the use of the assignment.
+    pub fn partition(&self) -> Result<Partition, DriverError> {
+        Ok(Partition::new(self.0.partition(), self.0.driver(ASSIGNMENT_MARK)?))
+    }
+
+    /// As [`partition`](Self::partition), for a server that has not created its journal yet. If the assignment was lost, the server stays a
+    /// standby until an operator has created it again.
+    pub async fn partition_for_server(&self, ids: &IdSource) -> Result<Partition, DriverError> {
+        let mut partition = self.partition()?;
+        partition.was_lost = !self.ensure_assignment(ids).await?;
+        Ok(partition)
+    }
+
+    /// Creates the assignment in which `default` owns all keys, unless one exists or the URL names no partition. Returns false if it was lost.
+    async fn ensure_assignment(&self, ids: &IdSource) -> Result<bool, DriverError> {
+        if self.0.partition().is_empty() || self.partition()?.read().await.is_ok() {
+            return Ok(true);
+        }
+        let names = self.0.names().await?;
+        if names.iter().any(|name| name != DEFAULT_PARTITION) {
+            return Ok(names.iter().any(|name| name == ASSIGNMENT_MARK));
+        }
+        let first = AssignmentVersion::first(Assignment::initial(), ids);
+        if self.0.create(ASSIGNMENT_MARK, &first.encode()).await? {
+            tracing::info!("new assignment: all keys belong to the partition default");
+        }
+        Ok(true)
+    }
+
+    /// Creates a lost assignment with these owners of prefixes. All other keys belong to `default`.
+    pub async fn recreate_assignment(
+        &self,
+        owners: BTreeMap<String, String>,
+        ids: &IdSource,
+    ) -> Result<(), DriverError> {
+        let (mut assignment, names) = (Assignment::initial(), self.0.names().await?);
+        if names.iter().all(|name| name == DEFAULT_PARTITION) {
+            return Err(refusal(
+                "the database has no partitions whose assignment could be lost".to_owned(),
+            ));
+        }
+        for (prefix, name) in owners {
+            if name != DEFAULT_PARTITION && !names.contains(&name) {
+                return Err(refusal(format!("the database has no journal of a partition {name:?}")));
+            }
+            assignment.prefixes.insert(prefix, PrefixOwner::new(name, None));
+        }
+        self.create_assignment(AssignmentVersion::first(assignment, ids), &names, ids)
+            .await
+    }
+
+    /// Creates the assignment if it agrees with the locks in the existing journals, which have these names. Their servers must not run,
+    /// because they would go on with the assignment that they know.
+    async fn create_assignment(
+        &self,
+        mut first: AssignmentVersion,
+        names: &[String],
+        ids: &IdSource,
+    ) -> Result<(), DriverError> {
+        let exists = || refusal("the database already has an assignment".to_owned());
+        if names.iter().any(|name| name == ASSIGNMENT_MARK) {
+            return Err(exists());
+        }
+        let (assignment, mut journals) = (&mut first.assignment, Vec::new());
+        for name in names {
+            let Some(journal) = self.load_if_silent(name).await? else {
+                return Err(refusal(format!(
+                    "the partition {name} has an active server: stop all servers first"
+                )));
+            };
+            if let Some(key) = journal
+                .records
+                .keys_in_use()
+                .iter()
+                .find(|key| !assignment.owns(name, key))
+            {
+                return Err(refusal(format!(
+                    "the partition {name} has a lock on {key:?}, but would not own this key"
+                )));
+            }
+            if name != DEFAULT_PARTITION {
+                assignment.addresses.entry(name.clone()).or_default();
+            }
+            journals.push((name, journal));
+        }
+        for (name, journal) in journals {
+            assignment.last_token = assignment.last_token.max(journal.fence(name, ids).await?);
+        }
+        let is_created = self.0.create(ASSIGNMENT_MARK, &first.encode()).await?;
+        is_created.then_some(()).ok_or_else(exists)
+    }
+
+    /// Creates the journal that the URL names from a backup, and the assignment if it is missing. It may raise `backup.tokens_above`.
+    pub async fn restore(&self, backup: &mut Backup<'_>, ids: &IdSource) -> Result<(), DriverError> {
+        let (own, names) = (self.0.partition(), self.0.names().await?);
+        if let Some(origin) = &backup.partition
+            && (or_default(origin) != or_default(own) || own.is_empty() && backup.is_partial())
+        {
+            let origin = or_default(origin);
+            return Err(refusal(format!(
+                "this is a backup of the partition {origin}, so the URL needs partition={origin}"
+            )));
+        }
+        if names.iter().any(|name| name == or_default(own)) {
+            return Err(store_exists());
+        }
+        if !own.is_empty() {
+            match &backup.assignment {
+                Some(saved) => self.restore_assignment(saved, &names, ids).await?,
+                None if self.ensure_assignment(ids).await? => {}
+                None => return Err(refusal(ASSIGNMENT_LOST.to_owned())),
+            }
+            self.share_tokens(backup).await?;
+        }
+        self.create(&backup.first_entry(ids)).await
+    }
+
+    /// Keys may have moved between any partitions since a backup, and have taken their tokens along. So each partition starts above the
+    /// tokens of all backups, and above the latest hand-over in a database that is in use.
+    async fn share_tokens(&self, backup: &mut Backup<'_>) -> Result<(), DriverError> {
+        let partition = self.partition()?;
+        let present = partition.read().await?;
+        if was_used(&present.assignment) {
+            backup.start_after(present.assignment.last_token);
+        }
+        let raise = |assignment: &mut Assignment| {
+            assignment.last_token = assignment.last_token.max(backup.tokens_above);
+            Ok(())
+        };
+        partition.change(raise).await?
+    }
+
+    /// Creates the journal that the URL names. Only the servers of its partition can use it.
+    pub(in crate::store) async fn create(&self, first_entry: &[u8]) -> Result<(), DriverError> {
+        let ((header, changes), mut entry) = (check_entry(first_entry)?, Vec::new());
+        header.encode_for(self.0.partition(), changes, &mut entry);
+        let is_created = self.0.create(self.0.partition(), &entry).await?;
+        is_created.then_some(()).ok_or_else(store_exists)
+    }
+
+    /// Backups of several partitions can contain different versions. The newest one counts, whatever the order of the restores is.
+    async fn restore_assignment(
+        &self,
+        saved: &AssignmentVersion,
+        names: &[String],
+        ids: &IdSource,
+    ) -> Result<(), DriverError> {
+        let (mut restored, origin) = (saved.assignment.clone(), saved.id());
+        // Clients must not be sent to the servers of the original.
+        restored.addresses.values_mut().for_each(Vec::clear);
+        if !names.iter().any(|name| name == ASSIGNMENT_MARK) {
+            let mut first = AssignmentVersion::first(restored, ids);
+            first.restored_from = Some(origin);
+            return self.create_assignment(first, names, ids).await;
+        }
+        let (own, partition) = (self.0.partition(), self.partition()?);
+        let mut present = AssignmentVersion::clone(&*partition.read().await?);
+        let includes_saved = |it: &VersionId| it.journal == origin.journal && it.number >= origin.number;
+        if present.restored_from.iter().chain([&present.id()]).any(includes_saved) {
+            return Ok(());
+        }
+        // The restore of a backup without an assignment creates the initial one.
+        let is_older = match &present.restored_from {
+            Some(earlier) => earlier.journal == origin.journal,
+            None => present.assignment.addresses.is_empty(),
+        };
+        if is_older && !was_used(&present.assignment) {
+            restored.last_token = restored.last_token.max(present.assignment.last_token);
+            present.restored_from = Some(origin);
+            return partition.replace(&present, restored).await;
+        }
+        let mut prefixes = restored.prefixes.keys().chain(present.assignment.prefixes.keys());
+        match prefixes.find(|it| restored.owns(own, it) && !present.assignment.owns(own, it)) {
+            None => Ok(()),
+            Some(prefix) => Err(refusal(format!(
+                "the backup has the keys of the prefix {prefix:?}, but in this database they belong to another partition. Restore all \
+                 partitions into an empty database, or with another prefix=, before you start a server"
+            ))),
+        }
+    }
+
+    /// Returns the keys of a prefix that have a holder, a waiter or a lock delay in the journal of their owner.
+    pub async fn keys_in_use(&self, assignment: &Assignment, prefix: &str) -> Result<Vec<Arc<str>>, DriverError> {
+        let owner = assignment.find(prefix).map_or(DEFAULT_PARTITION, |it| &it.1.partition);
+        Ok(keys_of(prefix, assignment, &self.load(owner).await?))
+    }
+
+    /// Returns true if a server of this partition appends an entry before a standby would have taken over.
+    pub async fn has_active_server(&self, name: &str) -> Result<bool, DriverError> {
+        Ok(newest_if_silent(&self.0.driver(name)?).await?.is_none())
+    }
+
+    /// Completes the move of a prefix whose owner has neither an active server nor a ticket below it. Returns false if nothing was moved.
+    ///
+    /// Order: the server may only be paused, so an entry directly after those that were read fences it. A server that takes over later changes
+    /// the assignment first. Then either the hand-over fails, or that server knows it (P2).
+    pub async fn hand_over_without_server(&self, prefix: &str, ids: &IdSource) -> Result<bool, DriverError> {
+        let partition = self.partition()?;
+        let read = partition.read().await?;
+        let Some(owner) = read.assignment.prefixes.get(prefix).filter(|it| it.moving_to.is_some()) else {
+            return Ok(false);
+        };
+        let journal = self.load_if_silent(&owner.partition).await?;
+        let Some(journal) = journal.filter(|it| keys_of(prefix, &read.assignment, &it.records).is_empty()) else {
+            return Ok(false);
+        };
+        let mut next = read.assignment.clone();
+        next.hand_over(prefix, journal.fence(&owner.partition, ids).await?);
+        partition.replace(&read, next).await.map(|()| true)
+    }
+
+    async fn load_if_silent(&self, name: &str) -> Result<Option<SilentJournal<J::Driver>>, DriverError> {
+        let driver = self.0.driver(name)?;
+        let Some(newest) = newest_if_silent(&driver).await? else {
+            return Ok(None);
+        };
+        let records = load_records(&driver, &newest).await?;
+        Ok(Some(SilentJournal {
+            driver,
+            newest,
+            records,
+        }))
+    }
+
+    /// Reads a journal that a server may be using.
+    async fn load(&self, name: &str) -> Result<LiveRecords, DriverError> {
+        let driver = self.0.driver(name)?;
+        let attempt = || async { load_records(&driver, &driver.newest().await?).await };
+        match attempt().await {
+            // The server may have deleted old entries in the meantime.
+            Err(DriverError::Damaged(_)) => attempt().await,
+            loaded => loaded,
+        }
+    }
+}
+
+/// A journal without an active server, or with one that is paused.
+struct SilentJournal<D> {
+    driver: D,
+    newest: EntryHeader,
+    records: LiveRecords,
+}
+
+impl<D: JournalDriver> SilentJournal<D> {
+    /// Appends an entry, after which each server has to take over before it writes. Fails if one has written since the records were read.
+    /// Returns a number that no token of the journal exceeds, even if the database has lost entries (J5).
+    async fn fence(self, partition: &str, ids: &IdSource) -> Result<u64, DriverError> {
+        let (number, writer) = (self.newest.id.number + 1, ids.draw_id());
+        let (mut fence, mut entry) = (self.newest.clone(), Vec::new());
+        (fence.id, fence.is_shutdown) = (EntryId { number, writer }, true);
+        fence.encode_for(partition, &[], &mut entry);
+        self.driver.append(fence.id, &entry, self.newest.id).await?;
+        Ok(after_take_over(
+            self.records.highest_mark(),
+            fence.unix_seconds,
+            number_at(unix_time()),
+            ids,
+        ))
+    }
+}
+
+/// Returns true if a server has started with this assignment.
+fn was_used(assignment: &Assignment) -> bool {
+    assignment.addresses.values().any(|it| !it.is_empty())
+}
+
+/// Returns the newest entry if no server appends another one.
+async fn newest_if_silent(driver: &impl JournalDriver) -> Result<Option<EntryHeader>, DriverError> {
+    let (first, clock) = (driver.newest().await?, Clock::new());
+    while clock.uptime() < SILENCE_MAX + TAKE_OVER_TIME {
+        clock.sleep(CHECK_INTERVAL).await;
+        if driver.newest().await?.id != first.id {
+            return Ok(None);
+        }
+    }
+    Ok(Some(first))
+}
+
+fn keys_of(prefix: &str, assignment: &Assignment, records: &LiveRecords) -> Vec<Arc<str>> {
+    let keys = records.keys_in_use().into_iter();
+    keys.filter(|key| assignment.find(key).is_some_and(|it| it.0 == prefix))
+        .collect()
+}
+
+/// A store without partitions has the journal of `default`.
+fn or_default(name: &str) -> &str {
+    if name.is_empty() { DEFAULT_PARTITION } else { name }
+}
+
+fn store_exists() -> DriverError {
+    refusal("the database already contains a store with this prefix= and partition=".to_owned())
+}
+
+fn refusal(problem: String) -> DriverError {
+    DriverError::Failed(problem + "; nothing was changed")
+}

@@ -1,0 +1,69 @@
+//! Finds and creates the journals of all partitions, each of which has its own table.
+
+use ticketlock_core::partition::DEFAULT_PARTITION;
+use tokio_postgres::types::Type;
+
+use super::connection::DatabaseUrl;
+use super::{PostgresDriver, START_TIMEOUT, driver_error};
+use crate::store::journal::{ASSIGNMENT_MARK, DriverError, EntryHeader, Journals};
+
+/// The journals in a database.
+pub(super) struct Tables {
+    pub(super) url: String,
+    pub(super) parsed: DatabaseUrl,
+}
+
+impl Journals for Tables {
+    type Driver = PostgresDriver;
+
+    fn partition(&self) -> &str {
+        &self.parsed.partition
+    }
+
+    fn driver(&self, name: &str) -> Result<PostgresDriver, DriverError> {
+        PostgresDriver::of(&self.url, Some(name))
+    }
+
+    async fn create(&self, name: &str, first_entry: &[u8]) -> Result<bool, DriverError> {
+        if let Some(warning) = self.parsed.warning
+            && self.names().await?.is_empty()
+        {
+            return Err(DriverError::Failed(format!("no store is created, because {warning}")));
+        }
+        self.driver(name)?.create(first_entry).await
+    }
+
+    async fn names(&self) -> Result<Vec<String>, DriverError> {
+        let (prefix, connection) = (&self.parsed.prefix, self.parsed.connect(START_TIMEOUT).await?);
+        let (schema, start) = prefix.split_at(prefix.find('.').map_or(0, |dot| dot + 1));
+        // One statement sees all tables at the same time.
+        let query = "select substr(relname, length($2) + 1) from pg_class \
+                     where relname ~ ('^' || $2 || '(journal|journal_partitions|partition_.+_journal)$') \
+                     and oid = to_regclass($1 || quote_ident(relname)) order by 1";
+        let tables = connection
+            .client
+            .query_typed(query, &[(&schema, Type::TEXT), (&start, Type::TEXT)])
+            .await;
+        let mut names = Vec::new();
+        for table in tables.map_err(|error| driver_error(&error))? {
+            names.extend(match table.get(0) {
+                "journal" => Some(DEFAULT_PARTITION.to_owned()),
+                "journal_partitions" => Some(ASSIGNMENT_MARK.to_owned()),
+                table => self.partition_in(table).await?,
+            });
+        }
+        Ok(names)
+    }
+}
+
+impl Tables {
+    /// Returns the partition whose journal is in this table. Its name cannot tell `-` from `_`, nor a partition from another prefix.
+    async fn partition_in(&self, table: &str) -> Result<Option<String>, DriverError> {
+        let name = table
+            .strip_prefix("partition_")
+            .and_then(|it| it.strip_suffix("_journal"));
+        let newest = self.driver(name.unwrap_or_default())?.newest_entry().await?;
+        let (_, found, _) = EntryHeader::decode_with_partition(&newest)?;
+        Ok(Some(found).filter(|found| Some(&*found.replace('-', "_")) == name))
+    }
+}

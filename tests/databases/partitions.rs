@@ -1,0 +1,199 @@
+//! Goal: a restore, a lost assignment and a move from or to a partition without a server never give a key a second owner, and never leave
+//! it without one.
+
+#![expect(clippy::expect_used, reason = "tests")]
+
+use std::process::{Command, Output};
+
+use rustix::process::{Pid, Signal, kill_process};
+use test_support::built::binary;
+use test_support::cli_server::{ServerProcess, exit_code};
+use test_support::databases::setups::wait_for;
+use test_support::databases::{Database, DatabaseKind};
+use ticketlock_client::{Client, SameOwner};
+
+/// One lock service in a database, which has its own `prefix=`.
+struct Installation<'a> {
+    database: &'a Database,
+    url: String,
+}
+
+fn check(output: &Output, status: i32) -> String {
+    assert_eq!(exit_code(output), status, "{output:?}");
+    String::from_utf8_lossy(&[&output.stdout[..], &output.stderr[..]].concat()).into_owned()
+}
+
+fn ask(server: &ServerProcess, line: &str, status: i32) -> String {
+    check(&server.run(&Vec::from_iter(line.split(' '))), status)
+}
+
+impl<'a> Installation<'a> {
+    fn new(database: &'a Database, kind: DatabaseKind, prefix: &str) -> Self {
+        let url = match kind {
+            DatabaseKind::Postgres => format!("{}?prefix={prefix}_", database.postgres_url()),
+            _ => format!("etcd://127.0.0.1:{}?prefix={prefix}/", database.port),
+        };
+        Self { database, url }
+    }
+
+    fn store(&self, partition: &str) -> String {
+        format!("{}&partition={partition}", self.url)
+    }
+
+    fn serve(&self, partition: &str) -> ServerProcess {
+        let server = ServerProcess::start_with(&self.store(partition), "127.0.0.1:0");
+        wait_for("an active server", || server.run(&["health"]).status.success());
+        server
+    }
+
+    fn run(&self, line: &str, status: i32) -> String {
+        let mut command = Command::new(binary());
+        command.args(line.split(' ')).env("TICKETLOCK_STORE", &self.url);
+        check(&command.output().expect("the process runs"), status)
+    }
+
+    fn file(&self, name: &str) -> String {
+        self.database.data.with_file_name(name).display().to_string()
+    }
+
+    fn restore(&self, file: &str, partition: &str, status: i32) -> String {
+        self.run(
+            &format!("restore {} {}", self.file(file), self.store(partition)),
+            status,
+        )
+    }
+}
+
+/// The backup of `default` is older than the move, so its assignment must not count.
+fn check_restore(kind: DatabaseKind) {
+    let database = Database::start(kind, None);
+    let [old, new, reversed, used] =
+        ["old", "new", "reversed", "used"].map(|it| Installation::new(&database, kind, it));
+    let [default, orders] = ["default", "eu-orders"].map(|it| old.serve(it));
+    ask(&default, &format!("backup {}", old.file("default")), 0);
+    old.run("move orders/ eu-orders", 0);
+    ask(&orders, "hold orders/ledger --for 1h --reason audit", 0);
+    ask(&orders, &format!("backup {}", old.file("eu-orders")), 0);
+    drop((default, orders));
+
+    assert!(
+        new.restore("eu-orders", "default", 1)
+            .contains("needs partition=eu-orders")
+    );
+    for (installation, order) in [(&new, ["default", "eu-orders"]), (&reversed, ["eu-orders", "default"])] {
+        for name in order {
+            installation.restore(name, name, 0);
+        }
+        let (default, _orders) = (installation.serve("default"), installation.serve("eu-orders"));
+        wait_for("the address of the other partition", || {
+            default.run(&["show", "orders/ledger"]).status.success()
+        });
+        assert!(ask(&default, "lock orders/ledger --no-wait true", 75).contains("by hand"));
+        ask(&default, "lock orders/other --no-wait true", 0);
+    }
+    drop(used.serve("default"));
+    assert!(
+        used.restore("eu-orders", "eu-orders", 1)
+            .contains("belong to another partition")
+    );
+}
+
+#[test]
+fn partitions_are_restored_in_postgres() {
+    check_restore(DatabaseKind::Postgres);
+}
+
+#[test]
+fn partitions_are_restored_in_etcd() {
+    check_restore(DatabaseKind::Etcd);
+}
+
+#[test]
+fn a_lost_assignment_is_only_created_on_request() {
+    let database = Database::start(DatabaseKind::Postgres, None);
+    let it = Installation::new(&database, DatabaseKind::Postgres, "it");
+    let (default, orders) = (it.serve("default"), it.serve("eu-orders"));
+    it.run("move orders/ eu-orders", 0);
+    let token = ask(&orders, "lock orders/1 --detach --quiet --ttl 10m", 0);
+    drop(default);
+    database.psql("drop table it_journal_partitions");
+    let mut serve = Command::new(binary());
+    serve.args([
+        "serve",
+        "--listen=127.0.0.1:0",
+        "--http=off",
+        "--store",
+        &it.store("default"),
+    ]);
+    let (default, mut log) = ServerProcess::spawn_with_log(&mut serve);
+    assert!(log.any(|line| line.expect("text").contains("--recreate")));
+    assert!(!default.run(&["health"]).status.success());
+    assert!(
+        it.run("partitions --recreate orders/=eu-orders", 1)
+            .contains("stop all servers")
+    );
+    drop(orders);
+    assert!(it.run("partitions --recreate", 1).contains("orders/1"));
+    it.run("partitions --recreate orders/=eu-orders", 0);
+    assert!(it.run("partitions --recreate", 1).contains("already has"));
+    ask(
+        &it.serve("eu-orders"),
+        &format!("renew orders/1 --token {}", token.trim()),
+        0,
+    );
+    ask(&default, "lock other --wait 30s true", 0);
+}
+
+/// A server of an earlier version creates a lost assignment again, in which `default` owns all keys.
+#[test]
+fn a_lock_of_another_partition_is_not_kept() {
+    let database = Database::start(DatabaseKind::Postgres, None);
+    let [it, other] = ["it", "other"].map(|it| Installation::new(&database, DatabaseKind::Postgres, it));
+    let (_default, orders, _other) = (it.serve("default"), it.serve("orders"), other.serve("default"));
+    it.run("move orders/ orders", 0);
+    let holder = orders
+        .command(&["lock", "orders/1", "--ttl", "10m", "sleep", "600"])
+        .spawn();
+    while !ask(&orders, "ls", 0).contains("orders/1") {}
+    database
+        .psql("delete from it_journal_partitions; insert into it_journal_partitions table other_journal_partitions");
+    assert_eq!(holder.and_then(|mut it| it.wait()).expect("it ends").code(), Some(76));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_move_names_its_keys_and_can_be_taken_back() {
+    let database = Database::start(DatabaseKind::Postgres, None);
+    let it = Installation::new(&database, DatabaseKind::Postgres, "it");
+    let (default, mail) = (it.serve("default"), it.serve("mail"));
+    let client = Client::builder()
+        .endpoints([&default.endpoint])
+        .connect()
+        .await
+        .expect("connected");
+    let enter = || client.lock("mail/in").same_owner(SameOwner::Reenter).no_wait();
+    let outer = enter().await.expect("free");
+    assert!(it.run("move mail/ mail --wait 2s", 75).contains("\"mail/in\""));
+    while default.run(&["lock", "mail/new", "--no-wait", "true"]).status.success() {}
+    ask(&default, "lock mail/new --no-wait -E 0 true", 75);
+    let inner = enter().await.expect("the holder may re-enter");
+    assert_eq!(inner.fencing_token(), outer.fencing_token());
+    drop((inner, outer));
+    it.run("move mail/ mail", 0);
+    it.run("move news/ mail", 0);
+    let earlier: u64 = ask(&mail, "lock mail/out --detach --quiet --ttl 10m", 0)
+        .trim()
+        .parse()
+        .expect("a token");
+
+    kill_process(Pid::from_child(&mail.child), Signal::STOP).expect("it runs");
+    assert!(it.run("move late/ mail", 0).contains("no active server"));
+    assert!(
+        it.run("move news/ default", 0)
+            .contains("this command has completed the move")
+    );
+    let later = ask(&default, "lock news/1 --detach --quiet --wait 30s", 0);
+    assert!(later.trim().parse::<u64>().expect("a token") > earlier);
+    assert!(it.run("move mail/ default --wait 5s", 75).contains("\"mail/out\""));
+    kill_process(Pid::from_child(&mail.child), Signal::CONT).expect("it runs");
+    assert!(!mail.run(&["lock", "news/1", "--no-wait", "true"]).status.success());
+}
