@@ -37,6 +37,11 @@ impl JournalState {
         self.isolated.insert(server, newest);
     }
 
+    #[must_use]
+    pub fn exists(&self) -> bool {
+        !self.entries.is_empty()
+    }
+
     pub fn reconnect(&mut self, server: u32) {
         self.isolated.remove(&server);
     }
@@ -74,13 +79,36 @@ impl SimJournal {
             has_power: Arc::new(AtomicBool::new(true)),
             random: Arc::new(random),
         };
-        let first = || (EntryId::default(), first_entry(identity, &[]));
-        let mut state = journal.state();
-        if state.entries.is_empty() {
-            state.entries.insert(0, first());
-        }
-        drop(state);
+        journal.create(&first_entry(identity, &[]));
         journal
+    }
+
+    /// Returns a process's access to a database with several journals. [`with_state`](Self::with_state) chooses one.
+    #[must_use]
+    pub fn of_process(server: u32, random: Random) -> Self {
+        Self {
+            server,
+            is_shared: true,
+            state: Arc::default(),
+            has_power: Arc::new(AtomicBool::new(true)),
+            random: Arc::new(random),
+        }
+    }
+
+    /// Returns the access of the same process to another journal.
+    #[must_use]
+    pub fn with_state(&self, state: Arc<Mutex<JournalState>>) -> Self {
+        Self { state, ..self.clone() }
+    }
+
+    /// Adds the first entry. Returns false if the journal has entries already.
+    pub fn create(&self, first_entry: &[u8]) -> bool {
+        let mut state = self.state();
+        let is_new = !state.exists();
+        if is_new {
+            state.entries.insert(0, (EntryId::default(), first_entry.to_vec()));
+        }
+        is_new
     }
 
     /// Turns the power off. Nothing is written from now on, not even by destructors of the server.

@@ -9,6 +9,8 @@
 //! `ticketlock-history` checks what the clients observed. [`lock_objects`] checks that at most one client considers a lock
 //! as held. A panic in any task makes the run fail.
 //!
+//! Every fourth seed runs [`partitions`] instead: moves, manual holds, and backups that are restored.
+//!
 //! Only [`net`], [`clock`] and [`journal`] are simulated. Everything else is production code.
 
 pub mod clock;
@@ -17,6 +19,9 @@ pub mod journal;
 mod later_release;
 pub mod lock_objects;
 pub mod net;
+pub mod partitions;
+mod report;
 mod run;
 
-pub use run::{Report, run};
+pub use report::Report;
+pub use run::run;

@@ -9,6 +9,7 @@ use anyhow::Context as _;
 use clap::Parser;
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
+use ticketlock_sim::Report;
 
 /// Runs one simulation for each seed, and checks that the server keeps its guarantees.
 #[derive(Debug, Parser)]
@@ -144,25 +145,14 @@ fn run_child(seed: u64) -> anyhow::Result<String> {
 fn run_in_this_process(seed: u64) -> anyhow::Result<ExitCode> {
     mad_turmoil::rand::set_rng(StdRng::seed_from_u64(seed));
     let _clocks = mad_turmoil::time::SimClocksGuard::init();
-    let report = ticketlock_sim::run(seed)?;
-    let (grants, events) = (report.checked.grants, report.checked.events);
-    let faults: Vec<String> = report.faults.iter().map(ToString::to_string).collect();
-    writeln!(
-        std::io::stdout(),
-        "{grants} {events} {} {}\n{}",
-        faults.len(),
-        report.object_grants,
-        report.trace
-    )?;
-    if report.checked.violations.is_empty() {
-        return Ok(ExitCode::SUCCESS);
-    }
-    for found in &report.checked.violations {
-        print_message(&format!(
-            "{}; preceding events of this key:\n{}",
-            found.violation, found.preceding_events
-        ));
-    }
-    print_message(&format!("faults:\n  {}", faults.join("\n  ")));
-    Ok(ExitCode::FAILURE)
+    let Report {
+        grants,
+        events,
+        faults,
+        object_grants,
+        trace,
+        ..
+    } = ticketlock_sim::run(seed)?;
+    writeln!(std::io::stdout(), "{grants} {events} {faults} {object_grants}\n{trace}")?;
+    Ok(ExitCode::SUCCESS)
 }

@@ -12,7 +12,7 @@ use anyhow::{Context as _, ensure};
 use ticketlock_client::Client;
 use ticketlock_recipes::ServerStore;
 use ticketlock_recipes::leased::LockClient;
-use ticketlock_verify::{CheckReport, LoadClient, Random, Recorder, Worker, Workload};
+use ticketlock_verify::{FoundViolation, LoadClient, Random, Recorder, Worker, Workload};
 use tokio::runtime::Handle;
 use turmoil::{Builder, Sim};
 
@@ -21,6 +21,7 @@ use crate::faults::{Fault, FaultKind, random_faults};
 use crate::journal::JournalState;
 use crate::lock_objects::{LockObjects, use_lock_objects};
 use crate::net::{dial, server_name, server_url};
+use crate::report::Report;
 use server::{ServerState, run_server};
 
 /// The time during which faults occur.
@@ -33,28 +34,30 @@ const TICK: Duration = Duration::from_millis(4);
 const MEMORY_STORE_ONE_IN: u64 = 10;
 const WORKERS_PER_CLIENT: u32 = 3;
 
-/// The result of a run that finished.
-#[derive(Debug)]
-pub struct Report {
-    pub seed: u64,
-    /// The result of the check of everything that clients observed.
-    pub checked: CheckReport,
-    /// The number of grants to lock objects.
-    pub object_grants: usize,
-    /// The faults that were injected.
-    pub faults: Vec<Fault>,
-    /// All events that clients recorded, one per line. Two runs of the same seed have the same trace.
-    pub trace: String,
-}
-
 thread_local!(static PANICS: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) });
 
-/// Runs the simulation of this seed. The report contains the violations that were found.
+/// Runs the simulation of this seed.
 ///
 /// # Errors
-/// If the run could not start, did not finish in time, left locks on the server, or panicked.
+/// If a guarantee was violated, or if the run could not start, did not finish in time, left locks on the server, or panicked.
 pub fn run(seed: u64) -> anyhow::Result<Report> {
     record_panics();
+    let report = if seed % 4 == 3 {
+        crate::partitions::run(seed)
+    } else {
+        run_one_store(seed)
+    };
+    let panics = PANICS.take();
+    ensure!(
+        panics.is_empty(),
+        "panicked: {}\n{:?}",
+        panics.join("\n"),
+        report.as_ref().err()
+    );
+    report
+}
+
+fn run_one_store(seed: u64) -> anyhow::Result<Report> {
     let random = Random::new(seed);
     let clients = 3 + u32::try_from(random.below(6))?;
     let mut builder = Builder::new();
@@ -98,19 +101,22 @@ pub fn run(seed: u64) -> anyhow::Result<Report> {
     // Destructors that run when the simulation is dropped must not write to the journal.
     (0..shared.server_count()).for_each(|server| shared.power_off(server));
     drop(sim);
-    let panics = PANICS.take();
     let describe_run = || {
         let faults: Vec<String> = faults.iter().map(ToString::to_string).collect();
         format!("seed {seed}, {clients} clients, faults:\n  {}", faults.join("\n  "))
     };
-    ensure!(panics.is_empty(), "panicked: {}\n{}", panics.join("\n"), describe_run());
     result.with_context(describe_run)?;
     let trace = shared.recorder.trace();
+    let checked = shared.recorder.check_and_reset(true);
+    let describe = |it: &FoundViolation| format!("{}; preceding events:\n{}\n", it.violation, it.preceding_events);
+    let found = String::from_iter(checked.violations.iter().map(describe));
+    ensure!(found.is_empty(), "{found}{}", describe_run());
     Ok(Report {
         seed,
-        checked: shared.recorder.check_and_reset(true),
+        grants: checked.grants,
+        events: checked.events,
         object_grants: shared.lock_objects.grants(),
-        faults,
+        faults: faults.len(),
         trace,
     })
 }
