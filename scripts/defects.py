@@ -5,6 +5,7 @@ Each defect replaces a text that occurs once in its file. The file is restored a
 defects. The exit status is 1 if the tests do not detect a defect.
 """
 
+import os
 import signal
 import subprocess
 import sys
@@ -12,6 +13,8 @@ import time
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
+# All selected tests pass within this time, also on a busy machine.
+HANG_SECONDS = "300"
 CORE = ["-p", "ticketlock-core"]
 SERVICE = ["-p", "ticketlock", "--lib", "--test", "service_faults"]
 SESSIONS = ["-p", "ticketlock", "--test", "long", "session_stuck::"]
@@ -21,6 +24,8 @@ CLIENT = ["-p", "ticketlock-client", "--lib"]
 MODEL = [*CLIENT, "model"]
 API = ["-p", "ticketlock", "--test", "api"]
 PARTITIONS = ["-p", "ticketlock", "--test", "long"]
+DATABASES = ["-p", "ticketlock", "--test", "databases", "partitions::"]
+COMMAND = ["-p", "ticketlock", "--test", "cli"]
 
 RULES = "crates/core/src/shard/"
 SHARD = "src/service/shard/"
@@ -79,8 +84,8 @@ DEFECTS = [
      "self.confirmed_at.after(SILENCE_MAX)", "self.confirmed_at.after(SILENCE_MAX * 4)", JOURNAL),
     ("take-over-early", "a standby waits for two seconds of silence", "src/store/journal/take_over.rs",
      "now.since(since) >= silence", "now.since(since) >= silence / 8", JOURNAL),
-    ("marks-not-raised", "tokens grow although entries are lost", "src/store/journal/take_over.rs",
-     "mark => mark + MARK_JUMP + ids.draw() % MARK_JUMP,", "mark => mark.max(ids.draw() % 2),", JOURNAL),
+    ("marks-not-raised", "tokens grow although entries are lost", "src/store/journal/counters.rs",
+     "_ => mark + jump,", "_ => mark,", JOURNAL),
     ("dead-client-kept", "restarts do not extend the lease of a dead client", RULES + "recover.rs",
      "now.before(time_between(&records.periods, period))", "now.before(time_between(&records.periods, period) / 1_000_000)", JOURNAL),
     ("start-deducted", "a slow start does not shorten leases", "src/store/journal/writer.rs",
@@ -88,7 +93,7 @@ DEFECTS = [
     ("overload-unnoticed", "renewals do not wait long behind new locks", SHARD + "admission.rs",
      "} else if store.is_overloaded(", "} else if false && store.is_overloaded(", JOURNAL),
     ("moving-granted", "a prefix that is being moved takes no new locks", SHARD + "admission.rs",
-     " && it.moving_to.is_none()", "", [*PARTITIONS, "cancelled"]),
+     "it.moving_to.is_none() || ", "true || ", [*PARTITIONS, "cancelled"]),
     ("moved-early", "a prefix is only moved when it is unused", "src/service/partition.rs",
      "Some((false, last_token))", "Some((_, last_token))", [*PARTITIONS, "cancelled"]),
     ("moved-tokens", "tokens grow over a move", SHARD + "admission.rs",
@@ -115,6 +120,18 @@ DEFECTS = [
      "incomplete.add(data.len());", "", API),
     ("deadlock-unnoticed", "a deadlock is refused if its requests arrive at the same time", SHARD + "deadlock.rs",
      "it.number <= latest.number", "it.number < latest.number - 1", [*API, "deadlock::"]),
+    ("restore-without-assignment", "restored partitions get the newest assignment", "src/store/journal/database.rs",
+     "if is_older && !was_used(&present.assignment) {", "if is_older {\n return Ok(());\n } else if false {", DATABASES),
+    ("restore-lowers-tokens", "tokens grow over a restore", "src/store/journal/counters.rs",
+     "now.max(of_original).saturating_add", "now.min(of_original).saturating_add", ["-p", "ticketlock", "--lib", "counters"]),
+    ("revoke-forgotten", "the deadline of a revoke survives a restart", "src/store/journal/live.rs",
+     "is_start_implied && notes.extras.is_none()", "is_start_implied", [*COMMAND, "revoke::"]),
+    ("rule-outlives-removal", "a removed rule ends what it has allowed", "src/access/stream.rs",
+     ".is_none_or(|it| !Arc::ptr_eq(it, &rules))", ".is_none()", [*API, "removed_rules::"]),
+    ("outcome-forgotten", "a grant that is withdrawn after a restart passes its outcome on", RULES + "recover.rs",
+     "has_outcome.then(|| record.token.0.saturating_sub(1))", "has_outcome.then_some(ticket.ticket.0)", CORE),
+    ("returned-waiter-skipped", "a waiter that has returned is not skipped", RULES + "lock.rs",
+     "self.keys[key].queue.stop_skipping(&self.tickets, index);", "", CORE),
     ("many-sessions", "the sessions of a connection are limited", "src/grpc/locks/streams.rs",
      "Some(self.connection.session_count())", "None", API),
 ]
@@ -122,17 +139,19 @@ DEFECTS = [
 
 def run_tests(tests):
     """Returns True if the tests detect the defect, and the name of the first failed test."""
-    command = ["cargo", "test", "--locked", "-q", *tests]
+    command = ["cargo", "test", "--locked", *tests]
     # Compiles first, because the time limit is only for tests that hang.
     built = subprocess.run([*command, "--no-run"], cwd=ROOT, capture_output=True, text=True)
     if built.returncode:
         sys.exit(f"the defect does not compile:\n{built.stderr[-2000:]}")
-    done = subprocess.run(["timeout", "60", *command], cwd=ROOT, capture_output=True, text=True)
-    if done.returncode == 124:
-        return True, "a test hangs"
-    output = done.stdout + done.stderr
-    failed = [line.strip() for line in output.splitlines() if line.startswith("    ") and "::" in line]
-    return done.returncode != 0, failed[0] if failed else ""
+    # With many threads and without shrinking, a failure does not wait for the long random tests.
+    variables = os.environ | {"RUST_TEST_THREADS": "16", "PROPTEST_MAX_SHRINK_ITERS": "0"}
+    options = {"cwd": ROOT, "env": variables, "stdout": subprocess.PIPE, "stderr": subprocess.DEVNULL, "text": True}
+    with subprocess.Popen(["timeout", HANG_SECONDS, *command], start_new_session=True, **options) as tests:
+        failed = next((line.split()[1] for line in tests.stdout if line.endswith(" ... FAILED\n")), None)
+        if failed:
+            os.killpg(tests.pid, signal.SIGKILL)
+    return tests.returncode != 0, failed or ("a test hangs" if tests.returncode == 124 else "")
 
 
 def main():
