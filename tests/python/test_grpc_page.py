@@ -1,9 +1,11 @@
 """Tests docs/grpc.md: its table of calls, its lines for protoc and buf, and its client."""
 
+import json
 import re
 import shutil
+import subprocess
 
-from agents import ROOT, TARGET
+from agents import ROOT
 from manual import ManualTest, Terminal, blocks
 
 PROTOC, BUF = blocks("docs/grpc.md", "sh")
@@ -12,9 +14,9 @@ LINES = dict(re.findall(r"^# (.*)\n(.*)", PROTOC, re.MULTILINE))
 API = "".join(path.read_text() for path in ROOT.glob("proto/ticketlock/v1/*.proto"))
 MESSAGES = ["DeadlockStep", "Welcome", "DrainRequest", "HoldRequest"]
 SERVICES = [f"ticketlock.v1.{name}Service" for name in ("Lock", "Admin", "Operator")]
-# The same libraries and the same cache as for the clients, so that only the stubs are compiled.
 JARS = ["grpc-api", "grpc-protobuf", "grpc-stub", "protobuf", "guava", "geronimo-annotation-1.3-spec"]
-GO = {"GO111MODULE": "off", "GOPATH": "/usr/share/gocode", "GOCACHE": str(TARGET / "clients/go/cache")}
+# The same modules and the same cache as for the client, so that only the stubs are compiled.
+GO = json.loads(subprocess.check_output(["go", "env", "-json", "GOCACHE", "GOMODCACHE"]))
 COMPILE_SECONDS = 300
 
 
@@ -56,7 +58,7 @@ class StubsTest(ManualTest):
         for line in (LINES["Go"], BUF):
             with self.subTest(line):
                 self.generate(line)
-                self.compile("go build ./gen/ticketlock/v1", **GO)
+                self.compile(f"cd gen/ticketlock && cp {ROOT}/clients/go/go.{{mod,sum}} . && go build ./v1", **GO)
 
     def test_the_client_waits_works_and_unlocks(self) -> None:
         release = self.take("reports/daily")
