@@ -4,6 +4,7 @@
 # compatibility: builds the releases from the history, and tests their crates, clients and servers with this version.
 #           ONLY=NAME selects tests.
 # test-databases: runs the tests of databases on MySQL, Valkey, Redis and PostgreSQL from conda-forge. Needs micromamba.
+# test-clients: tests the clients for Go and Java with the oldest and the newest libraries, and with Go's race detector.
 # test-chart: checks the Helm chart, and starts servers with its arguments and files. Needs helm or micromamba.
 # test-systems: compiles for macOS and Windows, and runs a job under a lock on arm64 with qemu. Needs micromamba.
 # lint:     runs the formatter, linters and type checkers. It changes no source files.
@@ -24,7 +25,7 @@ SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 TARGET := $(abspath $(or $(CARGO_TARGET_DIR),target))
 .DEFAULT_GOAL := help
-.PHONY: help run test test-long test-databases test-chart test-systems test-programs compatibility samples lint verify generate fix image package bench bench-clients sim soak torture abuse defects
+.PHONY: help run test test-long test-databases test-clients test-chart test-systems test-programs compatibility samples lint verify generate fix image package bench bench-clients sim soak torture abuse defects
 
 help:
 	@sed -n '/^#/!q; s/^# //p' Makefile
@@ -43,6 +44,11 @@ test-long: test-programs
 test-databases: test-programs
 	scripts/test-databases.sh
 	@echo "make test-databases: passed"
+
+test-clients: test-programs
+	clients/go/check.sh
+	clients/java/check.sh
+	@echo "make test-clients: passed"
 
 test-chart:
 	scripts/test-chart.sh

@@ -22,6 +22,8 @@ cat src/http_api/page/*.js | eslint --max-warnings 0 --config tools/lint/eslint.
 check "$sources" '\.pyi?$' mypy --strict --follow-imports silent --ignore-missing-imports --cache-dir "$target/lint/cache"
 check "$sources" '\.[cm]?tsx?$' tsc --noEmit --strict --skipLibCheck --target ES2022 --lib ES2022,ESNext.Disposable --module NodeNext \
   --typeRoots clients/typescript/node_modules/@types
+tools/lint/go.sh
+tools/lint/java.sh
 cargo fmt --all --check
 cargo fmt --manifest-path tests/outside/Cargo.toml --check
 cargo clippy --workspace --all-targets --locked -- -D warnings

@@ -100,19 +100,21 @@ typescript() {
   node_packages tools/benches/clients/typescript
 }
 
-# Builds the clients that cargo does not build.
-clients() {
-  local packages=(default-jdk-headless protobuf-compiler protobuf-compiler-grpc-java-plugin libprotobuf-dev libgrpc-java
-    libprotobuf-java libnetty-java libguava-java libperfmark-java libgeronimo-annotation-1.3-spec-java golang-go protoc-gen-go
-    protoc-gen-go-grpc golang-google-grpc-dev golang-github-golang-protobuf-1-5-dev)
-  if ! dpkg-query --show "${packages[@]}" >/dev/null 2>&1; then
-    if [ "$(id -u)" != 0 ]; then
-      echo "prepare: install these packages, or run this script as root: ${packages[*]}" >&2
-      exit 1
-    fi
-    apt_update
-    DEBIAN_FRONTEND=noninteractive apt-get install -q -y --no-install-recommends "${packages[@]}"
+# packages NAMES…: installs the packages, unless all of them are installed.
+packages() {
+  if dpkg-query --show "$@" >/dev/null 2>&1; then return; fi
+  if [ "$(id -u)" != 0 ]; then
+    echo "prepare: install these packages, or run this script as root: $*" >&2
+    exit 1
   fi
+  apt_update
+  DEBIAN_FRONTEND=noninteractive apt-get install -q -y --no-install-recommends "$@"
+}
+
+# Builds the clients that cargo does not build. Debian's plugins and libraries are for the stubs in docs/grpc.md.
+clients() {
+  packages default-jdk-headless protobuf-compiler protobuf-compiler-grpc-java-plugin libprotobuf-dev libgrpc-java libprotobuf-java \
+    libguava-java libgeronimo-annotation-1.3-spec-java golang-go protoc-gen-go protoc-gen-go-grpc
   typescript
   node_packages tests/typescript
   need mvn maven
@@ -208,6 +210,8 @@ case $goal in
     unpack qemu . qemu-user-static libc6-arm64-cross libgcc-s1-arm64-cross
     ;;
   lint)
+    need go golang-go
+    need mvn maven
     typescript
     node_packages tools/lint
     venv=$target/lint python tools/lint/requirements.txt
@@ -219,6 +223,8 @@ case $goal in
     crate cargo-deny 0.20.2
     ;;
   compatibility)
+    # The clients of the releases are built with these.
+    packages golang-google-grpc-dev golang-github-golang-protobuf-1-5-dev libnetty-java libperfmark-java
     crate cargo-semver-checks 0.51.0
     ;;
   image)

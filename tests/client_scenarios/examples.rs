@@ -99,5 +99,10 @@ fn the_second_program_in_java_releases_its_lock_after_sigterm() {
 /// `build.sh` compiles the program in the documentation.
 #[test]
 fn the_first_program_in_go_works() {
-    check(&Command::new(prepared("clients/go/example")));
+    check_with(RUN_WITH_SERVER, &Command::new(prepared("clients/go/example")));
+}
+
+#[test]
+fn the_second_program_in_go_releases_its_lock_after_sigterm() {
+    check(&Command::new(prepared("clients/go/example-sigterm")));
 }
