@@ -85,7 +85,7 @@ DEFECTS = [
     ("take-over-early", "a standby waits for two seconds of silence", "src/store/journal/take_over.rs",
      "now.since(since) >= silence", "now.since(since) >= silence / 8", JOURNAL),
     ("marks-not-raised", "tokens grow although entries are lost", "src/store/journal/counters.rs",
-     "_ => mark + jump,", "_ => mark,", JOURNAL),
+     "Some(_) => mark + SECOND,", "Some(_) => mark,", JOURNAL),
     ("dead-client-kept", "restarts do not extend the lease of a dead client", RULES + "recover.rs",
      "now.before(time_between(&records.periods, period))", "now.before(time_between(&records.periods, period) / 1_000_000)", JOURNAL),
     ("start-deducted", "a slow start does not shorten leases", "src/store/journal/writer.rs",

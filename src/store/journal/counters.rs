@@ -3,7 +3,7 @@
 //! A counter starts at the wall clock, with 2^20 numbers for each second, and then falls behind it, because no shard is that fast. So the
 //! clock is greater than all numbers in entries that a database has lost, or that a backup does not contain.
 //!
-//! Invariant: a counter that is ahead of the clock gains at most the time that has passed. Only a clock that goes back adds a jump.
+//! Invariant: a counter that is ahead of the clock gains little more than the time that has passed, unless the clock goes back.
 
 use std::time::Duration;
 
@@ -33,7 +33,8 @@ pub(super) fn after_take_over(mark: u64, written_at: u64, now: u64, ids: &IdSour
     match now.checked_sub(written) {
         Some(passed) if was_ahead => now.max(mark + passed.saturating_sub(SECOND).clamp(STEP_MIN, jump)),
         _ if mark <= now => now,
-        _ => mark + jump,
+        Some(_) => mark + SECOND,
+        None => mark + jump,
     }
 }
 
@@ -69,7 +70,7 @@ mod tests {
     fn a_restore_overtakes_the_original() {
         for lead in [0, 10 * SECOND, 1_000 * HOUR] {
             let original = restart_often(START + lead, START);
-            assert!(original <= START + lead + HOUR + SECOND, "{lead}");
+            assert!(original <= START + lead + HOUR + 2 * SECOND, "{lead}");
             let restored = after_restore(START + lead, START / SECOND, START + HOUR);
             assert!(restored > original, "{lead}");
             let again = after_restore(START + lead, START / SECOND, START + 2 * HOUR);
