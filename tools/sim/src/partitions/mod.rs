@@ -293,11 +293,9 @@ async fn use_lock(world: &World, client: &Client, name: &str, key: &str) -> anyh
         observer.granted(key, name, guard.fencing_token())?;
     }
     // Some locks outlast a fault.
-    for _ in 0..if world.random.below(30) == 0 {
-        50
-    } else {
-        world.choose(&[0, 1, 3])
-    } {
+    let is_long = world.random.below(30) == 0;
+    let rounds = if is_long { 50 } else { world.choose(&[0, 1, 3]) };
+    for _ in 0..rounds {
         observer.holds(key, name, guard.valid_for())?;
         sleep(Duration::from_millis(100)).await;
     }

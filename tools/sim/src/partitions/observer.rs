@@ -44,16 +44,14 @@ impl Observer {
     pub(super) fn holds(&self, key: &str, holder: &str, left: Duration) -> anyhow::Result<()> {
         let (mut keys, now) = (self.keys.borrow_mut(), SimClock.now());
         let state = keys.entry(key.to_owned()).or_default();
-        if state.holder != holder {
-            if left.is_zero() {
-                return Ok(());
+        if left.is_zero() {
+            if state.holder == holder {
+                state.held_until = state.held_until.min(now);
             }
-            anyhow::ensure!(
-                state.held_until <= now,
-                "{key}: {holder} and {} hold it at {now:?}",
-                state.holder
-            );
+            return Ok(());
         }
+        let is_free = state.holder == holder || state.held_until <= now;
+        anyhow::ensure!(is_free, "{key}: {holder} and {} hold it at {now:?}", state.holder);
         (state.holder, state.held_until) = (holder.to_owned(), now + left);
         Ok(())
     }
