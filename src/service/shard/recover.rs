@@ -17,7 +17,7 @@ use super::state::{HighestSeen, OpenShard, Rules, Shard, ShardFailure, ShardPhas
 use super::subscriber::Subscriber;
 use super::watcher::HistoryPosition;
 use crate::service::context::error::ServiceError;
-use crate::store::{AcquiredShard, StoreError};
+use crate::store::{AcquiredShard, Role, StoreError};
 use crate::system::clock::{ManualEnd, unix_time};
 
 /// Added to the counter of ticket and token numbers if the store has lost committed changes.
@@ -58,7 +58,11 @@ impl Shard {
             let mut state = self.state.lock();
             state.failures = failures;
             if let ShardPhase::Recovering { error: reply, .. } = &mut state.phase {
-                *reply = ServiceError::from(&error);
+                // The next attempt of a standby lasts until it is active. Meanwhile, its clients belong on the active server.
+                *reply = match self.context.store.role().map(|role| role.borrow().clone()) {
+                    Some(Role::Standby { active_address }) => ServiceError::NotActive(active_address),
+                    _ => ServiceError::from(&error),
+                };
             }
             drop(state);
             // A standby that is shut down closes its store while its shards wait for it. This is no failure.

@@ -31,3 +31,9 @@ fn a_seed_always_gives_the_same_run() {
 fn an_outage_causes_few_connections() {
     assert!(run_seeds(&["7481"]));
 }
+
+/// A server becomes a standby while it acquires its shards. A client with plain streams must still learn that another one is active.
+#[test]
+fn a_failed_takeover_sends_clients_to_the_active_server() {
+    assert!(run_seeds(&["2883"]));
+}
