@@ -41,6 +41,9 @@ enum EndReason {
 /// A running `ticketlock lock`.
 struct LockProcess {
     wrapper: Child,
+    /// The command reports these ids. Their order would not identify them, because process ids wrap around.
+    supervisor: u32,
+    command: u32,
     /// Argument of `sleep`, by which the processes of the command are found.
     marker: String,
 }
@@ -63,7 +66,7 @@ fn unique_marker(number: usize) -> String {
 fn start_holder(server: &ServerProcess, ttl: &str, script: &str, marker: String) -> LockProcess {
     let script = script
         .replace("SLEEP", &format!("sleep {marker}"))
-        .replace("READY", "echo ready");
+        .replace("READY", "echo $PPID $$");
     let args = ["lock", "k", "--ttl", ttl, "--grace", "300ms", "--", "sh", "-c", &script];
     let mut wrapper = server
         .command(&args)
@@ -73,8 +76,13 @@ fn start_holder(server: &ServerProcess, ttl: &str, script: &str, marker: String)
     let mut line = String::new();
     let stdout = wrapper.stdout.take().expect("piped");
     BufReader::new(stdout).read_line(&mut line).expect("a line");
-    assert_eq!(line, "ready\n");
-    LockProcess { wrapper, marker }
+    let (supervisor, command) = line.trim_end().split_once(' ').expect("two process ids");
+    LockProcess {
+        wrapper,
+        supervisor: supervisor.parse().expect("a number"),
+        command: command.parse().expect("a number"),
+        marker,
+    }
 }
 
 /// Returns the ids of all descendants of a process.
@@ -130,15 +138,11 @@ fn run(name: &str, script: &str, reason: EndReason, number: usize) {
             }
         }
         EndReason::WrapperKilled => signal(wrapper, Signal::KILL),
-        EndReason::SupervisorKilled => signal(*descendants(wrapper).first().expect("the supervisor"), Signal::KILL),
+        EndReason::SupervisorKilled => signal(holder.supervisor, Signal::KILL),
         EndReason::OutOfMemory => {
             let score = |pid: u32| -> i32 {
                 let text = std::fs::read_to_string(format!("/proc/{pid}/oom_score_adj")).expect("the process runs");
                 text.trim().parse().expect("a number")
-            };
-            let processes = descendants(wrapper);
-            let [supervisor, command, ..] = processes.as_slice() else {
-                panic!("{processes:?}");
             };
             // Without the privilege for this, the kernel only compares the sizes of the processes.
             let protect = ["-c", "{ echo -1000 > /proc/self/oom_score_adj; } 2> /dev/null"];
@@ -146,11 +150,11 @@ fn run(name: &str, script: &str, reason: EndReason, number: usize) {
             let own = score(std::process::id());
             let lowest = if status.expect("sh runs").success() { -1000 } else { own };
             assert_eq!(
-                (score(*supervisor), score(*command)),
+                (score(holder.supervisor), score(holder.command)),
                 (lowest, own),
                 "the kernel must not kill the supervisor first"
             );
-            signal(*command, Signal::KILL);
+            signal(holder.command, Signal::KILL);
         }
         EndReason::WrapperStopped => signal(wrapper, Signal::STOP),
     }
@@ -193,7 +197,7 @@ fn all_processes_are_dead_when_the_next_holder_starts() {
 fn the_supervisor_keeps_the_lock_until_all_processes_are_dead() {
     let server = ServerProcess::start();
     let mut holder = start_holder(&server, "1h", "READY; SLEEP", unique_marker(100));
-    let supervisor = *descendants(holder.wrapper.id()).first().expect("the supervisor");
+    let supervisor = holder.supervisor;
     // Stop the supervisor, as if it did not get any CPU time. It must get a new parent in the same session, because the kernel
     // would continue it otherwise.
     set_child_subreaper(Some(getpid())).expect("Linux");
@@ -210,7 +214,7 @@ fn the_supervisor_keeps_the_lock_until_all_processes_are_dead() {
 fn a_stopped_supervisor_does_not_end_the_command() {
     let server = ServerProcess::start();
     let holder = start_holder(&server, "3s", "READY; SLEEP", unique_marker(101));
-    let supervisor = *descendants(holder.wrapper.id()).first().expect("the supervisor");
+    let supervisor = holder.supervisor;
     signal(supervisor, Signal::STOP);
     // Longer than the lease that the supervisor knows.
     let is_held = || exit_code(&server.run(&["lock", "k", "--wait", "4s", "--", "true"])) == 75;
