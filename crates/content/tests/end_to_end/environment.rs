@@ -67,10 +67,13 @@ impl TestEnvironment {
         Client::connect(&self.url).await.expect("connected")
     }
 
-    /// Waits until the queue of the key has exactly `count` waiters.
+    /// Waits until the queue of the key has exactly `count` waiters. The server may still be loading the key after a failed commit.
     pub async fn wait_for_waiters(&self, key: &str, count: u64) {
         let client = self.client().await;
         let waiting = async {
+            while let Err(error) = client.get(key).await {
+                assert_eq!(error.reason(), "STORE_UNAVAILABLE", "{error}");
+            }
             let mut events = client.watch(key).await.expect("a watch");
             while client.get(key).await.expect("answered").waiters_total != count {
                 events.next().await.expect("the watch does not fail").expect("an event");
