@@ -32,7 +32,8 @@ CARGO_TEST = "cargo test --locked --workspace".split()
 TIMEOUT_SECONDS = 1800
 
 # Programs of `make test-long`: load, series of faults, many random cases, and further builds.
-LONG = "long */failovers history/linearizability fuzz/* test_alerts test_connections test_dashboard test_kill_points test_pause".split()
+LONG = "long */failovers history/linearizability fuzz/* test_alerts test_connections test_dashboard test_kill_points".split()
+LONG += ["test_nights", "test_pause"]
 # These targets need another profile, or the build of a release.
 SEPARATE = "sim/seeds released/take_over released/record".split()
 # No result of these programs depends on time, so they get the processor when the others wait. All that run cargo are among them.

@@ -18,7 +18,7 @@ use crate::token::Channel;
 use crate::types::{
     Drained, Holder, LockInfo, Outcome, PartitionScope, RenewResult, ServerInfo, TokenCheck, UnlockResult,
 };
-use crate::watch_events::{PastEvent, WatchEvent};
+use crate::watch_events::WatchEvent;
 use crate::{Error, convert, probe};
 
 impl ClientState {
@@ -146,6 +146,7 @@ impl Client {
             fencing_token: 0,
             request_id: request_id.to_vec(),
             abandoned: true,
+            max_hold_reached: false,
             // A server that does not know `abandoned` refuses this outcome. Otherwise, it would skip the lock delay.
             outcome: Some(v1::Outcome {
                 status: v1::OutcomeStatus::Lost.into(),
@@ -207,20 +208,6 @@ impl Client {
         let request = v1::ExplainWaitRequest { key: key.to_owned() };
         let call = |channel, request| async move { LockServiceClient::new(channel).explain_wait(request).await };
         Ok(convert::explanation(self.unary(key, request, call).await?))
-    }
-
-    /// Returns the latest locks and waits of a key that have ended, the latest first. The server keeps a limited number of them.
-    ///
-    /// # Errors
-    /// An error if the key is malformed or the server does not respond.
-    pub async fn history(&self, key: &str) -> Result<Vec<PastEvent>, Error> {
-        let request = v1::GetHistoryRequest {
-            key: key.to_owned(),
-            ..Default::default()
-        };
-        let call = |channel, request| async move { LockServiceClient::new(channel).get_history(request).await };
-        let answer: v1::GetHistoryResponse = self.unary(key, request, call).await?;
-        Ok(answer.events.into_iter().map(convert::past_event).collect())
     }
 
     /// Returns all keys under `prefix` that have holders or waiters, in byte order. The server reads the keys in pages,

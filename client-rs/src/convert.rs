@@ -11,7 +11,7 @@ use crate::types::{
     ForceUnlockResult, Holder, LockInfo, LostReason, Mode, OnDisconnect, Outcome, OutcomeStatus, PartitionScope,
     Queued, RenewResult, SameOwner, ServerInfo, TokenCheck, UnlockResult, WaitReason, Waiter,
 };
-use crate::watch_events::{EventEnd, LockEvent, LockEventKind, PastEvent, WatchChange, WatchEvent};
+use crate::watch_events::{EventEnd, LockEvent, LockEventKind, PastEvent, RecordedRun, WatchChange, WatchEvent};
 
 /// The server's limit for the note of an outcome.
 const NOTE_BYTES_MAX: usize = 256;
@@ -47,7 +47,7 @@ pub(crate) fn mode_to_wire(mode: Mode) -> (i32, u32, u32) {
 
 fn mode(mode: v1::LockMode, permits: u32, capacity: u32) -> Mode {
     match mode {
-        v1::LockMode::Unspecified | v1::LockMode::Exclusive => Mode::Exclusive,
+        v1::LockMode::Unspecified | v1::LockMode::Exclusive | v1::LockMode::ExclusiveJob => Mode::Exclusive,
         v1::LockMode::Shared => Mode::Shared,
         v1::LockMode::Permits => Mode::Permits { permits, capacity },
     }
@@ -153,6 +153,7 @@ pub(crate) fn refused_reason(reason: v1::RefusedReason) -> RefusedReason {
         v1::RefusedReason::NotHeld => RefusedReason::NotHeld,
         v1::RefusedReason::Disconnected => RefusedReason::Disconnected,
         v1::RefusedReason::Replaced => RefusedReason::Replaced,
+        v1::RefusedReason::AlreadyDone => RefusedReason::AlreadyDone,
     }
 }
 
@@ -324,6 +325,9 @@ pub(crate) fn past_event(wire: v1::PastEvent) -> PastEvent {
         time: time(wire.time),
         lasted: wire.lasted.map(duration).unwrap_or_default(),
         event: lock_event(wire.event.unwrap_or_default()),
+        run: wire
+            .run
+            .map(|v1::RecordedRun { once, sequence }| RecordedRun { once, sequence }),
     }
 }
 

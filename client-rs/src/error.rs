@@ -259,6 +259,12 @@ impl Error {
         Self::from_client(FailureKind::TimedOut, "NO_ANSWER", message)
     }
 
+    /// The server would ignore these options.
+    pub(crate) fn too_old_for(options: &str) -> Self {
+        let message = format!("the server is too old for {options}: update it");
+        Self::from_client(FailureKind::Unimplemented, "UNIMPLEMENTED", message)
+    }
+
     fn from_client(kind: FailureKind, reason: &str, message: String) -> Self {
         Self::Failed(Box::new(Failure {
             kind,

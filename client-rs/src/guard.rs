@@ -207,6 +207,16 @@ impl Guard {
         self.lost_reason().map(Unlocked::AlreadyLost).ok_or(Error::Closed)
     }
 
+    /// Unlocks after the caller has ended its work because [`max_hold`](crate::LockBuilder::max_hold) is almost over. The server counts
+    /// this as the loss [`LostReason::MaxHold`], but adds no lock delay. An older server counts it as a failure.
+    ///
+    /// # Errors
+    /// The same errors as [`unlock`](Self::unlock).
+    pub async fn unlock_at_max_hold(self) -> Result<Unlocked, Error> {
+        self.handle.set_max_hold_reached();
+        self.unlock(Outcome::failure(LostReason::MaxHold.to_string())).await
+    }
+
     fn lost_reason(&self) -> Option<LostReason> {
         self.handle.status.read().lost_reason.clone()
     }

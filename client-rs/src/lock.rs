@@ -30,6 +30,11 @@ fn check_options(inner: &ClientState, options: &LockOptions) -> Result<(), Error
     if options.newest || !options.min_hold.is_zero() {
         inner.check_server_knows(if options.newest { "newest" } else { "min_hold" })?;
     }
+    if options.depends_on_runs() && options.mode != Mode::Exclusive {
+        let problem =
+            "once and sequence: only allowed for an exclusive lock, because others would run at the same time";
+        return Err(Error::Argument(problem.to_owned()));
+    }
     options.check_size(&inner.owner)
 }
 
@@ -109,6 +114,20 @@ macro_rules! shared_options {
                 self
             }
 
+            /// Names the job, for example by its date. If a holder of the key with the same id has unlocked with
+            /// [`Outcome::success`](crate::Outcome::success), the request ends with [`RefusedReason::AlreadyDone`], also while it waits.
+            /// A job that dies between its work and its unlock runs again. Only for exclusive locks.
+            pub fn once(mut self, id: impl Into<String>) -> Self {
+                self.options().once = Some(id.into());
+                self
+            }
+
+            /// Keeps the end of this lock in the [history](crate::Client::history), where other locks cannot push it out.
+            pub fn record_run(mut self) -> Self {
+                self.options().record_run = true;
+                self
+            }
+
             /// Adds metadata that everybody who may read the key can see, so it must not be secret. Up to 1 KiB in
             /// total.
             pub fn metadata(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
@@ -136,6 +155,10 @@ impl LockBuilder {
         Self { inner, options }
     }
 
+    pub(crate) fn depends_on_runs(&self) -> bool {
+        self.options.depends_on_runs()
+    }
+
     /// Limits the whole call: the wait in the queue, and the wait for a server that does not respond or is overloaded.
     /// Default: no limit.
     pub fn wait(mut self, longest: Duration) -> Self {
@@ -153,6 +176,13 @@ impl LockBuilder {
     pub fn newest(mut self) -> Self {
         self.options().newest = true;
         self
+    }
+
+    /// As [`newest`](Self::newest), but the higher number counts as newer, such as that of a pipeline. The request ends with
+    /// [`RefusedReason::Replaced`] if a higher one waits, holds the key, or has unlocked with [`Outcome::success`](crate::Outcome::success).
+    pub fn sequence(mut self, number: u64) -> Self {
+        self.options().sequence = Some(number);
+        self.newest()
     }
 
     /// Refuses this request instead of waiting forever, if the holder of the lock waits for this owner, directly or through others.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::Error;
 use crate::types::{Mode, OnDisconnect, Queued, SameOwner};
 
-/// Bound: the text bytes of a request, so that it always fits into a message. The server accepts up to 1,792
+/// Bound: the text bytes of a request, so that it always fits into a message. The server accepts up to 1,920
 /// bytes.
 const TEXT_BYTES_MAX: usize = 2_800;
 
@@ -36,6 +36,9 @@ pub(crate) struct LockOptions {
     pub max_hold: Option<Duration>,
     pub min_hold: Duration,
     pub newest: bool,
+    pub once: Option<String>,
+    pub sequence: Option<u64>,
+    pub record_run: bool,
     pub detect_deadlock: bool,
     pub metadata: BTreeMap<String, String>,
     pub on_queued: Option<OnQueued>,
@@ -62,6 +65,9 @@ impl LockOptions {
             max_hold,
             min_hold,
             newest,
+            once: _,
+            sequence: _,
+            record_run,
             detect_deadlock,
             metadata,
             on_queued,
@@ -69,13 +75,18 @@ impl LockOptions {
         } = self;
         let has_times = !lock_delay.is_zero() || max_hold.is_some() || !min_hold.is_zero();
         let has_events = on_queued.is_some() || *report_contention;
-        has_times || has_events || *newest || *detect_deadlock || !metadata.is_empty()
+        let is_job = *record_run || self.depends_on_runs();
+        has_times || has_events || is_job || *newest || *detect_deadlock || !metadata.is_empty()
+    }
+
+    pub(crate) fn depends_on_runs(&self) -> bool {
+        self.once.is_some() || self.sequence.is_some()
     }
 
     /// Rejects a request that does not fit into a message, because it would end the stream that all locks share.
     pub(crate) fn check_size(&self, owner: &str) -> Result<(), Error> {
         let metadata: usize = self.metadata.iter().map(|(name, value)| name.len() + value.len()).sum();
-        let bytes = self.key.len() + owner.len() + metadata;
+        let bytes = self.key.len() + owner.len() + metadata + self.once.as_ref().map_or(0, String::len);
         if bytes > TEXT_BYTES_MAX {
             let problem = format!("key, owner and metadata: {bytes} bytes, the limit is {TEXT_BYTES_MAX} bytes");
             return Err(Error::Argument(problem));

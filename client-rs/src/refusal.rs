@@ -25,10 +25,12 @@ pub enum RefusedReason {
     Disconnected,
     /// The client was granted the lock, but did not confirm this in time, for example because the machine was suspended.
     NotAcked,
-    /// A newer request replaced this one.
+    /// A newer request replaced this one, or has a higher [`sequence`](crate::LockBuilder::sequence).
     Replaced,
     /// A reason that this version of the client does not know.
     Unknown,
+    /// The job with this [`once`](crate::LockBuilder::once) has succeeded, so there is nothing to do.
+    AlreadyDone,
 }
 
 impl RefusedReason {
@@ -45,6 +47,7 @@ impl RefusedReason {
             Self::Disconnected => "DISCONNECTED",
             Self::NotAcked => "NOT_ACKED",
             Self::Replaced => "REPLACED",
+            Self::AlreadyDone => "ALREADY_DONE",
             Self::Unknown => "UNKNOWN",
         }
     }
@@ -62,6 +65,7 @@ impl fmt::Display for RefusedReason {
             Self::Disconnected => "the connection was lost for too long",
             Self::NotAcked => "the grant was not confirmed in time",
             Self::Replaced => "a newer request took its place",
+            Self::AlreadyDone => "the job has already succeeded with this id",
             Self::Unknown => "refused",
         })
     }

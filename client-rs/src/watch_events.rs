@@ -68,6 +68,18 @@ pub struct PastEvent {
     pub lasted: Duration,
     /// The change of the key.
     pub event: LockEvent,
+    /// Set if this is the [recorded run](crate::LockBuilder::record_run) of a job.
+    pub run: Option<RecordedRun>,
+}
+
+/// The options of a request whose lock was recorded.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RecordedRun {
+    /// See [`LockBuilder::once`](crate::LockBuilder::once).
+    pub once: Option<String>,
+    /// See [`LockBuilder::sequence`](crate::LockBuilder::sequence).
+    pub sequence: Option<u64>,
 }
 
 /// The reason for the end of a hold or of a wait.

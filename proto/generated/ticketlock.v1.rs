@@ -99,8 +99,8 @@ pub struct LockRequest {
     #[prost(message, optional, tag = "17")]
     pub events: ::core::option::Option<EventOptions>,
     /// The lock blocks others for at least this time after the grant, up to 24 h, even if it is unlocked or lost earlier. Use it for
-    /// a job that several hosts start at almost the same time, and that only one of them has to run. A restart of the server
-    /// starts this time again. Default 0.
+    /// a job that several hosts start at almost the same time, and that only one of them has to run; `once` is more exact. Time
+    /// in which no server is active does not count. Default 0.
     #[prost(message, optional, tag = "18")]
     pub min_hold: ::core::option::Option<::prost_types::Duration>,
     /// Only the newest request waits: while this one is in the queue, a newer request for the same key that also sets this field
@@ -113,6 +113,19 @@ pub struct LockRequest {
     /// ends with its lease after a disconnect. Default false: the server renews a RELEASE or GRACE lock while its `Lock` stream is open.
     #[prost(bool, tag = "20")]
     pub client_renews: bool,
+    /// The id of the job, such as its date: 1 to 128 bytes without control characters. The request is refused with ALREADY_DONE, at
+    /// once or while it waits, if a holder of the key with the same id has unlocked with the outcome SUCCESS. Only for exclusive
+    /// requests without REENTER; use the mode EXCLUSIVE_JOB. Implies `record_run`. Default: the request is always granted.
+    #[prost(string, optional, tag = "21")]
+    pub once: ::core::option::Option<::prost::alloc::string::String>,
+    /// Only with `newest`: the number of a deployment, below 2^53. The request is refused with REPLACED if one with a higher number
+    /// waits, holds the key, or has unlocked with the outcome SUCCESS. The same conditions apply as for `once`. Default: the order
+    /// of arrival counts.
+    #[prost(uint64, optional, tag = "22")]
+    pub sequence: ::core::option::Option<u64>,
+    /// Keeps the end of this lock in the history, in a budget that other locks cannot use up. Default false.
+    #[prost(bool, tag = "23")]
+    pub record_run: bool,
 }
 /// An event of a waiting ticket or a lock.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -386,6 +399,12 @@ pub struct TryLockRequest {
     /// See `min_hold` in LockRequest.
     #[prost(message, optional, tag = "12")]
     pub min_hold: ::core::option::Option<::prost_types::Duration>,
+    /// See `once` in LockRequest.
+    #[prost(string, optional, tag = "13")]
+    pub once: ::core::option::Option<::prost::alloc::string::String>,
+    /// See `record_run` in LockRequest.
+    #[prost(bool, tag = "14")]
+    pub record_run: bool,
 }
 /// The response to a TryLock call.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -405,7 +424,8 @@ pub mod try_lock_response {
         /// The client holds the lock. Its lease counts from when it sent the request.
         #[prost(message, tag = "2")]
         Granted(super::Granted),
-        /// The client does not hold the lock. The reason is WOULD_WAIT, or NOT_HELD if this is a repeated request whose lock was lost.
+        /// The client does not hold the lock. The reason is WOULD_WAIT, ALREADY_DONE, or NOT_HELD if this is a repeated request whose
+        /// lock was lost.
         #[prost(message, tag = "3")]
         Refused(super::Refused),
     }
@@ -432,6 +452,10 @@ pub struct UnlockRequest {
     /// disconnect: `lock_delay` applies, and the next holder receives LOST. `outcome` is ignored.
     #[prost(bool, tag = "6")]
     pub abandoned: bool,
+    /// The client has ended its work because the `max_hold` of the lock is almost over. The lock counts as lost with MAX_HOLD, but has
+    /// no `lock_delay`. Ignored for a lock without `max_hold`. Default false.
+    #[prost(bool, tag = "7")]
+    pub max_hold_reached: bool,
 }
 /// The response to an unlock.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -643,6 +667,12 @@ pub struct GetHistoryRequest {
     /// The maximum number of events, up to 1,000. Default 100.
     #[prost(uint32, tag = "3")]
     pub limit: u32,
+    /// Only locks that were lost, or whose holders reported FAILURE. Default false.
+    #[prost(bool, tag = "4")]
+    pub only_failures: bool,
+    /// Only recorded runs: see `record_run` in LockRequest. Default false.
+    #[prost(bool, tag = "5")]
+    pub only_runs: bool,
 }
 /// The latest locks and waits that have ended.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -653,6 +683,15 @@ pub struct GetHistoryResponse {
     /// The partition that has answered. Missing if the store has no partitions.
     #[prost(message, optional, tag = "2")]
     pub scope: ::core::option::Option<PartitionScope>,
+    /// True if the server has older events than fit into `limit` and into one response.
+    #[prost(bool, tag = "3")]
+    pub has_more: bool,
+    /// True if older runs may have been forgotten because of the limits of the server. Other events are only kept for a short time.
+    #[prost(bool, tag = "4")]
+    pub may_lack_runs: bool,
+    /// Always true. An older server leaves it out, has no runs, and ignores `only_failures` and `only_runs`.
+    #[prost(bool, tag = "5")]
+    pub knows_runs: bool,
 }
 /// The end of a lock or of a wait.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -666,6 +705,19 @@ pub struct PastEvent {
     /// The change of the key. `waiters` is not set.
     #[prost(message, optional, tag = "3")]
     pub event: ::core::option::Option<LockEvent>,
+    /// Only set if this is a recorded run.
+    #[prost(message, optional, tag = "4")]
+    pub run: ::core::option::Option<RecordedRun>,
+}
+/// The options of a request whose lock was recorded.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecordedRun {
+    /// See `once` in LockRequest.
+    #[prost(string, optional, tag = "1")]
+    pub once: ::core::option::Option<::prost::alloc::string::String>,
+    /// See `sequence` in LockRequest.
+    #[prost(uint64, optional, tag = "2")]
+    pub sequence: ::core::option::Option<u64>,
 }
 /// Checks if a fencing token is valid.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -926,6 +978,9 @@ pub enum LockMode {
     Shared = 2,
     /// Takes `permits` of the `capacity` of the key. Other PERMITS requests can hold the key, too, as long as permits are left.
     Permits = 3,
+    /// Only in requests: same as EXCLUSIVE. Send it with `once` or `sequence`. An older server, which would ignore these fields,
+    /// then refuses the request with INVALID_MODE.
+    ExclusiveJob = 4,
 }
 impl LockMode {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -938,6 +993,7 @@ impl LockMode {
             Self::Exclusive => "LOCK_MODE_EXCLUSIVE",
             Self::Shared => "LOCK_MODE_SHARED",
             Self::Permits => "LOCK_MODE_PERMITS",
+            Self::ExclusiveJob => "LOCK_MODE_EXCLUSIVE_JOB",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -947,6 +1003,7 @@ impl LockMode {
             "LOCK_MODE_EXCLUSIVE" => Some(Self::Exclusive),
             "LOCK_MODE_SHARED" => Some(Self::Shared),
             "LOCK_MODE_PERMITS" => Some(Self::Permits),
+            "LOCK_MODE_EXCLUSIVE_JOB" => Some(Self::ExclusiveJob),
             _ => None,
         }
     }
@@ -1207,8 +1264,10 @@ pub enum RefusedReason {
     NotHeld = 6,
     /// The stream ended, and the client did not come back in time.
     Disconnected = 7,
-    /// A newer request has replaced this one, because both set `newest`.
+    /// A newer request has replaced this one, because both set `newest`, or it has a higher `sequence`.
     Replaced = 8,
+    /// The job with this `once` has succeeded, so there is nothing to do.
+    AlreadyDone = 9,
 }
 impl RefusedReason {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -1226,6 +1285,7 @@ impl RefusedReason {
             Self::NotHeld => "REFUSED_REASON_NOT_HELD",
             Self::Disconnected => "REFUSED_REASON_DISCONNECTED",
             Self::Replaced => "REFUSED_REASON_REPLACED",
+            Self::AlreadyDone => "REFUSED_REASON_ALREADY_DONE",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1240,6 +1300,7 @@ impl RefusedReason {
             "REFUSED_REASON_NOT_HELD" => Some(Self::NotHeld),
             "REFUSED_REASON_DISCONNECTED" => Some(Self::Disconnected),
             "REFUSED_REASON_REPLACED" => Some(Self::Replaced),
+            "REFUSED_REASON_ALREADY_DONE" => Some(Self::AlreadyDone),
             _ => None,
         }
     }
@@ -1905,7 +1966,7 @@ pub mod lock_service_client {
             self.inner.unary(req, path, codec).await
         }
         /// Returns the latest locks and waits that have ended, for one key or for all keys with a prefix, the latest first. The server keeps
-        /// a limited number of them.
+        /// the last runs of jobs for each key, and the last few thousand other events.
         pub async fn get_history(
             &mut self,
             request: impl tonic::IntoRequest<super::GetHistoryRequest>,
@@ -2104,7 +2165,7 @@ pub mod lock_service_server {
             tonic::Status,
         >;
         /// Returns the latest locks and waits that have ended, for one key or for all keys with a prefix, the latest first. The server keeps
-        /// a limited number of them.
+        /// the last runs of jobs for each key, and the last few thousand other events.
         async fn get_history(
             &self,
             request: tonic::Request<super::GetHistoryRequest>,

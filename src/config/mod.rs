@@ -9,6 +9,7 @@ pub mod values;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use ticketlock_core::job::RunLimits;
 use ticketlock_core::sharding::ShardCount;
 
 use limits::Limits;
@@ -47,6 +48,16 @@ pub struct ServerConfig {
     pub limits: Limits,
     /// The settings of the lock rules. The server replaces the hash seed by a random one whenever it opens a shard.
     pub core: ticketlock_core::Config,
+}
+
+/// The settings for which the released [`ServerConfig`] has no field. All further settings belong here.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct ServerOptions {
+    /// The size of the record of runs, for all shards together. Default: 20 runs of 10,000 keys.
+    pub runs: RunLimits,
+    /// The metrics of the oldest hold and wait leave out keys with these prefixes, such as those of leaders. Default: none.
+    pub permanent_prefixes: Vec<String>,
 }
 
 /// The files of the server's certificate, in PEM format.

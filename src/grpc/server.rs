@@ -26,7 +26,7 @@ use super::operators::operator::OperatorApi;
 use super::reload::Reloader;
 use super::transport::Transport;
 use crate::access::{Access, AccessError};
-use crate::config::{AdminAccess, ServerConfig};
+use crate::config::{AdminAccess, ServerConfig, ServerOptions};
 use crate::http_api;
 use crate::monitoring::HttpServer;
 use crate::service::{Clock, IdSource, Service, ServiceError};
@@ -84,11 +84,26 @@ impl Server {
         config: ServerConfig,
         ids: IdSource,
     ) -> BoxFuture<'static, Result<Self, ServeError>> {
-        // Boxed for the same reason as in `run_boxed`.
-        Box::pin(Self::start_unboxed(store, config, ids))
+        Self::start_with(store, config, ServerOptions::default(), ids)
     }
 
-    async fn start_unboxed(store: Arc<dyn Store>, config: ServerConfig, ids: IdSource) -> Result<Self, ServeError> {
+    /// As [`start`](Self::start), with further settings.
+    pub fn start_with(
+        store: Arc<dyn Store>,
+        config: ServerConfig,
+        options: ServerOptions,
+        ids: IdSource,
+    ) -> BoxFuture<'static, Result<Self, ServeError>> {
+        // Boxed for the same reason as in `run_boxed`.
+        Box::pin(Self::start_unboxed(store, config, options, ids))
+    }
+
+    async fn start_unboxed(
+        store: Arc<dyn Store>,
+        config: ServerConfig,
+        options: ServerOptions,
+        ids: IdSource,
+    ) -> Result<Self, ServeError> {
         let tls = config.tls.clone().map(Tls::load).transpose().map_err(ServeError::Tls)?;
         let access = config
             .access
@@ -99,7 +114,7 @@ impl Server {
         let clock = Clock::new();
         let telemetry = Telemetry::new(clock, config.metrics);
         let observer = Arc::clone(&telemetry);
-        let service = Service::start(store, Arc::new(config), clock, ids, observer).await?;
+        let service = Service::start_with(store, (Arc::new(config), options), clock, ids, observer).await?;
         let totals = service.totals();
         let (holders, waiters) = (totals.iter().map(|it| it.holders), totals.iter().map(|it| it.waiters));
         let (holders, waiters): (u64, u64) = (holders.sum(), waiters.sum());

@@ -6,6 +6,7 @@
 //! | how a command is applied, committed and answered | `shard/` |
 //! | what a client sees of its locks | `streams/` |
 //! | locks that are taken by hand, and deadlines of operators | `manual`, `revokes` |
+//! | the locks and runs that have ended | `history` |
 //! | how a prefix is moved to another partition | `partition` |
 //! | how a server stops | `shutdown` |
 //! | what happens if another server is active | `standby` |
@@ -17,6 +18,7 @@
 //! client while it holds a lock.
 
 mod context;
+mod history;
 mod manual;
 mod partition;
 mod revokes;
@@ -37,15 +39,16 @@ use ticketlock_core::sharding::ShardCount;
 use ticketlock_core::types::{RefusedReason, TicketId, Time, Token};
 use ticketlock_core::{Command, Shard as Rules};
 
-use crate::config::ServerConfig;
 use crate::config::limits::Limits;
-use crate::store::{HistoryQuery, PastTicket, Role, Store};
+use crate::config::{ServerConfig, ServerOptions};
+use crate::store::{Role, Store};
 use crate::sync::{Notify, oneshot};
 
 pub use crate::system::clock::{Clock, unix_seconds};
 pub use crate::system::random::IdSource;
 pub use context::error::ServiceError;
 pub use context::observer::{NoObserver, Observer};
+pub(crate) use history::{History, HistoryFilter};
 pub use shard::{CallReply, Explanation, HeartbeatResult, SessionItem, WatchEvent, WatchKind};
 pub use streams::{DetachProbe, LockItem, LockStream, Session, WatchStream};
 
@@ -70,6 +73,16 @@ impl Service {
     pub async fn start(
         store: Arc<dyn Store>,
         config: Arc<ServerConfig>,
+        clock: Clock,
+        ids: IdSource,
+        observer: Arc<dyn Observer>,
+    ) -> Result<Self, ServiceError> {
+        Self::start_with(store, (config, ServerOptions::default()), clock, ids, observer).await
+    }
+
+    pub(crate) async fn start_with(
+        store: Arc<dyn Store>,
+        config: (Arc<ServerConfig>, ServerOptions),
         clock: Clock,
         ids: IdSource,
         observer: Arc<dyn Observer>,
@@ -107,6 +120,7 @@ impl Service {
         };
         if context.store.partition().is_some() {
             context.spawn(service.clone().follow_assignment());
+            context.spawn(service.clone().follow_run_transfers());
         }
         Ok(service)
     }
@@ -320,28 +334,6 @@ impl Service {
         shard::explain(&self.shards, key, is_visible).await
     }
 
-    /// Returns the latest holds and waits of a key that have ended, or of all keys that begin with `prefix`.
-    pub async fn history(
-        &self,
-        key: Option<Arc<str>>,
-        prefix: Arc<str>,
-        limit: usize,
-    ) -> Result<Vec<PastTicket>, ServiceError> {
-        self.check_active()?;
-        let context = &self.shards.context;
-        let shard = key.as_deref().map(|key| self.shards.count().shard_of(key));
-        let query = HistoryQuery {
-            shard,
-            key,
-            prefix,
-            limit,
-        };
-        let found = context.store.history(query).await;
-        let found = found.map_err(|error| ServiceError::from(&error))?;
-        self.pace_reads(found.len()).await;
-        Ok(found)
-    }
-
     /// Watches keys that begin with `prefix`: first a snapshot of each shard, then its changes.
     pub fn watch(&self, prefix: Arc<str>) -> Result<WatchStream, ServiceError> {
         self.check_active()?;
@@ -465,7 +457,7 @@ impl Service {
         self.shards.iter().map(|shard| shard.totals()).collect()
     }
 
-    /// The duration of the longest current hold and of the longest current wait. Zero if there is none.
+    /// The duration of the longest current hold and of the longest current wait, except below the permanent prefixes. Zero if there is none.
     #[must_use]
     pub fn longest_hold_and_wait(&self) -> (Duration, Duration) {
         let durations = self.shards.iter().map(|shard| shard.longest_hold_and_wait());

@@ -1,8 +1,10 @@
-//! Follows the assignment of keys to partitions, and hands over the prefixes that an operator moves to another one.
+//! Follows the assignment of keys to partitions, and hands over the prefixes that an operator moves to another one. Copies the runs of
+//! the prefixes that it receives.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use ticketlock_core::job::Run;
 use ticketlock_core::partition::{Assignment, PrefixOwner};
 
 use super::context::error::PREFIX_MOVING;
@@ -11,6 +13,10 @@ use crate::store::journal::{AssignmentVersion, DriverError, Partition};
 
 /// The interval at which the active server reads the assignment.
 const READ_INTERVAL: Duration = Duration::from_millis(400);
+/// Bound: runs that are copied in one step.
+const RUNS_AT_ONCE: usize = 128;
+
+type AnyError = Box<dyn std::error::Error + Send + Sync>;
 
 impl Service {
     pub(super) async fn follow_assignment(self) {
@@ -48,6 +54,55 @@ impl Service {
             }
             self.clock().sleep(READ_INTERVAL).await;
         }
+    }
+
+    /// Runs beside [`follow_assignment`](Self::follow_assignment), because reading another journal can take long.
+    pub(super) async fn follow_run_transfers(self) {
+        let mut failures = 0_u32;
+        while let Some(partition) = self.store().partition().filter(|_| !self.shards.context.is_closed()) {
+            match self.copy_runs(partition).await {
+                Ok(()) => failures = 0,
+                Err(error) => {
+                    failures += 1;
+                    if failures % 100 == 10 {
+                        tracing::warn!(%error, "the runs of a moved prefix cannot be copied, so its jobs with once or sequence wait");
+                    }
+                }
+            }
+            self.clock()
+                .sleep(READ_INTERVAL / if failures == 0 { 4 } else { 1 })
+                .await;
+        }
+    }
+
+    /// Copies the runs from one earlier owner (P4). Order: a transfer only ends if the assignment has not changed since before its runs were
+    /// read, because the prefix may have been there again.
+    async fn copy_runs(&self, partition: &Partition) -> Result<(), AnyError> {
+        let (known, own) = (Arc::clone(&partition.known()), partition.name());
+        let first = known.assignment.run_transfers.iter().find(|it| it.to == own);
+        let Some(first) = first.filter(|_| self.check_active().is_ok()) else {
+            return Ok(());
+        };
+        let mut next = known.assignment.clone();
+        let ending = Vec::from_iter(
+            next.run_transfers
+                .extract_if(.., |it| it.to == own && it.from == first.from),
+        );
+        let mut runs = partition.runs_of(&first.from).await?;
+        runs.retain(|run| {
+            next.owns(own, &run.spec.key) && ending.iter().any(|it| run.spec.key.starts_with(&it.prefix))
+        });
+        let shard_of = |run: &Arc<Run>| self.shards().shard_of(&run.spec.key);
+        runs.sort_by_cached_key(|run| (shard_of(run), run.token));
+        for of_shard in runs.chunk_by(|one, other| shard_of(one) == shard_of(other)) {
+            for (runs, first) in of_shard.chunks(RUNS_AT_ONCE).zip(of_shard) {
+                let shard = self.shards.for_key(&first.spec.key);
+                shard
+                    .change_and_wait(|rules, now, steps| rules.import_runs(runs, now, steps))
+                    .await?;
+            }
+        }
+        Ok(partition.replace(&known, next).await?)
     }
 
     /// Warns about locks on the keys of other partitions, which a restore or a replaced assignment can leave. Those with a stream are ended,
@@ -89,7 +144,7 @@ impl Service {
 
     /// Order: the shards refuse new tickets as soon as the move was read, and are checked after that. The hand-over fails if the assignment
     /// has changed in the meantime, for example because the move was cancelled, or another server has taken over (P2).
-    async fn hand_over_unused(&self, partition: &Partition) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+    async fn hand_over_unused(&self, partition: &Partition) -> Result<(), AnyError> {
         let read = partition.read().await?;
         let (mut next, mut moved) = (read.assignment.clone(), Vec::new());
         for (prefix, owner) in &read.assignment.prefixes {

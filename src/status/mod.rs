@@ -97,6 +97,13 @@ impl ApiError {
         error
     }
 
+    /// Changes the reason of an error about `once` or `sequence`.
+    pub(crate) fn invalid_job(failure: Failure) -> Self {
+        let mut error = Self::later(Reason::InvalidJob, failure.message);
+        error.metadata.extend(failure.metadata);
+        error
+    }
+
     /// Creates the error that ends a session whose client has lost a permission. Clients resume their locks after it, and so learn which
     /// of them are still allowed.
     pub(crate) fn rules_changed(denied: &Failure) -> Self {

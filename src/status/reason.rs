@@ -120,6 +120,7 @@ reasons! {
     later {
         WrongPartition, "WRONG_PARTITION", FailedPrecondition, InvalidKey;
         PrefixMoving, "PREFIX_MOVING", ResourceExhausted, ShardBusy;
+        InvalidJob, "INVALID_JOB", InvalidArgument, InvalidMode;
         RulesChanged, "RULES_CHANGED", Unavailable, StoreUnavailable;
     }
 }

@@ -6,11 +6,13 @@
 //!
 //! Tokens also only increase if a shard has used fewer than 2^20 numbers per second on average.
 
-use ticketlock_core::record::Change;
+use ticketlock_core::options::RequestOptions;
+use ticketlock_core::output::Step;
+use ticketlock_core::record::{Change, Extra, ShardExtras, TicketExtras};
 use ticketlock_core::sharding::ShardCount;
 
 use super::{AcquiredShard, BoxFuture, CommitCallback, CommitLimits, HistoryQuery, PastTicket, Store, StoreError};
-use crate::store::shard_records::ShardRecords;
+use crate::store::shard_records::{ShardRecords, split_extras};
 use crate::sync::Mutex;
 use crate::system::clock::unix_seconds;
 
@@ -23,7 +25,7 @@ pub struct MemoryStore {
 struct StoredShard {
     /// The epoch of the current writer, or 0 if the shard was not acquired yet.
     epoch: u64,
-    records: ShardRecords<()>,
+    records: ShardRecords<Option<Box<TicketExtras>>>,
 }
 
 impl MemoryStore {
@@ -43,14 +45,40 @@ impl MemoryStore {
         }
     }
 
-    /// Commits the changes, and removes them from their buffer.
-    pub(crate) fn commit_now(&self, shard: u32, epoch: u64, changes: &mut Vec<Change>) -> Result<(), StoreError> {
+    /// Commits the changes of the steps, and removes them from there.
+    pub(crate) fn commit_now(&self, shard: u32, epoch: u64, steps: &mut Step) -> Result<(), StoreError> {
+        if steps.extras().is_empty() {
+            return self.apply(shard, epoch, &mut steps.changes, Vec::new());
+        }
+        let (mut changes, extras) = steps.take_changes(steps.changes.len());
+        self.apply(shard, epoch, &mut changes, extras)
+    }
+
+    fn apply(
+        &self,
+        shard: u32,
+        epoch: u64,
+        changes: &mut Vec<Change>,
+        extras: Vec<(usize, Extra)>,
+    ) -> Result<(), StoreError> {
         let mut stored = self.shard(shard)?.lock();
         if epoch != stored.epoch {
             return Err(StoreError::Fenced);
         }
-        for change in changes.drain(..) {
-            stored.records.apply(change, (), unix_seconds);
+        if extras.is_empty() {
+            for change in changes.drain(..) {
+                stored.records.apply(change, None, unix_seconds);
+            }
+            return Ok(());
+        }
+        let (of_tickets, records) = split_extras(extras);
+        let mut of_tickets = of_tickets.into_iter().peekable();
+        for (index, change) in changes.drain(..).enumerate() {
+            let extras = of_tickets.next_if(|it| it.0 == index).map(|it| Box::new(it.1));
+            stored.records.apply(change, extras, unix_seconds);
+        }
+        for record in records {
+            stored.records.apply_extra(record, None);
         }
         Ok(())
     }
@@ -93,8 +121,31 @@ impl Store for MemoryStore {
         })
     }
 
-    fn commit(&self, shard: u32, epoch: u64, mut changes: Vec<Change>, callback: CommitCallback) {
-        callback.report(self.commit_now(shard, epoch, &mut changes));
+    fn can_keep(&self, _options: &RequestOptions) -> bool {
+        true
+    }
+
+    fn take_extras(&self, shard: u32) -> Option<ShardExtras> {
+        let (records, mut extras) = (&self.shard(shard).ok()?.lock().records, ShardExtras::default());
+        let tickets = records.ticket_tags();
+        let tickets = tickets.filter_map(|(ticket, it)| Some((ticket, it.as_deref()?.clone())));
+        (extras.tickets, extras.runs) = (tickets.collect(), records.runs().cloned().collect());
+        Some(extras)
+    }
+
+    fn commit(&self, shard: u32, epoch: u64, changes: Vec<Change>, callback: CommitCallback) {
+        self.commit_with_extras(shard, epoch, changes, Vec::new(), callback);
+    }
+
+    fn commit_with_extras(
+        &self,
+        shard: u32,
+        epoch: u64,
+        mut changes: Vec<Change>,
+        extras: Vec<(usize, Extra)>,
+        callback: CommitCallback,
+    ) {
+        callback.report(self.apply(shard, epoch, &mut changes, extras));
     }
 
     fn as_memory(&self) -> Option<&MemoryStore> {

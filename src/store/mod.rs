@@ -14,7 +14,7 @@ mod types;
 use std::time::Duration;
 
 use ticketlock_core::options::RequestOptions;
-use ticketlock_core::record::{Change, TicketExtras};
+use ticketlock_core::record::{Change, Extra, ShardExtras};
 use ticketlock_core::types::TicketId;
 
 use crate::sync::watch;
@@ -22,6 +22,7 @@ use crate::sync::watch;
 pub use journal::JournalStore;
 pub use memory::MemoryStore;
 pub(crate) use shard_records::shrink_if_sparse;
+pub(crate) use types::extra_bytes;
 pub use types::{
     AcquiredShard, BoxFuture, CommitCallback, CommitLimits, HistoryQuery, PastTicket, Role, StoreError, StoreUsage,
     change_bytes,
@@ -98,8 +99,8 @@ pub trait Store: Send + Sync + 'static {
         Vec::new()
     }
 
-    /// Returns the extras that the tickets of a shard had when it was acquired, or `None` if this store does not keep extras.
-    fn take_extras(&self, _shard: u32) -> Option<Vec<(TicketId, TicketExtras)>> {
+    /// Returns the extras that a shard had when it was acquired, or `None` if this store does not keep extras.
+    fn take_extras(&self, _shard: u32) -> Option<ShardExtras> {
         None
     }
 
@@ -107,14 +108,14 @@ pub trait Store: Send + Sync + 'static {
     /// must not start the next commit of a shard before `callback` was called, unless the store keeps their order.
     fn commit(&self, shard: u32, epoch: u64, changes: Vec<Change>, callback: CommitCallback);
 
-    /// As [`commit`](Self::commit), with the extras of some [`Change::PutTicket`], by their index in `changes`. A store that leaves them out
-    /// forgets the deadline of `revoke --within` at a restart.
+    /// As [`commit`](Self::commit), with the extras of some changes, by their index in `changes`. A store that leaves them out forgets the
+    /// runs of jobs, and the deadline of `revoke --within`, at a restart.
     fn commit_with_extras(
         &self,
         shard: u32,
         epoch: u64,
         changes: Vec<Change>,
-        _extras: Vec<(usize, TicketExtras)>,
+        _extras: Vec<(usize, Extra)>,
         callback: CommitCallback,
     ) {
         self.commit(shard, epoch, changes, callback);

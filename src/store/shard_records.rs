@@ -5,7 +5,10 @@ use std::hash::Hash;
 use std::sync::Arc;
 
 use foldhash::fast::FixedState;
-use ticketlock_core::record::{Change, DelayRecord, EndRecord, OutcomeRecord, Records, TicketRecord};
+use ticketlock_core::job::Run;
+use ticketlock_core::record::{
+    Change, DelayRecord, EndRecord, Extra, OutcomeRecord, Records, TicketExtras, TicketRecord,
+};
 use ticketlock_core::types::{TicketId, Token};
 
 use super::types::{HistoryQuery, PastTicket};
@@ -30,6 +33,7 @@ pub(super) struct ShardRecords<Tag> {
     ends: BTreeMap<u64, Tagged<EndRecord, Tag>>,
     outcomes: BTreeMap<Arc<str>, Tagged<OutcomeRecord, Tag>>,
     delays: BTreeMap<Token, Tagged<DelayRecord, Tag>>,
+    runs: BTreeMap<u64, Tagged<Arc<Run>, Tag>>,
     /// The latest tickets that have ended, in their order.
     past: VecDeque<PastTicket>,
 }
@@ -42,7 +46,19 @@ pub(super) enum RecordKey {
     End(u64),
     Outcome(Arc<str>),
     Delay(Token),
+    Run(u64),
 }
+
+/// A change of one record.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum RecordChange {
+    Plain(Change),
+    /// Never the extras of a ticket, which are a part of its tag.
+    Extra(Extra),
+}
+
+/// The key of the record that a change has written, and the tag of its earlier version.
+pub(super) type Applied<Tag> = (Option<RecordKey>, Option<Tag>);
 
 impl<Tag: Clone + Default> ShardRecords<Tag> {
     /// Creates a shard whose counter starts at `base`.
@@ -57,6 +73,7 @@ impl<Tag: Clone + Default> ShardRecords<Tag> {
             ends: BTreeMap::new(),
             outcomes: BTreeMap::new(),
             delays: BTreeMap::new(),
+            runs: BTreeMap::new(),
             past: VecDeque::new(),
         }
     }
@@ -82,18 +99,38 @@ impl<Tag: Clone + Default> ShardRecords<Tag> {
         (token(&earlier.record) == token(newer)).then_some(&earlier.tag)
     }
 
+    /// Returns the tag of a ticket if the times of `newer` have started with it or before.
+    pub(super) fn tag_of_same_times(&self, newer: &TicketRecord) -> Option<&Tag> {
+        let earlier = self.tickets.get(&newer.ticket)?;
+        newer.continues_times_of(&earlier.record).then_some(&earlier.tag)
+    }
+
+    pub(super) fn delay_tags(&self) -> impl Iterator<Item = (&DelayRecord, &Tag)> {
+        self.delays.values().map(|it| (&it.record, &it.tag))
+    }
+
+    pub(super) fn runs(&self) -> impl Iterator<Item = &Arc<Run>> {
+        self.runs.values().map(|it| &it.record)
+    }
+
+    pub(super) fn apply_extra(&mut self, extra: Extra, tag: Tag) -> Applied<Tag> {
+        match extra {
+            Extra::PutRun(record) => {
+                let key = record.number;
+                let earlier = self.runs.insert(key, Tagged { record, tag });
+                (Some(RecordKey::Run(key)), earlier.map(|it| it.tag))
+            }
+            Extra::DeleteRun(number) => (None, self.runs.remove(&number).map(|it| it.tag)),
+            _ => unreachable!("{extra:?} has no record of its own"),
+        }
+    }
+
     pub(super) fn ticket_tags(&self) -> impl Iterator<Item = (TicketId, &Tag)> {
         self.tickets.iter().map(|(ticket, it)| (*ticket, &it.tag))
     }
 
-    /// Applies a change, which was committed at the time `unix_seconds`. Returns the key of the record that was written, and the tag of its
-    /// earlier version.
-    pub(super) fn apply(
-        &mut self,
-        change: Change,
-        tag: Tag,
-        unix_seconds: impl Fn() -> u64,
-    ) -> (Option<RecordKey>, Option<Tag>) {
+    /// Applies a change, which was committed at the time `unix_seconds`.
+    pub(super) fn apply(&mut self, change: Change, tag: Tag, unix_seconds: impl Fn() -> u64) -> Applied<Tag> {
         fn put<K: Ord, R, T>(records: &mut BTreeMap<K, Tagged<R, T>>, key: K, record: R, tag: T) -> Option<T> {
             records.insert(key, Tagged { record, tag }).map(|earlier| earlier.tag)
         }
@@ -151,8 +188,12 @@ impl<Tag: Clone + Default> ShardRecords<Tag> {
     }
 
     /// Returns the tag of a record, and the change that writes it again.
-    pub(super) fn get(&self, key: &RecordKey) -> Option<(&Tag, Change)> {
-        Some(match key {
+    pub(super) fn get(&self, key: &RecordKey) -> Option<(&Tag, RecordChange)> {
+        let (tag, change) = match key {
+            RecordKey::Run(key) => {
+                let it = self.runs.get(key)?;
+                return Some((&it.tag, RecordChange::Extra(Extra::PutRun(Arc::clone(&it.record)))));
+            }
             RecordKey::Mark => (&self.mark.tag, Change::Mark(self.mark.record)),
             RecordKey::Ticket(key) => {
                 let it = self.tickets.get(key)?;
@@ -170,7 +211,8 @@ impl<Tag: Clone + Default> ShardRecords<Tag> {
                 let it = self.delays.get(key)?;
                 (&it.tag, Change::PutDelay(it.record.clone()))
             }
-        })
+        };
+        Some((tag, RecordChange::Plain(change)))
     }
 
     /// Replaces the mark without writing it. The shard writes it before it uses a higher number.
@@ -185,6 +227,7 @@ impl<Tag: Clone + Default> ShardRecords<Tag> {
             .chain(self.ends.keys().copied().map(RecordKey::End))
             .chain(self.outcomes.keys().cloned().map(RecordKey::Outcome))
             .chain(self.delays.keys().copied().map(RecordKey::Delay))
+            .chain(self.runs.keys().copied().map(RecordKey::Run))
     }
 
     /// Returns a copy of all records, for the recovery of the shard.
@@ -208,4 +251,16 @@ pub(crate) fn shrink_if_sparse<K: Eq + Hash, V>(map: &mut HashMap<K, V, FixedSta
     if map.capacity() > 512 + 8 * map.len() {
         map.shrink_to_fit();
     }
+}
+
+/// Divides the extras of a commit into those of its tickets, by the index of their change, and those with a record of their own.
+pub(super) fn split_extras(extras: Vec<(usize, Extra)>) -> (Vec<(usize, TicketExtras)>, Vec<Extra>) {
+    let (mut of_tickets, mut records) = (Vec::new(), Vec::new());
+    for (index, extra) in extras {
+        match extra {
+            Extra::Ticket(extras) => of_tickets.push((index, extras)),
+            record => records.push(record),
+        }
+    }
+    (of_tickets, records)
 }

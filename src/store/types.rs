@@ -4,7 +4,8 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use ticketlock_core::record::{Change, EndReason, Records, TicketEnd};
+use ticketlock_core::job::Job;
+use ticketlock_core::record::{Change, EndReason, Extra, Records, TicketEnd};
 use ticketlock_core::types::{LockSpec, LostReason, TicketId, Token};
 
 use crate::sync::oneshot;
@@ -163,16 +164,17 @@ pub enum StoreError {
     Corrupt(String),
 }
 
+/// The size of all numbers and lengths of a record.
+const RECORD_OVERHEAD: usize = 128;
+
 /// The estimated size of a change in a store. The actual size is never larger.
 #[must_use]
 pub fn change_bytes(change: &Change) -> usize {
-    /// The size of all numbers and lengths of a record.
-    const RECORD_OVERHEAD: usize = 128;
     /// The size of all numbers of a claim.
     const CLAIM_BYTES: usize = 32;
     let text = match change {
         Change::Mark(_) | Change::DeleteEnd(_) | Change::DeleteDelay(_) => 0,
-        Change::DeleteTicket(_, end) => end.outcome.note.len() + end.reason.as_ref().map_or(0, reason_bytes),
+        Change::DeleteTicket(_, end) => end_bytes(end),
         Change::PutTicket(ticket) => {
             // Each re-entry has its own request.
             let reentries = ticket.claims.iter().filter(|it| !Arc::ptr_eq(&it.spec, &ticket.spec));
@@ -186,6 +188,24 @@ pub fn change_bytes(change: &Change) -> usize {
         Change::PutDelay(delay) => delay.key.len() + delay.owner.len(),
     };
     RECORD_OVERHEAD + text
+}
+
+/// As [`change_bytes`].
+pub(crate) fn extra_bytes(extra: &Extra) -> usize {
+    let job_bytes = |job: &Job| job.once.as_deref().map_or(0, str::len);
+    let text = match extra {
+        Extra::Ticket(it) => {
+            let revoke = it.revoke.as_ref().map_or(0, |it| it.by.len() + it.message.len());
+            revoke + it.job.as_deref().map_or(0, job_bytes)
+        }
+        Extra::PutRun(run) => spec_bytes(&run.spec) + job_bytes(&run.job) + end_bytes(&run.end),
+        _ => 0,
+    };
+    RECORD_OVERHEAD + text
+}
+
+fn end_bytes(end: &TicketEnd) -> usize {
+    end.outcome.note.len() + end.reason.as_ref().map_or(0, reason_bytes)
 }
 
 fn spec_bytes(spec: &LockSpec) -> usize {

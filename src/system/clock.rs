@@ -2,7 +2,7 @@
 //!
 //! All timers and leases use the monotonic clock of tokio, so tests and simulations can pause and advance the time of the whole
 //! server. The wall clock is read for the start of the counters, and for times that people see. The only decisions that depend on it are
-//! the end of a manual hold and the deadline of a revoke, and only after a restart.
+//! an earlier end of a manual hold or a revoke, and only after a restart.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

@@ -73,15 +73,19 @@ metrics! {
     WAITERS = Gauge, "ticketlock_waiters", [],
         "Tickets that wait in a queue now.";
     OLDEST_HOLD = Gauge, "ticketlock_oldest_hold_seconds", [],
-        "Time for which the oldest lock has been held, except those taken by hand. 0 if no lock is held.";
+        "Time for which the oldest lock has been held, except those taken by hand or below permanent-prefixes. 0 if no lock is held.";
     OLDEST_WAIT = Gauge, "ticketlock_oldest_wait_seconds", [],
-        "Time for which the oldest waiter has been waiting. 0 if nobody waits.";
+        "Time for which the oldest waiter has been waiting, except below permanent-prefixes. 0 if nobody waits.";
     KEYS = Gauge, "ticketlock_keys", [],
         "Keys that somebody holds or waits for, or that are blocked by a lock_delay or min_hold.";
     SHARD_TICKETS = Gauge, "ticketlock_shard_tickets", ["shard", "state"],
         "Tickets of each shard by state: holding, waiting.";
     LOSSES = Counter, "ticketlock_losses_total", ["reason"],
         "Locks that ended without an unlock, by reason: expired, disconnected, revoked, max_hold, not_acked.";
+    RUNS = Counter, "ticketlock_runs_total", ["outcome"],
+        "Recorded runs of jobs, such as those of `ticketlock lock`, by result: success, failure, lost, unspecified.";
+    FORGOTTEN_JOB_KEYS = Counter, "ticketlock_forgotten_job_keys_total", [],
+        "Keys whose successes with once or sequence were forgotten because of job-keys-max, so that these jobs can run again.";
     RENEWALS = Counter, "ticketlock_renewals_total", ["outcome"],
         "Renewals requested by clients, by result: renewed, not_held, invalid_ttl.";
     UNLOCKS = Counter, "ticketlock_unlocks_total", ["outcome"],

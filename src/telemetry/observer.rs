@@ -3,10 +3,12 @@
 //! The service calls it while a shard is locked, so it must return quickly. Frequent events are logged at level `debug`, and
 //! events that matter to operators at `info` or above.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use ticketlock_core::job::Run;
 use ticketlock_core::output::{KeyEvent, KeyEventKind};
-use ticketlock_core::types::{LockSpec, LostReason, TicketId, Time};
+use ticketlock_core::types::{LockSpec, LostReason, OutcomeStatus, TicketId, Time};
 use tracing::{debug, error, info, warn};
 
 use super::histograms::gauge_value_of_size;
@@ -30,6 +32,39 @@ impl Observer for Telemetry {
         };
         if is_logged {
             log_key_event(key_event);
+        }
+    }
+
+    fn run_ended(&self, run: &Run, forgotten_keys: &[Arc<str>]) {
+        let outcome = match run.end.outcome.status {
+            _ if run.end.reason.is_some() => "lost",
+            OutcomeStatus::Success => "success",
+            OutcomeStatus::Failure => "failure",
+            OutcomeStatus::Unspecified | OutcomeStatus::Lost => "unspecified",
+        };
+        self.recorder.counter(&names::RUNS, &[outcome]).increment(1);
+        if outcome == "failure" && self.losses_log.admits(self.clock.now()) {
+            let (key, owner, note) = (&*run.spec.key, &*run.spec.owner, &*run.end.outcome.note);
+            let (client, metadata) = client_and_metadata(&run.spec);
+            info!(
+                key,
+                owner,
+                client,
+                metadata,
+                once = run.job.once.as_deref(),
+                note,
+                "job failed"
+            );
+        }
+        for key in forgotten_keys {
+            self.recorder.counter(&names::FORGOTTEN_JOB_KEYS, &[]).increment(1);
+            if self.losses_log.admits(self.clock.now()) {
+                let key = &**key;
+                warn!(
+                    key,
+                    "--job-keys-max is reached: the successes of this key are forgotten, so its jobs can run again"
+                );
+            }
         }
     }
 

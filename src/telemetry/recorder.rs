@@ -66,6 +66,10 @@ impl Recorder {
         for kind in ["fenced", "unavailable", "unknown", "corrupt"] {
             self.counter(&names::STORE_FAILURES, &[kind]).increment(0);
         }
+        for outcome in ["success", "failure", "lost", "unspecified"] {
+            self.counter(&names::RUNS, &[outcome]).increment(0);
+        }
+        self.counter(&names::FORGOTTEN_JOB_KEYS, &[]).increment(0);
         self.counter(&names::TAKEOVERS, &[]).increment(0);
         for reason in Reason::ALL {
             self.counter(&names::ERRORS, &[reason.name()]).increment(0);

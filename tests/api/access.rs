@@ -125,7 +125,12 @@ async fn call(locks: &mut LockClient, method: &str, identity: Option<&str>, key:
         }
         "GetHistory" => {
             let (key, prefix, limit) = (key.into(), String::new(), 1);
-            let history = v1::GetHistoryRequest { key, prefix, limit };
+            let history = v1::GetHistoryRequest {
+                key,
+                prefix,
+                limit,
+                ..Default::default()
+            };
             locks.get_history(with_token(identity, history)).await.map(drop)
         }
         "CheckToken" => {

@@ -5,6 +5,7 @@
 mod configuration;
 mod counter;
 mod interruptions;
+mod jobs;
 mod lock;
 mod logs;
 mod options;

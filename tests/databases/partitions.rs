@@ -108,6 +108,25 @@ fn partitions_are_restored_in_etcd() {
     check_restore(DatabaseKind::Etcd);
 }
 
+/// The prefix moves on before its second owner has a server that could copy the runs.
+#[test]
+fn runs_follow_their_keys() {
+    for kind in [DatabaseKind::Postgres, DatabaseKind::Etcd] {
+        let database = Database::start(kind, None);
+        let it = Installation::new(&database, kind, "it");
+        let [default, second, third] = ["default", "second", "third"].map(|name| it.serve(name));
+        ask(&default, "lock jobs/report --once monday true", 0);
+        drop(second);
+        it.run("move jobs/ second", 0);
+        it.run("move jobs/ third", 0);
+        ask(&third, "lock jobs/report --once monday --wait 60s false", 0);
+        ask(&third, "lock jobs/report --once tuesday true", 0);
+        it.run("move jobs/ default", 0);
+        ask(&default, "lock jobs/report --once tuesday --wait 60s false", 0);
+        assert_eq!(ask(&default, "history jobs/report", 0).matches("once=").count(), 2);
+    }
+}
+
 #[test]
 fn a_lost_assignment_is_only_created_on_request() {
     let database = Database::start(DatabaseKind::Postgres, None);

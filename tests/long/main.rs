@@ -4,6 +4,7 @@
 //! with `cargo test --test long recovery::`.
 
 mod failovers;
+mod jobs;
 mod outside;
 mod overload;
 mod partitions;

@@ -95,6 +95,15 @@ class MixedVersionsTest(unittest.TestCase):
     def test_servers_take_over_from_each_other(self) -> None:
         subprocess.run([*CARGO_TEST.split(), "--test=take_over", "with_"], cwd=ROOT, env=os.environ | {"RELEASE_BIN": self.old}, check=True)
 
+    def test_the_release_opens_runs_and_refuses_jobs(self) -> None:
+        jobs = [["--once", "monday"], ["--newest", "--sequence", "1"]]
+        for program, status in [(PRESENT, 0), (self.old, 64), (PRESENT, 0)]:
+            with Server(program, f"file:{self.folder}") as server:
+                for options in jobs:
+                    done = run(PRESENT, "lock", "job", *options, "true", env=server.environment)
+                    self.assertEqual((done.returncode, "too old" in done.stderr), (status, status != 0), done.stderr)
+                self.assertEqual(run(PRESENT, "lock", "job", "true", env=server.environment).returncode, 0)
+
     def test_the_release_opens_a_directory_of_this_version(self) -> None:
         stored_locks.write(PRESENT, self.folder)
         output_of("tar", "-xf", "killed.tar.gz", cwd=self.folder)

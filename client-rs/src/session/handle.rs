@@ -22,6 +22,14 @@ pub(crate) struct LockHandle {
 }
 
 impl LockHandle {
+    /// Lets the next unlock report that `max_hold` has ended the work.
+    pub(crate) fn set_max_hold_reached(&self) {
+        self.session.update(|state| {
+            let entry = state.locks.get_mut(&self.id);
+            entry.into_iter().for_each(|it| it.is_max_hold_reached = true);
+        });
+    }
+
     /// Starts the unlock. Returns false if the lock has ended already, or is being unlocked.
     pub(crate) fn unlock(&self, outcome: Outcome) -> bool {
         let unfinished = UnfinishedUnlock::new(&self.inner);

@@ -10,6 +10,7 @@ use ticketlock_proto::v1;
 
 use crate::convert;
 use crate::lock_options::LockOptions;
+use crate::types::Mode;
 
 /// Bound: the number of calls in one message.
 const CALLS_MAX: usize = 1_000;
@@ -26,6 +27,7 @@ pub(super) struct UnlockCall {
     pub fencing_token: u64,
     pub outcome: Option<v1::Outcome>,
     pub abandoned: bool,
+    pub max_hold_reached: bool,
 }
 
 impl Outbox {
@@ -40,7 +42,10 @@ impl Outbox {
 
     /// Adds a `LockRequest`, which requests the lock or resumes an earlier request.
     pub(super) fn lock(&mut self, id: u64, options: &LockOptions, attach: v1::AttachMode) {
-        let (mode, permits, capacity) = convert::mode_to_wire(options.mode);
+        let (mode, permits, capacity) = match options.mode {
+            Mode::Exclusive if options.depends_on_runs() => (v1::LockMode::ExclusiveJob.into(), 0, 0),
+            mode => convert::mode_to_wire(mode),
+        };
         let policy = options.on_disconnect.map(convert::on_disconnect_to_wire);
         let (on_disconnect, grace) = policy.unwrap_or((v1::OnDisconnect::Grace.into(), None));
         let client_renews = true;
@@ -71,6 +76,7 @@ impl Outbox {
             it.merge(&v1::UnlockRequest {
                 outcome: call.outcome.clone(),
                 abandoned: call.abandoned,
+                max_hold_reached: call.max_hold_reached,
                 ..v1::UnlockRequest::default()
             })
         });
@@ -110,6 +116,9 @@ fn further_options(options: &LockOptions) -> v1::LockRequest {
         events: (events != v1::EventOptions::default()).then_some(events),
         min_hold: non_zero(options.min_hold),
         newest: options.newest,
+        once: options.once.clone(),
+        sequence: options.sequence,
+        record_run: options.record_run,
         ..v1::LockRequest::default()
     }
 }

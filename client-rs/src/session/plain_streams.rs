@@ -258,7 +258,11 @@ async fn next_reply(opening: &mut Option<OpenFuture>) -> Result<LockReply, Error
 async fn open(inner: Arc<ClientState>, request: v1::LockRequest) -> Result<LockReply, Error> {
     let mode = request.attach.map(|it| it.mode());
     let does_not_wait = request.wait_timeout.is_some_and(|it| convert::duration(it).is_zero());
-    if does_not_wait && request.on_disconnect() == v1::OnDisconnect::Lease && mode != Some(v1::AttachMode::Only) {
+    if does_not_wait
+        && request.sequence.is_none()
+        && request.on_disconnect() == v1::OnDisconnect::Lease
+        && mode != Some(v1::AttachMode::Only)
+    {
         return Ok(LockReply::Answer(try_lock(&inner, request).await));
     }
     // A holder sends no renewals until this call is answered.
@@ -288,6 +292,8 @@ async fn try_lock(inner: &Arc<ClientState>, request: v1::LockRequest) -> Result<
         max_hold: request.max_hold,
         metadata: request.metadata,
         min_hold: request.min_hold,
+        once: request.once,
+        record_run: request.record_run,
     };
     let call = |channel, request| async move { LockServiceClient::new(channel).try_lock(request).await };
     let answer: v1::TryLockResponse = inner.unary(request, call).await?;

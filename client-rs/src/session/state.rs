@@ -127,6 +127,8 @@ pub(super) struct LockEntry<C> {
     pub is_unlocking: bool,
     /// The lease has ended without a renewal, so the unlock counts as a loss.
     pub has_expired: bool,
+    /// The caller has ended its work because of `max_hold`.
+    pub is_max_hold_reached: bool,
     /// The request was sent, so the server may know it.
     pub was_sent: bool,
     /// The request was sent again on a later stream.
@@ -406,7 +408,10 @@ impl<C: LockObserver> SessionState<C> {
     /// Reports to the caller that a request has failed. Removes the request, unless an unlock is in progress.
     pub(super) fn report_refusal(&mut self, id: u64, error: Error) {
         let Some(entry) = self.locks.get_mut(&id) else { return };
-        entry.report_error(error);
+        entry.report_error(match error.reason() {
+            "INVALID_MODE" if entry.options.depends_on_runs() => Error::too_old_for("once and sequence"),
+            _ => error,
+        });
         if !entry.is_unlocking {
             self.locks.remove(&id);
         }
@@ -427,6 +432,7 @@ impl<C: LockObserver> LockEntry<C> {
             phase: Phase::Waiting { is_queued: false },
             is_unlocking: false,
             has_expired: false,
+            is_max_hold_reached: false,
             was_sent: false,
             is_resumed: false,
             is_backing_off: false,

@@ -240,6 +240,7 @@ impl Drop for SessionTask {
             if entry.was_sent {
                 let call = unlock_call(entry, &Outcome::default());
                 requests.push(v1::UnlockRequest {
+                    max_hold_reached: call.max_hold_reached,
                     key: entry.options.key.clone(),
                     owner: self.owner.clone(),
                     fencing_token: call.fencing_token,

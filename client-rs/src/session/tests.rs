@@ -324,6 +324,9 @@ fn calls_contain_all_options() {
         max_hold: Some(seconds(6)),
         min_hold: seconds(7),
         newest: true,
+        once: Some("monday".to_owned()),
+        sequence: Some(0),
+        record_run: true,
         metadata: [("n".to_owned(), long.clone()), ("empty".to_owned(), String::new())].into(),
         report_contention: true,
         ..lock_options()
@@ -356,6 +359,9 @@ fn calls_contain_all_options() {
         min_hold: wire(seconds(7)),
         newest: true,
         client_renews: true,
+        once: Some("monday".to_owned()),
+        sequence: Some(0),
+        record_run: true,
     };
     let mut outbox = Outbox::default();
     outbox.lock(300, &options, v1::AttachMode::Only);
@@ -374,6 +380,7 @@ fn many_calls_are_split_into_messages() {
         fencing_token: 0,
         outcome: None,
         abandoned: false,
+        max_hold_reached: false,
     };
     let mut large = lock_options();
     large.metadata = (0..900).map(|name| (name.to_string(), String::new())).collect();

@@ -93,5 +93,6 @@ pub(super) fn unlock_call<C>(entry: &LockEntry<C>, outcome: &Outcome) -> UnlockC
         fencing_token,
         outcome,
         abandoned: entry.has_expired,
+        max_hold_reached: entry.is_max_hold_reached,
     }
 }

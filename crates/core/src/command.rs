@@ -159,7 +159,7 @@ pub enum TryReply {
     Granted(Granted),
     /// The lock was not granted, and nothing has changed.
     Refused {
-        /// `WouldWait`, or `NotHeld` if this request has already ended.
+        /// `WouldWait`, `NotHeld` if this request has already ended, or `Replaced` if its job is done (R2).
         reason: RefusedReason,
         /// The reason why the request would have to wait; only set for `WouldWait`.
         obstacle: Option<Obstacle>,

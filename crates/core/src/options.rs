@@ -7,6 +7,7 @@ use core::ops::{Deref, DerefMut};
 use core::time::Duration;
 
 use crate::command::{Command, LockRequest, Unlock};
+use crate::job::Job;
 use crate::types::{KeptBy, LockSpec, Outcome, OutcomeStatus};
 
 /// The options of a request. Each claim keeps those of the request that was last attached to it.
@@ -19,16 +20,21 @@ pub struct RequestOptions {
     pub kept_by: KeptBy,
     /// For a lock on a session: the further time to acknowledge its grant, as long as the stream is open (G3).
     pub ack_patience: Duration,
+    /// For a lock: its hold is recorded as a run (R1).
+    pub job: Option<Arc<Job>>,
+    /// For an unlock: the client has ended its work because of `max_hold`, so the hold counts as lost, but has no lock delay (G4).
+    pub is_max_hold_reached: bool,
     /// For an unlock: the client has died or lost the lock, so its request ends as after a disconnect (T7).
     pub is_abandoned: bool,
 }
 
 impl RequestOptions {
-    /// Returns the options that must survive a restart. The others end with the stream, or with the command.
+    /// Returns the options that must survive a restart. A request is safe without the others.
     #[must_use]
     pub fn lasting(&self) -> Self {
         Self {
             is_manual: self.is_manual,
+            job: self.job.clone().filter(|it| it.has_conditions()),
             ..Self::default()
         }
     }
@@ -115,7 +121,7 @@ impl LockRequest {
 }
 
 impl Unlock {
-    /// Adds options, of which only `is_abandoned` applies to an unlock.
+    /// Adds options, of which only those for an unlock apply.
     #[must_use]
     #[inline]
     pub fn with(self, options: RequestOptions) -> WithOptions<Self> {

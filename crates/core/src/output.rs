@@ -7,7 +7,8 @@ use core::time::Duration;
 
 use crate::command::Reply;
 use crate::deadlock::DeadlockStep;
-use crate::record::{Change, Revoke, TicketExtras};
+use crate::job::Run;
+use crate::record::{Change, Extra, Revoke};
 use crate::types::{LockSpec, LostReason, Outcome, RefusedReason, StreamId, TicketId, Time, Token};
 
 /// The result of a command, or of timers that have expired.
@@ -19,12 +20,16 @@ pub struct Step {
     pub reply: Reply,
     /// The changes to persist before anything else of this step becomes visible (G1).
     pub changes: Vec<Change>,
-    /// The extras of those [`Change::PutTicket`] that have some, by their index in `changes`.
-    pub(crate) extras: Vec<(usize, TicketExtras)>,
+    /// Each with the index of its change in `changes`, in this order.
+    pub(crate) extras: Vec<(usize, Extra)>,
     /// The time at which the latest step was created.
     pub(crate) now: Time,
     /// The events to send, in this order.
     pub(crate) effects: VecDeque<Effect>,
+    /// The details of those effects that have some, by the number of the effect.
+    pub(crate) details: VecDeque<(usize, EffectDetails)>,
+    /// The number of the first of `effects`.
+    pub(crate) first_effect: usize,
     /// The leases that start when the step is released: the ticket and its TTL, for each grant that this step reports.
     pub(crate) lease_starts: VecDeque<(TicketId, Duration)>,
     /// The numbers of `effects` and `lease_starts` of each step that is not released yet.
@@ -34,12 +39,25 @@ pub struct Step {
 }
 
 impl Step {
-    /// Removes the first `count` changes for a commit. Also returns the extras of their tickets, with the index of each change.
-    pub fn take_changes(&mut self, count: usize) -> (Vec<Change>, Vec<(usize, TicketExtras)>) {
+    /// Returns the extras that are not taken yet, each with the index of its change.
+    #[must_use]
+    #[inline]
+    pub fn extras(&self) -> &[(usize, Extra)] {
+        &self.extras
+    }
+
+    /// Removes the first `count` changes for a commit, together with their extras.
+    pub fn take_changes(&mut self, count: usize) -> (Vec<Change>, Vec<(usize, Extra)>) {
         let taken = self.extras.partition_point(|(index, _)| *index < count);
         let extras = self.extras.drain(..taken).collect();
         self.extras.iter_mut().for_each(|(index, _)| *index -= count);
         (self.changes.drain(..count).collect(), extras)
+    }
+
+    /// Adds details to the latest effect.
+    pub(crate) fn add_details(&mut self, details: EffectDetails) {
+        let number = self.first_effect + self.effects.len() - 1;
+        self.details.push_back((number, details));
     }
 
     /// Returns the streams that will receive a grant of the latest step.
@@ -67,6 +85,27 @@ pub enum Effect {
     },
     /// Send an event to the watchers of the key, and update metrics and logs.
     Publish(KeyEvent),
+}
+
+/// The facts about an [`Effect`] for which its released types have no room.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct EffectDetails {
+    /// For a refusal with `Replaced`: a run with the same `once` has succeeded, and not a newer request has come (R2).
+    pub is_done: bool,
+    /// For the published end of a hold: its record (R1).
+    pub run: Option<Arc<Run>>,
+    /// The keys with a binding run that were forgotten to make room for it.
+    pub forgotten_keys: Vec<Arc<str>>,
+}
+
+impl EffectDetails {
+    pub(crate) fn done() -> Self {
+        Self {
+            is_done: true,
+            ..Self::default()
+        }
+    }
 }
 
 /// An event for the stream that follows a ticket.

@@ -5,8 +5,9 @@
 //! - P2: only [`Assignment::hand_over`] changes the owner of a key. Whoever has taken over the journal of the owner last calls this,
 //!   when the prefix accepts no new tickets and has none left.
 //! - P3: the tokens of the new owner are greater than [`Assignment::last_token`], and so than all earlier tokens of the key.
+//! - P4: the runs of a key follow it. Until its owner has copied them, it accepts no request that depends on them.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -32,6 +33,17 @@ pub struct Assignment {
     pub addresses: BTreeMap<String, Vec<String>>,
     /// No partition has assigned a greater token to a key that it has handed over.
     pub last_token: u64,
+    /// The runs that partitions still have to copy from the earlier owners of their keys (P4).
+    pub run_transfers: BTreeSet<RunTransfer>,
+}
+
+/// The runs of the keys with a prefix, on their way to another partition.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub struct RunTransfer {
+    pub to: String,
+    pub from: String,
+    pub prefix: String,
 }
 
 /// The partition that owns the keys of a prefix.
@@ -167,9 +179,37 @@ impl Assignment {
         self.find(key).is_some_and(|(_, owner)| owner.partition == partition)
     }
 
+    /// Returns true if a partition does not have all runs of a key yet (P4).
+    #[must_use]
+    pub fn lacks_runs(&self, partition: &str, key: &str) -> bool {
+        let mut transfers = self.run_transfers.iter();
+        transfers.any(|it| it.to == partition && key.starts_with(&it.prefix))
+    }
+
+    /// The next owner needs the runs of the present one, and those that the present one has not copied yet.
+    fn add_run_transfers(&mut self, prefix: &str, owner: &str, target: &str) {
+        let missing = self.run_transfers.iter().filter(|it| it.to == owner);
+        let missing = missing.filter_map(
+            |it| match (it.prefix.starts_with(prefix), prefix.starts_with(&it.prefix)) {
+                (true, _) => Some((it.from.as_str(), it.prefix.as_str())),
+                (false, is_inside) => is_inside.then_some((it.from.as_str(), prefix)),
+            },
+        );
+        let sources = missing.chain([(owner, prefix)]).filter(|(from, _)| *from != target);
+        let added = Vec::from_iter(sources.map(|(from, prefix)| RunTransfer {
+            to: target.into(),
+            from: from.into(),
+            prefix: prefix.into(),
+        }));
+        self.run_transfers.extend(added);
+    }
+
     /// Completes the move of a prefix (P2). `last_token` is the greatest number that its owner has assigned.
     pub fn hand_over(&mut self, prefix: &str, last_token: u64) {
-        if let Some(target) = self.prefixes.get(prefix).and_then(|owner| owner.moving_to.clone()) {
+        if let Some(owner) = self.prefixes.get(prefix).cloned()
+            && let Some(target) = owner.moving_to
+        {
+            self.add_run_transfers(prefix, &owner.partition, &target);
             self.set_owner(prefix, PrefixOwner::new(target, None));
             self.last_token = self.last_token.max(last_token);
         }

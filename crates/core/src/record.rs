@@ -1,7 +1,7 @@
 //! The records that a store keeps for a shard: one for each ticket, remembered end and pending outcome.
 //!
-//! Records contain durations but no points in time, because leases, timeouts and delays start again after a restart (T4). The
-//! exceptions are a [`Revoke`], and active periods: the times between the start of a server and its end.
+//! Records contain durations but no points in time, because a monotonic clock does not survive a restart (T4). The exceptions are a
+//! [`Revoke`], and active periods: the times between the start of a server and its end.
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -10,6 +10,7 @@ use core::time::Duration;
 
 use smallvec::SmallVec;
 
+use crate::job::{Job, Run};
 use crate::types::{LockSpec, LostReason, Mode, Outcome, RefusedReason, RequestId, TicketId, Token};
 
 /// A change to the records of a shard.
@@ -52,11 +53,58 @@ pub struct TicketRecord {
     pub seen_in: ActivePeriod,
 }
 
+impl TicketRecord {
+    /// Returns true if the ticket has a time from which a recovery deducts what has passed (T4).
+    #[must_use]
+    #[inline]
+    pub fn has_running_time(&self) -> bool {
+        match self.hold {
+            Some(_) => self.spec.max_hold.is_some() || !self.spec.min_hold.is_zero() || self.spec.is_manual(),
+            None => self.spec.wait_timeout.is_some(),
+        }
+    }
+
+    /// Returns true if its times have started with an earlier version of this record, and false if they start with this one.
+    #[must_use]
+    pub fn continues_times_of(&self, earlier: &Self) -> bool {
+        let token = |record: &Self| record.hold.as_ref().map(|hold| hold.token);
+        match self.spec.is_manual() {
+            true => self.spec == earlier.spec,
+            false => token(self) == token(earlier),
+        }
+    }
+}
+
+/// A change for which the released [`Change`] has no variant. It is committed together with one of those.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Extra {
+    /// Belongs to a [`Change::PutTicket`].
+    Ticket(TicketExtras),
+    /// Inserts the record. Its `number` is new.
+    PutRun(Arc<Run>),
+    /// Deletes the run with this number.
+    DeleteRun(u64),
+}
+
+/// What a store keeps for a shard beside its [`Records`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ShardExtras {
+    pub tickets: Vec<(TicketId, TicketExtras)>,
+    pub runs: Vec<Arc<Run>>,
+    /// The time in which servers were active since the times of a ticket have started. It must never be more than has really passed.
+    pub spent_by_tickets: Vec<(TicketId, Duration)>,
+    /// The same for the lock delays of these keys and tokens.
+    pub spent_by_delays: Vec<(Arc<str>, Token, Duration)>,
+}
+
 /// The facts about a ticket for which the released [`TicketRecord`] has no field. They are written, replaced and deleted with that record.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TicketExtras {
     pub revoke: Option<Revoke>,
+    pub job: Option<Arc<Job>>,
     /// For a grant that is not acknowledged: the highest ticket that may receive its `previous_outcome` if it is withdrawn (G5). `None`
     /// stands for the number before its token.
     pub outcome_last_ticket: Option<u64>,
@@ -158,7 +206,7 @@ pub struct DelayRecord {
     pub owner: Arc<str>,
     pub mode: Mode,
     pub permit_slot: Option<u32>,
-    /// The length of the delay. It starts again after a restart, but complete active periods are deducted.
+    /// The length of the delay. A recovery deducts the time in which servers were active.
     pub duration: Duration,
     /// The active period in which the delay has started.
     pub started_in: ActivePeriod,

@@ -268,7 +268,7 @@ pub enum RefusedReason {
     Cancelled,
     /// An operator has removed the ticket from the queue.
     Revoked,
-    /// A newer request for the key has replaced this one (Q6).
+    /// Another request for the key has taken the place of this one: a newer one (Q6, R3), or one that has done its job (R2).
     Replaced,
     /// The wait would cause a deadlock (I3).
     Deadlock,

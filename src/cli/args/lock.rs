@@ -22,11 +22,11 @@ Examples:
   # At most four builds run at the same time:
   ticketlock lock builds --permits 1 --capacity 4 -- cargo build
 
-  # Cron starts this job on several hosts that use one server, and it runs once:
-  ticketlock lock jobs/report --quiet --no-wait --min-hold 1m -- ./report.sh
+  # Cron starts this job on several hosts that use one server, and it succeeds once a day:
+  ticketlock lock jobs/report --once \"$(date -u +%F)\" -- ./report.sh
 
-  # If several deployments wait, only the latest one runs:
-  ticketlock lock deploy/web --newest -- ./deploy.sh
+  # An older deployment never runs after a newer one:
+  ticketlock lock deploy/web --newest --sequence \"$CI_PIPELINE_IID\" -- ./deploy.sh
 
   # In a script, hold a lock without a command:
   token=$(ticketlock lock deploy --detach --ttl 5m) || exit
@@ -54,6 +54,7 @@ cannot be ended.
 
 Exit status:
   that of the command, or 128+n if signal n ended it
+  0    also if the job had already succeeded (--once)
   64   wrong usage, or the server rejected a value
   69   no server is available
   75   the lock was not acquired (change this code with -E)
@@ -91,13 +92,24 @@ pub struct LockArgs {
     /// Fail immediately if the lock is not free.
     #[arg(short, long, aliases = ["nonblocking", "nonblock", "nb"])]
     pub no_wait: bool,
-    /// Block the lock for at least this time after it was acquired, even if the command ends earlier, up to 24h. Use it with
-    /// `--no-wait`, so that a job that several hosts start at almost the same time runs only once.
+    /// Run the command unless it has already succeeded for this key with this ID, such as the date. In that case, exit silently with 0.
+    ///
+    /// While another host runs it, this one waits, and runs it if the other one fails or dies. A job that dies between its work and the
+    /// release of its lock runs twice. With `--detach`, `ticketlock unlock` reports the success, and a job that has already succeeded
+    /// gives the status of `-E`.
+    #[arg(long, value_name = "ID", conflicts_with_all = ["shared", "permits"], value_parser = parse_once)]
+    pub once: Option<String>,
+    /// Block the lock for at least this time after it was acquired, even if the command ends earlier, up to 24h. With
+    /// `--no-wait`, this limits how often a command can run.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub min_hold: Option<Duration>,
     /// Cancel an older request that is still waiting for the same key and also used this option.
     #[arg(long, conflicts_with = "no_wait")]
     pub newest: bool,
+    /// With `--newest`: the higher number counts as newer, such as that of the pipeline. The lock is not acquired if a higher number waits
+    /// for it, holds it, or has succeeded.
+    #[arg(long, value_name = "NUMBER", requires = "newest", conflicts_with_all = ["shared", "permits"])]
+    pub sequence: Option<u64>,
     /// Maximum time to hold the lock, up to 24h. After this time, the lock is lost, and `--on-lost` applies.
     #[arg(long, value_name = "DURATION", value_parser = parse_positive)]
     pub max_hold: Option<Duration>,
@@ -167,6 +179,24 @@ pub struct LockArgs {
     #[arg(trailing_var_arg = true, value_name = "CMD")]
     #[arg(required_unless_present_any = ["detach", "shell_command"])]
     pub command: Vec<OsString>,
+}
+
+impl LockArgs {
+    /// Returns true if the server has to remember a success.
+    pub fn depends_on_runs(&self) -> bool {
+        self.once.is_some() || self.sequence.is_some()
+    }
+}
+
+fn parse_once(text: &str) -> Result<String, String> {
+    // A variable from a file with CRLF must give the same id on all hosts.
+    match text.trim() {
+        "" => Err(
+            "the id is empty; if it comes from a variable or a command, check that. In a crontab, write % as \\%"
+                .to_owned(),
+        ),
+        id => Ok(id.to_owned()),
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

@@ -290,9 +290,21 @@ pub struct ShowArgs {
     after_help = "The server keeps the latest 128 events of each shard. With a durable store, they survive a restart, except for the oldest."
 )]
 pub struct HistoryArgs {
-    /// Key of the lock, as in `ticketlock lock KEY`.
+    /// Key of the lock, as in `ticketlock lock KEY`. Default: all keys.
     #[arg(add = ArgValueCompleter::new(complete_keys))]
-    pub key: String,
+    pub key: Option<String>,
+    /// Show all keys that start with this text.
+    #[arg(long, conflicts_with = "key")]
+    pub prefix: Option<String>,
+    /// Show only locks that were lost, or whose work has failed.
+    #[arg(long)]
+    pub failed: bool,
+    /// Show only the recorded runs of jobs, and no other locks or waits.
+    #[arg(long)]
+    pub runs: bool,
+    /// Maximum number of lines, up to 1000. Default: 100.
+    #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..))]
+    pub limit: Option<u32>,
     /// Format of the output.
     #[arg(short, long, default_value = "table")]
     pub output: Format,

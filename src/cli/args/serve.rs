@@ -117,6 +117,29 @@ pub struct ServeArgs {
     )]
     #[arg(value_parser = parse_positive)]
     pub keepalive_timeout: Duration,
+    /// Prefixes of keys that are meant to be held for ever, such as those of leaders, separated by commas. The metrics of the oldest hold
+    /// and wait, and so their alerts, leave these keys out.
+    #[arg(long, env = "TICKETLOCK_PERMANENT_PREFIXES", value_name = "PREFIX", value_delimiter = ',', value_parser = parse_prefix)]
+    pub permanent_prefixes: Vec<String>,
+    /// Number of keys whose runs the server remembers for `history`. Keys on which a job has succeeded with `--once` or `--sequence` have
+    /// a second budget of this size. Beyond it, the key whose last run is the oldest is forgotten, so its jobs can run again.
+    #[arg(
+        long,
+        env = "TICKETLOCK_JOB_KEYS_MAX",
+        value_name = "NUMBER",
+        default_value = "10000"
+    )]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=10_000_000), help_heading = "Limits", hide_short_help = true)]
+    pub job_keys_max: u32,
+    /// Number of runs that the server remembers for each of these keys, from 3 to 1000.
+    #[arg(
+        long,
+        env = "TICKETLOCK_RUNS_PER_KEY_MAX",
+        value_name = "NUMBER",
+        default_value = "20"
+    )]
+    #[arg(value_parser = clap::value_parser!(u32).range(3..=1_000), help_heading = "Limits", hide_short_help = true)]
+    pub runs_per_key_max: u32,
     #[command(flatten)]
     pub limits: LimitArgs,
 }
@@ -134,6 +157,14 @@ fn parse_address(url: &str) -> Result<String, String> {
     match (parsed.scheme_str(), parsed.port()) {
         (Some("http" | "https"), Some(_)) => Ok(url.to_owned()),
         _ => Err("expected http://HOST:PORT or https://HOST:PORT".to_owned()),
+    }
+}
+
+fn parse_prefix(text: &str) -> Result<String, String> {
+    match text.trim() {
+        "" => Err("must not be empty, because that would select all keys".to_owned()),
+        prefix if prefix.ends_with('*') => Err("a prefix needs no `*`: write leader/ for all keys below it".to_owned()),
+        prefix => Ok(prefix.to_owned()),
     }
 }
 

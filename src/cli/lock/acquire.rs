@@ -78,7 +78,7 @@ pub async fn acquire_soon(
         let may_retry = args.wait.is_none() && !args.no_wait && BootClock.now() < started + CONNECT_TIMEOUT_MAX;
         let wait = args.wait.map(|wait| wait.saturating_sub(BootClock.now() - started));
         let request = OpenRequest::new(client, &args.connection.server.credentials, &args.key);
-        let mut lock = client.lock(&args.key).ttl(args.ttl).request_id(request.id);
+        let mut lock = client.lock(&args.key).ttl(args.ttl).request_id(request.id).record_run();
         if let Some(policy) = args.on_disconnect {
             lock = lock.on_disconnect(policy);
         } else if let Some(command) = &mut command {
@@ -149,6 +149,12 @@ async fn acquire(
     }
     if args.newest {
         lock = lock.newest();
+    }
+    if let Some(id) = &args.once {
+        lock = lock.once(id);
+    }
+    if let Some(number) = args.sequence {
+        lock = lock.sequence(number);
     }
     if let Some(delay) = args.lock_delay {
         lock = lock.lock_delay(delay);

@@ -3,6 +3,7 @@
 
 mod acquire;
 pub mod progress;
+mod release;
 mod shared_connection;
 mod shown_command;
 mod supervised_command;
@@ -13,9 +14,7 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 use ticketlock_client::platform::{BootClock, Clock as _};
-use ticketlock_client::{
-    Client, Error, Guard, GuardEvent, LostReason, Outcome, RefusedReason, ReleaseRequest, Unlocked,
-};
+use ticketlock_client::{Client, Error, Guard, GuardEvent, LostReason, Outcome, RefusedReason, ReleaseRequest};
 use tokio::time::{sleep, timeout};
 
 use super::args::connection::{DEFAULT_ENDPOINT, HOST_FILE};
@@ -41,9 +40,12 @@ pub async fn run(args: Box<LockArgs>, has_default_endpoint: bool) -> anyhow::Res
     let started = BootClock.now();
     let connections = ConnectionTracker::default();
     let client = connect(&args, &connections, started).await?;
-    // `--min-hold` is made for several hosts. Other scripts get no new output, because the server of their own host can be the right one.
+    // `--min-hold` and `--once` are made for several hosts. Other scripts get no new output, because the server of their own host can be the right one.
     if has_default_endpoint
-        && (args.min_hold.is_some() || args.verbose || (std::io::stderr().is_terminal() && !args.quiet))
+        && (args.min_hold.is_some()
+            || args.once.is_some()
+            || args.verbose
+            || (std::io::stderr().is_terminal() && !args.quiet))
     {
         print_message(&format!(
             "no endpoint is set, so this lock comes from {DEFAULT_ENDPOINT}, and does not exclude hosts that use their own server. \
@@ -81,6 +83,13 @@ pub async fn run(args: Box<LockArgs>, has_default_endpoint: bool) -> anyhow::Res
 async fn report_refusal(client: &Client, args: &LockArgs, error: Error) -> Result<u8, Error> {
     if exit::code_of_client_error(&error) != exit::NOT_ACQUIRED {
         return Err(error);
+    }
+    if error.reason() == RefusedReason::AlreadyDone.as_str() {
+        if args.verbose || (args.detach && !args.quiet) {
+            print_message(&printable(&format!("{}: {}", args.key, RefusedReason::AlreadyDone)));
+        }
+        // A script with `--detach` would take the status 0 for the lock, and do the job again.
+        return Ok(if args.detach { args.not_acquired_code } else { 0 });
     }
     let is_ordinary = matches!(
         error,
@@ -199,7 +208,7 @@ async fn run_command(
         return Ok(exit::LOST);
     }
     command.start(job(client, &guard, args), connections.latest().as_deref())?;
-    let (code, mut lost_reason) = wait_for_command(command, &guard, args, signals, connections).await;
+    let (code, lost_reason) = wait_for_command(command, &guard, args, signals, connections).await;
     let was_killed = code.is_none();
     if was_killed {
         print_message(&format!(
@@ -219,31 +228,19 @@ async fn run_command(
             () = sleep(delay) => {}
         }
     }
-    let outcome = match (code, &lost_reason) {
-        (_, Some(reason)) => Outcome::failure(reason.to_string()),
-        (0, None) => Outcome::success(),
-        (code, None) => Outcome::failure(format!("exit status {code}")),
-    };
-    if lost_reason
-        .as_ref()
-        .is_some_and(|reason| *reason != LostReason::MaxHold)
-    {
-        drop(guard);
-    } else {
-        match guard.unlock(outcome).await {
-            Ok(Unlocked::AlreadyLost(lost)) if lost_reason.is_none() && !was_killed => {
-                print_message(&format!("{}: the lock was lost: {lost}", args.key));
-                lost_reason = Some(lost);
-            }
-            Ok(_) => {}
-            Err(error) => print_message(&format!(
-                "{}: cannot release the lock, so the server releases it when its lease ends: {error}",
-                args.key
-            )),
+    let is_lost = match lost_reason {
+        None => !release::after_command(client, guard, code, was_killed, args).await,
+        Some(LostReason::MaxHold) => {
+            release::report_error(args, guard.unlock_at_max_hold().await);
+            true
         }
-    }
-    let is_lost = lost_reason.is_some() && args.on_lost != OnLost::Ignore;
-    Ok(if is_lost { exit::LOST } else { code })
+        Some(_) => true,
+    };
+    Ok(if is_lost && args.on_lost != OnLost::Ignore {
+        exit::LOST
+    } else {
+        code
+    })
 }
 
 /// Waits until the command has ended, and forwards signals to it. Returns its exit code unless the supervisor was killed,

@@ -10,7 +10,9 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use crate::cli::args;
+use crate::cli::client::host_name;
 use crate::cli::output::{print_message, printable, short_duration};
+use crate::cli::supervisor::processes::is_ancestor;
 
 /// Interval between two lines if standard error is not a terminal.
 const PRINT_EVERY: Duration = Duration::from_secs(60);
@@ -20,6 +22,7 @@ const REFRESH_EVERY: Duration = Duration::from_secs(5);
 const REDRAW_EVERY: Duration = Duration::from_secs(1);
 /// Maximum time to wait for the names of the holders before a message is printed without them.
 const HOLDERS_TIMEOUT: Duration = Duration::from_secs(1);
+const WAITS_FOR_ITSELF: &str = ". This command already runs under the same lock, so it may wait for itself";
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Progress {
@@ -40,6 +43,8 @@ pub struct WaitReporter<'a> {
     updates_line: bool,
     verbose: bool,
     quiet: bool,
+    /// With `--once`, the other hosts wait each time, which cron must not report.
+    is_wait_usual: bool,
     /// Time at which the first message was printed.
     first_shown: Option<Duration>,
 }
@@ -63,6 +68,7 @@ impl<'a> WaitReporter<'a> {
             updates_line: std::io::stderr().is_terminal() && !args.verbose,
             verbose: args.verbose,
             quiet: args.quiet,
+            is_wait_usual: args.once.is_some() && !args.verbose && !std::io::stderr().is_terminal(),
             first_shown: None,
         };
         (reporter, lock)
@@ -75,14 +81,7 @@ impl<'a> WaitReporter<'a> {
             let now = *self.progress.borrow_and_update();
             let is_late = BootClock.now() >= started + REFRESH_EVERY && (self.updates_line || self.verbose);
             if (now != Progress::Requested || is_late) && !self.quiet {
-                self.first_shown.get_or_insert_with(|| BootClock.now());
-                let text = format!("waiting for {}: {}", printable(self.key), self.describe(now).await);
-                if self.updates_line {
-                    replace_line(&text);
-                    sleep(REDRAW_EVERY).await;
-                } else {
-                    print_message(&text);
-                }
+                self.show(now).await;
             }
             let updates_line = self.updates_line;
             let has_changed = |new: &Progress| discriminant(new) != discriminant(&now) || updates_line && *new != now;
@@ -95,6 +94,19 @@ impl<'a> WaitReporter<'a> {
         }
     }
 
+    async fn show(&mut self, progress: Progress) {
+        if !self.is_wait_usual {
+            self.first_shown.get_or_insert_with(|| BootClock.now());
+        }
+        let text = format!("waiting for {}: {}", printable(self.key), self.describe(progress).await);
+        if self.updates_line {
+            replace_line(&text);
+            sleep(REDRAW_EVERY).await;
+        } else if !self.is_wait_usual || text.contains(WAITS_FOR_ITSELF) {
+            print_message(&text);
+        }
+    }
+
     async fn describe(&self, progress: Progress) -> String {
         let queued = match progress {
             Progress::Requested => {
@@ -103,19 +115,16 @@ impl<'a> WaitReporter<'a> {
             Progress::Suspended => return "the connection to the server is lost, reconnecting".to_owned(),
             Progress::Queued(queued) => queued,
         };
-        let cause = match describe_current_holders(self.client, self.key).await {
-            Some(holders) => holders,
-            None if queued.reason == WaitReason::LockDelay => {
+        let holders = current_holders(self.client, self.key).await;
+        let cause = match (holders.is_empty(), queued.reason) {
+            (false, _) => describe_holders(&holders),
+            (true, WaitReason::LockDelay) => {
                 "nobody holds it, but it stays blocked for some time after the last holder".to_owned()
             }
-            None => "free in a moment".to_owned(),
+            (true, _) => "free in a moment".to_owned(),
         };
-        let waits_for_itself = outer_keys().iter().any(|held| held == self.key);
-        let warning = if waits_for_itself {
-            ". This command already runs under the same lock, so it may wait for itself"
-        } else {
-            ""
-        };
+        let waits_for_itself = outer_keys().iter().any(|held| held == self.key) || holders.iter().any(is_caller);
+        let warning = if waits_for_itself { WAITS_FOR_ITSELF } else { "" };
         let position = match queued.position {
             0 => "you are next".to_owned(),
             ahead => format!("{ahead} ahead of you"),
@@ -157,6 +166,12 @@ pub fn outer_keys() -> Vec<String> {
         .collect()
 }
 
+/// Returns true if this process runs under the lock of a holder. Unlike the variables, this also works after `env -i` or `sudo`.
+fn is_caller(holder: &Holder) -> bool {
+    let pid = holder.metadata.get("pid").and_then(|pid| pid.parse().ok());
+    holder.metadata.get("host") == Some(&host_name()) && pid.is_some_and(is_ancestor)
+}
+
 /// Replaces the current line of the terminal.
 fn replace_line(line: &str) {
     let mut stderr = std::io::stderr().lock();
@@ -183,8 +198,13 @@ pub async fn describe_refusal(client: &Client, key: &str, error: &Error) -> Stri
 /// Asks the server for the holders, and describes them. Returns `None` if there are none, or if the server does not answer within
 /// [`HOLDERS_TIMEOUT`].
 pub async fn describe_current_holders(client: &Client, key: &str) -> Option<String> {
-    let holders = timeout(HOLDERS_TIMEOUT, client.holders(key)).await.ok()?.ok()?;
+    let holders = current_holders(client, key).await;
     (!holders.is_empty()).then(|| describe_holders(&holders))
+}
+
+async fn current_holders(client: &Client, key: &str) -> Vec<Holder> {
+    let answer = timeout(HOLDERS_TIMEOUT, client.holders(key)).await;
+    answer.ok().and_then(Result::ok).unwrap_or_default()
 }
 
 /// Describes holders, for example "held by alice@web1, pid 4711 (./deploy.sh), for 3m".

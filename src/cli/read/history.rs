@@ -1,54 +1,117 @@
-//! The subcommand `ticketlock history`, which shows the latest holders of a key.
+//! The subcommand `ticketlock history`, which shows the latest holders of keys.
 
 use std::io::Write as _;
 use std::process::ExitCode;
 
-use serde_json::json;
-use ticketlock_client::PastEvent;
+use serde_json::{Value, json};
+use ticketlock_client::{Error, History, HistoryQuery, PastEvent};
 
 use super::watch::{changed_json, end_fields};
 use crate::cli::args::HistoryArgs;
 use crate::cli::client::connect_without_owner;
-use crate::cli::output::{Format, print_json, print_message, printable, short_duration, table, with_field};
+use crate::cli::output::{
+    Format, print_json, print_message, print_scope, printable, short_duration, table, with_field,
+};
 
 /// Prints the latest holds and waits that have ended, the latest first.
 pub async fn run(args: HistoryArgs) -> anyhow::Result<ExitCode> {
-    let client = connect_without_owner(&args.server).await?;
-    let events = client.history(&args.key).await?;
-    let partition = client.partition().await?;
-    if let Some(name) = &partition {
-        print_message(&format!(
-            "this is the history in the partition {name}; events from before a move stay in the earlier one"
-        ));
-    }
+    let query = query(&args)?;
+    let history = connect_without_owner(&args.server).await?.search_history(query).await?;
+    history
+        .scope
+        .iter()
+        .filter(|_| args.key.is_none())
+        .for_each(print_scope);
     if args.output == Format::Json {
-        for past in &events {
-            let mut object = changed_json(&past.event);
-            if let Some(fields) = object.as_object_mut() {
-                fields.insert("time".to_owned(), time(past).into());
-                fields.insert("event".to_owned(), past.event.kind.as_str().into());
-                fields.insert("lasted_ms".to_owned(), json!(past.lasted.as_millis()));
-            }
-            print_json(&with_field(object, "partition", partition.as_deref()))?;
+        let partition = history.scope.as_ref().map(|it| it.partition.as_str());
+        for past in &history.events {
+            print_json(&with_field(json_line(past), "partition", partition))?;
         }
-        return Ok(ExitCode::SUCCESS);
+    } else {
+        let header = ["TIME", "KEY", "EVENT", "OWNER", "AFTER", "TOKEN", "DETAILS"].map(str::to_owned);
+        let mut rows = Vec::from_iter([header.to_vec()].into_iter().chain(history.events.iter().map(row)));
+        if args.key.is_some() {
+            rows.iter_mut().for_each(|row| drop(row.remove(1)));
+        }
+        std::io::stdout().lock().write_all(table(&rows).as_bytes())?;
     }
-    let header = ["TIME", "EVENT", "OWNER", "AFTER", "TOKEN", "DETAILS"];
-    let mut rows = vec![header.map(str::to_owned).to_vec()];
-    rows.extend(events.iter().map(row));
-    std::io::stdout().lock().write_all(table(&rows).as_bytes())?;
+    print_gaps(&history, &args);
     Ok(ExitCode::SUCCESS)
+}
+
+fn query(args: &HistoryArgs) -> Result<HistoryQuery, Error> {
+    let mut query = match &args.key {
+        Some(key) if key.is_empty() => {
+            return Err(Error::Argument("KEY is empty; leave it out to see all keys".to_owned()));
+        }
+        Some(key) => HistoryQuery::key(key),
+        None => HistoryQuery::prefix(args.prefix.clone().unwrap_or_default()),
+    };
+    if args.failed {
+        query = query.only_failures();
+    }
+    if args.runs {
+        query = query.only_runs();
+    }
+    Ok(query.limit(args.limit.unwrap_or_default()))
+}
+
+/// Says which events may be missing.
+fn print_gaps(history: &History, args: &HistoryArgs) {
+    if history.has_more {
+        return print_message(
+            "there are older entries: raise --limit, or select fewer with a key, --prefix, --runs or --failed",
+        );
+    }
+    if history.may_lack_runs {
+        print_message(
+            "older runs may be gone, because the server only keeps --runs-per-key-max runs of --job-keys-max keys",
+        );
+    }
+    if args.output == Format::Table && !args.runs && history.events.iter().all(|it| it.run.is_none()) {
+        print_message(
+            "older entries may be gone: except for recorded runs, the server only keeps the last few thousand of all keys",
+        );
+    }
+    if let Some(key) = args
+        .key
+        .as_ref()
+        .filter(|it| history.events.is_empty() && it.ends_with(['/', '*']))
+    {
+        print_message(&printable(&format!(
+            "{key} counts as one key; for all keys below it, use --prefix"
+        )));
+    }
+}
+
+fn json_line(past: &PastEvent) -> Value {
+    let mut object = changed_json(&past.event);
+    if let Some(fields) = object.as_object_mut() {
+        fields.insert("time".to_owned(), time(past).into());
+        fields.insert("event".to_owned(), past.event.kind.as_str().into());
+        fields.insert("lasted_ms".to_owned(), json!(past.lasted.as_millis()));
+        let run = past.run.as_ref();
+        let run = run.map(|it| json!({ "once": it.once, "sequence": it.sequence }));
+        fields.insert("run".to_owned(), json!(run));
+    }
+    object
 }
 
 fn row(past: &PastEvent) -> Vec<String> {
     let event = &past.event;
+    let mut details = Vec::from_iter(event.end.iter().flat_map(end_fields));
+    if let Some(run) = &past.run {
+        details.extend(run.once.as_ref().map(|id| format!("once={}", printable(id))));
+        details.extend(run.sequence.map(|number| format!("sequence={number}")));
+    }
     vec![
         time(past),
+        printable(&event.key),
         event.kind.as_str().to_owned(),
         printable(&event.owner),
         short_duration(past.lasted),
         event.fencing_token.map_or("-".to_owned(), |token| token.to_string()),
-        event.end.iter().flat_map(end_fields).collect::<Vec<_>>().join(" "),
+        details.join(" "),
     ]
 }
 

@@ -11,7 +11,7 @@ use anyhow::Context as _;
 use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
 use ticketlock::ServerConfig;
 use ticketlock::access::Access;
-use ticketlock::config::{AdminAccess, TlsFiles};
+use ticketlock::config::{AdminAccess, ServerOptions, TlsFiles};
 use ticketlock::grpc::audit::AuditLog;
 use ticketlock::grpc::tls::Tls;
 use ticketlock::grpc::{Reloader, Server};
@@ -80,7 +80,7 @@ pub async fn run(args: ServeArgs, settings: Settings) -> anyhow::Result<ExitCode
         () = until_stopped(&mut signals, has_terminal), if args.wait_for_store.is_some() => return Ok(ExitCode::SUCCESS),
     };
     let addresses = ready_line(&grpc, http.as_ref())?;
-    let server = Server::start(store, config, ids).await?;
+    let server = Server::start_with(store, config, options(&args), ids).await?;
     log_store(&args.store, is_new, &server);
     print_ready(&addresses);
     let (reloader, log_filter) = (server.reloader(), log.filter_handle());
@@ -261,6 +261,14 @@ fn limits(args: &ServeArgs) -> Limits {
             .min(files.saturating_sub(RESERVED_FILES).max(files / 4)),
         ..limits
     }
+}
+
+fn options(args: &ServeArgs) -> ServerOptions {
+    let mut options = ServerOptions::default();
+    options.permanent_prefixes.clone_from(&args.permanent_prefixes);
+    options.runs.keys_max = args.job_keys_max as usize;
+    options.runs.runs_per_key_max = args.runs_per_key_max as usize;
+    options
 }
 
 /// Returns where operators can connect.

@@ -8,10 +8,10 @@ use std::time::Duration;
 use serde_json::json;
 use ticketlock_client::platform::{BootClock, OsRandom, Random as _};
 use ticketlock_client::{Client, Error};
-use ticketlock_verify::{CheckReport, LoadClient, Recorder, Worker, Workload};
+use ticketlock_verify::{CheckReport, Jobs, LoadClient, Random, Recorder, Worker, Workload};
 use tokio::sync::{RwLock, watch};
 use tokio::task::JoinSet;
-use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
+use tokio::time::{Interval, MissedTickBehavior, interval, sleep, timeout};
 
 use crate::cli::args::connection::CredentialArgs;
 use crate::cli::args::values::{parse_positive, parse_ttl};
@@ -23,13 +23,16 @@ use crate::cli::signals::{ForwardedSignals, exit_code};
 const CHECK_EVERY: Duration = Duration::from_secs(10);
 /// Interval between two checks if the keys are being moved to another partition.
 const PROBE_EVERY: Duration = Duration::from_millis(500);
+/// One in this number of operations is a job.
+const JOB_ONE_IN: u64 = 40;
 
 #[derive(Debug, clap::Args)]
 #[command(
     after_long_help = "Examples:\n  ticketlock verify --against http://127.0.0.1:8476 --for 60s\n  \
     ticketlock verify --for 10m --workers 100 --rate 5000 -o json\n\n\
     It checks mutual exclusion, increasing fencing tokens, the order of the queue, that locks are held until their leases end, that \
-    acknowledged changes are not lost, and that repeated requests have one effect. Meanwhile, you can kill and restart the server, \
+    acknowledged changes are not lost, that repeated requests have one effect, and that jobs with --once and --sequence do not run \
+    after a success. Meanwhile, you can kill and restart the server, \
     pause it, cut its connections, or move --prefix to another partition.\n\n\
     Exit status: 0 all guarantees were kept, 1 a violation was found. With `serve --store memory:`, each restart of the server is a \
     violation. Ctrl-C ends the test early, with its report."
@@ -99,25 +102,45 @@ pub async fn run(args: VerifyArgs) -> anyhow::Result<ExitCode> {
         disconnects_are_recorded: false,
     });
     let interval = Duration::from_secs_f64(f64::from(args.workers) / args.rate as f64);
-    let mut workers = JoinSet::new();
+    let (mut workers, jobs) = (JoinSet::new(), Arc::new(Jobs::new(Arc::new(BootClock))));
     for (number, client) in (0..args.workers).zip(clients.iter().cycle()) {
         let seed = seed.wrapping_add(u64::from(number));
         let worker = Worker::new(Arc::clone(client), Arc::clone(&recorder), Arc::clone(&workload), seed);
         let requests_lock = Arc::clone(&requests_lock);
-        let ended = ended.clone();
-        workers.spawn(async move { run_worker(&worker, &requests_lock, interval, &ended).await });
+        let (ended, jobs, client, workload) = (
+            ended.clone(),
+            Arc::clone(&jobs),
+            Arc::clone(client),
+            Arc::clone(&workload),
+        );
+        workers.spawn(async move {
+            let (random, mut ticks) = (Random::new(!seed), ticks_every(interval));
+            while !*ended.borrow() {
+                ticks.tick().await;
+                let _in_progress = requests_lock.read().await;
+                match random.below(JOB_ONE_IN) {
+                    0 => {
+                        jobs.step(client.client(), &workload.key_prefix, workload.ttl, &random)
+                            .await
+                    }
+                    _ => worker.step().await,
+                }
+            }
+        });
     }
     let mut total = CheckReport::default();
     while timeout(CHECK_EVERY, ended.wait_for(|ended| *ended)).await.is_err() {
         let _no_requests = requests_lock.write().await;
         // Not complete: the clients that hold a lock all the time may have a request in progress.
         total.add(print_violations(recorder.check_and_reset(false)));
+        total.add(print_violations(jobs.take_report()));
     }
     while let Some(done) = workers.join_next().await {
         done?;
     }
     holding.await??;
     total.add(print_violations(recorder.check_and_reset(true)));
+    total.add(print_violations(jobs.take_report()));
     for client in &clients {
         client.client().flush().await;
     }
@@ -204,15 +227,10 @@ fn end_after(duration: Duration) -> anyhow::Result<watch::Receiver<bool>> {
     Ok(ended)
 }
 
-/// Performs one operation per `pause`, until the test has ended.
-async fn run_worker(worker: &Worker, requests_lock: &RwLock<()>, pause: Duration, ended: &watch::Receiver<bool>) {
+fn ticks_every(pause: Duration) -> Interval {
     let mut ticks = interval(pause);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    while !*ended.borrow() {
-        ticks.tick().await;
-        let _in_progress = requests_lock.read().await;
-        worker.step().await;
-    }
+    ticks
 }
 
 fn random_seed() -> u64 {

@@ -107,6 +107,14 @@ pub fn is_descendant(pid: i32) -> bool {
         .any(|process| process.pid.as_raw_nonzero().get() == pid)
 }
 
+/// Returns true if this process is a descendant of `pid`.
+pub fn is_ancestor(pid: i32) -> bool {
+    let parent_of = |child: &i32| Some(read_process(Pid::from_raw(*child)?)?.1).filter(|parent| *parent > 0);
+    // Bound: process ids can be reused while they are read, which could form a circle.
+    let ancestors = std::iter::successors(Some(getpid().as_raw_nonzero().get()), parent_of);
+    ancestors.skip(1).take(1_000).any(|it| it == pid)
+}
+
 /// Returns the process group of a living process. It is 0 if the group was created outside of this PID namespace.
 pub fn group_of(pid: Pid) -> Option<i32> {
     read_process(pid).map(|(process, _)| process.group)

@@ -4,6 +4,7 @@
 //! limit. The opposite direction is in [`super::responses`].
 
 mod durations;
+mod jobs;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -73,6 +74,7 @@ pub(in crate::grpc) fn take_lock(
     };
     let mut options = RequestOptions::default();
     options.kept_by = kept_by(request);
+    options.job = jobs::job(&spec, request.once.as_deref(), request.sequence, request.record_run)?;
     let request = command::LockRequest {
         spec: Arc::new(spec),
         attach_number: attach.number,
@@ -100,7 +102,14 @@ fn kept_by(request: &v1::LockRequest) -> KeptBy {
 }
 
 /// Validates and converts a `TryLock` request. It always has `on_disconnect` LEASE, and never waits.
-pub fn try_lock_request(mut request: v1::TryLockRequest, limits: &Limits) -> Result<command::LockRequest, Failure> {
+pub fn try_lock_request(request: v1::TryLockRequest, limits: &Limits) -> Result<command::LockRequest, Failure> {
+    Ok(try_lock_with_options(request, limits)?.request)
+}
+
+pub(in crate::grpc) fn try_lock_with_options(
+    mut request: v1::TryLockRequest,
+    limits: &Limits,
+) -> Result<WithOptions<command::LockRequest>, Failure> {
     let spec = LockSpec {
         key: key(&request.key, limits)?,
         owner: owner(&request.owner, limits)?,
@@ -117,7 +126,9 @@ pub fn try_lock_request(mut request: v1::TryLockRequest, limits: &Limits) -> Res
         client: None,
     };
     let ttl = ttl(request.ttl.as_ref(), limits)?.unwrap_or(limits.ttl_default);
-    Ok(command::LockRequest::new(spec, ttl))
+    let mut options = RequestOptions::default();
+    options.job = jobs::job(&spec, request.once.as_deref(), None, request.record_run)?;
+    Ok(command::LockRequest::new(spec, ttl).with(options))
 }
 
 /// Validates and converts an `Unlock` request. It must contain a fencing token, a request id, or both.
@@ -160,7 +171,7 @@ pub(in crate::grpc) fn take_unlock(
         (token, _) => Some(Token(number_in_range("fencing_token", token)?)),
     };
     let mut options = RequestOptions::default();
-    options.is_abandoned = request.abandoned;
+    (options.is_abandoned, options.is_max_hold_reached) = (request.abandoned, request.max_hold_reached);
     // The outcome of an abandoned lock is only meant for older servers.
     let outcome = request.outcome.take().filter(|_| !request.abandoned);
     let outcome = self::outcome(outcome.unwrap_or_default(), limits)?;
@@ -372,7 +383,7 @@ fn mode(value: i32, permits: u32, capacity: u32, limits: &Limits) -> Result<Mode
         Err(Failure::field(ErrorReason::InvalidPermits, field, problem).with("limit", limits.permits_max))
     };
     let mode = match v1::LockMode::try_from(value) {
-        Ok(v1::LockMode::Unspecified | v1::LockMode::Exclusive) => Mode::Exclusive,
+        Ok(v1::LockMode::Unspecified | v1::LockMode::Exclusive | v1::LockMode::ExclusiveJob) => Mode::Exclusive,
         Ok(v1::LockMode::Shared) => Mode::Shared,
         Ok(v1::LockMode::Permits) => Mode::Permits { permits, capacity },
         Err(_) => return Err(unknown(ErrorReason::InvalidMode, "mode", value)),

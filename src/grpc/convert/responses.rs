@@ -1,5 +1,7 @@
 //! Converts the results and events of the core into messages, and shortens them if they do not fit into a reply.
 
+mod history;
+
 use std::collections::HashMap;
 use std::time::Duration;
 
@@ -9,14 +11,15 @@ use ticketlock_core::deadlock::DeadlockStep;
 use ticketlock_core::output::{
     Event, Granted, HolderView, KeyEvent, KeyEventKind, KeyView, Obstacle, Queued, TokenView, WaitReason, WaiterView,
 };
-use ticketlock_core::record::EndReason;
 use ticketlock_core::types::{LockSpec, LostReason, Mode, Outcome, OutcomeStatus, RefusedReason, TicketId, Token};
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::lock_response::Event as LockResponseEvent;
 
 use crate::access::{Caller, Permission};
 use crate::service::{Explanation, LockItem, WatchEvent, WatchKind};
-use crate::store::PastTicket;
+
+pub(in crate::grpc) use history::full_history;
+pub use history::history;
 
 /// Converts an event of a `Lock` stream. `None` ends the stream.
 #[must_use]
@@ -129,6 +132,14 @@ pub fn refused(reason: RefusedReason, obstacle: Option<Obstacle>, caller: &Calle
     v1::Refused {
         reason: refused_reason(reason).into(),
         obstacle,
+    }
+}
+
+/// Returns the refusal of a request whose job has succeeded.
+pub(in crate::grpc) fn already_done() -> v1::Refused {
+    v1::Refused {
+        reason: v1::RefusedReason::AlreadyDone.into(),
+        obstacle: None,
     }
 }
 
@@ -318,44 +329,6 @@ pub fn watch_response(event: WatchEvent, bytes_max: usize) -> v1::WatchLocksResp
         revision: event.revision,
         event: Some(content),
         scope: None,
-    }
-}
-
-/// Converts the history of keys. If it would be longer than `bytes_max`, the oldest events are left out.
-#[must_use]
-pub fn history(past: Vec<PastTicket>, bytes_max: usize) -> v1::GetHistoryResponse {
-    let mut bytes = 0;
-    let events = past.into_iter().map(past_event).take_while(|event| {
-        bytes += event.encoded_len() + 8;
-        bytes <= bytes_max
-    });
-    v1::GetHistoryResponse {
-        events: events.collect(),
-        scope: None,
-    }
-}
-
-fn past_event(past: PastTicket) -> v1::PastEvent {
-    let held = past.end.lasted;
-    let kind = match past.end.reason {
-        None => KeyEventKind::Released {
-            held,
-            outcome: past.end.outcome,
-        },
-        Some(EndReason::Lost(reason)) => KeyEventKind::Lost { reason, held },
-        Some(EndReason::Refused(reason)) => KeyEventKind::Left { reason, by: None },
-    };
-    let event = KeyEvent {
-        kind,
-        spec: past.spec,
-        ticket: past.ticket,
-        token: past.token,
-        waiters: 0,
-    };
-    v1::PastEvent {
-        time: Some(timestamp(past.unix_seconds)),
-        lasted: duration_field(held),
-        event: Some(key_change(&event)),
     }
 }
 

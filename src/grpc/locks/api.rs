@@ -10,7 +10,7 @@ use futures_util::future::try_join_all;
 use prost::Message as _;
 use ticketlock_core::command::{LockRequest, Renew, TryReply};
 use ticketlock_core::options::WithOptions;
-use ticketlock_core::types::Token;
+use ticketlock_core::types::{RefusedReason, Token};
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::lock_service_server::LockService;
 use tonic::{Request, Response, Status, Streaming};
@@ -28,7 +28,7 @@ use crate::grpc::convert::responses;
 use crate::grpc::net::connection::{Connection, RequestConnection};
 use crate::grpc::net::proxy_headers;
 use crate::http_api::FromHttpApi;
-use crate::service::{DetachProbe, Service};
+use crate::service::{DetachProbe, HistoryFilter, Service};
 use crate::status::{ApiError, ErrorReason, Failure, Reason};
 use crate::telemetry::Telemetry;
 
@@ -130,17 +130,18 @@ impl LockApi {
     async fn acquire_now(&self, request: Request<v1::TryLockRequest>) -> Result<v1::TryLockResponse, ApiError> {
         use v1::try_lock_response::Result as Answer;
         let (connection, caller) = (connection_of(&request)?, caller_of(&request));
-        let mut request = WithOptions::from(requests::try_lock_request(
-            request.into_inner(),
-            &self.service.limits(),
-        )?);
+        let mut request = requests::try_lock_with_options(request.into_inner(), &self.service.limits())?;
         self.identify(&connection, &caller, &mut request)?;
         let mode = request.spec.mode;
         let answer = match self.service.try_lock_with_options(request).await? {
             TryReply::Granted(grant) => Answer::Granted(responses::granted(grant)),
             TryReply::Refused { reason, obstacle } => {
                 self.telemetry.count_refusal(mode, reason);
-                Answer::Refused(responses::refused(reason, obstacle, &caller))
+                Answer::Refused(match reason {
+                    // Without `sequence`, only a run can take the place of a request that does not wait.
+                    RefusedReason::Replaced => responses::already_done(),
+                    _ => responses::refused(reason, obstacle, &caller),
+                })
             }
         };
         Ok(v1::TryLockResponse {
@@ -229,9 +230,16 @@ impl LockApi {
             None => scope::of_prefix(&self.service, &prefix),
         };
         let scope_bytes = scope.as_ref().map_or(0, |it| it.encoded_len() + 8);
-        let past = self.service.history(key, prefix, limit).await?;
-        let events = responses::history(past, limits.reply_bytes_max.saturating_sub(scope_bytes)).events;
-        Ok(v1::GetHistoryResponse { events, scope })
+        let filter = HistoryFilter {
+            key,
+            prefix,
+            limit,
+            only_failures: request.only_failures,
+            only_runs: request.only_runs,
+        };
+        let history = self.service.full_history(&filter).await?;
+        let response = responses::full_history(history, limits.reply_bytes_max.saturating_sub(scope_bytes + 8));
+        Ok(v1::GetHistoryResponse { scope, ..response })
     }
 
     async fn read_token_status(

@@ -93,7 +93,7 @@ pub(in crate::grpc) fn admit_lock(
 /// Refuses options that the store would forget at a restart.
 #[inline]
 pub(in crate::grpc) fn check_options(service: &Service, options: &RequestOptions) -> Result<(), Failure> {
-    if options.lasting() == RequestOptions::default() || service.store().can_keep(options) {
+    if !options.is_manual && options.job.is_none() || service.store().can_keep(options) {
         return Ok(());
     }
     let (store, way_out) = (service.store().name(), "use a server with another store");
@@ -161,6 +161,11 @@ pub(in crate::grpc) fn count_event(telemetry: &Telemetry, shard: u32, mode: Mode
             reason: reason @ (RefusedReason::WouldWait | RefusedReason::NotHeld),
             ..
         } => telemetry.count_refusal(mode, *reason),
+        // The end of a ticket is counted when it is published.
+        Event::Refused {
+            reason: reason @ RefusedReason::Replaced,
+            ..
+        } if ticket == TicketId::default() => telemetry.count_refusal(mode, *reason),
         _ => {}
     }
 }

@@ -245,6 +245,13 @@ impl Protocol {
                         continue;
                     }
                     self.end_measurement(id);
+                    if matches!(event, Event::Refused { .. })
+                        && self.session.take_details(id).is_some_and(|it| it.is_done)
+                    {
+                        self.buffer
+                            .push_event(id, as_of, CallEvent::Refused(responses::already_done()));
+                        continue;
+                    }
                     let event = || session_responses::lock_event(ticket, event, &self.caller);
                     self.buffer.push_with(id, as_of, event);
                 }

@@ -262,10 +262,15 @@ impl LockResponses {
                 _ => {}
             }
         }
-        let Some(event) = responses::lock_event(item, &self.caller) else {
+        let Some(mut event) = responses::lock_event(item, &self.caller) else {
             self.has_ended = true;
             return Poll::Ready(None);
         };
+        if let v1::lock_response::Event::Refused(refused) = &mut event
+            && self.events.take_details().is_some_and(|it| it.is_done)
+        {
+            *refused = responses::already_done();
+        }
         let store_id = self.store_id.take().map(Vec::from).unwrap_or_default();
         Poll::Ready(Some(Ok(v1::LockResponse {
             store_id,

@@ -13,8 +13,8 @@ use observer::Observer;
 
 use ticketlock_core::types::Time;
 
-use crate::config::ServerConfig;
 use crate::config::limits::Limits;
+use crate::config::{ServerConfig, ServerOptions};
 use crate::store::Store;
 use crate::sync::{AtomicBool, AtomicU64, Handle, Mutex, Notify, Ordering, watch};
 use crate::system::clock::Clock;
@@ -29,6 +29,7 @@ const READ_BURST_NANOS: u64 = 20_000_000;
 pub(in crate::service) struct Context {
     pub(in crate::service) store: Arc<dyn Store>,
     pub(in crate::service) config: Arc<ServerConfig>,
+    pub(in crate::service) options: ServerOptions,
     /// The current limits, which can change while the server runs.
     pub(in crate::service) limits: ArcSwap<Limits>,
     pub(in crate::service) clock: Clock,
@@ -59,7 +60,7 @@ impl Context {
     /// Must be called within a tokio runtime.
     pub(in crate::service) fn new(
         store: Arc<dyn Store>,
-        config: Arc<ServerConfig>,
+        (config, options): (Arc<ServerConfig>, ServerOptions),
         clock: Clock,
         ids: IdSource,
         observer: Arc<dyn Observer>,
@@ -70,6 +71,7 @@ impl Context {
             store,
             limits: ArcSwap::from_pointee(config.limits.clone()),
             config,
+            options,
             clock,
             ids,
             observer,

@@ -1,7 +1,9 @@
 //! The interface through which the service reports events for metrics and logs.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use ticketlock_core::job::Run;
 use ticketlock_core::output::KeyEvent;
 
 use crate::store::StoreError;
@@ -13,6 +15,11 @@ pub trait Observer: Send + Sync + 'static {
     /// The state of a key has changed, for example by a grant.
     fn key_changed(&self, shard: u32, key_event: &KeyEvent) {
         let _ = (shard, key_event);
+    }
+
+    /// The hold of a job has ended. For its record, the runs of `forgotten_keys` were dropped, although they would refuse requests.
+    fn run_ended(&self, run: &Run, forgotten_keys: &[Arc<str>]) {
+        let _ = (run, forgotten_keys);
     }
 
     /// A commit was successful. `took` is zero if the store reported the result at once.

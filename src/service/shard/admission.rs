@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use ticketlock_core::command::LockRequest;
+use ticketlock_core::job::Job;
 use ticketlock_core::types::LockSpec;
 
 use super::RESERVED_STEPS;
@@ -23,7 +24,12 @@ impl Shard {
         Ok(())
     }
 
-    pub(super) fn admit_lock(&self, state: &mut ShardState, request: &LockRequest) -> Result<(), ServiceError> {
+    pub(super) fn admit_lock(
+        &self,
+        state: &mut ShardState,
+        request: &LockRequest,
+        job: Option<&Job>,
+    ) -> Result<(), ServiceError> {
         let (open, limits, store) = (state.open()?, self.context.limits.load(), &self.context.store);
         if self.context.is_draining() {
             return Err(ServiceError::Draining);
@@ -32,7 +38,7 @@ impl Shard {
         let tickets = request.client_tickets.as_ref();
         let tickets = tickets.map_or(0, |it| Arc::strong_count(it).saturating_sub(2));
         let (spec, partition) = (&*request.spec, store.partition());
-        let refusal = if partition.is_some_and(|it| !prepare_key(it, spec, &mut open.rules)) {
+        let refusal = if partition.is_some_and(|it| !prepare_key(it, spec, job, &mut open.rules)) {
             ServiceError::limit(PREFIX_MOVING, 0)
         } else if store.is_full() {
             ServiceError::StoreFull
@@ -60,11 +66,14 @@ impl Shard {
     }
 }
 
-/// Returns true if the partition may accept a new request, and makes the tokens of its key greater than those of earlier owners (P2, P3).
+/// Returns true if the partition may accept a new request, and makes the tokens of its key greater than those of earlier owners (P2 to P4).
 /// During a move, a holder may still re-enter its lock, because it could not finish otherwise.
-fn prepare_key(partition: &Partition, spec: &LockSpec, rules: &mut Rules) -> bool {
+fn prepare_key(partition: &Partition, spec: &LockSpec, job: Option<&Job>, rules: &mut Rules) -> bool {
     let assignment = &partition.known().assignment;
     rules.continue_after(assignment.last_token);
+    if job.is_some_and(Job::has_conditions) && assignment.lacks_runs(partition.name(), &spec.key) {
+        return false;
+    }
     let own = assignment
         .find(&spec.key)
         .filter(|(_, it)| it.partition == partition.name());

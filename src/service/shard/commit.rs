@@ -36,7 +36,7 @@ impl Shard {
             }
         } else if let Some(store) = store.as_memory() {
             let mark = highest_mark(&queue.output.changes);
-            match store.commit_now(self.number, epoch, &mut queue.output.changes) {
+            match store.commit_now(self.number, epoch, &mut queue.output) {
                 Ok(()) => self.record_commit(state, mark, Duration::ZERO, changes),
                 Err(error) => self.fail(state, &ShardFailure::Store(error)),
             }

@@ -5,20 +5,20 @@ use std::sync::Arc;
 
 use ticketlock_core::command::Reply;
 use ticketlock_core::output::Step;
-use ticketlock_core::record::{Change, TicketExtras};
+use ticketlock_core::record::{Change, Extra};
 use ticketlock_core::types::{StreamId, Time};
 
 use super::event_queue::{CallReply, EventQueue};
 use super::watcher::HistoryPosition;
 use crate::service::context::error::ServiceError;
-use crate::store::{CommitLimits, change_bytes};
+use crate::store::{CommitLimits, change_bytes, extra_bytes};
 use crate::system::clock::Clock;
 
 /// A reply that was released after its commit, with the position of the shard at that time.
 pub(in crate::service) type CommittedReply<T> = Result<(T, HistoryPosition), ServiceError>;
 
-/// The changes of a commit, and the extras of their tickets.
-pub(super) type CommitContent = (Vec<Change>, Vec<(usize, TicketExtras)>);
+/// The changes of a commit, and their extras.
+pub(super) type CommitContent = (Vec<Change>, Vec<(usize, Extra)>);
 
 /// The remaining work after a step was committed and its events were sent. The shard is locked at that time.
 pub(in crate::service) enum AfterCommit {
@@ -102,8 +102,12 @@ impl CommitQueue {
     /// Starts a commit, and returns its changes. Bound: all commits in progress fit into `limits`, but a step is never split.
     pub(super) fn begin_commit(&mut self, number: u64, limits: CommitLimits, clock: Clock) -> Option<CommitContent> {
         let (mut size, mut changes) = (CommitSize::default(), self.output.changes.iter());
+        let mut extras = self.output.extras().iter().peekable();
         for step in self.steps.range(self.in_progress.steps..) {
-            let bytes: usize = changes.by_ref().take(step.changes).map(change_bytes).sum();
+            let mut bytes: usize = changes.by_ref().take(step.changes).map(change_bytes).sum();
+            while let Some((_, extra)) = extras.next_if(|it| it.0 < size.changes + step.changes) {
+                bytes += extra_bytes(extra);
+            }
             let all = self.in_progress;
             let fits = all.changes + step.changes <= limits.changes_max && all.bytes + bytes <= limits.bytes_max;
             if all.steps > 0 && !fits {

@@ -2,13 +2,14 @@
 //!
 //! Shards add items while they are locked, so this never blocks. The stream of the client takes all items at once.
 
+use std::collections::BTreeMap;
 use std::mem::discriminant;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use ticketlock_core::command::UnlockReply;
-use ticketlock_core::output::{Event, KeyView};
+use ticketlock_core::output::{EffectDetails, Event, KeyView};
 use ticketlock_core::types::{Mode, TicketId};
 
 use crate::service::context::error::ServiceError;
@@ -89,6 +90,8 @@ pub(in crate::service) struct EventQueue {
 #[derive(Default)]
 struct UnreadItems {
     items: Vec<(u64, SessionItem)>,
+    /// The details of the last event of a call, for which [`SessionItem`] has no room.
+    details: BTreeMap<u64, EffectDetails>,
     /// Increases whenever the client has taken all items.
     round: u32,
     /// The number of events among `items`.
@@ -169,6 +172,14 @@ impl EventQueue {
         if is_full {
             (self.on_full)(self);
         }
+    }
+
+    pub(super) fn add_details(&self, call: u64, details: EffectDetails) {
+        self.unread.lock().details.insert(call, details);
+    }
+
+    pub(in crate::service) fn take_details(&self, call: u64) -> Option<EffectDetails> {
+        self.unread.lock().details.remove(&call)
     }
 
     #[inline]

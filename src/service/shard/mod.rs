@@ -42,6 +42,7 @@ use ticketlock_core::types::{DetachCause, StreamId, Time};
 use crate::service::context::Context;
 use crate::service::context::error::ServiceError;
 use crate::sync::oneshot;
+use crate::system::clock::unix_seconds;
 use commit_queue::{CommittedReply, QueuedStep};
 use state::{OpenShard, Rules, ShardFailure, ShardPhase, ShardState, panic_message};
 use subscriber::Subscriber;
@@ -119,7 +120,9 @@ impl Shard {
     pub(super) fn execute(self: &Arc<Self>, command: WithOptions<Command>, then: AfterCommit) {
         let mut state = self.state.lock();
         let admitted = match &command.request {
-            Command::Lock(request) | Command::TryLock(request) => self.admit_lock(&mut state, request),
+            Command::Lock(request) | Command::TryLock(request) => {
+                self.admit_lock(&mut state, request, command.options.job.as_deref())
+            }
             _ => self.admit(&mut state, RESERVED_STEPS),
         };
         if let Err(error) = admitted {
@@ -171,7 +174,7 @@ impl Shard {
         let mut subscriber = Box::new(Subscriber::new(stream, request, queue, call));
         let mut state = self.state.lock();
         let then = AfterCommit::ReportRefusal(Arc::clone(queue), call);
-        if let Err(error) = self.admit_lock(&mut state, request) {
+        if let Err(error) = self.admit_lock(&mut state, request, request.options.job.as_deref()) {
             return then.fail(error);
         }
         let lock = |rules: &mut Rules, now, steps: &mut Step| rules.lock_with_options(request, now, steps);
@@ -322,6 +325,9 @@ impl Shard {
         };
         // Order: the clock is read while the shard is locked, so the rules never see a time before that of an earlier step.
         let (now, earlier) = (self.context.clock.now(), queue.output.changes.len());
+        if rules.has_jobs() {
+            rules.set_unix_seconds(unix_seconds());
+        }
         match catch_unwind(AssertUnwindSafe(|| Some(run(rules, now, &mut queue.output)))) {
             Ok(reply) => {
                 let changes = queue.output.changes.len() - earlier;
@@ -408,13 +414,15 @@ impl Shard {
         /// Bound: keys that are checked while the shard is locked.
         const KEYS_AT_ONCE: usize = 1_024;
         let (mut held, mut waited) = (Duration::ZERO, Duration::ZERO);
+        let permanent = &self.context.options.permanent_prefixes;
+        let counts = |key: &str| !permanent.iter().any(|it| key.starts_with(it));
         for first in (0..).step_by(KEYS_AT_ONCE) {
             let mut state = self.state.lock();
             let now = self.context.clock.now();
-            let longest = state
-                .open()
-                .ok()
-                .and_then(|open| open.rules.longest_hold_and_wait(first..first + KEYS_AT_ONCE, now));
+            let longest = state.open().ok().and_then(|open| {
+                open.rules
+                    .longest_hold_and_wait_of(first..first + KEYS_AT_ONCE, counts, now)
+            });
             let Some(longest) = longest else { break };
             (held, waited) = (held.max(longest.0), waited.max(longest.1));
         }

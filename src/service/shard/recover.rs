@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use ticketlock_core::command::Reply;
 use ticketlock_core::record::TicketExtras;
-use ticketlock_core::types::{StreamId, Time};
+use ticketlock_core::types::{LockSpec, StreamId, Time};
 
 use super::commit_queue::{AfterCommit, CommitQueue};
 use super::state::{HighestSeen, OpenShard, Rules, Shard, ShardFailure, ShardPhase, ShardState, panic_message};
@@ -103,10 +103,15 @@ impl Shard {
         for (ticket, age) in self.context.store.take_ages(self.number) {
             rules.set_age(ticket, age);
         }
-        rules.restore_manual_ends(|spec| ManualEnd::time_left(&spec.metadata));
+        let shards = self.context.config.shards.get() as usize;
+        rules.set_run_limits(self.context.options.runs.for_one_of(shards));
         let earlier = std::mem::take(&mut state.earlier_extras);
-        for (ticket, extras) in self.context.store.take_extras(self.number).unwrap_or(earlier) {
-            rules.restore_extras(ticket, extras, unix_time());
+        rules.restore_extras(
+            self.context.store.take_extras(self.number).unwrap_or(earlier),
+            unix_time(),
+        );
+        rules.restore_manual_ends(time_left_by_wall_clock);
+        if rules.pending_revokes().next().is_some() {
             self.context.revoke_added.notify_one();
         }
         state.phase = ShardPhase::Open(Box::new(OpenShard {
@@ -210,7 +215,7 @@ impl Shard {
         for pending in open.rules.pending_revokes() {
             let mut extras = TicketExtras::default();
             extras.revoke = Some(pending.revoke.clone());
-            state.earlier_extras.push((pending.ticket, extras));
+            state.earlier_extras.tickets.push((pending.ticket, extras));
         }
         for watcher in state.watchers.iter() {
             watcher.shard_closed(self.number);
@@ -293,4 +298,25 @@ impl Shard {
         state.phase = ShardPhase::Closed;
         self.timer_wakeup.notify_one();
     }
+}
+
+/// Returns the time until the end of a manual hold. The log shows what the wall clock decides, because it may be wrong.
+fn time_left_by_wall_clock(spec: &LockSpec) -> Option<Duration> {
+    let (key, owner, left) = (&*spec.key, &*spec.owner, ManualEnd::time_left(&spec.metadata)?);
+    if left.is_zero() {
+        tracing::warn!(
+            key,
+            owner,
+            "a manual hold ends, because the wall clock has passed its end"
+        );
+    } else {
+        let seconds = left.as_secs();
+        tracing::info!(
+            key,
+            owner,
+            seconds,
+            "by the wall clock, a manual hold has at most this time left"
+        );
+    }
+    Some(left)
 }

@@ -4,7 +4,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use ticketlock_core::command::Reply;
-use ticketlock_core::output::Effect;
+use ticketlock_core::output::{Effect, EffectDetails};
 
 use super::commit_queue::{AfterCommit, CommitQueue, QueuedStep};
 use super::event_queue::CallReply;
@@ -25,9 +25,12 @@ impl Shard {
             let Some(QueuedStep { reply, then, .. }) = queue.steps.pop_front() else {
                 break;
             };
-            let send = |effect| match effect {
+            let send = |effect, details: Option<&EffectDetails>| match effect {
                 Effect::Push { stream, ticket, event } => {
                     let subscriber = subscribers.get_mut(&stream);
+                    if let Some((subscriber, details)) = subscriber.as_ref().zip(details) {
+                        subscriber.add_details(details);
+                    }
                     if subscriber.is_some_and(|it| it.send(self.number, ticket, event)) {
                         subscribers.remove(&stream);
                         self.notify_stream_ended();
@@ -36,13 +39,21 @@ impl Shard {
                 Effect::Publish(ref key_event) => {
                     position.revision += 1;
                     self.context.observer.key_changed(self.number, key_event);
+                    if let Some(EffectDetails {
+                        run: Some(run),
+                        forgotten_keys,
+                        ..
+                    }) = details
+                    {
+                        self.context.observer.run_ended(run, forgotten_keys);
+                    }
                     if !watchers.is_empty() {
                         let watching = watchers.watching(&key_event.spec.key);
                         watching.for_each(|watcher| watcher.key_changed(self.number, *position, key_event));
                     }
                 }
             };
-            let release = || rules.release_next(&mut queue.output, || self.context.clock.now(), send);
+            let release = || rules.release_with_details(&mut queue.output, || self.context.clock.now(), send);
             if reply.is_some()
                 && let Err(panic) = catch_unwind(AssertUnwindSafe(release))
             {

@@ -4,8 +4,8 @@ use std::any::Any;
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 
-use ticketlock_core::record::TicketExtras;
-use ticketlock_core::types::{StreamId, TicketId, Time};
+use ticketlock_core::record::ShardExtras;
+use ticketlock_core::types::{StreamId, Time};
 
 use super::commit_queue::CommitQueue;
 use super::subscriber::Subscriber;
@@ -48,7 +48,7 @@ pub(super) struct ShardState {
     /// True if the server shuts down with a persistent store. Tickets are kept then when their streams end.
     pub(super) keeps_tickets: bool,
     /// The revokes from before a failure of the shard, for a store that does not keep them.
-    pub(super) earlier_extras: Vec<(TicketId, TicketExtras)>,
+    pub(super) earlier_extras: ShardExtras,
 }
 
 /// The highest numbers that this server has committed or received from the store.
@@ -101,7 +101,7 @@ impl Shard {
             failures: 0,
             seen: HighestSeen::default(),
             keeps_tickets: false,
-            earlier_extras: Vec::new(),
+            earlier_extras: ShardExtras::default(),
         };
         Self {
             number,

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ticketlock_core::command::{Command, LockRequest, Reattach};
 use ticketlock_core::options::{RequestOptions, WithOptions};
-use ticketlock_core::output::Event;
+use ticketlock_core::output::{EffectDetails, Event};
 use ticketlock_core::types::{DetachCause, EventOptions, LockSpec, OnDisconnect, Stream, TicketId, Token};
 
 use super::event_queue::{CallReply, EventQueue, LatestEvents, SessionItem};
@@ -53,6 +53,11 @@ impl Subscriber {
             detached: None,
             latest_request: None,
         }
+    }
+
+    /// Call this before the event with these details is sent.
+    pub(super) fn add_details(&self, details: &EffectDetails) {
+        self.queue.add_details(self.call, details.clone());
     }
 
     /// Sends an event to the client. Returns true if it is the last one of the stream.

@@ -9,12 +9,15 @@ use std::time::Duration;
 
 use ticketlock_core::command::LockRequest;
 use ticketlock_core::options::WithOptions;
-use ticketlock_core::output::Event;
+use ticketlock_core::output::{EffectDetails, Event};
 use ticketlock_core::types::{StreamKind, TicketId};
 
 use super::{DetachProbe, Session, Sessions};
 use crate::service::context::error::ServiceError;
 use crate::service::shard::{CallReply, SessionItem, is_last};
+
+/// The only call of the session.
+const CALL: u64 = 1;
 
 /// An item of a lock stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,7 +51,7 @@ impl LockStream {
         probe: DetachProbe,
     ) -> Result<Self, ServiceError> {
         let mut session = Session::open(sessions, probe);
-        session.lock_with_kind(StreamKind::Plain, 1, request);
+        session.lock_with_kind(StreamKind::Plain, CALL, request);
         let mut stream = Self {
             session,
             unread: VecDeque::new(),
@@ -74,6 +77,11 @@ impl LockStream {
     /// Waits for the next item. Returns `None` after the last one.
     pub async fn next(&mut self) -> Option<Result<LockItem, ServiceError>> {
         poll_fn(|context| self.poll_item(context)).await
+    }
+
+    /// Returns the details of the refusal that was the last item.
+    pub(crate) fn take_details(&self) -> Option<EffectDetails> {
+        self.session.take_details(CALL)
     }
 
     fn poll_item(&mut self, context: &Context<'_>) -> Poll<Option<Result<LockItem, ServiceError>>> {

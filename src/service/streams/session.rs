@@ -10,7 +10,7 @@ use std::task::{Context, Poll};
 use ticketlock_core::Shard as Rules;
 use ticketlock_core::command::{Command, LockRequest, Renew, Reply, Unlock};
 use ticketlock_core::options::WithOptions;
-use ticketlock_core::output::Event;
+use ticketlock_core::output::{EffectDetails, Event};
 use ticketlock_core::types::{Stream, StreamId, StreamKind};
 
 use super::{DetachProbe, Sessions};
@@ -254,6 +254,11 @@ impl Session {
         }
         shrink_if_sparse(&mut self.locks);
         result
+    }
+
+    /// Call this for each refusal that [`poll_items`](Self::poll_items) has returned.
+    pub(crate) fn take_details(&self, call: u64) -> Option<EffectDetails> {
+        self.queue.take_details(call)
     }
 
     fn on_event(&mut self, call: u64, event: &Event) {

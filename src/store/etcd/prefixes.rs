@@ -6,6 +6,7 @@ use super::EtcdDriver;
 use crate::store::journal::{ASSIGNMENT_MARK, DriverError, Journals, Partition};
 
 /// The journals in a cluster.
+#[derive(Clone)]
 pub(super) struct Prefixes {
     pub(super) url: String,
     pub(super) partition: String,

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ticketlock_core::job::Run;
 use ticketlock_core::partition::{Assignment, DEFAULT_PARTITION, PrefixOwner};
 
 use super::backup::Backup;
@@ -28,7 +29,7 @@ const TAKE_OVER_TIME: Duration = Duration::from_millis(600);
 
 /// The journals in a database. Each has the name of its partition, or [`ASSIGNMENT_MARK`].
 #[doc(hidden)]
-pub trait Journals: Send + Sync {
+pub trait Journals: Clone + Send + Sync + 'static {
     type Driver: JournalDriver;
 
     /// The partition that the URL names, or an empty text.
@@ -58,7 +59,17 @@ impl<J: Journals> Database<J> {
     pub async fn partition_for_server(&self, ids: &IdSource) -> Result<Partition, DriverError> {
         let mut partition = self.partition()?;
         partition.was_lost = !self.ensure_assignment(ids).await?;
+        let journals = self.0.clone();
+        partition.read_runs = Some(Box::new(move |name| Box::pin(Self(journals.clone()).runs_of(name))));
         Ok(partition)
+    }
+
+    /// Returns the runs in the journal of a partition. It has none if it was not restored with the others.
+    async fn runs_of(self, name: String) -> Result<Vec<Arc<Run>>, DriverError> {
+        if !self.0.names().await?.contains(&name) {
+            return Ok(Vec::new());
+        }
+        Ok(self.load(&name).await?.runs().cloned().collect())
     }
 
     /// Creates the assignment in which `default` owns all keys, unless one exists or the URL names no partition. Returns false if it was lost.

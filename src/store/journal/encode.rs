@@ -2,29 +2,42 @@
 
 use std::time::Duration;
 
-use ticketlock_core::record::{Change, EndReason, TicketExtras, TicketRecord};
+use ticketlock_core::job::{Job, Run};
+use ticketlock_core::record::{Change, EndReason, Extra, TicketEnd, TicketExtras, TicketRecord};
 use ticketlock_core::types::{LockSpec, LostReason, Mode, OnDisconnect, Outcome, RequestId};
 use ticketlock_proto::fields::Fields;
 
 use super::record_format::{
     OUTCOME_STATUSES, REASONS, REVOKED, SAME_OWNERS, TicketNotes, decode_change, period_to_wire,
 };
+use crate::store::shard_records::{RecordChange, split_extras};
 
 /// The changes of a commit. The caller encodes them, so that the writer has its time for writing.
 pub(super) struct EncodedChanges {
     pub(super) changes: Vec<Change>,
-    pub(super) extras: Vec<(usize, TicketExtras)>,
-    /// The changes without their [`TicketNotes`].
+    pub(super) ticket_extras: Vec<(usize, TicketExtras)>,
+    /// The extras with a record of their own.
+    pub(super) records: Vec<Extra>,
+    /// The changes without their [`TicketNotes`], and then the `records`.
     pub(super) bytes: Vec<u8>,
 }
 
 impl EncodedChanges {
-    pub(super) fn new(shard: u32, changes: Vec<Change>, extras: Vec<(usize, TicketExtras)>) -> Self {
+    pub(super) fn new(shard: u32, changes: Vec<Change>, extras: Vec<(usize, Extra)>) -> Self {
         let mut bytes = Vec::with_capacity(256);
         for change in &changes {
             encode_change(shard, change, &TicketNotes::default(), &mut bytes);
         }
-        Self { changes, extras, bytes }
+        let (ticket_extras, records) = split_extras(extras);
+        for record in &records {
+            encode_extra(shard, record, &mut bytes);
+        }
+        Self {
+            changes,
+            ticket_extras,
+            records,
+            bytes,
+        }
     }
 }
 
@@ -33,9 +46,32 @@ pub(super) fn encode_change(shard: u32, change: &Change, notes: &TicketNotes, en
     let (start, mut fields) = (entry.len(), Fields(std::mem::take(entry)));
     fields.with_length(|it| {
         write_change(it.number(1, shard), change).number(12, notes.since);
+        it.optional(14, notes.times_since);
         match &notes.extras {
             Some(extras) => it.message(13, |it| write_extras(it, extras)),
             None => it,
+        }
+    });
+    *entry = fields.0;
+    entry.len() - start
+}
+
+/// As [`encode_change`], for any record.
+pub(super) fn encode_record(shard: u32, change: &RecordChange, notes: &TicketNotes, entry: &mut Vec<u8>) -> usize {
+    match change {
+        RecordChange::Plain(change) => encode_change(shard, change, notes, entry),
+        RecordChange::Extra(extra) => encode_extra(shard, extra, entry),
+    }
+}
+
+fn encode_extra(shard: u32, extra: &Extra, entry: &mut Vec<u8>) -> usize {
+    let (start, mut fields) = (entry.len(), Fields(std::mem::take(entry)));
+    fields.with_length(|it| {
+        write_change(it.number(1, shard), &Change::DeleteEnd(0));
+        match extra {
+            Extra::PutRun(run) => it.message(15, |it| write_run(it, run)),
+            Extra::DeleteRun(number) => it.optional(16, Some(*number)),
+            _ => unreachable!("{extra:?} has no record of its own"),
         }
     });
     *entry = fields.0;
@@ -49,7 +85,7 @@ pub(super) fn encode_change(shard: u32, change: &Change, notes: &TicketNotes, en
 pub fn fuzz_record(mut bytes: &[u8]) {
     if let Ok((shard, change, notes)) = decode_change(&mut bytes) {
         let mut encoded = Vec::new();
-        encode_change(shard, &change, &notes, &mut encoded);
+        encode_record(shard, &change, &notes, &mut encoded);
         assert_eq!(
             decode_change(&mut encoded.as_slice()),
             Ok((shard, change, notes)),
@@ -62,11 +98,7 @@ fn write_change<'a>(fields: &'a mut Fields, change: &Change) -> &'a mut Fields {
     match change {
         Change::Mark(mark) => fields.optional(2, Some(*mark)),
         Change::PutTicket(record) => fields.message(3, |it| write_ticket(it, record)),
-        Change::DeleteTicket(ticket, end) => fields.optional(4, Some(ticket.0)).message(11, |it| {
-            it.number(1, nanos(end.lasted) / 1_000_000);
-            write_reason(it, 2, end.reason.as_ref());
-            write_outcome(it, 5, &end.outcome)
-        }),
+        Change::DeleteTicket(ticket, end) => fields.optional(4, Some(ticket.0)).message(11, |it| write_end(it, end)),
         Change::PutEnd(end) => fields.message(5, |it| {
             write_request(it, &end.key, &end.owner, end.request_id).optional(4, end.token.map(|token| token.0));
             write_reason(it, 5, Some(&end.end)).number(8, end.number)
@@ -119,7 +151,32 @@ fn write_extras<'a>(fields: &'a mut Fields, extras: &TicketExtras) -> &'a mut Fi
             it.number(4, nanos(revoke.within)).number(5, nanos(revoke.unix_time))
         });
     }
+    if let Some(job) = &extras.job {
+        fields.message(3, |it| write_job(it, job));
+    }
     fields.optional(2, extras.outcome_last_ticket)
+}
+
+fn write_job<'a>(fields: &'a mut Fields, job: &Job) -> &'a mut Fields {
+    fields.bytes(1, job.once.as_deref().map(str::as_bytes));
+    fields.optional(2, job.sequence)
+}
+
+fn write_run<'a>(fields: &'a mut Fields, run: &Run) -> &'a mut Fields {
+    fields
+        .number(1, run.number)
+        .number(2, run.ticket.0)
+        .number(3, run.token.0);
+    fields.message(4, |it| write_spec(it, &run.spec));
+    fields.message(5, |it| write_job(it, &run.job));
+    fields.message(6, |it| write_end(it, &run.end));
+    fields.number(7, run.unix_seconds).number(8, run.follows_gap)
+}
+
+fn write_end<'a>(fields: &'a mut Fields, end: &TicketEnd) -> &'a mut Fields {
+    fields.number(1, nanos(end.lasted) / 1_000_000);
+    write_reason(fields, 2, end.reason.as_ref());
+    write_outcome(fields, 5, &end.outcome)
 }
 
 fn write_spec<'a>(fields: &'a mut Fields, spec: &LockSpec) -> &'a mut Fields {
@@ -186,9 +243,7 @@ fn nanos(duration: Duration) -> u64 {
 mod tests {
     use std::sync::Arc;
 
-    use ticketlock_core::record::{
-        ActivePeriod, ClaimRecord, DelayRecord, EndRecord, HoldRecord, OutcomeRecord, TicketEnd,
-    };
+    use ticketlock_core::record::{ActivePeriod, ClaimRecord, DelayRecord, EndRecord, HoldRecord, OutcomeRecord};
     use ticketlock_core::types::{OutcomeStatus, SameOwner, TicketId, Token};
 
     use super::*;
@@ -292,6 +347,7 @@ mod tests {
             ];
             let notes = TicketNotes {
                 since: u32::MAX,
+                times_since: Some(u64::MAX),
                 extras: None,
             };
             for (number, change) in changes.iter().enumerate() {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ticketlock_core::record::TicketExtras;
+use ticketlock_core::record::ShardExtras;
 use ticketlock_core::types::{TicketId, Time};
 
 use super::capacity::{CHANGE_BYTES, FIRST_BACKLOG_BYTES};
@@ -50,8 +50,8 @@ pub(super) struct Inbox {
     pub(super) problem: Mutex<Option<String>>,
     /// The ages of the tickets of each shard that was acquired and has not taken them yet.
     pub(super) ages: Mutex<BTreeMap<u32, Vec<(TicketId, Duration)>>>,
-    /// The same for their extras.
-    pub(super) extras: Mutex<BTreeMap<u32, Vec<(TicketId, TicketExtras)>>>,
+    /// The same for its extras.
+    pub(super) extras: Mutex<BTreeMap<u32, ShardExtras>>,
     /// True after the writer has ended.
     pub(super) ended: watch::Sender<bool>,
     /// True if there is no space for new locks.

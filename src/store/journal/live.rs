@@ -7,13 +7,14 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use ticketlock_core::record::{Change, Records, TicketExtras};
+use ticketlock_core::job::Run;
+use ticketlock_core::record::{ActivePeriod, Change, Records, ShardExtras};
 use ticketlock_core::types::TicketId;
 
-use super::encode::{EncodedChanges, encode_change};
+use super::encode::{EncodedChanges, encode_change, encode_record};
 use super::entry::{EntryHeader, check_entry};
-use super::record_format::{TicketNotes, Unreadable, decode_change};
-use crate::store::shard_records::{RecordKey, ShardRecords};
+use super::record_format::{TicketNotes, Unreadable, decode_change, period_to_wire};
+use crate::store::shard_records::{RecordChange, RecordKey, ShardRecords};
 use crate::store::types::{HistoryQuery, PastTicket};
 
 /// The journal may be this much larger than twice the current records.
@@ -48,6 +49,8 @@ pub(super) struct LiveRecords {
     live_bytes: u64,
     /// The time of the current entry.
     unix_seconds: u64,
+    /// The active time of the current entry in milliseconds.
+    active_time: u64,
 }
 
 impl LiveRecords {
@@ -65,18 +68,22 @@ impl LiveRecords {
             journal_bytes: 0,
             live_bytes: 0,
             unix_seconds: 0,
+            active_time: 0,
         }
     }
 
     /// Adds an entry that was read from the journal.
     pub(super) fn load_entry(&mut self, entry: &[u8]) -> Result<EntryHeader, Unreadable> {
         let (header, mut changes) = check_entry(entry)?;
-        self.start_entry(header.id.number, header.unix_seconds);
+        self.start_entry(header.id.number, header.unix_seconds, header.active_time);
         while !changes.is_empty() {
             let before = changes.len();
             let (shard, change, mut notes) = decode_change(&mut changes)?;
-            if notes.since == 0 {
-                notes.since = self.start_of(shard, &change);
+            if let RecordChange::Plain(change) = &change {
+                if notes.since == 0 {
+                    notes.since = self.start_of(shard, change);
+                }
+                notes.times_since = notes.times_since.or_else(|| self.start_of_times(shard, change));
             }
             self.apply(shard, change, notes, before - changes.len());
         }
@@ -85,8 +92,8 @@ impl LiveRecords {
     }
 
     /// Starts an entry. The following changes belong to it.
-    pub(super) fn start_entry(&mut self, number: u64, unix_seconds: u64) {
-        self.unix_seconds = unix_seconds;
+    pub(super) fn start_entry(&mut self, number: u64, unix_seconds: u64, active_time: Duration) {
+        (self.unix_seconds, self.active_time) = (unix_seconds, period_to_wire(ActivePeriod(active_time)));
         self.entries.push_back(EntryContent {
             number,
             bytes: 0,
@@ -96,24 +103,42 @@ impl LiveRecords {
 
     /// Applies the changes of a commit, and adds them to the current entry.
     pub(super) fn add(&mut self, shard: u32, commit: EncodedChanges, entry: &mut Vec<u8>) {
-        let (mut encoded, mut extras) = (commit.bytes.as_slice(), commit.extras.into_iter().peekable());
+        let (mut encoded, mut extras) = (commit.bytes.as_slice(), commit.ticket_extras.into_iter().peekable());
         for (index, change) in commit.changes.into_iter().enumerate() {
-            let length = prost::decode_length_delimiter(encoded).unwrap_or_default();
-            let (own, rest) = encoded.split_at(prost::length_delimiter_len(length) + length);
-            encoded = rest;
+            let own = take_message(&mut encoded);
             let notes = TicketNotes {
                 since: self.start_of(shard, &change),
+                times_since: self.start_of_times(shard, &change),
                 extras: extras.next_if(|it| it.0 == index).map(|it| Box::new(it.1)),
             };
             // An earlier start has to be repeated, because the entry with the earlier version will be deleted.
-            let is_start_implied = notes.since == 0 || u64::from(notes.since) == self.unix_seconds;
+            let is_start_implied = (notes.since == 0 || u64::from(notes.since) == self.unix_seconds)
+                && notes.times_since.is_none_or(|it| it == self.active_time);
             let bytes = if is_start_implied && notes.extras.is_none() {
                 entry.extend_from_slice(own);
                 own.len()
             } else {
                 encode_change(shard, &change, &notes, entry)
             };
-            self.apply(shard, change, notes, bytes);
+            self.apply(shard, RecordChange::Plain(change), notes, bytes);
+        }
+        for record in commit.records {
+            let own = take_message(&mut encoded);
+            entry.extend_from_slice(own);
+            self.apply(shard, RecordChange::Extra(record), TicketNotes::default(), own.len());
+        }
+    }
+
+    /// As [`start_of`](Self::start_of), for the times from which a recovery deducts the active time (T4). An entry is written after the
+    /// decisions in it, so never too much is deducted.
+    fn start_of_times(&self, shard: u32, change: &Change) -> Option<u64> {
+        match change {
+            Change::PutTicket(record) if record.has_running_time() => {
+                let earlier = self.shards.get(shard as usize)?.tag_of_same_times(record);
+                earlier.and_then(|it| it.notes.times_since).or(Some(self.active_time))
+            }
+            Change::PutDelay(_) => Some(self.active_time),
+            _ => None,
         }
     }
 
@@ -127,14 +152,18 @@ impl LiveRecords {
         earlier.map_or(u32::try_from(self.unix_seconds).unwrap_or(0), |it| it.notes.since)
     }
 
-    fn apply(&mut self, shard: u32, change: Change, notes: TicketNotes, bytes: usize) {
+    #[inline]
+    fn apply(&mut self, shard: u32, change: RecordChange, notes: TicketNotes, bytes: usize) {
         let Some(content) = self.entries.back_mut() else { return };
         let Some(records) = usize::try_from(shard).ok().and_then(|it| self.shards.get_mut(it)) else {
             return;
         };
         let (entry, bytes) = (content.number, u32::try_from(bytes).unwrap_or(u32::MAX));
         let location = Location { entry, bytes, notes };
-        let (written, earlier) = records.apply(change, location, || self.unix_seconds);
+        let (written, earlier) = match change {
+            RecordChange::Plain(change) => records.apply(change, location, || self.unix_seconds),
+            RecordChange::Extra(extra) => records.apply_extra(extra, location),
+        };
         self.live_bytes -= earlier.map_or(0, |earlier| u64::from(earlier.bytes));
         if let Some(key) = written {
             self.live_bytes += u64::from(bytes);
@@ -163,7 +192,7 @@ impl LiveRecords {
                 && location.entry == number
             {
                 work += u64::from(location.bytes);
-                let bytes = encode_change(shard, &change, &location.notes, entry);
+                let bytes = encode_record(shard, &change, &location.notes, entry);
                 self.apply(shard, change, location.notes.clone(), bytes);
             }
         }
@@ -204,7 +233,7 @@ impl LiveRecords {
         let mut changes = Vec::new();
         for (shard, records) in (0..).zip(&self.shards) {
             for (location, change) in records.keys().filter_map(|key| records.get(&key)) {
-                encode_change(shard, &change, &location.notes, &mut changes);
+                encode_record(shard, &change, &location.notes, &mut changes);
             }
         }
         changes
@@ -225,9 +254,31 @@ impl LiveRecords {
         known.map(|(ticket, notes)| (ticket, age(notes.since))).collect()
     }
 
-    pub(super) fn extras(&self, shard: u32) -> Vec<(TicketId, TicketExtras)> {
-        let extras = |(ticket, notes): (_, &TicketNotes)| Some((ticket, notes.extras.as_deref()?.clone()));
-        self.notes(shard).filter_map(extras).collect()
+    /// Returns the extras of a shard at the time of the current entry.
+    pub(super) fn extras(&self, shard: u32) -> ShardExtras {
+        // Both times were rounded down to a millisecond.
+        let spent = |notes: &TicketNotes| {
+            let millis = self.active_time.saturating_sub(notes.times_since?);
+            Some(Duration::from_millis(millis.saturating_sub(1)))
+        };
+        let mut all = ShardExtras::default();
+        for (ticket, notes) in self.notes(shard) {
+            all.tickets
+                .extend(notes.extras.as_deref().map(|it| (ticket, it.clone())));
+            all.spent_by_tickets.extend(spent(notes).map(|it| (ticket, it)));
+        }
+        if let Some(records) = self.shards.get(shard as usize) {
+            all.runs.extend(records.runs().cloned());
+            for (delay, location) in records.delay_tags() {
+                let spent = spent(&location.notes).map(|it| (Arc::clone(&delay.key), delay.token, it));
+                all.spent_by_delays.extend(spent);
+            }
+        }
+        all
+    }
+
+    pub(super) fn runs(&self) -> impl Iterator<Item = &Arc<Run>> {
+        self.shards.iter().flat_map(ShardRecords::runs)
     }
 
     fn notes(&self, shard: u32) -> impl Iterator<Item = (TicketId, &TicketNotes)> {
@@ -258,9 +309,17 @@ impl LiveRecords {
     }
 }
 
+/// Removes the first message, with its length.
+fn take_message<'a>(encoded: &mut &'a [u8]) -> &'a [u8] {
+    let length = prost::decode_length_delimiter(*encoded).unwrap_or_default();
+    let (own, rest) = encoded.split_at(prost::length_delimiter_len(length) + length);
+    *encoded = rest;
+    own
+}
+
 #[cfg(test)]
 mod tests {
-    use ticketlock_core::record::{ActivePeriod, ClaimRecord, TicketRecord};
+    use ticketlock_core::record::{ClaimRecord, Extra, TicketEnd, TicketExtras, TicketRecord};
     use ticketlock_core::sharding::ShardCount;
     use ticketlock_core::types::LockSpec;
 
@@ -268,10 +327,9 @@ mod tests {
     use super::*;
 
     fn put(ticket: u64) -> Change {
-        let (spec, ttl) = (
-            Arc::new(LockSpec::exclusive("k".repeat(100_000), "ann")),
-            Duration::from_secs(30),
-        );
+        let (mut spec, ttl) = (LockSpec::exclusive("k".repeat(100_000), "ann"), Duration::from_secs(30));
+        spec.wait_timeout = Some(ttl);
+        let spec = Arc::new(spec);
         Change::PutTicket(Box::new(TicketRecord {
             ticket: TicketId(ticket),
             order: ticket,
@@ -288,7 +346,7 @@ mod tests {
         }))
     }
 
-    /// Goal: the start of a wait and the extras outlive the entry that has recorded them, whether a change or the compaction writes the ticket again.
+    /// Goal: the start of a wait, the extras and runs outlive the entry that has recorded them, whether a change or the compaction writes the ticket again.
     #[test]
     fn ages_survive_the_deletion_of_old_entries() -> Result<(), Box<dyn std::error::Error>> {
         let mut header = EntryHeader {
@@ -308,12 +366,21 @@ mod tests {
         let (mut live, mut journal) = (LiveRecords::new(&header), Vec::new());
         let mut extras = TicketExtras::default();
         extras.outcome_last_ticket = Some(7);
+        let mut run = Run::new(
+            Arc::new(LockSpec::exclusive("k", "bob")),
+            Arc::default(),
+            TicketEnd::default(),
+        );
+        (run.number, run.unix_seconds, run.follows_gap) = (5, 6, true);
+        let run = Arc::new(run);
         for number in 0..=40 {
+            header.active_time = Duration::from_secs(2 * number);
             (header.id.number, header.unix_seconds) = (number, 1_000 + number);
-            live.start_entry(number, header.unix_seconds);
+            live.start_entry(number, header.unix_seconds, header.active_time);
             let change = put(if number == 0 { 1 } else { 2 });
             let (mut changes, mut entry) = Default::default();
-            let of_first = (number == 0).then(|| (0, extras.clone()));
+            let of_first = [Extra::Ticket(extras.clone()), Extra::PutRun(Arc::clone(&run))];
+            let of_first = of_first.into_iter().filter(|_| number == 0).map(|it| (0, it));
             live.add(
                 0,
                 EncodedChanges::new(0, vec![change], Vec::from_iter(of_first)),
@@ -329,7 +396,11 @@ mod tests {
         for entry in journal.iter().skip(live.low() as usize) {
             assert!(loaded.load_entry(entry).is_ok());
         }
-        assert_eq!(loaded.extras(0), [(TicketId(1), extras)]);
+        let mut found = loaded.extras(0);
+        found.spent_by_tickets.sort_unstable();
+        let spent = [(1, 79_999), (2, 77_999)].map(|(ticket, spent)| (TicketId(ticket), Duration::from_millis(spent)));
+        assert_eq!(found.spent_by_tickets, spent);
+        assert_eq!((found.tickets, found.runs), (vec![(TicketId(1), extras)], vec![run]));
         let mut ages = loaded.ages(0);
         ages.sort_unstable();
         assert_eq!(

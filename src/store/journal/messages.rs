@@ -172,6 +172,43 @@ pub(super) struct WireChange {
     pub(super) since: u32,
     #[prost(message, optional, boxed, tag = "13")]
     pub(super) extras: Option<Box<WireExtras>>,
+    /// The active time in milliseconds at which the times of a ticket or a lock delay have started. Absent if it has none, or if this is
+    /// that of an earlier version, or that of the entry.
+    #[prost(uint64, optional, tag = "14")]
+    pub(super) times_since: Option<u64>,
+    /// Earlier versions may drop runs, but refuse an unknown `kind`. So this and `delete_run` come with `DeleteEnd(0)`, which has no effect.
+    #[prost(message, optional, boxed, tag = "15")]
+    pub(super) put_run: Option<Box<WireRun>>,
+    #[prost(uint64, optional, tag = "16")]
+    pub(super) delete_run: Option<u64>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct WireJob {
+    #[prost(string, optional, tag = "1")]
+    pub(super) once: Option<String>,
+    #[prost(uint64, optional, tag = "2")]
+    pub(super) sequence: Option<u64>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct WireRun {
+    #[prost(uint64, tag = "1")]
+    pub(super) number: u64,
+    #[prost(uint64, tag = "2")]
+    pub(super) ticket: u64,
+    #[prost(uint64, tag = "3")]
+    pub(super) token: u64,
+    #[prost(message, optional, tag = "4")]
+    pub(super) spec: Option<WireSpec>,
+    #[prost(message, optional, tag = "5")]
+    pub(super) job: Option<WireJob>,
+    #[prost(message, optional, tag = "6")]
+    pub(super) end: Option<WireTicketEnd>,
+    #[prost(uint64, tag = "7")]
+    pub(super) unix_seconds: u64,
+    #[prost(bool, tag = "8")]
+    pub(super) follows_gap: bool,
 }
 
 /// Facts about the ticket of a change that earlier versions may drop.
@@ -181,6 +218,8 @@ pub(super) struct WireExtras {
     pub(super) revoke: Option<WireRevoke>,
     #[prost(uint64, optional, tag = "2")]
     pub(super) outcome_last_ticket: Option<u64>,
+    #[prost(message, optional, tag = "3")]
+    pub(super) job: Option<WireJob>,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -26,7 +26,8 @@ mod writer;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ticketlock_core::record::{Change, Records, TicketExtras};
+use ticketlock_core::options::RequestOptions;
+use ticketlock_core::record::{Change, Extra, Records, ShardExtras};
 use ticketlock_core::sharding::ShardCount;
 use ticketlock_core::types::TicketId;
 
@@ -320,7 +321,11 @@ impl Store for JournalStore {
         self.commit_with_extras(shard, epoch, changes, Vec::new(), callback);
     }
 
-    fn take_extras(&self, shard: u32) -> Option<Vec<(TicketId, TicketExtras)>> {
+    fn can_keep(&self, _options: &RequestOptions) -> bool {
+        true
+    }
+
+    fn take_extras(&self, shard: u32) -> Option<ShardExtras> {
         Some(self.inbox.extras.lock().remove(&shard).unwrap_or_default())
     }
 
@@ -329,7 +334,7 @@ impl Store for JournalStore {
         shard: u32,
         epoch: u64,
         changes: Vec<Change>,
-        extras: Vec<(usize, TicketExtras)>,
+        extras: Vec<(usize, Extra)>,
         callback: CommitCallback,
     ) {
         self.inbox.push(WriterRequest::Commit {

@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use arc_swap::{ArcSwap, Guard};
 use prost::Message;
-use ticketlock_core::partition::{Assignment, DEFAULT_PARTITION, PrefixOwner};
+use ticketlock_core::job::Run;
+use ticketlock_core::partition::{Assignment, DEFAULT_PARTITION, PrefixOwner, RunTransfer};
 use ticketlock_core::sharding::ShardCount;
 
 use super::driver::{DriverError, JournalDriver};
@@ -39,9 +40,14 @@ pub struct Partition {
     known: ArcSwap<AssignmentVersion>,
     /// True if the database had no assignment at the start of the server.
     pub(super) was_lost: bool,
+    /// Only a server needs this.
+    pub(super) read_runs: Option<ReadRuns>,
     clock: Clock,
     ids: IdSource,
 }
+
+/// Reads the runs in the journal of the partition with this name.
+type ReadRuns = Box<dyn Fn(String) -> BoxFuture<'static, Result<Vec<Arc<Run>>, DriverError>> + Send + Sync>;
 
 /// The content of one entry.
 #[derive(Clone, Debug)]
@@ -71,6 +77,7 @@ impl Partition {
             journal: Box::new(journal),
             known: ArcSwap::from_pointee(AssignmentVersion::first(Assignment::default(), &ids)),
             was_lost: false,
+            read_runs: None,
             clock: Clock::new(),
             ids,
         }
@@ -138,6 +145,12 @@ impl Partition {
             restored_from,
         };
         self.request(self.journal.write(next, before.header.id)).await.map(drop)
+    }
+
+    /// Returns the runs that another partition has stored.
+    pub(crate) async fn runs_of(&self, other: &str) -> Result<Vec<Arc<Run>>, DriverError> {
+        let read = self.read_runs.as_ref();
+        read.ok_or_else(|| DriverError::Failed("only a server can read runs".to_owned()))?(other.to_owned()).await
     }
 
     /// Records the address of a server that has started, or has taken over.
@@ -232,6 +245,18 @@ struct WireAssignment {
     last_token: u64,
     #[prost(message, optional, tag = "4")]
     restored_from: Option<VersionId>,
+    #[prost(message, repeated, tag = "5")]
+    run_transfers: Vec<WireRunTransfer>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct WireRunTransfer {
+    #[prost(string, tag = "1")]
+    to: String,
+    #[prost(string, tag = "2")]
+    from: String,
+    #[prost(string, tag = "3")]
+    prefix: String,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -275,7 +300,10 @@ impl AssignmentVersion {
             moving_to: owner.moving_to,
         });
         let partitions = assignment.addresses.into_iter();
+        let transfers = assignment.run_transfers.into_iter();
+        let transfers = transfers.map(|RunTransfer { to, from, prefix, .. }| WireRunTransfer { to, from, prefix });
         let wire = WireAssignment {
+            run_transfers: transfers.collect(),
             prefixes: prefixes.collect(),
             partitions: partitions
                 .map(|(name, addresses)| WirePartition { name, addresses })
@@ -299,6 +327,11 @@ impl AssignmentVersion {
             .collect();
         assignment.addresses = wire.partitions.into_iter().map(|it| (it.name, it.addresses)).collect();
         assignment.last_token = wire.last_token;
+        for wire in wire.run_transfers {
+            let mut transfer = RunTransfer::default();
+            (transfer.to, transfer.from, transfer.prefix) = (wire.to, wire.from, wire.prefix);
+            assignment.run_transfers.insert(transfer);
+        }
         Ok(Self {
             assignment,
             header,

@@ -7,9 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use prost::Message as _;
+use ticketlock_core::job::{Job, Run};
 use ticketlock_core::record::{
-    ActivePeriod, Change, ClaimRecord, DelayRecord, EndReason, EndRecord, HoldRecord, OutcomeRecord, Revoke, TicketEnd,
-    TicketExtras, TicketRecord,
+    ActivePeriod, Change, ClaimRecord, DelayRecord, EndReason, EndRecord, Extra, HoldRecord, OutcomeRecord, Revoke,
+    TicketEnd, TicketExtras, TicketRecord,
 };
 use ticketlock_core::types::{
     LockSpec, LostReason, Mode, OnDisconnect, Outcome, OutcomeStatus, RefusedReason, RequestId, SameOwner, TicketId,
@@ -18,9 +19,10 @@ use ticketlock_core::types::{
 
 use super::driver::DriverError;
 use super::messages::{
-    WireChange, WireChangeKind, WireClaim, WireDelay, WireEnd, WireExtras, WireOutcome, WireSpec, WireTicket,
-    WireTicketEnd,
+    WireChange, WireChangeKind, WireClaim, WireDelay, WireEnd, WireExtras, WireJob, WireOutcome, WireRun, WireSpec,
+    WireTicket, WireTicketEnd,
 };
+use crate::store::shard_records::RecordChange;
 
 /// The code of [`LostReason::Revoked`], which has further fields.
 pub(super) const REVOKED: u32 = 3;
@@ -93,17 +95,23 @@ fn unknown(field: &str, value: impl std::fmt::Display) -> Unreadable {
     Unreadable::newer(format!("{field}: {value} is not known to this version"))
 }
 
-/// What the journal keeps about a ticket beside its record.
+/// What the journal keeps about a ticket or a lock delay beside its record.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct TicketNotes {
     /// The start of its hold or wait in seconds since 1970, or zero if that is unknown or left out.
     pub(super) since: u32,
+    /// The active time in milliseconds at which its times have started, if it has any.
+    pub(super) times_since: Option<u64>,
     pub(super) extras: Option<Box<TicketExtras>>,
 }
 
 /// Removes the first change from `entry`, and returns it with its shard.
-pub(super) fn decode_change(entry: &mut &[u8]) -> Result<(u32, Change, TicketNotes), Unreadable> {
+pub(super) fn decode_change(entry: &mut &[u8]) -> Result<(u32, RecordChange, TicketNotes), Unreadable> {
     let change = WireChange::decode_length_delimited(entry).map_err(Unreadable::new)?;
+    let put_run = change.put_run.map(|it| run_from_wire(*it)).transpose()?;
+    if let Some(extra) = put_run.map(Extra::PutRun).or(change.delete_run.map(Extra::DeleteRun)) {
+        return Ok((change.shard, RecordChange::Extra(extra), TicketNotes::default()));
+    }
     let kind = change.kind.ok_or_else(|| unknown("change", "it"))?;
     let decoded = match kind {
         WireChangeKind::Mark(mark) => Change::Mark(mark),
@@ -123,13 +131,33 @@ pub(super) fn decode_change(entry: &mut &[u8]) -> Result<(u32, Change, TicketNot
         WireChangeKind::PutDelay(wire) => Change::PutDelay(delay_from_wire(wire)?),
         WireChangeKind::DeleteDelay(token) => Change::DeleteDelay(Token(token)),
     };
-    let (since, extras) = (change.since, change.extras.map(|it| Box::new(extras_from_wire(*it))));
-    Ok((change.shard, decoded, TicketNotes { since, extras }))
+    let notes = TicketNotes {
+        since: change.since,
+        times_since: change.times_since,
+        extras: change.extras.map(|it| Box::new(extras_from_wire(*it))),
+    };
+    Ok((change.shard, RecordChange::Plain(decoded), notes))
+}
+
+fn run_from_wire(wire: WireRun) -> Result<Arc<Run>, Unreadable> {
+    let spec = spec_from_wire(wire.spec.ok_or_else(|| unknown("spec", "nothing"))?)?;
+    let end = ticket_end_from_wire(wire.end.unwrap_or_default())?;
+    let mut run = Run::new(Arc::new(spec), job_from_wire(wire.job.unwrap_or_default()), end);
+    (run.number, run.ticket, run.token) = (wire.number, TicketId(wire.ticket), Token(wire.token));
+    (run.unix_seconds, run.follows_gap) = (wire.unix_seconds, wire.follows_gap);
+    Ok(Arc::new(run))
+}
+
+fn job_from_wire(wire: WireJob) -> Arc<Job> {
+    let mut job = Job::default();
+    (job.once, job.sequence) = (wire.once.map(Into::into), wire.sequence);
+    Arc::new(job)
 }
 
 fn extras_from_wire(wire: WireExtras) -> TicketExtras {
     let mut extras = TicketExtras::default();
     extras.outcome_last_ticket = wire.outcome_last_ticket;
+    extras.job = wire.job.map(job_from_wire);
     extras.revoke = wire.revoke.map(|wire| {
         let mut revoke = Revoke::default();
         (revoke.token, revoke.by, revoke.message) = (Token(wire.token), wire.by.into(), wire.message.into());

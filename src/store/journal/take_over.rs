@@ -170,7 +170,7 @@ impl<D: JournalDriver> JournalWriter<D> {
             appended.push((self.newest.id.number, self.append_empty(after).await?));
         };
         for (number, bytes) in appended {
-            live.start_entry(number, newest.unix_seconds);
+            live.start_entry(number, newest.unix_seconds, newest.active_time);
             live.finish_entry(bytes);
         }
         Ok(live)

@@ -220,11 +220,10 @@ impl<D: JournalDriver> JournalWriter<D> {
                 drop(reply.send(self.live.history(&query)));
             }
         }
-        let unix_seconds = (self.unix_seconds)();
-        self.live.start_entry(id.number, unix_seconds);
+        let (unix_seconds, active_time) = ((self.unix_seconds)(), self.active_time());
+        self.live.start_entry(id.number, unix_seconds, active_time);
         self.changes.clear();
         let mut replies = Vec::with_capacity(requests.len());
-        let active_time = self.active_time();
         let mut is_heartbeat = requests.iter().any(|it| matches!(it, WriterRequest::Heartbeat));
         if is_heartbeat && !self.driver.is_shared() {
             self.driver.set_active_time(active_time);
@@ -266,6 +265,8 @@ impl<D: JournalDriver> JournalWriter<D> {
             .store(self.capacity.backlog_bytes, Ordering::Relaxed);
         if replies.iter().any(|it| matches!(it, PendingReply::Acquire(..))) {
             self.serving_since = self.clock.now();
+            // The active time has just gone back, and an older, greater value would be deducted from the times that start now.
+            self.driver.set_active_time(self.active_time());
         }
         replies.into_iter().for_each(PendingReply::send);
         let used_bytes = self.live.journal_bytes();
@@ -333,7 +334,8 @@ impl<D: JournalDriver> JournalWriter<D> {
             let mut next = self.newest.clone();
             next.id.number += 1;
             next.encode_for(name_of(self.partition.as_ref()), &[], &mut self.entry);
-            self.live.start_entry(next.id.number, next.unix_seconds);
+            self.live
+                .start_entry(next.id.number, next.unix_seconds, next.active_time);
             self.live.finish_entry(self.entry.len());
             is_repeated = self.append(next.id).await?;
             self.newest = next;

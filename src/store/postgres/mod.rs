@@ -73,7 +73,7 @@ pub async fn create(url: &str, first_entry: &[u8]) -> Result<(), DriverError> {
 
 #[doc(hidden)]
 pub fn database(url: &str) -> Result<Database<impl Journals + use<>>, DriverError> {
-    let (url, parsed) = (url.to_owned(), DatabaseUrl::parse(url)?);
+    let (url, parsed) = (url.to_owned(), Arc::new(DatabaseUrl::parse(url)?));
     Ok(Database(Tables { url, parsed }))
 }
 

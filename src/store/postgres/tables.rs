@@ -1,5 +1,7 @@
 //! Finds and creates the journals of all partitions, each of which has its own table.
 
+use std::sync::Arc;
+
 use ticketlock_core::partition::DEFAULT_PARTITION;
 use tokio_postgres::types::Type;
 
@@ -8,9 +10,10 @@ use super::{PostgresDriver, START_TIMEOUT, driver_error};
 use crate::store::journal::{ASSIGNMENT_MARK, DriverError, EntryHeader, Journals};
 
 /// The journals in a database.
+#[derive(Clone)]
 pub(super) struct Tables {
     pub(super) url: String,
-    pub(super) parsed: DatabaseUrl,
+    pub(super) parsed: Arc<DatabaseUrl>,
 }
 
 impl Journals for Tables {

@@ -233,7 +233,7 @@ impl<S: Store> Store for FaultyStore<S> {
     }
 
     fn can_keep(&self, options: &RequestOptions) -> bool {
-        !self.faults.plan.lock().loses_options && self.inner.can_keep(options)
+        !self.faults.plan.lock().loses_options && options.fit_into_records()
     }
 
     fn acquire_shard(&self, shard: u32) -> BoxFuture<'_, Result<AcquiredShard, StoreError>> {

@@ -12,7 +12,7 @@ use anyhow::{Context as _, ensure};
 use ticketlock_client::Client;
 use ticketlock_recipes::ServerStore;
 use ticketlock_recipes::leased::LockClient;
-use ticketlock_verify::{FoundViolation, LoadClient, Random, Recorder, Worker, Workload};
+use ticketlock_verify::{FoundViolation, Jobs, LoadClient, Random, Recorder, Worker, Workload};
 use tokio::runtime::Handle;
 use turmoil::{Builder, Sim};
 
@@ -107,7 +107,8 @@ fn run_one_store(seed: u64) -> anyhow::Result<Report> {
     };
     result.with_context(describe_run)?;
     let trace = shared.recorder.trace();
-    let checked = shared.recorder.check_and_reset(true);
+    let mut checked = shared.recorder.check_and_reset(true);
+    checked.add(shared.jobs.take_report());
     let describe = |it: &FoundViolation| format!("{}; preceding events:\n{}\n", it.violation, it.preceding_events);
     let found = String::from_iter(checked.violations.iter().map(describe));
     ensure!(found.is_empty(), "{found}{}", describe_run());
@@ -144,6 +145,7 @@ struct SharedState {
     /// A memory store loses all locks when its process ends, so such a run has no faults of the server.
     uses_memory_store: bool,
     recorder: Arc<Recorder>,
+    jobs: Jobs,
     journal_state: Arc<Mutex<JournalState>>,
     servers: Vec<ServerState>,
     clocks: Vec<Arc<ClientClock>>,
@@ -186,6 +188,7 @@ impl SharedState {
             random,
             uses_memory_store,
             recorder: Arc::new(Recorder::new(Arc::new(SimClock::reset()))),
+            jobs: Jobs::new(Arc::new(SimClock)),
             journal_state: Arc::default(),
             servers: (0..servers).map(|_| ServerState::default()).collect(),
             clocks,
@@ -246,6 +249,14 @@ async fn run_client(shared: Rc<SharedState>, number: u32) -> turmoil::Result {
             }
         }));
     }
+    let (of_jobs, job_client) = (Rc::clone(&shared), client.client().clone());
+    workers.push(tokio::task::spawn_local(async move {
+        let random = Random::new(of_jobs.random.next_u64());
+        while !of_jobs.is_stopping.load(Ordering::SeqCst) {
+            of_jobs.jobs.step(&job_client, "sim/", workload.ttl, &random).await;
+            tokio::time::sleep(random.duration_below(Duration::from_millis(600))).await;
+        }
+    }));
     let locks = LockClient::new(Arc::new(ServerStore::new(client.client().clone(), "")), "sim/objects");
     let (objects, random) = (Arc::clone(&shared.lock_objects), Random::new(shared.random.next_u64()));
     let is_stopping = || shared.is_stopping.load(Ordering::SeqCst);

@@ -6,7 +6,7 @@ use core::time::Duration;
 
 use crate::command::{ForceReply, Refusal, Unlock, UnlockReply};
 use crate::options::WithOptions;
-use crate::output::{Event, KeyEventKind, Obstacle};
+use crate::output::{EffectDetails, Event, KeyEventKind, Obstacle};
 use crate::record::{Change, EndReason, TicketEnd};
 use crate::shard::state::{Claim, KeyIndex, TicketIndex};
 use crate::shard::timer_heap::Timer;
@@ -104,6 +104,8 @@ impl Shard {
         let claims = u32::try_from(self.tickets[index].claims.len() - 1).unwrap_or(u32::MAX);
         if unlock.options.is_abandoned {
             self.end_lost_claim(index, claim_index, step);
+        } else if claims == 0 && unlock.options.is_max_hold_reached && self.tickets[index].spec.max_hold.is_some() {
+            self.end_lost_with_delay(index, LostReason::MaxHold, Duration::ZERO, step);
         } else if claims == 0 {
             self.end_unlocked(index, unlock.request.outcome, step);
         } else if let Some(stream) = self.remove_claim(index, claim_index, step.now).stream {
@@ -197,24 +199,31 @@ impl Shard {
             outcome: outcome.clone(),
         };
         self.publish(index, released, step);
-        let key = self.tickets[index].key;
-        self.update_mean_hold(key, held);
-        let hold = self.remove_hold(index);
-        self.start_lock_delay(index, &hold, Duration::ZERO, step);
-        self.spare_holds.keep(hold);
         let end = TicketEnd {
             lasted: held,
             reason: None,
             outcome: outcome.clone(),
         };
+        if let Some(job) = self.tickets[index].job.clone() {
+            self.record_run(index, job, &end, step);
+        }
+        let key = self.tickets[index].key;
+        self.update_mean_hold(key, held);
+        let hold = self.remove_hold(index);
+        self.start_lock_delay(index, &hold, Duration::ZERO, step);
+        self.spare_holds.keep(hold);
         self.finish_hold(index, end, Some((outcome, self.counter)), step);
     }
 
     /// Ends a hold without an unlock: informs its streams (G4), starts its lock delay (T5), and remembers the end for retries
     /// (I1).
     pub(super) fn end_lost(&mut self, index: TicketIndex, reason: LostReason, step: &mut Step) {
+        self.end_lost_with_delay(index, reason, self.tickets[index].spec.lock_delay, step);
+    }
+
+    fn end_lost_with_delay(&mut self, index: TicketIndex, reason: LostReason, lock_delay: Duration, step: &mut Step) {
         let ticket = &self.tickets[index];
-        let (key, lock_delay) = (ticket.key, ticket.spec.lock_delay);
+        let key = ticket.key;
         let (token, held) = (ticket.hold().token, step.now.since(ticket.hold().since));
         let event = |reason| Event::Lost { token, reason };
         self.push_to_claims(index, || event(reason.clone()), step);
@@ -222,12 +231,20 @@ impl Shard {
         self.publish(index, kind(reason.clone()), step);
         let end = EndReason::Lost(reason.clone());
         self.remember_ends(index, Some(token), &end, step);
-        let hold = self.remove_hold(index);
         let end = TicketEnd {
             lasted: held,
             reason: Some(end),
             outcome: Outcome::default(),
         };
+        // The client of a withdrawn grant has not started its work.
+        if let Some(job) = self.tickets[index]
+            .job
+            .clone()
+            .filter(|_| reason != LostReason::NotAcked)
+        {
+            self.record_run(index, job, &end, step);
+        }
+        let hold = self.remove_hold(index);
         let note = String::from(match &reason {
             LostReason::Expired => "the lease has ended",
             LostReason::Disconnected => "the client has disconnected",
@@ -258,10 +275,32 @@ impl Shard {
         by: Option<Obstacle>,
         step: &mut Step,
     ) {
-        let key = self.tickets[index].key;
         let obstacle = by.clone();
         let event = Event::Refused { reason, obstacle };
         self.push_to_claims(index, || event.clone(), step);
+        if reason != RefusedReason::Disconnected {
+            self.remember_ends(index, None, &EndReason::Refused(reason), step);
+        }
+        self.remove_waiter(index, reason, by, step);
+    }
+
+    /// Removes a waiter whose job is done (R2). Its end is not remembered, because the run gives a retry the same answer.
+    pub(super) fn end_done_wait(&mut self, index: TicketIndex, step: &mut Step) {
+        let (reason, obstacle) = (RefusedReason::Replaced, None);
+        if let Some(stream) = self.tickets[index].claims[0].stream {
+            Self::push_event(
+                step,
+                stream.id,
+                self.tickets[index].id,
+                Event::Refused { reason, obstacle },
+            );
+            step.add_details(EffectDetails::done());
+        }
+        self.remove_waiter(index, reason, None, step);
+    }
+
+    fn remove_waiter(&mut self, index: TicketIndex, reason: RefusedReason, by: Option<Obstacle>, step: &mut Step) {
+        let key = self.tickets[index].key;
         self.keys[key].queue.remove(&mut self.tickets, index);
         self.publish(index, KeyEventKind::Left { reason, by }, step);
         let end = TicketEnd {
@@ -269,9 +308,6 @@ impl Shard {
             reason: Some(EndReason::Refused(reason)),
             outcome: Outcome::default(),
         };
-        if reason != RefusedReason::Disconnected {
-            self.remember_ends(index, None, &EndReason::Refused(reason), step);
-        }
         self.remove_ticket(index, end, step);
         if self.keys[key].queue.is_empty() {
             self.set_outcome(key, None, step);
@@ -300,6 +336,7 @@ impl Shard {
             self.live_requests.remove(claim.hash, index);
         }
         self.tickets_by_number.remove(&ticket.id.0);
+        self.job_tickets -= usize::from(ticket.job.is_some());
         if ticket.is_manual {
             self.manual_tickets.remove(&index);
         }

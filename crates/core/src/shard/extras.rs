@@ -1,13 +1,15 @@
-//! The deadlines of operators (rule T9), and the other facts that a store keeps beside the record of a ticket.
+//! The deadlines of operators (rule T9), and the other facts that a store keeps beside the records.
 
+use alloc::sync::Arc;
 use core::time::Duration;
 
 use crate::command::ForceReply;
+use crate::job::Job;
 use crate::output::PendingRevoke;
-use crate::record::{Revoke, TicketExtras};
+use crate::record::{Extra, Revoke, ShardExtras, TicketExtras};
 use crate::shard::state::TicketIndex;
 use crate::shard::{Shard, Step};
-use crate::types::{Outcome, TicketId, Time};
+use crate::types::{Outcome, TicketId, Time, Token};
 
 impl Shard {
     /// Asks a holder to release its lock, and keeps the deadline unless it has an earlier one. At that time, the caller ends the hold with
@@ -30,10 +32,61 @@ impl Shard {
     }
 
     /// Call this directly after [`Shard::recover`]. `unix_time` is the time on the wall clock, which cannot prolong a revoke.
-    pub fn restore_extras(&mut self, ticket: TicketId, extras: TicketExtras, unix_time: Duration) {
+    pub fn restore_extras(&mut self, extras: ShardExtras, unix_time: Duration) {
+        for (ticket, extras) in extras.tickets {
+            self.restore_ticket(ticket, extras, unix_time);
+        }
+        extras.runs.into_iter().for_each(|run| self.runs.insert(run));
+        for (ticket, spent) in extras.spent_by_tickets {
+            self.continue_times(ticket, self.now.before(spent));
+        }
+        for (key, token, spent) in extras.spent_by_delays {
+            self.continue_delay(&key, token, self.now.before(spent));
+        }
+    }
+
+    /// Lets the times of a recovered ticket count from `start` (T4). No lease was promised beyond the real end of `max_hold`.
+    fn continue_times(&mut self, ticket: TicketId, start: Time) {
         let Some(&index) = self.tickets_by_number.get(&ticket.0) else {
             return;
         };
+        let ticket = &mut *self.tickets[index];
+        let end_of = |span: Option<Duration>| span.map_or(Time::NEVER, |it| start.after(it));
+        if let Some(hold) = ticket.hold.as_mut().filter(|_| !ticket.is_manual) {
+            hold.min_hold_end = hold.min_hold_end.min(start.after(ticket.spec.min_hold));
+            for end in [&mut hold.max_hold_end, &mut hold.lease_end, &mut hold.promised_end] {
+                *end = end_of(ticket.spec.max_hold).min(*end);
+            }
+        } else {
+            ticket.wait.timeout_at = ticket.wait.timeout_at.min(end_of(ticket.spec.wait_timeout));
+        }
+        self.arm_ticket_timer(index, self.now);
+    }
+
+    fn continue_delay(&mut self, key: &str, token: Token, start: Time) {
+        let Some(key) = self.find_key(key) else { return };
+        let mut delays = self.keys[key].lock_delays.iter_mut();
+        if let Some((delay, until)) = delays.find(|it| it.0.token == token) {
+            *until = start.after(delay.duration).min(*until).max(self.now);
+        }
+        self.arm_key_timer(key);
+    }
+
+    /// Makes a ticket a job, unless it is one.
+    pub(super) fn adopt_job(&mut self, index: TicketIndex, job: Option<&Arc<Job>>) -> bool {
+        let is_new = job.is_some() && self.tickets[index].job.is_none();
+        if is_new {
+            self.tickets[index].job = job.cloned();
+            self.job_tickets += 1;
+        }
+        is_new
+    }
+
+    fn restore_ticket(&mut self, ticket: TicketId, extras: TicketExtras, unix_time: Duration) {
+        let Some(&index) = self.tickets_by_number.get(&ticket.0) else {
+            return;
+        };
+        self.adopt_job(index, extras.job.as_ref());
         let Some(hold) = &mut self.tickets[index].hold else {
             return;
         };
@@ -57,18 +110,19 @@ impl Shard {
         }
     }
 
-    /// Adds the extras of a holder, if it has any, to the change that is written next.
+    /// Adds the extras of a ticket, if it has any, to the change that is written next.
     pub(super) fn write_extras(&self, index: TicketIndex, step: &mut Step) {
-        let hold = self.tickets[index].hold();
-        let may_pass_on = hold.ack_deadline.is_some() && hold.previous_outcome != Outcome::default();
-        let extras = TicketExtras {
-            revoke: self.revokes.get(&hold.token).map(|it| it.revoke.clone()),
-            outcome_last_ticket: hold
+        let (ticket, mut extras) = (&self.tickets[index], TicketExtras::default());
+        extras.job.clone_from(&ticket.job);
+        if let Some(hold) = &ticket.hold {
+            let may_pass_on = hold.ack_deadline.is_some() && hold.previous_outcome != Outcome::default();
+            extras.revoke = self.revokes.get(&hold.token).map(|it| it.revoke.clone());
+            extras.outcome_last_ticket = hold
                 .outcome_last_ticket
-                .filter(|last| may_pass_on && last + 1 != hold.token.0),
-        };
+                .filter(|last| may_pass_on && last + 1 != hold.token.0);
+        }
         if extras != TicketExtras::default() {
-            step.extras.push((step.changes.len(), extras));
+            step.extras.push((step.changes.len(), Extra::Ticket(extras)));
         }
     }
 }

@@ -67,7 +67,9 @@ impl Shard {
             let ticket = &mut self.tickets[index];
             // A `TryLock` has no stream, but its client is connected.
             if ticket.is_connected() || self.created_ticket == Some(index) {
-                return (started == 0 && occupied.admits(ticket.spec.mode)).then_some(index);
+                let is_grantable = started == 0 && occupied.admits(ticket.spec.mode);
+                let is_obsolete = ticket.job.is_some() && self.dismiss_if_obsolete(index, now);
+                return (is_grantable && !is_obsolete).then_some(index);
             }
             match ticket.wait.skip_at {
                 None if started == 0 && ticket.wait.away_wait_left.is_zero() => {

@@ -56,6 +56,11 @@ impl Shard {
         assert_eq!(holders, self.holds.len());
         let mut revokes = self.revokes.values();
         assert!(revokes.all(|it| self.find_hold(&it.key, it.revoke.token).is_some()));
+        assert_eq!(
+            self.job_tickets,
+            self.tickets.iter().filter(|it| it.1.job.is_some()).count()
+        );
+        self.runs.check_invariants();
         self.check_indexes();
     }
 

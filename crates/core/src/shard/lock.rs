@@ -7,8 +7,9 @@ use core::time::Duration;
 
 use crate::command::{LockRequest, Refusal, TryReply};
 use crate::options::{RequestOptions, WithOptions};
-use crate::output::{Event, Granted, KeyEventKind, Obstacle, Queued, WaitReason};
+use crate::output::{EffectDetails, Event, Granted, KeyEventKind, Obstacle, Queued, WaitReason};
 use crate::record::EndReason;
+use crate::shard::jobs::Obsolete;
 use crate::shard::lookup::RequestIdentity;
 use crate::shard::state::{Claim, KeyIndex, Ticket, TicketIndex, Wait};
 use crate::shard::ticket_list::TicketList;
@@ -36,6 +37,15 @@ impl Shard {
                 EndReason::Refused(reason) => refused(reason, None),
             };
             return Ok(push_final_event(request, event, step));
+        }
+        if let Some(obsolete) = self.check_job(request) {
+            let is_done = matches!(obsolete, Obsolete::Done) && request.stream.is_some();
+            let event = refused(RefusedReason::Replaced, obsolete.into_obstacle());
+            push_final_event(request, event, step);
+            if is_done {
+                step.add_details(EffectDetails::done());
+            }
+            return Ok(None);
         }
         if request.attach_only {
             return Ok(push_final_event(request, refused(RefusedReason::NotHeld, None), step));
@@ -76,6 +86,9 @@ impl Shard {
         if self.find_end(identity).is_some() {
             return Ok(refused(RefusedReason::NotHeld, None));
         }
+        if let Some(obsolete) = self.check_job(request) {
+            return Ok(refused(RefusedReason::Replaced, obsolete.into_obstacle()));
+        }
         if let Some(index) = self.reenter(request, identity.hash, step)? {
             return Ok(TryReply::Granted(self.granted_event(index, step.now)));
         }
@@ -89,6 +102,11 @@ impl Shard {
             "no obstacle was found, but the lock was not granted"
         );
         Ok(TryReply::Granted(self.granted_event(index, step.now)))
+    }
+
+    #[inline]
+    fn check_job(&self, request: &Request) -> Option<Obsolete> {
+        self.check_new_job(&request.spec.key, request.options.job.as_ref()?)
     }
 
     /// Returns the reason why a request with this mode would have to wait. Holders come before lock delays, and those before
@@ -172,7 +190,8 @@ impl Shard {
                 record_changes |= hold.ack_deadline.take().is_some();
             }
         }
-        if record_changes {
+        // An older server may have written the record in between, without the job.
+        if self.adopt_job(index, request.options.job.as_ref()) || record_changes {
             self.mark_dirty(index);
         }
         let options = request.options.clone();
@@ -317,6 +336,7 @@ impl Shard {
         let ticket = self.new_ticket(request, hash, number, key, step.now);
         let ticket = self.spare_tickets.boxed(ticket);
         let index = self.add_ticket(ticket);
+        self.adopt_job(index, request.options.job.as_ref());
         let position = self.keys[key].queue.len();
         self.keys[key].queue.push_back(&mut self.tickets, index);
         self.mark_dirty(index);
@@ -343,6 +363,7 @@ impl Shard {
             hold: None,
             links: Default::default(),
             is_manual: request.options.is_manual,
+            job: None,
             seen_in: self.period,
             client_tickets: request.client_tickets.clone(),
             is_dirty: false,

@@ -51,12 +51,12 @@ impl Shard {
         })
     }
 
-    /// Call this directly after [`Shard::recover`]. `left` returns the time until the end of a manual hold, which only a wall clock can
-    /// tell. Without it, the time starts again.
+    /// Call this directly after [`Shard::recover`]. `left` returns the time until the end of a manual hold by the wall clock, which
+    /// includes the downtime. That clock may be wrong, so it never prolongs a hold.
     pub fn restore_manual_ends(&mut self, left: impl Fn(&LockSpec) -> Option<Duration>) {
         for index in Vec::from_iter(self.manual_tickets.iter().copied()) {
             if let Some(left) = left(&self.tickets[index].spec) {
-                self.set_manual_end(index, left);
+                self.set_manual_end(index, left.min(self.tickets[index].wait.timeout_at.since(self.now)));
             }
         }
     }

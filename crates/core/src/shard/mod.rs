@@ -34,7 +34,8 @@
 //!   earlier, except for an unlock, a disconnect by the client, or an operator.
 //! - **T3** `on_disconnect` determines when a request ends after its stream has ended.
 //! - **T4** After a recovery, each hold gets its full lease again, and clients have `recovery_grace` to resume requests that
-//!   depend on a stream. Complete active periods of the server in which a client was silent are deducted.
+//!   depend on a stream. Complete active periods of the server in which a client was silent are deducted. `min_hold`, `max_hold`,
+//!   lock delays and wait timeouts continue: they lose the time in which a server was active, but no downtime.
 //! - **T5** After a hold was lost, the key stays locked for incompatible requests for its `lock_delay`. After any hold, it stays
 //!   locked until `min_hold` has passed since the grant.
 //! - **T6** A client can ask that only its own messages keep its hold, because an open stream may only show that a proxy is alive.
@@ -52,6 +53,11 @@
 //! - **I3** A request with `detect_deadlock` is refused if it would close a cycle of owners that wait for each other. The cycle can
 //!   contain keys of several shards ([`deadlock`](crate::deadlock)).
 //!
+//! Jobs
+//! - **R1** The hold of a job is recorded as a run, in the step that ends it. The runs have a budget of their own.
+//! - **R2** A request with `once` is never granted after a remembered run of its key with the same id has succeeded.
+//! - **R3** A request with `sequence` is refused if one with a higher number waits, holds the key, or has succeeded.
+//!
 //! # Files
 //!
 //! - `state`: the data structures, with `queue`, `ticket_list`, `lookup`, `hash_index` and `timer_heap`
@@ -61,6 +67,7 @@
 //! - `end`: the end of a hold or a wait (Q2, G4, G5, T7), and `disconnect`: that of a stream (T3)
 //! - `lock_delay`: ended holds that keep a key locked (T5)
 //! - `manual`: locks that are taken by hand (T8), and `extras`: the deadlines of operators (T9)
+//! - `jobs` and `run_memory`: runs, and the requests that depend on them (R1 to R3)
 //! - `ended_requests`: the memory of ended requests (I1)
 //! - `timers`: expired leases and other deadlines (T1 to T3)
 //! - `recover`: creation of a shard from its records (T4)
@@ -92,6 +99,7 @@ mod grant;
 mod hash_index;
 mod hold_end;
 mod invariants;
+mod jobs;
 mod lease;
 mod lock;
 mod lock_delay;
@@ -99,6 +107,7 @@ mod lookup;
 mod manual;
 mod queue;
 mod recover;
+mod run_memory;
 mod state;
 mod survey;
 #[cfg(test)]
@@ -120,10 +129,11 @@ use slab::Slab;
 use crate::command::{Command, LockRequest, Reply};
 use crate::config::Config;
 use crate::options::WithOptions;
-use crate::output::{Effect, Event, KeyEvent, KeyEventKind, PendingRevoke, Step};
-use crate::record::{ActivePeriod, Change, EndRecord};
+use crate::output::{Effect, EffectDetails, Event, KeyEvent, KeyEventKind, PendingRevoke, Step};
+use crate::record::{ActivePeriod, Change, EndRecord, HoldRecord};
 use crate::types::{EventOptions, LockSpec, StreamId, TicketId, Time, Token};
 use hash_index::HashIndex;
+use run_memory::RunMemory;
 use state::{Hold, Key, KeyIndex, Spares, Ticket, TicketIndex, UNSORTED_KEYS};
 use ticket_list::{ALL_HOLDS, TicketList};
 use timer_heap::TimerHeap;
@@ -177,6 +187,11 @@ pub struct Shard {
     holds: TicketList<ALL_HOLDS>,
     manual_tickets: BTreeSet<TicketIndex>,
     revokes: BTreeMap<Token, PendingRevoke>,
+    runs: RunMemory,
+    /// The number of tickets that are jobs.
+    job_tickets: usize,
+    /// The time of the wall clock, for the records of runs.
+    unix_seconds: u64,
     /// The time of the last step, to detect a clock that goes backwards.
     now: Time,
     /// The time of the last stall. Deadlines up to this time are not extended again (T1).
@@ -303,6 +318,16 @@ impl Shard {
 
     /// As [`Shard::release`], for the oldest of the steps that [`Shard::apply_into`] has collected.
     pub fn release_next(&mut self, steps: &mut Step, clock: impl Fn() -> Time, mut send: impl FnMut(Effect)) {
+        self.release_with_details(steps, clock, |effect, _| send(effect));
+    }
+
+    /// As [`Shard::release_next`], with the details of those effects that have some.
+    pub fn release_with_details(
+        &mut self,
+        steps: &mut Step,
+        clock: impl Fn() -> Time,
+        mut send: impl FnMut(Effect, Option<&EffectDetails>),
+    ) {
         let (effects, leases) = steps.lengths.pop_front().unwrap_or_default();
         let mut sending_at = None;
         for _ in 0..effects {
@@ -317,7 +342,14 @@ impl Shard {
                 granted.ttl = granted.ttl.min(left);
                 granted.max_hold_left = Some(left);
             }
-            steps.effects.pop_front().map(&mut send);
+            let details = steps.details.front().filter(|it| it.0 == steps.first_effect);
+            if let Some(effect) = steps.effects.pop_front() {
+                send(effect, details.map(|it| &it.1));
+            }
+            if details.is_some() {
+                steps.details.pop_front();
+            }
+            steps.first_effect += 1;
         }
         let mut sent_at = None;
         for (ticket, ttl) in (0..leases).map_while(|_| steps.lease_starts.pop_front()) {
@@ -382,11 +414,8 @@ impl Shard {
             ticket.is_dirty = false;
             ticket.is_stored = true;
             let record = Box::new(ticket.record());
-            if record
-                .hold
-                .as_ref()
-                .is_some_and(|it| it.unacked || !self.revokes.is_empty())
-            {
+            let has_hold_extras = |hold: &HoldRecord| hold.unacked || !self.revokes.is_empty();
+            if ticket.job.is_some() || record.hold.as_deref().is_some_and(has_hold_extras) {
                 self.write_extras(index, step);
             }
             step.changes.push(Change::PutTicket(record));

@@ -1,7 +1,8 @@
 //! Creation of a shard from the records in a store (rule T4).
 //!
-//! All time spans start again: leases, wait timeouts, lock delays and `max_hold`. But if the client was silent during complete active
-//! periods, their length is deducted. So a dead client cannot keep a lock because the server is restarted repeatedly. Requests that depend on a stream are kept for
+//! Leases start again. But if the client was silent during complete active periods, their length is deducted. So a dead client cannot
+//! keep a lock because the server is restarted repeatedly. The other time spans start in the same way, and `extras` then deducts what
+//! the store knows to have passed. Requests that depend on a stream are kept for
 //! `recovery_grace`. If only the shard was restarted and not the server, their streams are still open and return by
 //! `Command::Reattach`.
 
@@ -19,6 +20,7 @@ use crate::config::Config;
 use crate::options::RequestOptions;
 use crate::record::{ActivePeriod, ClaimRecord, HoldRecord, Records, TicketRecord};
 use crate::shard::hash_index::HashIndex;
+use crate::shard::run_memory::RunMemory;
 use crate::shard::state::{Claim, Hold, Spares, Ticket, UNSORTED_KEYS, Wait};
 use crate::shard::ticket_list::TicketList;
 use crate::shard::timer_heap::TimerHeap;
@@ -60,6 +62,9 @@ impl Shard {
             holds: TicketList::default(),
             manual_tickets: BTreeSet::new(),
             revokes: BTreeMap::new(),
+            runs: RunMemory::default(),
+            job_tickets: 0,
+            unix_seconds: 0,
             now,
             stall_handled_until: now,
             config,
@@ -135,6 +140,10 @@ impl Shard {
         let claims = record.claims.iter().map(|it| self.recover_claim(it, promised, start));
         assert!(!record.claims.is_empty(), "a ticket has no claim");
         let mut wait = Wait::new(start, record.spec.wait_timeout, self.config.away_wait);
+        if let Some(asked) = record.spec.wait_timeout.filter(|_| record.spec.is_manual()) {
+            // A manual hold has no client that could have been silent.
+            wait.timeout_at = self.now.after(asked);
+        }
         // After a recovery, the queue waits for disconnected clients until `recovery_grace` is over (Q2).
         wait.skip_at = Some(start.after(self.config.recovery_grace));
         let index = self.add_ticket(Box::new(Ticket {
@@ -148,6 +157,7 @@ impl Shard {
             hold: hold.map(|hold| Box::new(self.recover_hold(hold, record, start))),
             links: Default::default(),
             is_manual: record.spec.stored_options().is_manual,
+            job: None,
             seen_in: record.seen_in,
             client_tickets: None,
             is_dirty: false,

@@ -8,6 +8,7 @@ use core::time::Duration;
 
 use smallvec::SmallVec;
 
+use crate::job::Job;
 use crate::options::RequestOptions;
 use crate::record::{ActivePeriod, ClaimRecord, DelayRecord, HoldRecord, TicketRecord};
 use crate::shard::queue::Queue;
@@ -210,6 +211,8 @@ pub(crate) struct Ticket {
     pub links: [Links; 2],
     /// The option of the request that created the ticket. The hold then ends at `wait.timeout_at`, and has no lease (T8).
     pub is_manual: bool,
+    /// The same for a job (R1).
+    pub job: Option<Arc<Job>>,
     /// The latest active period in which the client has sent a message for this ticket, or was granted the lock (T4).
     pub seen_in: ActivePeriod,
     /// Counted by the caller, see [`LockRequest::client_tickets`](crate::command::LockRequest::client_tickets).

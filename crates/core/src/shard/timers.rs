@@ -86,7 +86,7 @@ impl Shard {
         let key = ticket.key;
         let is_gone = |claim: &Claim| claim.stream.is_none() && claim.kept_until <= now;
         if ticket.wait.timeout_at <= now {
-            self.end_wait(index, RefusedReason::WaitTimeout, None, step);
+            self.end_expired_wait(index, step);
         } else if ticket.claims.iter().all(is_gone) {
             self.end_wait(index, RefusedReason::Disconnected, None, step);
         } else {

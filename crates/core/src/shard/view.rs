@@ -74,11 +74,23 @@ impl Shard {
     /// zero if there are none. Manual holds do not count. Returns `None` after the last index, so that the caller can process a few keys at a time.
     #[must_use]
     pub fn longest_hold_and_wait(&self, indexes: Range<usize>, now: Time) -> Option<(Duration, Duration)> {
+        self.longest_hold_and_wait_of(indexes, |_| true, now)
+    }
+
+    /// As [`Shard::longest_hold_and_wait`], for the keys that `counts` selects.
+    #[must_use]
+    pub fn longest_hold_and_wait_of(
+        &self,
+        indexes: Range<usize>,
+        counts: impl Fn(&str) -> bool,
+        now: Time,
+    ) -> Option<(Duration, Duration)> {
         if indexes.start >= self.keys.capacity() {
             return None;
         }
         let (mut held, mut waited) = (Duration::ZERO, Duration::ZERO);
-        for key in indexes.filter_map(|index| self.keys.get(index)) {
+        let keys = indexes.filter_map(|index| self.keys.get(index));
+        for key in keys.filter(|key| counts(&key.name)) {
             held = held.max(self.hold_of(key, now).unwrap_or_default());
             waited = waited.max(self.wait_of(key, now).unwrap_or_default());
         }

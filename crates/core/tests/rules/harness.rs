@@ -8,9 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ticketlock_core::command::{Command, ForceReply, LockRequest, Reply};
+use ticketlock_core::job::{Run, RunLimits};
 use ticketlock_core::options::WithOptions;
-use ticketlock_core::output::{Effect, Event};
-use ticketlock_core::record::{ActivePeriod, Change, Records, Revoke, TicketExtras};
+use ticketlock_core::output::{Effect, EffectDetails, Event};
+use ticketlock_core::record::{ActivePeriod, Change, Extra, Records, Revoke, ShardExtras, TicketExtras};
 use ticketlock_core::shard::ManualChange;
 use ticketlock_core::types::{LockSpec, RequestId, Stream, StreamId, StreamKind, TicketId, Time, Token};
 use ticketlock_core::{Config, Shard, Step};
@@ -27,6 +28,14 @@ pub struct ShardHarness {
     pub now: Time,
     pub records: Records,
     extras: BTreeMap<TicketId, TicketExtras>,
+    pub runs: BTreeMap<u64, Arc<Run>>,
+    run_limits: RunLimits,
+    /// The active time at which the times of each ticket and lock delay have started, by their number.
+    starts: BTreeMap<u64, Duration>,
+    delay_starts: BTreeMap<Token, Duration>,
+    downtime: Duration,
+    /// The streams that were told that their job is done.
+    pub done_streams: BTreeSet<u64>,
     /// The time since 1970 that a restart sees.
     pub wall_clock: Duration,
     /// The open streams, with the keys and tickets that they follow.
@@ -54,6 +63,12 @@ impl ShardHarness {
             now,
             records: Records::default(),
             extras: BTreeMap::new(),
+            runs: BTreeMap::new(),
+            run_limits: RunLimits::default(),
+            starts: BTreeMap::new(),
+            delay_starts: BTreeMap::new(),
+            downtime: Duration::ZERO,
+            done_streams: BTreeSet::new(),
             wall_clock: Duration::from_secs(1 << 30),
             streams: BTreeMap::new(),
             grants: Vec::new(),
@@ -61,6 +76,26 @@ impl ShardHarness {
             ended_tickets: BTreeSet::new(),
             next_stream: 0,
         }
+    }
+
+    pub fn set_run_limits(&mut self, keys_max: usize, runs_per_key_max: usize) {
+        (self.run_limits.keys_max, self.run_limits.runs_per_key_max) = (keys_max, runs_per_key_max);
+        self.shard.set_run_limits(self.run_limits);
+    }
+
+    pub fn import_runs(&mut self, runs: &[Arc<Run>]) {
+        let mut step = Step::default();
+        self.shard.import_runs(runs, self.now, &mut step);
+        self.commit_and_release(step);
+    }
+
+    /// Lets time pass in which no server is active. Call [`restart`](Self::restart) afterwards.
+    pub fn stay_down(&mut self, downtime: Duration) {
+        (self.now, self.downtime) = (self.now.after(downtime), self.downtime + downtime);
+    }
+
+    fn active_time(&self) -> Duration {
+        self.now.since(START) - self.downtime
     }
 
     /// Returns a stream with an unused id.
@@ -141,11 +176,21 @@ impl ShardHarness {
         self.streams.clear();
         // Each active period starts later than the one before.
         self.now = self.now.after(Duration::from_nanos(1));
-        self.records.periods.push(ActivePeriod(self.now.since(START)));
+        self.records.periods.push(ActivePeriod(self.active_time()));
         self.shard = Shard::recover(self.config.clone(), self.records.clone(), self.now);
-        for (ticket, extras) in &self.extras {
-            self.shard.restore_extras(*ticket, extras.clone(), self.wall_clock);
+        let (mut extras, active) = (ShardExtras::default(), self.active_time());
+        extras.tickets.extend(self.extras.clone());
+        extras.runs.extend(self.runs.values().cloned());
+        for record in self.records.tickets.iter().filter(|it| it.has_running_time()) {
+            let spent = active - self.starts[&record.ticket.0];
+            extras.spent_by_tickets.push((record.ticket, spent));
         }
+        for delay in &self.records.delays {
+            let spent = active - self.delay_starts[&delay.token];
+            extras.spent_by_delays.push((delay.key.clone(), delay.token, spent));
+        }
+        self.shard.set_run_limits(self.run_limits);
+        self.shard.restore_extras(extras, self.wall_clock);
         self.shard.check_invariants();
     }
 
@@ -184,7 +229,15 @@ impl ShardHarness {
         let mut deleted = BTreeSet::new();
         assert!(step.changes.len() < 4_000, "the step has too many changes");
         let (changes, extras) = step.take_changes(step.changes.len());
-        let mut extras = BTreeMap::from_iter(extras);
+        let mut of_tickets = BTreeMap::new();
+        for (index, extra) in extras {
+            match extra {
+                Extra::Ticket(extras) => assert!(of_tickets.insert(index, extras).is_none()),
+                Extra::PutRun(run) => assert!(self.runs.insert(run.number, run).is_none()),
+                Extra::DeleteRun(number) => assert!(self.runs.remove(&number).is_some()),
+                _ => panic!("unknown: {extra:?}"),
+            }
+        }
         for (index, change) in changes.into_iter().enumerate() {
             match &change {
                 Change::DeleteTicket(ticket, _) => {
@@ -193,8 +246,13 @@ impl ShardHarness {
                 }
                 Change::PutTicket(record) => {
                     self.extras
-                        .insert(record.ticket, extras.remove(&index).unwrap_or_default());
+                        .insert(record.ticket, of_tickets.remove(&index).unwrap_or_default());
+                    let mut earlier = self.records.tickets.iter().filter(|it| it.ticket == record.ticket);
+                    if !earlier.any(|it| record.continues_times_of(it)) {
+                        self.starts.insert(record.ticket.0, self.active_time());
+                    }
                 }
+                Change::PutDelay(delay) => _ = self.delay_starts.insert(delay.token, self.active_time()),
                 _ => {}
             }
             self.store_change(change);
@@ -205,7 +263,13 @@ impl ShardHarness {
     fn commit_and_release(&mut self, mut step: Step) -> Vec<SentEvent> {
         let deleted = self.commit(&mut step);
         let (mut sent, mut effects) = (Vec::new(), Vec::new());
-        self.shard.release(step, || self.now, |effect| effects.push(effect));
+        let send = |effect, details: Option<&EffectDetails>| {
+            if let (Effect::Push { stream, .. }, Some(EffectDetails { is_done: true, .. })) = (&effect, details) {
+                self.done_streams.insert(stream.0);
+            }
+            effects.push(effect);
+        };
+        self.shard.release_with_details(&mut step, || self.now, send);
         for effect in effects {
             let Effect::Push { stream, ticket, event } = effect else {
                 continue;
@@ -245,6 +309,11 @@ impl ShardHarness {
             sent.push((stream.0, event));
         }
         self.shard.check_invariants();
+        let runs = self.shard.runs_below("").flatten().map(|it| it.number);
+        assert!(
+            BTreeSet::from_iter(runs).iter().eq(self.runs.keys()),
+            "the runs and their records"
+        );
         let totals = self.shard.totals();
         assert_eq!(
             totals.holders + totals.waiters,
@@ -288,7 +357,7 @@ impl ShardHarness {
         let records = &mut self.records;
         match change {
             Change::Mark(mark) => {
-                assert!(mark > records.mark, "the mark does not increase");
+                assert!(mark >= records.mark, "the mark decreases");
                 records.mark = mark;
             }
             Change::PutTicket(ticket) => {

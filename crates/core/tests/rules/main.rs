@@ -10,6 +10,7 @@
 mod deadlocks;
 mod harness;
 mod invariants;
+mod jobs;
 mod long_queue;
 mod manual;
 mod model;
@@ -19,6 +20,7 @@ mod options;
 mod partitions;
 mod revokes;
 mod script;
+mod script_texts;
 mod survey;
 
 use proptest::test_runner::{Config, RngSeed};

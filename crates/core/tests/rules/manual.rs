@@ -99,3 +99,14 @@ fn a_new_end_survives_a_restart() {
     assert_eq!(owners_after(&mut harness, Duration::ZERO), "");
     harness.drain();
 }
+
+#[test]
+fn a_wall_clock_that_was_set_back_does_not_prolong_a_hold() {
+    let mut harness = ShardHarness::new(Config::default());
+    take_by_hand(&mut harness, "k", "first", 3 * HOUR);
+    assert_eq!(owners_after(&mut harness, HOUR), "[first]");
+    harness.restart();
+    harness.shard.restore_manual_ends(|_| Some(1_000 * HOUR));
+    assert_eq!(owners_after(&mut harness, 2 * HOUR - MOMENT), "[first]");
+    assert_eq!(owners_after(&mut harness, MOMENT), "");
+}

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 use ticketlock_core::Config;
 use ticketlock_core::command::{Command, ForceReply, Refusal, Reply, TryReply, UnlockReply};
+use ticketlock_core::options::WithOptions;
 use ticketlock_core::output::Event;
 use ticketlock_core::types::{LostReason, Token};
 
@@ -47,8 +48,10 @@ impl Comparison {
             claims_max: config.claims_max as usize,
             ..Model::default()
         };
+        let mut harness = ShardHarness::new(config);
+        harness.set_run_limits(2, 1_000);
         Self {
-            harness: ShardHarness::new(config),
+            harness,
             model,
             tokens: BTreeMap::new(),
         }
@@ -68,6 +71,7 @@ impl Comparison {
                 self.model.now = self.harness.now;
                 self.model.restart();
                 self.harness.advance(std::time::Duration::ZERO, |_, _, _| {});
+                self.model.handle_due_timers(self.harness.now);
                 self.model.events.clear();
             }
             OperationResult::Command(command, reply, sent) => {
@@ -89,11 +93,12 @@ impl Comparison {
         self.compare_views();
     }
 
-    fn apply_to_model(&mut self, command: &Command) -> ModelReply {
+    fn apply_to_model(&mut self, command: &WithOptions<Command>) -> ModelReply {
         let grant = |token: Option<Token>| token.map(|token| self.tokens[&token]);
-        match command {
-            Command::Lock(request) => self.model.lock(request),
-            Command::TryLock(request) => self.model.try_lock(request),
+        let options = command.options.clone();
+        match &command.request {
+            Command::Lock(request) => self.model.lock(&request.clone().with(options)),
+            Command::TryLock(request) => self.model.try_lock(&request.clone().with(options)),
             Command::Unlock(unlock) => {
                 let grant = grant(unlock.token);
                 self.model.unlock(unlock, grant)
@@ -181,7 +186,10 @@ impl Comparison {
     fn compare_events(&mut self, sent: Vec<SentEvent>) {
         let actual = sent
             .into_iter()
-            .filter_map(|(stream, event)| Some((stream, self.translate_event(event)?)));
+            .filter_map(|(stream, event)| match self.harness.done_streams.contains(&stream) {
+                true => Some((stream, ModelEvent::AlreadyDone)),
+                false => Some((stream, self.translate_event(event)?)),
+            });
         let mut actual: Vec<(u64, ModelEvent)> = actual.collect();
         let mut expected = std::mem::take(&mut self.model.events);
         actual.sort_by_key(|(stream, _)| *stream);

@@ -9,6 +9,8 @@ use std::time::Duration;
 
 use proptest::prelude::*;
 use ticketlock_core::command::{Command, LockRequest, Reattach, Renew, Reply, Unlock};
+use ticketlock_core::job::Job;
+use ticketlock_core::options::WithOptions;
 use ticketlock_core::types::{
     DetachCause, EventOptions, LockSpec, Mode, OnDisconnect, Outcome, OutcomeStatus, SameOwner, Stream, StreamId,
     StreamKind, Time,
@@ -128,7 +130,7 @@ fn lock_request(events: bool) -> impl Strategy<Value = RandomRequest> {
     let identity = (
         0..KEYS.len(),
         0..OWNERS.len(),
-        proptest::option::weighted(0.8, 0..5_u8),
+        proptest::option::weighted(0.7, 0..5_u8),
         0..3_u64,
         true_in_ten(1),
         stream_kind,
@@ -170,6 +172,15 @@ fn lock_request(events: bool) -> impl Strategy<Value = RandomRequest> {
 }
 
 impl RandomRequest {
+    /// Requests with an id are no jobs, because a random "retry" would have other options.
+    fn job(&self, can_wait: bool) -> Option<Arc<Job>> {
+        let mut job = Job::default();
+        job.once = [None, Some("monday"), Some("tuesday")][usize::from(self.ttl % 3)].map(Arc::from);
+        job.sequence = (self.newest && can_wait).then_some(u64::from(self.ttl % 5));
+        let is_allowed = self.mode == Mode::Exclusive && self.same_owner != SameOwner::Reenter;
+        (is_allowed && self.request_id.is_none()).then(|| Arc::new(job))
+    }
+
     /// Returns the request. Its time spans depend on `number`, which is different for each operation.
     fn to_lock_request(&self, number: u64) -> LockRequest {
         let millis = |millis: u16, nth: u64| match millis {
@@ -210,7 +221,7 @@ impl RandomRequest {
 /// The result of an [`Operation`].
 pub enum OperationResult {
     /// The command, its reply, and the events that were sent.
-    Command(Box<Command>, Reply, Vec<SentEvent>),
+    Command(Box<WithOptions<Command>>, Reply, Vec<SentEvent>),
     /// The time of each deadline that has passed, and the events that were sent then.
     Deadlines(Vec<(Time, Vec<SentEvent>)>),
     Restarted,
@@ -246,6 +257,10 @@ impl Operation {
         let Some(command) = command else {
             return OperationResult::NoTarget;
         };
+        let mut command = WithOptions::from(command);
+        if let Self::Lock(request) | Self::TryLock(request) = self {
+            command.options.job = request.job(matches!(self, Self::Lock(_)));
+        }
         // The shard first handles the timers that are due. The model does the same.
         let (reply, sent) = harness.apply(command.clone());
         OperationResult::Command(Box::new(command), reply, sent)

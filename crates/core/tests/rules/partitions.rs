@@ -69,3 +69,24 @@ fn tokens_continue_after_those_of_the_earlier_owner() {
     harness.restart();
     assert!(harness.shard.last_number() > earlier);
 }
+
+#[test]
+fn runs_follow_a_prefix_over_several_moves() {
+    let mut assignment = Assignment::initial();
+    for name in ["default", "second", "third"] {
+        assignment.add_server(name, name, true);
+    }
+    for (prefix, target) in [("a/", "second"), ("a/b/", "third")] {
+        assert_eq!(assignment.start_move(prefix, target), Ok(()));
+        assignment.hand_over(prefix, 1);
+    }
+    let transfers = assignment.run_transfers.iter();
+    let transfers = Vec::from_iter(transfers.map(|it| format!("{} from {} to {}", it.prefix, it.from, it.to)));
+    let expected = [
+        "a/ from default to second",
+        "a/b/ from default to third",
+        "a/b/ from second to third",
+    ];
+    assert_eq!(transfers, expected);
+    assert!(assignment.lacks_runs("third", "a/b/1") && !assignment.lacks_runs("third", "a/1"));
+}

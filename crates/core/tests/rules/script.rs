@@ -8,15 +8,17 @@
 //! - `lock` and `try` request a lock: `shared` or `permits=1 of=3`, `ttl=`, `wait=` (wait timeout), `on=` (`release`, `lease` or
 //!   a grace period), `id=` (request id), `attach=` (attach number), `only`, `reenter` or `refuse`, `delay=` (lock delay), `max=`
 //!   and `min=` (duration of the hold), `newest`, `events` (all optional events), `session` (the kind of the stream), `kept=`
-//!   (`grace` or `nothing`: what keeps the hold besides renewals), `patience=` (further time to acknowledge).
-//! - `unlock`, `renew`, `ack` (the same as `renew`) and `beat` (a heartbeat) refer to a hold by `token=` or `id=`.
+//!   (`grace` or `nothing`: what keeps the hold besides renewals), `patience=` (further time to acknowledge), `job`, `once=` and
+//!   `sequence=`.
+//! - `unlock`, `renew`, `ack` (the same as `renew`) and `beat` (a heartbeat) refer to a hold by `token=` or `id=`. An unlock can have
+//!   `outcome=`, and `overtime` if `max_hold` has ended the work.
 //! - `close` ends the stream, and `cut` makes the client unreachable.
 //!
 //! Other commands:
 //! - `force token=` and `cancel ticket=` are commands of an operator, with the reason in `owner=`.
 //! - `wait 5s` lets time pass, and `stall 5s` does so without handling timers.
-//! - `restart` recovers the shard without its streams, and `reattach` connects a stream again.
-//! - `show` prints the holders and waiters of a key.
+//! - `restart` recovers the shard without its streams, `restart 5s` does so after a downtime, and `reattach` connects a stream again.
+//! - `show` prints the holders and waiters of a key, and `runs` its runs. The shard remembers three runs of two keys.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -25,15 +27,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ticketlock_core::Config;
-use ticketlock_core::command::{Command, LockRequest, Reattach, Renew, Reply, TryReply, Unlock};
+use ticketlock_core::command::{Command, LockRequest, Reattach, Renew, Reply, Unlock};
+use ticketlock_core::job::Job;
 use ticketlock_core::options::WithOptions;
-use ticketlock_core::output::{Event, Obstacle};
+use ticketlock_core::output::Obstacle;
 use ticketlock_core::types::{
     DetachCause, EventOptions, KeptBy, LockSpec, Mode, OnDisconnect, Outcome, OutcomeStatus, RefusedReason, SameOwner,
     Stream, StreamKind, TicketId, Token,
 };
 
 use crate::harness::{SentEvent, ShardHarness, request, request_id};
+use crate::script_texts::{event_text, reply_text};
 
 /// The results in all scripts match those of the shard.
 #[test]
@@ -71,7 +75,7 @@ fn every_rule_has_a_script() {
         .collect();
     for rule in [
         "q1", "q2", "q3", "q4", "q5", "g1", "g2", "g3", "g4", "g5", "t1", "t2", "t3", "t4", "t5", "t6", "t7", "i1",
-        "i2",
+        "i2", "r1", "r2", "r3",
     ] {
         assert!(names.iter().any(|name| name.starts_with(rule)), "no script for {rule}");
     }
@@ -147,12 +151,14 @@ fn duration(text: &str) -> Duration {
 
 impl ExampleRunner {
     fn new() -> Self {
+        let mut harness = ShardHarness::new(Config {
+            waiters_max: 4,
+            claims_max: 2,
+            ..Config::default()
+        });
+        harness.set_run_limits(2, 3);
         Self {
-            harness: ShardHarness::new(Config {
-                waiters_max: 4,
-                claims_max: 2,
-                ..Config::default()
-            }),
+            harness,
             streams: BTreeMap::new(),
             names: BTreeMap::new(),
             requests: BTreeMap::new(),
@@ -243,11 +249,15 @@ impl ExampleRunner {
                 self.event_lines(sent)
             }
             "restart" => {
+                if !argument.is_empty() {
+                    self.harness.stay_down(duration(argument));
+                }
                 self.harness.restart();
                 Vec::new()
             }
             "reattach" => self.reattach(argument),
             "show" => self.show(key),
+            "runs" => self.runs(key),
             _ => panic!("no such command: {command_name}"),
         }
     }
@@ -304,8 +314,22 @@ impl ExampleRunner {
     }
 
     fn event_lines(&self, sent: Vec<SentEvent>) -> Vec<String> {
-        let text = |(stream, event): SentEvent| format!("{}: {}", self.names[&stream], event_text(event));
+        let text = |(stream, event): SentEvent| match self.harness.done_streams.contains(&stream) {
+            true => format!("{}: already done", self.names[&stream]),
+            false => format!("{}: {}", self.names[&stream], event_text(event)),
+        };
         sent.into_iter().map(text).collect()
+    }
+
+    fn runs(&self, key: &str) -> Vec<String> {
+        let runs = self.harness.shard.runs_of(key).iter();
+        let lines = runs.map(|run| {
+            let status = format!("{:?}", run.end.outcome.status);
+            let end = run.end.reason.as_ref().map_or(status, |it| format!("{it:?}"));
+            let gap = if run.follows_gap { " after a gap" } else { "" };
+            format!("{} {end} lasted={:?}{gap}", run.spec.owner, run.end.lasted)
+        });
+        lines.collect()
     }
 
     fn show(&self, key: &str) -> Vec<String> {
@@ -356,6 +380,11 @@ fn outcome(options: &Arguments<'_>) -> Outcome {
 fn with_options(command: Command, arguments: &Arguments<'_>) -> WithOptions<Command> {
     let mut command = WithOptions::from(command);
     command.options.ack_patience = arguments.duration("patience").unwrap_or_default();
+    command.options.is_max_hold_reached = arguments.has("overtime");
+    let mut job = Job::default();
+    job.once = arguments.0.get("once").map(|it| Arc::from(*it));
+    job.sequence = arguments.number("sequence");
+    command.options.job = (arguments.has("job") || job.has_conditions()).then(|| Arc::new(job));
     command.options.kept_by = match arguments.text("kept", "") {
         "grace" => KeptBy::Grace,
         "nothing" => KeptBy::Nothing,
@@ -412,78 +441,5 @@ fn lock_request(name: &str, options: &Arguments<'_>) -> LockRequest {
             expiring: events,
         },
         ..request(spec)
-    }
-}
-
-fn reply_text(reply: Reply) -> Option<String> {
-    Some(match reply {
-        Reply::Lock(Ok(_)) | Reply::Done => return None,
-        Reply::TryLock(Ok(TryReply::Granted(granted))) => format!("-> {}", event_text(Event::Granted(granted))),
-        Reply::TryLock(Ok(TryReply::Refused { reason, obstacle })) => {
-            format!("-> refused {reason:?}{}", obstacle_text(obstacle))
-        }
-        Reply::Lock(Err(refusal)) | Reply::TryLock(Err(refusal)) | Reply::Unlock(Err(refusal)) => {
-            format!("-> error {refusal:?}")
-        }
-        Reply::Unlock(Ok(reply)) => format!("-> {reply:?}"),
-        Reply::Reattach(found) => format!("-> {found}"),
-        Reply::Heartbeat(lefts) => return reply_text(Reply::Renew(lefts.first().copied().flatten())),
-        Reply::Renew(Some(left)) => format!("-> renewed {left:?}"),
-        Reply::Renew(None) => "-> not held".to_owned(),
-        Reply::ForceUnlock(reply) => format!("-> {reply:?}"),
-        Reply::CancelTicket(owner) => format!("-> {owner:?}"),
-    })
-}
-
-fn obstacle_text(obstacle: Option<Obstacle>) -> String {
-    match obstacle {
-        Some(Obstacle::Holder(holder)) => format!(" behind holder {} token={}", holder.spec.owner, holder.token),
-        Some(Obstacle::Waiter(waiter)) => format!(" behind waiter {}", waiter.spec.owner),
-        Some(Obstacle::LockDelay { left }) => format!(" behind a lock-delay of {left:?}"),
-        Some(Obstacle::Operator { by, message }) => format!(" by {by}: {message}"),
-        Some(Obstacle::Deadlock(_)) => unreachable!("the scripts contain no deadlocks"),
-        None => String::new(),
-    }
-}
-
-fn event_text(event: Event) -> String {
-    match event {
-        Event::Queued(queued) => {
-            let eta = queued.eta.map(|eta| format!(" eta={eta:?}")).unwrap_or_default();
-            format!(
-                "queued position={} holders={} {:?}{eta}",
-                queued.position, queued.holders, queued.reason
-            )
-        }
-        Event::Granted(granted) => {
-            let mut text = format!("granted token={} ttl={:?}", granted.token, granted.ttl);
-            let mut add = |is_shown: bool, part: String| {
-                if is_shown {
-                    text.push(' ');
-                    text.push_str(&part);
-                }
-            };
-            add(
-                granted.lowest_valid != granted.token,
-                format!("lowest={}", granted.lowest_valid),
-            );
-            add(granted.claims != 1, format!("claims={}", granted.claims));
-            add(!granted.waited.is_zero(), format!("waited={:?}", granted.waited));
-            let Outcome { status, note } = granted.previous_outcome;
-            add(status != OutcomeStatus::Unspecified, format!("after={status:?}"));
-            add(!note.is_empty(), format!("note={note}"));
-            let left = granted.max_hold_left;
-            add(left.is_some(), format!("max={:?}", left.unwrap_or_default()));
-            let slot = granted.permit_slot;
-            add(slot.is_some(), format!("slot={}", slot.unwrap_or_default()));
-            text
-        }
-        Event::Contended { waiters } => format!("contended waiters={waiters}"),
-        Event::Expiring { left } => format!("expiring left={left:?}"),
-        Event::RevokeRequested { left, by, message } => format!("revoke-requested left={left:?} by {by}: {message}"),
-        Event::Lost { token, reason } => format!("lost token={token} {reason:?}"),
-        Event::Refused { reason, obstacle } => format!("refused {reason:?}{}", obstacle_text(obstacle)),
-        Event::Unlocked => "unlocked".to_owned(),
-        Event::Superseded => "superseded".to_owned(),
     }
 }

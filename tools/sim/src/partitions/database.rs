@@ -30,6 +30,7 @@ impl Tables {
     }
 }
 
+#[derive(Clone)]
 pub(super) struct Access {
     tables: Tables,
     partition: &'static str,

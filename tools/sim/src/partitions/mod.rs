@@ -1,6 +1,6 @@
 //! A simulation of two partitions with two servers each, whose wall clocks differ. Clients lock keys while an `operator` acts, and while
-//! servers fail or lose their database. The `observer` checks that no key has two holders, and that its tokens grow. In the end, each key
-//! must be available again.
+//! servers fail or lose their database. The `observer` checks that no key has two holders, and that its tokens grow. Jobs must not run
+//! again after a move. In the end, each key must be available again.
 
 mod database;
 mod observer;
@@ -19,7 +19,7 @@ use ticketlock::service::{Clock, IdSource, unix_seconds};
 use ticketlock::store::journal::{JournalOptions, JournalStore, Journals as _, StoreIdentity, first_entry};
 use ticketlock_client::{Client, Outcome};
 use ticketlock_core::sharding::ShardCount;
-use ticketlock_verify::Random;
+use ticketlock_verify::{Jobs, Random};
 use tokio::runtime::Handle;
 use tokio::task::spawn_local;
 use tokio::time::sleep;
@@ -50,6 +50,7 @@ struct World {
     random: Random,
     tables: RefCell<Tables>,
     observer: Observer,
+    jobs: Jobs,
     /// True while the operator has stopped all servers.
     is_stopped: Cell<bool>,
 }
@@ -87,6 +88,7 @@ pub(crate) fn run(seed: u64) -> anyhow::Result<Report> {
         random: Random::new(seed),
         tables: RefCell::default(),
         observer: Observer::default(),
+        jobs: Jobs::new(Arc::new(SimClock)),
         is_stopped: Cell::new(false),
     });
     let mut sim = Builder::new()
@@ -265,7 +267,8 @@ async fn connect(world: &World, owner: &str, partitions: &[&str]) -> Client {
 async fn run_client(world: Rc<World>, name: &'static str) -> turmoil::Result {
     let client = connect(&world, name, &[world.choose(&PARTITIONS)]).await;
     let start = |number| spawn_local(run_worker(Rc::clone(&world), client.clone(), format!("{name}{number}")));
-    for worker in Vec::from_iter((0..WORKERS_PER_CLIENT).map(start)) {
+    let jobs = spawn_local(run_jobs(Rc::clone(&world), client.clone()));
+    for worker in Vec::from_iter((0..WORKERS_PER_CLIENT).map(start).chain([jobs])) {
         worker.await??;
     }
     for key in KEYS {
@@ -277,6 +280,17 @@ async fn run_client(world: Rc<World>, name: &'static str) -> turmoil::Result {
 async fn run_worker(world: Rc<World>, client: Client, name: String) -> anyhow::Result<()> {
     while world.has_faults() {
         use_lock(&world, &client, &name, world.choose(&KEYS)).await?;
+    }
+    Ok(())
+}
+
+async fn run_jobs(world: Rc<World>, client: Client) -> anyhow::Result<()> {
+    while world.has_faults() {
+        sleep(world.random.duration_below(Duration::from_millis(600))).await;
+        world.jobs.step(&client, "a/b/", TTL, &world.random).await;
+        if let Some(found) = world.jobs.take_report().violations.pop() {
+            anyhow::bail!("{}:\n{}", found.violation, found.preceding_events);
+        }
     }
     Ok(())
 }

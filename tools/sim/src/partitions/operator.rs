@@ -111,6 +111,7 @@ impl Operator {
                 .observer
                 .note(&format!("{partition} is restored above {}", backup.tokens_above));
         }
+        world.jobs.forget_runs();
         world.is_stopped.set(false);
         Ok(())
     }

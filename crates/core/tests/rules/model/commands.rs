@@ -3,16 +3,23 @@
 use std::time::Duration;
 
 use ticketlock_core::command::{LockRequest, Renew, Unlock};
+use ticketlock_core::options::WithOptions;
 use ticketlock_core::types::{
-    DetachCause, LostReason, Mode, OnDisconnect, RefusedReason, SameOwner, StreamId, StreamKind,
+    DetachCause, LostReason, Mode, OnDisconnect, OutcomeStatus, RefusedReason, SameOwner, StreamId, StreamKind,
 };
 
 use super::{ACK_TIMEOUT, Model, ModelClaim, ModelEvent, ModelReply, ModelTicket};
 
+type Request = WithOptions<LockRequest>;
+
 impl Model {
-    pub fn lock(&mut self, request: &LockRequest) -> ModelReply {
+    pub fn lock(&mut self, request: &Request) -> ModelReply {
         if let Some(answer) = self.answer_retry(request) {
             return answer;
+        }
+        if let Some(event) = self.refusal_of_job(&request.spec.key, request.options.job.as_deref()) {
+            self.push_event(request.stream, event);
+            return ModelReply::Attached(false);
         }
         if request.attach_only {
             return self.refuse_stream(request, RefusedReason::NotHeld);
@@ -50,7 +57,7 @@ impl Model {
         ModelReply::Attached(true)
     }
 
-    pub fn try_lock(&mut self, request: &LockRequest) -> ModelReply {
+    pub fn try_lock(&mut self, request: &Request) -> ModelReply {
         if let Some(index) = self.find_ticket(&request.spec.key, &request.spec.owner, request.spec.request_id) {
             self.end_if_due(index);
         }
@@ -68,6 +75,9 @@ impl Model {
             .is_some()
         {
             return ModelReply::Refused(RefusedReason::NotHeld);
+        }
+        if let Some(ModelEvent::AlreadyDone) = self.refusal_of_job(&request.spec.key, request.options.job.as_deref()) {
+            return ModelReply::Refused(RefusedReason::Replaced);
         }
         let own = match self.reenter(request) {
             Ok(own) => own,
@@ -94,7 +104,7 @@ impl Model {
     }
 
     /// Returns true if a request with this mode would have to wait (Q5).
-    fn would_wait(&self, request: &LockRequest) -> bool {
+    fn would_wait(&self, request: &Request) -> bool {
         !self.admits(&request.spec.key, request.spec.mode)
             || self
                 .queue(&request.spec.key)
@@ -102,13 +112,13 @@ impl Model {
                 .any(|index| !self.is_skipped(index))
     }
 
-    fn refuse_stream(&mut self, request: &LockRequest, reason: RefusedReason) -> ModelReply {
+    fn refuse_stream(&mut self, request: &Request, reason: RefusedReason) -> ModelReply {
         self.push_event(request.stream, ModelEvent::Refused(reason));
         ModelReply::Attached(false)
     }
 
     /// Answers the request if it has a ticket, or if its end is remembered (I1).
-    fn answer_retry(&mut self, request: &LockRequest) -> Option<ModelReply> {
+    fn answer_retry(&mut self, request: &Request) -> Option<ModelReply> {
         if let Some(index) = self.find_ticket(&request.spec.key, &request.spec.owner, request.spec.request_id) {
             self.end_if_due(index);
         }
@@ -127,7 +137,7 @@ impl Model {
         Some(ModelReply::Attached(false))
     }
 
-    fn is_same_request(&self, index: usize, request: &LockRequest) -> bool {
+    fn is_same_request(&self, index: usize, request: &Request) -> bool {
         let ticket = &self.tickets[index];
         let claim = ticket
             .claims
@@ -137,7 +147,7 @@ impl Model {
         ticket.mode == request.spec.mode && claim.same_owner == request.spec.same_owner
     }
 
-    fn attach(&mut self, index: usize, request: &LockRequest) -> ModelReply {
+    fn attach(&mut self, index: usize, request: &Request) -> ModelReply {
         if !self.is_same_request(index, request) {
             return ModelReply::Denied("reused");
         }
@@ -200,7 +210,7 @@ impl Model {
     }
 
     /// Applies the `same_owner` policy (I2). Returns the ticket if the request has joined the hold.
-    fn reenter(&mut self, request: &LockRequest) -> Result<Option<usize>, &'static str> {
+    fn reenter(&mut self, request: &Request) -> Result<Option<usize>, &'static str> {
         if request.spec.same_owner == SameOwner::Wait {
             return Ok(None);
         }
@@ -232,7 +242,7 @@ impl Model {
         Ok(Some(index))
     }
 
-    fn capacity_differs(&self, request: &LockRequest) -> bool {
+    fn capacity_differs(&self, request: &Request) -> bool {
         let Mode::Permits { capacity, .. } = request.spec.mode else {
             return false;
         };
@@ -240,7 +250,7 @@ impl Model {
             .is_some_and(|in_force| in_force != capacity)
     }
 
-    fn enqueue(&mut self, request: &LockRequest) -> usize {
+    fn enqueue(&mut self, request: &Request) -> usize {
         let number = self.next_number;
         self.next_number += 1;
         self.tickets.push(ModelTicket {
@@ -256,6 +266,8 @@ impl Model {
             max_hold: request.spec.max_hold,
             min_hold: request.spec.min_hold,
             newest: request.spec.newest,
+            job: request.options.job.clone(),
+            times_since: self.now,
             claims: vec![new_claim(request)],
             since: self.now,
             timeout_at: request.spec.wait_timeout.map(|wait| self.now.after(wait)),
@@ -328,6 +340,10 @@ impl Model {
         }
         let ticket = self.tickets.remove(index);
         self.push_to_claims(&ticket, &ModelEvent::Unlocked);
+        if unlock.outcome.status == OutcomeStatus::Success {
+            self.successes
+                .extend(ticket.job.clone().map(|job| (ticket.key.clone(), job)));
+        }
         self.start_lock_delay(&ticket, self.now);
         self.set_outcome(&ticket.key, unlock.outcome.status);
         self.grant_waiters(&ticket.key, None);
@@ -440,7 +456,7 @@ impl Model {
     }
 }
 
-fn new_claim(request: &LockRequest) -> ModelClaim {
+fn new_claim(request: &Request) -> ModelClaim {
     ModelClaim {
         id: request.spec.request_id,
         attach_number: request.attach_number,

@@ -35,7 +35,7 @@ impl Model {
 
     /// Keeps the key locked until `delay_end`, and until `min_hold` has passed since the grant (T5).
     pub(super) fn start_lock_delay(&mut self, ticket: &ModelTicket, delay_end: Time) {
-        let until = delay_end.max(ticket.hold.as_ref().unwrap().since.after(ticket.min_hold));
+        let until = delay_end.max(ticket.times_since.after(ticket.min_hold));
         if until > self.now {
             let grant = ticket.hold.as_ref().unwrap().grant;
             self.lock_delays.push(ModelLockDelay {
@@ -43,7 +43,6 @@ impl Model {
                 mode: ticket.mode,
                 until,
                 grant,
-                duration: Some(until.since(self.now)),
             });
         }
     }
@@ -68,6 +67,7 @@ impl Model {
         self.restore_outcome(&ticket);
         ticket.withdrawn_grant = ticket.hold.take().map(|hold| hold.grant);
         ticket.withdrawal_count += 1;
+        ticket.times_since = self.now;
         let key = ticket.key.clone();
         if ticket.withdrawal_count >= 2 {
             self.tickets.push(ticket);

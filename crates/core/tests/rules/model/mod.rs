@@ -5,12 +5,14 @@
 
 mod commands;
 mod ends;
+mod jobs;
 mod restart;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ticketlock_core::job::Job;
 use ticketlock_core::types::{
     LostReason, Mode, OnDisconnect, OutcomeStatus, RefusedReason, RequestId, SameOwner, Stream, StreamKind, Time,
 };
@@ -41,6 +43,7 @@ pub enum ModelEvent {
         reason: LostReason,
     },
     Refused(RefusedReason),
+    AlreadyDone,
     Unlocked,
     Superseded,
 }
@@ -77,7 +80,6 @@ pub struct ModelClaim {
 #[derive(Clone, Debug)]
 pub struct ModelHold {
     pub grant: usize,
-    since: Time,
     waited: Duration,
     lease_end: Time,
     promised_end: Time,
@@ -103,6 +105,9 @@ pub struct ModelTicket {
     max_hold: Option<Duration>,
     min_hold: Duration,
     newest: bool,
+    job: Option<Arc<Job>>,
+    /// The start of the times of the present wait or hold.
+    times_since: Time,
     pub claims: Vec<ModelClaim>,
     since: Time,
     timeout_at: Option<Time>,
@@ -132,8 +137,6 @@ pub struct ModelLockDelay {
     until: Time,
     /// The hold that has left the delay behind.
     grant: usize,
-    /// The length of the delay until the first restart, which starts it again.
-    duration: Option<Duration>,
 }
 
 /// The state of all keys, and the events that were not compared yet.
@@ -151,6 +154,8 @@ pub struct Model {
     pub claims_max: usize,
     pub ends: Vec<ModelEnd>,
     pub next_number: usize,
+    /// The key and the options of each job that has succeeded.
+    pub successes: Vec<(Arc<str>, Arc<Job>)>,
 }
 
 /// Returns true if holds with these modes are compatible, regardless of the number of permits.
@@ -315,7 +320,7 @@ impl Model {
             }
             let Some(&next) = rest
                 .first()
-                .filter(|index| self.admits(key, self.tickets[**index].mode))
+                .filter(|index| self.admits(key, self.tickets[**index].mode) && !self.is_done_waiter(**index))
             else {
                 return;
             };
@@ -362,10 +367,9 @@ impl Model {
         self.grants.push(key);
         let ticket = &mut self.tickets[index];
         ticket.longest_lease = ticket.ttl;
-        ticket.restarted_at = None;
+        (ticket.restarted_at, ticket.times_since) = (None, now);
         ticket.hold = Some(ModelHold {
             grant,
-            since: now,
             waited: now.since(ticket.since),
             lease_end: now.after(ticket.ttl),
             promised_end: Time(0),
@@ -403,6 +407,8 @@ impl Model {
                 self.end_lost(index, reason);
             } else if let Some(claim_index) = self.find_ended_claim(index) {
                 self.end_lost_claim(index, claim_index);
+            } else if self.is_done_waiter(index) {
+                self.end_done_wait(index);
             } else if self.is_wait_over(index, RefusedReason::WaitTimeout) {
                 self.end_wait(index, RefusedReason::WaitTimeout);
             } else if self.is_wait_over(index, RefusedReason::Disconnected) {
@@ -427,6 +433,7 @@ impl Model {
             let ticket = &self.tickets[*index];
             ticket.lost_reason(self.now).is_some()
                 || self.find_ended_claim(*index).is_some()
+                || self.is_done_waiter(*index)
                 || self.is_wait_over(*index, RefusedReason::WaitTimeout)
                 || self.is_wait_over(*index, RefusedReason::Disconnected)
                 || (ticket.hold.is_none() && ticket.skip_at == Some(self.now) && !waited_for.contains(&ticket.number))

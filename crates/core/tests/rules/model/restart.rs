@@ -11,22 +11,16 @@ impl Model {
     /// Simulates that the server restarts and recovers its records (T4).
     pub fn restart(&mut self) {
         let now = self.now;
-        for delay in &mut self.lock_delays {
-            // Later restarts do not extend the delay again.
-            delay.until = delay
-                .duration
-                .take()
-                .map_or(delay.until, |duration| now.after(duration));
-        }
         for end in &mut self.ends {
             end.until = now.after(super::REQUEST_MEMORY);
         }
         for ticket in &mut self.tickets {
-            // Time spans start again, except for clients that have been silent since an earlier restart.
+            // Leases start again, except for clients that have been silent since an earlier restart.
             let now = *ticket.restarted_at.get_or_insert(now);
             let recovered = now.after(RECOVERY_GRACE);
             ticket.since = now;
-            ticket.timeout_at = ticket.wait_timeout.map(|wait| now.after(wait));
+            let wait_start = ticket.hold.as_ref().map_or(ticket.times_since.min(now), |_| now);
+            ticket.timeout_at = ticket.wait_timeout.map(|wait| wait_start.after(wait));
             ticket.skip_at = Some(recovered);
             ticket.away_wait_left = super::AWAY_WAIT;
             ticket.skip_count = 0;
@@ -34,9 +28,8 @@ impl Model {
             ticket.withdrawn_grant = None;
             let mut promised = Time(0);
             if let Some(hold) = &mut ticket.hold {
-                hold.since = now;
                 hold.waited = Duration::ZERO;
-                hold.max_hold_end = ticket.max_hold.map(|max| now.after(max));
+                hold.max_hold_end = ticket.max_hold.map(|max| ticket.times_since.after(max));
                 hold.lease_end = now.after(ticket.ttl.max(ticket.longest_lease));
                 promised = hold.lease_end;
                 hold.lease_end = hold.max_hold_end.map_or(hold.lease_end, |max| hold.lease_end.min(max));

@@ -1,0 +1,176 @@
+//! Records the runs of jobs, and refuses the requests that earlier runs have made unnecessary (rules R1 to R3).
+
+use alloc::format;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
+use crate::job::{Job, Run, RunLimits};
+use crate::output::{EffectDetails, Obstacle};
+use crate::record::{Change, Extra, TicketEnd};
+use crate::shard::run_memory::highest_success;
+use crate::shard::state::{KeyIndex, TicketIndex};
+use crate::shard::{Shard, Step};
+use crate::types::{RefusedReason, Time};
+
+/// Bound: waiters that are checked after a success. The others are checked when they reach the head of the queue.
+const WAITERS_CHECKED_MAX: usize = 1_000;
+
+/// The reason why a job must not run.
+pub(super) enum Obsolete {
+    /// A run with its id has succeeded (R2).
+    Done,
+    /// Another request has a higher number (R3).
+    Outdated(Obstacle),
+}
+
+impl Obsolete {
+    pub(super) fn into_obstacle(self) -> Option<Obstacle> {
+        match self {
+            Self::Done => None,
+            Self::Outdated(obstacle) => Some(obstacle),
+        }
+    }
+}
+
+impl Shard {
+    /// Sets the limits of this shard. Runs beyond lower limits are forgotten gradually, as new ones end.
+    pub fn set_run_limits(&mut self, limits: RunLimits) {
+        self.runs.limits = limits;
+    }
+
+    /// Returns true if a ticket of a job exists. Only then does the shard need [`Shard::set_unix_seconds`].
+    #[must_use]
+    #[inline]
+    pub fn has_jobs(&self) -> bool {
+        self.job_tickets > 0
+    }
+
+    /// Sets the time of the wall clock for the runs that end in the next steps.
+    pub fn set_unix_seconds(&mut self, unix_seconds: u64) {
+        self.unix_seconds = unix_seconds;
+    }
+
+    /// Returns the remembered runs of a key, the latest one last.
+    #[must_use]
+    pub fn runs_of(&self, key: &str) -> &[Arc<Run>] {
+        self.runs.of_key(key)
+    }
+
+    /// As [`Shard::runs_of`], for each key with this prefix.
+    pub fn runs_below<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a [Arc<Run>]> {
+        self.runs.with_prefix(prefix)
+    }
+
+    /// Returns true if the limit of keys with runs is reached, so that the runs of other keys may have been forgotten.
+    #[must_use]
+    pub fn may_have_forgotten_keys(&self) -> bool {
+        self.runs.is_full()
+    }
+
+    /// Adds the runs of an earlier owner of their keys, unless they are known. The step is appended as by [`Shard::apply_into`].
+    pub fn import_runs(&mut self, runs: &[Arc<Run>], now: Time, steps: &mut Step) {
+        self.add_step(now, steps, |shard, step| {
+            for run in runs {
+                if shard.runs_of(&run.spec.key).iter().all(|it| it.token != run.token) {
+                    let mut run = Run::clone(run);
+                    run.number = shard.next_number(step);
+                    let run = Arc::new(run);
+                    shard.runs.insert(Arc::clone(&run));
+                    shard.write_runs(run, &[], step);
+                }
+            }
+        });
+    }
+
+    /// Call this directly after the end of the hold of a job was published.
+    pub(super) fn record_run(&mut self, index: TicketIndex, job: Arc<Job>, end: &TicketEnd, step: &mut Step) {
+        let number = self.next_number(step);
+        let ticket = &self.tickets[index];
+        let (run, forgotten) = self.runs.add(Run {
+            number,
+            ticket: ticket.id,
+            token: ticket.hold().token,
+            unix_seconds: self.unix_seconds,
+            ..Run::new(Arc::clone(&ticket.spec), job, end.clone())
+        });
+        if run.is_binding() {
+            self.dismiss_obsolete_waiters(ticket.key, step.now);
+        }
+        self.write_runs(Arc::clone(&run), &forgotten.runs, step);
+        step.add_details(EffectDetails {
+            run: Some(run),
+            forgotten_keys: forgotten.binding_keys,
+            ..EffectDetails::default()
+        });
+    }
+
+    fn write_runs(&self, added: Arc<Run>, forgotten: &[Arc<Run>], step: &mut Step) {
+        // Extras are committed with a change, and this one has no effect.
+        let index = step.changes.len();
+        step.changes.push(Change::Mark(self.mark));
+        let deleted = forgotten.iter().map(|it| Extra::DeleteRun(it.number));
+        step.extras
+            .extend(deleted.chain([Extra::PutRun(added)]).map(|it| (index, it)));
+    }
+
+    /// Returns the reason why a new request is refused.
+    pub(super) fn check_new_job(&self, key: &str, job: &Job) -> Option<Obsolete> {
+        self.check_against_runs(key, job).or_else(|| {
+            let (sequence, key) = (job.sequence?, &self.keys[self.find_key(key)?]);
+            let rivals = [key.queue.newest(), key.holders.head()].into_iter().flatten();
+            rivals.map(|it| &self.tickets[it]).find_map(|rival| {
+                let higher = rival.job.as_ref()?.sequence.filter(|it| *it > sequence)?;
+                let state = if rival.hold.is_some() { "runs" } else { "waits" };
+                Some(outdated(&rival.spec.owner, higher, state))
+            })
+        })
+    }
+
+    fn check_against_runs(&self, key: &str, job: &Job) -> Option<Obsolete> {
+        let runs = self.runs_of(key);
+        if job.once.is_some() && runs.iter().any(|it| it.is_success() && it.job.once == job.once) {
+            return Some(Obsolete::Done);
+        }
+        let (sequence, highest) = (job.sequence?, highest_success(runs)?);
+        let higher = highest.job.sequence.filter(|it| *it > sequence)?;
+        Some(outdated(&highest.spec.owner, higher, "has succeeded"))
+    }
+
+    fn check_waiter(&self, index: TicketIndex) -> Option<Obsolete> {
+        let ticket = &self.tickets[index];
+        self.check_against_runs(&ticket.spec.key, ticket.job.as_ref()?)
+    }
+
+    fn dismiss_obsolete_waiters(&mut self, key: KeyIndex, now: Time) {
+        let waiters = self.keys[key].queue.iter(&self.tickets).take(WAITERS_CHECKED_MAX);
+        for index in Vec::from_iter(waiters.map(|(index, _)| index)) {
+            self.dismiss_if_obsolete(index, now);
+        }
+    }
+
+    /// Returns true if a waiter must not be granted. Its timer ends it then, so that the size of a step stays limited.
+    pub(super) fn dismiss_if_obsolete(&mut self, index: TicketIndex, now: Time) -> bool {
+        let is_obsolete = self.check_waiter(index).is_some();
+        if is_obsolete {
+            self.tickets[index].wait.timeout_at = now;
+            self.arm_ticket_timer(index, now);
+        }
+        is_obsolete
+    }
+
+    /// Ends a wait whose time is over.
+    pub(super) fn end_expired_wait(&mut self, index: TicketIndex, step: &mut Step) {
+        match self.check_waiter(index) {
+            None => self.end_wait(index, RefusedReason::WaitTimeout, None, step),
+            Some(Obsolete::Outdated(by)) => self.end_wait(index, RefusedReason::Replaced, Some(by), step),
+            Some(Obsolete::Done) => self.end_done_wait(index, step),
+        }
+    }
+}
+
+fn outdated(owner: &Arc<str>, higher: u64, state: &str) -> Obsolete {
+    Obsolete::Outdated(Obstacle::Operator {
+        by: Arc::clone(owner),
+        message: format!("the higher sequence {higher} {state}").into(),
+    })
+}

@@ -1,0 +1,61 @@
+//! The end of `ticketlock lock`: releases the lock, and reports the result of the command to the server.
+
+use std::time::Duration;
+
+use ticketlock_client::{Client, Error, Guard, Outcome, UnlockResult, Unlocked};
+use tokio::time::{sleep, timeout};
+
+use crate::cli::args::LockArgs;
+use crate::cli::output::{print_message, printable};
+
+/// A success on which other hosts depend is reported for this much longer than others. The server still knows of a loss for this time.
+const SUCCESS_PATIENCE: Duration = Duration::from_secs(45);
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+/// Releases the lock. Returns false if it was lost, or if the job may run again although it has succeeded.
+pub async fn after_command(client: &Client, guard: Guard, code: u8, was_killed: bool, args: &LockArgs) -> bool {
+    let (token, key) = (guard.fencing_token(), printable(&args.key));
+    let outcome = match code {
+        0 => Outcome::success(),
+        code => Outcome::failure(format!("exit status {code}")),
+    };
+    match guard.unlock(outcome).await {
+        Ok(Unlocked::AlreadyLost(lost)) if !was_killed => {
+            print_message(&format!("{key}: the lock was lost: {lost}"));
+            false
+        }
+        Err(error) if code == 0 && args.depends_on_runs() => {
+            let is_recorded = timeout(SUCCESS_PATIENCE, repeat_success(client, &args.key, token)).await == Ok(true);
+            if !is_recorded {
+                print_message(&format!(
+                    "{key}: the command has succeeded, but the server has not confirmed that, so the job may run again: {error}"
+                ));
+            }
+            is_recorded
+        }
+        result => {
+            report_error(args, result);
+            true
+        }
+    }
+}
+
+pub fn report_error(args: &LockArgs, result: Result<Unlocked, Error>) {
+    if let Err(error) = result {
+        let key = printable(&args.key);
+        print_message(&format!(
+            "{key}: cannot release the lock, so the server releases it when its lease ends: {error}"
+        ));
+    }
+}
+
+/// A server that restarts keeps the lock, and so can still record its success.
+async fn repeat_success(client: &Client, key: &str, token: u64) -> bool {
+    loop {
+        match client.unlock_token(key, token, Outcome::success()).await {
+            Ok(UnlockResult::Released { .. } | UnlockResult::AlreadyReleased { ended_by: None }) => return true,
+            Ok(_) => return false,
+            Err(_) => sleep(RETRY_PAUSE).await,
+        }
+    }
+}
