@@ -107,6 +107,10 @@ func (h *hold) reenter(options LockOptions, holds []*hold) (*Lock, error) {
 	switch {
 	case h.client.isClosed:
 		return nil, ErrClosed
+	case first.isJob():
+		// Only the outcome of the last entry would reach the server.
+		problem := " is held with Once, Sequence or RecordRun, so it cannot be re-entered; pass on the existing lock"
+		return nil, &Error{Reason: "MODE_MISMATCH", Message: "Reentrant: " + h.ticket.key + problem}
 	case options.Shared != first.Shared || options.Permits != first.Permits || options.Capacity != first.Capacity:
 		problem := " is already held with other values of Shared, Permits or Capacity; use the same ones"
 		return nil, &Error{Reason: "MODE_MISMATCH", Message: "Reentrant: " + h.ticket.key + problem}

@@ -58,7 +58,7 @@ func (c *Client) Lock(ctx context.Context, key string, options LockOptions) (*Lo
 	return c.acquire(ctx, key, options)
 }
 
-// TryLock returns the lock if it is free, and ErrNotAcquired otherwise.
+// TryLock returns the lock if it is free, and ErrNotAcquired otherwise. With Once, check for ErrAlreadyDone first.
 func (c *Client) TryLock(ctx context.Context, key string, options LockOptions) (*Lock, error) {
 	options.WaitTimeout = 0
 	return c.acquire(ctx, key, options)

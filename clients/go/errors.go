@@ -20,6 +20,8 @@ var (
 	ErrNotAcquired = errors.New("the request has ended without a lock")
 	ErrLockLost    = errors.New("the lock has ended before it was released")
 	ErrClosed      = errors.New("the client is closed")
+	// ErrAlreadyDone is the special case of ErrNotAcquired for LockOptions.Once. Such an error matches both.
+	ErrAlreadyDone = fmt.Errorf("%w, because the job has already succeeded", ErrNotAcquired)
 )
 
 // The reason of the errors that come from the network or a proxy.

@@ -73,6 +73,9 @@ func (s *session) onLockError(t *ticket, wasNew bool, err *Error, now time.Durat
 	if t.phase == granted {
 		t.phase, t.token = waiting, 0
 	}
+	if err.Reason == "INVALID_MODE" && t.options.dependsOnRuns() {
+		err = &Error{Reason: "UNIMPLEMENTED", Message: "the server is too old for once and sequence: update it"}
+	}
 	// A key only moves to another partition when it has no tickets.
 	if wasNew && !err.isTransient() || err.Reason == "WRONG_PARTITION" && t.phase == waiting {
 		t.mayExist = false

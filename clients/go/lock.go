@@ -25,6 +25,8 @@ type Lock struct {
 	// The mutex of the client protects the following fields. A lock stops when its unlock begins, and ends with the result.
 	isStopped, hasEnded bool
 	err                 error
+	// The outcome of the first unlock, or nil. Later ones are not sent.
+	outcome *pb.Outcome
 	// The callbacks that have not started yet, and whether a goroutine runs them.
 	callbacks     []func()
 	isCallingBack bool
@@ -86,19 +88,25 @@ func (l *Lock) Extend(ctx context.Context, ttl time.Duration) error {
 }
 
 // Unlock releases the lock. It returns ErrLockLost if the lock was lost before. After ErrUnavailable, the release continues in
-// the background.
+// the background. It reports no outcome, so a job does not count as done: use UnlockWithOutcome for that.
 func (l *Lock) Unlock() error {
 	_, err := l.unlock(nil)
 	return err
 }
 
-// UnlockWithOutcome is like Unlock, and tells the next holder whether the work was successful.
+// UnlockWithOutcome is like Unlock, and tells the next holder whether the work was successful. With Once, Sequence or RecordRun, a
+// success only returns nil if the server has confirmed it. A deferred Unlock does not change the outcome afterwards.
 func (l *Lock) UnlockWithOutcome(success bool, note string) error {
 	outcome := &pb.Outcome{Status: pb.OutcomeStatus_OUTCOME_STATUS_FAILURE, Note: strings.ToValidUTF8(note, "?")}
 	if success {
 		outcome.Status = pb.OutcomeStatus_OUTCOME_STATUS_SUCCESS
 	}
 	_, err := l.unlock(outcome)
+	l.hold.client.mutex.Lock()
+	defer l.hold.client.mutex.Unlock()
+	if t := &l.hold.ticket; err == nil && t.options.isJobSuccess(outcome) && !t.options.isJobSuccess(l.outcome) {
+		return t.lost("UNLOCKED", "was released or detached before the success was reported; the job may run again")
+	}
 	return err
 }
 
@@ -131,6 +139,7 @@ func (l *Lock) unlock(outcome *pb.Outcome) (isFirst bool, err error) {
 	c.mutex.Lock()
 	isFirst = !l.isStopped
 	if isFirst {
+		l.outcome = outcome
 		l.leave(outcome)
 	}
 	if l.hasEnded {

@@ -45,6 +45,14 @@ type LockOptions struct {
 	WaitTimeout time.Duration
 	// Newest lets a newer request with this option replace this one while it waits.
 	Newest bool
+	// Once is the id of a job, such as its date: 1 to 128 bytes. The request ends with ErrAlreadyDone, also while it waits, if a holder
+	// of the key with the same id has reported a success with Lock.UnlockWithOutcome. It is a pointer so that an empty id is an error.
+	Once *string
+	// Sequence is the number of a deployment, from 0 to 2^53 - 1, and implies Newest. The request is refused with the reason REPLACED
+	// if one with a higher number waits, holds the key, or has reported a success with Lock.UnlockWithOutcome.
+	Sequence *uint64
+	// RecordRun keeps the end of this lock in the history, where other locks cannot push it out. Once and Sequence imply it.
+	RecordRun bool
 	// TTL is the length of the lease. If this process dies or becomes unreachable, the lock ends after at most this time. Default: 30 s.
 	TTL time.Duration
 	// NoAutoRenew lets the lock end with its lease unless the application calls Extend.
@@ -121,6 +129,9 @@ func (o *LockOptions) complete(key string) error {
 	} else if o.Capacity != 0 && o.Permits == 0 {
 		o.Permits = 1
 	}
+	if err := o.completeJob(); err != nil {
+		return err
+	}
 	return o.copyMetadata()
 }
 
@@ -143,6 +154,9 @@ func (o *LockOptions) mode() pb.LockMode {
 		return pb.LockMode_LOCK_MODE_SHARED
 	} else if o.Permits != 0 {
 		return pb.LockMode_LOCK_MODE_PERMITS
+	} else if o.dependsOnRuns() {
+		// An older server refuses this mode, instead of ignoring the options.
+		return pb.LockMode_LOCK_MODE_EXCLUSIVE_JOB
 	}
 	return pb.LockMode_LOCK_MODE_UNSPECIFIED
 }

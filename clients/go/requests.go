@@ -185,8 +185,8 @@ func (s *session) onLastEvent(t *ticket, c *call, event *pb.SessionEvent, now ti
 }
 
 func (s *session) onGrantWithdrawn(t *ticket) {
-	if t.options.Newest {
-		// A new request could replace one that is really newer.
+	if t.options.Newest && t.options.Sequence == nil {
+		// A new request could replace one that is really newer. With a sequence, the server compares the numbers.
 		s.refuse(t, t.notAcquired("NOT_ACKED", ", because the program was paused when it was granted"))
 		return
 	}

@@ -209,6 +209,37 @@ func TestSessionQueuesAgainAfterAWithdrawnGrant(t *testing.T) {
 	}
 }
 
+func TestSessionQueuesAgainWithASequence(t *testing.T) {
+	m := newMachine(t)
+	r, call := m.request("k", LockOptions{Newest: true, Sequence: new(uint64)}), m.onlyCall()
+	m.answer(call, queuedEvent())
+	m.answer(call, lostEvent(pb.LostReason_LOST_REASON_NOT_ACKED))
+	check(t, []string{r.take(), m.summary()}, []string{"queued", "lock k"})
+}
+
+func TestSessionReportsAServerThatIsTooOldForJobs(t *testing.T) {
+	m := newMachine(t)
+	r, call := m.request("k", LockOptions{Once: proto.String("monday")}), m.onlyCall()
+	check(t, call.GetLock().Mode, pb.LockMode_LOCK_MODE_EXCLUSIVE_JOB)
+	refusal := &pb.SessionError{Code: 3, Reason: "INVALID_MODE"}
+	m.answer(call, &pb.SessionEvent{Event: &pb.SessionEvent_Error{Error: refusal}})
+	check(t, r.take(), "answer UNIMPLEMENTED")
+}
+
+func TestSessionDoesNotAssumeTheSuccessOfAJob(t *testing.T) {
+	for isJob, want := range map[bool]string{false: "ended ok", true: "ended UNAVAILABLE"} {
+		m := newMachine(t)
+		r, _ := m.hold("k", LockOptions{RecordRun: isJob})
+		m.unlock(&r.ticket, &pb.Outcome{Status: pb.OutcomeStatus_OUTCOME_STATUS_SUCCESS}, m.now)
+		m.onlyCall()
+		m.disconnect()
+		m.open("store", 10_000)
+		response := &pb.UnlockResponse{Result: pb.UnlockResult_UNLOCK_RESULT_ALREADY_RELEASED}
+		m.answer(m.onlyCall(), &pb.SessionEvent{Event: &pb.SessionEvent_Unlock{Unlock: response}})
+		check(t, r.take(), want)
+	}
+}
+
 func TestSessionIgnoresUnknownEvents(t *testing.T) {
 	m := newMachine(t)
 	r, call := m.request("k", LockOptions{}), m.onlyCall()

@@ -119,6 +119,9 @@ func (t *ticket) request(now time.Duration) *pb.LockRequest {
 		MaxHold:      optional(o.MaxHold),
 		LockDelay:    optional(o.LockDelay),
 		Newest:       o.Newest,
+		Once:         o.Once,
+		Sequence:     o.Sequence,
+		RecordRun:    o.RecordRun,
 		Metadata:     o.Metadata,
 	}
 	if o.OnQueued != nil || o.OnContended != nil {
@@ -164,6 +167,10 @@ func (t *ticket) notAcquired(reason, cause string) error {
 }
 
 func (t *ticket) refusal(refused *pb.Refused) error {
+	if refused.GetReason() == pb.RefusedReason_REFUSED_REASON_ALREADY_DONE {
+		message := "the lock " + t.key + " was not acquired, because the job has already succeeded with this id"
+		return &Error{Reason: "ALREADY_DONE", Message: message, kind: ErrAlreadyDone}
+	}
 	cause := ""
 	if holder := refused.GetObstacle().GetHolder(); holder != nil {
 		cause = ", because " + holder.Owner + " holds it"
@@ -275,6 +282,9 @@ func (c *call) unlockResult(response *pb.UnlockResponse) error {
 		return t.expired("was lost")
 	case c.isFirstAttempt:
 		return t.unlockedByOther()
+	case t.options.isJobSuccess(c.outcome):
+		// The earlier attempt has probably released the lock, but the response does not prove that.
+		return unavailable("the lock " + t.key + " has ended, but no server has confirmed the success; the job may run again")
 	}
 	// The response to an earlier attempt was lost.
 	return nil

@@ -1,0 +1,60 @@
+package ticketlock
+
+// The options for jobs: Once, Sequence and RecordRun.
+
+import (
+	"fmt"
+	"strings"
+	"unicode"
+	"unicode/utf8"
+
+	"google.golang.org/grpc/codes"
+
+	pb "ticketlock/v1"
+)
+
+const (
+	onceBytesMax = 128
+	sequenceMax  = 1<<53 - 1
+)
+
+// dependsOnRuns returns true if earlier runs decide whether the request is granted.
+func (o *LockOptions) dependsOnRuns() bool { return o.Once != nil || o.Sequence != nil }
+
+// isJob returns true if the server records the outcome of the lock.
+func (o *LockOptions) isJob() bool { return o.RecordRun || o.dependsOnRuns() }
+
+// isJobSuccess returns true if an unlock with this outcome marks a job as successful.
+func (o *LockOptions) isJobSuccess(outcome *pb.Outcome) bool {
+	return o.isJob() && outcome.GetStatus() == pb.OutcomeStatus_OUTCOME_STATUS_SUCCESS
+}
+
+// completeJob checks the options for jobs, and copies their values, because the caller could change them during the wait.
+func (o *LockOptions) completeJob() error {
+	field, option := "record_run", "RecordRun"
+	if o.Sequence != nil {
+		number := *o.Sequence
+		field, option, o.Sequence, o.Newest = "sequence", "Sequence", &number, true
+		if number > sequenceMax {
+			return invalidJob(field, fmt.Sprintf("Sequence: expected a number from 0 to 2^53 - 1, not %d", number))
+		}
+	}
+	if o.Once != nil {
+		id := *o.Once
+		field, option, o.Once = "once", "Once", &id
+		if id == "" || len(id) > onceBytesMax || !utf8.ValidString(id) || strings.IndexFunc(id, unicode.IsControl) >= 0 {
+			const expected = "an id of 1 to 128 bytes of UTF-8 without control characters, such as a date"
+			return invalidJob(field, fmt.Sprintf("Once: expected %s, not %q", expected, id))
+		}
+	}
+	if o.dependsOnRuns() && (o.Shared || o.Permits != 0) {
+		return invalidJob(field, option+": only allowed for an exclusive lock; remove Shared, Permits and Capacity")
+	} else if o.isJob() && o.Reentrant {
+		return invalidJob(field, option+": a re-entry does not reach the server, so it would skip this option; remove Reentrant")
+	}
+	return nil
+}
+
+func invalidJob(field, message string) *Error {
+	return newError(codes.InvalidArgument, "INVALID_JOB", message, map[string]string{"field": field})
+}

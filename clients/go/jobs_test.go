@@ -1,0 +1,89 @@
+//go:build linux
+
+// Goal: a job only counts as done after a success that its holder has reported and the server has confirmed.
+
+package ticketlock
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	pb "ticketlock/v1"
+)
+
+func once(id string) LockOptions         { return LockOptions{Once: &id} }
+func sequence(number uint64) LockOptions { return LockOptions{Sequence: &number} }
+
+func TestJobRunsUntilItSucceeds(t *testing.T) {
+	t.Parallel()
+	client, other := connect(t)
+	check(t, must(client.Lock(background, "k", once("monday"))).Unlock(), nil)
+	check(t, must(must(client.Lock(background, "k", once("monday"))).Release()), true)
+	check(t, must(client.Lock(background, "k", once("monday"))).UnlockWithOutcome(false, ""), nil)
+	lock := must(client.TryLock(background, "k", once("monday")))
+	busy := errorOf(other.TryLock(background, "k", once("monday")))
+	check(t, []bool{errors.Is(busy, ErrNotAcquired), errors.Is(busy, ErrAlreadyDone)}, []bool{true, false})
+
+	options, queued, waited := once("monday"), make(chan uint64, 100), make(chan error)
+	options.OnQueued = func(ahead uint64) { queued <- ahead }
+	go func() { waited <- errorOf(other.Lock(background, "k", options)) }()
+	receive(queued)
+	check(t, []error{lock.UnlockWithOutcome(true, ""), lock.UnlockWithOutcome(true, ""), lock.UnlockWithOutcome(false, "")}, make([]error, 3))
+	for _, err := range []error{receive(waited), errorOf(other.TryLock(background, "k", once("monday")))} {
+		check(t, []any{reasonOf(err), errors.Is(err, ErrNotAcquired), errors.Is(err, ErrAlreadyDone)}, []any{"ALREADY_DONE", true, true})
+	}
+	must(other.TryLock(background, "k", once("tuesday")))
+}
+
+func TestJobWithALowerSequenceIsReplaced(t *testing.T) {
+	t.Parallel()
+	client, _ := connect(t)
+	check(t, must(client.Lock(background, "k", sequence(0))).UnlockWithOutcome(true, ""), nil)
+	check(t, must(client.TryLock(background, "k", sequence(sequenceMax))).UnlockWithOutcome(true, ""), nil)
+	check(t, reasonOf(errorOf(client.Lock(background, "k", sequence(0)))), "REPLACED")
+}
+
+func TestJobIsRecorded(t *testing.T) {
+	t.Parallel()
+	client, _ := connect(t)
+	check(t, must(client.Lock(background, "k", LockOptions{})).Unlock(), nil)
+	check(t, must(client.Lock(background, "k", LockOptions{RecordRun: true, Shared: true})).UnlockWithOutcome(true, "ran"), nil)
+	runs := must(client.call(background, "k", func(ctx context.Context, server pb.LockServiceClient) (any, error) {
+		return server.GetHistory(ctx, &pb.GetHistoryRequest{Key: "k", OnlyRuns: true})
+	})).(*pb.GetHistoryResponse).Events
+	check(t, len(runs), 1)
+	check(t, runs[0].Event.Outcome.Note, "ran")
+}
+
+func TestJobReportsAnUnconfirmedSuccess(t *testing.T) {
+	t.Parallel()
+	server := startServer(t)
+	client := newTestClient(t, ClientOptions{Endpoints: server.address, Timeout: time.Second})
+	released, unserved := must(client.Lock(background, "a", once("monday"))), must(client.Lock(background, "b", once("monday")))
+	check(t, released.Unlock(), nil)
+	check(t, errors.Is(released.UnlockWithOutcome(true, ""), ErrLockLost), true)
+	server.kill()
+	check(t, errors.Is(unserved.UnlockWithOutcome(true, ""), ErrUnavailable), true)
+}
+
+func TestJobOptionsAreChecked(t *testing.T) {
+	t.Parallel()
+	client, _ := connect(t)
+	id, number := proto.String("monday"), proto.Uint64(0)
+	for option, cases := range map[string][]LockOptions{
+		"Once":      {once(""), once("a\n"), once("\xff"), once(strings.Repeat("ä", 65)), {Once: id, Shared: true}, {Once: id, Reentrant: true}},
+		"Sequence":  {sequence(sequenceMax + 1), {Sequence: number, Capacity: 2}},
+		"RecordRun": {{RecordRun: true, Reentrant: true}},
+	} {
+		for _, options := range cases {
+			check(t, strings.Split(errorOf(client.Lock(background, "k", options)).Error(), ": ")[:2], []string{"INVALID_JOB", option})
+		}
+	}
+	lock := must(client.Lock(background, "k", once("monday")))
+	check(t, reasonOf(errorOf(client.Lock(lock.Context(), "k", LockOptions{Reentrant: true}))), "MODE_MISMATCH")
+}
