@@ -2,6 +2,7 @@ package io.ticketlock;
 
 import com.google.protobuf.Message;
 import io.ticketlock.Ticket.Phase;
+import io.ticketlock.v1.LockMode;
 import io.ticketlock.v1.LockRequest;
 import io.ticketlock.v1.RenewItem;
 import io.ticketlock.v1.SessionCall;
@@ -41,7 +42,12 @@ final class Call {
     }
 
     static Call lock(Ticket ticket) {
-        return new Call(Kind.LOCK, ticket.terms.toBuilder().setKey(ticket.key).setRequestId(ticket.requestId).build(), ticket, null);
+        LockRequest.Builder request = ticket.terms.toBuilder().setKey(ticket.key).setRequestId(ticket.requestId);
+        if (Messages.dependsOnRuns(ticket.terms)) {
+            // An older server refuses this mode, instead of ignoring the options.
+            request.setMode(LockMode.LOCK_MODE_EXCLUSIVE_JOB);
+        }
+        return new Call(Kind.LOCK, request.build(), ticket, null);
     }
 
     boolean isObsolete() {

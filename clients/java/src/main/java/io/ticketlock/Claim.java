@@ -15,10 +15,14 @@ final class Claim {
     volatile boolean isStopped;
     /** Why the lock has ended, unless the application has asked for that. */
     volatile LockLostException reason;
+    /** The outcome that the server has confirmed, or null. */
+    volatile Outcome confirmedOutcome;
     private final Hold.Place place;
     /** Those who wait for the unlock. Only the first one can have released the lock. */
     private final List<CompletableFuture<Boolean>> unlocking = new ArrayList<>(1);
     private CompletableFuture<Boolean> firstUnlock;
+    /** The outcome of the first unlock, or null. Later ones are not sent. */
+    private Outcome firstOutcome;
     private Hold hold;
     private boolean hasEnded;
     /** What an unlock throws. It differs from the reason after the client was closed. */
@@ -27,7 +31,7 @@ final class Claim {
     /** Keeps a copy of the options. The request belongs to the current thread. */
     Claim(Sessions sessions, String key, LockOptions options) {
         this.sessions = sessions;
-        this.options = Arguments.required("options", options).copy();
+        this.options = Arguments.required("options", options).copy().checked();
         place = new Hold.Place(Thread.currentThread(), Arguments.required("key", key));
     }
 
@@ -38,6 +42,10 @@ final class Claim {
         } else if (own == null) {
             hold = new Hold(sessions, place, this);
             hold.send();
+        } else if (own.isJob()) {
+            // Only the outcome of the last entry would reach the server.
+            String problem = " is held with once, sequence or recordRun, so it cannot be re-entered; pass on the existing lock";
+            end(null, new TicketlockException("MODE_MISMATCH", "reentrant: " + place.key() + problem));
         } else if (!own.hasModeOf(options.terms)) {
             String problem = place.key() + " is already held with other values of shared or permits; use the same ones";
             end(null, new TicketlockException("MODE_MISMATCH", "reentrant: " + problem));
@@ -53,6 +61,7 @@ final class Claim {
     /** Releases the lock, or leaves the queue. The result is false if the claim had stopped before. */
     void unlock(Outcome outcome, CompletableFuture<Boolean> result) {
         firstUnlock = isStopped ? firstUnlock : result;
+        firstOutcome = isStopped ? firstOutcome : outcome;
         isStopped = true;
         unlocking.add(result);
         if (hasEnded) {
@@ -131,6 +140,7 @@ final class Claim {
     /** {@code cause} goes to the callback, and {@code error} to a caller that waits for the grant or for the unlock. Both can be null. */
     void end(LockLostException cause, RuntimeException error) {
         reason = cause;
+        confirmedOutcome = cause == null && error == null ? firstOutcome : null;
         isStopped = true;
         hasEnded = true;
         loss = cause == error ? cause : null;

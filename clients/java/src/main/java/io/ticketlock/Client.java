@@ -89,11 +89,17 @@ public final class Client implements AutoCloseable {
         return tryLock(key, new LockOptions());
     }
 
-    /** Returns the lock if it is free, and {@code null} otherwise. */
+    /**
+     * Returns the lock if it is free, and {@code null} if it is taken. Throws {@link NotAcquiredException} if a job must not run: with
+     * the reason {@code ALREADY_DONE} for {@link LockOptions#once}, and {@code REPLACED} for {@link LockOptions#sequence}.
+     */
     public Lock tryLock(String key, LockOptions options) throws InterruptedException {
         try {
             return lock(key, Arguments.required("options", options).copy().waitTimeout(Duration.ZERO));
         } catch (NotAcquiredException error) {
+            if (error.reason().equals("ALREADY_DONE") || error.reason().equals("REPLACED") && options.terms.hasSequence()) {
+                throw error;
+            }
             return null;
         }
     }
@@ -106,7 +112,8 @@ public final class Client implements AutoCloseable {
     /**
      * Waits for a lock, runs the work in this thread, releases the lock, and returns the result of the work. The next holder learns
      * whether the work has thrown. If the lock was lost or the client was closed meanwhile, this throws {@link LockLostException}, or adds
-     * it as a suppressed exception to that of the work.
+     * it as a suppressed exception to that of the work. With {@link LockOptions#once}, {@link LockOptions#sequence} or
+     * {@link LockOptions#recordRun}, it also throws if the server has not confirmed the success.
      */
     public <T, E extends Exception> T withLock(String key, LockOptions options, Work<T, E> work) throws E, InterruptedException {
         Arguments.required("work", work);

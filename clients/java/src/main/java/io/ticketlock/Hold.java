@@ -40,6 +40,10 @@ final class Hold implements Ticket.Observer {
         }
     }
 
+    boolean isJob() {
+        return Messages.isJob(options.terms);
+    }
+
     boolean hasModeOf(LockRequest other) {
         LockRequest terms = options.terms;
         return terms.getMode() == other.getMode() && terms.getPermits() == other.getPermits() && terms.getCapacity() == other.getCapacity();

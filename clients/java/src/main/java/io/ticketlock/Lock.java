@@ -63,12 +63,18 @@ public final class Lock implements AutoCloseable {
     /**
      * Releases the lock after successful work. Throws {@link LockLostException} if it was lost before. After
      * {@link UnavailableException}, the release continues in the background.
+     *
+     * <p>For a job, which is a lock with {@link LockOptions#once}, {@link LockOptions#sequence} or {@link LockOptions#recordRun}, this
+     * reports no outcome, because it may be called in a {@code finally} block. Use {@link #unlock(boolean, String)} for a success.
      */
     public void unlock() {
-        finish(Messages.SUCCESS);
+        finish(defaultOutcome());
     }
 
-    /** Releases the lock, and tells the next holder whether the work was successful. */
+    /**
+     * Releases the lock, and tells the next holder whether the work was successful. For the success of a job, this throws unless the
+     * server has confirmed it. A later {@link #close()} does not change the outcome.
+     */
     public void unlock(boolean success, String note) {
         finish(Messages.outcome(success, Arguments.required("note", note)));
     }
@@ -76,7 +82,7 @@ public final class Lock implements AutoCloseable {
     /** Like {@link #unlock()}, but returns false if there was nothing to release, because the lock was released or lost before. */
     public boolean release() {
         try {
-            return finish(Messages.SUCCESS);
+            return finish(defaultOutcome());
         } catch (LockLostException error) {
             return false;
         }
@@ -84,7 +90,7 @@ public final class Lock implements AutoCloseable {
 
     /**
      * Releases the lock. Throws {@link LockLostException} if it was lost before. If no server responds, the release
-     * continues in the background.
+     * continues in the background. This reports no outcome, so a job does not count as done: call {@link #unlock(boolean, String)} first.
      */
     @Override
     public void close() {
@@ -103,13 +109,25 @@ public final class Lock implements AutoCloseable {
         try {
             finish(outcome);
         } catch (UnavailableException error) {
+            if (Messages.isJobSuccess(ticket.terms, outcome)) {
+                throw error;
+            }
             Settings.LOG.log(System.Logger.Level.WARNING, error.getMessage());
         }
     }
 
     /** Returns true if this call has released the lock. */
     private boolean finish(Outcome outcome) {
-        return claim.sessions.<Boolean>ask(result -> claim.unlock(outcome, result));
+        boolean isFirst = claim.sessions.<Boolean>ask(result -> claim.unlock(outcome, result));
+        if (Messages.isJobSuccess(ticket.terms, outcome) && !Messages.isJobSuccess(ticket.terms, claim.confirmedOutcome)) {
+            String problem = "has ended without a confirmed success; the job may run again";
+            throw claim.reason == null ? ticket.loss("UNLOCKED", problem) : claim.reason.copy();
+        }
+        return isFirst;
+    }
+
+    private Outcome defaultOutcome() {
+        return Messages.isJob(ticket.terms) ? null : Messages.SUCCESS;
     }
 
     private double validSeconds() {

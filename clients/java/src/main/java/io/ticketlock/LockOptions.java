@@ -85,6 +85,28 @@ public final class LockOptions {
         return with(terms.toBuilder().setNewest(true));
     }
 
+    /**
+     * Names the job, for example by its date: 1 to 128 bytes without control characters. If a holder of the key with the same id has
+     * reported a success, the request ends with {@link NotAcquiredException} and the reason {@code ALREADY_DONE}, also while it waits.
+     * Report a success with {@link Client#withLock} or {@link Lock#unlock(boolean, String)}. Only for exclusive locks.
+     */
+    public LockOptions once(String id) {
+        return with(terms.toBuilder().setOnce(Arguments.once(id)));
+    }
+
+    /**
+     * Like {@link #newest}, but the higher number counts as newer: 0 to 2^53 - 1. The request ends with the reason {@code REPLACED} if a
+     * higher one waits, holds the key, or has reported a success as for {@link #once}. Only for exclusive locks.
+     */
+    public LockOptions sequence(long number) {
+        return with(terms.toBuilder().setSequence(Arguments.sequence(number)).setNewest(true));
+    }
+
+    /** Keeps the end of this lock in the history, where other locks cannot push it out. {@link #once} and {@link #sequence} imply it. */
+    public LockOptions recordRun() {
+        return with(terms.toBuilder().setRecordRun(true));
+    }
+
     /** Information for everybody who can see the lock. */
     public LockOptions metadata(Map<String, String> metadata) {
         required("metadata", metadata).forEach((name, value) -> required("metadata " + required("a name in metadata", name), value));
@@ -112,6 +134,19 @@ public final class LockOptions {
     /** Called if an operator asks for the lock. */
     public LockOptions onReleaseRequested(Consumer<ReleaseRequest> onReleaseRequested) {
         this.onReleaseRequested = onReleaseRequested;
+        return this;
+    }
+
+    /** Checks the combination of the options, which the application can set in any order. */
+    LockOptions checked() {
+        String name = terms.hasOnce() ? "once" : terms.hasSequence() ? "sequence" : "recordRun";
+        if (Messages.dependsOnRuns(terms) && terms.getMode() != LockMode.LOCK_MODE_UNSPECIFIED) {
+            throw new IllegalArgumentException(name + ": only allowed for an exclusive lock; remove shared() and permits()");
+        }
+        if (Messages.isJob(terms) && isReentrant) {
+            throw new IllegalArgumentException(
+                    name + ": a re-entry does not reach the server, so it would skip this option; use lock() without reentrant()");
+        }
         return this;
     }
 

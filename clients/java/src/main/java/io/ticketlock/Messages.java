@@ -1,5 +1,6 @@
 package io.ticketlock;
 
+import io.ticketlock.v1.LockRequest;
 import io.ticketlock.v1.Outcome;
 import io.ticketlock.v1.OutcomeStatus;
 import io.ticketlock.v1.RenewItem;
@@ -27,6 +28,21 @@ final class Messages {
     static Outcome outcome(boolean success, String note) {
         OutcomeStatus status = success ? OutcomeStatus.OUTCOME_STATUS_SUCCESS : OutcomeStatus.OUTCOME_STATUS_FAILURE;
         return Outcome.newBuilder().setStatus(status).setNote(note).build();
+    }
+
+    /** True if earlier runs decide whether the request is granted. */
+    static boolean dependsOnRuns(LockRequest terms) {
+        return terms.hasOnce() || terms.hasSequence();
+    }
+
+    /** True if the server records the outcome of the lock. */
+    static boolean isJob(LockRequest terms) {
+        return terms.getRecordRun() || dependsOnRuns(terms);
+    }
+
+    /** True if an unlock with this outcome, which can be null, marks a job as successful. */
+    static boolean isJobSuccess(LockRequest terms, Outcome outcome) {
+        return isJob(terms) && outcome != null && outcome.getStatus() == OutcomeStatus.OUTCOME_STATUS_SUCCESS;
     }
 
     /** Without {@code ttl}, the lease keeps its length. */

@@ -25,7 +25,7 @@ public final class ReentrantKeyLock implements java.util.concurrent.locks.Lock {
     ReentrantKeyLock(Client client, String key, LockOptions options, Map<Hold.Place, Deque<Lock>> entries) {
         this.client = client;
         this.key = Arguments.required("key", key);
-        this.options = Arguments.required("options", options).copy().reentrant();
+        this.options = Arguments.required("options", options).copy().reentrant().checked();
         this.entries = entries;
     }
 

@@ -220,8 +220,8 @@ abstract class Requests {
             remove(ticket);
         } else if (!error.reason().equals("NOT_ACKED")) {
             endRequest(ticket, error);
-        } else if (ticket.terms.getNewest()) {
-            // A new request could replace one that is really newer.
+        } else if (ticket.terms.getNewest() && !ticket.terms.hasSequence()) {
+            // A new request could replace one that is really newer. With a sequence, the server compares the numbers.
             endRequest(ticket, new NotAcquiredException("NOT_ACKED", "the program was paused when " + ticket.key + " was granted"));
         } else {
             ticket.forgetGrant();

@@ -115,7 +115,7 @@ abstract class Responses extends Requests {
 
     private void onLastEvent(Ticket ticket, Call call, SessionEvent event, double now) {
         if (event.hasError() && ticket.isWanted()) {
-            onLockError(ticket, call != null && call.attempts == 1, error(event), now);
+            onLockError(ticket, call != null && call.attempts == 1, ticket.explain(error(event)), now);
         } else if (event.hasLost()) {
             lose(ticket, ticket.loss(event.getLost()));
         } else if (event.hasUnlocked()) {

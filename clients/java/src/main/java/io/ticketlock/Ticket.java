@@ -6,6 +6,7 @@ import io.ticketlock.v1.Lost;
 import io.ticketlock.v1.LostReason;
 import io.ticketlock.v1.Operator;
 import io.ticketlock.v1.Refused;
+import io.ticketlock.v1.RefusedReason;
 import io.ticketlock.v1.UnlockRequest;
 import io.ticketlock.v1.UnlockResponse;
 import io.ticketlock.v1.UnlockResult;
@@ -131,7 +132,9 @@ final class Ticket {
 
     NotAcquiredException refusal(Refused refused) {
         String text = "the lock " + key + " was not acquired";
-        if (refused.getObstacle().hasHolder()) {
+        if (refused.getReason() == RefusedReason.REFUSED_REASON_ALREADY_DONE) {
+            text += ", because the job has already succeeded with this id";
+        } else if (refused.getObstacle().hasHolder()) {
             text += ", because " + refused.getObstacle().getHolder().getOwner() + " holds it";
         } else if (refused.getObstacle().hasOperator()) {
             Operator operator = refused.getObstacle().getOperator();
@@ -140,8 +143,14 @@ final class Ticket {
         return new NotAcquiredException(name(refused.getReason()), text);
     }
 
-    /** Returns the loss if the lock had ended before its unlock, and otherwise null. */
-    LockLostException unlockResult(Call call, UnlockResponse response) {
+    /** Replaces the error with which an older server refuses the mode for jobs. */
+    TicketlockException explain(TicketlockException error) {
+        boolean isTooOld = error.reason().equals("INVALID_MODE") && Messages.dependsOnRuns(terms);
+        return isTooOld ? new TicketlockException("UNIMPLEMENTED", "the server is too old for once and sequence: update it") : error;
+    }
+
+    /** Returns an error if the lock had ended before its unlock, or if the success of a job is not certain. Otherwise returns null. */
+    TicketlockException unlockResult(Call call, UnlockResponse response) {
         if (response.getResult() == UnlockResult.UNLOCK_RESULT_RELEASED || ((UnlockRequest) call.body).getFencingToken() == 0) {
             return null;
         }
@@ -152,6 +161,10 @@ final class Ticket {
             return loss(expiryReason, "was lost");
         }
         // The response to an earlier attempt may have been lost.
+        if (call.attempts > 1 && Messages.isJobSuccess(terms, ((UnlockRequest) call.body).getOutcome())) {
+            String text = "the lock " + key + " has ended, but no server has confirmed the success; the job may run again";
+            return new UnavailableException("UNAVAILABLE", text);
+        }
         return call.attempts > 1 ? null : unlockedByOther();
     }
 

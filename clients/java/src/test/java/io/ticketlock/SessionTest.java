@@ -52,13 +52,13 @@ class SessionTest extends ScriptedSession {
 
     @Test
     void aWithdrawnGrantIsRequestedAgainUnlessOnlyTheNewestMayWait() {
-        for (LockOptions options : List.of(new LockOptions().newest(), new LockOptions())) {
+        for (LockOptions options : List.of(new LockOptions().newest(), new LockOptions().sequence(0), new LockOptions())) {
             request("k", options);
             SessionCall call = onlyCall();
             answer(call, "queued {}");
             answer(call, GRANT);
             answer(call, "lost { reason: LOST_REASON_NOT_ACKED }");
-            if (options.terms.getNewest()) {
+            if (options.terms.getNewest() && !options.terms.hasSequence()) {
                 assertEquals(List.of("k queued", "k answer NOT_ACKED"), events());
                 assertEquals(List.of(), calls());
             } else {
@@ -66,6 +66,25 @@ class SessionTest extends ScriptedSession {
                 assertNotEquals(call.getLock().getRequestId(), onlyCall().getLock().getRequestId());
             }
         }
+    }
+
+    @Test
+    void anOlderServerCannotIgnoreTheOptionsOfAJob() {
+        request("k", new LockOptions().once("monday"));
+        SessionCall call = onlyCall();
+        assertEquals("LOCK_MODE_EXCLUSIVE_JOB", call.getLock().getMode().name());
+        answer(call, "error { code: 3 reason: 'INVALID_MODE' }");
+        assertEquals(List.of("k answer UNIMPLEMENTED"), events());
+    }
+
+    @Test
+    void theSuccessOfAJobIsNotAssumedAfterALostResponse() {
+        session.unlock(hold("k", new LockOptions().recordRun()), Messages.SUCCESS, now);
+        onlyCall();
+        session.onStreamLost(BROKEN, now);
+        open("store", 10_000);
+        answer(onlyCall(), "unlock { result: UNLOCK_RESULT_ALREADY_RELEASED }");
+        assertEquals(List.of("k unlocked UNAVAILABLE"), events());
     }
 
     @Test
