@@ -5,7 +5,19 @@
 """
 
 from ticketlock.blocking import Client, Lock
-from ticketlock.errors import Error, LockLost, NotAcquired, Unavailable
+from ticketlock.errors import AlreadyDone, Error, LockLost, NotAcquired, Unavailable
 from ticketlock.info import Holder, LockInfo, ReleaseRequest, Waiter
 
-__all__ = ["Client", "Error", "Holder", "Lock", "LockInfo", "LockLost", "NotAcquired", "ReleaseRequest", "Unavailable", "Waiter"]
+__all__ = [
+    "AlreadyDone",
+    "Client",
+    "Error",
+    "Holder",
+    "Lock",
+    "LockInfo",
+    "LockLost",
+    "NotAcquired",
+    "ReleaseRequest",
+    "Unavailable",
+    "Waiter",
+]

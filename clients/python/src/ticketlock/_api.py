@@ -45,6 +45,8 @@ ALREADY_RELEASED = enum_number("UnlockResult", "UNLOCK_RESULT_ALREADY_RELEASED")
 RENEWED = enum_number("RenewStatus", "RENEW_STATUS_RENEWED")
 INVALID_TTL = enum_number("RenewStatus", "RENEW_STATUS_INVALID_TTL")
 ATTACH_ONLY = enum_number("AttachMode", "ATTACH_MODE_ONLY")
+EXCLUSIVE_JOB = enum_number("LockMode", "LOCK_MODE_EXCLUSIVE_JOB")
+OUTCOME_SUCCESS = enum_number("OutcomeStatus", "OUTCOME_STATUS_SUCCESS")
 OUTCOME_LOST = enum_number("OutcomeStatus", "OUTCOME_STATUS_LOST")
 
 

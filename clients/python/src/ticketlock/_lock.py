@@ -10,13 +10,13 @@ import copy
 import logging
 from typing import Any
 
-from ticketlock import _process
+from ticketlock import _api, _options, _process
 from ticketlock._client import Sessions, closed
 from ticketlock._connection import Connection
 from ticketlock._options import Options
 from ticketlock._process import clock
 from ticketlock._ticket import ENDED, HELD, Done, Ticket
-from ticketlock.errors import Error, LockLost, Unavailable
+from ticketlock.errors import Error, LockLost, NotAcquired, Unavailable
 from ticketlock.info import ReleaseRequest
 
 _log = logging.getLogger("ticketlock")
@@ -46,14 +46,26 @@ class BaseLock:
         return self._claim.valid_for()
 
     def _on_failed_exit(self, problem: Error, error_of_block: BaseException | None) -> None:
-        if isinstance(problem, Unavailable):
+        if isinstance(problem, Unavailable) and not self._needs_confirmation(error_of_block is None):
             _log.warning("%s", problem)
         elif error_of_block is None:
             raise problem
 
+    def _outcome(self, success: bool, note: str) -> Any:
+        return _options.outcome(success, note, self._claim.options.terms.is_job)
+
+    def _needs_confirmation(self, success: bool) -> bool:
+        """The caller must get an error if the server does not record the success of a job."""
+        return self._claim.options.terms.is_job and success is not _options.UNSTATED and bool(success)
+
+
+def is_busy(refusal: NotAcquired) -> bool:
+    """False if `try_lock` must raise the refusal, because the job is done or outdated."""
+    return refusal.reason not in ("ALREADY_DONE", "REPLACED")
+
 
 class Claim:
-    __slots__ = ("sessions", "options", "hold", "is_stopped", "has_ended", "loss", "reason", "_answer", "_unlocking", "_watching")
+    __slots__ = "sessions options hold is_stopped has_ended loss reason _lacks_outcome _answer _unlocking _watching".split()
 
     def __init__(self, sessions: Sessions, options: Options) -> None:
         self.sessions, self.options = sessions, options
@@ -63,6 +75,8 @@ class Claim:
         # What `unlock` raises, and what `lost` returns. They differ after `close`.
         self.loss: LockLost | None = None
         self.reason: LockLost | None = None
+        # The unlock has reported neither a success nor a failure.
+        self._lacks_outcome = False
         # Those who wait for the grant, for the unlock, and for the end.
         self._answer: Done | None = None
         self._unlocking: tuple[Done, ...] = ()
@@ -111,17 +125,25 @@ class Claim:
 
     def unlock(self, outcome: Any, done: Done) -> None:
         """The result is false if the claim had stopped before."""
-        is_first = not self.is_stopped
-        if self.has_ended or not self.hold:
-            done(self.loss or False)
+        is_first, key, is_job = not self.is_stopped, self.options.key, self.options.terms.is_job
+        is_job_success = is_job and outcome is not None and outcome.status == _api.OUTCOME_SUCCESS
+        if is_job_success and self._lacks_outcome:
+            done(RuntimeError(f"the lock {key} was released without an outcome, so its job is not done; use `unlock(success=True)`"))
             return
+        if self.has_ended or not self.hold:
+            done((self.reason if is_job_success else self.loss) or False)
+            return
+        if is_job and is_first:
+            self._lacks_outcome = outcome is None or not outcome.status
         self.is_stopped = True
         self._unlocking += (lambda error: done(error or is_first),)
         if len(self.hold.claims) == 1:
-            self.hold.release(outcome)
+            # A re-entry that outlasts a job cannot report a success for it.
+            self.hold.release(_options.outcome(False, "") if self.hold.terms.is_job and not is_job else outcome)
         else:
             self.hold.claims.remove(self)
-            self.end()
+            problem = f"the lock {key} is still re-entered, so its job counts as failed; unlock the other entries first"
+            self.end(error=RuntimeError(problem) if is_job_success else None)
 
     def withdraw(self, done: Done) -> None:
         """Leaves the queue or releases the lock for a caller that was cancelled. `done` is called when the server has confirmed it."""

@@ -16,6 +16,8 @@ Seconds = float | datetime.timedelta
 _CALLBACKS = ("on_queued", "on_lost", "on_contended", "on_release_requested")
 # The limit of `google.protobuf.Duration`.
 _SECONDS_MAX = 315_576_000_000
+# The default of `success` in `unlock` and `release`. It cannot be `None`, which means a failure.
+UNSTATED: Any = object()
 
 
 class Options:
@@ -51,6 +53,7 @@ class Terms:
     """The options that are the same for many requests, so that they are only checked and encoded once."""
 
     NAMES = "wait_timeout newest ttl auto_renew reentrant shared permits capacity min_hold max_hold lock_delay".split()
+    NAMES += ["once", "sequence", "record_run"]
 
     def __init__(self, *values: Any) -> None:
         given = dict(zip(self.NAMES, values, strict=True))
@@ -61,13 +64,22 @@ class Terms:
         self.has_permits = permits is not None or capacity is not None
         if shared and self.has_permits:
             raise ValueError("shared: a shared lock has no permits; remove `shared`, or `permits` and `capacity`")
+        once, sequence, record_run = _once(given["once"]), _sequence(given["sequence"]), flag("record_run", given["record_run"])
+        condition = "once" if once is not None else "sequence" if sequence is not None else None
+        # The server records the outcome of this lock.
+        self.is_job = bool(condition or record_run)
+        if condition and (shared or self.has_permits):
+            raise ValueError(f"{condition}: only allowed for an exclusive lock; remove `shared`, `permits` and `capacity`")
+        if self.is_job and self.reentrant:
+            raise ValueError(f"{condition or 'record_run'}: a re-entry does not reach the server; remove `reentrant`")
         self.ttl = 30.0 if ttl is None else ttl
         permits = int(self.has_permits) if permits is None else permits
         self.mode = "LOCK_MODE_PERMITS" if self.has_permits else "LOCK_MODE_SHARED" if shared else "LOCK_MODE_EXCLUSIVE", permits, capacity
         self.encoded: bytes = _api.LockRequest(
             on_disconnect="ON_DISCONNECT_GRACE",
             client_renews=True,
-            mode=self.mode[0],
+            # An older server refuses this mode, instead of ignoring the condition.
+            mode=_api.EXCLUSIVE_JOB if condition else self.mode[0],
             permits=permits,
             capacity=capacity,
             ttl=_api.duration(ttl),
@@ -75,7 +87,10 @@ class Terms:
             min_hold=_api.duration(min_hold),
             max_hold=_api.duration(None if max_hold == math.inf else max_hold),
             lock_delay=_api.duration(lock_delay),
-            newest=newest,
+            newest=newest or sequence is not None,
+            once=once,
+            sequence=sequence,
+            record_run=record_run,
         ).SerializeToString()
 
 
@@ -95,7 +110,12 @@ def held(key: str, fencing_token: int) -> tuple[str, int]:
     return text("key", key), count("fencing_token", fencing_token, 64)
 
 
-def outcome(success: bool, note: str) -> Any:
+def outcome(success: bool, note: str, is_job: bool = False) -> Any:
+    """A job only succeeds if the caller says so, because a plain `unlock` is often in a `finally` block."""
+    if success is UNSTATED:
+        if is_job:
+            return _api.Outcome(note=text("note", note or ""))
+        success = True
     if success is True and note == "":
         return _SUCCESS
     return _api.Outcome(status=f"OUTCOME_STATUS_{'SUCCESS' if flag('success', success) else 'FAILURE'}", note=text("note", note or ""))
@@ -146,6 +166,26 @@ def text(name: str, value: object) -> str:
     except UnicodeError:
         raise ValueError(f"{name}: {value!r} is not valid Unicode") from None
     raise TypeError(f"{name}: expected a string, not {type(value).__name__}")
+
+
+def _once(value: object) -> str | None:
+    if value is None:
+        return None
+    if not isinstance(value, str | bytes):
+        raise TypeError(f"once: expected the id of the job as a string, such as `day.isoformat()`, not {value!r}")
+    if not value:
+        raise ValueError("once: the id is empty; pass the id of the job, or None to run it every time")
+    return text("once", value)
+
+
+def _sequence(value: Any) -> int | None:
+    if value is None:
+        return None
+    if isinstance(value, bool) or not hasattr(value, "__index__"):
+        raise TypeError(f"sequence: expected an integer, such as the number of the build, not {value!r}")
+    if not 0 <= value < 2**53:
+        raise ValueError(f"sequence: expected an integer from 0 to 2**53 - 1, not {value!r}")
+    return operator.index(value)
 
 
 def _metadata(value: object) -> dict[str, str]:

@@ -181,6 +181,8 @@ class Requests:
             self._lose(ticket, LockLost("EXPIRED", f"the lock {ticket.key} has ended while the connection was lost"))
 
     def _on_lock_error(self, ticket: Ticket, was_new: bool, error: Error, now: float) -> None:
+        if error.reason == "INVALID_MODE" and ticket.request.mode == _api.EXCLUSIVE_JOB:
+            error = Error("UNIMPLEMENTED", "the server is too old for once and sequence: update it")
         if ticket.phase is GRANTED:
             ticket.phase, ticket.token = WAITING, 0
         # A key only moves to another partition when it has no tickets.
@@ -303,8 +305,8 @@ class Requests:
             self._remove(ticket)
         elif error.reason != "NOT_ACKED":
             self._end(ticket, ticket.observer.on_answer, error)
-        elif ticket.request.newest:
-            # A new request could replace one that is really newer.
+        elif ticket.request.newest and not ticket.request.HasField("sequence"):
+            # Without a number, a new request could replace one that is really newer.
             self._end(ticket, ticket.observer.on_answer, NotAcquired("NOT_ACKED", f"the program was paused when {ticket.key} was granted"))
         else:
             ticket.start_again()

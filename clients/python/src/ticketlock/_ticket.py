@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import Any, Protocol
 
 from ticketlock import _api
-from ticketlock.errors import Error, LockLost, NotAcquired
+from ticketlock.errors import AlreadyDone, Error, LockLost, NotAcquired, Unavailable
 from ticketlock.info import ReleaseRequest
 
 # Receives the result of an operation, or its exception.
@@ -108,23 +108,29 @@ class Ticket:
         return LockLost(_api.reason("LostReason", lost.reason), text)
 
     def refusal(self, refused: Any) -> NotAcquired:
+        if (reason := _api.reason("RefusedReason", refused.reason)) == "ALREADY_DONE":
+            return AlreadyDone(reason, f"the job {self.request.once} of {self.key} has already succeeded")
         text, kind = f"the lock {self.key} was not acquired", refused.obstacle.WhichOneof("kind")
         if kind == "holder":
             text += f", because {refused.obstacle.holder.owner} holds it"
         elif kind == "operator":
             text += f": {refused.obstacle.operator.by}: {refused.obstacle.operator.message}"
-        return NotAcquired(_api.reason("RefusedReason", refused.reason), text)
+        return NotAcquired(reason, text)
 
-    def unlock_result(self, call: Call, response: Any) -> LockLost | None:
-        """Returns the loss if the lock had ended before its unlock."""
+    def unlock_result(self, call: Call, response: Any) -> Error | None:
+        """Returns the loss if the lock had ended before its unlock, and `Unavailable` if the success of a job is uncertain."""
         if response.result == _api.RELEASED or not call.body.fencing_token:
             return None
         if response.ended_by:
             return LockLost(_api.reason("LostReason", response.ended_by), f"the lock {self.key} was lost")
         if response.result != _api.ALREADY_RELEASED or call.started >= self.deadline:
             return LockLost(self.expiry_reason, f"the lock {self.key} was lost")
-        # The response to an earlier attempt may have been lost.
-        return None if call.attempts > 1 else self.unlocked_by_other()
+        if call.attempts <= 1:
+            return self.unlocked_by_other()
+        # The response to an earlier attempt may have been lost. But a server that has forgotten a loss gives the same answer.
+        if call.body.outcome.status == _api.OUTCOME_SUCCESS and (self.request.record_run or self.request.mode == _api.EXCLUSIVE_JOB):
+            return Unavailable("UNAVAILABLE", f"the lock {self.key} has ended, but no server has confirmed the success of its job")
+        return None
 
     def unlocked_by_other(self) -> LockLost:
         return LockLost("UNLOCKED", f"another program has released the lock {self.key}")

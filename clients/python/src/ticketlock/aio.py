@@ -19,13 +19,13 @@ from typing import Any, ParamSpec, TypeVar
 
 from ticketlock import _options, _process
 from ticketlock._client import CLOSE_SECONDS, Configuration, Sessions, closed
-from ticketlock._lock import CANCEL_SECONDS, BaseLock, Claim
+from ticketlock._lock import CANCEL_SECONDS, BaseLock, Claim, is_busy
 from ticketlock._loops import AsyncioLoop
-from ticketlock._options import Options, Seconds
-from ticketlock.errors import Error, LockLost, NotAcquired, Unavailable, from_grpc
+from ticketlock._options import UNSTATED, Options, Seconds
+from ticketlock.errors import AlreadyDone, Error, LockLost, NotAcquired, Unavailable, from_grpc
 from ticketlock.info import Holder, LockInfo, ReleaseRequest, Waiter  # noqa: F401
 
-__all__ = ["Client", "Error", "Lock", "LockLost", "NotAcquired", "Request", "Unavailable", "from_grpc"]
+__all__ = ["AlreadyDone", "Client", "Error", "Lock", "LockLost", "NotAcquired", "Request", "Unavailable", "from_grpc"]
 
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
@@ -76,6 +76,9 @@ class Client:
         min_hold: Seconds = 0.0,
         max_hold: Seconds | None = None,
         lock_delay: Seconds = 0.0,
+        once: str | None = None,
+        sequence: int | None = None,
+        record_run: bool = False,
         metadata: Mapping[str, str] | None = None,
         on_queued: Callable[[int], object] | None = None,
         on_lost: Callable[[LockLost], object] | None = None,
@@ -98,6 +101,9 @@ class Client:
             min_hold: The lock blocks others for at least this time, even if it is released earlier.
             max_hold: The lock is lost after this time, even if it is renewed.
             lock_delay: If the lock is lost, it still blocks others for this time.
+            once: The id of a job, such as its date. Raises `AlreadyDone` if a holder of the key with this id has reported a success.
+            sequence: The number of a deployment; implies `newest`. Raises `NotAcquired` if a higher one waits, runs or has succeeded.
+            record_run: Keeps the outcome in the history of the key, as `once` and `sequence` do.
             metadata: Information for everybody who can see the lock.
             on_queued: Called with the number of requests ahead.
             on_lost: Called if the lock is lost, and before `close` releases it.
@@ -119,17 +125,25 @@ class Client:
         min_hold: Seconds = 0.0,
         max_hold: Seconds | None = None,
         lock_delay: Seconds = 0.0,
+        once: str | None = None,
+        sequence: int | None = None,
+        record_run: bool = False,
         metadata: Mapping[str, str] | None = None,
         on_queued: Callable[[int], object] | None = None,
         on_lost: Callable[[LockLost], object] | None = None,
         on_contended: Callable[[int], object] | None = None,
         on_release_requested: Callable[[ReleaseRequest], object] | None = None,
     ) -> Lock | None:
-        """Returns the lock if it is free, and `None` otherwise. The options are those of `lock`."""
+        """Returns the lock if it is free, and `None` otherwise. The options are those of `lock`.
+
+        Raises `AlreadyDone` if the job `once` has succeeded, and `NotAcquired` with the reason `REPLACED` if `sequence` is outdated.
+        """
         try:
             return await self._request(locals() | {"wait_timeout": 0, "newest": False})
-        except NotAcquired:
-            return None
+        except NotAcquired as refusal:
+            if is_busy(refusal):
+                return None
+            raise
 
     def locked(
         self, key: str | Callable[..., str], **options: Any
@@ -166,7 +180,7 @@ class Client:
         return float(await self._ask(Sessions.renew, *_options.held(key, fencing_token), _options.seconds("ttl", ttl)))
 
     async def unlock_token(self, key: str, fencing_token: int, *, success: bool = True, note: str = "") -> bool:
-        """Releases a detached lock. Returns False if it had already ended."""
+        """Releases a detached lock. Returns False if it had already ended. The default reports a success, also for a job."""
         return bool(await self._ask(Sessions.unlock_token, *_options.held(key, fencing_token), _options.outcome(success, note)))
 
     async def close(self) -> None:
@@ -243,15 +257,21 @@ class Lock(BaseLock):
         await self._ask(self._claim.watch)
         return self._claim.reason
 
-    async def unlock(self, *, success: bool = True, note: str = "") -> None:
+    async def unlock(self, *, success: bool = UNSTATED, note: str = "") -> None:
         """Releases the lock, and tells the next holder whether the work was successful. Raises `LockLost` if it was lost before.
 
+        Without `success`, it reports a success, except for a job (`once`, `sequence` or `record_run`), which then has no outcome.
         After `Unavailable`, or if this call is cancelled, the release continues in the background. In a forked child, nothing happens.
         """
         await self._unlock(success, note)
 
-    async def release(self, *, success: bool = True, note: str = "") -> bool:
-        """Like `unlock`, but returns False if there was nothing to release, because the lock was released or lost before."""
+    async def release(self, *, success: bool = UNSTATED, note: str = "") -> bool:
+        """Like `unlock`, but returns False if there was nothing to release, because the lock was released or lost before.
+
+        For a job, `success=True` raises `LockLost` as `unlock` does.
+        """
+        if self._needs_confirmation(success):
+            return await self._unlock(success, note)
         try:
             return await self._unlock(success, note)
         except LockLost:
@@ -281,7 +301,7 @@ class Lock(BaseLock):
         if self._claim.is_inherited():
             return False
         try:
-            return bool(await self._ask(self._claim.unlock, _options.outcome(success, note)))
+            return bool(await self._ask(self._claim.unlock, self._outcome(success, note)))
         except asyncio.CancelledError:
             await _withdraw(self._claim)
             raise

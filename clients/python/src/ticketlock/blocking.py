@@ -13,8 +13,8 @@ from typing import Any, TypeVar, cast
 
 from ticketlock import _options, _process, aio
 from ticketlock._client import Configuration, Sessions, closed
-from ticketlock._lock import CANCEL_SECONDS, BaseLock, Claim
-from ticketlock._options import Options, Seconds
+from ticketlock._lock import CANCEL_SECONDS, BaseLock, Claim, is_busy
+from ticketlock._options import UNSTATED, Options, Seconds
 from ticketlock._threads import CallbackThread, ThreadLoop
 from ticketlock.errors import LockLost, NotAcquired, Unavailable
 from ticketlock.info import LockInfo, ReleaseRequest
@@ -62,6 +62,9 @@ class Client:
         min_hold: Seconds = 0.0,
         max_hold: Seconds | None = None,
         lock_delay: Seconds = 0.0,
+        once: str | None = None,
+        sequence: int | None = None,
+        record_run: bool = False,
         metadata: Mapping[str, str] | None = None,
         on_queued: Callable[[int], object] | None = None,
         on_lost: Callable[[LockLost], object] | None = None,
@@ -89,17 +92,25 @@ class Client:
         min_hold: Seconds = 0.0,
         max_hold: Seconds | None = None,
         lock_delay: Seconds = 0.0,
+        once: str | None = None,
+        sequence: int | None = None,
+        record_run: bool = False,
         metadata: Mapping[str, str] | None = None,
         on_queued: Callable[[int], object] | None = None,
         on_lost: Callable[[LockLost], object] | None = None,
         on_contended: Callable[[int], object] | None = None,
         on_release_requested: Callable[[ReleaseRequest], object] | None = None,
     ) -> Lock | None:
-        """Returns the lock if it is free, and `None` otherwise."""
+        """Returns the lock if it is free, and `None` otherwise.
+
+        Raises `AlreadyDone` if the job `once` has succeeded, and `NotAcquired` with the reason `REPLACED` if `sequence` is outdated.
+        """
         try:
             return self._acquire(locals() | {"wait_timeout": 0, "newest": False}, None)
-        except NotAcquired:
-            return None
+        except NotAcquired as refusal:
+            if is_busy(refusal):
+                return None
+            raise
 
     def locked(self, key: str | Callable[..., str], **options: Any) -> Callable[[_Function], _Function]:
         """Decorates a function or a coroutine function, so that each call holds the lock. The options are those of `lock`.
@@ -155,7 +166,7 @@ class Client:
         return float(_ask(sessions, sessions.renew, *_options.held(key, fencing_token), _options.seconds("ttl", ttl)))
 
     def unlock_token(self, key: str, fencing_token: int, *, success: bool = True, note: str = "") -> bool:
-        """Releases a detached lock. Returns False if it had already ended."""
+        """Releases a detached lock. Returns False if it had already ended. The default reports a success, also for a job."""
         sessions = self._runtime().sessions
         return bool(_ask(sessions, sessions.unlock_token, *_options.held(key, fencing_token), _options.outcome(success, note)))
 
@@ -204,12 +215,20 @@ class Lock(BaseLock):
             _ask(self._claim.sessions, self._claim.watch)
         return self._claim.reason
 
-    def unlock(self, *, success: bool = True, note: str = "") -> None:
-        """Releases the lock, and tells the next holder whether the work was successful. Raises `LockLost` if it was lost before."""
+    def unlock(self, *, success: bool = UNSTATED, note: str = "") -> None:
+        """Releases the lock, and tells the next holder whether the work was successful. Raises `LockLost` if it was lost before.
+
+        Without `success`, it reports a success, except for a job (`once`, `sequence` or `record_run`), which then has no outcome.
+        """
         self._unlock(success, note)
 
-    def release(self, *, success: bool = True, note: str = "") -> bool:
-        """Like `unlock`, but returns False if there was nothing to release, because the lock was released or lost before."""
+    def release(self, *, success: bool = UNSTATED, note: str = "") -> bool:
+        """Like `unlock`, but returns False if there was nothing to release, because the lock was released or lost before.
+
+        For a job, `success=True` raises `LockLost` as `unlock` does.
+        """
+        if self._needs_confirmation(success):
+            return self._unlock(success, note)
         try:
             return not self._claim.has_ended and self._unlock(success, note)
         except LockLost:
@@ -235,7 +254,7 @@ class Lock(BaseLock):
             self._on_failed_exit(problem, error)
 
     def _unlock(self, success: bool, note: str) -> bool:
-        return not self._claim.is_inherited() and _ask(self._claim.sessions, self._claim.unlock, _options.outcome(success, note))
+        return not self._claim.is_inherited() and _ask(self._claim.sessions, self._claim.unlock, self._outcome(success, note))
 
 
 class _Runtime:

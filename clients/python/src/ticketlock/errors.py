@@ -37,6 +37,10 @@ class NotAcquired(Error):
     """The request has ended without a lock, for example because somebody else holds it."""
 
 
+class AlreadyDone(NotAcquired):
+    """The job with this `once` has succeeded, so there is nothing to do."""
+
+
 class LockLost(Error):
     """The lock has ended before it was released, so somebody else may hold it now."""
 

@@ -1,0 +1,156 @@
+"""Goal: the Python clients run a job until it has succeeded, and report no success that the caller or the server has not confirmed."""
+
+import asyncio
+import datetime
+import json
+import queue
+import subprocess
+import sys
+import unittest
+import urllib.request
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+import test_client_session
+from agents import ROOT
+from manual import blocks
+from processes import BOUND_SECONDS, Server
+
+sys.path.insert(0, str(ROOT / "clients/python/src"))
+
+import ticketlock  # noqa: E402
+from ticketlock._options import outcome  # noqa: E402
+
+
+class JobTest(unittest.TestCase):
+    def setUp(self) -> None:
+        self.server = self.enterContext(Server())
+        self.client = self.enterContext(ticketlock.Client(self.server.grpc))
+
+    def check_runs(self, *expected: str) -> None:
+        """Compares the outcomes that the server has recorded, the oldest first."""
+        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        with opener.open(f"http://{self.server.http}/v1/history?key=k&only_runs=true", timeout=BOUND_SECONDS) as response:
+            events = [it["event"] for it in reversed(json.load(response)["events"])]
+        statuses = [it["outcome"]["status"].removeprefix("OUTCOME_STATUS_") for it in events]
+        self.assertEqual(statuses, list(expected))
+
+    def test_a_job_runs_until_it_has_succeeded(self) -> None:
+        with self.assertRaises(KeyError), self.client.lock("k", once="monday"):
+            raise KeyError
+        self.client.lock("k", once="monday").unlock(note="no outcome")
+        self.assertTrue(self.client.lock("k", once="monday").release())
+        positions: queue.Queue[int] = queue.Queue()
+        with ThreadPoolExecutor(1) as threads, self.client.lock("k", once="monday"):
+            self.assertIsNone(self.client.try_lock("k", once="monday"))
+            waiter = threads.submit(self.client.lock, "k", once="monday", on_queued=positions.put)
+            positions.get(timeout=BOUND_SECONDS)
+        self.assertIsInstance(waiter.exception(), ticketlock.AlreadyDone)
+        self.assertRaisesRegex(ticketlock.NotAcquired, "^ALREADY_DONE", self.client.try_lock, "k", once="monday")
+        self.client.locked("k", record_run=True, shared=True)(lambda: None)()
+        self.check_runs("FAILURE", "UNSPECIFIED", "UNSPECIFIED", "SUCCESS", "SUCCESS")
+
+    def test_a_cancelled_job_has_failed(self) -> None:
+        async def run() -> None:
+            async with ticketlock.aio.Client(self.server.grpc) as client:
+                for owner, day in ((client, "monday"), (self.client, "tuesday")):
+
+                    @owner.locked("k", once=day)
+                    async def job(started: asyncio.Event | None) -> None:
+                        if started:
+                            started.set()
+                            await asyncio.Event().wait()
+
+                    task = asyncio.create_task(job(started := asyncio.Event()))
+                    await started.wait()
+                    task.cancel()
+                    await asyncio.wait([task])
+                    await job(None)
+                    with self.assertRaises(ticketlock.aio.AlreadyDone):
+                        await client.try_lock("k", once=day)
+
+        asyncio.run(run())
+        self.check_runs("FAILURE", "SUCCESS", "FAILURE", "SUCCESS")
+
+    def test_a_lower_number_is_refused(self) -> None:
+        for number in (0, 2**53 - 1):
+            self.client.lock("k", sequence=number).unlock(success=True)
+        for request in (self.client.lock, self.client.try_lock):
+            self.assertRaisesRegex(ticketlock.NotAcquired, "^REPLACED", request, "k", sequence=0)
+
+    def test_invalid_options_are_named(self) -> None:
+        cases: list[dict[str, Any]] = [{"once": it} for it in ("", True, 1.0, datetime.date.min)]
+        cases += [{"sequence": it} for it in (False, 1.0, "1", -1, 2**53, datetime.date.min)]
+        cases += [job | other for job in ({"once": "a"}, {"sequence": 0}) for other in ({"shared": True}, {"capacity": 2})]
+        cases += [job | {"reentrant": True} for job in ({"once": "a"}, {"sequence": 0}, {"record_run": True})]
+        for options in cases:
+            for request in (self.client.lock, self.client.try_lock, self.client.locked):
+                self.assertRaisesRegex((TypeError, ValueError), f"^{next(iter(options))}: ", request, "k", **options)
+        self.assertRaisesRegex(ticketlock.Error, "^INVALID_JOB: once", self.client.lock, "k", once="x" * 129)
+
+    def test_only_the_job_itself_reports_its_success(self) -> None:
+        with self.assertRaisesRegex(RuntimeError, "still re-entered"), self.client.lock("k", once="monday"):
+            inner = self.client.lock("k", reentrant=True)
+        inner.unlock()
+        with self.assertRaisesRegex(RuntimeError, "without an outcome"), self.client.lock("k", once="monday") as lock:
+            lock.unlock()
+        with self.client.lock("k", once="monday"), self.client.lock("k", reentrant=True):
+            pass
+        self.check_runs("FAILURE", "UNSPECIFIED", "SUCCESS")
+
+    def test_an_unconfirmed_success_is_an_error(self) -> None:
+        lock = self.client.lock("lost", once="monday")
+        self.client.unlock_token("lost", lock.fencing_token, success=False)
+        lock.lost()
+        self.assertRaises(ticketlock.LockLost, lock.release, success=True)
+
+        async def run() -> None:
+            client = ticketlock.aio.Client(self.server.grpc)
+            with self.assertRaisesRegex(ticketlock.LockLost, "^CLOSED"):
+                async with client.lock("closed", once="monday"):
+                    await client.close()
+            client = ticketlock.aio.Client(self.server.grpc, timeout=0.5)
+            with self.assertRaisesRegex(ticketlock.Unavailable, "no server has confirmed"):
+                async with client.lock("k", record_run=True):
+                    self.server.process.kill()
+                    self.server.process.wait()
+
+        asyncio.run(run())
+
+    def test_the_example_of_the_readme(self) -> None:
+        (program,) = (it for it in blocks("clients/python/README.md", "python") if "once=" in it)
+        command = [sys.executable, "-B", "-c", program.replace("127.0.0.1:8476", self.server.grpc).replace("today.isoformat()", "'a'")]
+        for expected in ("token", "already done"):
+            self.assertIn(expected, subprocess.check_output(command, cwd=ROOT / "clients/python/src", text=True, timeout=BOUND_SECONDS))
+
+
+class JobSessionTest(unittest.TestCase):
+    """These tests play the server, for answers that a real one rarely gives."""
+
+    def setUp(self) -> None:
+        self.driver = test_client_session.SessionTest()
+        self.driver.setUp()
+
+    def test_an_older_server_is_reported(self) -> None:
+        ticket = self.driver.request(once="monday")
+        (call,) = self.driver.calls()
+        self.driver.answer(call, error={"code": 3, "reason": "INVALID_MODE"})
+        self.assertEqual(self.driver.events(ticket), ["on_answer UNIMPLEMENTED"])
+
+    def test_a_withdrawn_grant_with_a_number_is_requested_again(self) -> None:
+        self.driver.request(sequence=0)
+        (call,) = self.driver.calls()
+        self.driver.answer(call, queued={})
+        self.driver.answer(call, lost={"reason": "LOST_REASON_NOT_ACKED"})
+        self.assertEqual([it.lock.HasField("sequence") for it in self.driver.calls()], [True])
+
+    def test_a_repeated_unlock_does_not_confirm_a_success(self) -> None:
+        driver = self.driver
+        ticket, _ = driver.hold(once="monday")
+        driver.session.unlock(ticket, outcome(True, ""), driver.now)
+        driver.calls()
+        driver.session.on_stream_lost(test_client_session.BROKEN, driver.now)
+        driver.open()
+        (call,) = driver.calls()
+        driver.answer(call, unlock={"result": "UNLOCK_RESULT_ALREADY_RELEASED"})
+        self.assertEqual(driver.events(ticket), ["on_unlocked UNAVAILABLE"])
