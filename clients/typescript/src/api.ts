@@ -9,7 +9,7 @@ const duration = converted(
 );
 /** A map is a list of its entries. */
 const entries = repeated(message({ key: [1, text], value: [2, text] }));
-const mode = enumeration("EXCLUSIVE", "SHARED", "PERMITS");
+const mode = enumeration("EXCLUSIVE", "SHARED", "PERMITS", "EXCLUSIVE_JOB");
 const lostReason = enumeration("EXPIRED", "DISCONNECTED", "REVOKED", "MAX_HOLD", "NOT_ACKED", "STORE_CHANGED");
 const outcome = message({ status: [1, enumeration("SUCCESS", "FAILURE", "LOST")], note: [2, text] });
 
@@ -30,9 +30,15 @@ const lockRequest = message({
   minHold: [18, duration],
   newest: [19, flag],
   clientRenews: [20, flag],
+  once: [21, text],
+  sequence: [22, integer],
+  recordRun: [23, flag],
 });
 const refused = message({
-  reason: [1, enumeration("WOULD_WAIT", "WAIT_TIMEOUT", "CANCELLED", "DEADLOCK", "REVOKED", "NOT_HELD", "DISCONNECTED", "REPLACED")],
+  reason: [
+    1,
+    enumeration("WOULD_WAIT", "WAIT_TIMEOUT", "CANCELLED", "DEADLOCK", "REVOKED", "NOT_HELD", "DISCONNECTED", "REPLACED", "ALREADY_DONE"),
+  ],
   obstacle: [2, message({ holder: [1, message({ owner: [1, text] })], operator: [4, message({ by: [1, text], message: [2, text] })] })],
 });
 
@@ -137,6 +143,11 @@ export type SessionCall = ValueOf<typeof sessionCall>;
 export type SessionRequest = ValueOf<typeof sessionRequest>;
 export type SessionEvent = ValueOf<typeof sessionEvent>;
 export type SessionResponse = ValueOf<typeof sessionResponse>;
+
+/** Returns true if the server records the outcome of this lock. */
+export function isJob({ mode, recordRun }: LockRequest): boolean {
+  return mode === "EXCLUSIVE_JOB" || Boolean(recordRun);
+}
 
 export function toRecord(map: ValueOf<typeof entries> = []): Record<string, string> {
   return Object.fromEntries(map.map(({ key = "", value = "" }) => [key, value]));

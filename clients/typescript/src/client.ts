@@ -66,12 +66,15 @@ export class Client {
     }
   }
 
-  /** Returns the lock if it is free, and `null` otherwise. */
+  /**
+   * Returns the lock if it is free, and `null` otherwise. Throws `AlreadyDone` if the job `once` has succeeded, and `NotAcquired` with the
+   * reason `REPLACED` if `sequence` is outdated.
+   */
   async tryLock(key: string, options?: LockOptions): Promise<Lock | null> {
     try {
       return await this.acquire(this.checkRequest(key, options, false), options ?? {});
     } catch (error) {
-      if (error instanceof NotAcquired) {
+      if (error instanceof NotAcquired && error.reason !== "ALREADY_DONE" && error.reason !== "REPLACED") {
         return null;
       }
       throw error;
@@ -80,7 +83,8 @@ export class Client {
 
   /**
    * Waits for a lock, runs `work`, releases the lock, and returns the result of the work. The next holder learns whether the work has
-   * thrown. If it has not, but the lock was lost meanwhile or released by `close`, this throws `LockLost`.
+   * thrown. If it has not, but the lock was lost meanwhile or released by `close`, this throws `LockLost`. For a job, it throws
+   * `Unavailable` if no server has confirmed the success.
    */
   withLock<T>(key: string, work: Work<T>): Promise<T>;
   withLock<T>(key: string, options: WithLockOptions | undefined, work: Work<T>): Promise<T>;
@@ -91,7 +95,8 @@ export class Client {
     const request = toRequest(toText("key", key), options, clock(), true);
     const entered = toFlag("reentrant", options.reentrant) ? this.reenter(request) : undefined;
     const lock = entered?.lock ?? (await this.acquire(request, options));
-    const { mode, permits, capacity } = request.message;
+    const { permits, capacity } = request.message;
+    const mode = request.message.mode === "EXCLUSIVE_JOB" ? undefined : request.message.mode;
     const scope = entered ?? { client: this, lock, mode, permits, capacity, users: 0, hasWarned: false, outer: currentScope() };
     scope.users += 1;
     let result: T;
@@ -102,10 +107,14 @@ export class Client {
       await (--scope.users === 0 && lock.unlock({ success: false }).catch(() => undefined));
       throw error;
     }
+    const isJob = lock.isJob && !entered;
     if (--scope.users === 0) {
-      await lock.unlock().catch(ignoreUnavailable);
+      // A re-entry that outlasts a job cannot report a success for it.
+      await (isJob ? lock.unlock({ success: true }) : lock.unlock({ success: !lock.isJob }).catch(ignoreUnavailable));
     } else if (!lock.isHeld) {
-      await lock.unlock();
+      await lock.unlock(isJob ? { success: true } : undefined);
+    } else if (isJob) {
+      throw new TypeError(`the lock ${lock.key} is still re-entered, so its job counts as failed; await the inner calls of withLock`);
     }
     lock.checkNotClosed();
     return result;
@@ -128,7 +137,7 @@ export class Client {
     return Math.max(0, certainUntil(sentAt, result?.ttl ?? 0) - clock());
   }
 
-  /** Releases a detached lock. Returns false if it had already ended. */
+  /** Releases a detached lock. Returns false if it had already ended. The default reports a success, also for a job. */
   async unlockToken(key: string, fencingToken: number, options?: UnlockOptions): Promise<boolean> {
     const request = { key: toText("key", key), fencingToken: toFencingToken(fencingToken), outcome: toOutcome(options) };
     return (await this.call(request.key, UNLOCK, request)).result === "RELEASED";
@@ -194,8 +203,9 @@ export class Client {
           return lock;
         }
       } catch (error) {
-        // The program was too busy for its grant, so it queues again. With `newest`, that could replace a later request.
-        if (!(error instanceof LockLost && error.reason === "NOT_ACKED" && !request.message.newest)) {
+        // The program was too busy for its grant, so it queues again. With `newest` alone, that could replace a later request.
+        const mayQueueAgain = !request.message.newest || request.message.sequence !== undefined;
+        if (!(error instanceof LockLost && error.reason === "NOT_ACKED" && mayQueueAgain)) {
           await this.follow(key, partition, error, hops++);
         }
       }

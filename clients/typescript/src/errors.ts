@@ -38,6 +38,9 @@ export class Unavailable extends TicketlockError {}
 /** The request has ended without a lock, for example because somebody else holds it. */
 export class NotAcquired extends TicketlockError {}
 
+/** The job with this `once` has succeeded, so there is nothing to do. */
+export class AlreadyDone extends NotAcquired {}
+
 /** The lock has ended before it was released, so somebody else may hold it now. */
 export class LockLost extends TicketlockError {}
 
@@ -59,6 +62,9 @@ export function isTemporary(error: TicketlockError): boolean {
 }
 
 export function notAcquired(key: string, { reason = "UNSPECIFIED", obstacle }: Refused): NotAcquired {
+  if (reason === "ALREADY_DONE") {
+    return new AlreadyDone(reason, `this job of ${key} has already succeeded`);
+  }
   let text = `the lock ${key} was not acquired`;
   if (obstacle?.holder) {
     text += `, because ${obstacle.holder.owner} holds it`;

@@ -5,7 +5,7 @@
 
 export { Client, type ClientOptions } from "./client.js";
 export type { ReleaseRequest } from "./ticket.js";
-export { LockLost, NotAcquired, TicketlockError, Unavailable } from "./errors.js";
+export { AlreadyDone, LockLost, NotAcquired, TicketlockError, Unavailable } from "./errors.js";
 export type { Holder, LockInfo, Waiter } from "./info.js";
 export type { Lock } from "./lock.js";
 export type { LockOptions, UnlockOptions, WithLockOptions } from "./options.js";

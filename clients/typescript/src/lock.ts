@@ -5,7 +5,7 @@ import { randomBytes } from "node:crypto";
 import { setImmediate } from "node:timers";
 import { inspect } from "node:util";
 
-import type { Outcome } from "./api.js";
+import { isJob, type Outcome } from "./api.js";
 import { clock } from "./clock.js";
 import type { Connection } from "./connection.js";
 import { Ticket, type Notification, type Renewal, type Request } from "./ticket.js";
@@ -49,6 +49,8 @@ export class Lock {
   private loss: LockLost | undefined;
   /** The client was closed while the lock was held. The signal reports that, but `unlock` does not. */
   private isClosed = false;
+  /** The release has reported neither a success nor a failure. */
+  private lacksOutcome = false;
   /** Only created if the application asks for the signal, because it costs more than the rest of a lock. */
   private controller: AbortController | undefined;
   private letProcessEnd: (() => void) | undefined;
@@ -75,6 +77,11 @@ export class Lock {
   /** @internal Has no value if the session had no room for the request. */
   get granted(): Promise<Lock | undefined> {
     return this.grant.promise;
+  }
+
+  /** @internal */
+  get isJob(): boolean {
+    return isJob(this.ticket.request.message);
   }
 
   get key(): string {
@@ -109,24 +116,27 @@ export class Lock {
 
   /**
    * Releases the lock, and tells the next holder whether the work was successful. Throws `LockLost` if it was lost before. After
-   * `Unavailable`, the release continues in the background.
+   * `Unavailable`, the release continues in the background. A job only counts as done after `unlock({ success: true })`.
    */
   unlock(options?: UnlockOptions): Promise<void> {
     try {
-      return this.finish(toOutcome(options));
+      return this.finish(toOutcome(options, this.isJob));
     } catch (error) {
       // The lock must not stay held because of an invalid option.
       return this.finish(undefined).then(() => Promise.reject(error));
     }
   }
 
-  /** Like `unlock`, but returns false if there was nothing to release, because the lock was released or lost before. */
+  /**
+   * Like `unlock`, but returns false if there was nothing to release, because the lock was released or lost before. For a job,
+   * `success: true` throws `LockLost` as `unlock` does.
+   */
   async release(options?: UnlockOptions): Promise<boolean> {
     const isFirst = this.state === "held";
     try {
       await this.unlock(options);
     } catch (error) {
-      if (error instanceof LockLost) {
+      if (error instanceof LockLost && !(this.isJob && options?.success)) {
         return false;
       }
       throw error;
@@ -155,7 +165,10 @@ export class Lock {
     return this.fencingToken;
   }
 
-  /** Releases the lock at the end of an `await using` block. If no server responds, that continues in the background. */
+  /**
+   * Releases the lock at the end of an `await using` block. If no server responds, that continues in the background. It reports no outcome,
+   * so end the block of a job with `await lock.unlock({ success: true })`.
+   */
   [Symbol.asyncDispose](): Promise<void> {
     // The block may have failed, so the next holder gets no outcome.
     return this.finish(undefined).catch(ignoreUnavailable);
@@ -199,9 +212,14 @@ export class Lock {
 
   /** @internal */
   finish(outcome: Outcome | undefined): Promise<void> {
-    if (this.state === "ended") {
-      return this.loss && !this.isClosed ? Promise.reject(this.loss) : Promise.resolve();
+    const isJobSuccess = this.isJob && outcome?.status === "SUCCESS";
+    if (isJobSuccess && this.lacksOutcome) {
+      const problem = `the lock ${this.key} was released without an outcome, so its job is not done; use unlock({ success: true })`;
+      return Promise.reject(new TypeError(problem));
+    } else if (this.state === "ended") {
+      return this.loss && (!this.isClosed || isJobSuccess) ? Promise.reject(this.loss) : Promise.resolve();
     } else if (!this.releasing) {
+      this.lacksOutcome ||= this.state === "held" && !outcome?.status;
       this.releasing = new Pending();
       this.state = "releasing";
       this.letProcessEnd?.();

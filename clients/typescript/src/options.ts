@@ -10,10 +10,13 @@ import { TicketlockError } from "./errors.js";
 const DURATION_MAX_MS = 315_576_000_000_000;
 /** At least the size of a call without its key and metadata. */
 const CALL_BYTES = 128;
+/** At least the size of the options of a job without its id. */
+const JOB_BYTES = 20;
 /** Names that people try, and the options that they mean. */
 const MISTAKES = new Map([
   ...["ttl", "waitTimeout", "minHold", "maxHold", "lockDelay"].map((name) => [name, `${name}Ms`] as const),
   ...["timeout", "timeoutMs", "wait"].map((name) => [name, "waitTimeoutMs"] as const),
+  ["record_run", "recordRun"] as const,
 ]);
 
 export interface LockOptions {
@@ -43,6 +46,12 @@ export interface LockOptions {
   lockDelayMs?: number;
   /** A newer request with this option replaces this one while it waits. */
   newest?: boolean;
+  /** The id of a job, such as its date. The request throws `AlreadyDone` if a holder of the key with this id has reported a success. */
+  once?: string;
+  /** The number of a deployment; implies `newest`. The request throws `NotAcquired` if a higher one waits, runs or has succeeded. */
+  sequence?: number;
+  /** Keeps the outcome in the history of the key, as `once` and `sequence` do. */
+  recordRun?: boolean;
   /** Called with the number of waiters while the lock is held. Keeps the process alive. */
   onContended?: (waiters: number) => void;
   /** Called if an operator asks for the lock. Keeps the process alive. */
@@ -56,16 +65,24 @@ export interface WithLockOptions extends LockOptions {
 
 /** The result of the work, for the next holder. */
 export interface UnlockOptions {
+  /** Default: true. But `unlock` and `release` report no outcome by default for a job (`once`, `sequence` or `recordRun`). */
   success?: boolean;
   note?: string;
 }
 
-export function toRequest(key: string, options: LockOptions, now: number, mayWait: boolean): Request {
+export function toRequest(key: string, options: WithLockOptions, now: number, mayWait: boolean): Request {
   checkNames(options);
   const [permits, capacity] = [toCount("permits", options.permits), toCount("capacity", options.capacity)];
   const [isShared, hasPermits] = [toFlag("shared", options.shared), permits !== undefined || capacity !== undefined];
   if (isShared && hasPermits) {
     throw new TypeError("shared: a shared lock has no permits; remove `shared`, or `permits` and `capacity`");
+  }
+  const [once, sequence, recordRun] = [toOnce(options.once), toSequence(options.sequence), toFlag("recordRun", options.recordRun)];
+  const condition = once !== undefined ? "once" : sequence !== undefined ? "sequence" : undefined;
+  if (condition && (isShared || hasPermits)) {
+    throw new TypeError(`${condition}: only allowed for an exclusive lock; remove \`shared\`, \`permits\` and \`capacity\``);
+  } else if ((condition || recordRun) && options.reentrant) {
+    throw new TypeError(`${condition ?? "recordRun"}: a re-entry does not reach the server; remove \`reentrant\``);
   }
   const { signal, onQueued, onContended } = options;
   if (signal && typeof signal.addEventListener !== "function") {
@@ -81,7 +98,8 @@ export function toRequest(key: string, options: LockOptions, now: number, mayWai
     key,
     requestId: undefined,
     attach: undefined,
-    mode: hasPermits ? "PERMITS" : isShared ? "SHARED" : undefined,
+    // An older server refuses EXCLUSIVE_JOB, instead of ignoring the condition.
+    mode: condition ? "EXCLUSIVE_JOB" : hasPermits ? "PERMITS" : isShared ? "SHARED" : undefined,
     permits: permits ?? (hasPermits ? 1 : undefined),
     capacity,
     ttl: toDuration("ttlMs", options.ttlMs, "INVALID_TTL") ?? 30_000,
@@ -92,11 +110,15 @@ export function toRequest(key: string, options: LockOptions, now: number, mayWai
     metadata,
     events: onQueued || onContended ? { queueUpdates: Boolean(onQueued), contended: Boolean(onContended) } : undefined,
     minHold: toDuration("minHoldMs", options.minHoldMs, "INVALID_MIN_HOLD"),
-    newest: toFlag("newest", options.newest),
+    newest: toFlag("newest", options.newest) || sequence !== undefined || undefined,
     clientRenews: true,
+    once,
+    sequence,
+    recordRun,
   };
-  const bytes =
-    CALL_BYTES + Buffer.byteLength(key) + (metadata?.reduce((sum, it) => sum + 12 + Buffer.byteLength(it.key + it.value), 0) ?? 0);
+  const jobBytes = condition || recordRun ? JOB_BYTES + Buffer.byteLength(once ?? "") : 0;
+  const metadataBytes = metadata?.reduce((sum, it) => sum + 12 + Buffer.byteLength(it.key + it.value), 0) ?? 0;
+  const bytes = CALL_BYTES + Buffer.byteLength(key) + jobBytes + metadataBytes;
   return {
     key,
     message,
@@ -106,9 +128,11 @@ export function toRequest(key: string, options: LockOptions, now: number, mayWai
   };
 }
 
-export function toOutcome(options: UnlockOptions | undefined): Outcome {
+/** A job only succeeds if the caller says so, because a plain `unlock` is often in a `finally` block. */
+export function toOutcome(options: UnlockOptions | undefined, isJob = false): Outcome {
   const { success, note } = toObject("options", options);
-  return { status: (toFlag("success", success) ?? true) ? "SUCCESS" : "FAILURE", note: note ? String(note) : undefined };
+  const isSuccess = toFlag("success", success) ?? (isJob ? undefined : true);
+  return { status: isSuccess === undefined ? undefined : isSuccess ? "SUCCESS" : "FAILURE", note: note ? String(note) : undefined };
 }
 
 export function toObject<T extends object>(name: string, value: T | undefined | null): Partial<T> {
@@ -174,6 +198,27 @@ function checkNames(options: object): void {
       process.emitWarning(`${name}: a lock has no such option, so it is ignored; use ${meant}`, { code: "TICKETLOCK_UNKNOWN_OPTION" });
     }
   }
+}
+
+function toOnce(value: unknown): string | undefined {
+  if (value === undefined || value === null) {
+    return undefined;
+  } else if (typeof value !== "string" || value === "") {
+    // The text of a `Date` depends on the time zone of the host.
+    throw wrongType("once", value, 'the id of the job as a string that is not empty, such as "2026-12-24"');
+  }
+  return value;
+}
+
+function toSequence(value: unknown): number | undefined {
+  if (value === undefined || value === null) {
+    return undefined;
+  }
+  const number = toNumber("sequence", value, "a whole number, such as the number of the build");
+  if (!Number.isSafeInteger(number) || number < 0) {
+    throw outOfRange("sequence", value, "INVALID_JOB", "a whole number from 0 to 2^53 - 1");
+  }
+  return number;
 }
 
 function toCount(name: string, value: unknown): number | undefined {

@@ -6,7 +6,7 @@
 import type { Outcome, RenewResult, SessionEvent, SessionRequest, SessionResponse } from "./api.js";
 import { STEP_MS } from "./clock.js";
 import type { Notification, Renewal, Ticket } from "./ticket.js";
-import { fromStatus, invalidTtl, isTemporary, LockLost, notAcquired, Unavailable, type TicketlockError } from "./errors.js";
+import { fromStatus, invalidTtl, isTemporary, LockLost, notAcquired, TicketlockError, Unavailable } from "./errors.js";
 import { Leases, renewal } from "./leases.js";
 import { Outbox, pauseMs, type Limits } from "./outbox.js";
 import { Unlocks } from "./unlocks.js";
@@ -313,6 +313,9 @@ export class Session {
   }
 
   private onLockError(ticket: Ticket, error: TicketlockError, now: number): void {
+    if (error.reason === "INVALID_MODE" && ticket.request.message.mode === "EXCLUSIVE_JOB") {
+      error = new TicketlockError("UNIMPLEMENTED", "the server is too old for once and sequence: update it");
+    }
     const isRefusal = !(error instanceof Unavailable);
     // A refused call has changed nothing.
     ticket.attempts -= Number(isRefusal && ticket.attachment === "unanswered");

@@ -1,6 +1,6 @@
 // The part of a session that repeats unlocks and cancellations until a server responds, and decides what the response means.
 
-import type { Outcome, UnlockResponse } from "./api.js";
+import { isJob, type Outcome, type UnlockResponse } from "./api.js";
 import { isTemporary, LockLost, Unavailable, type TicketlockError } from "./errors.js";
 import type { Outbox } from "./outbox.js";
 import type { Ticket, Unlock } from "./ticket.js";
@@ -43,13 +43,17 @@ export class Unlocks {
     this.pending.forEach(({ ticket }) => this.onFinished(ticket, error));
   }
 
-  onResponse({ ticket, wasHeld, isRepeated, error }: Unlock, { result, endedBy }: UnlockResponse): void {
+  onResponse({ ticket, outcome, wasHeld, isRepeated, error }: Unlock, { result, endedBy }: UnlockResponse): void {
     // Without a reason, the lock has ended by an unlock. That can only have been one of this client if a response was lost.
     const wasUnlocked = result === "ALREADY_RELEASED" && wasHeld && !endedBy;
     if (ticket.token && result !== "RELEASED" && !(wasUnlocked && isRepeated)) {
       error = wasUnlocked
         ? new LockLost("UNLOCKED", `another program has released the lock ${ticket.request.key}`)
         : new LockLost(endedBy ?? "EXPIRED", `the lock ${ticket.request.key} was lost`);
+    } else if (result !== "RELEASED" && outcome?.status === "SUCCESS" && isJob(ticket.request.message)) {
+      // A server that has forgotten a loss gives the same answer.
+      const text = `the lock ${ticket.request.key} has ended, but no server has confirmed the success of its job`;
+      error = new Unavailable("UNAVAILABLE", text);
     }
     this.onFinished(ticket, error);
   }

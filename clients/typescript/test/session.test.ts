@@ -345,3 +345,19 @@ test("a message that is too large is split, and only a single call fails for it"
   }
   assert.deepEqual([driver.told(), driver.sent()], [["b failed MESSAGE_TOO_LARGE"], ["unlock b", "lock a"]]);
 });
+
+test("a server that does not know the mode of jobs is reported as too old", () => {
+  const driver = new Driver();
+  driver.request("k", { once: "monday" });
+  driver.answer({ error: { code: 3, reason: "INVALID_MODE" } });
+  assert.equal(driver.told()[0], "k failed UNIMPLEMENTED");
+});
+
+test("a repeated unlock does not confirm the success of a job", () => {
+  const driver = new Driver();
+  driver.session.unlock(driver.hold("k", { once: "monday" }), { status: "SUCCESS" }, driver.now);
+  driver.calls();
+  driver.reconnect();
+  driver.answer({ unlock: { result: "ALREADY_RELEASED" } });
+  assert.deepEqual(driver.told(), ["k unlocked UNAVAILABLE"]);
+});
