@@ -196,6 +196,26 @@ tests:
         eval_time: 11m
         exp_samples:
           - {labels: '{alertname="TicketlockDeadlocks"}', value: 1}
+  - name: a job has failed, and a key was forgotten
+    interval: 15s
+    input_series:
+      - series: 'up{job="ticketlock", instance="a"}'
+        values: "1x80"
+      - series: 'ticketlock_runs_total{job="ticketlock", instance="a", outcome="success"}'
+        values: "0+1x80"
+      - series: 'ticketlock_runs_total{job="ticketlock", instance="a", outcome="failure"}'
+        values: "0x40 1x40"
+      - series: 'ticketlock_forgotten_job_keys_total{job="ticketlock", instance="a"}'
+        values: "0x40 1x40"
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 9m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 11m
+        exp_samples:
+          - {labels: '{alertname="TicketlockJobFailed"}', value: 1}
+          - {labels: '{alertname="TicketlockJobsForgotten"}', value: 1}
   - name: no server is monitored
     interval: 15s
     input_series:

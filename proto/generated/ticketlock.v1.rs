@@ -453,7 +453,7 @@ pub struct UnlockRequest {
     #[prost(bool, tag = "6")]
     pub abandoned: bool,
     /// The client has ended its work because the `max_hold` of the lock is almost over. The lock counts as lost with MAX_HOLD, but has
-    /// no `lock_delay`. Ignored for a lock without `max_hold`. Default false.
+    /// no `lock_delay`, and the next holder receives `outcome`. Ignored for a lock without `max_hold`. Default false.
     #[prost(bool, tag = "7")]
     pub max_hold_reached: bool,
 }

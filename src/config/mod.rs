@@ -56,8 +56,14 @@ pub struct ServerConfig {
 pub struct ServerOptions {
     /// The size of the record of runs, for all shards together. Default: 20 runs of 10,000 keys.
     pub runs: RunLimits,
-    /// The metrics of the oldest hold and wait leave out keys with these prefixes, such as those of leaders. Default: none.
+    /// The metrics of runs, and of the oldest hold and wait, leave out keys with these prefixes, such as those of leaders. Default: none.
     pub permanent_prefixes: Vec<String>,
+}
+
+impl ServerOptions {
+    pub(crate) fn is_permanent(&self, key: &str) -> bool {
+        self.permanent_prefixes.iter().any(|it| key.starts_with(it))
+    }
 }
 
 /// The files of the server's certificate, in PEM format.

@@ -83,7 +83,8 @@ metrics! {
     LOSSES = Counter, "ticketlock_losses_total", ["reason"],
         "Locks that ended without an unlock, by reason: expired, disconnected, revoked, max_hold, not_acked.";
     RUNS = Counter, "ticketlock_runs_total", ["outcome"],
-        "Recorded runs of jobs, such as those of `ticketlock lock`, by result: success, failure, lost, unspecified.";
+        "Recorded runs of jobs, such as those of `ticketlock lock`, by result: success, failure, lost, unspecified. \
+         Keys below permanent-prefixes do not count.";
     FORGOTTEN_JOB_KEYS = Counter, "ticketlock_forgotten_job_keys_total", [],
         "Keys whose successes with once or sequence were forgotten because of job-keys-max, so that these jobs can run again.";
     RENEWALS = Counter, "ticketlock_renewals_total", ["outcome"],

@@ -3,7 +3,6 @@
 //! The service calls it while a shard is locked, so it must return quickly. Frequent events are logged at level `debug`, and
 //! events that matter to operators at `info` or above.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use ticketlock_core::job::Run;
@@ -35,7 +34,7 @@ impl Observer for Telemetry {
         }
     }
 
-    fn run_ended(&self, run: &Run, forgotten_keys: &[Arc<str>]) {
+    fn run_ended(&self, run: &Run) {
         let outcome = match run.end.outcome.status {
             _ if run.end.reason.is_some() => "lost",
             OutcomeStatus::Success => "success",
@@ -56,15 +55,15 @@ impl Observer for Telemetry {
                 "job failed"
             );
         }
-        for key in forgotten_keys {
-            self.recorder.counter(&names::FORGOTTEN_JOB_KEYS, &[]).increment(1);
-            if self.losses_log.admits(self.clock.now()) {
-                let key = &**key;
-                warn!(
-                    key,
-                    "--job-keys-max is reached: the successes of this key are forgotten, so its jobs can run again"
-                );
-            }
+    }
+
+    fn key_forgotten(&self, key: &str) {
+        self.recorder.counter(&names::FORGOTTEN_JOB_KEYS, &[]).increment(1);
+        if self.losses_log.admits(self.clock.now()) {
+            warn!(
+                key,
+                "--job-keys-max is reached: the successes of this key are forgotten, so its jobs can run again"
+            );
         }
     }
 

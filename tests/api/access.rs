@@ -124,13 +124,8 @@ async fn call(locks: &mut LockClient, method: &str, identity: Option<&str>, key:
             locks.explain_wait(with_token(identity, explain)).await.map(drop)
         }
         "GetHistory" => {
-            let (key, prefix, limit) = (key.into(), String::new(), 1);
-            let history = v1::GetHistoryRequest {
-                key,
-                prefix,
-                limit,
-                ..Default::default()
-            };
+            let mut history = v1::GetHistoryRequest::default();
+            (history.key, history.limit) = (key.into(), 1);
             locks.get_history(with_token(identity, history)).await.map(drop)
         }
         "CheckToken" => {

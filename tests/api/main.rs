@@ -10,6 +10,7 @@ mod errors;
 mod headers;
 mod http;
 mod invalid;
+mod jobs;
 mod limits;
 mod list;
 mod lock;

@@ -93,8 +93,9 @@ class PackagesTest(unittest.TestCase):
                 list(threads.map(Host.night, hosts, seconds))
                 self.assertEqual(sum(len(host.read("runs")) for host in hosts), night + 1)
                 self.assertEqual([host.read("mail") for host in hosts], [""] * 3)
-                # Ends the minimum hold time, as the day does.
-                server.run(re.search("ticketlock force-unlock.*", server.run("ticketlock show jobs/nightly"))[0])
+                # Only cron has the false clock, so the next night needs another id.
+                for host in hosts:
+                    host.run("sed -i 's/%F/%F./' /etc/cron.d/nightly")
             server.run("systemctl stop ticketlock")
             list(threads.map(Host.night, hosts, [56] * 3))
         for host in hosts:

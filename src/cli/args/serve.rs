@@ -117,8 +117,8 @@ pub struct ServeArgs {
     )]
     #[arg(value_parser = parse_positive)]
     pub keepalive_timeout: Duration,
-    /// Prefixes of keys that are meant to be held for ever, such as those of leaders, separated by commas. The metrics of the oldest hold
-    /// and wait, and so their alerts, leave these keys out.
+    /// Prefixes of keys that are meant to be held for ever, such as those of leaders, separated by commas. They do not count for the
+    /// alerts about long holds, long waits and failed jobs.
     #[arg(long, env = "TICKETLOCK_PERMANENT_PREFIXES", value_name = "PREFIX", value_delimiter = ',', value_parser = parse_prefix)]
     pub permanent_prefixes: Vec<String>,
     /// Number of keys whose runs the server remembers for `history`. Keys on which a job has succeeded with `--once` or `--sequence` have

@@ -93,7 +93,8 @@ pub(in crate::grpc) fn admit_lock(
 /// Refuses options that the store would forget at a restart.
 #[inline]
 pub(in crate::grpc) fn check_options(service: &Service, options: &RequestOptions) -> Result<(), Failure> {
-    if !options.is_manual && options.job.is_none() || service.store().can_keep(options) {
+    let is_plain = !options.is_manual && options.job.as_ref().is_none_or(|it| !it.has_conditions());
+    if is_plain || service.store().can_keep(options) {
         return Ok(());
     }
     let (store, way_out) = (service.store().name(), "use a server with another store");

@@ -1,6 +1,5 @@
 //! The interface through which the service reports events for metrics and logs.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use ticketlock_core::job::Run;
@@ -17,9 +16,14 @@ pub trait Observer: Send + Sync + 'static {
         let _ = (shard, key_event);
     }
 
-    /// The hold of a job has ended. For its record, the runs of `forgotten_keys` were dropped, although they would refuse requests.
-    fn run_ended(&self, run: &Run, forgotten_keys: &[Arc<str>]) {
-        let _ = (run, forgotten_keys);
+    /// The hold of a job has ended. This is not called for keys below the permanent prefixes, whose holders are meant to be stopped.
+    fn run_ended(&self, run: &Run) {
+        let _ = run;
+    }
+
+    /// The runs of a key were dropped for lack of room, although they would refuse requests.
+    fn key_forgotten(&self, key: &str) {
+        let _ = key;
     }
 
     /// A commit was successful. `took` is zero if the store reported the result at once.

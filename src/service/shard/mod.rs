@@ -414,8 +414,7 @@ impl Shard {
         /// Bound: keys that are checked while the shard is locked.
         const KEYS_AT_ONCE: usize = 1_024;
         let (mut held, mut waited) = (Duration::ZERO, Duration::ZERO);
-        let permanent = &self.context.options.permanent_prefixes;
-        let counts = |key: &str| !permanent.iter().any(|it| key.starts_with(it));
+        let counts = |key: &str| !self.context.options.is_permanent(key);
         for first in (0..).step_by(KEYS_AT_ONCE) {
             let mut state = self.state.lock();
             let now = self.context.clock.now();

@@ -12,6 +12,17 @@ use super::state::{OpenShard, Shard, ShardFailure, ShardPhase, ShardState, panic
 use crate::service::context::error::ServiceError;
 
 impl Shard {
+    fn observe(&self, details: &EffectDetails) {
+        let (observer, options) = (&self.context.observer, &self.context.options);
+        if let Some(run) = details.run.as_ref().filter(|it| !options.is_permanent(&it.spec.key)) {
+            observer.run_ended(run);
+        }
+        details
+            .forgotten_keys
+            .iter()
+            .for_each(|key| observer.key_forgotten(key));
+    }
+
     /// Sends the events and replies of the first steps.
     pub(super) fn release_steps(self: &Arc<Self>, state: &mut ShardState, count: usize) {
         let ShardPhase::Open(open) = &mut state.phase else {
@@ -39,14 +50,7 @@ impl Shard {
                 Effect::Publish(ref key_event) => {
                     position.revision += 1;
                     self.context.observer.key_changed(self.number, key_event);
-                    if let Some(EffectDetails {
-                        run: Some(run),
-                        forgotten_keys,
-                        ..
-                    }) = details
-                    {
-                        self.context.observer.run_ended(run, forgotten_keys);
-                    }
+                    details.inspect(|it| self.observe(it));
                     if !watchers.is_empty() {
                         let watching = watchers.watching(&key_event.spec.key);
                         watching.for_each(|watcher| watcher.key_changed(self.number, *position, key_event));

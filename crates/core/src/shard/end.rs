@@ -105,7 +105,7 @@ impl Shard {
         if unlock.options.is_abandoned {
             self.end_lost_claim(index, claim_index, step);
         } else if claims == 0 && unlock.options.is_max_hold_reached && self.tickets[index].spec.max_hold.is_some() {
-            self.end_lost_with_delay(index, LostReason::MaxHold, Duration::ZERO, step);
+            self.end_as_loss(index, LostReason::MaxHold, Some(unlock.request.outcome), step);
         } else if claims == 0 {
             self.end_unlocked(index, unlock.request.outcome, step);
         } else if let Some(stream) = self.remove_claim(index, claim_index, step.now).stream {
@@ -218,10 +218,11 @@ impl Shard {
     /// Ends a hold without an unlock: informs its streams (G4), starts its lock delay (T5), and remembers the end for retries
     /// (I1).
     pub(super) fn end_lost(&mut self, index: TicketIndex, reason: LostReason, step: &mut Step) {
-        self.end_lost_with_delay(index, reason, self.tickets[index].spec.lock_delay, step);
+        self.end_as_loss(index, reason, None, step);
     }
 
-    fn end_lost_with_delay(&mut self, index: TicketIndex, reason: LostReason, lock_delay: Duration, step: &mut Step) {
+    /// A client that has `reported` an outcome has stopped its work, so there is no lock delay, and the next holder receives that outcome.
+    fn end_as_loss(&mut self, index: TicketIndex, reason: LostReason, reported: Option<Outcome>, step: &mut Step) {
         let ticket = &self.tickets[index];
         let key = ticket.key;
         let (token, held) = (ticket.hold().token, step.now.since(ticket.hold().since));
@@ -253,9 +254,10 @@ impl Shard {
             // A withdrawn grant causes no lock delay, and the next holder receives the outcome that was meant for this one.
             LostReason::NotAcked => return self.finish_hold(index, end, self.keys[key].outcome.clone(), step),
         });
+        let (status, lock_delay) = (OutcomeStatus::Lost, self.tickets[index].spec.lock_delay);
+        let (outcome, lock_delay) = reported.map_or((Outcome { status, note }, lock_delay), |it| (it, Duration::ZERO));
         self.start_lock_delay(index, &hold, lock_delay, step);
-        let status = OutcomeStatus::Lost;
-        self.finish_hold(index, end, Some((Outcome { status, note }, self.counter)), step);
+        self.finish_hold(index, end, Some((outcome, self.counter)), step);
     }
 
     /// Removes the ticket of an ended hold, and grants the lock to the next ones. The outcome is only kept if somebody waits (G5).

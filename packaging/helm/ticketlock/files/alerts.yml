@@ -120,6 +120,20 @@ groups:
         annotations:
           summary: "More than 5% of the locks on {{ $labels.instance }} are lost"
           description: "Clients do not renew their locks in time, or exceed max_hold. They may have continued to work after losing their locks."
+      - alert: TicketlockJobFailed
+        expr: sum by (job, instance) (increase(ticketlock_runs_total{outcome=~"failure|lost"}[15m])) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "A job with a lock of {{ $labels.instance }} has failed"
+          description: "`ticketlock history --runs --failed` shows which one."
+      - alert: TicketlockJobsForgotten
+        expr: sum by (job, instance) (increase(ticketlock_forgotten_job_keys_total[1h])) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} forgets which jobs have succeeded"
+          description: "These jobs can run again. Raise job-keys-max, or use fewer keys."
       - alert: TicketlockDeadlocks
         expr: sum by (job, instance) (increase(ticketlock_acquisitions_total{outcome="deadlock"}[10m])) > 0
         labels:
