@@ -108,7 +108,9 @@ def options(program: Path) -> Iterator[str]:
             properties = re.findall(r"\[(env: \w+|default: [^\]]*)", entry) + re.findall(r"^ +(- [\w-]+):", entry, re.MULTILINE)
             for values in re.findall(r"\[possible values: (.*)\]", entry):
                 properties += [f"- {value}" for value in values.split(", ")]
-            yield from (f"option of {command} => {name[2]} {it}".strip(", ") for it in ["", name[1] or "", *properties])
+            # An optional argument, such as [KEY], also serves the programs for which it was required.
+            for spelling in {name[2], re.sub(r"^\[(\w+)\]$", r"<\1>", name[2])}:
+                yield from (f"option of {command} => {spelling} {it}".strip(", ") for it in ["", name[1] or "", *properties])
 
 
 def declarations(tree: Path) -> Iterator[str]:
