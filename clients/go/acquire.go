@@ -112,13 +112,13 @@ func (h *hold) reenter(options LockOptions, holds []*hold) (*Lock, error) {
 		problem := " is held with Once, Sequence or RecordRun, so it cannot be re-entered; pass on the existing lock"
 		return nil, &Error{Reason: "MODE_MISMATCH", Message: "Reentrant: " + h.ticket.key + problem}
 	case options.Shared != first.Shared || options.Permits != first.Permits || options.Capacity != first.Capacity:
-		problem := " is already held with other values of Shared, Permits or Capacity; use the same ones"
+		problem := " is already held with other values of Shared, PoolMember, Permits or Capacity; use the same ones"
 		return nil, &Error{Reason: "MODE_MISMATCH", Message: "Reentrant: " + h.ticket.key + problem}
 	case h.validFor() == 0:
 		return nil, h.ticket.expired("has ended")
 	}
 	lock := h.enter(options, holds)
-	lock.token, lock.slot = h.ticket.token, h.ticket.slot
+	lock.token, lock.slot, lock.member = h.ticket.token, h.ticket.slot, h.ticket.member
 	return lock, nil
 }
 
@@ -138,7 +138,7 @@ func (h *hold) validFor() time.Duration {
 	return left
 }
 
-func (h *hold) onQueued(ahead uint64) {
+func (h *hold) onQueued(status WaitStatus) {
 	l, t := h.entries[0], &h.ticket
 	if h.waitsForItself {
 		h.waitsForItself = false
@@ -146,14 +146,17 @@ func (h *hold) onQueued(ahead uint64) {
 			log.Printf("ticketlock: a request waits for %s, which its own context holds; use Reentrant", t.key)
 		})
 	}
-	if onQueued := t.options.OnQueued; onQueued != nil {
+	if onQueued, onWait := t.options.OnQueued, t.options.OnWait; onQueued != nil || onWait != nil {
 		l.callBack(func() {
 			h.client.mutex.Lock()
 			isWaiting := t.phase == waiting
 			h.client.mutex.Unlock()
 			// After the wait, the position would only be confusing.
-			if isWaiting {
-				onQueued(ahead)
+			if isWaiting && onQueued != nil {
+				onQueued(status.Ahead)
+			}
+			if isWaiting && onWait != nil {
+				onWait(status)
 			}
 		})
 	}
@@ -161,7 +164,8 @@ func (h *hold) onQueued(ahead uint64) {
 
 func (h *hold) onAnswer(err error) {
 	if err == nil {
-		h.entries[0].token, h.entries[0].slot = h.ticket.token, h.ticket.slot
+		l := h.entries[0]
+		l.token, l.slot, l.member = h.ticket.token, h.ticket.slot, h.ticket.member
 	} else {
 		h.onEnded(err)
 	}

@@ -63,8 +63,12 @@ type LockOptions struct {
 	Reentrant bool
 	// Shared lets other shared requests hold the key at the same time.
 	Shared bool
-	// Capacity makes the key a semaphore with this number of permits. Permits is the part to take, by default 1.
+	// Capacity makes the key a semaphore with this number of permits. Permits is the part to take, by default 1. If the key has a
+	// pool, leave out Capacity.
 	Permits, Capacity uint32
+	// PoolMember takes one member of the pool that an operator has defined for the key, and Lock.Member returns its name. It is the same
+	// as Permits: 1 without a Capacity. If the key has no pool, the request fails with the reason INVALID_PERMITS.
+	PoolMember bool
 	// MinHold is the time for which the lock blocks others, even if it is released earlier.
 	MinHold time.Duration
 	// MaxHold is the time after which the lock is lost, even if it is renewed.
@@ -73,8 +77,10 @@ type LockOptions struct {
 	LockDelay time.Duration
 	// Metadata is information for everybody who can see the lock.
 	Metadata map[string]string
-	// OnQueued is called with the number of requests ahead, whenever it changes.
+	// OnQueued is called with the number of requests ahead, whenever it changes. A freeze or a promotion can repeat the same number.
 	OnQueued func(ahead uint64)
+	// OnWait is like OnQueued, but also reports freezes and promotions.
+	OnWait func(WaitStatus)
 	// OnContended is called with the number of waiters while the lock is held.
 	OnContended func(waiters uint64)
 	// OnReleaseRequested is called if an operator asks for the lock.
@@ -123,6 +129,12 @@ func (o *LockOptions) complete(key string) error {
 	}
 	if o.MaxHold == never {
 		o.MaxHold = 0
+	}
+	if o.PoolMember {
+		if o.Shared || o.Permits > 1 || o.Capacity != 0 || o.dependsOnRuns() {
+			return invalid("permits", "PoolMember", "takes one permit of a pool; remove Shared, Permits, Capacity, Once and Sequence")
+		}
+		o.Permits = 1
 	}
 	if o.Shared && (o.Permits != 0 || o.Capacity != 0) {
 		return errors.New("Shared: a shared lock has no permits; remove Shared, or Permits and Capacity")

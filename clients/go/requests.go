@@ -117,7 +117,7 @@ func (s *session) onLockEvent(t *ticket, c *call, event *pb.SessionEvent, now ti
 		s.onGranted(t, c, it.Granted, now)
 	case *pb.SessionEvent_Queued:
 		t.wasServed, t.unservedSince = true, never
-		t.observer.onQueued(it.Queued.Position)
+		t.observer.onQueued(newWaitStatus(it.Queued, event.WaitDetails))
 	case *pb.SessionEvent_Contended:
 		t.observer.onContended(it.Contended.Waiters)
 	case *pb.SessionEvent_RevokeRequested:
@@ -140,7 +140,7 @@ func (s *session) onGranted(t *ticket, c *call, grant *pb.Granted, now time.Dura
 		}
 		return
 	}
-	t.phase, t.token, t.slot = granted, grant.FencingToken, grant.GetSlot()
+	t.phase, t.token, t.slot, t.member = granted, grant.FencingToken, grant.GetSlot(), grant.Member
 	// Only a grant that answers the first attempt needs no acknowledgement.
 	if c != nil && c.isFirstAttempt {
 		t.confirm(c.sent, length, now)

@@ -45,7 +45,7 @@ type recorder struct {
 	events []string
 }
 
-func (r *recorder) onQueued(uint64)                   { r.events = append(r.events, "queued") }
+func (r *recorder) onQueued(WaitStatus)               { r.events = append(r.events, "queued") }
 func (r *recorder) onAnswer(err error)                { r.events = append(r.events, "answer "+reasonOf(err)) }
 func (r *recorder) onContended(uint64)                { r.events = append(r.events, "contended") }
 func (r *recorder) onReleaseRequested(ReleaseRequest) { r.events = append(r.events, "asked") }

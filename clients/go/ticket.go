@@ -15,7 +15,7 @@ const defaultTTL = 30 * time.Second
 
 // observer receives the notifications about one ticket. Its methods must neither block nor call the session.
 type observer interface {
-	onQueued(ahead uint64)
+	onQueued(status WaitStatus)
 	// onAnswer reports that the lock is held, or that the request has failed.
 	onAnswer(err error)
 	onContended(waiters uint64)
@@ -64,8 +64,9 @@ type ticket struct {
 	// The run time since which the request has had no server, or never.
 	unservedSince time.Duration
 
-	token uint64
-	slot  uint32
+	token  uint64
+	slot   uint32
+	member string
 	// The lock is certainly held until the deadline. The server ends the lease a little later, at most at leaseEnd.
 	deadline, leaseEnd time.Duration
 	// The length of the lease that the caller wants, and the length that a renewal gives.
@@ -124,8 +125,8 @@ func (t *ticket) request(now time.Duration) *pb.LockRequest {
 		RecordRun:    o.RecordRun,
 		Metadata:     o.Metadata,
 	}
-	if o.OnQueued != nil || o.OnContended != nil {
-		request.Events = &pb.EventOptions{QueueUpdates: o.OnQueued != nil, Contended: o.OnContended != nil}
+	if queueUpdates := o.OnQueued != nil || o.OnWait != nil; queueUpdates || o.OnContended != nil {
+		request.Events = &pb.EventOptions{QueueUpdates: queueUpdates, Contended: o.OnContended != nil}
 	}
 	if o.WaitTimeout == 0 {
 		request.WaitTimeout = durationpb.New(0)
