@@ -89,7 +89,8 @@ class NewProjectTest(ManualTest):
         managed += dependency("com.google.protobuf:protobuf-java", NEWEST["protobuf"])
         dependencies = [*blocks(README, "xml"), dependency("net.javacrumbs.shedlock:shedlock-core", NEWEST["shedlock"])]
         path = self.build(dependencies, managed, Snippets=SNIPPETS.format("".join(f"{{{it}}}" for it in blocks(README, "java")[2:])))
-        self.assertRegex(self.output_of(f"java -cp {path} Snippets"), r"shipped\ntoken \d+$")
+        self.output_of("ticketlock pool set staging --members a,b,c")
+        self.assertRegex(self.output_of(f"java -cp {path} Snippets"), r"shipped\ntesting on a\ntoken \d+$")
 
         # The tests are those of the usual build. Of its libraries, they only need JUnit.
         usual, build = test_client_java.BUILD, self.folder / "newest"

@@ -47,7 +47,7 @@ final class Claim {
             String problem = " is held with once, sequence or recordRun, so it cannot be re-entered; pass on the existing lock";
             end(null, new TicketlockException("MODE_MISMATCH", "reentrant: " + place.key() + problem));
         } else if (!own.hasModeOf(options.terms)) {
-            String problem = place.key() + " is already held with other values of shared or permits; use the same ones";
+            String problem = place.key() + " is already held with other values of shared, poolMember or permits; use the same ones";
             end(null, new TicketlockException("MODE_MISMATCH", "reentrant: " + problem));
         } else if (own.ticket.deadline <= Clock.now()) {
             end(null, own.ticket.loss("EXPIRED", "has ended"));
@@ -99,14 +99,12 @@ final class Claim {
         }
     }
 
-    void onQueued(long position) {
+    void onQueued(WaitStatus status) {
         if (options.onQueued != null) {
-            sessions.callbacks.run(() -> {
-                // After the wait, the position would only be confusing.
-                if (!answer.isDone() && !isStopped) {
-                    options.onQueued.accept(position);
-                }
-            });
+            callWhileWaiting(() -> options.onQueued.accept(status.ahead()));
+        }
+        if (options.onWait != null) {
+            callWhileWaiting(() -> options.onWait.accept(status));
         }
     }
 
@@ -151,6 +149,15 @@ final class Claim {
             answer.completeExceptionally(error);
         }
         onUnlockResult(error);
+    }
+
+    /** After the wait, the position would only be confusing. */
+    private void callWhileWaiting(Runnable callback) {
+        sessions.callbacks.run(() -> {
+            if (!answer.isDone() && !isStopped) {
+                callback.run();
+            }
+        });
     }
 
     /** Fails the result unless the lock is held. */

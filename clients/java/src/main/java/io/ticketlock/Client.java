@@ -90,8 +90,8 @@ public final class Client implements AutoCloseable {
     }
 
     /**
-     * Returns the lock if it is free, and {@code null} if it is taken. Throws {@link NotAcquiredException} if a job must not run: with
-     * the reason {@code ALREADY_DONE} for {@link LockOptions#once}, and {@code REPLACED} for {@link LockOptions#sequence}.
+     * Returns the lock if it is free, and {@code null} if it is taken or frozen. Throws {@link NotAcquiredException} if a job must not
+     * run: with the reason {@code ALREADY_DONE} for {@link LockOptions#once}, and {@code REPLACED} for {@link LockOptions#sequence}.
      */
     public Lock tryLock(String key, LockOptions options) throws InterruptedException {
         try {

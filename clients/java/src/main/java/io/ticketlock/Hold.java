@@ -81,13 +81,13 @@ final class Hold implements Ticket.Observer {
     }
 
     @Override
-    public void onQueued(long position) {
+    public void onQueued(WaitStatus status) {
         if (!hasQueued && sessions.own.containsKey(place) && options.terms.getMode() != LockMode.LOCK_MODE_PERMITS) {
             Settings.LOG.log(System.Logger.Level.WARNING,
                     "the thread " + place.thread().getName() + " waits for " + place.key() + ", which it holds itself; use reentrant()");
         }
         hasQueued = true;
-        claims.forEach(claim -> claim.onQueued(position));
+        claims.forEach(claim -> claim.onQueued(status));
     }
 
     @Override

@@ -2,6 +2,7 @@ package io.ticketlock;
 
 import io.ticketlock.v1.Outcome;
 import java.time.Duration;
+import java.util.Optional;
 import java.util.OptionalInt;
 
 /** A lock that this client holds. It is renewed until it is released or lost. Any thread can use it. */
@@ -10,12 +11,14 @@ public final class Lock implements AutoCloseable {
     private final Ticket ticket;
     private final long fencingToken;
     private final OptionalInt slot;
+    private final Optional<String> member;
 
     Lock(Claim claim, Ticket ticket) {
         this.claim = claim;
         this.ticket = ticket;
         fencingToken = ticket.token;
         slot = ticket.slot;
+        member = ticket.member;
     }
 
     /** The name of the lock. */
@@ -34,6 +37,11 @@ public final class Lock implements AutoCloseable {
     /** With permits: a number from 0 to capacity - 1 that no other holder has. */
     public OptionalInt slot() {
         return slot;
+    }
+
+    /** With permits of a key that has a pool: the name of a member that no other holder has. */
+    public Optional<String> member() {
+        return member;
     }
 
     /** True if the lock is certainly held at this moment. */

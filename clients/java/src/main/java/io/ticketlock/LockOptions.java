@@ -19,6 +19,7 @@ public final class LockOptions {
     /** The request without its key and its id. It is immutable, so that threads can share the options. */
     LockRequest terms = DEFAULTS;
     LongConsumer onQueued;
+    Consumer<WaitStatus> onWait;
     Consumer<LockLostException> onLost;
     LongConsumer onContended;
     Consumer<ReleaseRequest> onReleaseRequested;
@@ -75,9 +76,17 @@ public final class LockOptions {
         return with(terms.toBuilder().setMode(LockMode.LOCK_MODE_SHARED).clearPermits().clearCapacity());
     }
 
-    /** Makes the key a semaphore with {@code capacity} permits, and takes some of them. */
+    /** Makes the key a semaphore with {@code capacity} permits, and takes some of them. If the key has a pool, pass a capacity of 0. */
     public LockOptions permits(int permits, int capacity) {
         return with(terms.toBuilder().setMode(LockMode.LOCK_MODE_PERMITS).setPermits(permits).setCapacity(capacity));
+    }
+
+    /**
+     * Takes one member of the pool that an operator has defined for the key, and {@link Lock#member} returns its name. It is the same as
+     * {@code permits(1, 0)}. If the key has no pool, the request fails with the reason {@code INVALID_PERMITS}.
+     */
+    public LockOptions poolMember() {
+        return permits(1, 0);
     }
 
     /** A newer request with this option replaces this one while it waits. */
@@ -113,9 +122,15 @@ public final class LockOptions {
         return with(terms.toBuilder().putAllMetadata(metadata));
     }
 
-    /** Called with the number of requests ahead, whenever it changes. */
+    /** Called with the number of requests ahead, whenever it changes. A freeze or a promotion can repeat the same number. */
     public LockOptions onQueued(LongConsumer onQueued) {
         this.onQueued = onQueued;
+        return with(terms.toBuilder().setEvents(terms.getEvents().toBuilder().setQueueUpdates(true)));
+    }
+
+    /** Like {@link #onQueued}, but also reports freezes and promotions. */
+    public LockOptions onWait(Consumer<WaitStatus> onWait) {
+        this.onWait = onWait;
         return with(terms.toBuilder().setEvents(terms.getEvents().toBuilder().setQueueUpdates(true)));
     }
 
@@ -141,7 +156,7 @@ public final class LockOptions {
     LockOptions checked() {
         String name = terms.hasOnce() ? "once" : terms.hasSequence() ? "sequence" : "recordRun";
         if (Messages.dependsOnRuns(terms) && terms.getMode() != LockMode.LOCK_MODE_UNSPECIFIED) {
-            throw new IllegalArgumentException(name + ": only allowed for an exclusive lock; remove shared() and permits()");
+            throw new IllegalArgumentException(name + ": only allowed for an exclusive lock; remove shared(), poolMember() and permits()");
         }
         if (Messages.isJob(terms) && isReentrant) {
             throw new IllegalArgumentException(
@@ -154,6 +169,7 @@ public final class LockOptions {
         LockOptions copy = new LockOptions();
         copy.terms = terms;
         copy.onQueued = onQueued;
+        copy.onWait = onWait;
         copy.onLost = onLost;
         copy.onContended = onContended;
         copy.onReleaseRequested = onReleaseRequested;

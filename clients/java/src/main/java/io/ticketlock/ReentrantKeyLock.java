@@ -4,6 +4,7 @@ import java.time.Duration;
 import java.util.ArrayDeque;
 import java.util.Deque;
 import java.util.Map;
+import java.util.Optional;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.locks.Condition;
 
@@ -40,7 +41,7 @@ public final class ReentrantKeyLock implements java.util.concurrent.locks.Lock {
         enter(client.lock(key, options));
     }
 
-    /** Returns false if the key is taken, or if others wait for it. */
+    /** Returns false if the key is taken or frozen, or if others wait for it. */
     @Override
     public boolean tryLock() {
         try {
@@ -91,6 +92,11 @@ public final class ReentrantKeyLock implements java.util.concurrent.locks.Lock {
     /** See {@link Lock#fencingToken}. Throws {@link IllegalMonitorStateException} if this thread has not entered the lock. */
     public long fencingToken() {
         return ownEntries().peek().fencingToken();
+    }
+
+    /** See {@link Lock#member}. Throws {@link IllegalMonitorStateException} if this thread has not entered the lock. */
+    public Optional<String> member() {
+        return ownEntries().peek().member();
     }
 
     private void enter(Lock lock) {

@@ -9,6 +9,7 @@ import io.ticketlock.v1.RenewResult;
 import io.ticketlock.v1.RenewStatus;
 import io.ticketlock.v1.RevokeRequested;
 import io.ticketlock.v1.SessionEvent;
+import java.util.Optional;
 import java.util.OptionalInt;
 import java.util.concurrent.ThreadLocalRandom;
 
@@ -65,7 +66,7 @@ abstract class Responses extends Requests {
         markServed(ticket);
         switch (event.getEventCase()) {
             case GRANTED -> onGranted(ticket, call, event, now);
-            case QUEUED -> notifications.add(() -> ticket.observer.onQueued(event.getQueued().getPosition()));
+            case QUEUED -> notifications.add(() -> ticket.observer.onQueued(new WaitStatus(event.getQueued(), event.getWaitDetails())));
             case CONTENDED -> notifications.add(() -> ticket.observer.onContended(event.getContended().getWaiters()));
             case REVOKE_REQUESTED -> {
                 RevokeRequested asked = event.getRevokeRequested();
@@ -94,6 +95,7 @@ abstract class Responses extends Requests {
         ticket.phase = Phase.GRANTED;
         ticket.token = granted.getFencingToken();
         ticket.slot = granted.hasSlot() ? OptionalInt.of(granted.getSlot()) : OptionalInt.empty();
+        ticket.member = granted.getMember().isEmpty() ? Optional.empty() : Optional.of(granted.getMember());
         // Only a grant that answers the first attempt needs no acknowledgement.
         if (call != null && call.attempts == 1) {
             leases.confirm(ticket, call.sent, length, now);

@@ -10,13 +10,14 @@ import io.ticketlock.v1.RefusedReason;
 import io.ticketlock.v1.UnlockRequest;
 import io.ticketlock.v1.UnlockResponse;
 import io.ticketlock.v1.UnlockResult;
+import java.util.Optional;
 import java.util.OptionalInt;
 
 /** A request for a lock, from the call until its {@link Session} has no more work with it. Times are in seconds. */
 final class Ticket {
     /** Receives the notifications about one ticket. An error is null after a success. */
     interface Observer {
-        void onQueued(long position);
+        void onQueued(WaitStatus status);
 
         /** The lock is held, or the request has failed. */
         void onAnswer(TicketlockException error);
@@ -71,6 +72,7 @@ final class Ticket {
     boolean isDelayed;
     long token;
     OptionalInt slot = OptionalInt.empty();
+    Optional<String> member = Optional.empty();
     /** The lock is certainly held until this time. The threads of the application read it. */
     volatile double deadline;
     /** The latest time at which the server ends the lease, unless it restarts. */
