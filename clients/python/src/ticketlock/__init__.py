@@ -6,18 +6,21 @@
 
 from ticketlock.blocking import Client, Lock
 from ticketlock.errors import AlreadyDone, Error, LockLost, NotAcquired, Unavailable
-from ticketlock.info import Holder, LockInfo, ReleaseRequest, Waiter
+from ticketlock.info import Freeze, Holder, LockInfo, Promotion, ReleaseRequest, WaitDetails, Waiter
 
 __all__ = [
     "AlreadyDone",
     "Client",
     "Error",
+    "Freeze",
     "Holder",
     "Lock",
     "LockInfo",
     "LockLost",
     "NotAcquired",
+    "Promotion",
     "ReleaseRequest",
     "Unavailable",
+    "WaitDetails",
     "Waiter",
 ]

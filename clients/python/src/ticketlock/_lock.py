@@ -17,7 +17,7 @@ from ticketlock._options import Options
 from ticketlock._process import clock
 from ticketlock._ticket import ENDED, HELD, Done, Ticket
 from ticketlock.errors import Error, LockLost, NotAcquired, Unavailable
-from ticketlock.info import ReleaseRequest
+from ticketlock.info import ReleaseRequest, WaitDetails
 
 _log = logging.getLogger("ticketlock")
 # The maximum time for which a cancelled call waits until the server confirms the end of the request.
@@ -34,6 +34,8 @@ class BaseLock:
         self.fencing_token = ticket.token
         # With permits: a number from 0 to capacity - 1 that no other holder has.
         self.slot = ticket.slot
+        # With permits of a pool: the name of a member that no other holder has.
+        self.member = ticket.member
 
     @property
     def is_held(self) -> bool:
@@ -265,13 +267,10 @@ class Hold:
         if not self._has_queued and self._place in self._sessions.own and not self.terms.has_permits:
             _log.warning("this thread or task waits for %s, which it holds itself; use reentrant=True", self.ticket.key)
         self._has_queued = True
-        for claim in self.claims:
-            try:
-                if not claim.is_stopped and (callback := claim.options.callbacks.get("on_queued")):
-                    callback(position)
-            except Exception as error:
-                claim.end(error=error)
-                self.release(None)
+        self._notify_waiter("on_queued", position)
+
+    def on_wait_details(self, details: WaitDetails) -> None:
+        self._notify_waiter("on_wait_details", details)
 
     def on_answer(self, error: Error | None) -> None:
         if not error:
@@ -311,6 +310,16 @@ class Hold:
             self.on_lost(error)
         else:
             self._end(error=error)
+
+    def _notify_waiter(self, name: str, value: object) -> None:
+        """An exception of the callback ends the request."""
+        for claim in self.claims:
+            try:
+                if not claim.is_stopped and (callback := claim.options.callbacks.get(name)):
+                    callback(value)
+            except Exception as error:
+                claim.end(error=error)
+                self.release(None)
 
     def _notify(self, name: str, value: object) -> None:
         for claim in [claim for claim in self.claims if not claim.is_stopped]:

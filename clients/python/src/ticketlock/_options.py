@@ -13,7 +13,7 @@ from typing import Any, SupportsFloat
 from ticketlock import _api
 
 Seconds = float | datetime.timedelta
-_CALLBACKS = ("on_queued", "on_lost", "on_contended", "on_release_requested")
+_CALLBACKS = ("on_queued", "on_wait_details", "on_lost", "on_contended", "on_release_requested")
 # The limit of `google.protobuf.Duration`.
 _SECONDS_MAX = 315_576_000_000
 # The default of `success` in `unlock` and `release`. It cannot be `None`, which means a failure.
@@ -45,7 +45,8 @@ class Options:
         if self.metadata:
             request.metadata.update(self.metadata)
         if self.callbacks:
-            request.events.queue_updates, request.events.contended = "on_queued" in self.callbacks, "on_contended" in self.callbacks
+            request.events.queue_updates = "on_queued" in self.callbacks or "on_wait_details" in self.callbacks
+            request.events.contended = "on_contended" in self.callbacks
         return request
 
 

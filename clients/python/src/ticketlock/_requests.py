@@ -131,6 +131,8 @@ class Requests:
         elif kind == "queued":
             ticket.was_served, ticket.unserved_since = True, None
             self.notifications.append((ticket.observer.on_queued, event.queued.position))
+            if ticket.update_wait_details(event.wait_details):
+                self.notifications.append((ticket.observer.on_wait_details, ticket.wait_details))
         elif kind == "contended":
             self.notifications.append((ticket.observer.on_contended, event.contended.waiters))
         elif kind == "revoke_requested":
@@ -152,6 +154,7 @@ class Requests:
             return
         ticket.phase, ticket.token = GRANTED, granted.fencing_token
         ticket.slot = granted.slot if granted.HasField("slot") else None
+        ticket.member = granted.member or None
         # Only a grant that answers the first attempt needs no acknowledgement.
         if call and call.attempts == 1:
             self._leases.confirm(ticket, call.sent, length, now)

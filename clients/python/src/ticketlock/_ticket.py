@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import datetime
 import enum
 import math
 import os
@@ -11,7 +12,7 @@ from typing import Any, Protocol
 
 from ticketlock import _api
 from ticketlock.errors import AlreadyDone, Error, LockLost, NotAcquired, Unavailable
-from ticketlock.info import ReleaseRequest
+from ticketlock.info import Freeze, Promotion, ReleaseRequest, WaitDetails
 
 # Receives the result of an operation, or its exception.
 Done = Callable[[Any], object]
@@ -21,6 +22,8 @@ class Observer(Protocol):
     """Receives the notifications about one ticket."""
 
     def on_queued(self, position: int, /) -> None: ...
+
+    def on_wait_details(self, details: WaitDetails, /) -> None: ...
 
     def on_answer(self, error: Error | None, /) -> None:
         """The lock is held, or the request has failed."""
@@ -83,6 +86,9 @@ class Ticket:
     is_delayed: bool = False
     token: int = 0
     slot: int | None = None
+    member: str | None = None
+    # What the observer was last told. The server repeats it with each position.
+    wait_details: WaitDetails = WaitDetails()
     # The lock is certainly held until the deadline. The server ends the lease a little later, at most at `lease_end`.
     deadline: float = 0.0
     lease_end: float = 0.0
@@ -103,6 +109,15 @@ class Ticket:
         # An acknowledgement that was not sent yet is dropped, and gets no response.
         self.is_renewing = False
 
+    def update_wait_details(self, wire: Any) -> bool:
+        """Returns true if the details have changed."""
+        promoted, earlier = wire.promotion, self.wait_details
+        self.wait_details = WaitDetails(
+            _freeze(wire.freeze) if wire.HasField("freeze") else None,
+            Promotion(promoted.ticket, promoted.owner, promoted.by, promoted.reason) if wire.HasField("promotion") else None,
+        )
+        return self.wait_details != earlier
+
     def loss(self, lost: Any) -> LockLost:
         text = f"{lost.by}: {lost.message}" if lost.by else f"the lock {self.key} was lost"
         return LockLost(_api.reason("LostReason", lost.reason), text)
@@ -111,7 +126,10 @@ class Ticket:
         if (reason := _api.reason("RefusedReason", refused.reason)) == "ALREADY_DONE":
             return AlreadyDone(reason, f"the job {self.request.once} of {self.key} has already succeeded")
         text, kind = f"the lock {self.key} was not acquired", refused.obstacle.WhichOneof("kind")
-        if kind == "holder":
+        if refused.HasField("freeze"):
+            freeze = _freeze(refused.freeze)
+            text += f", because {freeze.by} has frozen it until {freeze.until:%Y-%m-%dT%H:%M:%SZ}: {freeze.reason}"
+        elif kind == "holder":
             text += f", because {refused.obstacle.holder.owner} holds it"
         elif kind == "operator":
             text += f": {refused.obstacle.operator.by}: {refused.obstacle.operator.message}"
@@ -164,3 +182,8 @@ class Call:
         if self.kind == "renew":
             return self.ticket.phase not in (GRANTED, HELD) or self.body.fencing_token != self.ticket.token
         return self.kind == "lock" and self.ticket.phase not in (WAITING, HELD)
+
+
+def _freeze(wire: Any) -> Freeze:
+    until = datetime.datetime.fromtimestamp(_api.seconds(wire.until), datetime.timezone.utc)
+    return Freeze(wire.prefix, wire.is_exact, wire.by, wire.reason, until)

@@ -23,7 +23,7 @@ from ticketlock._lock import CANCEL_SECONDS, BaseLock, Claim, is_busy
 from ticketlock._loops import AsyncioLoop
 from ticketlock._options import UNSTATED, Options, Seconds
 from ticketlock.errors import AlreadyDone, Error, LockLost, NotAcquired, Unavailable, from_grpc
-from ticketlock.info import Holder, LockInfo, ReleaseRequest, Waiter  # noqa: F401
+from ticketlock.info import Holder, LockInfo, ReleaseRequest, WaitDetails, Waiter  # noqa: F401
 
 __all__ = ["AlreadyDone", "Client", "Error", "Lock", "LockLost", "NotAcquired", "Request", "Unavailable", "from_grpc"]
 
@@ -81,6 +81,7 @@ class Client:
         record_run: bool = False,
         metadata: Mapping[str, str] | None = None,
         on_queued: Callable[[int], object] | None = None,
+        on_wait_details: Callable[[WaitDetails], object] | None = None,
         on_lost: Callable[[LockLost], object] | None = None,
         on_contended: Callable[[int], object] | None = None,
         on_release_requested: Callable[[ReleaseRequest], object] | None = None,
@@ -96,7 +97,7 @@ class Client:
             auto_renew: If False, the lock ends with its lease unless the application calls `extend`.
             reentrant: If this task already holds the key, the request joins that lock, which ends with the last unlock.
             shared: Other shared requests can hold the key at the same time.
-            permits: The part of `capacity` to take. Default: 1.
+            permits: The part of `capacity` to take. Default: 1. Without `capacity`, `permits=1` takes a member of the key's pool.
             capacity: Makes the key a semaphore with this number of permits.
             min_hold: The lock blocks others for at least this time, even if it is released earlier.
             max_hold: The lock is lost after this time, even if it is renewed.
@@ -106,6 +107,7 @@ class Client:
             record_run: Keeps the outcome in the history of the key, as `once` and `sequence` do.
             metadata: Information for everybody who can see the lock.
             on_queued: Called with the number of requests ahead.
+            on_wait_details: Called if a freeze or a promotion affects the wait, and if the freeze ends while the request still waits.
             on_lost: Called if the lock is lost, and before `close` releases it.
             on_contended: Called with the number of waiters while the lock is held.
             on_release_requested: Called if an operator asks for the lock.
@@ -130,6 +132,7 @@ class Client:
         record_run: bool = False,
         metadata: Mapping[str, str] | None = None,
         on_queued: Callable[[int], object] | None = None,
+        on_wait_details: Callable[[WaitDetails], object] | None = None,
         on_lost: Callable[[LockLost], object] | None = None,
         on_contended: Callable[[int], object] | None = None,
         on_release_requested: Callable[[ReleaseRequest], object] | None = None,

@@ -17,7 +17,7 @@ from ticketlock._lock import CANCEL_SECONDS, BaseLock, Claim, is_busy
 from ticketlock._options import UNSTATED, Options, Seconds
 from ticketlock._threads import CallbackThread, ThreadLoop
 from ticketlock.errors import LockLost, NotAcquired, Unavailable
-from ticketlock.info import LockInfo, ReleaseRequest
+from ticketlock.info import LockInfo, ReleaseRequest, WaitDetails
 
 _Function = TypeVar("_Function", bound=Callable[..., Any])
 # A thread cannot wait for a result and for a `threading.Event` at once, so it checks the event at this interval.
@@ -67,6 +67,7 @@ class Client:
         record_run: bool = False,
         metadata: Mapping[str, str] | None = None,
         on_queued: Callable[[int], object] | None = None,
+        on_wait_details: Callable[[WaitDetails], object] | None = None,
         on_lost: Callable[[LockLost], object] | None = None,
         on_contended: Callable[[int], object] | None = None,
         on_release_requested: Callable[[ReleaseRequest], object] | None = None,
@@ -97,6 +98,7 @@ class Client:
         record_run: bool = False,
         metadata: Mapping[str, str] | None = None,
         on_queued: Callable[[int], object] | None = None,
+        on_wait_details: Callable[[WaitDetails], object] | None = None,
         on_lost: Callable[[LockLost], object] | None = None,
         on_contended: Callable[[int], object] | None = None,
         on_release_requested: Callable[[ReleaseRequest], object] | None = None,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import datetime
 from collections.abc import Mapping
 from dataclasses import dataclass
 
@@ -43,3 +44,32 @@ class ReleaseRequest:
     by: str
     message: str
     within: float
+
+
+@dataclass(frozen=True)
+class Freeze:
+    """An operator has stopped all grants for the keys with `prefix`, or only for that key if `is_exact`. `until` is in UTC."""
+
+    prefix: str
+    is_exact: bool
+    by: str
+    reason: str
+    until: datetime.datetime
+
+
+@dataclass(frozen=True)
+class Promotion:
+    """An operator has moved a ticket to the front of the queue. `owner` is empty if this client may not inspect the key."""
+
+    ticket: int
+    owner: str
+    by: str
+    reason: str
+
+
+@dataclass(frozen=True)
+class WaitDetails:
+    """The freeze that keeps a request waiting, and the latest promotion in the queue since the request has joined it."""
+
+    freeze: Freeze | None = None
+    promotion: Promotion | None = None
