@@ -7,6 +7,8 @@ const duration = converted(
   ({ seconds = 0, nanos = 0 }) => seconds * 1000 + nanos / 1e6,
   (milliseconds) => ({ seconds: Math.floor(milliseconds / 1000), nanos: Math.floor((milliseconds % 1000) * 1e6) }),
 );
+/** Milliseconds since 1970. A timestamp has the same fields as a duration. */
+const timestamp = duration;
 /** A map is a list of its entries. */
 const entries = repeated(message({ key: [1, text], value: [2, text] }));
 const mode = enumeration("EXCLUSIVE", "SHARED", "PERMITS", "EXCLUSIVE_JOB");
@@ -34,12 +36,15 @@ const lockRequest = message({
   sequence: [22, integer],
   recordRun: [23, flag],
 });
+const freeze = message({ prefix: [1, text], isExact: [2, flag], by: [3, text], reason: [4, text], until: [5, timestamp] });
+const promotion = message({ ticket: [1, integer], owner: [2, text], by: [3, text], reason: [4, text] });
 const refused = message({
   reason: [
     1,
     enumeration("WOULD_WAIT", "WAIT_TIMEOUT", "CANCELLED", "DEADLOCK", "REVOKED", "NOT_HELD", "DISCONNECTED", "REPLACED", "ALREADY_DONE"),
   ],
   obstacle: [2, message({ holder: [1, message({ owner: [1, text] })], operator: [4, message({ by: [1, text], message: [2, text] })] })],
+  freeze: [3, freeze],
 });
 
 const unlockRequest = message({
@@ -87,7 +92,7 @@ const sessionRequest = message({
 const sessionEvent = message({
   id: [1, integer],
   queued: [3, message({ position: [2, integer] })],
-  granted: [4, message({ fencingToken: [2, integer], ttl: [4, duration], slot: [9, integer] })],
+  granted: [4, message({ fencingToken: [2, integer], ttl: [4, duration], slot: [9, integer], member: [10, text] })],
   contended: [5, message({ waiters: [1, integer] })],
   revokeRequested: [7, message({ by: [1, text], reason: [2, text], timeLeft: [3, duration] })],
   lost: [8, message({ reason: [2, lostReason], by: [3, text], message: [4, text] })],
@@ -96,6 +101,7 @@ const sessionEvent = message({
   unlock: [11, unlockResponse],
   renew: [12, renewResult],
   error: [15, message({ code: [1, integer], reason: [2, text], message: [3, text], metadata: [4, entries], retryAfter: [5, duration] })],
+  waitDetails: [16, message({ freeze: [1, freeze], promotion: [2, promotion] })],
 });
 const sessionResponse = message({
   number: [1, integer],

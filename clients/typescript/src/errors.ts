@@ -61,12 +61,15 @@ export function isTemporary(error: TicketlockError): boolean {
   return error instanceof Unavailable || error.retryAfterMs !== undefined;
 }
 
-export function notAcquired(key: string, { reason = "UNSPECIFIED", obstacle }: Refused): NotAcquired {
+export function notAcquired(key: string, { reason = "UNSPECIFIED", obstacle, freeze }: Refused): NotAcquired {
   if (reason === "ALREADY_DONE") {
     return new AlreadyDone(reason, `this job of ${key} has already succeeded`);
   }
   let text = `the lock ${key} was not acquired`;
-  if (obstacle?.holder) {
+  if (freeze) {
+    const until = new Date(freeze.until ?? 0).toISOString().replace(".000Z", "Z");
+    text += `, because ${freeze.by} has frozen it until ${until}: ${freeze.reason ?? ""}`;
+  } else if (obstacle?.holder) {
     text += `, because ${obstacle.holder.owner} holds it`;
   } else if (obstacle?.operator) {
     text += `: ${obstacle.operator.by}: ${obstacle.operator.message ?? ""}`;

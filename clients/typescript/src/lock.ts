@@ -3,13 +3,14 @@
 import { AsyncResource } from "node:async_hooks";
 import { randomBytes } from "node:crypto";
 import { setImmediate } from "node:timers";
-import { inspect } from "node:util";
+import { inspect, isDeepStrictEqual } from "node:util";
 
-import { isJob, type Outcome } from "./api.js";
+import { isJob, type Outcome, type SessionEvent } from "./api.js";
 import { clock } from "./clock.js";
 import type { Connection } from "./connection.js";
 import { Ticket, type Notification, type Renewal, type Request } from "./ticket.js";
 import { closed, LockLost, noResponse, Unavailable } from "./errors.js";
+import { toWaitDetails } from "./info.js";
 import { beginWork, endsWithin, endWork, keepAliveForListeners } from "./liveness.js";
 import { toDuration, toOutcome, type LockOptions, type UnlockOptions } from "./options.js";
 import { outsideOfScopes } from "./tasks.js";
@@ -40,6 +41,8 @@ export class Lock {
   fencingToken = 0;
   /** With permits: a number from 0 to capacity - 1 that no other holder has. */
   slot: number | undefined;
+  /** With permits of a pool: the name of a member that no other holder has. */
+  member: string | undefined;
   private readonly owner: Owner;
   private readonly connection: Connection;
   private readonly ticket: Ticket;
@@ -47,6 +50,8 @@ export class Lock {
   private readonly grant = new Pending<Lock | undefined>();
   private state: "waiting" | "held" | "releasing" | "ended" = "waiting";
   private loss: LockLost | undefined;
+  /** What `onWaitDetails` was last told. The server repeats it with each position. */
+  private waitDetails: SessionEvent["waitDetails"];
   /** The client was closed while the lock was held. The signal reports that, but `unlock` does not. */
   private isClosed = false;
   /** The release has reported neither a success nor a failure. */
@@ -239,7 +244,7 @@ export class Lock {
       case "lost":
         return this.onEnded(notification.error);
       case "queued":
-        return this.onQueued(notification.ahead);
+        return this.onQueued(notification.ahead, notification.details);
       case "full":
         return this.endWait(() => this.grant.resolve(undefined));
       case "failed":
@@ -257,10 +262,14 @@ export class Lock {
     }
   }
 
-  private onQueued(ahead: number): void {
+  private onQueued(ahead: number, details: SessionEvent["waitDetails"]): void {
     try {
       if (this.state === "waiting") {
         this.options.onQueued?.(ahead);
+      }
+      if (this.state === "waiting" && !isDeepStrictEqual(details, this.waitDetails)) {
+        this.waitDetails = details;
+        this.options.onWaitDetails?.(toWaitDetails(details));
       }
     } catch (error) {
       this.giveUp(error);
@@ -275,6 +284,7 @@ export class Lock {
     this.state = "held";
     this.fencingToken = this.ticket.token;
     this.slot = this.ticket.slot;
+    this.member = this.ticket.member;
     if (this.options.onContended || this.options.onReleaseRequested) {
       // These callbacks count as listeners.
       this.signal.addEventListener("abort", () => undefined);
@@ -359,8 +369,14 @@ export function ignoreUnavailable(error: unknown): void {
 function keptOptions(options: LockOptions): LockOptions {
   const bind = <T>(callback: ((value: T) => void) | undefined) =>
     callback && AsyncResource.bind((value: T) => outsideOfScopes(() => callback.call(options, value)));
-  const { signal, onQueued, onContended, onReleaseRequested } = options;
-  return { signal, onQueued: bind(onQueued), onContended: bind(onContended), onReleaseRequested: bind(onReleaseRequested) };
+  const { signal, onQueued, onWaitDetails, onContended, onReleaseRequested } = options;
+  return {
+    signal,
+    onQueued: bind(onQueued),
+    onWaitDetails: bind(onWaitDetails),
+    onContended: bind(onContended),
+    onReleaseRequested: bind(onReleaseRequested),
+  };
 }
 
 let randomPool = Buffer.alloc(0);

@@ -5,6 +5,7 @@ import { inspect } from "node:util";
 import type { LockRequest, Outcome } from "./api.js";
 import type { ReleaseRequest, Request } from "./ticket.js";
 import { TicketlockError } from "./errors.js";
+import type { WaitDetails } from "./info.js";
 
 /** The longest duration that Protocol Buffers allow: 10,000 years. */
 const DURATION_MAX_MS = 315_576_000_000_000;
@@ -30,13 +31,15 @@ export interface LockOptions {
   signal?: AbortSignal;
   /** Called with the number of requests ahead, whenever it changes. */
   onQueued?: (ahead: number) => void;
+  /** Called if a freeze or a promotion affects the wait, and if the freeze ends while the request still waits. */
+  onWaitDetails?: (details: WaitDetails) => void;
   /** If false, the lock ends with its lease unless the application calls `extend`. Default: true. */
   autoRenew?: boolean;
   /** Other shared requests can hold the key at the same time. */
   shared?: boolean;
   /** Makes the key a semaphore with this number of permits. */
   capacity?: number;
-  /** The part of `capacity` to take. Default: 1. */
+  /** The part of `capacity` to take. Default: 1. Without `capacity`, `permits: 1` takes a member of the key's pool. */
   permits?: number;
   /** The lock blocks others for at least this time, even if it is released earlier. */
   minHoldMs?: number;
@@ -84,16 +87,18 @@ export function toRequest(key: string, options: WithLockOptions, now: number, ma
   } else if ((condition || recordRun) && options.reentrant) {
     throw new TypeError(`${condition ?? "recordRun"}: a re-entry does not reach the server; remove \`reentrant\``);
   }
-  const { signal, onQueued, onContended } = options;
+  const { signal, onQueued, onWaitDetails, onContended } = options;
   if (signal && typeof signal.addEventListener !== "function") {
     throw wrongType("signal", signal, "an AbortSignal, such as `controller.signal`");
   }
   checkCallback("onQueued", onQueued);
+  checkCallback("onWaitDetails", onWaitDetails);
   checkCallback("onContended", onContended);
   checkCallback("onReleaseRequested", options.onReleaseRequested);
   // Programs in JavaScript can pass `null` for a request that never waits.
   const waitMs = options.waitTimeoutMs === null ? 0 : (toLimit("waitTimeoutMs", options.waitTimeoutMs, "INVALID_WAIT_TIMEOUT") ?? Infinity);
   const metadata = toEntries(options.metadata);
+  const queueUpdates = Boolean(onQueued || onWaitDetails);
   const message: LockRequest = {
     key,
     requestId: undefined,
@@ -108,7 +113,7 @@ export function toRequest(key: string, options: WithLockOptions, now: number, ma
     lockDelay: toDuration("lockDelayMs", options.lockDelayMs, "INVALID_LOCK_DELAY"),
     maxHold: toLimit("maxHoldMs", options.maxHoldMs, "INVALID_MAX_HOLD"),
     metadata,
-    events: onQueued || onContended ? { queueUpdates: Boolean(onQueued), contended: Boolean(onContended) } : undefined,
+    events: queueUpdates || onContended ? { queueUpdates, contended: Boolean(onContended) } : undefined,
     minHold: toDuration("minHoldMs", options.minHoldMs, "INVALID_MIN_HOLD"),
     newest: toFlag("newest", options.newest) || sequence !== undefined || undefined,
     clientRenews: true,

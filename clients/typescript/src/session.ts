@@ -238,7 +238,7 @@ export class Session {
 
   private onLockEvent(
     ticket: Ticket,
-    { queued, granted, contended, revokeRequested, lost, refused, unlocked, error }: SessionEvent,
+    { queued, waitDetails, granted, contended, revokeRequested, lost, refused, unlocked, error }: SessionEvent,
     now: number,
   ): void {
     const { key } = ticket.request;
@@ -260,7 +260,7 @@ export class Session {
       this.onGranted(ticket, granted, isImmediate, now);
     } else if (queued) {
       ticket.phase = "waiting";
-      this.notify(ticket, { kind: "queued", ahead: queued.position ?? 0 });
+      this.notify(ticket, { kind: "queued", ahead: queued.position ?? 0, details: waitDetails });
     } else if (contended) {
       this.notify(ticket, { kind: "contended", waiters: contended.waiters ?? 0 });
     } else if (revokeRequested) {
@@ -279,7 +279,7 @@ export class Session {
 
   private onGranted(
     ticket: Ticket,
-    { fencingToken = 0, ttl = 0, slot }: NonNullable<SessionEvent["granted"]>,
+    { fencingToken = 0, ttl = 0, slot, member }: NonNullable<SessionEvent["granted"]>,
     isImmediate: boolean,
     now: number,
   ): void {
@@ -288,6 +288,7 @@ export class Session {
       ticket.phase = "granted";
       ticket.token = fencingToken;
       ticket.slot = slot;
+      ticket.member = member || undefined;
       ticket.heldUntil = 0;
     }
     // If the program has read the grant late, too little of the lease may be left.

@@ -1,6 +1,6 @@
 // What a session knows about one lock, from the request until its end.
 
-import type { LockRequest, Outcome } from "./api.js";
+import type { LockRequest, Outcome, SessionEvent } from "./api.js";
 import type { LockLost, TicketlockError } from "./errors.js";
 
 /** A request with checked options. It stays the same if it is made again in another session. */
@@ -24,7 +24,7 @@ export interface ReleaseRequest {
 
 /** What a session tells the owner of a ticket. */
 export type Notification =
-  | { kind: "queued"; ahead: number }
+  | { kind: "queued"; ahead: number; details: SessionEvent["waitDetails"] }
   | { kind: "granted" }
   /** The request has ended without a lock. */
   | { kind: "failed"; error: TicketlockError }
@@ -61,6 +61,7 @@ export class Ticket {
   failingSince: number | undefined;
   token = 0;
   slot: number | undefined;
+  member: string | undefined;
   /** The lock is certainly held until this time. The server ends the lease by `leaseEnd`. */
   heldUntil = 0;
   leaseEnd = 0;

@@ -189,7 +189,7 @@ test("each odd value has an error that names its option", async (t) => {
   const odd = {
     ...Object.fromEntries(["waitTimeoutMs", "minHoldMs", "maxHoldMs", "lockDelayMs"].map((name) => [name, numbers])),
     ...Object.fromEntries(
-      ["shared", "newest", "autoRenew", "onQueued", "onContended", "onReleaseRequested"].map((name) => [name, ["false"]]),
+      ["shared", "newest", "autoRenew", "onQueued", "onWaitDetails", "onContended", "onReleaseRequested"].map((name) => [name, ["false"]]),
     ),
     ttlMs: [...numbers, Infinity],
     permits: [...numbers, 1.5],
