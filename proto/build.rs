@@ -34,6 +34,10 @@ mod generate {
         tonic_prost_build::configure()
             .build_transport(false)
             .codec_path("crate::codec::Codec")
+            // Few events have these fields, and they would make all of them larger.
+            .boxed("wait_details")
+            .boxed("Refused.freeze")
+            .boxed("LockInfo.freeze")
             .compile_fds(descriptors)?;
         for name in ["descriptors.bin", "ticketlock.v1.rs"] {
             let (new, committed) = (fs::read(out.join(name))?, PathBuf::from("generated").join(name));

@@ -13,6 +13,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::client::Client;
 use crate::client_state::ClientState;
+use crate::control_types::LockDetails;
 use crate::explanation::Explanation;
 use crate::token::Channel;
 use crate::types::{
@@ -178,7 +179,17 @@ impl Client {
     /// # Errors
     /// An error if the key is malformed or the server does not respond.
     pub async fn get(&self, key: &str) -> Result<LockInfo, Error> {
-        with_largest_page(|size| self.get_with_limit(key, size)).await
+        Ok(self.get_with_details(key).await?.0)
+    }
+
+    /// As [`get`](Self::get), with the freeze, the pool and the promotions of the key.
+    ///
+    /// # Errors
+    /// The same errors as `get`.
+    pub async fn get_with_details(&self, key: &str) -> Result<(LockInfo, LockDetails), Error> {
+        let wire = with_largest_page(|size| self.get_with_limit(key, size)).await?;
+        let details = LockDetails::new(&wire);
+        Ok((convert::lock_info(wire), details))
     }
 
     /// Returns the holders of a key. This is cheaper than [`get`](Self::get) if many clients wait.
@@ -186,10 +197,10 @@ impl Client {
     /// # Errors
     /// An error if the key is malformed or the server does not respond.
     pub async fn holders(&self, key: &str) -> Result<Vec<Holder>, Error> {
-        Ok(self.get_with_limit(key, 1).await?.holders)
+        Ok(convert::lock_info(self.get_with_limit(key, 1).await?).holders)
     }
 
-    async fn get_with_limit(&self, key: &str, waiters_limit: u32) -> Result<LockInfo, Error> {
+    async fn get_with_limit(&self, key: &str, waiters_limit: u32) -> Result<v1::LockInfo, Error> {
         let request = v1::GetLockRequest {
             key: key.to_owned(),
             owner: self.inner.owner.clone(),
@@ -197,7 +208,7 @@ impl Client {
         };
         let call = |channel, request| async move { LockServiceClient::new(channel).get_lock(request).await };
         let answer: v1::GetLockResponse = self.unary(key, request, call).await?;
-        Ok(convert::lock_info(answer.lock.unwrap_or_default()))
+        Ok(answer.lock.unwrap_or_default())
     }
 
     /// Explains why requests for a key wait: who holds it, for which keys the holders wait themselves, and so on.

@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use ticketlock_proto::v1;
 
+use crate::control_types::LockDetails;
 use crate::explanation::{Explanation, WaitStep};
 use crate::refusal::{DeadlockStep, Obstacle, RefusedReason};
 use crate::types::{
@@ -105,6 +106,7 @@ pub(crate) fn queued(wire: v1::Queued) -> Queued {
         v1::WaitReason::Held => WaitReason::Held,
         v1::WaitReason::Queue => WaitReason::Queue,
         v1::WaitReason::LockDelay => WaitReason::LockDelay,
+        v1::WaitReason::Frozen => WaitReason::Frozen,
         v1::WaitReason::Unspecified => WaitReason::Unknown,
     };
     Queued {
@@ -236,7 +238,7 @@ pub(crate) fn unknown_answer(what: &str) -> crate::Error {
     )))
 }
 
-fn holder(wire: v1::Holder, capacity: u32) -> Holder {
+pub(crate) fn holder(wire: v1::Holder, capacity: u32) -> Holder {
     let mode = mode(wire.mode(), wire.permits, capacity);
     Holder {
         owner: wire.owner,
@@ -279,6 +281,7 @@ fn waiter(wire: v1::Waiter, capacity: u32) -> Waiter {
 
 pub(crate) fn explanation(wire: v1::ExplainWaitResponse) -> Explanation {
     let steps = wire.steps.into_iter().map(|step| WaitStep {
+        details: step.lock.as_ref().map(LockDetails::new).unwrap_or_default(),
         lock: lock_info(step.lock.unwrap_or_default()),
         owner: (!step.owner.is_empty()).then_some(step.owner),
         depth: step.depth as usize,

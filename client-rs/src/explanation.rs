@@ -1,5 +1,6 @@
 //! The answer to the question why a request has to wait.
 
+use crate::control_types::LockDetails;
 use crate::types::LockInfo;
 
 /// The keys that delay a request. Clients with the same owner count as one.
@@ -22,4 +23,6 @@ pub struct WaitStep {
     pub owner: Option<String>,
     /// The number of keys between this one and that of the request.
     pub depth: usize,
+    /// The freeze, the pool and the promotions of the key.
+    pub details: LockDetails,
 }

@@ -89,6 +89,12 @@ impl Guard {
         self.grant.slot
     }
 
+    /// For a key with a pool: the name of a member that no other holder has.
+    #[must_use]
+    pub fn member(&self) -> Option<&str> {
+        Some(self.grant.member.as_str()).filter(|it| !it.is_empty())
+    }
+
     /// The outcome that the previous holder reported.
     #[must_use]
     pub fn previous_outcome(&self) -> &Outcome {

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use crate::Error;
 use crate::client_state::ClientState;
+use crate::control_types::WaitDetails;
 use crate::guard::Guard;
 use crate::lock_options::LockOptions;
 use crate::lock_status::Grant;
@@ -80,13 +81,18 @@ macro_rules! shared_options {
                 self
             }
 
-            /// Takes `permits` of the `of` permits that the key has.
+            /// Takes `permits` of the `of` permits that the key has. If `of` is 0, the pool of the key defines their number.
             pub fn permits(mut self, permits: u32, of: u32) -> Self {
                 self.options().mode = Mode::Permits {
                     permits,
                     capacity: of,
                 };
                 self
+            }
+
+            /// Takes one member of the pool that an operator has defined for the key. [`Guard::member`] returns its name.
+            pub fn member(self) -> Self {
+                self.permits(1, 0)
             }
 
             /// Sets the behavior if another request of the same owner holds the key. Default: wait.
@@ -208,7 +214,12 @@ impl LockBuilder {
     }
 
     /// Calls `callback` with each update of the queue position. The callback must not block.
-    pub fn on_queued(mut self, callback: impl Fn(Queued) + Send + Sync + 'static) -> Self {
+    pub fn on_queued(self, callback: impl Fn(Queued) + Send + Sync + 'static) -> Self {
+        self.on_queued_with_details(move |queued, _| callback(queued))
+    }
+
+    /// As [`on_queued`](Self::on_queued), which it replaces, with the freeze or the promotion that affects the wait.
+    pub fn on_queued_with_details(mut self, callback: impl Fn(Queued, WaitDetails) + Send + Sync + 'static) -> Self {
         self.options().on_queued = Some(Arc::new(callback));
         self
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::Error;
+use crate::control_types::WaitDetails;
 use crate::types::{Mode, OnDisconnect, Queued, SameOwner};
 
 /// Bound: the text bytes of a request, so that it always fits into a message. The server accepts up to 1,920
@@ -12,7 +13,7 @@ use crate::types::{Mode, OnDisconnect, Queued, SameOwner};
 const TEXT_BYTES_MAX: usize = 2_800;
 
 /// Called with each update of the queue position.
-pub(crate) type OnQueued = Arc<dyn Fn(Queued) + Send + Sync>;
+pub(crate) type OnQueued = Arc<dyn Fn(Queued, WaitDetails) + Send + Sync>;
 
 /// Called when the connection to the server is lost during the wait.
 pub(crate) type OnSuspended = Arc<dyn Fn() + Send + Sync>;

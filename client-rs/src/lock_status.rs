@@ -26,6 +26,7 @@ pub(crate) struct Grant {
     pub waited: Duration,
     pub previous_outcome: Outcome,
     pub slot: Option<u32>,
+    pub member: String,
 }
 
 impl Grant {
@@ -39,6 +40,7 @@ impl Grant {
             waited: wire.waited.map(convert::duration).unwrap_or_default(),
             previous_outcome: wire.previous_outcome.map(convert::outcome).unwrap_or_default(),
             slot: wire.slot,
+            member: wire.member,
         }
     }
 }

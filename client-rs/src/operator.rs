@@ -36,7 +36,7 @@ pub struct PendingRevoke {
 }
 
 /// The paths of a call on the socket and on the port for clients. Servers up to 0.2 only have the first one.
-type CallPaths = [&'static str; 2];
+pub(crate) type CallPaths = [&'static str; 2];
 
 const FORCE_UNLOCK: CallPaths = [
     "/ticketlock.v1.AdminService/ForceUnlock",
@@ -79,7 +79,7 @@ impl ClientState {
 }
 
 impl Client {
-    async fn operate<Q, A>(
+    pub(crate) async fn operate<Q, A>(
         &self,
         paths: CallPaths,
         key: &str,

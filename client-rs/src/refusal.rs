@@ -80,7 +80,7 @@ pub enum Obstacle {
     Waiter(Box<Waiter>),
     /// The key is closed for this time, by the lock delay or the minimum hold of an earlier holder.
     LockDelay(Duration),
-    /// An operator removed the ticket, or a newer request replaced it.
+    /// An operator removed the ticket or has frozen the key, or a newer request replaced the ticket.
     Operator {
         /// The name of the operator, or the owner of the newer request.
         by: String,

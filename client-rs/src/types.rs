@@ -17,7 +17,7 @@ pub enum Mode {
     Permits {
         /// The number of permits that the hold takes.
         permits: u32,
-        /// The total number of permits of the key, or 0 if the server did not report it.
+        /// The total number of permits of the key, or 0 if its pool defines it, or the server did not report it.
         capacity: u32,
     },
 }
@@ -224,6 +224,8 @@ pub enum WaitReason {
     LockDelay,
     /// The server did not report a reason.
     Unknown,
+    /// An operator has frozen the key.
+    Frozen,
 }
 
 /// The result of [`Guard::unlock`](crate::Guard::unlock).

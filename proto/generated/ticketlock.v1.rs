@@ -59,7 +59,8 @@ pub struct LockRequest {
     #[prost(uint32, tag = "6")]
     pub permits: u32,
     /// PERMITS only: the total number of permits of the key, 1 to 1,000,000. It must be the same in all requests that wait for the
-    /// key or hold it at the same time.
+    /// key or hold it at the same time. If an operator has defined a pool for the key, leave it out: the capacity of the pool counts,
+    /// and this one only limits the `slot`.
     #[prost(uint32, tag = "7")]
     pub capacity: u32,
     /// The length of the lease, 100 ms to 24 h. Default 30 s.
@@ -134,6 +135,9 @@ pub struct LockResponse {
     /// another store, and all earlier locks are lost.
     #[prost(bytes = "vec", tag = "1")]
     pub store_id: ::prost::alloc::vec::Vec<u8>,
+    /// Only with `queued`, and only if an operator has affected the wait.
+    #[prost(message, optional, boxed, tag = "11")]
+    pub wait_details: ::core::option::Option<::prost::alloc::boxed::Box<WaitDetails>>,
     /// The event itself. Ignore messages without it: after the first event, the server sends an empty message whenever the stream was
     /// quiet for 30 s (15 s with `client_renews`), so that proxies keep it open. Newer servers can also send unknown events.
     #[prost(oneof = "lock_response::Event", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10")]
@@ -173,6 +177,51 @@ pub mod lock_response {
         #[prost(message, tag = "10")]
         ServerDraining(super::ServerDraining),
     }
+}
+/// What operators have done that affects a waiting request. With `queue_updates`, the server sends `Queued` again when this changes.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WaitDetails {
+    /// Set while a freeze keeps the request waiting.
+    #[prost(message, optional, tag = "1")]
+    pub freeze: ::core::option::Option<Freeze>,
+    /// The latest promotion in the queue since the request has joined it. It can be that of the request itself.
+    #[prost(message, optional, tag = "2")]
+    pub promotion: ::core::option::Option<Promotion>,
+}
+/// An operator has stopped all grants for the keys with a prefix, or for one key.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Freeze {
+    /// The start of the frozen keys.
+    #[prost(string, tag = "1")]
+    pub prefix: ::prost::alloc::string::String,
+    /// True if only the key `prefix` itself is frozen.
+    #[prost(bool, tag = "2")]
+    pub is_exact: bool,
+    /// The name of the operator.
+    #[prost(string, tag = "3")]
+    pub by: ::prost::alloc::string::String,
+    /// The operator's reason.
+    #[prost(string, tag = "4")]
+    pub reason: ::prost::alloc::string::String,
+    /// The end, according to the clock of the server.
+    #[prost(message, optional, tag = "5")]
+    pub until: ::core::option::Option<::prost_types::Timestamp>,
+}
+/// An operator has moved a ticket to the front of its queue, and past all freezes.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Promotion {
+    /// The number of that ticket.
+    #[prost(uint64, tag = "1")]
+    pub ticket: u64,
+    /// The owner of that ticket. Empty if the client may not inspect the key.
+    #[prost(string, tag = "2")]
+    pub owner: ::prost::alloc::string::String,
+    /// The name of the operator.
+    #[prost(string, tag = "3")]
+    pub by: ::prost::alloc::string::String,
+    /// The operator's reason.
+    #[prost(string, tag = "4")]
+    pub reason: ::prost::alloc::string::String,
 }
 /// The request waits in the queue.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -227,6 +276,9 @@ pub struct Granted {
     /// Each lock has one slot, regardless of its number of permits.
     #[prost(uint32, optional, tag = "9")]
     pub slot: ::core::option::Option<u32>,
+    /// PERMITS only: the name of a member of the key's pool that no other holder has. Empty if the key has no pool.
+    #[prost(string, tag = "10")]
+    pub member: ::prost::alloc::string::String,
 }
 /// The lease was renewed. Not sent by this version of the server.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -291,6 +343,9 @@ pub struct Refused {
     /// whom.
     #[prost(message, optional, tag = "2")]
     pub obstacle: ::core::option::Option<Obstacle>,
+    /// WOULD_WAIT and WAIT_TIMEOUT only: set if the key is frozen.
+    #[prost(message, optional, boxed, tag = "3")]
+    pub freeze: ::core::option::Option<::prost::alloc::boxed::Box<Freeze>>,
 }
 /// The server is about to stop. Waiting tickets and locks are kept as `on_disconnect` says.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -320,7 +375,7 @@ pub mod obstacle {
         /// The remaining `lock_delay` or `min_hold` of a lock that has ended.
         #[prost(message, tag = "3")]
         LockDelayLeft(::prost_types::Duration),
-        /// The operator who removed the ticket, or the owner of the newer request that replaced it.
+        /// The operator who removed the ticket, has frozen the key or has defined its pool, or the owner of the newer request that replaced it.
         #[prost(message, tag = "4")]
         Operator(super::Operator),
         /// The owners that would wait for each other.
@@ -557,6 +612,9 @@ pub struct Holder {
     /// True if the server has restarted since the grant, and has not heard from this client yet.
     #[prost(bool, tag = "13")]
     pub recovered: bool,
+    /// See `member` in Granted. Only set where `freeze` in LockInfo can be.
+    #[prost(string, tag = "14")]
+    pub member: ::prost::alloc::string::String,
 }
 /// Somebody who waits for a key.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -624,6 +682,15 @@ pub struct LockInfo {
     /// The fencing token of the lock that causes `lock_delay_left`. A `ForceUnlock` call with it makes the key available at once.
     #[prost(uint64, tag = "9")]
     pub lock_delay_token: u64,
+    /// The freeze of the key that ends last. Only the calls GetLock, ExplainWait and GetKeyReport set this and the following fields.
+    #[prost(message, optional, boxed, tag = "10")]
+    pub freeze: ::core::option::Option<::prost::alloc::boxed::Box<Freeze>>,
+    /// The promotions of the listed holders and waiters.
+    #[prost(message, repeated, tag = "11")]
+    pub promotions: ::prost::alloc::vec::Vec<Promotion>,
+    /// True if an operator has defined a pool for the key.
+    #[prost(bool, tag = "12")]
+    pub has_pool: bool,
 }
 /// Asks why a request has to wait.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1164,12 +1231,14 @@ impl OutcomeStatus {
 pub enum WaitReason {
     /// The reason is not known.
     Unspecified = 0,
-    /// Somebody holds the key in a mode that excludes this request.
+    /// Somebody holds the key in a mode that excludes this request, or its pool has no member for it.
     Held = 1,
     /// Other tickets are ahead in the queue.
     Queue = 2,
     /// Nobody holds the key, but the `lock_delay` or `min_hold` of an earlier lock is not over.
     LockDelay = 3,
+    /// An operator has frozen the key. `wait_details` says who, why, and until when.
+    Frozen = 4,
 }
 impl WaitReason {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -1182,6 +1251,7 @@ impl WaitReason {
             Self::Held => "WAIT_REASON_HELD",
             Self::Queue => "WAIT_REASON_QUEUE",
             Self::LockDelay => "WAIT_REASON_LOCK_DELAY",
+            Self::Frozen => "WAIT_REASON_FROZEN",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1191,6 +1261,7 @@ impl WaitReason {
             "WAIT_REASON_HELD" => Some(Self::Held),
             "WAIT_REASON_QUEUE" => Some(Self::Queue),
             "WAIT_REASON_LOCK_DELAY" => Some(Self::LockDelay),
+            "WAIT_REASON_FROZEN" => Some(Self::Frozen),
             _ => None,
         }
     }
@@ -1631,6 +1702,9 @@ pub struct SessionEvent {
     /// `granted` and `renew` only: the number of the client message from which the lease counts.
     #[prost(uint64, tag = "2")]
     pub as_of: u64,
+    /// See `wait_details` in LockResponse.
+    #[prost(message, optional, boxed, tag = "16")]
+    pub wait_details: ::core::option::Option<::prost::alloc::boxed::Box<WaitDetails>>,
     /// The event itself. Always set.
     #[prost(
         oneof = "session_event::Event",
@@ -3595,7 +3669,8 @@ pub struct Viewer {
     /// False if the server has no access file, so that nobody can act over the network.
     #[prost(bool, tag = "2")]
     pub has_access_file: bool,
-    /// Those of the permissions `revoke`, `cancel` and `hold` that it has for the key or the prefix of the request.
+    /// Those of the permissions `revoke`, `cancel`, `hold`, `freeze`, `pool` and `promote` that it has for the key or the prefix of the
+    /// request.
     #[prost(string, repeated, tag = "3")]
     pub permissions: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -3777,6 +3852,290 @@ pub struct ReleaseHoldResponse {
     /// False if there is no such lock, or if there are several and `ticket` is 0; then nothing was changed.
     #[prost(bool, tag = "1")]
     pub released: bool,
+}
+/// Freezes keys. A server has at most 1,000 freezes.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FreezeRequest {
+    /// The start of the keys, which need not exist yet. Required. An empty text, unlike a missing one, stands for all keys.
+    #[prost(string, optional, tag = "1")]
+    pub prefix: ::core::option::Option<::prost::alloc::string::String>,
+    /// Only freezes the key `prefix` itself. Default false.
+    #[prost(bool, tag = "2")]
+    pub is_exact: bool,
+    /// The time from now until the end, from 1 s to 30 days. Required. The end is a time of the server's wall clock, so a restart keeps it.
+    #[prost(message, optional, tag = "3")]
+    pub duration: ::core::option::Option<::prost_types::Duration>,
+    /// The reason for waiting clients and the log, 1 to 256 bytes. Required.
+    #[prost(string, tag = "4")]
+    pub reason: ::prost::alloc::string::String,
+    /// The name of the operator, as in HoldRequest.
+    #[prost(string, tag = "5")]
+    pub by: ::prost::alloc::string::String,
+}
+/// The response to a Freeze call.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FreezeResponse {
+    /// The new freeze.
+    #[prost(message, optional, tag = "1")]
+    pub freeze: ::core::option::Option<Freeze>,
+    /// Missing if the store has no partitions. The keys of its `other_partitions` are not frozen: repeat the call on their servers.
+    #[prost(message, optional, tag = "2")]
+    pub scope: ::core::option::Option<PartitionScope>,
+}
+/// Ends the freeze of exactly these keys.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ThawRequest {
+    /// The `prefix` of the freeze. Required.
+    #[prost(string, optional, tag = "1")]
+    pub prefix: ::core::option::Option<::prost::alloc::string::String>,
+    /// The same as in the freeze. Default false.
+    #[prost(bool, tag = "2")]
+    pub is_exact: bool,
+    /// The reason for the log, up to 256 bytes.
+    #[prost(string, tag = "3")]
+    pub reason: ::prost::alloc::string::String,
+    /// The name of the operator for the log, as in HoldRequest.
+    #[prost(string, tag = "4")]
+    pub by: ::prost::alloc::string::String,
+}
+/// The response to a Thaw call.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ThawResponse {
+    /// False if there was no such freeze; then nothing was changed.
+    #[prost(bool, tag = "1")]
+    pub thawed: bool,
+    /// Other freezes that still apply to some of these keys, at most 20.
+    #[prost(message, repeated, tag = "2")]
+    pub remaining: ::prost::alloc::vec::Vec<Freeze>,
+    /// Missing if the store has no partitions. Its `other_partitions` have their own freezes.
+    #[prost(message, optional, tag = "3")]
+    pub scope: ::core::option::Option<PartitionScope>,
+}
+/// Selects the freezes of a list.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListFreezesRequest {
+    /// Only freezes that contain a key with this prefix. Empty: all freezes.
+    #[prost(string, tag = "1")]
+    pub prefix: ::prost::alloc::string::String,
+    /// The number of freezes to leave out at the start, to get a further page. Default 0.
+    #[prost(uint32, tag = "2")]
+    pub offset: u32,
+}
+/// A page of freezes.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListFreezesResponse {
+    /// At most 100 freezes, in the byte order of their prefixes.
+    #[prost(message, repeated, tag = "1")]
+    pub freezes: ::prost::alloc::vec::Vec<Freeze>,
+    /// The number of freezes on all pages.
+    #[prost(uint32, tag = "2")]
+    pub total: u32,
+    /// The partition that has answered. Missing if the store has no partitions.
+    #[prost(message, optional, tag = "3")]
+    pub scope: ::core::option::Option<PartitionScope>,
+}
+/// Defines a pool, with either `members` or `capacity`. A server has at most 10,000 pools, with 200,000 members in all.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetPoolRequest {
+    /// The key of the pool. Required.
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+    /// 1 to 10,000 different names, each of 1 to 64 bytes without commas and control characters. Spaces around a name are removed.
+    #[prost(string, repeated, tag = "2")]
+    pub members: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The number of members, 1 to 10,000. Their names are the numbers from 0 on.
+    #[prost(uint32, tag = "3")]
+    pub capacity: u32,
+    /// The reason for the log, up to 256 bytes.
+    #[prost(string, tag = "4")]
+    pub reason: ::prost::alloc::string::String,
+    /// The name of the operator, as in HoldRequest.
+    #[prost(string, tag = "5")]
+    pub by: ::prost::alloc::string::String,
+}
+/// The response to a SetPool call.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SetPoolResponse {
+    /// The pool after the change, with its first 20 members.
+    #[prost(message, optional, tag = "1")]
+    pub pool: ::core::option::Option<Pool>,
+}
+/// Takes a member out, or puts it back. A present holder keeps it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetMemberRequest {
+    /// The key of the pool. Required.
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+    /// The name of the member. Required.
+    #[prost(string, tag = "2")]
+    pub member: ::prost::alloc::string::String,
+    /// True takes the member out, and false puts it back. Required.
+    #[prost(bool, optional, tag = "3")]
+    pub is_out: ::core::option::Option<bool>,
+    /// The reason for other users and the log, up to 256 bytes. It must not be empty if `is_out` is true.
+    #[prost(string, tag = "4")]
+    pub reason: ::prost::alloc::string::String,
+    /// The name of the operator, as in HoldRequest.
+    #[prost(string, tag = "5")]
+    pub by: ::prost::alloc::string::String,
+}
+/// The response to a SetMember call.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SetMemberResponse {
+    /// The member after the change. Missing if the key has no pool or no such member; then nothing was changed.
+    #[prost(message, optional, tag = "1")]
+    pub member: ::core::option::Option<PoolMember>,
+}
+/// Removes a pool.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemovePoolRequest {
+    /// The key of the pool. Required.
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+    /// The reason for the log, up to 256 bytes.
+    #[prost(string, tag = "2")]
+    pub reason: ::prost::alloc::string::String,
+    /// The name of the operator for the log, as in HoldRequest.
+    #[prost(string, tag = "3")]
+    pub by: ::prost::alloc::string::String,
+}
+/// The response to a RemovePool call.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemovePoolResponse {
+    /// False if the key has no pool; then nothing was changed.
+    #[prost(bool, tag = "1")]
+    pub removed: bool,
+}
+/// Selects a pool.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetPoolRequest {
+    /// The key of the pool. Required.
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+    /// The number of members to leave out at the start, to get a further page. Default 0.
+    #[prost(uint32, tag = "2")]
+    pub offset: u32,
+}
+/// The response to a GetPool call.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetPoolResponse {
+    /// The pool with at most 500 members. Missing if the key has none.
+    #[prost(message, optional, tag = "1")]
+    pub pool: ::core::option::Option<Pool>,
+}
+/// Selects the pools of a list.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListPoolsRequest {
+    /// Only keys that begin with this prefix. Empty: all keys.
+    #[prost(string, tag = "1")]
+    pub prefix: ::prost::alloc::string::String,
+    /// The number of pools to leave out at the start, to get a further page. Default 0.
+    #[prost(uint32, tag = "2")]
+    pub offset: u32,
+}
+/// A page of pools.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListPoolsResponse {
+    /// At most 100 pools in the byte order of their keys, each with its first 20 members.
+    #[prost(message, repeated, tag = "1")]
+    pub pools: ::prost::alloc::vec::Vec<Pool>,
+    /// The number of pools on all pages.
+    #[prost(uint32, tag = "2")]
+    pub total: u32,
+    /// The partition that has answered. Missing if the store has no partitions.
+    #[prost(message, optional, tag = "3")]
+    pub scope: ::core::option::Option<PartitionScope>,
+}
+/// The members of a key, and their use.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Pool {
+    /// The name of the key.
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+    /// The number of members, including those that are out.
+    #[prost(uint32, tag = "2")]
+    pub capacity: u32,
+    /// True if the pool was defined by its capacity.
+    #[prost(bool, tag = "3")]
+    pub is_numbered: bool,
+    /// The number of members that are neither in use nor out.
+    #[prost(uint32, tag = "4")]
+    pub free_total: u32,
+    /// The number of members that are out.
+    #[prost(uint32, tag = "5")]
+    pub out_total: u32,
+    /// The number of holders of the key.
+    #[prost(uint64, tag = "6")]
+    pub holders_total: u64,
+    /// The number of tickets that wait for the key.
+    #[prost(uint64, tag = "7")]
+    pub waiters_total: u64,
+    /// Some of the members, in the order of their slots. Those that were removed are listed as long as they are in use.
+    #[prost(message, repeated, tag = "8")]
+    pub members: ::prost::alloc::vec::Vec<PoolMember>,
+    /// The length of the whole list of which `members` is a part.
+    #[prost(uint32, tag = "9")]
+    pub members_total: u32,
+    /// The name of the operator who has last changed the list of members.
+    #[prost(string, tag = "10")]
+    pub by: ::prost::alloc::string::String,
+    /// The reason for that change.
+    #[prost(string, tag = "11")]
+    pub reason: ::prost::alloc::string::String,
+    /// The owners of the first 10 waiters.
+    #[prost(string, repeated, tag = "12")]
+    pub waiters: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Set if the key is frozen.
+    #[prost(message, optional, tag = "13")]
+    pub freeze: ::core::option::Option<Freeze>,
+}
+/// One member of a pool.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PoolMember {
+    /// The name that its holder gets with the grant.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The `slot` that its holder gets.
+    #[prost(uint32, tag = "2")]
+    pub slot: u32,
+    /// The client that has it. Missing if there is none.
+    #[prost(message, optional, tag = "3")]
+    pub holder: ::core::option::Option<Holder>,
+    /// True if the `lock_delay` or `min_hold` of its last holder is not over.
+    #[prost(bool, tag = "4")]
+    pub is_blocked: bool,
+    /// Set while it is taken out: who has done that, and why.
+    #[prost(message, optional, tag = "5")]
+    pub out: ::core::option::Option<Operator>,
+    /// True if it was removed from the pool while it was in use.
+    #[prost(bool, tag = "6")]
+    pub is_removed: bool,
+}
+/// Lets one waiting ticket through.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PromoteRequest {
+    /// The key that the ticket waits for. Required.
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+    /// The number of the ticket, as GetLock shows it. Required.
+    #[prost(uint64, tag = "2")]
+    pub ticket: u64,
+    /// The reason for the other waiters and the log, 1 to 256 bytes. Required.
+    #[prost(string, tag = "3")]
+    pub reason: ::prost::alloc::string::String,
+    /// The name of the operator, as in HoldRequest.
+    #[prost(string, tag = "4")]
+    pub by: ::prost::alloc::string::String,
+}
+/// The response to a Promote call.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PromoteResponse {
+    /// Missing if the ticket neither waits for this key nor holds it after an earlier promotion; then nothing was changed.
+    #[prost(message, optional, tag = "1")]
+    pub promotion: ::core::option::Option<Promotion>,
+    /// True if the ticket holds the lock now. Otherwise it waits for the present holders.
+    #[prost(bool, tag = "2")]
+    pub is_held: bool,
 }
 /// Generated client implementations.
 pub mod operator_service_client {
@@ -4545,6 +4904,906 @@ pub mod operator_service_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "ticketlock.v1.OperatorService";
     impl<T> tonic::server::NamedService for OperatorServiceServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+/// Generated client implementations.
+pub mod control_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Controls which requests are granted, with freezes, pools and promotions. The server offers it like OperatorService, with the same rules
+    /// for tokens and the audit log. All changes are stored, and it is safe to repeat each call.
+    #[derive(Debug, Clone)]
+    pub struct ControlServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl<T> ControlServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> ControlServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            ControlServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Stops all grants for the keys with a prefix, or for one key, from the response on. Holders keep their locks, and waiters their
+        /// places. It replaces an earlier freeze of exactly the same keys. Needs the permission `freeze`.
+        pub async fn freeze(
+            &mut self,
+            request: impl tonic::IntoRequest<super::FreezeRequest>,
+        ) -> std::result::Result<tonic::Response<super::FreezeResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/ticketlock.v1.ControlService/Freeze",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("ticketlock.v1.ControlService", "Freeze"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Ends a freeze. Needs the permission `freeze`.
+        pub async fn thaw(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ThawRequest>,
+        ) -> std::result::Result<tonic::Response<super::ThawResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/ticketlock.v1.ControlService/Thaw",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("ticketlock.v1.ControlService", "Thaw"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lists the freezes that concern the keys with a prefix. Needs the permission `inspect`.
+        pub async fn list_freezes(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListFreezesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListFreezesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/ticketlock.v1.ControlService/ListFreezes",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("ticketlock.v1.ControlService", "ListFreezes"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Defines the members of a key, or their number. Holders keep their locks, and members that stay keep their state. Needs the permission
+        /// `pool`.
+        pub async fn set_pool(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SetPoolRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SetPoolResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/ticketlock.v1.ControlService/SetPool",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("ticketlock.v1.ControlService", "SetPool"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Takes a member out of its pool, so that it gets no further holder, or puts it back. Needs the permission `pool`.
+        pub async fn set_member(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SetMemberRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SetMemberResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/ticketlock.v1.ControlService/SetMember",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("ticketlock.v1.ControlService", "SetMember"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Removes the pool of a key, if nobody holds or waits for its permits. Needs the permission `pool`.
+        pub async fn remove_pool(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RemovePoolRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RemovePoolResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/ticketlock.v1.ControlService/RemovePool",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("ticketlock.v1.ControlService", "RemovePool"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns a pool with its members. Needs the permission `inspect`.
+        pub async fn get_pool(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetPoolRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetPoolResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/ticketlock.v1.ControlService/GetPool",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("ticketlock.v1.ControlService", "GetPool"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lists the pools of the keys with a prefix. Needs the permission `inspect`.
+        pub async fn list_pools(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListPoolsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListPoolsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/ticketlock.v1.ControlService/ListPools",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("ticketlock.v1.ControlService", "ListPools"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Moves a waiting ticket to the front of its queue, and past all freezes. It still waits for the holders. Needs the permission `promote`.
+        pub async fn promote(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PromoteRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PromoteResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/ticketlock.v1.ControlService/Promote",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("ticketlock.v1.ControlService", "Promote"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod control_service_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with ControlServiceServer.
+    #[async_trait]
+    pub trait ControlService: std::marker::Send + std::marker::Sync + 'static {
+        /// Stops all grants for the keys with a prefix, or for one key, from the response on. Holders keep their locks, and waiters their
+        /// places. It replaces an earlier freeze of exactly the same keys. Needs the permission `freeze`.
+        async fn freeze(
+            &self,
+            request: tonic::Request<super::FreezeRequest>,
+        ) -> std::result::Result<tonic::Response<super::FreezeResponse>, tonic::Status>;
+        /// Ends a freeze. Needs the permission `freeze`.
+        async fn thaw(
+            &self,
+            request: tonic::Request<super::ThawRequest>,
+        ) -> std::result::Result<tonic::Response<super::ThawResponse>, tonic::Status>;
+        /// Lists the freezes that concern the keys with a prefix. Needs the permission `inspect`.
+        async fn list_freezes(
+            &self,
+            request: tonic::Request<super::ListFreezesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListFreezesResponse>,
+            tonic::Status,
+        >;
+        /// Defines the members of a key, or their number. Holders keep their locks, and members that stay keep their state. Needs the permission
+        /// `pool`.
+        async fn set_pool(
+            &self,
+            request: tonic::Request<super::SetPoolRequest>,
+        ) -> std::result::Result<tonic::Response<super::SetPoolResponse>, tonic::Status>;
+        /// Takes a member out of its pool, so that it gets no further holder, or puts it back. Needs the permission `pool`.
+        async fn set_member(
+            &self,
+            request: tonic::Request<super::SetMemberRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SetMemberResponse>,
+            tonic::Status,
+        >;
+        /// Removes the pool of a key, if nobody holds or waits for its permits. Needs the permission `pool`.
+        async fn remove_pool(
+            &self,
+            request: tonic::Request<super::RemovePoolRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RemovePoolResponse>,
+            tonic::Status,
+        >;
+        /// Returns a pool with its members. Needs the permission `inspect`.
+        async fn get_pool(
+            &self,
+            request: tonic::Request<super::GetPoolRequest>,
+        ) -> std::result::Result<tonic::Response<super::GetPoolResponse>, tonic::Status>;
+        /// Lists the pools of the keys with a prefix. Needs the permission `inspect`.
+        async fn list_pools(
+            &self,
+            request: tonic::Request<super::ListPoolsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListPoolsResponse>,
+            tonic::Status,
+        >;
+        /// Moves a waiting ticket to the front of its queue, and past all freezes. It still waits for the holders. Needs the permission `promote`.
+        async fn promote(
+            &self,
+            request: tonic::Request<super::PromoteRequest>,
+        ) -> std::result::Result<tonic::Response<super::PromoteResponse>, tonic::Status>;
+    }
+    /// Controls which requests are granted, with freezes, pools and promotions. The server offers it like OperatorService, with the same rules
+    /// for tokens and the audit log. All changes are stored, and it is safe to repeat each call.
+    #[derive(Debug)]
+    pub struct ControlServiceServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> ControlServiceServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for ControlServiceServer<T>
+    where
+        T: ControlService,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/ticketlock.v1.ControlService/Freeze" => {
+                    #[allow(non_camel_case_types)]
+                    struct FreezeSvc<T: ControlService>(pub Arc<T>);
+                    impl<
+                        T: ControlService,
+                    > tonic::server::UnaryService<super::FreezeRequest>
+                    for FreezeSvc<T> {
+                        type Response = super::FreezeResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::FreezeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ControlService>::freeze(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = FreezeSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/ticketlock.v1.ControlService/Thaw" => {
+                    #[allow(non_camel_case_types)]
+                    struct ThawSvc<T: ControlService>(pub Arc<T>);
+                    impl<
+                        T: ControlService,
+                    > tonic::server::UnaryService<super::ThawRequest> for ThawSvc<T> {
+                        type Response = super::ThawResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ThawRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ControlService>::thaw(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ThawSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/ticketlock.v1.ControlService/ListFreezes" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListFreezesSvc<T: ControlService>(pub Arc<T>);
+                    impl<
+                        T: ControlService,
+                    > tonic::server::UnaryService<super::ListFreezesRequest>
+                    for ListFreezesSvc<T> {
+                        type Response = super::ListFreezesResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListFreezesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ControlService>::list_freezes(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListFreezesSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/ticketlock.v1.ControlService/SetPool" => {
+                    #[allow(non_camel_case_types)]
+                    struct SetPoolSvc<T: ControlService>(pub Arc<T>);
+                    impl<
+                        T: ControlService,
+                    > tonic::server::UnaryService<super::SetPoolRequest>
+                    for SetPoolSvc<T> {
+                        type Response = super::SetPoolResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SetPoolRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ControlService>::set_pool(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SetPoolSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/ticketlock.v1.ControlService/SetMember" => {
+                    #[allow(non_camel_case_types)]
+                    struct SetMemberSvc<T: ControlService>(pub Arc<T>);
+                    impl<
+                        T: ControlService,
+                    > tonic::server::UnaryService<super::SetMemberRequest>
+                    for SetMemberSvc<T> {
+                        type Response = super::SetMemberResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SetMemberRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ControlService>::set_member(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SetMemberSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/ticketlock.v1.ControlService/RemovePool" => {
+                    #[allow(non_camel_case_types)]
+                    struct RemovePoolSvc<T: ControlService>(pub Arc<T>);
+                    impl<
+                        T: ControlService,
+                    > tonic::server::UnaryService<super::RemovePoolRequest>
+                    for RemovePoolSvc<T> {
+                        type Response = super::RemovePoolResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RemovePoolRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ControlService>::remove_pool(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RemovePoolSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/ticketlock.v1.ControlService/GetPool" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetPoolSvc<T: ControlService>(pub Arc<T>);
+                    impl<
+                        T: ControlService,
+                    > tonic::server::UnaryService<super::GetPoolRequest>
+                    for GetPoolSvc<T> {
+                        type Response = super::GetPoolResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetPoolRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ControlService>::get_pool(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetPoolSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/ticketlock.v1.ControlService/ListPools" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListPoolsSvc<T: ControlService>(pub Arc<T>);
+                    impl<
+                        T: ControlService,
+                    > tonic::server::UnaryService<super::ListPoolsRequest>
+                    for ListPoolsSvc<T> {
+                        type Response = super::ListPoolsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListPoolsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ControlService>::list_pools(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListPoolsSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/ticketlock.v1.ControlService/Promote" => {
+                    #[allow(non_camel_case_types)]
+                    struct PromoteSvc<T: ControlService>(pub Arc<T>);
+                    impl<
+                        T: ControlService,
+                    > tonic::server::UnaryService<super::PromoteRequest>
+                    for PromoteSvc<T> {
+                        type Response = super::PromoteResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::PromoteRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ControlService>::promote(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = PromoteSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for ControlServiceServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "ticketlock.v1.ControlService";
+    impl<T> tonic::server::NamedService for ControlServiceServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }

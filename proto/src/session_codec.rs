@@ -235,6 +235,9 @@ pub(crate) fn encode_response(response: &mut SessionResponse) -> Vec<u8> {
 
 fn encode_event<'a>(fields: &'a mut Fields, event: &SessionEvent) -> &'a mut Fields {
     fields.number(1, event.id).number(2, event.as_of);
+    if let Some(details) = &event.wait_details {
+        fields.message(16, |it| it.merge(&**details));
+    }
     match &event.event {
         Some(Event::Granted(granted)) => fields.message(4, |it| encode_grant(it, granted)),
         Some(Event::Unlocked(Unlocked {})) => fields.message(10, |it| it),
@@ -264,6 +267,7 @@ fn encode_grant<'a>(fields: &'a mut Fields, granted: &Granted) -> &'a mut Fields
         ref previous_outcome,
         max_hold_left,
         slot,
+        ref member,
     } = granted;
     fields.number(1, ticket).number(2, fencing_token);
     fields.number(3, lowest_valid).duration(4, ttl);
@@ -271,7 +275,7 @@ fn encode_grant<'a>(fields: &'a mut Fields, granted: &Granted) -> &'a mut Fields
     if let Some(Outcome { status, note }) = previous_outcome {
         fields.message(7, |it| it.signed(1, *status).text(2, note));
     }
-    fields.duration(8, max_hold_left).optional(9, slot)
+    fields.duration(8, max_hold_left).optional(9, slot).text(10, member)
 }
 
 #[cfg(test)]
@@ -344,6 +348,7 @@ mod tests {
                 previous_outcome,
                 max_hold_left: duration(0),
                 slot: Some(0),
+                member: note.into(),
             };
             let unlock = UnlockResponse {
                 result: status,
@@ -356,7 +361,12 @@ mod tests {
             ];
             let events = events
                 .map(Some)
-                .map(|event| SessionEvent { id, as_of: id, event })
+                .map(|event| SessionEvent {
+                    id,
+                    as_of: id,
+                    event,
+                    wait_details: (id == 0).then(Box::default),
+                })
                 .into();
             let bytes = SessionResponse {
                 seen: 2,

@@ -89,11 +89,11 @@ fn check_rules(rules: &[Spanned<Rule>], tokens: &HashMap<String, Token>, warn: i
         if identity == ANONYMOUS
             && allow
                 .iter()
-                .any(|it| matches!(it, Allowed::Revoke | Allowed::Cancel | Allowed::Hold))
+                .any(|it| !matches!(it, Allowed::Acquire | Allowed::Inspect | Allowed::Check))
         {
             warn(
                 rule,
-                "revoke, cancel and hold need a token, so this rule does not allow them",
+                "revoke, cancel, hold, freeze, pool and promote need a token, so this rule does not allow them",
             );
         }
         if prefix.contains('*') {

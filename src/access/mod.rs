@@ -42,16 +42,29 @@ pub(crate) enum Action {
     Revoke,
     Cancel,
     Hold,
+    Freeze,
+    Pool,
+    Promote,
 }
 
 impl Action {
-    pub(crate) const ALL: [Self; 3] = [Self::Revoke, Self::Cancel, Self::Hold];
+    pub(crate) const ALL: [Self; 6] = [
+        Self::Revoke,
+        Self::Cancel,
+        Self::Hold,
+        Self::Freeze,
+        Self::Pool,
+        Self::Promote,
+    ];
 
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Revoke => "revoke",
             Self::Cancel => "cancel",
             Self::Hold => "hold",
+            Self::Freeze => "freeze",
+            Self::Pool => "pool",
+            Self::Promote => "promote",
         }
     }
 }
@@ -66,6 +79,9 @@ enum Allowed {
     Revoke,
     Cancel,
     Hold,
+    Freeze,
+    Pool,
+    Promote,
 }
 
 impl From<Permission> for Allowed {
@@ -289,6 +305,9 @@ impl Caller {
             Action::Revoke => Allowed::Revoke,
             Action::Cancel => Allowed::Cancel,
             Action::Hold => Allowed::Hold,
+            Action::Freeze => Allowed::Freeze,
+            Action::Pool => Allowed::Pool,
+            Action::Promote => Allowed::Promote,
         };
         self.check_rules(allowed, prefix).map(|()| identity)
     }
@@ -306,7 +325,10 @@ impl Caller {
         if allowed.clone().any(|allowed| prefix.starts_with(allowed)) {
             return Ok(());
         }
-        let name = format!("{permission:?}").to_lowercase();
+        let name = match permission {
+            Allowed::Pool => "change the pool".to_owned(),
+            other => format!("{other:?}").to_lowercase(),
+        };
         let example = allowed
             .next()
             .map(|prefix| format!("; it is allowed for keys that start with {prefix:?}"));

@@ -21,7 +21,7 @@ use std::process::ExitCode;
 
 use ticketlock_client::{ConnectFailure, Error};
 
-use act::{by_number, drain, hold};
+use act::{by_number, drain, freeze, hold, pool};
 use args::Command;
 use args::connection::DEFAULT_ENDPOINT;
 use exit::block_on;
@@ -87,6 +87,11 @@ async fn run(command: Command, settings: Settings) -> anyhow::Result<ExitCode> {
         Command::Wait(wait) => wait::wait_until_free(wait).await,
         Command::Revoke(revoke) => by_number::revoke(revoke).await,
         Command::Cancel(cancel) => by_number::cancel(cancel).await,
+        Command::Promote(promote) => freeze::promote(promote).await,
+        Command::Freeze(args) => freeze::freeze(args).await,
+        Command::Thaw(thaw) => freeze::thaw(thaw).await,
+        Command::Freezes(list) => freeze::list(list).await,
+        Command::Pool(args) => pool::run(args).await,
         Command::Hold(hold) => hold::hold(hold).await,
         Command::Extend(extend) => hold::extend(extend).await,
         Command::Release(release) => hold::release(release).await,

@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, Write as _};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use clap::ValueEnum;
 use serde_json::{Value, json};
 pub use ticketlock::text::{printable, printable_json, shown_key};
-use ticketlock_client::{Holder, LockInfo, Mode, Outcome, PartitionScope, Waiter};
+use ticketlock_client::{
+    Freeze, FreezeScope, Holder, LockDetails, LockInfo, Mode, Outcome, PartitionScope, Promotion, Waiter,
+};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Format {
@@ -123,6 +125,29 @@ pub fn short_duration(duration: Duration) -> String {
     humantime::format_duration(rounded).to_string()
 }
 
+/// Formats a time of the wall clock as in RFC 3339.
+pub fn time_text(time: SystemTime) -> String {
+    humantime::format_rfc3339_seconds(time).to_string()
+}
+
+pub fn describe_freeze(Freeze { by, reason, until, .. }: &Freeze) -> String {
+    printable(&format!(
+        "frozen by {} until {}: {reason}",
+        or_operator(by),
+        time_text(*until)
+    ))
+}
+
+/// `who` is the promoted client.
+pub fn describe_promotion(Promotion { by, reason, .. }: &Promotion, who: &str) -> String {
+    printable(&format!("{} has promoted {who}: {reason}", or_operator(by)))
+}
+
+/// The API accepts calls without the name of their operator.
+pub fn or_operator(name: &str) -> &str {
+    if name.is_empty() { "an operator" } else { name }
+}
+
 pub fn mode_text(mode: Mode) -> String {
     match mode {
         Mode::Exclusive => "exclusive".to_owned(),
@@ -162,7 +187,7 @@ pub fn mode_json(mode: Mode) -> (&'static str, Option<u32>) {
     }
 }
 
-fn holder_json(it: &Holder) -> Value {
+pub fn holder_json(it: &Holder) -> Value {
     let (mode, permits) = mode_json(it.mode);
     json!({
         "owner": it.owner,
@@ -208,6 +233,28 @@ pub fn info_json(info: &LockInfo) -> Value {
         "lock_delay_token": info.lock_delay_token,
         "pending_outcome": info.pending_outcome.as_ref().map(outcome_json),
     })
+}
+
+/// As [`info_json`], with the freeze, the members and the promotions.
+pub fn detailed_info_json(info: &LockInfo, details: &LockDetails) -> Value {
+    let holders = info
+        .holders
+        .iter()
+        .map(|it| with_field(holder_json(it), "member", details.members.get(&it.ticket).cloned()));
+    let promotion =
+        |it: &Promotion| json!({ "ticket": it.ticket, "owner": it.owner, "by": it.by, "reason": it.reason });
+    let object = with_field(info_json(info), "holders", Some(Vec::from_iter(holders)));
+    let object = with_field(
+        object,
+        "promotions",
+        Some(Vec::from_iter(details.promotions.iter().map(promotion))),
+    );
+    with_field(object, "freeze", details.freeze.as_ref().map(freeze_json))
+}
+
+pub fn freeze_json(it: &Freeze) -> Value {
+    let is_exact = matches!(it.scope, FreezeScope::Key(_));
+    json!({ "prefix": it.scope.text(), "is_exact": is_exact, "by": it.by, "reason": it.reason, "until": time_text(it.until) })
 }
 
 pub fn outcome_json(outcome: &Outcome) -> Value {

@@ -29,7 +29,7 @@ use crate::telemetry::{RefusedCall, Rpc, Telemetry};
 const HEALTH_CHECKS: [&str; 2] = ["/grpc.health.v1.Health/Check", "/AWS.ALB/healthcheck"];
 
 const ACCEPTED_ENCODINGS: &str = "grpc-accept-encoding";
-const OPERATOR_CALLS: &str = "/ticketlock.v1.OperatorService/";
+const OPERATOR_CALLS: [&str; 2] = ["/ticketlock.v1.OperatorService/", "/ticketlock.v1.ControlService/"];
 
 /// Wraps services in an [`ObservedService`].
 #[derive(Clone)]
@@ -195,7 +195,8 @@ fn identify(access: Option<&Arc<Access>>, request: &http::Request<Body>, rpc: Rp
     let caller =
         access.authenticate(authorization.map(|value| str::from_utf8(value.as_bytes()).unwrap_or_default()))?;
     let path = request.uri().path();
-    if rpc == Rpc::Other && !path.starts_with(OPERATOR_CALLS) && !HEALTH_CHECKS.contains(&path) && !is_http_api(path) {
+    let is_for_operators = || OPERATOR_CALLS.iter().any(|it| path.starts_with(it));
+    if rpc == Rpc::Other && !is_for_operators() && !HEALTH_CHECKS.contains(&path) && !is_http_api(path) {
         let text = "this call is not allowed if the server has an access file";
         return Err(Failure::new(ErrorReason::PermissionDenied, text));
     }

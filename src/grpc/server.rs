@@ -5,7 +5,9 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ticketlock_core::control::POOL_TEXT_BYTES_MAX;
 use ticketlock_proto::v1::admin_service_server::AdminServiceServer;
+use ticketlock_proto::v1::control_service_server::ControlServiceServer;
 use ticketlock_proto::v1::lock_service_server::LockServiceServer;
 use ticketlock_proto::v1::operator_service_server::OperatorServiceServer;
 use tokio::net::TcpListener;
@@ -40,6 +42,8 @@ const HEALTH_INTERVAL: Duration = Duration::from_millis(500);
 const CLOSING_DIVISOR: u32 = 5;
 /// The only call of `LockService` on the socket for operators. With it, they check that the socket belongs to the server they mean.
 const SERVER_INFO_CALL: &str = "/ticketlock.v1.LockService/GetServerInfo";
+/// Bound: the size of a request that lists the members of a pool.
+const POOL_REQUEST_BYTES_MAX: usize = POOL_TEXT_BYTES_MAX + 64 * 1024;
 
 /// The reason why a server could not start or has stopped.
 #[derive(Debug, thiserror::Error)]
@@ -202,7 +206,7 @@ impl Server {
         if config.admin == AdminAccess::AllClients {
             routes = routes.add_service(admin.clone());
         }
-        let socket_routes = Routes::new(admin).add_service(local_operators).into_axum_router();
+        let socket_routes = local_operators.add_service(admin).into_axum_router();
         let socket_routes = socket_routes.route_service(SERVER_INFO_CALL, locks.clone());
         let serving_admins = async {
             let Some(socket) = admin_socket else { return };
@@ -307,10 +311,8 @@ impl Server {
         LockServiceServer::new(locks).max_decoding_message_size(self.service.config().limits.request_bytes_max)
     }
 
-    /// Returns `AdminService`, and `OperatorService` for the network and for the socket.
-    fn operator_calls(
-        &self,
-    ) -> Result<(AdminServiceServer<AdminApi>, [OperatorServiceServer<OperatorApi>; 2]), ServeError> {
+    /// Returns `AdminService`, and the other services of operators for the network and for the socket.
+    fn operator_calls(&self) -> Result<(AdminServiceServer<AdminApi>, [Routes; 2]), ServeError> {
         let (config, audit_log) = (self.service.config(), self.open_audit_log()?);
         let admin = Arc::new(AdminApi::new(
             self.service.clone(),
@@ -320,7 +322,10 @@ impl Server {
         let bytes_max = config.limits.request_bytes_max;
         let operators = [config.admin == AdminAccess::AllClients, true].map(|is_for_admins| {
             let admin = Arc::clone(&admin);
-            OperatorServiceServer::new(OperatorApi { admin, is_for_admins }).max_decoding_message_size(bytes_max)
+            let api = OperatorApi { admin, is_for_admins };
+            let control =
+                ControlServiceServer::new(api.clone()).max_decoding_message_size(bytes_max.max(POOL_REQUEST_BYTES_MAX));
+            Routes::new(OperatorServiceServer::new(api).max_decoding_message_size(bytes_max)).add_service(control)
         });
         Ok((
             AdminServiceServer::from_arc(admin).max_decoding_message_size(bytes_max),
@@ -333,7 +338,7 @@ impl Server {
         &self,
         health: &HealthReporter,
         locks: LockServiceServer<LockApi>,
-        operators: OperatorServiceServer<OperatorApi>,
+        operators: Routes,
     ) -> Result<Routes, ServeError> {
         let limits = &self.service.config().limits;
         let health = tonic_health::pb::health_server::HealthServer::new(
@@ -347,10 +352,8 @@ impl Server {
                 // No .proto file imports the types of the error details.
                 .register_encoded_file_descriptor_set(tonic_types::pb::FILE_DESCRIPTOR_SET)
         };
-        let mut routes = Routes::builder();
-        routes
+        let grpc = operators
             .add_service(locks)
-            .add_service(operators)
             .add_service(health)
             .add_service(
                 reflection()
@@ -362,7 +365,6 @@ impl Server {
                     .build_v1alpha()?
                     .max_decoding_message_size(limits.request_bytes_max),
             );
-        let grpc = routes.routes();
         let http = http_api::router(grpc.clone())?;
         let all = grpc.into_axum_router().merge(http);
         Ok(Routes::from(all.fallback(http_api::unknown_path)))

@@ -1,4 +1,4 @@
-//! The HTTP API: the calls of `LockService` and `OperatorService` with JSON, for programs without gRPC.
+//! The HTTP API: the calls of `LockService`, `OperatorService` and `ControlService` with JSON, for programs without gRPC.
 //!
 //! Each request is converted into a gRPC request to the same service. Validation, permissions and limits are therefore the same, and a new
 //! field works without changes here. The JSON format is that of Protocol Buffers, with the names of the `.proto` files.
@@ -38,7 +38,11 @@ use json::{convert_uuid, find_invalid, parse_body};
 pub(crate) use problem::HttpRefusal;
 use problem::Problem;
 
-const SERVICES: [&str; 2] = ["ticketlock.v1.LockService", "ticketlock.v1.OperatorService"];
+const SERVICES: [&str; 3] = [
+    "ticketlock.v1.LockService",
+    "ticketlock.v1.OperatorService",
+    "ticketlock.v1.ControlService",
+];
 /// Bound: the size of a request. The service has a smaller limit for the converted message.
 const BODY_BYTES_MAX: usize = 256 * 1024;
 
@@ -69,6 +73,15 @@ const ROUTES: &[Route] = &[
     Route::post("/v1/hold", "Hold"),
     Route::post("/v1/extend-hold", "ExtendHold"),
     Route::post("/v1/release-hold", "ReleaseHold"),
+    Route::post("/v1/freeze", "Freeze"),
+    Route::post("/v1/thaw", "Thaw"),
+    Route::get("/v1/freezes", "ListFreezes"),
+    Route::post("/v1/set-pool", "SetPool"),
+    Route::post("/v1/set-member", "SetMember"),
+    Route::post("/v1/remove-pool", "RemovePool"),
+    Route::get("/v1/pool", "GetPool"),
+    Route::get("/v1/pools", "ListPools"),
+    Route::post("/v1/promote", "Promote"),
 ];
 
 impl Route {

@@ -6,6 +6,7 @@
 //! | how a command is applied, committed and answered | `shard/` |
 //! | what a client sees of its locks | `streams/` |
 //! | locks that are taken by hand, and deadlines of operators | `manual`, `revokes` |
+//! | freezes, pools and promotions | `control/` |
 //! | the locks and runs that have ended | `history` |
 //! | how a prefix is moved to another partition | `partition` |
 //! | how a server stops | `shutdown` |
@@ -18,6 +19,7 @@
 //! client while it holds a lock.
 
 mod context;
+pub(crate) mod control;
 mod history;
 mod manual;
 mod partition;
@@ -33,7 +35,7 @@ use std::time::Duration;
 use arc_swap::Guard;
 use ticketlock_core::command::{ForceReply, LockRequest, Renew, Reply, TryReply, Unlock, UnlockReply};
 use ticketlock_core::options::WithOptions;
-use ticketlock_core::output::{KeyView, Obstacle, TokenView};
+use ticketlock_core::output::{EffectDetails, KeyView, Obstacle, TokenView};
 use ticketlock_core::shard::Totals;
 use ticketlock_core::sharding::ShardCount;
 use ticketlock_core::types::{RefusedReason, TicketId, Time, Token};
@@ -118,7 +120,9 @@ impl Service {
             boot_id,
             drain_requested: Arc::default(),
         };
+        context.spawn(service.clone().keep_freezes_equal());
         if context.store.partition().is_some() {
+            context.spawn(service.clone().follow_definitions());
             context.spawn(service.clone().follow_assignment());
             context.spawn(service.clone().follow_run_transfers());
         }
@@ -147,22 +151,15 @@ impl Service {
 
     /// Acquires the lock if that is possible at once. Otherwise the reply contains the obstacle, for example the holder.
     pub async fn try_lock(&self, request: LockRequest) -> Result<TryReply, ServiceError> {
-        self.try_lock_with_options(request.into()).await
+        Ok(self.try_lock_with_options(request.into()).await?.0)
     }
 
     pub(crate) async fn try_lock_with_options(
         &self,
         mut request: WithOptions<LockRequest>,
-    ) -> Result<TryReply, ServiceError> {
+    ) -> Result<(TryReply, Option<EffectDetails>), ServiceError> {
         request.stream = None;
-        let shard = self.shards.for_key(&request.spec.key);
-        match shard
-            .call_and_wait(request.map(|it| Command::TryLock(Box::new(it))))
-            .await?
-        {
-            Reply::TryLock(reply) => reply.map_err(ServiceError::Refused),
-            _ => Err(ServiceError::Bug),
-        }
+        self.shards.for_key(&request.spec.key).try_lock(&request).await
     }
 
     /// Unlocks a key or cancels a waiting request.
@@ -266,10 +263,7 @@ impl Service {
         reserved: usize,
         read: impl FnOnce(&Rules, Time) -> T,
     ) -> Result<T, ServiceError> {
-        let (sender, value) = oneshot::channel();
-        let reply = |result| drop(sender.send(result));
-        self.shards.for_key(key).read_for_client(reserved, read, reply);
-        value.await.unwrap_or(Err(ServiceError::StoreUnavailable))
+        self.shards.for_key(key).read_and_wait(reserved, read).await
     }
 
     /// Calls `read` with the number and the state of each shard. The shards wait for their commits at the same time.
@@ -331,7 +325,7 @@ impl Service {
         key: &str,
         is_visible: impl Fn(&str) -> bool,
     ) -> Result<Explanation, ServiceError> {
-        shard::explain(&self.shards, key, is_visible).await
+        Ok(self.explain_with_details(key, is_visible).await?.0)
     }
 
     /// Watches keys that begin with `prefix`: first a snapshot of each shard, then its changes.

@@ -6,17 +6,18 @@ use std::time::Duration;
 
 use ticketlock_core::job::Run;
 use ticketlock_core::partition::{Assignment, PrefixOwner};
+use ticketlock_core::record::Extra;
 
 use super::context::error::PREFIX_MOVING;
 use super::{Service, ServiceError};
 use crate::store::journal::{AssignmentVersion, DriverError, Partition};
 
 /// The interval at which the active server reads the assignment.
-const READ_INTERVAL: Duration = Duration::from_millis(400);
+pub(super) const READ_INTERVAL: Duration = Duration::from_millis(400);
 /// Bound: runs that are copied in one step.
 const RUNS_AT_ONCE: usize = 128;
 
-type AnyError = Box<dyn std::error::Error + Send + Sync>;
+pub(super) type AnyError = Box<dyn std::error::Error + Send + Sync>;
 
 impl Service {
     pub(super) async fn follow_assignment(self) {
@@ -88,7 +89,11 @@ impl Service {
             next.run_transfers
                 .extract_if(.., |it| it.to == own && it.from == first.from),
         );
-        let mut runs = partition.runs_of(&first.from).await?;
+        let extras = partition.extras_of(&first.from).await?.into_iter();
+        let mut runs = Vec::from_iter(extras.filter_map(|it| match it {
+            Extra::PutRun(run) => Some(run),
+            _ => None,
+        }));
         runs.retain(|run| {
             next.owns(own, &run.spec.key) && ending.iter().any(|it| run.spec.key.starts_with(&it.prefix))
         });

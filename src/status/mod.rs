@@ -9,11 +9,13 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use ticketlock_core::command::Refusal;
+use ticketlock_core::control::{POOL_TEXT_BYTES_MAX, PoolRefusal};
 use tonic::Status;
 use tonic::metadata::MetadataValue;
 use tonic_types::{ErrorDetails, StatusExt};
 
 use crate::service::ServiceError;
+use crate::service::control::{ControlError, FREEZES_MAX, MEMBERS_TOTAL_MAX, POOLS_MAX};
 
 pub use reason::ErrorReason;
 pub(crate) use reason::Reason;
@@ -97,9 +99,9 @@ impl ApiError {
         error
     }
 
-    /// Changes the reason of an error about `once` or `sequence`.
-    pub(crate) fn invalid_job(failure: Failure) -> Self {
-        let mut error = Self::later(Reason::InvalidJob, failure.message);
+    /// Gives an error a reason that is not one of [`ErrorReason`].
+    pub(crate) fn with_reason(reason: Reason, failure: Failure) -> Self {
+        let mut error = Self::later(reason, failure.message);
         error.metadata.extend(failure.metadata);
         error
     }
@@ -197,6 +199,36 @@ impl From<ServiceError> for Failure {
     }
 }
 
+impl From<ControlError> for Failure {
+    fn from(error: ControlError) -> Self {
+        let (reason, message) = match error {
+            ControlError::Service(error) => return error.into(),
+            ControlError::Pool(PoolRefusal::InUse) => (
+                Reason::PoolInUse,
+                "the pool is in use, so it can neither be removed nor change between names and a capacity. Try again when nobody \
+                 holds or waits for its permits"
+                    .to_owned(),
+            ),
+            ControlError::Pool(_) => (
+                Reason::InvalidPool,
+                format!(
+                    "the names of the members, and the reasons of those that are out, would exceed {POOL_TEXT_BYTES_MAX} bytes; use \
+                     shorter ones"
+                ),
+            ),
+            ControlError::TooManyFreezes => (
+                Reason::TooManyDefinitions,
+                format!("the limit of {FREEZES_MAX} freezes is reached; thaw some, or freeze their common prefix"),
+            ),
+            ControlError::TooManyPools => (
+                Reason::TooManyDefinitions,
+                format!("the limit of {POOLS_MAX} pools with {MEMBERS_TOTAL_MAX} members in all is reached; remove or shrink some"),
+            ),
+        };
+        ApiError::later(reason, message).into()
+    }
+}
+
 fn limit_reached(name: &str, limit: u64) -> ApiError {
     match Reason::from_name(name).unwrap_or(ErrorReason::Overloaded.into()) {
         Reason::PrefixMoving => {
@@ -223,10 +255,15 @@ impl From<Refusal> for Failure {
                 "the owner already holds the key, and same_owner is REFUSE",
             )
             .with("fencing_token", token),
+            Refusal::CapacityMismatch { capacity: 0 } => Self::field(
+                ErrorReason::InvalidPermits,
+                "capacity",
+                "0 or missing, and the key has no pool. State a capacity of at least 1, or define one with `ticketlock pool set`",
+            ),
             Refusal::CapacityMismatch { capacity } => Self::new(
                 ErrorReason::CapacityMismatch,
-                format!("capacity: the key is in use with another capacity, so it must be {capacity}. It can change when nobody holds the key or waits for it; \
-                     during a deployment, give the new version a new key, such as KEY/v2 (both capacities apply until the old jobs end)"),
+                format!("capacity: the key has the capacity {capacity}, which this request does not match. To change it while the key is in use, \
+                     define a pool with `ticketlock pool set KEY --capacity N`, and leave the capacity out of the requests"),
             )
             .with("capacity", capacity),
             Refusal::ModeMismatch => Self::new(

@@ -121,6 +121,9 @@ reasons! {
         WrongPartition, "WRONG_PARTITION", FailedPrecondition, InvalidKey;
         PrefixMoving, "PREFIX_MOVING", ResourceExhausted, ShardBusy;
         InvalidJob, "INVALID_JOB", InvalidArgument, InvalidMode;
+        InvalidPool, "INVALID_POOL", InvalidArgument, InvalidItems;
+        PoolInUse, "POOL_IN_USE", FailedPrecondition, CapacityMismatch;
+        TooManyDefinitions, "TOO_MANY_DEFINITIONS", ResourceExhausted, Overloaded;
         RulesChanged, "RULES_CHANGED", Unavailable, StoreUnavailable;
     }
 }

@@ -125,11 +125,15 @@ impl Store for MemoryStore {
         true
     }
 
+    fn keeps_definitions(&self) -> bool {
+        true
+    }
+
     fn take_extras(&self, shard: u32) -> Option<ShardExtras> {
         let (records, mut extras) = (&self.shard(shard).ok()?.lock().records, ShardExtras::default());
         let tickets = records.ticket_tags();
         let tickets = tickets.filter_map(|(ticket, it)| Some((ticket, it.as_deref()?.clone())));
-        (extras.tickets, extras.runs) = (tickets.collect(), records.runs().cloned().collect());
+        (extras.tickets, extras.records) = (tickets.collect(), records.extras().cloned().collect());
         Some(extras)
     }
 

@@ -62,6 +62,12 @@ pub trait Store: Send + Sync + 'static {
         options.fit_into_records()
     }
 
+    /// True if the store keeps all extras of [`commit_with_extras`](Self::commit_with_extras). Otherwise the server refuses freezes, pools
+    /// and promotions.
+    fn keeps_definitions(&self) -> bool {
+        false
+    }
+
     /// Returns what the metrics show about the store.
     fn usage(&self) -> StoreUsage {
         StoreUsage::default()

@@ -5,7 +5,6 @@ use std::hash::Hash;
 use std::sync::Arc;
 
 use foldhash::fast::FixedState;
-use ticketlock_core::job::Run;
 use ticketlock_core::record::{
     Change, DelayRecord, EndRecord, Extra, OutcomeRecord, Records, TicketExtras, TicketRecord,
 };
@@ -33,7 +32,10 @@ pub(super) struct ShardRecords<Tag> {
     ends: BTreeMap<u64, Tagged<EndRecord, Tag>>,
     outcomes: BTreeMap<Arc<str>, Tagged<OutcomeRecord, Tag>>,
     delays: BTreeMap<Token, Tagged<DelayRecord, Tag>>,
-    runs: BTreeMap<u64, Tagged<Arc<Run>, Tag>>,
+    /// The extras with a record of their own, by its number.
+    extras: BTreeMap<u64, Tagged<Extra, Tag>>,
+    /// The number of freezes and pools among them.
+    definitions: usize,
     /// The latest tickets that have ended, in their order.
     past: VecDeque<PastTicket>,
 }
@@ -46,7 +48,7 @@ pub(super) enum RecordKey {
     End(u64),
     Outcome(Arc<str>),
     Delay(Token),
-    Run(u64),
+    Extra(u64),
 }
 
 /// A change of one record.
@@ -73,7 +75,8 @@ impl<Tag: Clone + Default> ShardRecords<Tag> {
             ends: BTreeMap::new(),
             outcomes: BTreeMap::new(),
             delays: BTreeMap::new(),
-            runs: BTreeMap::new(),
+            extras: BTreeMap::new(),
+            definitions: 0,
             past: VecDeque::new(),
         }
     }
@@ -109,20 +112,26 @@ impl<Tag: Clone + Default> ShardRecords<Tag> {
         self.delays.values().map(|it| (&it.record, &it.tag))
     }
 
-    pub(super) fn runs(&self) -> impl Iterator<Item = &Arc<Run>> {
-        self.runs.values().map(|it| &it.record)
+    pub(super) fn extras(&self) -> impl Iterator<Item = &Extra> {
+        self.extras.values().map(|it| &it.record)
     }
 
-    pub(super) fn apply_extra(&mut self, extra: Extra, tag: Tag) -> Applied<Tag> {
-        match extra {
-            Extra::PutRun(record) => {
-                let key = record.number;
-                let earlier = self.runs.insert(key, Tagged { record, tag });
-                (Some(RecordKey::Run(key)), earlier.map(|it| it.tag))
-            }
-            Extra::DeleteRun(number) => (None, self.runs.remove(&number).map(|it| it.tag)),
-            _ => unreachable!("{extra:?} has no record of its own"),
-        }
+    pub(super) fn has_definitions(&self) -> bool {
+        self.definitions > 0
+    }
+
+    pub(super) fn apply_extra(&mut self, record: Extra, tag: Tag) -> Applied<Tag> {
+        self.definitions += usize::from(record.is_definition());
+        let (key, earlier) = match (record.inserted_number(), record) {
+            (Some(key), record) => (
+                Some(RecordKey::Extra(key)),
+                self.extras.insert(key, Tagged { record, tag }),
+            ),
+            (None, Extra::Delete(number)) => (None, self.extras.remove(&number)),
+            (None, extra) => unreachable!("{extra:?} has no record of its own"),
+        };
+        self.definitions -= usize::from(earlier.as_ref().is_some_and(|it| it.record.is_definition()));
+        (key, earlier.map(|it| it.tag))
     }
 
     pub(super) fn ticket_tags(&self) -> impl Iterator<Item = (TicketId, &Tag)> {
@@ -190,9 +199,9 @@ impl<Tag: Clone + Default> ShardRecords<Tag> {
     /// Returns the tag of a record, and the change that writes it again.
     pub(super) fn get(&self, key: &RecordKey) -> Option<(&Tag, RecordChange)> {
         let (tag, change) = match key {
-            RecordKey::Run(key) => {
-                let it = self.runs.get(key)?;
-                return Some((&it.tag, RecordChange::Extra(Extra::PutRun(Arc::clone(&it.record)))));
+            RecordKey::Extra(key) => {
+                let it = self.extras.get(key)?;
+                return Some((&it.tag, RecordChange::Extra(it.record.clone())));
             }
             RecordKey::Mark => (&self.mark.tag, Change::Mark(self.mark.record)),
             RecordKey::Ticket(key) => {
@@ -227,7 +236,7 @@ impl<Tag: Clone + Default> ShardRecords<Tag> {
             .chain(self.ends.keys().copied().map(RecordKey::End))
             .chain(self.outcomes.keys().cloned().map(RecordKey::Outcome))
             .chain(self.delays.keys().copied().map(RecordKey::Delay))
-            .chain(self.runs.keys().copied().map(RecordKey::Run))
+            .chain(self.extras.keys().copied().map(RecordKey::Extra))
     }
 
     /// Returns a copy of all records, for the recovery of the shard.

@@ -4,6 +4,7 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 
+use ticketlock_core::control::Notice;
 use ticketlock_core::job::Job;
 use ticketlock_core::record::{Change, EndReason, Extra, Records, TicketEnd};
 use ticketlock_core::types::{LockSpec, LostReason, TicketId, Token};
@@ -193,12 +194,20 @@ pub fn change_bytes(change: &Change) -> usize {
 /// As [`change_bytes`].
 pub(crate) fn extra_bytes(extra: &Extra) -> usize {
     let job_bytes = |job: &Job| job.once.as_deref().map_or(0, str::len);
+    let notice_bytes = |notice: &Notice| notice.by.len() + notice.reason.len();
     let text = match extra {
         Extra::Ticket(it) => {
             let revoke = it.revoke.as_ref().map_or(0, |it| it.by.len() + it.message.len());
-            revoke + it.job.as_deref().map_or(0, job_bytes)
+            let promotion = it
+                .promotion
+                .as_ref()
+                .map_or(0, |it| it.key.len() + it.owner.len() + notice_bytes(&it.notice));
+            revoke + promotion + it.job.as_deref().map_or(0, job_bytes)
         }
         Extra::PutRun(run) => spec_bytes(&run.spec) + job_bytes(&run.job) + end_bytes(&run.end),
+        Extra::PutFreeze(_, it) => it.scope.prefix.len() + notice_bytes(&it.notice),
+        Extra::PutPool(_, it) => it.key.len() + notice_bytes(&it.notice) + it.text_bytes() + 24 * it.members.len(),
+        Extra::PutRelease(_, it) => it.key.len(),
         _ => 0,
     };
     RECORD_OVERHEAD + text

@@ -44,3 +44,5 @@ pub use real::{
 };
 
 pub use std::sync::atomic::Ordering;
+// It never blocks a thread, so it also works with the checker.
+pub(crate) use tokio::sync::Mutex as AsyncMutex;

@@ -5,6 +5,7 @@
 
 mod access;
 mod admin_socket;
+mod control;
 mod deadlock;
 mod errors;
 mod headers;

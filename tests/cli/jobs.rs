@@ -12,13 +12,13 @@ use test_support::cli_server::{ServerProcess, exit_code};
 
 /// Runs a command whose arguments contain no spaces. Returns all its output.
 #[track_caller]
-fn check(server: &ServerProcess, line: &str, status: i32) -> String {
+pub fn check(server: &ServerProcess, line: &str, status: i32) -> String {
     let output = server.run(&Vec::from_iter(line.split(' ')));
     assert_eq!(exit_code(&output), status, "{line}: {output:?}");
     String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
 }
 
-fn show(server: &ServerProcess, key: &str) -> Value {
+pub fn show(server: &ServerProcess, key: &str) -> Value {
     serde_json::from_str(&check(server, &format!("show {key} -o json"), 0)).expect("JSON")
 }
 

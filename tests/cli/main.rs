@@ -9,6 +9,7 @@ mod jobs;
 mod lock;
 mod logs;
 mod options;
+mod pools;
 mod restart;
 mod revoke;
 mod store;

@@ -127,6 +127,41 @@ fn runs_follow_their_keys() {
     }
 }
 
+/// They also pass a partition without a server, and an earlier owner does not bring back what was removed since.
+#[test]
+fn freezes_and_pools_follow_their_keys() {
+    for kind in [DatabaseKind::Postgres, DatabaseKind::Etcd] {
+        let database = Database::start(kind, None);
+        let it = Installation::new(&database, kind, "it");
+        let [default, second, third] = ["default", "second", "third"].map(|name| it.serve(name));
+        ask(&default, "pool set ci/staging --members a,b", 0);
+        ask(&default, "pool take-out ci/staging a --reason broken", 0);
+        ask(&default, "freeze ci --for 1h --reason release", 0);
+        drop(second);
+        it.run("move ci/ second", 0);
+        drop(default);
+        it.run("move ci/ third", 0);
+        wait_for("the copy", || {
+            third.run(&["pool", "show", "ci/staging"]).status.success()
+        });
+        assert!(ask(&third, "lock ci/new --no-wait true", 75).contains("release"));
+        ask(&third, "thaw ci/", 0);
+        assert_eq!(
+            ask(&third, "lock ci/staging --permits 1 printenv TICKETLOCK_MEMBER", 0),
+            "b\n"
+        );
+        ask(&third, "pool remove ci/staging", 0);
+        let default = it.serve("default");
+        assert!(ask(&default, "freeze c --for 1h --reason x", 0).contains("NOT frozen"));
+        ["thaw c", "thaw ci"]
+            .into_iter()
+            .for_each(|line| drop(ask(&default, line, 0)));
+        it.run("move ci/ default", 0);
+        ask(&default, "lock ci/staging --wait 60s true", 0);
+        ask(&default, "pool show ci/staging", 75);
+    }
+}
+
 #[test]
 fn a_lost_assignment_is_only_created_on_request() {
     let database = Database::start(DatabaseKind::Postgres, None);

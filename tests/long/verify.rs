@@ -13,7 +13,7 @@ use test_support::cli_server::{ServerProcess, exit_code};
 /// Starts `ticketlock verify` with this seed. It runs until [`stop_verify`].
 fn start_verify(server: &ServerProcess, seed: &str) -> Child {
     let mut command = server.command(&["verify", "--against", &server.endpoint, "--for", "10h", "--seed", seed]);
-    command.args(["--ttl", "1s", "-o", "json"]);
+    command.args(["--ttl", "1s", "--as-operator", "-o", "json"]);
     command
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())

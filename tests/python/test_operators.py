@@ -82,3 +82,30 @@ class OperatorsTest(unittest.TestCase):
             self.run_command(*arguments, token=ops)
             self.assertRegex(audit.read_text(), f'(?=.*"identity":"ops").*test of {action[0]}')
         self.assertIn("nothing was changed", self.run_command("release", "deploy/web", "--reason", "x", token=ops, status=75))
+
+    def test_freezes_pools_and_promotions_need_permissions_of_their_own(self) -> None:
+        access, audit = self.folder / "access.toml", self.folder / "audit.log"
+        ops, earlier = (self.run_command("new-token", name, "--access", access) for name in ["ops", "earlier"])
+        with access.open("a") as file:
+            file.write('[[rule]]\nidentity = "*"\nallow = ["acquire", "inspect", "check", "revoke", "cancel", "hold"]\n')
+            file.write('[[rule]]\nidentity = "ops"\nprefix = "deploy/"\nallow = ["freeze", "pool", "promote"]\n')
+        self.start_on_another_machine("--access", str(access), "--audit-log", str(audit))
+
+        def act(*action: object) -> None:
+            reason = f"test of {action[0]} {action[1]}"
+            self.assertIn("may not", self.run_command(*action, "--reason", reason, token=earlier, status=77))
+            self.run_command(*action, "--reason", reason, token=ops)
+            self.assertRegex(audit.read_text(), f'(?=.*"identity":"ops").*{reason}')
+
+        for wider in ["deploy", "--all"]:
+            self.assertIn("may not", self.run_command("freeze", wider, "--for", "1h", "--reason", "x", token=ops, status=77))
+        act("freeze", "deploy/", "--for", "1h")
+        waiter = Child(*self.program, "lock", "deploy/web", "--", "echo", "deployed", env={**self.environment, "TICKETLOCK_TOKEN": earlier})
+        self.enterContext(waiter).expect("test of freeze")
+        act("promote", "deploy/web", "--ticket", self.show("deploy/web", earlier)["waiters"][0]["ticket"])
+        waiter.expect("deployed")
+        act("thaw", "deploy/")
+        act("pool", "set", "deploy/staging", "--members", "a,b")
+        act("pool", "take-out", "deploy/staging", "a")
+        act("pool", "put-back", "deploy/staging", "a")
+        act("pool", "remove", "deploy/staging")

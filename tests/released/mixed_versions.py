@@ -104,6 +104,14 @@ class MixedVersionsTest(unittest.TestCase):
                     self.assertEqual((done.returncode, "too old" in done.stderr), (status, status != 0), done.stderr)
                 self.assertEqual(run(PRESENT, "lock", "job", "true", env=server.environment).returncode, 0)
 
+    def test_the_release_refuses_freezes_and_pools_until_they_are_removed(self) -> None:
+        for change, removal in [("freeze a --for 1h --reason test", "thaw a"), ("pool set a --capacity 2", "pool remove a")]:
+            for line, is_readable in [(change, False), (removal, True)]:
+                with Server(PRESENT, f"file:{self.folder}") as server:
+                    output_of(PRESENT, *line.split(), env=server.environment)
+                done = run(self.old, "inspect", f"file:{self.folder}")
+                self.assertEqual((done.returncode == 0, "format 3" in done.stderr), (is_readable, not is_readable), done.stderr)
+
     def test_the_release_opens_a_directory_of_this_version(self) -> None:
         stored_locks.write(PRESENT, self.folder)
         output_of("tar", "-xf", "killed.tar.gz", cwd=self.folder)

@@ -10,6 +10,7 @@ use ticketlock_proto::v1::session_event::Event;
 
 use super::state::{LockEntry, LockObserver, PendingCall, Phase, SessionState, ids_in_order};
 use super::unlocks::PendingUnlock;
+use crate::control_types::WaitDetails;
 use crate::error::Recovery;
 use crate::lock_options::OnQueued;
 use crate::lock_status::Grant;
@@ -22,22 +23,24 @@ const FIRST_RENEWAL_PAUSE: Duration = Duration::from_millis(2);
 /// The pause before a retry, unless the server requests another one.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// Callbacks of callers with their arguments. The session calls them after it has released the state.
-pub(super) type QueuedCallbacks = Vec<(OnQueued, Queued)>;
+/// The callback of a caller with its arguments. The session calls it after it has released the state.
+pub(super) type QueuedCallback = (OnQueued, Queued, WaitDetails);
 
 impl<C: LockObserver> SessionState<C> {
     /// Handles a message of the current stream. Returns callbacks to call after the state is released.
     #[must_use]
-    pub(super) fn on_message(&mut self, mut message: v1::SessionResponse, now: Duration) -> QueuedCallbacks {
-        let mut callbacks = QueuedCallbacks::new();
+    pub(super) fn on_message(&mut self, mut message: v1::SessionResponse, now: Duration) -> Vec<QueuedCallback> {
+        let mut callbacks = Vec::new();
         self.last_received = message.number;
         self.unanswered_since = None;
         if let Some(welcome) = message.welcome {
             self.on_welcome(welcome);
         }
         for event in message.events.drain(..) {
-            if let Some(content) = event.event {
-                self.on_event(event.id, event.as_of, content, now, &mut callbacks);
+            match event.event {
+                Some(Event::Queued(wire)) => callbacks.extend(self.on_queued(event.id, wire, event.wait_details, now)),
+                Some(content) => self.on_event(event.id, event.as_of, content, now),
+                None => {}
             }
         }
         reuse_events(message.events);
@@ -98,9 +101,8 @@ impl<C: LockObserver> SessionState<C> {
         }
     }
 
-    fn on_event(&mut self, id: u64, as_of: u64, event: Event, now: Duration, callbacks: &mut QueuedCallbacks) {
+    fn on_event(&mut self, id: u64, as_of: u64, event: Event, now: Duration) {
         match event {
-            Event::Queued(wire) => self.on_queued(id, wire, now, callbacks),
             Event::Granted(wire) => self.on_granted(id, as_of, wire, now),
             Event::Contended(wire) => {
                 if let Some(entry) = self.locks.get_mut(&id) {
@@ -134,21 +136,27 @@ impl<C: LockObserver> SessionState<C> {
         }
     }
 
-    fn on_queued(&mut self, id: u64, wire: v1::Queued, now: Duration, callbacks: &mut QueuedCallbacks) {
-        let Some(entry) = self.locks.get_mut(&id) else { return };
+    fn on_queued(
+        &mut self,
+        id: u64,
+        wire: v1::Queued,
+        details: Option<Box<v1::WaitDetails>>,
+        now: Duration,
+    ) -> Option<QueuedCallback> {
+        let entry = self.locks.get_mut(&id)?;
         if !entry.is_unanswered && !entry.is_unlocking {
             // The grant was withdrawn while the stream was lost, but the caller already has a guard.
             self.abandon(id, now);
-            return self.report_loss(id, LostReason::NotAcked);
+            self.report_loss(id, LostReason::NotAcked);
+            return None;
         }
         if entry.status.is_disconnected {
             entry.update_status(|status| status.is_disconnected = false);
         }
         entry.grant = None;
         entry.phase = Phase::Waiting { is_queued: true };
-        if let Some(callback) = &entry.options.on_queued {
-            callbacks.push((callback.clone(), convert::queued(wire)));
-        }
+        let details = details.map(|it| WaitDetails::new(*it)).unwrap_or_default();
+        Some((entry.options.on_queued.clone()?, convert::queued(wire), details))
     }
 
     /// Unlocks a lock on the server that no caller needs any more.

@@ -59,6 +59,8 @@ pub(super) struct PlainTransport {
     lock_call: (u64, u64),
     opening: Option<OpenFuture>,
     stream: Option<LockStream>,
+    /// Those of the response that is being converted.
+    wait_details: Option<Box<v1::WaitDetails>>,
     /// The end of the stream is not an error, because the lock has ended or is being unlocked.
     may_end: bool,
     /// Calls in progress. They are polled here, because a task for each call would cost more than the call.
@@ -78,6 +80,7 @@ impl PlainTransport {
             lock_call: (0, 0),
             opening: None,
             stream: None,
+            wait_details: None,
             may_end: false,
             calls: Vec::new(),
         }
@@ -113,7 +116,12 @@ impl PlainTransport {
                 Some(Ok(event)) => {
                     let event = Some(event);
                     return Ok(Some(v1::SessionResponse {
-                        events: vec![v1::SessionEvent { id, as_of, event }],
+                        events: vec![v1::SessionEvent {
+                            id,
+                            as_of,
+                            event,
+                            wait_details: self.wait_details.take(),
+                        }],
                         ..v1::SessionResponse::default()
                     }));
                 }
@@ -203,6 +211,7 @@ impl PlainTransport {
                 .session
                 .update(|state| state.on_store_id(response.store_id));
         }
+        self.wait_details = response.wait_details;
         let event = match response.event {
             Some(lock_response::Event::Queued(it)) => Event::Queued(it),
             Some(lock_response::Event::Granted(it)) => Event::Granted(it),

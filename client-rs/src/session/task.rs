@@ -324,8 +324,8 @@ impl Session {
     /// Handles a message of the current stream.
     pub(super) fn on_message(&self, message: v1::SessionResponse) {
         let now = self.clock.now();
-        for (callback, position) in self.update(|state| state.on_message(message, now)) {
-            callback(position);
+        for (callback, position, details) in self.update(|state| state.on_message(message, now)) {
+            callback(position, details);
         }
     }
 

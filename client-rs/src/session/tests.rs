@@ -109,6 +109,7 @@ impl TestSession {
 
     fn receive_event(&self, as_of: u64, event: Event) {
         let event = v1::SessionEvent {
+            wait_details: None,
             id: ID,
             as_of,
             event: Some(event),

@@ -214,9 +214,9 @@ pub enum Refusal {
         /// The token of the existing hold.
         token: Token,
     },
-    /// The capacity differs from that of the other permit tickets of the key.
+    /// The capacity differs from that of the other permit tickets of the key, or the request does not fit into its pool.
     CapacityMismatch {
-        /// The capacity of the other tickets.
+        /// The capacity of the other tickets or of the pool. Zero if the request leaves it to a pool, and the key has none.
         capacity: u32,
     },
     /// A re-entry must use the mode of the existing hold.

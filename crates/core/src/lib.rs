@@ -12,6 +12,7 @@
 //! - A [`Step`] is the result of a command or of expired timers: the [`Reply`], the changes to persist ([`record`]), and the
 //!   events to send ([`output`]).
 //! - A [`Job`](job::Job) is a request whose hold is remembered as a run ([`job`]).
+//! - Freezes, pools and promotions let operators [`control`] the grants.
 //! - An [`Assignment`](partition::Assignment) divides the keys among several active servers ([`partition`]).
 //!
 //! # How to use a shard
@@ -36,6 +37,7 @@ extern crate alloc;
 
 pub mod command;
 pub mod config;
+pub mod control;
 pub mod deadlock;
 pub mod job;
 pub mod options;

@@ -6,6 +6,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use crate::command::Reply;
+use crate::control::{ActiveFreeze, Member, Pool, Promotion};
 use crate::deadlock::DeadlockStep;
 use crate::job::Run;
 use crate::record::{Change, Extra, Revoke};
@@ -97,6 +98,48 @@ pub struct EffectDetails {
     pub run: Option<Arc<Run>>,
     /// The keys with a binding run that were forgotten to make room for it.
     pub forgotten_keys: Vec<Arc<str>>,
+    /// For a grant on a key with a pool: the name of the member (M1).
+    pub member: Option<Arc<str>>,
+    /// For a request that waits, must not wait, or has waited too long: the freeze of its key (F1).
+    pub freeze: Option<ActiveFreeze>,
+    /// For a waiter: the latest promotion since it has joined the queue, which can be its own (Q7).
+    pub promotion: Option<Arc<Promotion>>,
+}
+
+/// The state of a pool, as returned by reads.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PoolView {
+    pub pool: Arc<Pool>,
+    /// The number of members that are neither in use nor out.
+    pub free: usize,
+    /// The number of members, without the removed ones that are no longer in use.
+    pub members_total: usize,
+    /// Those of them that were requested.
+    pub members: Vec<MemberView>,
+    /// The key with its first waiters, and without its holders.
+    pub key: KeyView,
+    pub freeze: Option<ActiveFreeze>,
+}
+
+/// The state of a member of a pool.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MemberView {
+    pub member: Member,
+    pub holder: Option<HolderView>,
+    /// True if it has a holder or a lock delay.
+    pub is_taken: bool,
+}
+
+/// The facts about a key for which the released [`KeyView`] has no room.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct KeyDetails {
+    pub freeze: Option<ActiveFreeze>,
+    pub pool: Option<Arc<Pool>>,
+    /// Those of the holders and waiters in the view.
+    pub promotions: Vec<Arc<Promotion>>,
 }
 
 impl EffectDetails {
@@ -205,7 +248,7 @@ pub enum Obstacle {
         /// The time until the lock delay has passed.
         left: Duration,
     },
-    /// The operator who removed the ticket, or the owner of the newer request that replaced it (Q6).
+    /// The operator who removed the ticket, has frozen the key or has defined its pool, or the owner of the newer request that replaced it (Q6).
     Operator {
         /// The name of the operator or owner.
         by: Arc<str>,
@@ -263,7 +306,7 @@ pub struct KeyView {
     pub waiters: Vec<WaiterView>,
     /// The number of all waiters.
     pub waiters_total: u64,
-    /// The capacity, if the key has permit tickets.
+    /// The capacity, if the key has a pool or permit tickets.
     pub capacity: Option<u32>,
     /// The time until the last lock delay of the key has passed (T5).
     pub lock_delay_left: Option<Duration>,

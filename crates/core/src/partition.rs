@@ -6,6 +6,7 @@
 //!   when the prefix accepts no new tickets and has none left.
 //! - P3: the tokens of the new owner are greater than [`Assignment::last_token`], and so than all earlier tokens of the key.
 //! - P4: the runs of a key follow it. Until its owner has copied them, it accepts no request that depends on them.
+//! - P5: the freezes and pools of a key follow it. Exactly one partition keeps them, and until that is its owner, the key gets no tickets.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -15,6 +16,7 @@ use alloc::vec::Vec;
 use core::ops::Bound;
 
 use crate::Shard;
+use crate::control::Scope;
 
 /// The partition that owns all keys at first.
 pub const DEFAULT_PARTITION: &str = "default";
@@ -35,6 +37,8 @@ pub struct Assignment {
     pub last_token: u64,
     /// The runs that partitions still have to copy from the earlier owners of their keys (P4).
     pub run_transfers: BTreeSet<RunTransfer>,
+    /// Set before the first freeze or pool is stored. Until then, a new owner need not wait for any (P5).
+    pub has_definitions: bool,
 }
 
 /// The runs of the keys with a prefix, on their way to another partition.
@@ -53,12 +57,24 @@ pub struct PrefixOwner {
     pub partition: String,
     /// The next owner. Until then, the keys get no new tickets.
     pub moving_to: Option<String>,
+    /// The earlier owner that still keeps the freezes and pools of the keys (P5).
+    pub definitions_at: Option<String>,
 }
 
 impl PrefixOwner {
     #[must_use]
     pub fn new(partition: String, moving_to: Option<String>) -> Self {
-        Self { partition, moving_to }
+        Self {
+            partition,
+            moving_to,
+            definitions_at: None,
+        }
+    }
+
+    /// Returns the partition that keeps the freezes and pools of the keys (P5).
+    #[must_use]
+    pub fn keeper(&self) -> &str {
+        self.definitions_at.as_ref().unwrap_or(&self.partition)
     }
 }
 
@@ -103,9 +119,25 @@ impl Assignment {
     /// Returns true if a partition owns any key that begins with `prefix`.
     #[must_use]
     pub fn has_keys(&self, partition: &str, prefix: &str) -> bool {
-        let longer = self.prefixes.iter().filter(|(it, _)| it.starts_with(prefix));
-        let mut owners = longer.map(|(_, owner)| owner).chain(self.find(prefix).map(|it| it.1));
-        owners.any(|owner| owner.partition == partition)
+        let scope = Scope::new(prefix, false);
+        self.owners(&scope).any(|(_, owner)| owner.partition == partition)
+    }
+
+    /// Returns the prefixes that have keys in a scope, with their owners.
+    pub fn owners<'a>(&'a self, scope: &'a Scope) -> impl Iterator<Item = (&'a str, &'a PrefixOwner)> {
+        let is_inside = |prefix: &str| prefix.len() > scope.prefix.len() && scope.contains(prefix);
+        let longer = self.prefixes.iter().filter(move |it| is_inside(it.0));
+        let longer = longer.map(|(prefix, owner)| (prefix.as_str(), owner));
+        self.find(&scope.prefix).into_iter().chain(longer)
+    }
+
+    /// Records that a partition has copied the freezes and pools of all its keys (P5).
+    pub fn end_definition_transfers(&mut self, partition: &str) {
+        for (prefix, mut owner) in self.prefixes.clone() {
+            if owner.partition == partition && owner.definitions_at.take().is_some() {
+                self.set_owner(&prefix, owner);
+            }
+        }
     }
 
     /// Records a server of a partition that has started, or has become active.
@@ -136,7 +168,10 @@ impl Assignment {
             return Err(MoveRefusal::TooManyPrefixes);
         }
         let moving_to = (owner.partition != target).then(|| target.into());
-        let owner = PrefixOwner::new(owner.partition.clone(), moving_to);
+        let owner = PrefixOwner {
+            moving_to,
+            ..owner.clone()
+        };
         self.set_owner(prefix, owner);
         Ok(())
     }
@@ -207,10 +242,13 @@ impl Assignment {
     /// Completes the move of a prefix (P2). `last_token` is the greatest number that its owner has assigned.
     pub fn hand_over(&mut self, prefix: &str, last_token: u64) {
         if let Some(owner) = self.prefixes.get(prefix).cloned()
-            && let Some(target) = owner.moving_to
+            && let Some(target) = owner.moving_to.clone()
         {
             self.add_run_transfers(prefix, &owner.partition, &target);
-            self.set_owner(prefix, PrefixOwner::new(target, None));
+            let mut next = PrefixOwner::new(target, None);
+            next.definitions_at =
+                (self.has_definitions && owner.keeper() != next.partition).then(|| owner.keeper().into());
+            self.set_owner(prefix, next);
             self.last_token = self.last_token.max(last_token);
         }
     }

@@ -10,6 +10,7 @@ use core::time::Duration;
 
 use smallvec::SmallVec;
 
+use crate::control::{Freeze, MemberRelease, Pool, Promotion};
 use crate::job::{Job, Run};
 use crate::types::{LockSpec, LostReason, Mode, Outcome, RefusedReason, RequestId, TicketId, Token};
 
@@ -83,8 +84,32 @@ pub enum Extra {
     Ticket(TicketExtras),
     /// Inserts the record. Its `number` is new.
     PutRun(Arc<Run>),
-    /// Deletes the run with this number.
-    DeleteRun(u64),
+    /// Inserts the record with this number, which is new.
+    PutFreeze(u64, Arc<Freeze>),
+    /// The same for a pool.
+    PutPool(u64, Arc<Pool>),
+    /// The same for the release of a member.
+    PutRelease(u64, MemberRelease),
+    /// Deletes the record with this number.
+    Delete(u64),
+}
+
+impl Extra {
+    /// Returns the number of the record that this inserts. It identifies the record within its shard.
+    #[must_use]
+    pub fn inserted_number(&self) -> Option<u64> {
+        match self {
+            Self::PutRun(run) => Some(run.number),
+            Self::PutFreeze(number, _) | Self::PutPool(number, _) | Self::PutRelease(number, _) => Some(*number),
+            Self::Ticket(_) | Self::Delete(_) => None,
+        }
+    }
+
+    /// Returns true for a freeze and a pool. A server that does not know them would grant what it must not.
+    #[must_use]
+    pub fn is_definition(&self) -> bool {
+        matches!(self, Self::PutFreeze(..) | Self::PutPool(..))
+    }
 }
 
 /// What a store keeps for a shard beside its [`Records`].
@@ -92,7 +117,8 @@ pub enum Extra {
 #[non_exhaustive]
 pub struct ShardExtras {
     pub tickets: Vec<(TicketId, TicketExtras)>,
-    pub runs: Vec<Arc<Run>>,
+    /// The extras that have inserted the present records, in any order.
+    pub records: Vec<Extra>,
     /// The time in which servers were active since the times of a ticket have started. It must never be more than has really passed.
     pub spent_by_tickets: Vec<(TicketId, Duration)>,
     /// The same for the lock delays of these keys and tokens.
@@ -105,6 +131,7 @@ pub struct ShardExtras {
 pub struct TicketExtras {
     pub revoke: Option<Revoke>,
     pub job: Option<Arc<Job>>,
+    pub promotion: Option<Arc<Promotion>>,
     /// For a grant that is not acknowledged: the highest ticket that may receive its `previous_outcome` if it is withdrawn (G5). `None`
     /// stands for the number before its token.
     pub outcome_last_ticket: Option<u64>,

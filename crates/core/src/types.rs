@@ -119,7 +119,7 @@ pub enum Mode {
     Permits {
         /// The number of permits that this request takes.
         permits: u32,
-        /// The total number of permits of the key.
+        /// The total number of permits of the key, or [`POOL_CAPACITY`](crate::control::POOL_CAPACITY).
         capacity: u32,
     },
 }

@@ -6,13 +6,14 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use serde_json::json;
-use ticketlock_client::{Client, Error, ForceUnlockResult, LockInfo, Outcome, RenewResult, UnlockResult};
+use ticketlock_client::{ForceUnlockResult, LockInfo, Outcome, RenewResult, UnlockResult};
 
+use super::action::{as_operator, print_result};
 use crate::cli::args::connection::ConnectionArgs;
 use crate::cli::args::{CancelArgs, ForceUnlockArgs, RenewArgs, RevokeArgs, UnlockArgs};
-use crate::cli::client::{connect, operator_builder};
+use crate::cli::client::connect;
 use crate::cli::exit;
-use crate::cli::output::{Format, print_json, printable, short_duration};
+use crate::cli::output::{printable, short_duration};
 
 pub async fn renew(args: RenewArgs) -> anyhow::Result<ExitCode> {
     let client = connect(&args.connection).await?;
@@ -176,22 +177,6 @@ pub async fn cancel(args: CancelArgs) -> anyhow::Result<ExitCode> {
     print_result(args.output, &args.key, &message, &object, code)
 }
 
-/// Acts over the socket of the server. The token is only used if that is not possible, because it could be invalid.
-pub async fn as_operator<T>(
-    connection: &ConnectionArgs,
-    act: impl AsyncFn(&Client) -> Result<T, Error>,
-) -> anyhow::Result<T> {
-    let had_no_effect = |error: &Error| {
-        matches!(error, Error::Connect(_)) || ["UNIMPLEMENTED", "PERMISSION_DENIED"].contains(&error.reason())
-    };
-    match act(&operator_builder(connection).connect().await?).await {
-        Err(error) if had_no_effect(&error) && connection.server.credentials.has_token() => {
-            Ok(act(&connect(connection).await?).await?)
-        }
-        result => Ok(result?),
-    }
-}
-
 /// Returns the state of a lock for a question. Returns `None` without the permission to read it, which operators do not need.
 async fn read_state(connection: &ConnectionArgs, key: &str) -> Option<LockInfo> {
     connect(connection).await.ok()?.get(key).await.ok()
@@ -205,24 +190,4 @@ fn confirm(question: &str) -> anyhow::Result<bool> {
     let mut answer = String::new();
     std::io::stdin().read_line(&mut answer)?;
     Ok(matches!(answer.trim(), "y" | "Y" | "yes"))
-}
-
-pub fn print_result(
-    format: Format,
-    key: &str,
-    message: &str,
-    object: &serde_json::Value,
-    code: u8,
-) -> anyhow::Result<ExitCode> {
-    match format {
-        Format::Json => print_json(object)?,
-        Format::Table if code == 0 => writeln!(std::io::stdout().lock(), "{}: {}", printable(key), printable(message))?,
-        Format::Table => writeln!(
-            std::io::stderr().lock(),
-            "ticketlock: {}: {}",
-            printable(key),
-            printable(message)
-        )?,
-    }
-    Ok(ExitCode::from(code))
 }

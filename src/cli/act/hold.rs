@@ -7,12 +7,12 @@ use clap_complete::engine::ArgValueCompleter;
 use humantime::format_rfc3339_seconds;
 use serde_json::json;
 
-use super::by_number::{as_operator, print_result};
+use super::action::{as_operator, print_result};
 use crate::cli::args::connection::ConnectionArgs;
 use crate::cli::args::key_completion::complete_keys;
 use crate::cli::args::values::parse_positive;
 use crate::cli::exit;
-use crate::cli::output::Format;
+use crate::cli::output::{Format, print_message, shell_word};
 
 const NOT_FOUND: &str = "nothing was changed, because it was not taken by hand, or several times: `ticketlock show` has the numbers for --ticket";
 
@@ -72,11 +72,18 @@ pub async fn hold(HoldArgs { duration, manual }: HoldArgs) -> anyhow::Result<Exi
         connection,
     } = &manual;
     let hold = as_operator(connection, async |it| it.hold(key, duration, reason, it.owner()).await).await?;
+    if key.ends_with(['/', '*']) {
+        print_message(&format!(
+            "warning: this only holds the key with exactly this name, and not the keys below it. To stop those, use: ticketlock freeze {} \
+             --for DURATION --reason REASON",
+            shell_word(key.trim_end_matches('*'))
+        ));
+    }
     let (ticket, until) = (hold.ticket, format_rfc3339_seconds(hold.until).to_string());
     let state = if hold.is_held {
         "held"
     } else {
-        "in use, so this request waits in the queue, and is then held"
+        "in use or frozen, so this request waits in the queue, and is then held"
     };
     let object = json!({ "key": key, "ticket": ticket, "held": hold.is_held, "until": until });
     print_result(

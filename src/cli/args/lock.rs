@@ -22,6 +22,9 @@ Examples:
   # At most four builds run at the same time:
   ticketlock lock builds --permits 1 --capacity 4 -- cargo build
 
+  # Any free environment of the pool `staging`:
+  ticketlock lock staging --permits 1 -- sh -c './test.sh \"$TICKETLOCK_MEMBER\"'
+
   # Cron starts this job on several hosts that use one server, and it succeeds once a day:
   ticketlock lock jobs/report --once \"$(date -u +%F)\" -- ./report.sh
 
@@ -41,6 +44,8 @@ Environment variables of the command:
   TICKETLOCK_SLOT             number from 0 to CAPACITY - 1 that no other
                               holder has, for instance to choose a port
                               (only with --permits)
+  TICKETLOCK_MEMBER           name of the member that the command has got
+                              (only if the key has a pool)
   TICKETLOCK_PREVIOUS_STATUS  result of the previous holder: SUCCESS, FAILURE
                               or LOST; empty if the command did not have to wait
   TICKETLOCK_PREVIOUS_NOTE    details of that result
@@ -74,11 +79,12 @@ pub struct LockArgs {
     /// Acquire an exclusive lock. This is the default.
     #[arg(short = 'x', short_alias = 'e', long, conflicts_with_all = ["shared", "permits"])]
     pub exclusive: bool,
-    /// Acquire this number of the key's permits, so that several commands can run at the same time.
-    #[arg(long, requires = "capacity")]
+    /// Acquire this number of the key's permits, so that several commands can run at the same time. Without `--capacity`, the key
+    /// needs a pool: see `ticketlock pool`.
+    #[arg(long)]
     pub permits: Option<u32>,
     /// Total number of permits of the key. Use the same number in all commands.
-    #[arg(long, requires = "permits")]
+    #[arg(long, requires = "permits", value_parser = clap::value_parser!(u32).range(1..))]
     pub capacity: Option<u32>,
     /// Length of the lease, 100ms to 24h. It is renewed while the command runs. If this host fails, others wait until the lease
     /// ends.
@@ -143,7 +149,7 @@ pub struct LockArgs {
     /// Keep the lock until all processes that the command started have ended, including those in the background.
     #[arg(long)]
     pub tree: bool,
-    /// Exit status if somebody else has the lock. An overloaded server, a limit or a moving prefix still gives 75.
+    /// Exit status if somebody else has the lock, or it is frozen. An overloaded server, a limit or a moving prefix still gives 75.
     #[arg(short = 'E', long = "conflict-exit-code", value_name = "CODE", default_value_t = exit::NOT_ACQUIRED)]
     pub not_acquired_code: u8,
     /// Acquire the lock, print its fencing token, and exit without running a command. The lock is held until `ticketlock unlock`,

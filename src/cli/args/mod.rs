@@ -14,7 +14,9 @@ use clap::{ArgAction, Parser, Subcommand, ValueEnum};
 
 use clap_complete::engine::ArgValueCompleter;
 
+use super::act::freeze::{FreezeArgs, FreezesArgs, PromoteArgs, ThawArgs};
 use super::act::hold::{ExtendArgs, HoldArgs, ReleaseArgs};
+use super::act::pool::PoolArgs;
 use super::output::Format;
 use connection::{ConnectionArgs, ServerArgs};
 use key_completion::complete_keys;
@@ -63,6 +65,16 @@ pub enum Command {
     Revoke(RevokeArgs),
     /// Remove a waiting client from the queue.
     Cancel(CancelArgs),
+    /// Move a waiting client to the front of the queue, and past a freeze.
+    Promote(PromoteArgs),
+    /// Stop all grants for the keys with a prefix, with a reason and an end.
+    Freeze(FreezeArgs),
+    /// End a freeze.
+    Thaw(ThawArgs),
+    /// List the freezes.
+    Freezes(FreezesArgs),
+    /// Define and show pools: keys whose members, such as test environments, are handed out to jobs.
+    Pool(PoolArgs),
     /// Take a lock by hand, with a reason and an end.
     Hold(HoldArgs),
     /// Set a new end for a lock that was taken with `hold`.
@@ -116,6 +128,7 @@ impl Command {
             Self::Wait(WaitArgs { server, .. })
             | Self::Ls(LsArgs { server, .. })
             | Self::Why(WhyArgs { server, .. })
+            | Self::Freezes(FreezesArgs { server, .. })
             | Self::History(HistoryArgs { server, .. }) => Some(server),
             Self::Renew(RenewArgs { connection, .. })
             | Self::Unlock(UnlockArgs { connection, .. })
@@ -123,6 +136,10 @@ impl Command {
             | Self::Watch(WatchArgs { connection, .. })
             | Self::ForceUnlock(ForceUnlockArgs { connection, .. })
             | Self::Revoke(RevokeArgs { connection, .. })
+            | Self::Promote(PromoteArgs { connection, .. })
+            | Self::Freeze(FreezeArgs { connection, .. })
+            | Self::Thaw(ThawArgs { connection, .. })
+            | Self::Pool(PoolArgs { connection, .. })
             | Self::Cancel(CancelArgs { connection, .. }) => Some(&mut connection.server),
             Self::Hold(HoldArgs { manual, .. }) | Self::Release(ReleaseArgs { manual, .. }) => {
                 Some(&mut manual.connection.server)
@@ -366,7 +383,7 @@ pub struct ForceUnlockArgs {
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "Exit status: 0 asked, 75 nobody holds the lock, 69 server unavailable.\n\
-    `ticketlock lock --revoke-signal` tells its command about this. If the server is restarted, repeat the command."
+    `ticketlock lock --revoke-signal` tells its command about this."
 )]
 pub struct RevokeArgs {
     /// Key of the lock, as in `ticketlock lock KEY`.

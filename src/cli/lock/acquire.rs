@@ -124,8 +124,8 @@ async fn acquire(
     if args.shared {
         lock = lock.shared();
     }
-    if let (Some(permits), Some(capacity)) = (args.permits, args.capacity) {
-        lock = lock.permits(permits, capacity);
+    if let Some(permits) = args.permits {
+        lock = lock.permits(permits, args.capacity.unwrap_or_default());
     }
     if let Some(wait) = wait {
         lock = lock.wait(wait);

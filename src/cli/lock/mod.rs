@@ -20,7 +20,7 @@ use tokio::time::{sleep, timeout};
 use super::args::connection::{DEFAULT_ENDPOINT, HOST_FILE};
 use super::args::{LockArgs, OnLost};
 use super::exit;
-use super::output::{Format, print_json, print_message, printable, printable_lines, short_duration};
+use super::output::{Format, print_json, print_message, printable, printable_lines, short_duration, with_field};
 use super::signals::{self, ForwardedSignals};
 use super::supervisor::ipc::Job;
 use acquire::{KILL_MARGIN, acquire_soon, command_line, connect};
@@ -113,8 +113,9 @@ async fn report_refusal(client: &Client, args: &LockArgs, error: Error) -> Resul
 
 async fn detach(client: &Client, guard: Guard, format: Format) -> anyhow::Result<ExitCode> {
     let (key, owner, ttl) = (guard.key().to_owned(), guard.owner().to_owned(), guard.ttl());
+    let member = guard.member().map(str::to_owned);
     let token = guard.detach().await?;
-    if let Err(error) = print_token(client, &key, &owner, token, ttl, format) {
+    if let Err(error) = print_token(client, [&key, &owner], (token, member), ttl, format) {
         // Nobody has received the token, so nobody could release the lock.
         client.unlock_token(&key, token, Outcome::default()).await?;
         // Not the cause itself: a closed pipe counts as success elsewhere.
@@ -125,21 +126,24 @@ async fn detach(client: &Client, guard: Guard, format: Format) -> anyhow::Result
 
 fn print_token(
     client: &Client,
-    key: &str,
-    owner: &str,
-    token: u64,
+    [key, owner]: [&str; 2],
+    (token, member): (u64, Option<String>),
     ttl: Duration,
     format: Format,
 ) -> anyhow::Result<()> {
     let mut stdout = std::io::stdout().lock();
     match format {
-        Format::Table => writeln!(stdout, "{token}")?,
+        Format::Table => {
+            writeln!(stdout, "{token}")?;
+            // Scripts take the whole output for the token, and get the member from `-o json`.
+            member.inspect(|member| print_message(&printable(&format!("{key}: you have the member {member}"))));
+        }
         Format::Json => {
             let ttl_ms = u64::try_from(ttl.as_millis())?;
             let line = serde_json::json!({
                 "key": key, "owner": owner, "fencing_token": token, "ttl_ms": ttl_ms, "server": client.server_url(),
             });
-            print_json(&line)?;
+            print_json(&with_field(line, "member", member))?;
         }
     }
     Ok(())
@@ -184,6 +188,7 @@ fn variables(client: &Client, guard: &Guard) -> Vec<(String, String)> {
         ("TICKETLOCK_PREVIOUS_NOTE", printable_lines(&note)),
     ];
     variables.extend(guard.slot().map(|slot| ("TICKETLOCK_SLOT", slot.to_string())));
+    variables.extend(guard.member().map(|member| ("TICKETLOCK_MEMBER", member.to_owned())));
     variables
         .into_iter()
         .map(|(name, value)| (name.to_owned(), value))

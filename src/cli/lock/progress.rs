@@ -5,13 +5,13 @@ use std::mem::discriminant;
 use std::time::Duration;
 
 use ticketlock_client::platform::{BootClock, Clock as _};
-use ticketlock_client::{Client, Error, Guard, Holder, LockBuilder, Obstacle, Queued, WaitReason};
+use ticketlock_client::{Client, Error, Guard, Holder, LockBuilder, Obstacle, Queued, WaitDetails, WaitReason};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use crate::cli::args;
 use crate::cli::client::host_name;
-use crate::cli::output::{print_message, printable, short_duration};
+use crate::cli::output::{describe_freeze, describe_promotion, print_message, printable, short_duration};
 use crate::cli::supervisor::processes::is_ancestor;
 
 /// Interval between two lines if standard error is not a terminal.
@@ -24,13 +24,23 @@ const REDRAW_EVERY: Duration = Duration::from_secs(1);
 const HOLDERS_TIMEOUT: Duration = Duration::from_secs(1);
 const WAITS_FOR_ITSELF: &str = ". This command already runs under the same lock, so it may wait for itself";
 
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq)]
 enum Progress {
     /// The request was sent, but not answered yet.
     Requested,
-    Queued(Queued),
+    Queued(Queued, Box<WaitDetails>),
     /// The connection to the server is lost.
     Suspended,
+}
+
+impl Progress {
+    /// Returns true if the difference is worth a line of its own in a log.
+    fn differs_notably(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Queued(_, own), Self::Queued(_, other)) => own != other,
+            _ => discriminant(self) != discriminant(other),
+        }
+    }
 }
 
 /// Prints the progress of a wait. On a terminal, it updates a single line. Otherwise, or with `--verbose`, it prints a line at
@@ -43,6 +53,7 @@ pub struct WaitReporter<'a> {
     updates_line: bool,
     verbose: bool,
     quiet: bool,
+    has_permits: bool,
     /// With `--once`, the other hosts wait each time, which cron must not report.
     is_wait_usual: bool,
     /// Time at which the first message was printed.
@@ -55,8 +66,8 @@ impl<'a> WaitReporter<'a> {
         let (sender, progress) = watch::channel(Progress::Requested);
         let queued_sender = sender.clone();
         let lock = lock
-            .on_queued(move |queued| {
-                queued_sender.send_replace(Progress::Queued(queued));
+            .on_queued_with_details(move |queued, details| {
+                queued_sender.send_replace(Progress::Queued(queued, Box::new(details)));
             })
             .on_suspended(move || {
                 sender.send_replace(Progress::Suspended);
@@ -68,6 +79,7 @@ impl<'a> WaitReporter<'a> {
             updates_line: std::io::stderr().is_terminal() && !args.verbose,
             verbose: args.verbose,
             quiet: args.quiet,
+            has_permits: args.permits.is_some(),
             is_wait_usual: args.once.is_some() && !args.verbose && !std::io::stderr().is_terminal(),
             first_shown: None,
         };
@@ -78,13 +90,13 @@ impl<'a> WaitReporter<'a> {
     pub async fn run(&mut self) {
         let started = BootClock.now();
         loop {
-            let now = *self.progress.borrow_and_update();
+            let now = self.progress.borrow_and_update().clone();
             let is_late = BootClock.now() >= started + REFRESH_EVERY && (self.updates_line || self.verbose);
             if (now != Progress::Requested || is_late) && !self.quiet {
-                self.show(now).await;
+                self.show(&now).await;
             }
             let updates_line = self.updates_line;
-            let has_changed = |new: &Progress| discriminant(new) != discriminant(&now) || updates_line && *new != now;
+            let has_changed = |new: &Progress| new.differs_notably(&now) || updates_line && *new != now;
             let pause = if updates_line || (now == Progress::Requested && !is_late) {
                 REFRESH_EVERY
             } else {
@@ -94,7 +106,7 @@ impl<'a> WaitReporter<'a> {
         }
     }
 
-    async fn show(&mut self, progress: Progress) {
+    async fn show(&mut self, progress: &Progress) {
         if !self.is_wait_usual {
             self.first_shown.get_or_insert_with(|| BootClock.now());
         }
@@ -107,21 +119,25 @@ impl<'a> WaitReporter<'a> {
         }
     }
 
-    async fn describe(&self, progress: Progress) -> String {
-        let queued = match progress {
+    async fn describe(&self, progress: &Progress) -> String {
+        let (queued, details) = match progress {
             Progress::Requested => {
                 return "not accepted yet: the server is overloaded, or the key is being moved".to_owned();
             }
             Progress::Suspended => return "the connection to the server is lost, reconnecting".to_owned(),
-            Progress::Queued(queued) => queued,
+            Progress::Queued(queued, details) => (queued, details),
         };
         let holders = current_holders(self.client, self.key).await;
-        let cause = match (holders.is_empty(), queued.reason) {
-            (false, _) => describe_holders(&holders),
-            (true, WaitReason::LockDelay) => {
+        let cause = match (&details.freeze, holders.is_empty(), queued.reason) {
+            (Some(freeze), ..) => describe_freeze(freeze),
+            (None, false, _) => describe_holders(&holders),
+            (None, true, WaitReason::Held) if queued.holders == 0 && self.has_permits => {
+                "the members of its pool that fit this request are taken out".to_owned()
+            }
+            (None, true, WaitReason::LockDelay) => {
                 "nobody holds it, but it stays blocked for some time after the last holder".to_owned()
             }
-            (true, _) => "free in a moment".to_owned(),
+            (None, true, _) => "free in a moment".to_owned(),
         };
         let waits_for_itself = outer_keys().iter().any(|held| held == self.key) || holders.iter().any(is_caller);
         let warning = if waits_for_itself { WAITS_FOR_ITSELF } else { "" };
@@ -134,7 +150,22 @@ impl<'a> WaitReporter<'a> {
             .eta
             .filter(|_| queued.reason != WaitReason::LockDelay)
             .map(|eta| format!(", about {}", short_duration(Duration::from_secs(eta.as_secs()))));
-        format!("{cause}{warning}; {position}{}", eta.unwrap_or_default())
+        let promotion = details.promotion.as_ref().map(|it| {
+            let other = if it.owner.is_empty() {
+                "another client"
+            } else {
+                &it.owner
+            };
+            format!(
+                "; {}",
+                describe_promotion(it, if it.ticket == queued.ticket { "you" } else { other })
+            )
+        });
+        format!(
+            "{cause}{warning}; {position}{}{}",
+            eta.unwrap_or_default(),
+            promotion.unwrap_or_default()
+        )
     }
 
     /// Prints the end of the wait. `guard` is the lock if it was acquired.
@@ -186,7 +217,7 @@ pub async fn describe_refusal(client: &Client, key: &str, error: &Error) -> Stri
     };
     let cause = match obstacle {
         Some(Obstacle::Holder(holder)) => Some(describe_holders(std::slice::from_ref(&**holder))),
-        Some(other) => Some(other.to_string()),
+        Some(other) => Some(printable(&other.to_string())),
         None => describe_current_holders(client, key).await,
     };
     format!(

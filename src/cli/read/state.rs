@@ -6,15 +6,15 @@ use std::io::Write as _;
 use std::process::ExitCode;
 
 use serde_json::json;
-use ticketlock_client::{Client, Error, FailureKind, Holder, LockInfo, PendingRevoke};
+use ticketlock_client::{Client, Error, FailureKind, Holder, LockDetails, LockInfo, PendingRevoke};
 use unicode_normalization::UnicodeNormalization as _;
 
 use crate::cli::args::{HealthArgs, LsArgs, ShowArgs, Sort};
 use crate::cli::client::{connect, connect_without_owner};
 use crate::cli::exit;
 use crate::cli::output::{
-    Format, info_json, mode_text, ms, pairs, print_json, print_message, print_scope, printable, shell_word,
-    short_duration, shown_key, table, with_field,
+    Format, describe_freeze, describe_promotion, detailed_info_json, info_json, mode_text, ms, or_operator, pairs,
+    print_json, print_message, print_scope, printable, shell_word, short_duration, shown_key, table, with_field,
 };
 
 pub async fn ls(args: LsArgs) -> anyhow::Result<ExitCode> {
@@ -89,17 +89,19 @@ fn ls_rows(info: &LockInfo) -> Vec<Vec<String>> {
 
 pub async fn show(args: ShowArgs) -> anyhow::Result<ExitCode> {
     let client = connect(&args.connection).await?;
-    let info = client.get(&args.key).await?;
+    let (info, details) = client.get_with_details(&args.key).await?;
     let revokes = pending_revokes(&client, &info).await;
     let mut stdout = std::io::stdout();
     if args.output == Format::Json {
         let revoke =
             |it: PendingRevoke| json!({ "fencing_token": it.fencing_token, "by": it.by, "left_ms": ms(it.left) });
         let revokes = revokes.map(|all| all.into_iter().map(revoke).collect::<Vec<_>>());
-        print_json(&with_field(info_json(&info), "revokes", revokes))?;
+        print_json(&with_field(detailed_info_json(&info, &details), "revokes", revokes))?;
         return Ok(ExitCode::SUCCESS);
     }
-    if info.holders.is_empty() && info.waiters_total == 0 && info.lock_delay_left.is_none() {
+    if let Some(freeze) = &details.freeze {
+        writeln!(stdout, "{}: {}", shown_key(&args.key), describe_freeze(freeze))?;
+    } else if info.holders.is_empty() && info.waiters_total == 0 && info.lock_delay_left.is_none() {
         writeln!(stdout, "{}: free", shown_key(&args.key))?;
     } else if shown_key(&args.key) != args.key {
         writeln!(stdout, "key: {}", shown_key(&args.key))?;
@@ -116,7 +118,10 @@ pub async fn show(args: ShowArgs) -> anyhow::Result<ExitCode> {
             force_unlock_command(&args.key, info.lock_delay_token.unwrap_or_default())
         )?;
     }
-    write!(stdout, "{}", table(&show_rows(&info)))?;
+    write!(stdout, "{}", table(&show_rows(&info, &details)))?;
+    for promotion in &details.promotions {
+        writeln!(stdout, "{}", describe_promotion(promotion, &promotion.owner))?;
+    }
     let shown = [
         (info.holders_total, info.holders.len(), "hold"),
         (info.waiters_total, info.waiters.len(), "wait"),
@@ -165,11 +170,7 @@ async fn pending_revokes(client: &Client, info: &LockInfo) -> Option<Vec<Pending
 
 fn describe_revoke(info: &LockInfo, revoke: &PendingRevoke) -> String {
     let holder = info.holders.iter().find(|it| it.fencing_token == revoke.fencing_token);
-    let by = if revoke.by.is_empty() {
-        "an operator"
-    } else {
-        &revoke.by
-    };
+    let by = or_operator(&revoke.by);
     printable(&format!(
         "{} was asked by {by} to release the lock, and loses it in {}",
         holder.map_or("a holder", |it| &it.owner),
@@ -199,7 +200,7 @@ fn recovered_hint(key: &str, holder: &Holder) -> String {
 }
 
 /// Returns one row per holder, followed by one row per waiter.
-fn show_rows(info: &LockInfo) -> Vec<Vec<String>> {
+fn show_rows(info: &LockInfo, details: &LockDetails) -> Vec<Vec<String>> {
     let mut rows = Vec::new();
     if !info.holders.is_empty() || !info.waiters.is_empty() {
         let header = [
@@ -217,10 +218,17 @@ fn show_rows(info: &LockInfo) -> Vec<Vec<String>> {
         rows.push(header.map(str::to_owned).to_vec());
     }
     for it in &info.holders {
+        let member = details
+            .members
+            .get(&it.ticket)
+            .map(|name| format!(" member {}", printable(name)));
         rows.push(vec![
             "holds".to_owned(),
             printable(&it.owner),
-            mode_text(it.mode) + &it.slot.map(|slot| format!(" slot {slot}")).unwrap_or_default(),
+            mode_text(it.mode)
+                + &member
+                    .or(it.slot.map(|slot| format!(" slot {slot}")))
+                    .unwrap_or_default(),
             it.ticket.to_string(),
             it.fencing_token.to_string(),
             short_duration(it.held),

@@ -12,6 +12,8 @@ use crate::cli::lock::progress::describe_current_holders;
 use crate::cli::output::{Format, print_json, print_message, printable, short_duration};
 use crate::cli::{args, exit};
 
+const FREEZE_CHECK_EVERY: Duration = Duration::from_secs(1);
+
 pub async fn wait_until_free(args: args::WaitArgs) -> anyhow::Result<ExitCode> {
     let client = connect_without_owner(&args.server).await?;
     let wait = async {
@@ -41,7 +43,7 @@ pub async fn wait_until_free(args: args::WaitArgs) -> anyhow::Result<ExitCode> {
         Err(_) => {
             let holders = describe_current_holders(&client, &args.key)
                 .await
-                .unwrap_or_else(|| "there are waiting clients, or a lock delay".to_owned());
+                .unwrap_or_else(|| "there are waiting clients, a lock delay or a freeze".to_owned());
             let waited = short_duration(args.wait.unwrap_or_default());
             print_message(&format!(
                 "{}: still not free after {waited}: {holders}",
@@ -63,14 +65,14 @@ async fn watch_until_free(client: &Client, key: &str) -> Result<bool, Error> {
             _ => false,
         };
         if may_be_free {
-            let mut info = client.get(key).await?;
+            let (mut info, mut details) = client.get_with_details(key).await?;
             while info.holders.is_empty() && info.waiters_total == 0 {
-                // There is no event when a lock delay or a minimum hold ends.
-                let Some(left) = info.lock_delay_left else {
+                // There is no event when a lock delay, a minimum hold or a freeze ends.
+                let Some(left) = info.lock_delay_left.or(details.freeze.map(|_| FREEZE_CHECK_EVERY)) else {
                     return Ok(true);
                 };
                 sleep(left).await;
-                info = client.get(key).await?;
+                (info, details) = client.get_with_details(key).await?;
             }
         }
     }

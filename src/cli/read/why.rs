@@ -9,7 +9,9 @@ use ticketlock_client::WaitStep;
 use crate::cli::args::WhyArgs;
 use crate::cli::client::connect_without_owner;
 use crate::cli::lock::progress::describe_holders;
-use crate::cli::output::{Format, info_json, print_json, print_message, printable, short_duration, shown_key};
+use crate::cli::output::{
+    Format, describe_freeze, detailed_info_json, print_json, print_message, printable, short_duration, shown_key,
+};
 
 /// Prints the holders of a key, and the keys for which they wait themselves.
 pub async fn run(args: WhyArgs) -> anyhow::Result<ExitCode> {
@@ -24,7 +26,7 @@ pub async fn run(args: WhyArgs) -> anyhow::Result<ExitCode> {
         let steps = explanation
             .steps
             .iter()
-            .map(|step| json!({ "lock": info_json(&step.lock), "owner": step.owner, "depth": step.depth }));
+            .map(|step| json!({ "lock": detailed_info_json(&step.lock, &step.details), "owner": step.owner, "depth": step.depth }));
         print_json(&json!({ "steps": steps.collect::<Vec<_>>(), "cycle": explanation.cycle }))?;
         return Ok(ExitCode::SUCCESS);
     }
@@ -51,6 +53,10 @@ fn describe(step: &WaitStep) -> String {
         .map(|owner| format!("{} waits for ", printable(owner)));
     let state = match lock.holders.first() {
         None if lock.lock_delay_left.is_some() => "blocked for some time after its last holder".to_owned(),
+        None if step.details.freeze.is_some() => "not held".to_owned(),
+        None if step.details.has_pool && lock.waiters_total > 0 => {
+            "its pool has no member for the first request".to_owned()
+        }
         None => "free".to_owned(),
         Some(holder) if holder.connected => describe_holders(&lock.holders),
         Some(holder) => format!(
@@ -66,9 +72,11 @@ fn describe(step: &WaitStep) -> String {
         names if names.is_empty() => names,
         names => format!("; waiting: {names}"),
     };
+    let frozen = step.details.freeze.as_ref().map(|it| describe_freeze(it) + "; ");
     format!(
-        "{}{}: {state}{waiting}",
+        "{}{}: {}{state}{waiting}",
         waits.unwrap_or_default(),
-        shown_key(&lock.key)
+        shown_key(&lock.key),
+        frozen.unwrap_or_default()
     )
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde_json::json;
 use ticketlock_client::platform::{BootClock, OsRandom, Random as _};
 use ticketlock_client::{Client, Error};
-use ticketlock_verify::{CheckReport, Jobs, LoadClient, Random, Recorder, Worker, Workload};
+use ticketlock_verify::{CheckReport, Controls, Jobs, LoadClient, Random, Recorder, Worker, Workload};
 use tokio::sync::{RwLock, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Interval, MissedTickBehavior, interval, sleep, timeout};
@@ -73,6 +73,10 @@ pub struct VerifyArgs {
     /// Start of the names of all keys that the test uses.
     #[arg(long, default_value = "verify/")]
     pub prefix: String,
+    /// Also check freezes, pools and promotions below the prefix. This needs their permissions, or the user and machine of the server.
+    /// Servers of earlier versions cannot take over meanwhile.
+    #[arg(long)]
+    pub as_operator: bool,
     /// Format of the output.
     #[arg(short, long, default_value = "table")]
     pub output: Format,
@@ -107,12 +111,8 @@ pub async fn run(args: VerifyArgs) -> anyhow::Result<ExitCode> {
         let seed = seed.wrapping_add(u64::from(number));
         let worker = Worker::new(Arc::clone(client), Arc::clone(&recorder), Arc::clone(&workload), seed);
         let requests_lock = Arc::clone(&requests_lock);
-        let (ended, jobs, client, workload) = (
-            ended.clone(),
-            Arc::clone(&jobs),
-            Arc::clone(client),
-            Arc::clone(&workload),
-        );
+        let (ended, jobs) = (ended.clone(), Arc::clone(&jobs));
+        let (client, workload) = (Arc::clone(client), Arc::clone(&workload));
         workers.spawn(async move {
             let (random, mut ticks) = (Random::new(!seed), ticks_every(interval));
             while !*ended.borrow() {
@@ -128,6 +128,8 @@ pub async fn run(args: VerifyArgs) -> anyhow::Result<ExitCode> {
             }
         });
     }
+    let operator = clients.first().filter(|_| args.as_operator);
+    let operating = operator.map(|it| tokio::spawn(act_as_operator(it.client().clone(), workload, ended.clone())));
     let mut total = CheckReport::default();
     while timeout(CHECK_EVERY, ended.wait_for(|ended| *ended)).await.is_err() {
         let _no_requests = requests_lock.write().await;
@@ -139,12 +141,42 @@ pub async fn run(args: VerifyArgs) -> anyhow::Result<ExitCode> {
         done?;
     }
     holding.await??;
+    if let Some(operating) = operating {
+        total.add(operating.await??);
+    }
     total.add(print_violations(recorder.check_and_reset(true)));
     total.add(print_violations(jobs.take_report()));
     for client in &clients {
         client.client().flush().await;
     }
     print_result(&args, &total, seed, recorder.now())
+}
+
+/// Checks freezes, pools and promotions until the test has ended. Its keys are new in each test, so they do not depend on the seed.
+async fn act_as_operator(
+    client: Client,
+    workload: Arc<Workload>,
+    ended: watch::Receiver<bool>,
+) -> anyhow::Result<CheckReport> {
+    let (controls, random) = (Controls::new(Arc::new(BootClock)), Random::new(random_seed()));
+    let (mut total, mut last_error, prefix) = (CheckReport::default(), None, &workload.key_prefix);
+    loop {
+        if let Err(error) = controls.step(&client, prefix, workload.ttl, &random).await {
+            last_error = Some(error);
+            sleep(PROBE_EVERY).await;
+        }
+        total.add(print_violations(controls.take_report()));
+        if *ended.borrow() {
+            break;
+        }
+    }
+    if let Some(error) = last_error.filter(|_| total.grants == 0) {
+        return Err(anyhow::Error::from(error).context("--as-operator has checked nothing"));
+    }
+    if let Err(error) = Controls::remove_pools(&client, prefix).await {
+        print_progress(&format!("pools may be left below {prefix}control/: {error}"));
+    }
+    Ok(total)
 }
 
 /// Holds one lock with each client until the test has ended. If the keys are moved to another partition, releases these locks, and lets

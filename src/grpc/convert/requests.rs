@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ticketlock_core::command::{self, Renew, Unlock};
+use ticketlock_core::control::POOL_CAPACITY;
 use ticketlock_core::options::{RequestOptions, WithOptions};
 use ticketlock_core::types::{
     EventOptions, KeptBy, LockSpec, Mode, OnDisconnect, Outcome, OutcomeStatus, RequestId, SameOwner, TicketId, Token,
@@ -385,12 +386,18 @@ fn mode(value: i32, permits: u32, capacity: u32, limits: &Limits) -> Result<Mode
     let mode = match v1::LockMode::try_from(value) {
         Ok(v1::LockMode::Unspecified | v1::LockMode::Exclusive | v1::LockMode::ExclusiveJob) => Mode::Exclusive,
         Ok(v1::LockMode::Shared) => Mode::Shared,
+        Ok(v1::LockMode::Permits) if capacity == 0 && (1..=limits.permits_max).contains(&permits) => {
+            let capacity = POOL_CAPACITY;
+            return Ok(Mode::Permits { permits, capacity });
+        }
         Ok(v1::LockMode::Permits) => Mode::Permits { permits, capacity },
         Err(_) => return Err(unknown(ErrorReason::InvalidMode, "mode", value)),
     };
     if let Mode::Permits { .. } = mode {
-        if capacity == 0 || capacity > limits.permits_max {
+        if capacity > limits.permits_max {
             return refuse("capacity", format!("{capacity}, must be 1 to {}", limits.permits_max));
+        } else if capacity == 0 {
+            return refuse("permits", format!("{permits}, must be 1 to {}", limits.permits_max));
         }
         if permits == 0 || permits > capacity {
             return refuse("permits", format!("{permits}, must be 1 to the capacity of {capacity}"));

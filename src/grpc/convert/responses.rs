@@ -1,5 +1,6 @@
 //! Converts the results and events of the core into messages, and shortens them if they do not fit into a reply.
 
+pub(in crate::grpc) mod details;
 mod history;
 
 use std::collections::HashMap;
@@ -9,7 +10,8 @@ use prost::Message as _;
 use ticketlock_core::command::{ForceReply, UnlockReply};
 use ticketlock_core::deadlock::DeadlockStep;
 use ticketlock_core::output::{
-    Event, Granted, HolderView, KeyEvent, KeyEventKind, KeyView, Obstacle, Queued, TokenView, WaitReason, WaiterView,
+    Event, Granted, HolderView, KeyDetails, KeyEvent, KeyEventKind, KeyView, Obstacle, Queued, TokenView, WaitReason,
+    WaiterView,
 };
 use ticketlock_core::types::{LockSpec, LostReason, Mode, Outcome, OutcomeStatus, RefusedReason, TicketId, Token};
 use ticketlock_proto::v1;
@@ -76,6 +78,7 @@ pub fn granted(grant: Granted) -> v1::Granted {
         previous_outcome: Some(outcome(grant.previous_outcome)),
         max_hold_left: grant.max_hold_left.and_then(duration_field),
         slot: grant.permit_slot,
+        member: String::new(),
     }
 }
 
@@ -132,6 +135,7 @@ pub fn refused(reason: RefusedReason, obstacle: Option<Obstacle>, caller: &Calle
     v1::Refused {
         reason: refused_reason(reason).into(),
         obstacle,
+        freeze: None,
     }
 }
 
@@ -139,7 +143,7 @@ pub fn refused(reason: RefusedReason, obstacle: Option<Obstacle>, caller: &Calle
 pub(in crate::grpc) fn already_done() -> v1::Refused {
     v1::Refused {
         reason: v1::RefusedReason::AlreadyDone.into(),
-        obstacle: None,
+        ..v1::Refused::default()
     }
 }
 
@@ -257,6 +261,7 @@ pub fn lock_info(view: KeyView, bytes_max: usize) -> v1::LockInfo {
         lock_delay_left: view.lock_delay_left.and_then(duration_field),
         lock_delay_token: view.lock_delay_token.unwrap_or_default().0,
         pending_outcome: view.pending_outcome.map(outcome),
+        ..v1::LockInfo::default()
     };
     while info.encoded_len() > bytes_max && !info.waiters.is_empty() {
         info.waiters.truncate(info.waiters.len() / 2);
@@ -270,9 +275,22 @@ pub fn lock_info(view: KeyView, bytes_max: usize) -> v1::LockInfo {
 /// Converts an explanation into a message of about `bytes_max`, by shortening the lists of holders and waiters.
 #[must_use]
 pub fn explanation(explanation: Explanation, bytes_max: usize) -> v1::ExplainWaitResponse {
-    let step_bytes_max = bytes_max / explanation.steps.len().max(1);
-    let steps = explanation.steps.into_iter().map(|step| v1::WaitStep {
-        lock: Some(lock_info(step.view, step_bytes_max)),
+    detailed_explanation(explanation, &[], bytes_max)
+}
+
+/// As [`explanation`], with the details of the key of each step.
+pub(in crate::grpc) fn detailed_explanation(
+    explanation: Explanation,
+    details: &[KeyDetails],
+    bytes_max: usize,
+) -> v1::ExplainWaitResponse {
+    let (step_bytes_max, none) = (bytes_max / explanation.steps.len().max(1), KeyDetails::default());
+    let steps = explanation
+        .steps
+        .into_iter()
+        .zip(details.iter().chain(std::iter::repeat(&none)));
+    let steps = steps.map(|(step, known)| v1::WaitStep {
+        lock: Some(details::detailed_lock_info(step.view, known, step_bytes_max)),
         owner: step.owner.map(|owner| owner.to_string()).unwrap_or_default(),
         depth: u32::try_from(step.depth).unwrap_or(u32::MAX),
     });
@@ -297,6 +315,7 @@ pub(in crate::grpc) fn holder(view: HolderView) -> v1::Holder {
         address: address(&view.spec),
         slot: view.permit_slot,
         recovered: view.recovered,
+        member: String::new(),
     }
 }
 

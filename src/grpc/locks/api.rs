@@ -24,7 +24,7 @@ use super::streams::{CountedStream, LockResponses, WatchResponses};
 use crate::access::{Caller, Permission};
 use crate::config::limits::Limits;
 use crate::grpc::convert::requests::{self, ValidatedRenewal};
-use crate::grpc::convert::responses;
+use crate::grpc::convert::responses::{self, details};
 use crate::grpc::net::connection::{Connection, RequestConnection};
 use crate::grpc::net::proxy_headers;
 use crate::http_api::FromHttpApi;
@@ -133,7 +133,8 @@ impl LockApi {
         let mut request = requests::try_lock_with_options(request.into_inner(), &self.service.limits())?;
         self.identify(&connection, &caller, &mut request)?;
         let mode = request.spec.mode;
-        let answer = match self.service.try_lock_with_options(request).await? {
+        let (reply, known) = self.service.try_lock_with_options(request).await?;
+        let mut answer = match reply {
             TryReply::Granted(grant) => Answer::Granted(responses::granted(grant)),
             TryReply::Refused { reason, obstacle } => {
                 self.telemetry.count_refusal(mode, reason);
@@ -144,6 +145,11 @@ impl LockApi {
                 })
             }
         };
+        match (&mut answer, known) {
+            (Answer::Granted(it), Some(known)) => details::add_to_granted(it, &known),
+            (Answer::Refused(it), Some(known)) => details::add_to_refused(it, &known),
+            (_, None) => {}
+        }
         Ok(v1::TryLockResponse {
             store_id: self.service.store_id().to_vec(),
             result: Some(answer),
@@ -200,8 +206,11 @@ impl LockApi {
             let stated = requests::owner(&request.owner, limits)?;
             Some(caller.full_owner(&stated, limits.owner_bytes_max)?)
         };
-        let state = self.service.get(&request.key, waiters_limit, owner.as_deref()).await?;
-        Ok(calls::get_result(state, limits))
+        let read = self
+            .service
+            .get_with_details(&request.key, waiters_limit, owner.as_deref());
+        let (state, details) = read.await?;
+        Ok(calls::get_result(state, &details, limits))
     }
 
     /// Explains why requests for a key wait. Only names keys that the client may inspect.
@@ -210,8 +219,12 @@ impl LockApi {
         let key = requests::key(&request.get_ref().key, &limits)?;
         calls::check_key(&self.service, &caller, Permission::Inspect, &key)?;
         let is_visible = |key: &str| caller.check(Permission::Inspect, key).is_ok();
-        let explanation = self.service.explain_wait(&key, is_visible).await?;
-        Ok(responses::explanation(explanation, limits.reply_bytes_max))
+        let (explanation, details) = self.service.explain_with_details(&key, is_visible).await?;
+        Ok(responses::detailed_explanation(
+            explanation,
+            &details,
+            limits.reply_bytes_max,
+        ))
     }
 
     async fn read_history(&self, request: Request<v1::GetHistoryRequest>) -> Result<v1::GetHistoryResponse, ApiError> {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ticketlock_core::command::{LockRequest, Unlock, UnlockReply};
 use ticketlock_core::options::{RequestOptions, WithOptions};
-use ticketlock_core::output::{Event, KeyView};
+use ticketlock_core::output::{Event, KeyDetails, KeyView};
 use ticketlock_core::partition::{Assignment, PrefixOwner};
 use ticketlock_core::types::{Mode, Outcome, OutcomeStatus, RefusedReason, TicketId};
 use ticketlock_proto::v1;
@@ -187,13 +187,13 @@ pub(in crate::grpc) fn invalid_ttl_result(telemetry: &Telemetry) -> v1::RenewRes
     v1::RenewResult { status, ttl: None }
 }
 
-pub(in crate::grpc) fn get_result(state: KeyView, limits: &Limits) -> v1::GetLockResponse {
+pub(in crate::grpc) fn get_result(state: KeyView, details: &KeyDetails, limits: &Limits) -> v1::GetLockResponse {
     let success = |outcome: &Outcome| outcome.status == OutcomeStatus::Success;
     let bytes_max = limits.reply_bytes_max.saturating_sub(REPLY_OVERHEAD_BYTES);
     v1::GetLockResponse {
         held: !state.holders.is_empty(),
         held_by_caller: state.is_held_by_caller,
         completed: state.pending_outcome.as_ref().is_some_and(success),
-        lock: Some(responses::lock_info(state, bytes_max)),
+        lock: Some(responses::details::detailed_lock_info(state, details, bytes_max)),
     }
 }

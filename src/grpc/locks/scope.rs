@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use ticketlock_core::control::Scope;
 use ticketlock_proto::v1;
 
 use crate::service::Service;
@@ -15,9 +16,8 @@ const OTHERS_MAX: usize = 100;
 pub(in crate::grpc) fn of_prefix(service: &Service, prefix: &str) -> Option<v1::PartitionScope> {
     let partition = service.store().partition()?;
     let assignment = &partition.known().assignment;
-    let longer = assignment.prefixes.iter().filter(|(it, _)| it.starts_with(prefix));
-    let owners = longer.map(|it| it.1).chain(assignment.find(prefix).map(|it| it.1));
-    let mut others: BTreeSet<&str> = owners.map(|it| it.partition.as_str()).collect();
+    let scope = Scope::new(prefix, false);
+    let mut others: BTreeSet<&str> = assignment.owners(&scope).map(|it| it.1.partition.as_str()).collect();
     others.remove(partition.name());
     Some(v1::PartitionScope {
         partition: partition.name().to_owned(),
@@ -26,7 +26,7 @@ pub(in crate::grpc) fn of_prefix(service: &Service, prefix: &str) -> Option<v1::
 }
 
 /// The same for a single key of this partition.
-pub(super) fn of_own_key(service: &Service) -> Option<v1::PartitionScope> {
+pub(in crate::grpc) fn of_own_key(service: &Service) -> Option<v1::PartitionScope> {
     service.store().partition().map(|partition| v1::PartitionScope {
         partition: partition.name().to_owned(),
         other_partitions: Vec::new(),

@@ -5,7 +5,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use ticketlock_core::command::Refusal;
-use ticketlock_core::output::Event;
+use ticketlock_core::output::{Event, KeyDetails};
 use ticketlock_core::types::{StreamKind, Time};
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::session_call::Call;
@@ -230,7 +230,7 @@ impl Protocol {
     pub(super) fn collect_events(&mut self, context: &Context<'_>) -> Result<(), ApiError> {
         let mut items = std::mem::take(&mut self.items);
         let polled = self.session.poll_items(context, &mut items);
-        for (id, item) in items.drain(..) {
+        for (index, (id, item)) in items.drain(..).enumerate() {
             match item {
                 SessionItem::Lock {
                     shard,
@@ -245,15 +245,11 @@ impl Protocol {
                         continue;
                     }
                     self.end_measurement(id);
-                    if matches!(event, Event::Refused { .. })
-                        && self.session.take_details(id).is_some_and(|it| it.is_done)
-                    {
-                        self.buffer
-                            .push_event(id, as_of, CallEvent::Refused(responses::already_done()));
-                        continue;
-                    }
                     let event = || session_responses::lock_event(ticket, event, &self.caller);
-                    self.buffer.push_with(id, as_of, event);
+                    match self.session.take_details(index) {
+                        Some(details) => self.buffer.push_detailed(id, as_of, event(), &details, &self.caller),
+                        None => self.buffer.push_with(id, as_of, event),
+                    }
                 }
                 SessionItem::Reply(reply) => self.handle_reply(id, reply),
             }
@@ -280,7 +276,11 @@ impl Protocol {
                 return self.buffer.push_with(id, 0, || Some(CallEvent::Unlock(result)));
             }
             CallReply::Renew(_, Ok(left)) => CallEvent::Renew(calls::renew_result(&self.telemetry, left)),
-            CallReply::Get(Ok(read)) => CallEvent::Get(calls::get_result(read.0, &self.service.limits())),
+            CallReply::Get(Ok(read)) => CallEvent::Get(calls::get_result(
+                read.0,
+                &KeyDetails::default(),
+                &self.service.limits(),
+            )),
             CallReply::List(wanted, Ok(views), _reservation) => {
                 let bytes_max = self.service.limits().reply_bytes_max;
                 let bytes_max = bytes_max.saturating_sub(2 * REPLY_OVERHEAD_BYTES);

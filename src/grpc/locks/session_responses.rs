@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use prost::Message as _;
-use ticketlock_core::output::{Event, KeyView};
+use ticketlock_core::output::{EffectDetails, Event, KeyView};
 use ticketlock_core::types::TicketId;
 use ticketlock_proto::session_codec::new_events;
 use ticketlock_proto::v1;
@@ -12,7 +12,8 @@ use ticketlock_proto::v1::session_event::Event as CallEvent;
 
 use crate::access::Caller;
 use crate::config::limits::Limits;
-use crate::grpc::convert::{requests, responses};
+use crate::grpc::convert::requests;
+use crate::grpc::convert::responses::{self, details};
 use crate::service::{HeartbeatResult, Service};
 use crate::status::{ApiError, Failure};
 
@@ -111,13 +112,49 @@ impl ResponseBuffer {
             id,
             as_of,
             event: event(),
+            wait_details: None,
         }));
+        self.count_last_event();
+    }
+
+    /// Adds an event of a lock that has details.
+    pub(in crate::grpc) fn push_detailed(
+        &mut self,
+        id: u64,
+        as_of: u64,
+        mut event: Option<CallEvent>,
+        known: &EffectDetails,
+        caller: &Caller,
+    ) {
+        let mut wait_details = None;
+        match &mut event {
+            Some(CallEvent::Queued(it)) => wait_details = Some(details::add_to_queued(it, known, caller)),
+            Some(CallEvent::Granted(it)) => details::add_to_granted(it, known),
+            Some(CallEvent::Refused(it)) => details::add_to_refused(it, known),
+            _ => {}
+        }
+        self.message.events.push(v1::SessionEvent {
+            id,
+            as_of,
+            event,
+            wait_details,
+        });
+        self.count_last_event();
+    }
+
+    /// Moves the last event to the overflow if it does not fit into the next message.
+    #[inline]
+    fn count_last_event(&mut self) {
+        let events = &mut self.message.events;
         let bytes = match events.last().and_then(|last| last.event.as_ref()) {
             // These contain texts of unknown length.
             Some(it @ (CallEvent::Get(_) | CallEvent::List(_) | CallEvent::Refused(_) | CallEvent::Error(_))) => {
                 it.encoded_len() + 32
             }
-            Some(CallEvent::Granted(it)) => EVENT_BYTES + it.previous_outcome.as_ref().map_or(0, |it| it.note.len()),
+            Some(CallEvent::Queued(_)) => events.last().map_or(0, |it| it.encoded_len() + 8),
+            Some(CallEvent::Granted(it)) => {
+                EVENT_BYTES + it.member.len() + it.previous_outcome.as_ref().map_or(0, |it| it.note.len())
+            }
             _ => EVENT_BYTES,
         };
         if !self.overflow.is_empty() || (self.bytes + bytes > self.bytes_max && events.len() > 1) {

@@ -10,6 +10,7 @@ use ticketlock_core::command::Refusal;
 use ticketlock_core::output::Event;
 use ticketlock_core::types::Mode;
 use ticketlock_proto::v1;
+use ticketlock_proto::v1::lock_response::Event as LockEvent;
 use tonic::Status;
 
 use super::calls;
@@ -18,7 +19,7 @@ use super::scope::WatchedScope;
 use crate::access::stream::StreamAccess;
 use crate::access::{Caller, Permission};
 use crate::config::limits::Limits;
-use crate::grpc::convert::responses;
+use crate::grpc::convert::responses::{self, details};
 use crate::grpc::net::connection::Connection;
 use crate::service::{LockItem, LockStream, ServiceError, WatchStream};
 use crate::status::{ApiError, ErrorReason, Failure};
@@ -266,15 +267,20 @@ impl LockResponses {
             self.has_ended = true;
             return Poll::Ready(None);
         };
-        if let v1::lock_response::Event::Refused(refused) = &mut event
-            && self.events.take_details().is_some_and(|it| it.is_done)
-        {
-            *refused = responses::already_done();
+        let mut wait_details = None;
+        match (&mut event, self.events.take_details()) {
+            (LockEvent::Queued(it), Some(known)) => {
+                wait_details = Some(details::add_to_queued(it, &known, &self.caller))
+            }
+            (LockEvent::Granted(it), Some(known)) => details::add_to_granted(it, &known),
+            (LockEvent::Refused(it), Some(known)) => details::add_to_refused(it, &known),
+            _ => {}
         }
         let store_id = self.store_id.take().map(Vec::from).unwrap_or_default();
         Poll::Ready(Some(Ok(v1::LockResponse {
             store_id,
             event: Some(event),
+            wait_details,
         })))
     }
 

@@ -1,6 +1,7 @@
-//! The calls of `AdminService` and `OperatorService`, and their audit log.
+//! The calls of `AdminService`, `OperatorService` and `ControlService`, and their audit log.
 
 pub mod admin;
 pub mod audit;
+mod control;
 pub(super) mod operator;
 mod overview;

@@ -21,7 +21,8 @@ use crate::http_api::FromHttpApi;
 use crate::status::{ApiError, Failure};
 use crate::system::clock::ManualEnd;
 
-/// Implements the calls of `OperatorService`.
+/// Implements the calls of `OperatorService`, and in `control` those of `ControlService`.
+#[derive(Clone)]
 pub(in crate::grpc) struct OperatorApi {
     pub admin: Arc<AdminApi>,
     /// The gRPC clients of this listener can use `AdminService`, so they need no permissions.
@@ -38,12 +39,27 @@ struct ManualRequest {
 impl OperatorApi {
     /// Checks the permission of the client. Returns the name of the operator, which begins with the identity of the token.
     fn authorize<T>(&self, request: &Request<T>, action: Action, key: &str, stated: &str) -> Result<String, Failure> {
-        let key = requests::key(key, &self.admin.service.limits())?;
+        self.authorize_prefix(
+            request,
+            action,
+            &requests::key(key, &self.admin.service.limits())?,
+            stated,
+        )
+    }
+
+    /// As [`authorize`](Self::authorize), for all keys with a prefix that is valid.
+    pub(super) fn authorize_prefix<T>(
+        &self,
+        request: &Request<T>,
+        action: Action,
+        prefix: &str,
+        stated: &str,
+    ) -> Result<String, Failure> {
         if self.is_for_admins && request.extensions().get::<FromHttpApi>().is_none() {
             return Ok(stated.to_owned());
         }
         let caller = caller_of(request);
-        let identity = caller.check_action(action, &key)?;
+        let identity = caller.check_action(action, prefix)?;
         Ok(match stated {
             "" => identity.to_owned(),
             stated => format!("{identity}/{stated}"),
@@ -140,13 +156,13 @@ impl OperatorApi {
     }
 }
 
-fn manual_end(duration: Option<&prost_types::Duration>) -> Result<ManualEnd, Failure> {
+pub(super) fn manual_end(duration: Option<&prost_types::Duration>) -> Result<ManualEnd, Failure> {
     let range = Duration::from_secs(1)..=Duration::from_secs(30 * 24 * 60 * 60);
     requests::required_duration("duration", duration, &range).map(ManualEnd::after)
 }
 
 /// The result of a call with this response.
-type CallResult<T> = Result<Response<T>, Status>;
+pub(super) type CallResult<T> = Result<Response<T>, Status>;
 
 #[tonic::async_trait]
 impl OperatorService for OperatorApi {

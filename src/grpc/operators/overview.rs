@@ -133,8 +133,7 @@ impl ReportSources<'_> {
         let limits = self.service.limits();
         let key = requests::key(key, &limits)?;
         crate::grpc::locks::calls::check_key(self.service, &self.caller, Permission::Inspect, &key)?;
-        let (mut view, revokes) =
-            tokio::try_join!(biased; self.service.get(&key, TICKETS_MAX, None), self.service.pending_revokes(&key))?;
+        let ((mut view, details), revokes) = tokio::try_join!(biased; self.service.get_with_details(&key, TICKETS_MAX, None), self.service.pending_revokes(&key))?;
         self.service.pace_reads(view.holders.len() + view.waiters.len()).await;
         // The history also has the waits without a grant, and short holds that the statistics have left out.
         let history = self
@@ -156,7 +155,7 @@ impl ReportSources<'_> {
         let bytes_left = limits
             .reply_bytes_max
             .saturating_sub(REPLY_OVERHEAD_BYTES + report.encoded_len());
-        report.lock = Some(responses::lock_info(view, bytes_left));
+        report.lock = Some(responses::details::detailed_lock_info(view, &details, bytes_left));
         Ok(report)
     }
 

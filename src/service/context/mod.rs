@@ -16,7 +16,7 @@ use ticketlock_core::types::Time;
 use crate::config::limits::Limits;
 use crate::config::{ServerConfig, ServerOptions};
 use crate::store::Store;
-use crate::sync::{AtomicBool, AtomicU64, Handle, Mutex, Notify, Ordering, watch};
+use crate::sync::{AsyncMutex, AtomicBool, AtomicU64, Handle, Mutex, Notify, Ordering, watch};
 use crate::system::clock::Clock;
 use crate::system::random::IdSource;
 
@@ -46,6 +46,10 @@ pub(in crate::service) struct Context {
     pub(in crate::service) stream_ended: Notify,
     /// Notified when a shard may have a new deadline of an operator.
     pub(in crate::service) revoke_added: Notify,
+    /// Held during each change of a freeze or a pool, because those concern several shards.
+    pub(in crate::service) definitions: AsyncMutex<()>,
+    /// Notified when the freezes of the shards may differ.
+    pub(in crate::service) freezes_changed: Notify,
     /// True if all shards are closed. The tasks of the service end then.
     pub(in crate::service) closed: watch::Sender<bool>,
     pub(in crate::service) latest_requests: Arc<LatestRequests>,
@@ -78,6 +82,8 @@ impl Context {
             draining: AtomicBool::new(false),
             stream_ended: Notify::new(),
             revoke_added: Notify::new(),
+            definitions: AsyncMutex::new(()),
+            freezes_changed: Notify::new(),
             closed: watch::channel(false).0,
             latest_requests: Arc::default(),
             last_id: AtomicU64::new(0),

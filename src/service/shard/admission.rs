@@ -66,7 +66,7 @@ impl Shard {
     }
 }
 
-/// Returns true if the partition may accept a new request, and makes the tokens of its key greater than those of earlier owners (P2 to P4).
+/// Returns true if the partition may accept a new request, and makes the tokens of its key greater than those of earlier owners (P2 to P5).
 /// During a move, a holder may still re-enter its lock, because it could not finish otherwise.
 fn prepare_key(partition: &Partition, spec: &LockSpec, job: Option<&Job>, rules: &mut Rules) -> bool {
     let assignment = &partition.known().assignment;
@@ -76,6 +76,6 @@ fn prepare_key(partition: &Partition, spec: &LockSpec, job: Option<&Job>, rules:
     }
     let own = assignment
         .find(&spec.key)
-        .filter(|(_, it)| it.partition == partition.name());
+        .filter(|(_, it)| it.partition == partition.name() && it.definitions_at.is_none());
     own.is_some_and(|(_, it)| it.moving_to.is_none() || rules.is_reentry(spec))
 }

@@ -87,11 +87,13 @@ pub(in crate::service) struct EventQueue {
     on_full: OnFull,
 }
 
+/// The details of those events that have some, by their index in a list of items. [`SessionItem`] has no room for them.
+pub(in crate::service) type ItemDetails = BTreeMap<usize, EffectDetails>;
+
 #[derive(Default)]
 struct UnreadItems {
     items: Vec<(u64, SessionItem)>,
-    /// The details of the last event of a call, for which [`SessionItem`] has no room.
-    details: BTreeMap<u64, EffectDetails>,
+    details: ItemDetails,
     /// Increases whenever the client has taken all items.
     round: u32,
     /// The number of events among `items`.
@@ -141,7 +143,13 @@ impl EventQueue {
 
     /// Adds an event of the lock that was requested by `call`, or replaces the previous event of the same kind.
     #[inline]
-    pub(super) fn push_event(self: &Arc<Self>, call: u64, latest: &mut LatestEvents, item: SessionItem) {
+    pub(super) fn push_event(
+        self: &Arc<Self>,
+        call: u64,
+        latest: &mut LatestEvents,
+        item: SessionItem,
+        details: Option<&EffectDetails>,
+    ) {
         let SessionItem::Lock { event, ticket, .. } = &item else {
             return;
         };
@@ -157,10 +165,14 @@ impl EventQueue {
             };
             if let Some(stale) = stale.filter(|stale| stale.0 == call).take_if(replaces) {
                 stale.1 = item;
+                unread.details.remove(&index);
             } else {
                 *latest = (round, u32::try_from(unread.items.len()).unwrap_or(u32::MAX));
                 unread.items.push((call, item));
                 unread.events += 1;
+            }
+            if let Some(details) = details {
+                unread.details.insert(latest.1 as usize, details.clone());
             }
             let is_full = unread.events > self.events_max && !unread.is_full;
             unread.is_full |= is_full;
@@ -172,14 +184,6 @@ impl EventQueue {
         if is_full {
             (self.on_full)(self);
         }
-    }
-
-    pub(super) fn add_details(&self, call: u64, details: EffectDetails) {
-        self.unread.lock().details.insert(call, details);
-    }
-
-    pub(in crate::service) fn take_details(&self, call: u64) -> Option<EffectDetails> {
-        self.unread.lock().details.remove(&call)
     }
 
     #[inline]
@@ -226,11 +230,12 @@ impl EventQueue {
         self.as_of.load(Ordering::Acquire)
     }
 
-    /// Moves all unread items into `items`, which must be empty. After an error, there are no further items.
+    /// Moves all unread items into `items`, which must be empty, and replaces `details` with theirs. After an error, there are no further items.
     pub(in crate::service) fn poll(
         &self,
         context: &Context<'_>,
         items: &mut Vec<(u64, SessionItem)>,
+        details: &mut ItemDetails,
     ) -> Poll<Result<(), ServiceError>> {
         let mut unread = self.unread.lock();
         if unread.items.is_empty() && unread.stop_error.is_none() && !unread.is_full {
@@ -238,6 +243,7 @@ impl EventQueue {
             return Poll::Pending;
         }
         std::mem::swap(&mut unread.items, items);
+        *details = std::mem::take(&mut unread.details);
         unread.round = unread.round.wrapping_add(1);
         unread.events = 0;
         Poll::Ready(if unread.is_full {

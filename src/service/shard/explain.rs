@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use ticketlock_core::output::KeyView;
+use ticketlock_core::output::{KeyDetails, KeyView};
 
 use super::Shards;
 use super::reads::Reads;
@@ -34,15 +34,16 @@ pub struct Explanation {
     pub cycle: Vec<Arc<str>>,
 }
 
-/// Follows the holders of `key` to all keys for which they wait. Leaves out keys that are not visible to the client.
+/// Follows the holders of `key` to all keys for which they wait. Leaves out keys that are not visible to the client. Also returns the
+/// details of the key of each step.
 pub(in crate::service) async fn explain(
     shards: &Shards,
     key: &str,
     is_visible: impl Fn(&str) -> bool,
-) -> Result<Explanation, ServiceError> {
+) -> Result<(Explanation, Vec<KeyDetails>), ServiceError> {
     let mut reads = Reads::default();
     let awaited = awaited_keys(shards, &mut reads).await?;
-    let mut result = Explanation::default();
+    let (mut result, mut details) = (Explanation::default(), Vec::new());
     let mut path: Vec<Arc<str>> = Vec::new();
     let mut open: Vec<(Arc<str>, Option<Arc<str>>)> = vec![(key.into(), None)];
     let mut depths = vec![0];
@@ -60,7 +61,9 @@ pub(in crate::service) async fn explain(
             continue;
         }
         let view = reads.read(shards.for_key(&key), |rules, now| {
-            rules.get(&key, WAITERS_SHOWN, None, now)
+            let view = rules.get(&key, WAITERS_SHOWN, None, now);
+            details.push(rules.details_of_view(&view));
+            view
         });
         let view = view.await?;
         for holder in view.holders.iter().map(|holder| &holder.spec.owner) {
@@ -72,7 +75,7 @@ pub(in crate::service) async fn explain(
         path.push(key);
         result.steps.push(WaitStep { view, owner, depth });
     }
-    reads.confirm().await.map(|()| result)
+    reads.confirm().await.map(|()| (result, details))
 }
 
 /// Returns the keys for which each owner waits.

@@ -32,9 +32,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
-use ticketlock_core::command::{Command, LockRequest, Renew, Reply};
+use ticketlock_core::command::{Command, LockRequest, Renew, Reply, TryReply};
 use ticketlock_core::options::WithOptions;
-use ticketlock_core::output::{PendingRevoke, Step};
+use ticketlock_core::output::{EffectDetails, PendingRevoke, Step};
 use ticketlock_core::shard::Totals;
 use ticketlock_core::sharding::ShardCount;
 use ticketlock_core::types::{DetachCause, StreamId, Time};
@@ -49,7 +49,7 @@ use subscriber::Subscriber;
 
 pub(super) use commit_queue::AfterCommit;
 pub use event_queue::{CallReply, HeartbeatResult, SessionItem};
-pub(super) use event_queue::{EventQueue, PendingHeartbeat};
+pub(super) use event_queue::{EventQueue, ItemDetails, PendingHeartbeat};
 pub use explain::Explanation;
 pub(in crate::service) use explain::explain;
 pub(super) use list::{ListQuery, count_of, list, most_contended};
@@ -147,6 +147,25 @@ impl Shard {
         self: &Arc<Self>,
         change: impl FnOnce(&mut Rules, Time, &mut Step) -> T,
     ) -> Result<T, ServiceError> {
+        self.admit_and_change(|state| self.admit(state, RESERVED_STEPS), change)
+            .await
+    }
+
+    /// Grants a lock at once, or refuses it.
+    pub(super) async fn try_lock(
+        self: &Arc<Self>,
+        request: &WithOptions<LockRequest>,
+    ) -> Result<(TryReply, Option<EffectDetails>), ServiceError> {
+        let admit = |state: &mut ShardState| self.admit_lock(state, request, request.options.job.as_deref());
+        let tried = self.admit_and_change(admit, |rules, now, steps| rules.try_with_details(request, now, steps));
+        tried.await?.map_err(ServiceError::Refused)
+    }
+
+    async fn admit_and_change<T>(
+        self: &Arc<Self>,
+        admit: impl FnOnce(&mut ShardState) -> Result<(), ServiceError>,
+        change: impl FnOnce(&mut Rules, Time, &mut Step) -> T,
+    ) -> Result<T, ServiceError> {
         let ((sender, committed), mut value) = (oneshot::channel(), None);
         let run = |rules: &mut Rules, now, steps: &mut Step| {
             value = Some(change(rules, now, steps));
@@ -154,7 +173,7 @@ impl Shard {
         };
         {
             let mut state = self.state.lock();
-            self.admit(&mut state, RESERVED_STEPS)?;
+            admit(&mut state)?;
             self.add_step(&mut state, run, AfterCommit::reply(|result| drop(sender.send(result))));
             self.advance(state);
         }
@@ -277,6 +296,17 @@ impl Shard {
         }
     }
 
+    /// As [`read_for_client`](Self::read_for_client), but waits for the result.
+    pub(super) async fn read_and_wait<T: Send + 'static>(
+        self: &Arc<Self>,
+        reserved: usize,
+        read: impl FnOnce(&Rules, Time) -> T,
+    ) -> Result<T, ServiceError> {
+        let (sender, value) = oneshot::channel();
+        self.read_for_client(reserved, read, |result| drop(sender.send(result)));
+        value.await.unwrap_or(Err(ServiceError::StoreUnavailable))
+    }
+
     /// Calls `read` with the current state. `reply` is called as in [`call`](Self::call), after that state is committed.
     pub(super) fn read<T: Send + 'static>(
         self: &Arc<Self>,
@@ -388,12 +418,14 @@ impl Shard {
         }
     }
 
+    /// Returns what `read` finds now. That may not be committed yet, so it must not be sent to a client.
+    pub(super) fn peek<T>(&self, read: impl FnOnce(&Rules) -> T) -> Result<T, ServiceError> {
+        Ok(read(&self.state.lock().open()?.rules))
+    }
+
     /// The numbers of keys, holders and waiters, including changes that are not committed yet.
     pub(super) fn totals(&self) -> Totals {
-        match &self.state.lock().phase {
-            ShardPhase::Open(open) => open.rules.totals(),
-            ShardPhase::Recovering { .. } | ShardPhase::Closed => Totals::default(),
-        }
+        self.peek(Rules::totals).unwrap_or_default()
     }
 
     /// Adds the revokes that are due, also if they are not committed yet, and returns the earliest deadline of the others.

@@ -114,6 +114,13 @@ impl Shard {
         if rules.pending_revokes().next().is_some() {
             self.context.revoke_added.notify_one();
         }
+        if rules.freezes().len() > 0 {
+            self.context.freezes_changed.notify_one();
+        }
+        for ended in rules.freezes().filter(|it| self.number == 0 && it.end <= now) {
+            let prefix = &*ended.freeze.scope.prefix;
+            tracing::warn!(prefix, "a freeze ends, because the wall clock has passed its end");
+        }
         state.phase = ShardPhase::Open(Box::new(OpenShard {
             rules,
             position: HistoryPosition {

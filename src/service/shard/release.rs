@@ -39,10 +39,7 @@ impl Shard {
             let send = |effect, details: Option<&EffectDetails>| match effect {
                 Effect::Push { stream, ticket, event } => {
                     let subscriber = subscribers.get_mut(&stream);
-                    if let Some((subscriber, details)) = subscriber.as_ref().zip(details) {
-                        subscriber.add_details(details);
-                    }
-                    if subscriber.is_some_and(|it| it.send(self.number, ticket, event)) {
+                    if subscriber.is_some_and(|it| it.send(self.number, ticket, event, details)) {
                         subscribers.remove(&stream);
                         self.notify_stream_ended();
                     }

@@ -55,14 +55,9 @@ impl Subscriber {
         }
     }
 
-    /// Call this before the event with these details is sent.
-    pub(super) fn add_details(&self, details: &EffectDetails) {
-        self.queue.add_details(self.call, details.clone());
-    }
-
     /// Sends an event to the client. Returns true if it is the last one of the stream.
     #[inline]
-    pub(super) fn send(&mut self, shard: u32, ticket: TicketId, event: Event) -> bool {
+    pub(super) fn send(&mut self, shard: u32, ticket: TicketId, event: Event, details: Option<&EffectDetails>) -> bool {
         self.is_confirmed = true;
         match &event {
             Event::Granted(granted) => self.hold = Some((granted.token, granted.ttl)),
@@ -81,7 +76,7 @@ impl Subscriber {
             event,
             as_of: as_of.unwrap_or_else(|| self.queue.as_of()),
         };
-        self.queue.push_event(self.call, &mut self.latest, item);
+        self.queue.push_event(self.call, &mut self.latest, item, details);
         is_last
     }
 

@@ -37,7 +37,9 @@ pub enum LockItem {
 #[must_use = "the ticket is detached if the stream is dropped"]
 pub struct LockStream {
     session: Session,
-    unread: VecDeque<Result<LockItem, ServiceError>>,
+    unread: VecDeque<(Result<LockItem, ServiceError>, Option<Box<EffectDetails>>)>,
+    /// Those of the item that was returned last.
+    details: Option<Box<EffectDetails>>,
     /// Reused to avoid an allocation per event.
     items: Vec<(u64, SessionItem)>,
     has_ended: bool,
@@ -55,6 +57,7 @@ impl LockStream {
         let mut stream = Self {
             session,
             unread: VecDeque::new(),
+            details: None,
             items: Vec::new(),
             has_ended: false,
         };
@@ -79,14 +82,15 @@ impl LockStream {
         poll_fn(|context| self.poll_item(context)).await
     }
 
-    /// Returns the details of the refusal that was the last item.
-    pub(crate) fn take_details(&self) -> Option<EffectDetails> {
-        self.session.take_details(CALL)
+    /// Returns the details of the item that was returned last.
+    pub(crate) fn take_details(&mut self) -> Option<Box<EffectDetails>> {
+        self.details.take()
     }
 
     fn poll_item(&mut self, context: &Context<'_>) -> Poll<Option<Result<LockItem, ServiceError>>> {
         loop {
-            if let Some(item) = self.unread.pop_front() {
+            if let Some((item, details)) = self.unread.pop_front() {
+                self.details = details;
                 return Poll::Ready(Some(item));
             }
             if self.has_ended {
@@ -98,13 +102,14 @@ impl LockStream {
     }
 
     fn take_items(&mut self, result: Result<(), ServiceError>) {
-        let items = self.items.drain(..).filter_map(|(_, item)| match item {
+        let items = self.items.drain(..).map(|(_, item)| match item {
             SessionItem::Lock { ticket, event, .. } => Some(Ok(LockItem::Event { ticket, event })),
             SessionItem::Reply(CallReply::Draining(left)) => Some(Ok(LockItem::Draining { left })),
             SessionItem::Reply(CallReply::Refused(error) | CallReply::Ended(error)) => Some(Err(error)),
             SessionItem::Reply(_) => None,
         });
-        for item in items.chain(result.err().map(Err)) {
+        for (index, item) in items.chain([result.err().map(Err)]).enumerate() {
+            let Some(item) = item else { continue };
             if self.has_ended {
                 return;
             }
@@ -113,7 +118,8 @@ impl LockStream {
                 Ok(LockItem::Draining { .. }) => false,
                 Err(_) => true,
             };
-            self.unread.push_back(item);
+            self.unread
+                .push_back((item, self.session.take_details(index).map(Box::new)));
         }
     }
 }

@@ -16,8 +16,8 @@ use ticketlock_core::types::{Stream, StreamId, StreamKind};
 use super::{DetachProbe, Sessions};
 use crate::service::context::error::ServiceError;
 use crate::service::shard::{
-    AfterCommit, CallReply, DETACHES_AT_ONCE, EventQueue, ListQuery, LockAddress, PendingHeartbeat, SessionItem,
-    is_last, list,
+    AfterCommit, CallReply, DETACHES_AT_ONCE, EventQueue, ItemDetails, ListQuery, LockAddress, PendingHeartbeat,
+    SessionItem, is_last, list,
 };
 use crate::store::shrink_if_sparse;
 
@@ -26,6 +26,8 @@ pub struct Session {
     sessions: Arc<Sessions>,
     id: u64,
     queue: Arc<EventQueue>,
+    /// Those of the items that were polled last.
+    details: ItemDetails,
     /// The locks by the numbers of their calls.
     locks: HashMap<u64, SessionLock, foldhash::fast::FixedState>,
     /// The number of locks that are held, according to the events that the client has read.
@@ -74,6 +76,7 @@ impl Session {
             sessions: Arc::clone(sessions),
             id,
             queue,
+            details: ItemDetails::new(),
             locks: HashMap::with_hasher(sessions.hasher.clone()),
             holding: 0,
             unanswered: 0,
@@ -243,7 +246,7 @@ impl Session {
         context: &Context<'_>,
         items: &mut Vec<(u64, SessionItem)>,
     ) -> Poll<Result<(), ServiceError>> {
-        let result = self.queue.poll(context, items);
+        let result = self.queue.poll(context, items, &mut self.details);
         for (call, item) in items {
             match item {
                 SessionItem::Lock { event, .. } => self.on_event(*call, event),
@@ -256,9 +259,14 @@ impl Session {
         result
     }
 
-    /// Call this for each refusal that [`poll_items`](Self::poll_items) has returned.
-    pub(crate) fn take_details(&self, call: u64) -> Option<EffectDetails> {
-        self.queue.take_details(call)
+    /// Returns the details of the item with this index among those that [`poll_items`](Self::poll_items) has returned last.
+    #[inline]
+    pub(crate) fn take_details(&mut self, index: usize) -> Option<EffectDetails> {
+        if self.details.is_empty() {
+            None
+        } else {
+            self.details.remove(&index)
+        }
     }
 
     fn on_event(&mut self, call: u64, event: &Event) {

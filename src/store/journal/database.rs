@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ticketlock_core::job::Run;
 use ticketlock_core::partition::{Assignment, DEFAULT_PARTITION, PrefixOwner};
+use ticketlock_core::record::Extra;
 
 use super::backup::Backup;
 use super::counters::{after_take_over, number_at};
@@ -60,16 +60,16 @@ impl<J: Journals> Database<J> {
         let mut partition = self.partition()?;
         partition.was_lost = !self.ensure_assignment(ids).await?;
         let journals = self.0.clone();
-        partition.read_runs = Some(Box::new(move |name| Box::pin(Self(journals.clone()).runs_of(name))));
+        partition.read_extras = Some(Box::new(move |name| Box::pin(Self(journals.clone()).extras_of(name))));
         Ok(partition)
     }
 
-    /// Returns the runs in the journal of a partition. It has none if it was not restored with the others.
-    async fn runs_of(self, name: String) -> Result<Vec<Arc<Run>>, DriverError> {
+    /// Returns the runs, freezes and pools in the journal of a partition. It has none if it was not restored with the others.
+    async fn extras_of(self, name: String) -> Result<Vec<Extra>, DriverError> {
         if !self.0.names().await?.contains(&name) {
             return Ok(Vec::new());
         }
-        Ok(self.load(&name).await?.runs().cloned().collect())
+        Ok(self.load(&name).await?.records_of_extras().cloned().collect())
     }
 
     /// Creates the assignment in which `default` owns all keys, unless one exists or the URL names no partition. Returns false if it was lost.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ticketlock_core::control::{Freeze, Notice, Pool};
 use ticketlock_core::job::{Job, Run};
 use ticketlock_core::record::{Change, EndReason, Extra, TicketEnd, TicketExtras, TicketRecord};
 use ticketlock_core::types::{LockSpec, LostReason, Mode, OnDisconnect, Outcome, RequestId};
@@ -67,10 +68,18 @@ pub(super) fn encode_record(shard: u32, change: &RecordChange, notes: &TicketNot
 fn encode_extra(shard: u32, extra: &Extra, entry: &mut Vec<u8>) -> usize {
     let (start, mut fields) = (entry.len(), Fields(std::mem::take(entry)));
     fields.with_length(|it| {
-        write_change(it.number(1, shard), &Change::DeleteEnd(0));
+        it.number(1, shard);
+        if !extra.is_definition() {
+            write_change(it, &Change::DeleteEnd(0));
+        }
         match extra {
             Extra::PutRun(run) => it.message(15, |it| write_run(it, run)),
-            Extra::DeleteRun(number) => it.optional(16, Some(*number)),
+            Extra::Delete(number) => it.optional(16, Some(*number)),
+            Extra::PutRelease(number, release) => it.message(17, |it| {
+                it.number(1, *number).text(2, &release.key).number(3, release.slot)
+            }),
+            Extra::PutFreeze(number, freeze) => it.message(18, |it| write_freeze(it.number(1, *number), freeze)),
+            Extra::PutPool(number, pool) => it.message(19, |it| write_pool(it.number(1, *number), pool)),
             _ => unreachable!("{extra:?} has no record of its own"),
         }
     });
@@ -154,7 +163,38 @@ fn write_extras<'a>(fields: &'a mut Fields, extras: &TicketExtras) -> &'a mut Fi
     if let Some(job) = &extras.job {
         fields.message(3, |it| write_job(it, job));
     }
+    if let Some(promotion) = &extras.promotion {
+        fields.message(4, |it| {
+            it.number(1, promotion.number).number(2, promotion.ticket.0);
+            write_notice(it.text(3, &promotion.owner), 4, &promotion.notice).text(5, &promotion.key)
+        });
+    }
     fields.optional(2, extras.outcome_last_ticket)
+}
+
+fn write_notice<'a>(fields: &'a mut Fields, tag: u64, notice: &Notice) -> &'a mut Fields {
+    fields.message(tag, |it| it.text(1, &notice.by).text(2, &notice.reason))
+}
+
+fn write_freeze<'a>(fields: &'a mut Fields, freeze: &Freeze) -> &'a mut Fields {
+    fields.text(2, &freeze.scope.prefix).number(3, freeze.scope.is_exact);
+    write_notice(fields, 4, &freeze.notice);
+    fields
+        .number(5, nanos(freeze.duration))
+        .number(6, nanos(freeze.unix_time))
+}
+
+fn write_pool<'a>(fields: &'a mut Fields, pool: &Pool) -> &'a mut Fields {
+    write_notice(fields.text(2, &pool.key).number(3, pool.is_numbered), 4, &pool.notice);
+    for member in &pool.members {
+        fields.message(5, |it| {
+            it.text(1, &member.name)
+                .number(2, member.slot)
+                .number(4, member.is_removed);
+            member.out.iter().fold(it, |it, out| write_notice(it, 3, out))
+        });
+    }
+    fields
 }
 
 fn write_job<'a>(fields: &'a mut Fields, job: &Job) -> &'a mut Fields {

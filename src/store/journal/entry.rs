@@ -16,6 +16,8 @@ use super::record_format::{Unreadable, period_from_wire, period_to_wire};
 pub(super) const FORMAT: u32 = 1;
 /// The format of the entries of a partition. A server that does not know partitions would grant the keys of the others.
 const PARTITION_FORMAT: u32 = 2;
+/// The format of the entries of a journal with a freeze or a pool, so that a standby that does not know them never takes over.
+const DEFINITION_FORMAT: u32 = 3;
 /// The size of the checksum at the end of an entry.
 const CHECKSUM_BYTES: usize = 4;
 
@@ -137,19 +139,35 @@ impl EntryHeader {
 
     /// As [`encode`](Self::encode), but only the servers of `partition` can take over after this entry, unless it is empty.
     pub(super) fn encode_for(&self, partition: &str, changes: &[u8], entry: &mut Vec<u8>) {
-        self.encode_with(partition, None, changes, entry);
+        self.encode_current(partition, false, changes, entry);
+    }
+
+    /// As [`encode_for`](Self::encode_for), with the format that the present records need.
+    pub(super) fn encode_current(&self, partition: &str, has_definitions: bool, changes: &[u8], entry: &mut Vec<u8>) {
+        let format = if has_definitions {
+            DEFINITION_FORMAT
+        } else {
+            format_of(partition)
+        };
+        self.encode_with((format, partition), None, changes, entry);
     }
 
     pub(super) fn encode_backup(&self, origin: BackupOrigin, changes: &[u8]) -> Vec<u8> {
         let mut backup = Vec::new();
-        self.encode_with("", Some(origin), changes, &mut backup);
+        self.encode_with((FORMAT, ""), Some(origin), changes, &mut backup);
         backup
     }
 
-    fn encode_with(&self, partition: &str, origin: Option<BackupOrigin>, changes: &[u8], entry: &mut Vec<u8>) {
+    fn encode_with(
+        &self,
+        (format, partition): (u32, &str),
+        origin: Option<BackupOrigin>,
+        changes: &[u8],
+        entry: &mut Vec<u8>,
+    ) {
         let header = WireHeader {
             origin,
-            format: format_of(partition),
+            format,
             partition: partition.to_owned(),
             number: self.id.number,
             writer: self.id.writer.to_vec(),
@@ -189,9 +207,11 @@ impl EntryHeader {
 
     pub(in crate::store) fn decode_with_partition(mut entry: &[u8]) -> Result<(Self, String, &[u8]), Unreadable> {
         let header = WireHeader::decode_length_delimited(&mut entry).map_err(Unreadable::new)?;
-        let (found, known) = (header.format, format_of(&header.partition));
-        if found > known {
-            let problem = format!("it uses format {found}, but this version only reads format {known}");
+        let found = header.format;
+        if found > format_of(&header.partition) && found != DEFINITION_FORMAT {
+            let problem = format!(
+                "it uses format {found}, but this version only reads format {FORMAT}, and those of its partitions, freezes and pools"
+            );
             return Err(Unreadable::newer(problem));
         }
         let id =

@@ -7,8 +7,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use ticketlock_core::job::Run;
-use ticketlock_core::record::{ActivePeriod, Change, Records, ShardExtras};
+use ticketlock_core::record::{ActivePeriod, Change, Extra, Records, ShardExtras};
 use ticketlock_core::types::TicketId;
 
 use super::encode::{EncodedChanges, encode_change, encode_record};
@@ -51,6 +50,8 @@ pub(super) struct LiveRecords {
     unix_seconds: u64,
     /// The active time of the current entry in milliseconds.
     active_time: u64,
+    /// The number of the latest entry at whose time a freeze or a pool has existed.
+    last_with_definitions: Option<u64>,
 }
 
 impl LiveRecords {
@@ -69,6 +70,7 @@ impl LiveRecords {
             live_bytes: 0,
             unix_seconds: 0,
             active_time: 0,
+            last_with_definitions: None,
         }
     }
 
@@ -162,7 +164,10 @@ impl LiveRecords {
         let location = Location { entry, bytes, notes };
         let (written, earlier) = match change {
             RecordChange::Plain(change) => records.apply(change, location, || self.unix_seconds),
-            RecordChange::Extra(extra) => records.apply_extra(extra, location),
+            RecordChange::Extra(extra) => {
+                self.last_with_definitions = extra.is_definition().then_some(entry).or(self.last_with_definitions);
+                records.apply_extra(extra, location)
+            }
         };
         self.live_bytes -= earlier.map_or(0, |earlier| u64::from(earlier.bytes));
         if let Some(key) = written {
@@ -171,14 +176,14 @@ impl LiveRecords {
         }
     }
 
-    /// Repeats records of the oldest entries in the current one if the journal is too large. `added` is the size of the entry so far.
+    /// Repeats records of the oldest entries in the current one if the journal is too large, or has an obsolete format.
     ///
-    /// Bound: the work is proportional to `added`, so that no entry takes much longer than others.
+    /// Bound: the work is proportional to the size of the entry so far, so that no entry takes much longer than others.
     pub(super) fn compact(&mut self, entry: &mut Vec<u8>) {
-        let work_max = REWRITE_BYTES_MIN.max(2 * entry.len() as u64);
-        let mut work = 0;
-        while work < work_max && self.entries.len() > 1 && self.journal_bytes > 2 * self.live_bytes + GARBAGE_BYTES_MAX
-        {
+        let work_min = REWRITE_BYTES_MIN * if self.has_obsolete_format() { 4 } else { 1 };
+        let (mut work, work_max) = (0, work_min.max(2 * entry.len() as u64));
+        let is_too_large = |live: &Self| live.journal_bytes > 2 * live.live_bytes + GARBAGE_BYTES_MAX;
+        while work < work_max && self.entries.len() > 1 && (is_too_large(self) || self.has_obsolete_format()) {
             let Some(oldest) = self.entries.front_mut() else { return };
             let Some((shard, key)) = oldest.records.pop() else {
                 self.journal_bytes -= oldest.bytes;
@@ -205,6 +210,9 @@ impl LiveRecords {
 
     /// Ends the current entry, whose total size is now known.
     pub(super) fn finish_entry(&mut self, bytes: usize) {
+        if self.has_definitions() {
+            self.last_with_definitions = self.entries.back().map(|it| it.number);
+        }
         if let Some(entry) = self.entries.back_mut() {
             entry.bytes = bytes as u64;
             self.journal_bytes += entry.bytes;
@@ -268,7 +276,7 @@ impl LiveRecords {
             all.spent_by_tickets.extend(spent(notes).map(|it| (ticket, it)));
         }
         if let Some(records) = self.shards.get(shard as usize) {
-            all.runs.extend(records.runs().cloned());
+            all.records.extend(records.extras().cloned());
             for (delay, location) in records.delay_tags() {
                 let spent = spent(&location.notes).map(|it| (Arc::clone(&delay.key), delay.token, it));
                 all.spent_by_delays.extend(spent);
@@ -277,8 +285,23 @@ impl LiveRecords {
         all
     }
 
-    pub(super) fn runs(&self) -> impl Iterator<Item = &Arc<Run>> {
-        self.shards.iter().flat_map(ShardRecords::runs)
+    /// Returns the extras of all shards that have a record of their own. Of the copies of the freezes, those of the first shard count.
+    pub(super) fn records_of_extras(&self) -> impl Iterator<Item = &Extra> {
+        let shards = self.shards.iter().enumerate();
+        shards.flat_map(|(shard, it)| {
+            it.extras()
+                .filter(move |it| shard == 0 || !matches!(it, Extra::PutFreeze(..)))
+        })
+    }
+
+    /// Returns true if there is a freeze or a pool.
+    pub(super) fn has_definitions(&self) -> bool {
+        self.last_with_definitions.is_some() && self.shards.iter().any(ShardRecords::has_definitions)
+    }
+
+    /// Returns true if the last definition was deleted, but entries are still needed that earlier versions cannot read.
+    pub(super) fn has_obsolete_format(&self) -> bool {
+        self.last_with_definitions.is_some_and(|it| it >= self.low()) && !self.has_definitions()
     }
 
     fn notes(&self, shard: u32) -> impl Iterator<Item = (TicketId, &TicketNotes)> {
@@ -319,7 +342,8 @@ fn take_message<'a>(encoded: &mut &'a [u8]) -> &'a [u8] {
 
 #[cfg(test)]
 mod tests {
-    use ticketlock_core::record::{ClaimRecord, Extra, TicketEnd, TicketExtras, TicketRecord};
+    use ticketlock_core::job::Run;
+    use ticketlock_core::record::{ClaimRecord, TicketEnd, TicketExtras, TicketRecord};
     use ticketlock_core::sharding::ShardCount;
     use ticketlock_core::types::LockSpec;
 
@@ -400,7 +424,10 @@ mod tests {
         found.spent_by_tickets.sort_unstable();
         let spent = [(1, 79_999), (2, 77_999)].map(|(ticket, spent)| (TicketId(ticket), Duration::from_millis(spent)));
         assert_eq!(found.spent_by_tickets, spent);
-        assert_eq!((found.tickets, found.runs), (vec![(TicketId(1), extras)], vec![run]));
+        assert_eq!(
+            (found.tickets, found.records),
+            (vec![(TicketId(1), extras)], vec![Extra::PutRun(run)])
+        );
         let mut ages = loaded.ages(0);
         ages.sort_unstable();
         assert_eq!(

@@ -176,11 +176,93 @@ pub(super) struct WireChange {
     /// that of an earlier version, or that of the entry.
     #[prost(uint64, optional, tag = "14")]
     pub(super) times_since: Option<u64>,
-    /// Earlier versions may drop runs, but refuse an unknown `kind`. So this and `delete_run` come with `DeleteEnd(0)`, which has no effect.
+    /// Earlier versions may drop runs, but refuse an unknown `kind`. So this and the next two come with `DeleteEnd(0)`, which has no effect.
     #[prost(message, optional, boxed, tag = "15")]
     pub(super) put_run: Option<Box<WireRun>>,
     #[prost(uint64, optional, tag = "16")]
-    pub(super) delete_run: Option<u64>,
+    pub(super) delete_extra: Option<u64>,
+    #[prost(message, optional, boxed, tag = "17")]
+    pub(super) put_release: Option<Box<WireRelease>>,
+    /// Freezes and pools come without a `kind`, so that earlier versions refuse them.
+    #[prost(message, optional, boxed, tag = "18")]
+    pub(super) put_freeze: Option<Box<WireFreeze>>,
+    #[prost(message, optional, boxed, tag = "19")]
+    pub(super) put_pool: Option<Box<WirePool>>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct WireNotice {
+    #[prost(string, tag = "1")]
+    pub(super) by: String,
+    #[prost(string, tag = "2")]
+    pub(super) reason: String,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct WireRelease {
+    #[prost(uint64, tag = "1")]
+    pub(super) number: u64,
+    #[prost(string, tag = "2")]
+    pub(super) key: String,
+    #[prost(uint32, tag = "3")]
+    pub(super) slot: u32,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct WireFreeze {
+    #[prost(uint64, tag = "1")]
+    pub(super) number: u64,
+    #[prost(string, tag = "2")]
+    pub(super) prefix: String,
+    #[prost(bool, tag = "3")]
+    pub(super) is_exact: bool,
+    #[prost(message, optional, tag = "4")]
+    pub(super) notice: Option<WireNotice>,
+    #[prost(uint64, tag = "5")]
+    pub(super) duration: u64,
+    /// In nanoseconds since 1970.
+    #[prost(uint64, tag = "6")]
+    pub(super) unix_time: u64,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct WirePool {
+    #[prost(uint64, tag = "1")]
+    pub(super) number: u64,
+    #[prost(string, tag = "2")]
+    pub(super) key: String,
+    #[prost(bool, tag = "3")]
+    pub(super) is_numbered: bool,
+    #[prost(message, optional, tag = "4")]
+    pub(super) notice: Option<WireNotice>,
+    #[prost(message, repeated, tag = "5")]
+    pub(super) members: Vec<WireMember>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct WireMember {
+    #[prost(string, tag = "1")]
+    pub(super) name: String,
+    #[prost(uint32, tag = "2")]
+    pub(super) slot: u32,
+    #[prost(message, optional, tag = "3")]
+    pub(super) out: Option<WireNotice>,
+    #[prost(bool, tag = "4")]
+    pub(super) is_removed: bool,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct WirePromotion {
+    #[prost(uint64, tag = "1")]
+    pub(super) number: u64,
+    #[prost(uint64, tag = "2")]
+    pub(super) ticket: u64,
+    #[prost(string, tag = "3")]
+    pub(super) owner: String,
+    #[prost(message, optional, tag = "4")]
+    pub(super) notice: Option<WireNotice>,
+    #[prost(string, tag = "5")]
+    pub(super) key: String,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -220,6 +302,8 @@ pub(super) struct WireExtras {
     pub(super) outcome_last_ticket: Option<u64>,
     #[prost(message, optional, tag = "3")]
     pub(super) job: Option<WireJob>,
+    #[prost(message, optional, tag = "4")]
+    pub(super) promotion: Option<WirePromotion>,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -325,6 +325,10 @@ impl Store for JournalStore {
         true
     }
 
+    fn keeps_definitions(&self) -> bool {
+        true
+    }
+
     fn take_extras(&self, shard: u32) -> Option<ShardExtras> {
         Some(self.inbox.extras.lock().remove(&shard).unwrap_or_default())
     }

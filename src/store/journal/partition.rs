@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use arc_swap::{ArcSwap, Guard};
 use prost::Message;
-use ticketlock_core::job::Run;
 use ticketlock_core::partition::{Assignment, DEFAULT_PARTITION, PrefixOwner, RunTransfer};
+use ticketlock_core::record::Extra;
 use ticketlock_core::sharding::ShardCount;
 
 use super::driver::{DriverError, JournalDriver};
@@ -41,13 +41,13 @@ pub struct Partition {
     /// True if the database had no assignment at the start of the server.
     pub(super) was_lost: bool,
     /// Only a server needs this.
-    pub(super) read_runs: Option<ReadRuns>,
+    pub(super) read_extras: Option<ReadExtras>,
     clock: Clock,
     ids: IdSource,
 }
 
-/// Reads the runs in the journal of the partition with this name.
-type ReadRuns = Box<dyn Fn(String) -> BoxFuture<'static, Result<Vec<Arc<Run>>, DriverError>> + Send + Sync>;
+/// Reads the runs, freezes and pools in the journal of the partition with this name.
+type ReadExtras = Box<dyn Fn(String) -> BoxFuture<'static, Result<Vec<Extra>, DriverError>> + Send + Sync>;
 
 /// The content of one entry.
 #[derive(Clone, Debug)]
@@ -77,7 +77,7 @@ impl Partition {
             journal: Box::new(journal),
             known: ArcSwap::from_pointee(AssignmentVersion::first(Assignment::default(), &ids)),
             was_lost: false,
-            read_runs: None,
+            read_extras: None,
             clock: Clock::new(),
             ids,
         }
@@ -147,10 +147,11 @@ impl Partition {
         self.request(self.journal.write(next, before.header.id)).await.map(drop)
     }
 
-    /// Returns the runs that another partition has stored.
-    pub(crate) async fn runs_of(&self, other: &str) -> Result<Vec<Arc<Run>>, DriverError> {
-        let read = self.read_runs.as_ref();
-        read.ok_or_else(|| DriverError::Failed("only a server can read runs".to_owned()))?(other.to_owned()).await
+    /// Returns the runs, freezes and pools that another partition has stored.
+    pub(crate) async fn extras_of(&self, other: &str) -> Result<Vec<Extra>, DriverError> {
+        let read = self.read_extras.as_ref();
+        read.ok_or_else(|| DriverError::Failed("only a server reads other journals".to_owned()))?(other.to_owned())
+            .await
     }
 
     /// Records the address of a server that has started, or has taken over.
@@ -247,6 +248,8 @@ struct WireAssignment {
     restored_from: Option<VersionId>,
     #[prost(message, repeated, tag = "5")]
     run_transfers: Vec<WireRunTransfer>,
+    #[prost(bool, tag = "6")]
+    has_definitions: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -267,6 +270,8 @@ struct WirePrefix {
     partition: String,
     #[prost(string, optional, tag = "3")]
     moving_to: Option<String>,
+    #[prost(string, optional, tag = "4")]
+    definitions_at: Option<String>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -298,6 +303,7 @@ impl AssignmentVersion {
             prefix,
             partition: owner.partition,
             moving_to: owner.moving_to,
+            definitions_at: owner.definitions_at,
         });
         let partitions = assignment.addresses.into_iter();
         let transfers = assignment.run_transfers.into_iter();
@@ -309,6 +315,7 @@ impl AssignmentVersion {
                 .map(|(name, addresses)| WirePartition { name, addresses })
                 .collect(),
             last_token: assignment.last_token,
+            has_definitions: assignment.has_definitions,
             restored_from: self.restored_from.clone(),
         };
         let mut entry = Vec::new();
@@ -321,12 +328,13 @@ impl AssignmentVersion {
         let (header, content) = check_entry(entry)?;
         let wire = WireAssignment::decode(content).map_err(Unreadable::new)?;
         let mut assignment = Assignment::default();
-        let prefixes = wire.prefixes.into_iter();
-        assignment.prefixes = prefixes
-            .map(|it| (it.prefix, PrefixOwner::new(it.partition, it.moving_to)))
-            .collect();
+        for wire in wire.prefixes {
+            let mut owner = PrefixOwner::new(wire.partition, wire.moving_to);
+            owner.definitions_at = wire.definitions_at;
+            assignment.prefixes.insert(wire.prefix, owner);
+        }
         assignment.addresses = wire.partitions.into_iter().map(|it| (it.name, it.addresses)).collect();
-        assignment.last_token = wire.last_token;
+        (assignment.last_token, assignment.has_definitions) = (wire.last_token, wire.has_definitions);
         for wire in wire.run_transfers {
             let mut transfer = RunTransfer::default();
             (transfer.to, transfer.from, transfer.prefix) = (wire.to, wire.from, wire.prefix);

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use prost::Message as _;
+use ticketlock_core::control::{Freeze, Member, MemberRelease, Notice, Pool, Promotion, Scope};
 use ticketlock_core::job::{Job, Run};
 use ticketlock_core::record::{
     ActivePeriod, Change, ClaimRecord, DelayRecord, EndReason, EndRecord, Extra, HoldRecord, OutcomeRecord, Revoke,
@@ -19,8 +20,8 @@ use ticketlock_core::types::{
 
 use super::driver::DriverError;
 use super::messages::{
-    WireChange, WireChangeKind, WireClaim, WireDelay, WireEnd, WireExtras, WireJob, WireOutcome, WireRun, WireSpec,
-    WireTicket, WireTicketEnd,
+    WireChange, WireChangeKind, WireClaim, WireDelay, WireEnd, WireExtras, WireJob, WireNotice, WireOutcome, WirePool,
+    WireRun, WireSpec, WireTicket, WireTicketEnd,
 };
 use crate::store::shard_records::RecordChange;
 
@@ -107,9 +108,8 @@ pub(super) struct TicketNotes {
 
 /// Removes the first change from `entry`, and returns it with its shard.
 pub(super) fn decode_change(entry: &mut &[u8]) -> Result<(u32, RecordChange, TicketNotes), Unreadable> {
-    let change = WireChange::decode_length_delimited(entry).map_err(Unreadable::new)?;
-    let put_run = change.put_run.map(|it| run_from_wire(*it)).transpose()?;
-    if let Some(extra) = put_run.map(Extra::PutRun).or(change.delete_run.map(Extra::DeleteRun)) {
+    let mut change = WireChange::decode_length_delimited(entry).map_err(Unreadable::new)?;
+    if let Some(extra) = take_extra(&mut change)? {
         return Ok((change.shard, RecordChange::Extra(extra), TicketNotes::default()));
     }
     let kind = change.kind.ok_or_else(|| unknown("change", "it"))?;
@@ -139,6 +139,44 @@ pub(super) fn decode_change(entry: &mut &[u8]) -> Result<(u32, RecordChange, Tic
     Ok((change.shard, RecordChange::Plain(decoded), notes))
 }
 
+fn take_extra(change: &mut WireChange) -> Result<Option<Extra>, Unreadable> {
+    Ok(Some(if let Some(wire) = change.put_run.take() {
+        Extra::PutRun(run_from_wire(*wire)?)
+    } else if let Some(wire) = change.put_release.take() {
+        let mut release = MemberRelease::default();
+        (release.key, release.slot) = (wire.key.into(), wire.slot);
+        Extra::PutRelease(wire.number, release)
+    } else if let Some(wire) = change.put_freeze.take() {
+        let mut freeze = Freeze::default();
+        (freeze.scope, freeze.notice) = (Scope::new(wire.prefix, wire.is_exact), notice_from_wire(wire.notice));
+        (freeze.duration, freeze.unix_time) = (
+            Duration::from_nanos(wire.duration),
+            Duration::from_nanos(wire.unix_time),
+        );
+        Extra::PutFreeze(wire.number, Arc::new(freeze))
+    } else if let Some(wire) = change.put_pool.take() {
+        Extra::PutPool(wire.number, Arc::new(pool_from_wire(*wire)))
+    } else {
+        return Ok(change.delete_extra.map(Extra::Delete));
+    }))
+}
+
+fn notice_from_wire(wire: Option<WireNotice>) -> Notice {
+    wire.map(|it| Notice::new(it.by, it.reason)).unwrap_or_default()
+}
+
+fn pool_from_wire(wire: WirePool) -> Pool {
+    let mut pool = Pool::default();
+    (pool.key, pool.is_numbered, pool.notice) = (wire.key.into(), wire.is_numbered, notice_from_wire(wire.notice));
+    for wire in wire.members {
+        let mut member = Member::default();
+        (member.name, member.slot, member.is_removed) = (wire.name.into(), wire.slot, wire.is_removed);
+        member.out = wire.out.map(Some).map(notice_from_wire);
+        pool.members.push(member);
+    }
+    pool
+}
+
 fn run_from_wire(wire: WireRun) -> Result<Arc<Run>, Unreadable> {
     let spec = spec_from_wire(wire.spec.ok_or_else(|| unknown("spec", "nothing"))?)?;
     let end = ticket_end_from_wire(wire.end.unwrap_or_default())?;
@@ -158,6 +196,12 @@ fn extras_from_wire(wire: WireExtras) -> TicketExtras {
     let mut extras = TicketExtras::default();
     extras.outcome_last_ticket = wire.outcome_last_ticket;
     extras.job = wire.job.map(job_from_wire);
+    extras.promotion = wire.promotion.map(|wire| {
+        let mut promotion = Promotion::default();
+        (promotion.number, promotion.key, promotion.ticket) = (wire.number, wire.key.into(), TicketId(wire.ticket));
+        (promotion.owner, promotion.notice) = (wire.owner.into(), notice_from_wire(wire.notice));
+        Arc::new(promotion)
+    });
     extras.revoke = wire.revoke.map(|wire| {
         let mut revoke = Revoke::default();
         (revoke.token, revoke.by, revoke.message) = (Token(wire.token), wire.by.into(), wire.message.into());

@@ -227,7 +227,7 @@ impl<D: JournalDriver> JournalWriter<D> {
         let mut is_heartbeat = requests.iter().any(|it| matches!(it, WriterRequest::Heartbeat));
         if is_heartbeat && !self.driver.is_shared() {
             self.driver.set_active_time(active_time);
-            is_heartbeat = false;
+            is_heartbeat = self.live.has_obsolete_format();
         }
         for request in requests.drain(..) {
             self.add(request, id.number, &mut replies);
@@ -245,7 +245,8 @@ impl<D: JournalDriver> JournalWriter<D> {
             unix_seconds,
             ..self.newest.clone()
         };
-        header.encode_for(name_of(self.partition.as_ref()), &self.changes, &mut self.entry);
+        let (partition, has_definitions) = (name_of(self.partition.as_ref()), self.live.has_definitions());
+        header.encode_current(partition, has_definitions, &self.changes, &mut self.entry);
         self.live.finish_entry(self.entry.len());
         self.untrimmed_bytes += self.entry.len();
         let (earlier_low, bytes, started) = (self.newest.low, self.entry.len(), self.clock.now());
@@ -333,7 +334,12 @@ impl<D: JournalDriver> JournalWriter<D> {
         while is_repeated {
             let mut next = self.newest.clone();
             next.id.number += 1;
-            next.encode_for(name_of(self.partition.as_ref()), &[], &mut self.entry);
+            next.encode_current(
+                name_of(self.partition.as_ref()),
+                self.live.has_definitions(),
+                &[],
+                &mut self.entry,
+            );
             self.live
                 .start_entry(next.id.number, next.unix_seconds, next.active_time);
             self.live.finish_entry(self.entry.len());

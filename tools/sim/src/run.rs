@@ -12,7 +12,7 @@ use anyhow::{Context as _, ensure};
 use ticketlock_client::Client;
 use ticketlock_recipes::ServerStore;
 use ticketlock_recipes::leased::LockClient;
-use ticketlock_verify::{FoundViolation, Jobs, LoadClient, Random, Recorder, Worker, Workload};
+use ticketlock_verify::{Controls, FoundViolation, Jobs, LoadClient, Random, Recorder, Worker, Workload};
 use tokio::runtime::Handle;
 use turmoil::{Builder, Sim};
 
@@ -109,6 +109,7 @@ fn run_one_store(seed: u64) -> anyhow::Result<Report> {
     let trace = shared.recorder.trace();
     let mut checked = shared.recorder.check_and_reset(true);
     checked.add(shared.jobs.take_report());
+    checked.add(shared.controls.take_report());
     let describe = |it: &FoundViolation| format!("{}; preceding events:\n{}\n", it.violation, it.preceding_events);
     let found = String::from_iter(checked.violations.iter().map(describe));
     ensure!(found.is_empty(), "{found}{}", describe_run());
@@ -146,6 +147,7 @@ struct SharedState {
     uses_memory_store: bool,
     recorder: Arc<Recorder>,
     jobs: Jobs,
+    controls: Controls,
     journal_state: Arc<Mutex<JournalState>>,
     servers: Vec<ServerState>,
     clocks: Vec<Arc<ClientClock>>,
@@ -189,6 +191,7 @@ impl SharedState {
             uses_memory_store,
             recorder: Arc::new(Recorder::new(Arc::new(SimClock::reset()))),
             jobs: Jobs::new(Arc::new(SimClock)),
+            controls: Controls::new(Arc::new(SimClock)),
             journal_state: Arc::default(),
             servers: (0..servers).map(|_| ServerState::default()).collect(),
             clocks,
@@ -249,14 +252,12 @@ async fn run_client(shared: Rc<SharedState>, number: u32) -> turmoil::Result {
             }
         }));
     }
-    let (of_jobs, job_client) = (Rc::clone(&shared), client.client().clone());
-    workers.push(tokio::task::spawn_local(async move {
-        let random = Random::new(of_jobs.random.next_u64());
-        while !of_jobs.is_stopping.load(Ordering::SeqCst) {
-            of_jobs.jobs.step(&job_client, "sim/", workload.ttl, &random).await;
-            tokio::time::sleep(random.duration_below(Duration::from_millis(600))).await;
-        }
-    }));
+    let client_of_jobs = client.client().clone();
+    workers.push(tokio::task::spawn_local(run_jobs(
+        Rc::clone(&shared),
+        client_of_jobs,
+        workload.ttl,
+    )));
     let locks = LockClient::new(Arc::new(ServerStore::new(client.client().clone(), "")), "sim/objects");
     let (objects, random) = (Arc::clone(&shared.lock_objects), Random::new(shared.random.next_u64()));
     let is_stopping = || shared.is_stopping.load(Ordering::SeqCst);
@@ -269,6 +270,19 @@ async fn run_client(shared: Rc<SharedState>, number: u32) -> turmoil::Result {
     // This also closes the client.
     locks.stop(Duration::from_secs(5)).await?;
     Ok(())
+}
+
+/// Runs jobs, and now and then a round as an operator.
+async fn run_jobs(shared: Rc<SharedState>, client: Client, ttl: Duration) {
+    let random = Random::new(shared.random.next_u64());
+    while !shared.is_stopping.load(Ordering::SeqCst) {
+        match random.below(8) {
+            // A fault may end a round early.
+            0 => drop(shared.controls.step(&client, "sim/", ttl, &random).await),
+            _ => shared.jobs.step(&client, "sim/", ttl, &random).await,
+        }
+        tokio::time::sleep(random.duration_below(Duration::from_millis(600))).await;
+    }
 }
 
 /// Advances the simulation, and injects and repairs the faults.

@@ -59,7 +59,15 @@ impl SimulatedServer {
     fn send_event(&mut self, stream: StreamId, id: u64, event: Event) {
         if let Some(&as_of) = self.last_received.get(&stream) {
             let event = Some(event);
-            self.events.push((stream, v1::SessionEvent { id, as_of, event }));
+            self.events.push((
+                stream,
+                v1::SessionEvent {
+                    id,
+                    as_of,
+                    event,
+                    wait_details: None,
+                },
+            ));
         }
     }
 

@@ -209,7 +209,7 @@ impl Shard {
         }
         let key = self.tickets[index].key;
         self.update_mean_hold(key, held);
-        let hold = self.remove_hold(index);
+        let hold = self.remove_hold(index, step);
         self.start_lock_delay(index, &hold, Duration::ZERO, step);
         self.spare_holds.keep(hold);
         self.finish_hold(index, end, Some((outcome, self.counter)), step);
@@ -245,7 +245,7 @@ impl Shard {
         {
             self.record_run(index, job, &end, step);
         }
-        let hold = self.remove_hold(index);
+        let hold = self.remove_hold(index, step);
         let note = String::from(match &reason {
             LostReason::Expired => "the lease has ended",
             LostReason::Disconnected => "the client has disconnected",

@@ -1,12 +1,15 @@
 //! The deadlines of operators (rule T9), and the other facts that a store keeps beside the records.
 
+use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
+use alloc::vec::Vec;
 use core::time::Duration;
 
 use crate::command::ForceReply;
+use crate::control::ActiveFreeze;
 use crate::job::Job;
 use crate::output::PendingRevoke;
-use crate::record::{Extra, Revoke, ShardExtras, TicketExtras};
+use crate::record::{Change, Extra, Revoke, ShardExtras, TicketExtras};
 use crate::shard::state::TicketIndex;
 use crate::shard::{Shard, Step};
 use crate::types::{Outcome, TicketId, Time, Token};
@@ -36,12 +39,42 @@ impl Shard {
         for (ticket, extras) in extras.tickets {
             self.restore_ticket(ticket, extras, unix_time);
         }
-        extras.runs.into_iter().for_each(|run| self.runs.insert(run));
+        self.restore_records(extras.records, unix_time);
         for (ticket, spent) in extras.spent_by_tickets {
             self.continue_times(ticket, self.now.before(spent));
         }
         for (key, token, spent) in extras.spent_by_delays {
             self.continue_delay(&key, token, self.now.before(spent));
+        }
+    }
+
+    fn restore_records(&mut self, records: Vec<Extra>, unix_time: Duration) {
+        let (mut pools, mut releases) = (Vec::new(), BTreeMap::<_, BTreeMap<_, _>>::new());
+        for record in records {
+            match record {
+                Extra::PutRun(run) => self.runs.insert(run),
+                Extra::PutFreeze(number, it) => {
+                    self.freezes.restore(number, ActiveFreeze::new(it, unix_time, self.now))
+                }
+                Extra::PutPool(number, pool) => pools.push((number, pool)),
+                Extra::PutRelease(number, it) => _ = releases.entry(it.key).or_default().insert(it.slot, number),
+                Extra::Ticket(_) | Extra::Delete(_) => {}
+            }
+        }
+        self.freezes.update_index();
+        for (number, pool) in pools {
+            let releases = releases.remove(&pool.key).unwrap_or_default();
+            self.add_pool(number, pool, releases);
+        }
+    }
+
+    /// Adds extras that insert or delete records of their own.
+    pub(super) fn write_records_of_extras(&self, extras: impl IntoIterator<Item = Extra>, step: &mut Step) {
+        let (index, earlier) = (step.changes.len(), step.extras.len());
+        step.extras.extend(extras.into_iter().map(|it| (index, it)));
+        if step.extras.len() > earlier {
+            // Extras are committed with a change, and this one has no effect.
+            step.changes.push(Change::Mark(self.mark));
         }
     }
 
@@ -87,6 +120,9 @@ impl Shard {
             return;
         };
         self.adopt_job(index, extras.job.as_ref());
+        if let Some(promotion) = extras.promotion {
+            self.set_promotion(index, promotion);
+        }
         let Some(hold) = &mut self.tickets[index].hold else {
             return;
         };
@@ -113,7 +149,7 @@ impl Shard {
     /// Adds the extras of a ticket, if it has any, to the change that is written next.
     pub(super) fn write_extras(&self, index: TicketIndex, step: &mut Step) {
         let (ticket, mut extras) = (&self.tickets[index], TicketExtras::default());
-        extras.job.clone_from(&ticket.job);
+        (extras.job, extras.promotion) = (ticket.job.clone(), ticket.promotion.clone());
         if let Some(hold) = &ticket.hold {
             let may_pass_on = hold.ack_deadline.is_some() && hold.previous_outcome != Outcome::default();
             extras.revoke = self.revokes.get(&hold.token).map(|it| it.revoke.clone());

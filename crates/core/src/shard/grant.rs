@@ -20,7 +20,8 @@ impl Shard {
         while !self.keys[key].queue.is_empty()
             && let Some(index) = self.next_grantable(key, step.now)
         {
-            if step.grant_count >= self.config.batch_max {
+            // The request of this step has its answer in it, even if the end of an expired hold has used up the limit.
+            if step.grant_count >= self.config.batch_max && self.created_ticket != Some(index) {
                 if !core::mem::replace(&mut self.keys[key].is_in_backlog, true) {
                     self.grant_backlog.push_back(key);
                 }
@@ -57,20 +58,22 @@ impl Shard {
     ///
     /// If the client at the head is disconnected, this starts its `away_wait`, together with that of the disconnected clients
     /// directly behind it. Several dead clients in a row therefore cost one `away_wait` in total. No `away_wait` starts while the
-    /// key is locked exclusively.
+    /// key is locked exclusively, or for a ticket that a freeze keeps waiting (F1).
     fn next_grantable(&mut self, key: KeyIndex, now: Time) -> Option<TicketIndex> {
         let mut started = 0;
         let occupied = self.keys[key].occupied;
         let first = self.keys[key].queue.after_skipped(&self.tickets);
         let mut cursor = first.filter(|_| occupied.exclusive == 0);
-        while let Some(index) = cursor {
-            let ticket = &mut self.tickets[index];
+        let is_frozen = cursor.is_some() && self.freezes.contains(&self.keys[key].name);
+        while let Some(index) = cursor.filter(|it| !is_frozen || self.tickets[*it].promotion.is_some()) {
+            let ticket = &self.tickets[index];
             // A `TryLock` has no stream, but its client is connected.
             if ticket.is_connected() || self.created_ticket == Some(index) {
-                let is_grantable = started == 0 && occupied.admits(ticket.spec.mode);
+                let is_grantable = started == 0 && self.admits(&ticket.spec.key, occupied, ticket.spec.mode);
                 let is_obsolete = ticket.job.is_some() && self.dismiss_if_obsolete(index, now);
                 return (is_grantable && !is_obsolete).then_some(index);
             }
+            let ticket = &mut self.tickets[index];
             match ticket.wait.skip_at {
                 None if started == 0 && ticket.wait.away_wait_left.is_zero() => {
                     ticket.wait.skip_at = Some(now);
@@ -102,8 +105,10 @@ impl Shard {
         let token = self.assign_token(index, is_new, step);
         let (previous_outcome, outcome_last_ticket) = self.take_outcome(key, self.tickets[index].id.0, step).unzip();
         let ack_deadline = now.after(self.config.ack_timeout);
-        let is_permits = matches!(self.tickets[index].spec.mode, Mode::Permits { .. });
-        let permit_slot = is_permits.then(|| self.keys[key].permit_slots.take_lowest());
+        let permit_slot = match self.tickets[index].spec.mode {
+            Mode::Permits { capacity, .. } => Some(self.take_slot(key, capacity)),
+            Mode::Exclusive | Mode::Shared => None,
+        };
         let ticket = &mut self.tickets[index];
         let is_on_session = ticket.claims.iter().any(|claim| claim.has_stream(StreamKind::Session));
         let max_hold_end = ticket.spec.max_hold.map_or(Time::NEVER, |max_hold| now.after(max_hold));
@@ -205,7 +210,7 @@ impl Shard {
     fn move_to_tail(&mut self, index: TicketIndex, step: &mut Step) {
         let order = self.next_number(step);
         let ticket = &mut self.tickets[index];
-        ticket.order = order;
+        (ticket.order, ticket.promotion) = (order, None);
         ticket.wait.skip_count = 0;
         ticket.wait.withdrawal_count = 0;
         self.keys[ticket.key].queue.push_back(&mut self.tickets, index);
@@ -236,7 +241,7 @@ impl Shard {
             return;
         }
         self.publish(index, KeyEventKind::Withdrawn, step);
-        let withdrawn_token = self.remove_hold(index).token;
+        let withdrawn_token = self.remove_hold(index, step).token;
         let wait = &mut self.tickets[index].wait;
         wait.withdrawn_token = withdrawn_token;
         wait.withdrawal_count += 1;
@@ -275,7 +280,7 @@ impl Shard {
 
     /// Removes the hold from a ticket, which invalidates its token.
     #[inline]
-    pub(super) fn remove_hold(&mut self, index: TicketIndex) -> Box<Hold> {
+    pub(super) fn remove_hold(&mut self, index: TicketIndex, step: &mut Step) -> Box<Hold> {
         let ticket = &mut self.tickets[index];
         let hold = ticket.hold.take().expect("the ticket is waiting and has no hold");
         let (key, mode) = (&mut self.keys[ticket.key], ticket.spec.mode);
@@ -289,11 +294,11 @@ impl Shard {
             self.revokes.remove(&hold.token);
         }
         key.occupied.remove(mode);
-        if let Some(slot) = hold.permit_slot {
-            key.permit_slots.release(slot);
-        }
         key.holders.remove(&mut self.tickets, index);
         self.holds.remove(&mut self.tickets, index);
+        if let Some(slot) = hold.permit_slot {
+            self.release_slot(self.tickets[index].key, slot, step);
+        }
         hold
     }
 }

@@ -61,6 +61,7 @@ impl Shard {
             self.tickets.iter().filter(|it| it.1.job.is_some()).count()
         );
         self.runs.check_invariants();
+        self.check_pools();
         self.check_indexes();
     }
 
@@ -99,7 +100,12 @@ impl Shard {
             occupied.shared == 0 || occupied.permits == 0,
             "there are both shared holders and permit holders"
         );
-        if let Some(capacity) = key.capacity().filter(|_| key.lock_delays.is_empty()) {
+        assert!(
+            slots.iter().all(|slot| key.is_slot_taken(*slot)),
+            "a slot in use is free"
+        );
+        let is_fixed = key.lock_delays.is_empty() && self.pool(&key.name).is_none();
+        if let Some(capacity) = key.capacity().filter(|_| is_fixed) {
             assert!(
                 slots.iter().all(|slot| *slot < capacity),
                 "a permit slot is not below the capacity"
@@ -113,10 +119,13 @@ impl Shard {
 
     /// The queue is sorted, and no ticket in it could be granted (Q1, Q2).
     fn check_queue(&self, key: &Key) {
-        let mut last = 0;
+        let mut last = i64::MIN;
         for (_, ticket) in key.queue.iter(&self.tickets) {
-            assert!(ticket.hold.is_none() && ticket.order > last, "the queue is not sorted");
-            last = ticket.order;
+            assert!(
+                ticket.hold.is_none() && ticket.place() > last,
+                "the queue is not sorted"
+            );
+            last = ticket.place();
         }
         key.queue.check_indexes(&self.tickets, self.now);
         // The last step has reached its limit, so the next one continues with this key.
@@ -127,12 +136,13 @@ impl Shard {
             .queue
             .iter(&self.tickets)
             .find(|(_, ticket)| !ticket.is_skipped(self.now));
+        let head = head.filter(|(_, it)| it.promotion.is_some() || !self.freezes.contains(&key.name));
         let Some((index, head)) = head.filter(|_| key.occupied.exclusive == 0) else {
             return;
         };
         if head.is_connected() {
             assert!(
-                !key.occupied.admits(head.spec.mode),
+                !self.admits(&key.name, key.occupied, head.spec.mode),
                 "the first waiter could be granted"
             );
         } else {

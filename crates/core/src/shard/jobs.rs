@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 
 use crate::job::{Job, Run, RunLimits};
 use crate::output::{EffectDetails, Obstacle};
-use crate::record::{Change, Extra, TicketEnd};
+use crate::record::{Extra, TicketEnd};
 use crate::shard::run_memory::highest_success;
 use crate::shard::state::{KeyIndex, TicketIndex};
 use crate::shard::{Shard, Step};
@@ -105,12 +105,8 @@ impl Shard {
     }
 
     fn write_runs(&self, added: Arc<Run>, forgotten: &[Arc<Run>], step: &mut Step) {
-        // Extras are committed with a change, and this one has no effect.
-        let index = step.changes.len();
-        step.changes.push(Change::Mark(self.mark));
-        let deleted = forgotten.iter().map(|it| Extra::DeleteRun(it.number));
-        step.extras
-            .extend(deleted.chain([Extra::PutRun(added)]).map(|it| (index, it)));
+        let deleted = forgotten.iter().map(|it| Extra::Delete(it.number));
+        self.write_records_of_extras(deleted.chain([Extra::PutRun(added)]), step);
     }
 
     /// Returns the reason why a new request is refused.

@@ -3,15 +3,17 @@
 //! A re-entry and an attach with a plain stream acknowledge a grant (G3), because their responses contain the token.
 
 use alloc::boxed::Box;
+use alloc::sync::Arc;
 use core::time::Duration;
 
 use crate::command::{LockRequest, Refusal, TryReply};
+use crate::control::Notice;
 use crate::options::{RequestOptions, WithOptions};
 use crate::output::{EffectDetails, Event, Granted, KeyEventKind, Obstacle, Queued, WaitReason};
 use crate::record::EndReason;
 use crate::shard::jobs::Obsolete;
 use crate::shard::lookup::RequestIdentity;
-use crate::shard::state::{Claim, KeyIndex, Ticket, TicketIndex, Wait};
+use crate::shard::state::{Claim, KeyIndex, Occupancy, Ticket, TicketIndex, Wait};
 use crate::shard::ticket_list::TicketList;
 use crate::shard::{Shard, Step};
 use crate::types::{
@@ -54,16 +56,22 @@ impl Shard {
             let granted = self.granted_event(index, step.now);
             self.start_lease_on_release(index, step);
             if let Some(stream) = request.stream {
-                Self::push_event(step, stream.id, granted.ticket, Event::Granted(granted));
+                self.push_ticket_event(index, stream.id, Event::Granted(granted), step);
             }
             return Ok(Some(self.tickets[index].id));
         }
-        self.check_capacity(request)?;
+        self.check_capacity(&request.spec)?;
         if request.spec.wait_timeout == Some(Duration::ZERO)
             && let Some(obstacle) = self.find_obstacle(&request.spec.key, request.spec.mode, step.now)
         {
-            let event = refused(RefusedReason::WouldWait, Some(obstacle));
-            return Ok(push_final_event(request, event, step));
+            push_final_event(request, refused(RefusedReason::WouldWait, Some(obstacle)), step);
+            let details = self.details_of_refusal(&request.spec.key, RefusedReason::WouldWait);
+            request
+                .stream
+                .and(details)
+                .into_iter()
+                .for_each(|it| step.add_details(it));
+            return Ok(None);
         }
         if request.spec.newest {
             self.replace_older(&request.spec, step);
@@ -92,7 +100,7 @@ impl Shard {
         if let Some(index) = self.reenter(request, identity.hash, step)? {
             return Ok(TryReply::Granted(self.granted_event(index, step.now)));
         }
-        self.check_capacity(request)?;
+        self.check_capacity(&request.spec)?;
         if let Some(obstacle) = self.find_obstacle(&request.spec.key, request.spec.mode, step.now) {
             return Ok(would_wait(Some(obstacle)));
         }
@@ -109,20 +117,33 @@ impl Shard {
         self.check_new_job(&request.spec.key, request.options.job.as_ref()?)
     }
 
-    /// Returns the reason why a request with this mode would have to wait. Holders come before lock delays, and those before
-    /// waiters.
-    pub(super) fn find_obstacle(&self, key: &str, mode: Mode, now: Time) -> Option<Obstacle> {
-        let key = &self.keys[self.find_key(key)?];
-        if !key.occupied.admits(mode) {
-            let mut held = key.occupied;
-            key.lock_delays.iter().for_each(|(delay, _)| held.remove(delay.mode));
-            return Some(match key.holders.head().filter(|_| !held.admits(mode)) {
-                Some(index) => Obstacle::Holder(self.holder_view(index, now)),
-                None => Obstacle::LockDelay {
-                    left: key.last_lock_delay(now).map(|(_, left)| left).unwrap_or_default(),
-                },
-            });
+    /// Returns the reason why a request with this mode would have to wait. A freeze comes first, then holders, lock delays and waiters.
+    pub(super) fn find_obstacle(&self, name: &str, mode: Mode, now: Time) -> Option<Obstacle> {
+        if let Some(active) = self.freeze_of(name) {
+            let Notice { by, reason } = active.freeze.notice.clone();
+            return Some(Obstacle::Operator { by, message: reason });
         }
+        let key = self.find_key(name).map(|it| &self.keys[it]);
+        let occupied = key.map(|it| it.occupied).unwrap_or_default();
+        if !self.admits(name, occupied, mode) {
+            let Some(key) = key.filter(|_| occupied != Occupancy::default()) else {
+                let by = self.pool(name).map(|it| Arc::clone(&it.notice.by)).unwrap_or_default();
+                let message = "the members of the pool that fit this request are taken out".into();
+                return Some(Obstacle::Operator { by, message });
+            };
+            let mut held = occupied;
+            key.lock_delays.iter().for_each(|(delay, _)| held.remove(delay.mode));
+            let delay = key.last_lock_delay(now).map(|(_, left)| left);
+            return Some(
+                match key.holders.head().filter(|_| delay.is_none() || !held.admits(mode)) {
+                    Some(index) => Obstacle::Holder(self.holder_view(index, now)),
+                    None => Obstacle::LockDelay {
+                        left: delay.unwrap_or_default(),
+                    },
+                },
+            );
+        }
+        let key = key?;
         // A client that has been disconnected for too long is skipped, so it does not delay this request.
         let mut queue = <TicketList>::iter_from(&self.tickets, key.queue.after_skipped(&self.tickets));
         let ahead = queue.find(|(_, ticket)| !ticket.is_skipped(now));
@@ -313,17 +334,6 @@ impl Shard {
         }
     }
 
-    /// Returns an error if the key has permit tickets with a different capacity.
-    fn check_capacity(&self, request: &Request) -> Result<(), Refusal> {
-        if let Mode::Permits { capacity, .. } = request.spec.mode
-            && let Some(key) = self.find_key(&request.spec.key)
-            && let Some(other) = self.keys[key].capacity().filter(|other| *other != capacity)
-        {
-            return Err(Refusal::CapacityMismatch { capacity: other });
-        }
-        Ok(())
-    }
-
     /// Adds a new ticket to the tail of the queue, and grants all tickets that can be granted. If the new one has to wait, its
     /// stream receives its position.
     fn enqueue(&mut self, request: &Request, hash: u64, step: &mut Step) -> Result<TicketIndex, Refusal> {
@@ -364,6 +374,7 @@ impl Shard {
             links: Default::default(),
             is_manual: request.options.is_manual,
             job: None,
+            promotion: None,
             seen_in: self.period,
             client_tickets: request.client_tickets.clone(),
             is_dirty: false,

@@ -1,6 +1,7 @@
 //! Lock delays, which keep a key locked for incompatible requests after a hold has ended (rule T5).
 
 use alloc::sync::Arc;
+use alloc::vec::Vec;
 use core::time::Duration;
 
 use crate::record::{Change, DelayRecord};
@@ -31,11 +32,11 @@ impl Shard {
     }
 
     pub(super) fn add_lock_delay(&mut self, key_index: KeyIndex, record: DelayRecord, start: Time) {
+        if let Some(slot) = record.permit_slot {
+            self.reserve_slot(key_index, slot);
+        }
         let key = &mut self.keys[key_index];
         key.occupied.add(record.mode);
-        if let Some(slot) = record.permit_slot {
-            key.permit_slots.reserve(slot);
-        }
         let until = start.after(record.duration);
         key.lock_delays.push((record, until));
         self.arm_key_timer(key_index);
@@ -44,31 +45,33 @@ impl Shard {
     /// Ends the lock delay that the hold with this token has left behind (T5). Returns the owner of that hold.
     pub(super) fn end_lock_delay(&mut self, key: &str, token: Token, step: &mut Step) -> Option<Arc<str>> {
         let key = self.find_key(key)?;
-        let owner = self.keys[key].end_lock_delays(|it, _| it == token, step)?;
+        let owner = self.end_lock_delays(key, |it, _| it == token, step)?;
         self.grant_or_remove_key(key, false, step);
         Some(owner)
     }
-}
 
-impl Key {
     /// Ends the lock delays that `is_over` selects by their token and their end. Returns the owner of the last of them.
     pub(super) fn end_lock_delays(
         &mut self,
+        key: KeyIndex,
         is_over: impl Fn(Token, Time) -> bool,
         step: &mut Step,
     ) -> Option<Arc<str>> {
         let mut owner = None;
-        for (delay, _) in self.lock_delays.extract_if(.., |(it, until)| is_over(it.token, *until)) {
+        let delays = &mut self.keys[key].lock_delays;
+        for (delay, _) in Vec::from_iter(delays.extract_if(.., |(it, until)| is_over(it.token, *until))) {
             step.changes.push(Change::DeleteDelay(delay.token));
-            self.occupied.remove(delay.mode);
+            self.keys[key].occupied.remove(delay.mode);
             if let Some(slot) = delay.permit_slot {
-                self.permit_slots.release(slot);
+                self.release_slot(key, slot, step);
             }
             owner = Some(delay.owner);
         }
         owner
     }
+}
 
+impl Key {
     /// Returns the token of the lock delay that ends last, and the time until then.
     pub(super) fn last_lock_delay(&self, now: Time) -> Option<(Token, Duration)> {
         let (delay, until) = self.lock_delays.iter().max_by_key(|(_, until)| *until)?;

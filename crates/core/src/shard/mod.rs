@@ -6,7 +6,7 @@
 //!
 //! Queue
 //! - **Q1** Each key has one FIFO queue. The ticket at its head is granted as soon as its mode is compatible with all holders,
-//!   and no other ticket overtakes it.
+//!   and no other ticket overtakes it, except by Q2 and Q7.
 //! - **Q2** A ticket leaves the queue when it is granted, times out, is cancelled, or loses its client. If the client at the head
 //!   is disconnected but may still return, the queue waits for it for at most `away_wait` and then skips its ticket. A ticket
 //!   that was skipped twice, or whose grant was withdrawn twice, moves to the tail.
@@ -15,6 +15,8 @@
 //! - **Q4** A key exists only while it has a holder, a waiter or a lock delay.
 //! - **Q5** `TryLock` is refused whenever `Lock` would have to wait. The refusal contains the reason and has no side effects.
 //! - **Q6** Of the requests for a key that set `newest`, only the latest one waits.
+//! - **Q7** An operator can promote a waiting ticket. It moves to the front of its queue, and no freeze applies to it. The other waiters
+//!   are told. The promotion ends if the ticket moves to the tail (Q2).
 //!
 //! Grants
 //! - **G1** No event, reply or read reveals a change before it is committed.
@@ -58,6 +60,17 @@
 //! - **R2** A request with `once` is never granted after a remembered run of its key with the same id has succeeded.
 //! - **R3** A request with `sequence` is refused if one with a higher number waits, holds the key, or has succeeded.
 //!
+//! Freezes
+//! - **F1** While a freeze contains a key, only promoted tickets are granted. Holders may renew and re-enter, and waiters keep their places.
+//! - **F2** A freeze ends at a fixed time. A recovery finds that time by the wall clock, but never leaves more than the whole duration.
+//!
+//! Pools
+//! - **M1** On a key with a pool, each holder of permits has a member of its own. A request is granted if a member is free, and all permits
+//!   in use then fit into the pool, without the free members that are out. A stated capacity only limits the slots that the request accepts.
+//! - **M2** A change of a pool ends no hold, and grants at once what has become available. A member never has two holders, even if it is
+//!   removed and added again.
+//! - **M3** The member that has been free for the longest time is chosen, also after a recovery.
+//!
 //! # Files
 //!
 //! - `state`: the data structures, with `queue`, `ticket_list`, `lookup`, `hash_index` and `timer_heap`
@@ -68,6 +81,8 @@
 //! - `lock_delay`: ended holds that keep a key locked (T5)
 //! - `manual`: locks that are taken by hand (T8), and `extras`: the deadlines of operators (T9)
 //! - `jobs` and `run_memory`: runs, and the requests that depend on them (R1 to R3)
+//! - `freezes` (F1, F2), `pools` (G6, M1 to M3) and `promotions` (Q7), and `details`: what events and views say about them
+//! - `release`: the events of committed steps (G1)
 //! - `ended_requests`: the memory of ended requests (I1)
 //! - `timers`: expired leases and other deadlines (T1 to T3)
 //! - `recover`: creation of a shard from its records (T4)
@@ -82,7 +97,7 @@
 //!
 //! Invariant: after each step, one of the following is true for every key with waiters, so no ticket that could be granted is
 //! forgotten:
-//! - The ticket at the head is incompatible with the holders or lock delays.
+//! - The ticket at the head is incompatible with the holders or lock delays, its pool has no member for it, or the key is frozen.
 //! - The client at the head is disconnected, and a timer will fire when the queue has to skip it.
 //! - The key is in `grant_backlog`, because it has more grants to make than a single step may contain.
 
@@ -91,10 +106,13 @@
     reason = "indexes come from the shard's own lists and maps, and `check_invariants` tests that they are valid"
 )]
 
+mod details;
 mod disconnect;
 mod end;
 mod ended_requests;
 mod extras;
+mod freeze_index;
+mod freezes;
 mod grant;
 mod hash_index;
 mod hold_end;
@@ -105,8 +123,12 @@ mod lock;
 mod lock_delay;
 mod lookup;
 mod manual;
+mod pool_state;
+mod pools;
+mod promotions;
 mod queue;
 mod recover;
+mod release;
 mod run_memory;
 mod state;
 mod survey;
@@ -129,10 +151,12 @@ use slab::Slab;
 use crate::command::{Command, LockRequest, Reply};
 use crate::config::Config;
 use crate::options::WithOptions;
-use crate::output::{Effect, EffectDetails, Event, KeyEvent, KeyEventKind, PendingRevoke, Step};
+use crate::output::{Effect, Event, KeyEvent, KeyEventKind, PendingRevoke, Step};
 use crate::record::{ActivePeriod, Change, EndRecord, HoldRecord};
 use crate::types::{EventOptions, LockSpec, StreamId, TicketId, Time, Token};
+use freeze_index::Freezes;
 use hash_index::HashIndex;
+use pool_state::PoolState;
 use run_memory::RunMemory;
 use state::{Hold, Key, KeyIndex, Spares, Ticket, TicketIndex, UNSORTED_KEYS};
 use ticket_list::{ALL_HOLDS, TicketList};
@@ -188,6 +212,8 @@ pub struct Shard {
     manual_tickets: BTreeSet<TicketIndex>,
     revokes: BTreeMap<Token, PendingRevoke>,
     runs: RunMemory,
+    freezes: Freezes,
+    pools: HashMap<Arc<str>, PoolState, FixedState>,
     /// The number of tickets that are jobs.
     job_tickets: usize,
     /// The time of the wall clock, for the records of runs.
@@ -307,63 +333,6 @@ impl Shard {
         step
     }
 
-    /// Sends the events of a step, and starts the leases of its grants. The changes of the step must already be committed.
-    ///
-    /// A client measures its lease from the latest of its messages that the server had received when it sent the grant. The
-    /// server therefore reads `clock` after sending, and starts the lease at that time (T2). A grant cannot expire before it is
-    /// released.
-    pub fn release(&mut self, mut step: Step, clock: impl Fn() -> Time, send: impl FnMut(Effect)) {
-        self.release_next(&mut step, clock, send);
-    }
-
-    /// As [`Shard::release`], for the oldest of the steps that [`Shard::apply_into`] has collected.
-    pub fn release_next(&mut self, steps: &mut Step, clock: impl Fn() -> Time, mut send: impl FnMut(Effect)) {
-        self.release_with_details(steps, clock, |effect, _| send(effect));
-    }
-
-    /// As [`Shard::release_next`], with the details of those effects that have some.
-    pub fn release_with_details(
-        &mut self,
-        steps: &mut Step,
-        clock: impl Fn() -> Time,
-        mut send: impl FnMut(Effect, Option<&EffectDetails>),
-    ) {
-        let (effects, leases) = steps.lengths.pop_front().unwrap_or_default();
-        let mut sending_at = None;
-        for _ in 0..effects {
-            if let Some(Effect::Push {
-                event: Event::Granted(granted),
-                ..
-            }) = steps.effects.front_mut()
-                && granted.max_hold_left.is_some()
-                && let Some(left) = self.max_hold_left(granted.ticket, *sending_at.get_or_insert_with(&clock))
-            {
-                // The commit has taken some time, which counts towards `max_hold`.
-                granted.ttl = granted.ttl.min(left);
-                granted.max_hold_left = Some(left);
-            }
-            let details = steps.details.front().filter(|it| it.0 == steps.first_effect);
-            if let Some(effect) = steps.effects.pop_front() {
-                send(effect, details.map(|it| &it.1));
-            }
-            if details.is_some() {
-                steps.details.pop_front();
-            }
-            steps.first_effect += 1;
-        }
-        let mut sent_at = None;
-        for (ticket, ttl) in (0..leases).map_while(|_| steps.lease_starts.pop_front()) {
-            let left = sending_at.and_then(|sending_at| self.max_hold_left(ticket, sending_at));
-            let ttl = left.map_or(ttl, |left| ttl.min(left));
-            self.start_lease(ticket, ttl, *sent_at.get_or_insert_with(&clock));
-        }
-        // Frees the memory of a burst, and extras that the caller has not taken.
-        let is_large = steps.effects.capacity().max(steps.changes.capacity()) > 256;
-        if steps.lengths.is_empty() && (is_large || !steps.extras.is_empty()) {
-            *steps = Step::default();
-        }
-    }
-
     /// Returns the time at which [`Shard::expire_due`] must be called next. It is in the past if unfinished work is left.
     #[must_use]
     #[inline]
@@ -373,10 +342,11 @@ impl Shard {
         }
         let timer = self.timers.entries.first().map(|(at, _)| *at);
         let memory = self.ends.first_key_value().map(|(_, (_, until))| *until);
-        match (timer, memory) {
-            (Some(timer), Some(memory)) => Some(timer.min(memory)),
-            (timer, memory) => timer.or(memory),
-        }
+        let earlier = |one: Option<Time>, other: Option<Time>| match (one, other) {
+            (Some(one), Some(other)) => Some(one.min(other)),
+            (one, other) => one.or(other),
+        };
+        earlier(earlier(timer, memory), self.freezes.next_end)
     }
 
     /// Returns true if the request waits or holds the lock. Repeating it then attaches to this ticket and creates no new one.
@@ -415,7 +385,8 @@ impl Shard {
             ticket.is_stored = true;
             let record = Box::new(ticket.record());
             let has_hold_extras = |hold: &HoldRecord| hold.unacked || !self.revokes.is_empty();
-            if ticket.job.is_some() || record.hold.as_deref().is_some_and(has_hold_extras) {
+            if ticket.job.is_some() || ticket.promotion.is_some() || record.hold.as_deref().is_some_and(has_hold_extras)
+            {
                 self.write_extras(index, step);
             }
             step.changes.push(Change::PutTicket(record));
@@ -462,7 +433,7 @@ impl Shard {
         let ticket = &self.tickets[index];
         let claims = ticket.claims.iter().filter(|claim| is_subscribed(claim.events));
         for stream in claims.filter_map(|claim| claim.stream) {
-            Self::push_event(step, stream.id, ticket.id, event());
+            self.push_ticket_event(index, stream.id, event(), step);
         }
     }
 

@@ -15,7 +15,7 @@ const COUNTED_MAX: u64 = 32;
 
 type Tickets = Slab<Box<Ticket>>;
 
-/// The waiters of a key, sorted by `order`.
+/// The waiters of a key, sorted by [`Ticket::place`].
 #[derive(Debug, Default)]
 pub(crate) struct Queue {
     list: TicketList,
@@ -29,10 +29,10 @@ pub(crate) struct Queue {
 
 #[derive(Debug, Default)]
 struct Indexes {
-    /// The `order` of each waiter. It is empty until the position of a waiter in a long queue is needed.
-    orders: VecDeque<u64>,
-    /// The waiters up to `last_skipped` whose clients have returned, by their `order`.
-    returned: BTreeMap<u64, TicketIndex>,
+    /// The place of each waiter. It is empty until the position of a waiter in a long queue is needed.
+    orders: VecDeque<i64>,
+    /// The waiters up to `last_skipped` whose clients have returned, by their places.
+    returned: BTreeMap<i64, TicketIndex>,
 }
 
 impl Deref for Queue {
@@ -50,7 +50,7 @@ impl Queue {
         self.add_to_indexes(&tickets[index], index);
     }
 
-    /// Returns a ticket to its earlier place.
+    /// Returns a ticket to its earlier place, or adds one that was promoted.
     pub(crate) fn insert_by_order(&mut self, tickets: &mut Tickets, index: TicketIndex) {
         self.list.insert_by_order(tickets, index);
         self.add_to_indexes(&tickets[index], index);
@@ -63,7 +63,7 @@ impl Queue {
             self.newest = Link::to(Some(index));
         }
         if let Some(Indexes { orders, .. }) = self.indexes.as_deref_mut().filter(|it| !it.orders.is_empty()) {
-            orders.insert(orders.partition_point(|it| *it < ticket.order), ticket.order);
+            orders.insert(orders.partition_point(|it| *it < ticket.place()), ticket.place());
         }
     }
 
@@ -80,8 +80,8 @@ impl Queue {
             self.last_skipped = Link::to(TicketList::previous(tickets, index));
         }
         if let Some(Indexes { orders, returned }) = self.indexes.as_deref_mut() {
-            returned.remove(&tickets[index].order);
-            orders.remove(orders.partition_point(|it| *it < tickets[index].order));
+            returned.remove(&tickets[index].place());
+            orders.remove(orders.partition_point(|it| *it < tickets[index].place()));
         }
         self.list.remove(tickets, index);
     }
@@ -97,9 +97,9 @@ impl Queue {
         }
         let orders = &mut self.indexes.get_or_insert_default().orders;
         if orders.is_empty() {
-            orders.extend(self.list.iter(tickets).map(|(_, it)| it.order));
+            orders.extend(self.list.iter(tickets).map(|(_, it)| it.place()));
         }
-        orders.partition_point(|it| *it < tickets[index].order) as u64
+        orders.partition_point(|it| *it < tickets[index].place()) as u64
     }
 
     /// Returns the first waiter that is not known to be skipped.
@@ -121,8 +121,8 @@ impl Queue {
 
     /// Call this when the client of a waiter has returned.
     pub(crate) fn stop_skipping(&mut self, tickets: &Tickets, index: TicketIndex) {
-        let (last, order) = (self.last_skipped.get(), tickets[index].order);
-        if last.is_some_and(|last| order <= tickets[last].order) {
+        let (last, order) = (self.last_skipped.get(), tickets[index].place());
+        if last.is_some_and(|last| order <= tickets[last].place()) {
             self.indexes.get_or_insert_default().returned.insert(order, index);
         }
     }
@@ -137,12 +137,12 @@ impl Queue {
         let Some(Indexes { orders, returned }) = self.indexes.as_deref() else {
             return;
         };
-        assert!(orders.is_empty() || orders.iter().eq(self.iter(tickets).map(|it| &it.1.order)));
-        let last = self.last_skipped.get().map_or(0, |it| tickets[it].order);
+        assert!(orders.is_empty() || orders.iter().copied().eq(self.iter(tickets).map(|it| it.1.place())));
+        let last = self.last_skipped.get().map_or(i64::MIN, |it| tickets[it].place());
         assert!(
             returned
                 .iter()
-                .all(|(order, it)| *order <= last && tickets[*it].order == *order)
+                .all(|(order, it)| *order <= last && tickets[*it].place() == *order)
         );
     }
 }

@@ -19,6 +19,7 @@ use crate::command::Reattach;
 use crate::config::Config;
 use crate::options::RequestOptions;
 use crate::record::{ActivePeriod, ClaimRecord, HoldRecord, Records, TicketRecord};
+use crate::shard::freeze_index::Freezes;
 use crate::shard::hash_index::HashIndex;
 use crate::shard::run_memory::RunMemory;
 use crate::shard::state::{Claim, Hold, Spares, Ticket, UNSORTED_KEYS, Wait};
@@ -63,6 +64,8 @@ impl Shard {
             manual_tickets: BTreeSet::new(),
             revokes: BTreeMap::new(),
             runs: RunMemory::default(),
+            freezes: Freezes::default(),
+            pools: HashMap::with_hasher(hasher()),
             job_tickets: 0,
             unix_seconds: 0,
             now,
@@ -158,6 +161,7 @@ impl Shard {
             links: Default::default(),
             is_manual: record.spec.stored_options().is_manual,
             job: None,
+            promotion: None,
             seen_in: record.seen_in,
             client_tickets: None,
             is_dirty: false,
@@ -166,10 +170,10 @@ impl Shard {
         if let Some(hold) = hold {
             if let (Mode::Permits { capacity, .. }, Some(slot)) = (record.spec.mode, hold.permit_slot) {
                 assert!(slot < capacity, "a permit slot is not below the capacity");
-                self.keys[key].permit_slots.reserve(slot);
+                self.reserve_slot(key, slot);
             }
             assert!(hold.token.0 <= self.mark, "a token exceeds the mark");
-            let is_compatible = self.keys[key].occupied.admits(record.spec.mode);
+            let is_compatible = self.keys[key].occupied.is_compatible(record.spec.mode);
             assert!(is_compatible, "the holders of a key are incompatible");
             self.tickets_by_number.insert(hold.token.0, index);
             self.add_holder(index);

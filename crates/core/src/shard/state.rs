@@ -8,6 +8,7 @@ use core::time::Duration;
 
 use smallvec::SmallVec;
 
+use crate::control::Promotion;
 use crate::job::Job;
 use crate::options::RequestOptions;
 use crate::record::{ActivePeriod, ClaimRecord, DelayRecord, HoldRecord, TicketRecord};
@@ -43,7 +44,11 @@ pub(crate) struct Key {
     /// The number of waiters and holders in the mode `Permits`.
     pub permit_tickets: u32,
     /// The numbers that are assigned to permit holders and to the lock delays of earlier ones (G6).
-    pub permit_slots: PermitSlots,
+    pub permit_slots: Option<Box<PermitSlots>>,
+    /// The latest promotion, which the waiters are told about (Q7).
+    pub last_promotion: Option<Arc<Promotion>>,
+    /// True if the next updates go to all waiters that have requested them, because of a freeze or a promotion.
+    pub has_news: bool,
     /// The outcome of the previous hold, and the highest ticket that may receive it (G5).
     pub outcome: Option<(Outcome, u64)>,
     /// The number of claims that receive `Queued` or `Contended` updates. If it is zero, no updates are scheduled.
@@ -72,7 +77,9 @@ impl Key {
             lock_delays: Vec::new(),
             capacity: 0,
             permit_tickets: 0,
-            permit_slots: PermitSlots::default(),
+            permit_slots: None,
+            last_promotion: None,
+            has_news: false,
             outcome: None,
             update_subscribers: 0,
             last_update_at: None,
@@ -86,6 +93,10 @@ impl Key {
     /// Returns the capacity, if the key has permit tickets.
     pub(crate) fn capacity(&self) -> Option<u32> {
         (self.permit_tickets > 0).then_some(self.capacity)
+    }
+
+    pub(crate) fn is_slot_taken(&self, slot: u32) -> bool {
+        self.permit_slots.as_ref().is_some_and(|it| it.is_taken(slot))
     }
 
     /// Returns true if the key can be removed (Q4).
@@ -106,14 +117,23 @@ pub(crate) struct Occupancy {
 }
 
 impl Occupancy {
-    /// Returns true if `mode` is compatible with all that is occupied. All permit tickets of a key have the same capacity.
+    /// Returns true if `mode` is compatible with all that is occupied, on a key without a pool. All its permit tickets have the same capacity.
+    #[inline]
     pub(crate) fn admits(&self, mode: Mode) -> bool {
+        let has_room = match mode {
+            Mode::Permits { permits, capacity } => self.permits + u64::from(permits) <= u64::from(capacity),
+            Mode::Exclusive | Mode::Shared => true,
+        };
+        has_room && self.is_compatible(mode)
+    }
+
+    /// As [`admits`](Self::admits), regardless of the number of permits.
+    #[inline]
+    pub(crate) fn is_compatible(&self, mode: Mode) -> bool {
         match mode {
             Mode::Exclusive => self.exclusive == 0 && self.shared == 0 && self.permits == 0,
             Mode::Shared => self.exclusive == 0 && self.permits == 0,
-            Mode::Permits { permits, capacity } => {
-                self.exclusive == 0 && self.shared == 0 && self.permits + u64::from(permits) <= u64::from(capacity)
-            }
+            Mode::Permits { .. } => self.exclusive == 0 && self.shared == 0,
         }
     }
 
@@ -134,33 +154,42 @@ impl Occupancy {
     }
 }
 
-/// Assigns a number to each permit holder of a key (G6). It assigns the smallest free number, so all numbers are below the
-/// capacity.
+/// The numbers that the permit holders of a key have (G6).
 #[derive(Debug, Default)]
 pub(crate) struct PermitSlots {
     /// The free numbers below `end`.
     free: BTreeSet<u32>,
-    /// All numbers from this one on are free.
     end: u32,
+    /// The numbers from `end` on that are taken. So taking a high one does not depend on how many are below it.
+    taken: BTreeSet<u32>,
 }
 
 impl PermitSlots {
-    /// Assigns the smallest free number.
-    pub(crate) fn take_lowest(&mut self) -> u32 {
-        let slot = self.free.first().copied().unwrap_or(self.end);
-        self.reserve(slot);
-        slot
+    /// Without a pool, holders get this number, so all numbers are below the capacity.
+    pub(crate) fn lowest_free(&mut self) -> u32 {
+        while self.taken.remove(&self.end) {
+            self.end += 1;
+        }
+        self.free.first().copied().unwrap_or(self.end)
     }
 
-    /// Assigns a specific number, which must be free.
+    fn is_taken(&self, slot: u32) -> bool {
+        self.taken.contains(&slot) || slot < self.end && !self.free.contains(&slot)
+    }
+
+    /// Takes a number, which must be free.
     pub(crate) fn reserve(&mut self, slot: u32) {
-        self.free.extend(self.end..=slot);
-        self.end = self.end.max(slot + 1);
-        self.free.remove(&slot);
+        if slot == self.end {
+            self.end += 1;
+        } else if !self.free.remove(&slot) {
+            self.taken.insert(slot);
+        }
     }
 
     pub(crate) fn release(&mut self, slot: u32) {
-        self.free.insert(slot);
+        if !self.taken.remove(&slot) {
+            self.free.insert(slot);
+        }
     }
 }
 
@@ -196,7 +225,7 @@ pub(crate) type Claims = SmallVec<[Claim; 1]>;
 #[derive(Debug)]
 pub(crate) struct Ticket {
     pub id: TicketId,
-    /// Defines the position in the queue. It equals `id` until the ticket is moved to the tail.
+    /// Defines the position among the waiters that are not promoted. It equals `id` until the ticket is moved to the tail.
     pub order: u64,
     pub key: KeyIndex,
     /// The request that created the ticket.
@@ -213,6 +242,7 @@ pub(crate) struct Ticket {
     pub is_manual: bool,
     /// The same for a job (R1).
     pub job: Option<Arc<Job>>,
+    pub promotion: Option<Arc<Promotion>>,
     /// The latest active period in which the client has sent a message for this ticket, or was granted the lock (T4).
     pub seen_in: ActivePeriod,
     /// Counted by the caller, see [`LockRequest::client_tickets`](crate::command::LockRequest::client_tickets).
@@ -228,6 +258,15 @@ impl Ticket {
     #[inline]
     pub(crate) fn hold(&self) -> &Hold {
         self.hold.as_ref().expect("the ticket is waiting and has no hold")
+    }
+
+    /// Returns the number by which the queue is sorted. The latest promotion comes first (Q7).
+    #[inline]
+    pub(crate) fn place(&self) -> i64 {
+        // Bound: all numbers are below 2^53.
+        self.promotion
+            .as_ref()
+            .map_or(self.order.cast_signed(), |it| -it.number.cast_signed())
     }
 
     /// Returns `None` for a waiter.

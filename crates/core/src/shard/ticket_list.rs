@@ -58,10 +58,12 @@ impl<const LINKS: usize> TicketList<LINKS> {
         self.insert_after(tickets, self.tail.get(), index);
     }
 
-    /// Inserts the ticket before the first one with a larger `order`. Tickets that return to the queue belong near its head, so
+    /// Inserts the ticket before the first one with a later place. Tickets that are promoted or return to the queue belong near its head, so
     /// this only iterates over a few tickets.
     pub(crate) fn insert_by_order(&mut self, tickets: &mut Slab<Box<Ticket>>, index: TicketIndex) {
-        let ahead = self.iter(tickets).take_while(|(_, it)| it.order < tickets[index].order);
+        let ahead = self
+            .iter(tickets)
+            .take_while(|(_, it)| it.place() < tickets[index].place());
         let before = ahead.last().map(|(index, _)| index);
         self.insert_after(tickets, before, index);
     }

@@ -14,6 +14,7 @@ impl Shard {
     pub(super) fn handle_due_timers(&mut self, step: &mut Step) {
         let (now, changes_end) = (step.now, step.changes.len() + CHANGES_MAX);
         self.extend_after_stall(now);
+        self.end_due_freezes(step);
         for _ in 0..self.config.batch_max {
             let Some(&(at, timer)) = self.timers.entries.first() else {
                 break;
@@ -123,9 +124,8 @@ impl Shard {
 
     fn handle_key_timer(&mut self, key: KeyIndex, step: &mut Step) {
         let now = step.now;
-        let state = &mut self.keys[key];
-        let has_ended = state.end_lock_delays(|_, until| until <= now, step).is_some();
-        if state.next_update_at.is_some_and(|at| at <= now) {
+        let has_ended = self.end_lock_delays(key, |_, until| until <= now, step).is_some();
+        if self.keys[key].next_update_at.is_some_and(|at| at <= now) {
             self.push_updates(key, step);
         }
         self.arm_key_timer(key);
@@ -140,10 +140,10 @@ impl Shard {
         let state = &mut self.keys[key];
         state.next_update_at = None;
         state.last_update_at = Some(step.now);
-        let (queue, holders) = (*state.queue, state.holders);
+        let (queue, holders, has_news) = (*state.queue, state.holders, core::mem::take(&mut state.has_news));
         let (mut cursor, mut position) = (queue.head(), 0);
         while let Some(index) = cursor {
-            if core::mem::replace(&mut self.tickets[index].wait.sent_position, position) != position {
+            if core::mem::replace(&mut self.tickets[index].wait.sent_position, position) != position || has_news {
                 let event = || Event::Queued(self.queued_event(index, position));
                 self.push_to_subscribers(index, event, |events| events.queue_updates, step);
             }

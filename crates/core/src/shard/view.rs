@@ -29,10 +29,11 @@ impl Shard {
         match self.find_key(key) {
             Some(index) => KeyView {
                 is_held_by_caller: caller.is_some_and(|caller| self.find_holder(key, &caller.into()).is_some()),
-                ..self.key_view(&self.keys[index], waiters_limit, now)
+                ..self.key_view(&self.keys[index], HOLDERS_MAX, waiters_limit, now)
             },
             None => KeyView {
                 key: key.into(),
+                capacity: self.pool_state(key).map(|it| it.size),
                 ..KeyView::default()
             },
         }
@@ -63,7 +64,8 @@ impl Shard {
         now: Time,
     ) -> Vec<KeyView> {
         let page = self.page_of_keys(prefix, after, limit).into_iter();
-        page.map(|key| self.key_view(key, waiters_limit, now)).collect()
+        page.map(|key| self.key_view(key, HOLDERS_MAX, waiters_limit, now))
+            .collect()
     }
 
     pub(crate) fn next_key(&self, prefix: &str, after: Option<&str>) -> Option<&Arc<str>> {
@@ -71,7 +73,7 @@ impl Shard {
     }
 
     /// Returns the duration of the longest current hold and of the longest current wait among the keys with these indexes, or
-    /// zero if there are none. Manual holds do not count. Returns `None` after the last index, so that the caller can process a few keys at a time.
+    /// zero if there are none. Manual holds and the waits for frozen keys do not count. Returns `None` after the last index, so that the caller can process a few keys at a time.
     #[must_use]
     pub fn longest_hold_and_wait(&self, indexes: Range<usize>, now: Time) -> Option<(Duration, Duration)> {
         self.longest_hold_and_wait_of(indexes, |_| true, now)
@@ -92,7 +94,8 @@ impl Shard {
         let keys = indexes.filter_map(|index| self.keys.get(index));
         for key in keys.filter(|key| counts(&key.name)) {
             held = held.max(self.hold_of(key, now).unwrap_or_default());
-            waited = waited.max(self.wait_of(key, now).unwrap_or_default());
+            let wait = self.wait_of(key, now).filter(|_| !self.freezes.contains(&key.name));
+            waited = waited.max(wait.unwrap_or_default());
         }
         Some((held, waited))
     }
@@ -132,8 +135,9 @@ impl Shard {
         if waiting.hold.is_some() || key.holders.len() > BLOCKING_HOLDERS_MAX {
             return None;
         }
+        let pool_size = self.pool_state(&key.name).map(|it| it.size);
         let permits_left = |mode| match mode {
-            Mode::Permits { permits, capacity } => capacity - permits,
+            Mode::Permits { permits, capacity } => pool_size.unwrap_or(capacity).saturating_sub(permits),
             Mode::Exclusive | Mode::Shared => 0,
         };
         // Nobody overtakes those who are ahead in the queue (Q1), so it must be possible to grant their requests, too.
@@ -156,9 +160,9 @@ impl Shard {
         })
     }
 
-    fn key_view(&self, key: &Key, waiters_limit: usize, now: Time) -> KeyView {
+    pub(super) fn key_view(&self, key: &Key, holders_limit: usize, waiters_limit: usize, now: Time) -> KeyView {
         let queue = key.queue.iter(&self.tickets).take(waiters_limit).zip(0..);
-        let holders = key.holders.iter(&self.tickets).take(HOLDERS_MAX);
+        let holders = key.holders.iter(&self.tickets).take(holders_limit);
         let (lock_delay_token, lock_delay_left) = key.last_lock_delay(now).unzip();
         KeyView {
             key: key.name.clone(),
@@ -169,7 +173,7 @@ impl Shard {
                 .map(|((index, _), position)| self.waiter_view(index, position, now))
                 .collect(),
             waiters_total: key.queue.len(),
-            capacity: key.capacity(),
+            capacity: self.pool_state(&key.name).map(|it| it.size).or(key.capacity()),
             lock_delay_left,
             lock_delay_token,
             pending_outcome: key.outcome.as_ref().map(|(outcome, _)| outcome.clone()),

@@ -3,7 +3,7 @@
 //! After each step, it applies the changes to the records, checks the invariants of the shard, and checks properties that depend
 //! on earlier steps: tokens increase, a ticket is never granted after its end, and the records match the tickets.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,7 +28,8 @@ pub struct ShardHarness {
     pub now: Time,
     pub records: Records,
     extras: BTreeMap<TicketId, TicketExtras>,
-    pub runs: BTreeMap<u64, Arc<Run>>,
+    /// The extras with a record of their own, by its number.
+    pub extra_records: BTreeMap<u64, Extra>,
     run_limits: RunLimits,
     /// The active time at which the times of each ticket and lock delay have started, by their number.
     starts: BTreeMap<u64, Duration>,
@@ -36,7 +37,9 @@ pub struct ShardHarness {
     downtime: Duration,
     /// The streams that were told that their job is done.
     pub done_streams: BTreeSet<u64>,
-    /// The time since 1970 that a restart sees.
+    /// The details of each event that was sent, in their order.
+    pub details: VecDeque<Option<EffectDetails>>,
+    /// The time since 1970 at the start of the test.
     pub wall_clock: Duration,
     /// The open streams, with the keys and tickets that they follow.
     pub streams: BTreeMap<u64, (Arc<str>, TicketId)>,
@@ -63,12 +66,13 @@ impl ShardHarness {
             now,
             records: Records::default(),
             extras: BTreeMap::new(),
-            runs: BTreeMap::new(),
+            extra_records: BTreeMap::new(),
             run_limits: RunLimits::default(),
             starts: BTreeMap::new(),
             delay_starts: BTreeMap::new(),
             downtime: Duration::ZERO,
             done_streams: BTreeSet::new(),
+            details: VecDeque::new(),
             wall_clock: Duration::from_secs(1 << 30),
             streams: BTreeMap::new(),
             grants: Vec::new(),
@@ -84,9 +88,22 @@ impl ShardHarness {
     }
 
     pub fn import_runs(&mut self, runs: &[Arc<Run>]) {
+        self.change(|shard, now, step| shard.import_runs(runs, now, step));
+    }
+
+    /// Lets `change` add a step, and commits and releases it.
+    pub fn change<T>(&mut self, change: impl FnOnce(&mut Shard, Time, &mut Step) -> T) -> (T, Vec<SentEvent>) {
         let mut step = Step::default();
-        self.shard.import_runs(runs, self.now, &mut step);
-        self.commit_and_release(step);
+        let result = change(&mut self.shard, self.now, &mut step);
+        (result, self.commit_and_release(step))
+    }
+
+    pub fn unix_time(&self) -> Duration {
+        self.wall_clock + self.now.since(START)
+    }
+
+    pub fn runs(&self) -> Vec<Arc<Run>> {
+        self.shard.runs_below("").flatten().cloned().collect()
     }
 
     /// Lets time pass in which no server is active. Call [`restart`](Self::restart) afterwards.
@@ -130,19 +147,16 @@ impl ShardHarness {
 
     /// Changes the only manual hold of a key. Returns false if there is none, or several.
     pub fn change_manual_hold(&mut self, key: &str, change: ManualChange) -> bool {
-        let mut step = Step::default();
-        let is_found = self.shard.change_manual_hold(key, None, change, self.now, &mut step);
-        self.commit_and_release(step);
-        is_found
+        self.change(|shard, now, step| shard.change_manual_hold(key, None, change, now, step))
+            .0
     }
 
     /// Asks the holder with this token to release its lock.
     pub fn request_revoke(&mut self, key: &str, token: Token, within: Duration) -> ForceReply {
-        let (mut step, mut revoke) = (Step::default(), Revoke::default());
-        (revoke.token, revoke.within, revoke.unix_time) = (token, within, self.wall_clock);
-        let reply = self.shard.request_revoke(key, revoke, self.now, &mut step);
-        self.commit_and_release(step);
-        reply
+        let mut revoke = Revoke::default();
+        (revoke.token, revoke.within, revoke.unix_time) = (token, within, self.unix_time());
+        self.change(|shard, now, step| shard.request_revoke(key, revoke, now, step))
+            .0
     }
 
     /// Lets time pass. Each timer is handled at its deadline.
@@ -180,7 +194,7 @@ impl ShardHarness {
         self.shard = Shard::recover(self.config.clone(), self.records.clone(), self.now);
         let (mut extras, active) = (ShardExtras::default(), self.active_time());
         extras.tickets.extend(self.extras.clone());
-        extras.runs.extend(self.runs.values().cloned());
+        extras.records.extend(self.extra_records.values().cloned());
         for record in self.records.tickets.iter().filter(|it| it.has_running_time()) {
             let spent = active - self.starts[&record.ticket.0];
             extras.spent_by_tickets.push((record.ticket, spent));
@@ -190,7 +204,7 @@ impl ShardHarness {
             extras.spent_by_delays.push((delay.key.clone(), delay.token, spent));
         }
         self.shard.set_run_limits(self.run_limits);
-        self.shard.restore_extras(extras, self.wall_clock);
+        self.shard.restore_extras(extras, self.unix_time());
         self.shard.check_invariants();
     }
 
@@ -233,9 +247,12 @@ impl ShardHarness {
         for (index, extra) in extras {
             match extra {
                 Extra::Ticket(extras) => assert!(of_tickets.insert(index, extras).is_none()),
-                Extra::PutRun(run) => assert!(self.runs.insert(run.number, run).is_none()),
-                Extra::DeleteRun(number) => assert!(self.runs.remove(&number).is_some()),
-                _ => panic!("unknown: {extra:?}"),
+                Extra::Delete(number) => assert!(self.extra_records.remove(&number).is_some()),
+                _ => assert!(
+                    self.extra_records
+                        .insert(extra.inserted_number().unwrap(), extra)
+                        .is_none()
+                ),
             }
         }
         for (index, change) in changes.into_iter().enumerate() {
@@ -266,6 +283,9 @@ impl ShardHarness {
         let send = |effect, details: Option<&EffectDetails>| {
             if let (Effect::Push { stream, .. }, Some(EffectDetails { is_done: true, .. })) = (&effect, details) {
                 self.done_streams.insert(stream.0);
+            }
+            if matches!(effect, Effect::Push { .. }) {
+                self.details.push_back(details.cloned());
             }
             effects.push(effect);
         };
@@ -309,11 +329,7 @@ impl ShardHarness {
             sent.push((stream.0, event));
         }
         self.shard.check_invariants();
-        let runs = self.shard.runs_below("").flatten().map(|it| it.number);
-        assert!(
-            BTreeSet::from_iter(runs).iter().eq(self.runs.keys()),
-            "the runs and their records"
-        );
+        self.check_extra_records();
         let totals = self.shard.totals();
         assert_eq!(
             totals.holders + totals.waiters,
@@ -324,6 +340,24 @@ impl ShardHarness {
             assert!(record.ticket.0 <= self.records.mark, "a ticket number exceeds the mark");
         }
         sent
+    }
+
+    /// Checks that the runs, freezes and pools are those of the records, and that no release outlives its member.
+    fn check_extra_records(&self) {
+        let is_current = |record: &Extra| match record {
+            Extra::PutRun(run) => self.shard.runs_of(&run.spec.key).contains(run),
+            Extra::PutFreeze(_, freeze) => self.shard.freezes().any(|it| it.freeze == *freeze),
+            Extra::PutPool(_, pool) => self.shard.pool(&pool.key) == Some(pool),
+            Extra::PutRelease(_, it) => self.shard.member_name(&it.key, Some(it.slot)).is_some(),
+            _ => false,
+        };
+        assert!(self.extra_records.values().all(is_current), "a record is outdated");
+        let records = self
+            .extra_records
+            .values()
+            .filter(|it| !matches!(it, Extra::PutRelease(..)));
+        let expected = self.runs().len() + self.shard.freezes().len() + self.shard.pools().len();
+        assert_eq!(records.count(), expected, "a record is missing");
     }
 
     /// Checks that a new token is greater than every earlier token of the key (G2).

@@ -46,6 +46,7 @@ proptest! {
             for (number, operation) in (1..).zip(&operations) {
                 match operation.run(&mut harness, number) {
                     OperationResult::Command(_, reply, sent) => results.push(format!("{reply:?} {sent:?}")),
+                    OperationResult::Controlled(_, refusal, sent) => results.push(format!("{refusal:?} {sent:?}")),
                     OperationResult::Deadlines(deadlines) => results.push(format!("{deadlines:?}")),
                     OperationResult::Restarted | OperationResult::NoTarget => {}
                 }

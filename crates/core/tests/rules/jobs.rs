@@ -50,7 +50,7 @@ fn the_memory_follows_a_lower_limit() {
         lock_once(&mut harness, &number.to_string(), "monday");
         succeed(&mut harness, &number.to_string());
     }
-    assert_eq!(harness.runs.len(), 10);
+    assert_eq!(harness.runs().len(), 10);
     assert!(harness.shard.may_have_forgotten_keys());
 }
 
@@ -59,12 +59,12 @@ fn imported_runs_count_once() {
     let [mut source, mut target] = [(); 2].map(|()| ShardHarness::new(Config::default()));
     lock_once(&mut source, "k", "monday");
     succeed(&mut source, "k");
-    let runs: Vec<Arc<Run>> = source.runs.into_values().collect();
+    let runs: Vec<Arc<Run>> = source.runs();
     target.import_runs(&runs);
     target.import_runs(&runs);
     target.restart();
     lock_once(&mut target, "k", "monday");
-    assert_eq!((target.runs.len(), target.done_streams.len()), (1, 1));
+    assert_eq!((target.runs().len(), target.done_streams.len()), (1, 1));
 }
 
 #[test]

@@ -7,6 +7,7 @@
     reason = "tests"
 )]
 
+mod control;
 mod deadlocks;
 mod harness;
 mod invariants;
@@ -20,6 +21,7 @@ mod options;
 mod partitions;
 mod revokes;
 mod script;
+mod script_arguments;
 mod script_texts;
 mod survey;
 

@@ -61,11 +61,19 @@ impl Comparison {
         match operation.run(&mut self.harness, number) {
             OperationResult::NoTarget => {}
             OperationResult::Deadlines(deadlines) => {
-                for (now, sent) in deadlines {
-                    self.model.handle_due_timers(now);
+                // The end of a freeze takes one step for each key.
+                for steps in deadlines.chunk_by(|one, other| one.0 == other.0) {
+                    self.model.handle_due_timers(steps[0].0);
                     self.match_tokens();
-                    self.compare_events(sent);
+                    self.compare_events(steps.iter().flat_map(|it| it.1.clone()).collect());
                 }
+            }
+            OperationResult::Controlled(control, refusal, sent) => {
+                self.model.handle_due_timers(self.harness.now);
+                assert_eq!(refusal.as_deref(), self.model.control(&control), "{control:?}");
+                self.model.handle_due_timers(self.harness.now);
+                self.match_tokens();
+                self.compare_events(sent);
             }
             OperationResult::Restarted => {
                 self.model.now = self.harness.now;
@@ -235,6 +243,9 @@ impl Comparison {
                 (ticket.hold.as_ref().unwrap().grant, ticket.claims.len())
             });
             assert_eq!(holders, expected.collect::<Vec<_>>(), "the holders of {key}");
+            let member = |slot| self.harness.shard.member_name(key, slot).cloned();
+            let members = Vec::from_iter(view.holders.iter().map(|it| (it.permit_slot, member(it.permit_slot))));
+            assert_eq!(members, self.model.members_held(key), "the members of {key}");
             let waiters = view
                 .waiters
                 .iter()

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use proptest::prelude::*;
 use ticketlock_core::command::{Command, LockRequest, Reattach, Renew, Reply, Unlock};
+use ticketlock_core::control::POOL_CAPACITY;
 use ticketlock_core::job::Job;
 use ticketlock_core::options::WithOptions;
 use ticketlock_core::types::{
@@ -16,6 +17,7 @@ use ticketlock_core::types::{
     StreamKind, Time,
 };
 
+use crate::control::{Control, any_control};
 use crate::harness::{Grant, SentEvent, ShardHarness, request, request_id};
 
 const KEYS: [&str; 2] = ["a", "b"];
@@ -45,6 +47,7 @@ pub enum Operation {
     ForceUnlock {
         grant: usize,
     },
+    Control(Control),
     AdvanceTime {
         millis: u16,
     },
@@ -103,6 +106,7 @@ fn operations(events: bool) -> impl Strategy<Value = Operation> {
         1 => (0..6_usize).prop_map(|grant| Operation::ForceUnlock { grant }),
         6 => (1..2_500_u16).prop_map(|millis| Operation::AdvanceTime { millis }),
         1 => Just(Operation::Restart),
+        3 => any_control().prop_map(Operation::Control),
     ]
 }
 
@@ -118,6 +122,7 @@ fn lock_request(events: bool) -> impl Strategy<Value = RandomRequest> {
             permits,
             capacity: if is_usual { 3 } else { 4 },
         }),
+        3 => prop_oneof![4 => Just(POOL_CAPACITY), 1 => Just(2)].prop_map(|capacity| Mode::Permits { permits: 1, capacity }),
     ];
     let on_disconnect = prop_oneof![
         Just(OnDisconnect::Release),
@@ -224,6 +229,8 @@ pub enum OperationResult {
     Command(Box<WithOptions<Command>>, Reply, Vec<SentEvent>),
     /// The time of each deadline that has passed, and the events that were sent then.
     Deadlines(Vec<(Time, Vec<SentEvent>)>),
+    /// The command of an operator, the reason if it had no effect, and the events that were sent.
+    Controlled(Control, Option<String>, Vec<SentEvent>),
     Restarted,
     /// The operation refers to a stream or grant that does not exist.
     NoTarget,
@@ -243,6 +250,11 @@ impl Operation {
             Self::Stall { millis } => {
                 let sent = harness.stall(Duration::from_millis(u64::from(*millis)));
                 return OperationResult::Deadlines(vec![(harness.now, sent)]);
+            }
+            Self::Control(control) => {
+                let control = control.numbered(number);
+                let (refusal, sent) = control.run(harness);
+                return OperationResult::Controlled(control, refusal, sent);
             }
             Self::Restart => {
                 harness.restart();
@@ -296,7 +308,7 @@ impl Operation {
                     cause: *cause,
                 }
             }
-            Self::AdvanceTime { .. } | Self::Stall { .. } | Self::Restart | Self::RestartShard => return None,
+            _ => return None,
         })
     }
 

@@ -12,7 +12,9 @@ const SECOND: Duration = Duration::from_secs(1);
 
 fn seconds_left(harness: &ShardHarness) -> Vec<u64> {
     let pending = harness.shard.pending_revokes();
-    pending.map(|it| it.deadline.since(harness.now).as_secs()).collect()
+    // A restart takes a nanosecond.
+    let left = pending.map(|it| it.deadline.since(harness.now) + SECOND / 2);
+    left.map(|it| it.as_secs()).collect()
 }
 
 #[test]

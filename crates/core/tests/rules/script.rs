@@ -16,8 +16,10 @@
 //!
 //! Other commands:
 //! - `force token=` and `cancel ticket=` are commands of an operator, with the reason in `owner=`.
+//! - `freeze 5s` and `thaw` have `prefix=` and `exact`. `promote 2` names a position. `pool` has one of `members=a,b`, `capacity=`, `out=`,
+//!   `back=` and `remove`. A request with `permits=` and without `of=` takes a member.
 //! - `wait 5s` lets time pass, and `stall 5s` does so without handling timers.
-//! - `restart` recovers the shard without its streams, `restart 5s` does so after a downtime, and `reattach` connects a stream again.
+//! - `restart` recovers the shard without its streams, `restart 5s` does so after a downtime, `clock-back 5s` sets the wall clock back, and `reattach` connects a stream again.
 //! - `show` prints the holders and waiters of a key, and `runs` its runs. The shard remembers three runs of two keys.
 
 use std::collections::BTreeMap;
@@ -28,16 +30,12 @@ use std::time::Duration;
 
 use ticketlock_core::Config;
 use ticketlock_core::command::{Command, LockRequest, Reattach, Renew, Reply, Unlock};
-use ticketlock_core::job::Job;
-use ticketlock_core::options::WithOptions;
 use ticketlock_core::output::Obstacle;
-use ticketlock_core::types::{
-    DetachCause, EventOptions, KeptBy, LockSpec, Mode, OnDisconnect, Outcome, OutcomeStatus, RefusedReason, SameOwner,
-    Stream, StreamKind, TicketId, Token,
-};
+use ticketlock_core::types::{DetachCause, OnDisconnect, RefusedReason, Stream, StreamKind, TicketId, Token};
 
-use crate::harness::{SentEvent, ShardHarness, request, request_id};
-use crate::script_texts::{event_text, reply_text};
+use crate::harness::{SentEvent, ShardHarness, request_id};
+use crate::script_arguments::{Arguments, control, duration, lock_request, outcome, with_options};
+use crate::script_texts::{details_text, event_text, reply_text};
 
 /// The results in all scripts match those of the shard.
 #[test]
@@ -75,7 +73,7 @@ fn every_rule_has_a_script() {
         .collect();
     for rule in [
         "q1", "q2", "q3", "q4", "q5", "g1", "g2", "g3", "g4", "g5", "t1", "t2", "t3", "t4", "t5", "t6", "t7", "i1",
-        "i2", "r1", "r2", "r3",
+        "i2", "r1", "r2", "r3", "q7", "f1", "f2", "m1", "m2", "m3",
     ] {
         assert!(names.iter().any(|name| name.starts_with(rule)), "no script for {rule}");
     }
@@ -115,38 +113,6 @@ struct ExampleRunner {
     streams: BTreeMap<String, Stream>,
     names: BTreeMap<u64, String>,
     requests: BTreeMap<String, LockRequest>,
-}
-
-/// The arguments of a command: `name` or `name=value`.
-struct Arguments<'a>(BTreeMap<&'a str, &'a str>);
-
-impl<'a> Arguments<'a> {
-    fn parse(words: impl Iterator<Item = &'a str>) -> Self {
-        Self(words.map(|word| word.split_once('=').unwrap_or((word, ""))).collect())
-    }
-
-    fn has(&self, name: &str) -> bool {
-        self.0.contains_key(name)
-    }
-
-    fn text(&self, name: &str, default: &'a str) -> &'a str {
-        self.0.get(name).copied().unwrap_or(default)
-    }
-
-    fn number(&self, name: &str) -> Option<u64> {
-        self.0.get(name).map(|value| value.parse().unwrap())
-    }
-
-    fn duration(&self, name: &str) -> Option<Duration> {
-        self.0.get(name).map(|value| duration(value))
-    }
-}
-
-fn duration(text: &str) -> Duration {
-    match text.strip_suffix("ms") {
-        Some(millis) => Duration::from_millis(millis.parse().unwrap()),
-        None => Duration::from_secs(text.trim_end_matches('s').parse().unwrap()),
-    }
 }
 
 impl ExampleRunner {
@@ -218,6 +184,14 @@ impl ExampleRunner {
                     message: owner,
                 },
             },
+            "freeze" | "thaw" | "promote" | "pool" => {
+                let (refusal, sent) = control(command_name, name, key, &options).run(&mut self.harness);
+                return refusal
+                    .map(|it| format!("-> {it}"))
+                    .into_iter()
+                    .chain(self.event_lines(sent))
+                    .collect();
+            }
             _ => return self.run_test_command(command_name, name, &key),
         };
         let (reply, sent) = self.harness.apply(with_options(command, &options));
@@ -253,6 +227,10 @@ impl ExampleRunner {
                     self.harness.stay_down(duration(argument));
                 }
                 self.harness.restart();
+                Vec::new()
+            }
+            "clock-back" => {
+                self.harness.wall_clock -= duration(argument);
                 Vec::new()
             }
             "reattach" => self.reattach(argument),
@@ -313,10 +291,15 @@ impl ExampleRunner {
         lines
     }
 
-    fn event_lines(&self, sent: Vec<SentEvent>) -> Vec<String> {
-        let text = |(stream, event): SentEvent| match self.harness.done_streams.contains(&stream) {
-            true => format!("{}: already done", self.names[&stream]),
-            false => format!("{}: {}", self.names[&stream], event_text(event)),
+    fn event_lines(&mut self, sent: Vec<SentEvent>) -> Vec<String> {
+        let text = |(stream, event): SentEvent| match self.harness.details.pop_front().unwrap() {
+            Some(details) if details.is_done => format!("{}: already done", self.names[&stream]),
+            details => format!(
+                "{}: {}{}",
+                self.names[&stream],
+                event_text(event),
+                details_text(details)
+            ),
         };
         sent.into_iter().map(text).collect()
     }
@@ -361,85 +344,5 @@ impl ExampleRunner {
             lines.push("nothing".to_owned());
         }
         lines
-    }
-}
-
-fn outcome(options: &Arguments<'_>) -> Outcome {
-    let status = match options.text("outcome", "") {
-        "success" => OutcomeStatus::Success,
-        "lost" => OutcomeStatus::Lost,
-        "failure" => OutcomeStatus::Failure,
-        _ => OutcomeStatus::Unspecified,
-    };
-    Outcome {
-        status,
-        note: options.text("note", "").to_owned(),
-    }
-}
-
-fn with_options(command: Command, arguments: &Arguments<'_>) -> WithOptions<Command> {
-    let mut command = WithOptions::from(command);
-    command.options.ack_patience = arguments.duration("patience").unwrap_or_default();
-    command.options.is_max_hold_reached = arguments.has("overtime");
-    let mut job = Job::default();
-    job.once = arguments.0.get("once").map(|it| Arc::from(*it));
-    job.sequence = arguments.number("sequence");
-    command.options.job = (arguments.has("job") || job.has_conditions()).then(|| Arc::new(job));
-    command.options.kept_by = match arguments.text("kept", "") {
-        "grace" => KeptBy::Grace,
-        "nothing" => KeptBy::Nothing,
-        _ => KeptBy::StreamAndGrace,
-    };
-    command
-}
-
-fn lock_request(name: &str, options: &Arguments<'_>) -> LockRequest {
-    let number = |name| options.number(name).map(|number| number as u32);
-    let mode = match (options.has("shared"), number("permits")) {
-        (true, _) => Mode::Shared,
-        (_, Some(permits)) => Mode::Permits {
-            permits,
-            capacity: number("of").unwrap(),
-        },
-        _ => Mode::Exclusive,
-    };
-    let on_disconnect = match options.text("on", "release") {
-        "release" => OnDisconnect::Release,
-        "lease" => OnDisconnect::Lease,
-        grace => OnDisconnect::Grace(duration(grace)),
-    };
-    let same_owner = match (options.has("reenter"), options.has("refuse")) {
-        (true, _) => SameOwner::Reenter,
-        (_, true) => SameOwner::Refuse,
-        _ => SameOwner::Wait,
-    };
-    let events = options.has("events");
-    let spec = LockSpec {
-        request_id: options.number("id").map(|id| request_id(id as u8)),
-        mode,
-        on_disconnect,
-        same_owner,
-        wait_timeout: options.duration("wait"),
-        lock_delay: options.duration("delay").unwrap_or_default(),
-        max_hold: options.duration("max"),
-        min_hold: options.duration("min").unwrap_or_default(),
-        newest: options.has("newest"),
-        ..LockSpec::exclusive(
-            options.text("key", "k"),
-            options.text("owner", name.trim_end_matches(char::is_numeric)),
-        )
-    };
-    LockRequest {
-        attach_number: options.number("attach").unwrap_or_default(),
-        attach_only: options.has("only"),
-        detect_deadlock: false,
-        client_tickets: None,
-        ttl: options.duration("ttl").unwrap_or(Duration::from_secs(30)),
-        events: EventOptions {
-            queue_updates: events,
-            contended: events,
-            expiring: events,
-        },
-        ..request(spec)
     }
 }

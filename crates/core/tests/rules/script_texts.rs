@@ -1,7 +1,7 @@
 //! The replies and events as the scripts show them.
 
 use ticketlock_core::command::{Reply, TryReply};
-use ticketlock_core::output::{Event, Obstacle};
+use ticketlock_core::output::{EffectDetails, Event, Obstacle};
 use ticketlock_core::types::{Outcome, OutcomeStatus};
 
 pub fn reply_text(reply: Reply) -> Option<String> {
@@ -33,6 +33,14 @@ fn obstacle_text(obstacle: Option<Obstacle>) -> String {
         Some(Obstacle::Deadlock(_)) => unreachable!("the scripts contain no deadlocks"),
         None => String::new(),
     }
+}
+
+pub fn details_text(details: Option<EffectDetails>) -> String {
+    let details = details.unwrap_or_default();
+    let member = details.member.map(|name| format!(" member={name}"));
+    let freeze = details.freeze.map(|it| format!(" frozen={:?}", it.freeze.scope.prefix));
+    let promotion = details.promotion.map(|it| format!(" promoted={}", it.owner));
+    [member, freeze, promotion].into_iter().flatten().collect()
 }
 
 pub fn event_text(event: Event) -> String {

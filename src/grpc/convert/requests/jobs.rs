@@ -6,7 +6,7 @@ use ticketlock_core::job::Job;
 use ticketlock_core::types::{LockSpec, Mode, SameOwner};
 
 use super::{number_in_range, text};
-use crate::status::{ApiError, ErrorReason, Failure};
+use crate::status::{ApiError, ErrorReason, Failure, Reason};
 
 /// Bound: the length of `once`.
 const ONCE_BYTES_MAX: usize = 128;
@@ -23,7 +23,7 @@ pub(super) fn job(
     if once.is_none() && sequence.is_none() {
         return Ok(record_run.then(Arc::default));
     }
-    let job = with_conditions(spec, once, sequence).map_err(ApiError::invalid_job)?;
+    let job = with_conditions(spec, once, sequence).map_err(|it| ApiError::with_reason(Reason::InvalidJob, it))?;
     Ok(Some(Arc::new(job)))
 }
 

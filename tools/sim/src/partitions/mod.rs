@@ -1,6 +1,6 @@
 //! A simulation of two partitions with two servers each, whose wall clocks differ. Clients lock keys while an `operator` acts, and while
 //! servers fail or lose their database. The `observer` checks that no key has two holders, and that its tokens grow. Jobs must not run
-//! again after a move. In the end, each key must be available again.
+//! again after a move, and freezes and pools must follow their keys. In the end, each key must be available again.
 
 mod database;
 mod observer;
@@ -19,7 +19,7 @@ use ticketlock::service::{Clock, IdSource, unix_seconds};
 use ticketlock::store::journal::{JournalOptions, JournalStore, Journals as _, StoreIdentity, first_entry};
 use ticketlock_client::{Client, Outcome};
 use ticketlock_core::sharding::ShardCount;
-use ticketlock_verify::{Jobs, Random};
+use ticketlock_verify::{Controls, Jobs, Random};
 use tokio::runtime::Handle;
 use tokio::task::spawn_local;
 use tokio::time::sleep;
@@ -51,6 +51,7 @@ struct World {
     tables: RefCell<Tables>,
     observer: Observer,
     jobs: Jobs,
+    controls: Controls,
     /// True while the operator has stopped all servers.
     is_stopped: Cell<bool>,
 }
@@ -89,6 +90,7 @@ pub(crate) fn run(seed: u64) -> anyhow::Result<Report> {
         tables: RefCell::default(),
         observer: Observer::default(),
         jobs: Jobs::new(Arc::new(SimClock)),
+        controls: Controls::new(Arc::new(SimClock)),
         is_stopped: Cell::new(false),
     });
     let mut sim = Builder::new()
@@ -287,8 +289,14 @@ async fn run_worker(world: Rc<World>, client: Client, name: String) -> anyhow::R
 async fn run_jobs(world: Rc<World>, client: Client) -> anyhow::Result<()> {
     while world.has_faults() {
         sleep(world.random.duration_below(Duration::from_millis(600))).await;
-        world.jobs.step(&client, "a/b/", TTL, &world.random).await;
-        if let Some(found) = world.jobs.take_report().violations.pop() {
+        match world.random.below(6) {
+            // A fault or a move may end a round early.
+            0 => drop(world.controls.step(&client, "c/", TTL, &world.random).await),
+            _ => world.jobs.step(&client, "a/b/", TTL, &world.random).await,
+        }
+        let mut report = world.jobs.take_report();
+        report.add(world.controls.take_report());
+        if let Some(found) = report.violations.pop() {
             anyhow::bail!("{}:\n{}", found.violation, found.preceding_events);
         }
     }

@@ -112,6 +112,7 @@ impl Operator {
                 .note(&format!("{partition} is restored above {}", backup.tokens_above));
         }
         world.jobs.forget_runs();
+        world.controls.forget_rounds();
         world.is_stopped.set(false);
         Ok(())
     }

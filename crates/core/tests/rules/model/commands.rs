@@ -5,7 +5,7 @@ use std::time::Duration;
 use ticketlock_core::command::{LockRequest, Renew, Unlock};
 use ticketlock_core::options::WithOptions;
 use ticketlock_core::types::{
-    DetachCause, LostReason, Mode, OnDisconnect, OutcomeStatus, RefusedReason, SameOwner, StreamId, StreamKind,
+    DetachCause, LostReason, OnDisconnect, OutcomeStatus, RefusedReason, SameOwner, StreamId, StreamKind,
 };
 
 use super::{ACK_TIMEOUT, Model, ModelClaim, ModelEvent, ModelReply, ModelTicket};
@@ -33,7 +33,7 @@ impl Model {
             }
             Err(why) => return ModelReply::Denied(why),
         }
-        if self.capacity_differs(request) {
+        if self.capacity_differs(&request.spec.key, request.spec.mode) {
             return ModelReply::Denied("capacity");
         }
         if request.spec.wait_timeout == Some(Duration::ZERO) && self.would_wait(request) {
@@ -88,7 +88,7 @@ impl Model {
                 grant: self.tickets[index].hold.as_ref().unwrap().grant,
             };
         }
-        if self.capacity_differs(request) {
+        if self.capacity_differs(&request.spec.key, request.spec.mode) {
             return ModelReply::Denied("capacity");
         }
         if self.would_wait(request) {
@@ -105,7 +105,8 @@ impl Model {
 
     /// Returns true if a request with this mode would have to wait (Q5).
     fn would_wait(&self, request: &Request) -> bool {
-        !self.admits(&request.spec.key, request.spec.mode)
+        self.is_frozen(&request.spec.key)
+            || !self.admits(&request.spec.key, request.spec.mode)
             || self
                 .queue(&request.spec.key)
                 .into_iter()
@@ -242,20 +243,12 @@ impl Model {
         Ok(Some(index))
     }
 
-    fn capacity_differs(&self, request: &Request) -> bool {
-        let Mode::Permits { capacity, .. } = request.spec.mode else {
-            return false;
-        };
-        self.capacity(&request.spec.key)
-            .is_some_and(|in_force| in_force != capacity)
-    }
-
     fn enqueue(&mut self, request: &Request) -> usize {
         let number = self.next_number;
         self.next_number += 1;
         self.tickets.push(ModelTicket {
             number,
-            order: number,
+            order: number.cast_signed(),
             key: request.spec.key.clone(),
             owner: request.spec.owner.clone(),
             mode: request.spec.mode,

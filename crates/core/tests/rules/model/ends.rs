@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use ticketlock_core::types::{LostReason, OutcomeStatus, RefusedReason, RequestId, Time};
 
-use super::{Model, ModelClaim, ModelEnd, ModelEvent, ModelLockDelay, ModelTicket, REQUEST_MEMORY};
+use super::{Model, ModelClaim, ModelEnd, ModelEvent, ModelHold, ModelLockDelay, ModelTicket, REQUEST_MEMORY};
 
 impl Model {
     /// Ends a hold without an unlock (G4, T5).
@@ -37,10 +37,11 @@ impl Model {
     pub(super) fn start_lock_delay(&mut self, ticket: &ModelTicket, delay_end: Time) {
         let until = delay_end.max(ticket.times_since.after(ticket.min_hold));
         if until > self.now {
-            let grant = ticket.hold.as_ref().unwrap().grant;
+            let ModelHold { grant, slot, .. } = *ticket.hold.as_ref().unwrap();
             self.lock_delays.push(ModelLockDelay {
                 key: ticket.key.clone(),
                 mode: ticket.mode,
+                slot,
                 until,
                 grant,
             });

@@ -4,6 +4,7 @@
 //! their grants, because only the shard issues tokens.
 
 mod commands;
+mod control;
 mod ends;
 mod jobs;
 mod restart;
@@ -12,6 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ticketlock_core::control::Scope;
 use ticketlock_core::job::Job;
 use ticketlock_core::types::{
     LostReason, Mode, OnDisconnect, OutcomeStatus, RefusedReason, RequestId, SameOwner, Stream, StreamKind, Time,
@@ -88,12 +90,14 @@ pub struct ModelHold {
     previous_outcome: OutcomeStatus,
     /// Until the grant is acknowledged: tickets below this number may receive `previous_outcome`, if the grant is withdrawn.
     outcome_limit: Option<usize>,
+    slot: Option<u32>,
 }
 
 #[derive(Clone, Debug)]
 pub struct ModelTicket {
     number: usize,
-    order: usize,
+    /// Negative after a promotion.
+    order: isize,
     pub key: Arc<str>,
     pub owner: Arc<str>,
     pub mode: Mode,
@@ -134,6 +138,7 @@ pub struct ModelEnd {
 pub struct ModelLockDelay {
     pub key: Arc<str>,
     mode: Mode,
+    slot: Option<u32>,
     until: Time,
     /// The hold that has left the delay behind.
     grant: usize,
@@ -156,6 +161,9 @@ pub struct Model {
     pub next_number: usize,
     /// The key and the options of each job that has succeeded.
     pub successes: Vec<(Arc<str>, Arc<Job>)>,
+    /// The end of each freeze.
+    pub freezes: BTreeMap<Scope, Time>,
+    pub pools: BTreeMap<Arc<str>, control::ModelPool>,
 }
 
 /// Returns true if holds with these modes are compatible, regardless of the number of permits.
@@ -269,10 +277,7 @@ impl Model {
             .map(|delay| delay.mode);
         let occupied: Vec<Mode> = holders.chain(lock_delays).collect();
         let taken: u32 = occupied.iter().map(|mode| permits(*mode)).sum();
-        let room = match mode {
-            Mode::Permits { permits, capacity } => taken + permits <= self.capacity(key).unwrap_or(capacity),
-            _ => true,
-        };
+        let room = permits(mode) == 0 || self.choose_slot(key, mode, taken).is_some();
         room && occupied.iter().all(|other| are_compatible(mode, *other))
     }
 
@@ -293,8 +298,10 @@ impl Model {
                 .iter()
                 .any(|delay| delay.key == *key && delay.mode == Mode::Exclusive)
         };
+        self.update_members();
         while !is_exclusive(self) {
-            let queue = self.queue(key);
+            let mut queue = self.queue(key);
+            queue.retain(|index| !self.is_frozen(key) || self.tickets[*index].order < 0);
             let is_connected =
                 |index: usize| self.tickets[index].is_connected() || created_ticket == Some(self.tickets[index].number);
             let disconnected = queue.iter().take_while(|index| !is_connected(**index)).count();
@@ -344,7 +351,7 @@ impl Model {
         let mut ticket = self.tickets.remove(index);
         ticket.skip_count = 0;
         ticket.withdrawal_count = 0;
-        ticket.order = self.next_number;
+        ticket.order = self.next_number.cast_signed();
         self.next_number += 1;
         self.tickets.push(ticket);
     }
@@ -363,7 +370,7 @@ impl Model {
         if outcome.is_some() {
             self.outcomes.remove(&key);
         }
-        let grant = self.grants.len();
+        let (grant, slot) = (self.grants.len(), self.choose_slot(&key, self.tickets[index].mode, 0));
         self.grants.push(key);
         let ticket = &mut self.tickets[index];
         ticket.longest_lease = ticket.ttl;
@@ -377,7 +384,9 @@ impl Model {
             ack_deadline: (is_on_session && !is_new).then(|| now.after(ACK_TIMEOUT)),
             previous_outcome: outcome.map(|(status, _)| status).unwrap_or_default(),
             outcome_limit: outcome.map(|(_, number)| number),
+            slot,
         });
+        self.update_members();
         let ticket = self.tickets[index].clone();
         let event = self.granted_event(&ticket);
         self.push_to_claims(&ticket, &event);
@@ -419,11 +428,11 @@ impl Model {
                 self.grant_waiters(&key, None);
             }
         }
-        let before = self.lock_delays.len();
+        let before = self.lock_delays.len() + self.freezes.len();
         self.lock_delays.retain(|delay| delay.until > now);
-        if before != self.lock_delays.len() {
-            let keys: Vec<Arc<str>> = self.tickets.iter().map(|ticket| ticket.key.clone()).collect();
-            keys.iter().for_each(|key| self.grant_waiters(key, None));
+        self.freezes.retain(|_, end| *end > now);
+        if before != self.lock_delays.len() + self.freezes.len() {
+            self.grant_all_keys();
         }
     }
 

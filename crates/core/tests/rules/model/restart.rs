@@ -1,6 +1,5 @@
 //! A restart of the server in the model.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use ticketlock_core::types::{OnDisconnect, Time};
@@ -47,7 +46,6 @@ impl Model {
                 };
             }
         }
-        let keys: Vec<Arc<str>> = self.tickets.iter().map(|ticket| ticket.key.clone()).collect();
-        keys.iter().for_each(|key| self.grant_waiters(key, None));
+        self.grant_all_keys();
     }
 }

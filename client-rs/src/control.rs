@@ -1,0 +1,219 @@
+//! Freezes, pools and promotions, with which operators control the grants. Changes use the unix socket of the server, or else the token of
+//! the client. It is safe to repeat each of them.
+
+use std::time::Duration;
+
+use ticketlock_proto::v1;
+
+use crate::client::Client;
+use crate::control_types::{Freeze, FreezeScope, Pool, PoolMember, PoolSize, Promotion, Thawed};
+use crate::operator::CallPaths;
+use crate::token::Channel;
+use crate::types::PartitionScope;
+use crate::{Error, convert};
+
+const FREEZE: CallPaths = ["/ticketlock.v1.ControlService/Freeze"; 2];
+const THAW: CallPaths = ["/ticketlock.v1.ControlService/Thaw"; 2];
+const SET_POOL: CallPaths = ["/ticketlock.v1.ControlService/SetPool"; 2];
+const SET_MEMBER: CallPaths = ["/ticketlock.v1.ControlService/SetMember"; 2];
+const REMOVE_POOL: CallPaths = ["/ticketlock.v1.ControlService/RemovePool"; 2];
+const PROMOTE: CallPaths = ["/ticketlock.v1.ControlService/Promote"; 2];
+
+impl Client {
+    /// Stops all grants in a scope for `duration` from now, at most 30 days. Holders keep their locks, and waiting clients see `reason` and
+    /// `by`. The keys of the `other_partitions` in the result are not frozen.
+    ///
+    /// # Errors
+    /// An error if an argument is malformed, the client may not do this, or the server does not respond or does not know the call.
+    pub async fn freeze(
+        &self,
+        scope: &FreezeScope,
+        duration: Duration,
+        reason: &str,
+        by: &str,
+    ) -> Result<(Freeze, Option<PartitionScope>), Error> {
+        let request = v1::FreezeRequest {
+            prefix: Some(scope.text().to_owned()),
+            is_exact: matches!(scope, FreezeScope::Key(_)),
+            duration: Some(convert::duration_to_wire(duration)),
+            reason: reason.to_owned(),
+            by: by.to_owned(),
+        };
+        let answer: v1::FreezeResponse = self.operate(FREEZE, scope.text(), request, None).await?;
+        Ok((
+            Freeze::new(answer.freeze.unwrap_or_default()),
+            answer.scope.map(convert::scope),
+        ))
+    }
+
+    /// Ends the freeze of exactly this scope.
+    ///
+    /// # Errors
+    /// The same errors as [`freeze`](Self::freeze).
+    pub async fn thaw(&self, scope: &FreezeScope, reason: &str, by: &str) -> Result<Thawed, Error> {
+        let request = v1::ThawRequest {
+            prefix: Some(scope.text().to_owned()),
+            is_exact: matches!(scope, FreezeScope::Key(_)),
+            reason: reason.to_owned(),
+            by: by.to_owned(),
+        };
+        let answer: v1::ThawResponse = self.operate(THAW, scope.text(), request, None).await?;
+        Ok(Thawed {
+            was_frozen: answer.thawed,
+            remaining: answer.remaining.into_iter().map(Freeze::new).collect(),
+            scope: answer.scope.map(convert::scope),
+        })
+    }
+
+    /// Returns the freezes that contain a key with this prefix.
+    ///
+    /// # Errors
+    /// An error if the client may not inspect the prefix, or the server does not respond or does not know the call.
+    pub async fn freezes(&self, prefix: &str) -> Result<(Vec<Freeze>, Option<PartitionScope>), Error> {
+        let mut all = Vec::new();
+        loop {
+            let offset = offset_after(&all);
+            let request = v1::ListFreezesRequest {
+                prefix: prefix.to_owned(),
+                offset,
+            };
+            let call = |channel: Channel, request| channel.unary("/ticketlock.v1.ControlService/ListFreezes", request);
+            let page: v1::ListFreezesResponse = self.unary(prefix, request, call).await?;
+            all.extend(page.freezes.into_iter().map(Freeze::new));
+            if is_complete(&all, offset, page.total) {
+                return Ok((all, page.scope.map(convert::scope)));
+            }
+        }
+    }
+
+    /// Defines the pool of a key, or changes it while it is in use. Returns it with its first 20 members.
+    ///
+    /// # Errors
+    /// The same errors as [`freeze`](Self::freeze).
+    pub async fn set_pool(&self, key: &str, size: PoolSize, reason: &str, by: &str) -> Result<Pool, Error> {
+        let (members, capacity) = match size {
+            PoolSize::Members(names) => (names, 0),
+            PoolSize::Capacity(capacity) => (Vec::new(), capacity),
+        };
+        let request = v1::SetPoolRequest {
+            key: key.to_owned(),
+            members,
+            capacity,
+            reason: reason.to_owned(),
+            by: by.to_owned(),
+        };
+        let answer: v1::SetPoolResponse = self.operate(SET_POOL, key, request, None).await?;
+        Ok(Pool::new(answer.pool.unwrap_or_default()))
+    }
+
+    /// Takes a member out of its pool, so that it gets no further holder, or puts it back. Returns `None` if there is no such member.
+    ///
+    /// # Errors
+    /// The same errors as [`freeze`](Self::freeze).
+    pub async fn set_member(
+        &self,
+        key: &str,
+        member: &str,
+        is_out: bool,
+        reason: &str,
+        by: &str,
+    ) -> Result<Option<PoolMember>, Error> {
+        let request = v1::SetMemberRequest {
+            key: key.to_owned(),
+            member: member.to_owned(),
+            is_out: Some(is_out),
+            reason: reason.to_owned(),
+            by: by.to_owned(),
+        };
+        let answer: v1::SetMemberResponse = self.operate(SET_MEMBER, key, request, None).await?;
+        Ok(answer.member.map(PoolMember::new))
+    }
+
+    /// Removes the pool of a key. Returns false if it has none.
+    ///
+    /// # Errors
+    /// `POOL_IN_USE` if somebody holds or waits for its permits, and the errors of [`freeze`](Self::freeze).
+    pub async fn remove_pool(&self, key: &str, reason: &str, by: &str) -> Result<bool, Error> {
+        let request = v1::RemovePoolRequest {
+            key: key.to_owned(),
+            reason: reason.to_owned(),
+            by: by.to_owned(),
+        };
+        let answer: v1::RemovePoolResponse = self.operate(REMOVE_POOL, key, request, None).await?;
+        Ok(answer.removed)
+    }
+
+    /// Returns the pool of a key with all its members, or `None` if it has none.
+    ///
+    /// # Errors
+    /// The same errors as [`freezes`](Self::freezes).
+    pub async fn pool(&self, key: &str) -> Result<Option<Pool>, Error> {
+        let mut members = Vec::new();
+        loop {
+            let offset = offset_after(&members);
+            let request = v1::GetPoolRequest {
+                key: key.to_owned(),
+                offset,
+            };
+            let call = |channel: Channel, request| channel.unary("/ticketlock.v1.ControlService/GetPool", request);
+            let answer: v1::GetPoolResponse = self.unary(key, request, call).await?;
+            let Some(mut page) = answer.pool else { return Ok(None) };
+            members.append(&mut page.members);
+            if is_complete(&members, offset, page.members_total) {
+                return Ok(Some(Pool::new(v1::Pool { members, ..page })));
+            }
+        }
+    }
+
+    /// Returns the pools of the keys with this prefix, each with its first 20 members.
+    ///
+    /// # Errors
+    /// The same errors as [`freezes`](Self::freezes).
+    pub async fn pools(&self, prefix: &str) -> Result<(Vec<Pool>, Option<PartitionScope>), Error> {
+        let mut all = Vec::new();
+        loop {
+            let offset = offset_after(&all);
+            let request = v1::ListPoolsRequest {
+                prefix: prefix.to_owned(),
+                offset,
+            };
+            let call = |channel: Channel, request| channel.unary("/ticketlock.v1.ControlService/ListPools", request);
+            let page: v1::ListPoolsResponse = self.unary(prefix, request, call).await?;
+            all.extend(page.pools.into_iter().map(Pool::new));
+            if is_complete(&all, offset, page.total) {
+                return Ok((all, page.scope.map(convert::scope)));
+            }
+        }
+    }
+
+    /// Moves a waiting ticket to the front of its queue, and past all freezes. Returns the promotion, and true if the ticket holds the lock
+    /// now. Returns `None` if it does not wait for this key.
+    ///
+    /// # Errors
+    /// The same errors as [`freeze`](Self::freeze).
+    pub async fn promote(
+        &self,
+        key: &str,
+        ticket: u64,
+        reason: &str,
+        by: &str,
+    ) -> Result<Option<(Promotion, bool)>, Error> {
+        let request = v1::PromoteRequest {
+            key: key.to_owned(),
+            ticket,
+            reason: reason.to_owned(),
+            by: by.to_owned(),
+        };
+        let answer: v1::PromoteResponse = self.operate(PROMOTE, key, request, None).await?;
+        Ok(answer.promotion.map(|it| (Promotion::new(it), answer.is_held)))
+    }
+}
+
+fn offset_after<T>(items: &[T]) -> u32 {
+    u32::try_from(items.len()).unwrap_or(u32::MAX)
+}
+
+/// A list can become shorter while it is read, so an empty page also ends it.
+fn is_complete<T>(items: &[T], offset: u32, total: u32) -> bool {
+    offset_after(items) >= total || offset_after(items) == offset
+}

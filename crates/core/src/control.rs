@@ -1,0 +1,194 @@
+//! What operators define to control the grants: freezes, pools and promotions.
+
+use alloc::string::ToString as _;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use crate::types::{TicketId, Time};
+
+/// The `capacity` of a request for permits that leaves it to the pool of its key (M1).
+pub const POOL_CAPACITY: u32 = u32::MAX;
+/// Bound: members of a pool.
+pub const MEMBERS_MAX: usize = 10_000;
+/// Bound: the names of the members of a pool and the notices of those that are out, because a pool is stored as one record.
+pub const POOL_TEXT_BYTES_MAX: usize = 512 * 1024;
+
+/// Who has done something, and why.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Notice {
+    pub by: Arc<str>,
+    pub reason: Arc<str>,
+}
+
+impl Notice {
+    #[must_use]
+    pub fn new(by: impl Into<Arc<str>>, reason: impl Into<Arc<str>>) -> Self {
+        let (by, reason) = (by.into(), reason.into());
+        Self { by, reason }
+    }
+}
+
+/// All keys with a prefix, or exactly one key. A scope sorts before all that it contains.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub struct Scope {
+    pub prefix: Arc<str>,
+    pub is_exact: bool,
+}
+
+impl Scope {
+    #[must_use]
+    pub fn new(prefix: impl Into<Arc<str>>, is_exact: bool) -> Self {
+        let prefix = prefix.into();
+        Self { prefix, is_exact }
+    }
+
+    #[must_use]
+    #[inline]
+    pub fn contains(&self, key: &str) -> bool {
+        key.starts_with(&*self.prefix) && (!self.is_exact || key.len() == self.prefix.len())
+    }
+
+    /// Returns true if a key can be in both scopes.
+    #[must_use]
+    pub fn overlaps(&self, other: &Self) -> bool {
+        self.contains(&other.prefix) || other.contains(&self.prefix)
+    }
+}
+
+/// The record of a freeze (F1).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Freeze {
+    pub scope: Scope,
+    pub notice: Notice,
+    pub duration: Duration,
+    /// The start on the wall clock, since 1970. Only a recovery and a move use it.
+    pub unix_time: Duration,
+}
+
+/// A freeze with its end on the clock of this server.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ActiveFreeze {
+    pub freeze: Arc<Freeze>,
+    pub end: Time,
+}
+
+impl ActiveFreeze {
+    /// `unix_time` is the time on the wall clock at `now`. That clock may be wrong, so at most the whole duration is left (F2).
+    #[must_use]
+    pub fn new(freeze: Arc<Freeze>, unix_time: Duration, now: Time) -> Self {
+        let passed = unix_time.saturating_sub(freeze.unix_time);
+        let end = now.after(freeze.duration.saturating_sub(passed));
+        Self { freeze, end }
+    }
+}
+
+/// The record of a pool (M1).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Pool {
+    pub key: Arc<str>,
+    /// True if it was defined by its capacity. The name of each member is then its slot.
+    pub is_numbered: bool,
+    /// In the order of their slots.
+    pub members: Vec<Member>,
+    /// The latest change of the list of members.
+    pub notice: Notice,
+}
+
+impl Pool {
+    /// Returns the members that are not removed.
+    pub fn present_members(&self) -> impl Iterator<Item = &Member> {
+        self.members.iter().filter(|it| !it.is_removed)
+    }
+
+    #[must_use]
+    pub fn member_at(&self, slot: u32) -> Option<&Member> {
+        self.members
+            .get(self.members.binary_search_by_key(&slot, |it| it.slot).ok()?)
+    }
+
+    /// Returns the size to which [`POOL_TEXT_BYTES_MAX`] applies.
+    #[must_use]
+    pub fn text_bytes(&self) -> usize {
+        let notices = self.members.iter().filter_map(|it| it.out.as_ref());
+        let names = self.members.iter().map(|it| it.name.len());
+        names.chain(notices.map(|it| it.by.len() + it.reason.len())).sum()
+    }
+}
+
+/// One of the things that the holders of a pool share.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Member {
+    pub name: Arc<str>,
+    /// The number that its holders get (G6). It never changes.
+    pub slot: u32,
+    /// Set while it is taken out.
+    pub out: Option<Notice>,
+    /// True if it was removed while it was in use. It keeps its slot, so that it gets no second holder if it is added again (M2).
+    pub is_removed: bool,
+}
+
+/// A change of a pool.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum PoolChange {
+    /// Creates the pool, or replaces its members, whose names must differ. Those that stay keep their state.
+    Members(Vec<Arc<str>>, Notice),
+    /// The same for members that are numbered from 0.
+    Capacity(u32, Notice),
+    TakeOut(Arc<str>, Notice),
+    PutBack(Arc<str>),
+    Remove,
+    /// Replaces the pool by that of an earlier owner of its key.
+    Import(Arc<Pool>),
+}
+
+impl PoolChange {
+    /// Returns the names of the members after this change, if it defines them.
+    #[must_use]
+    pub fn names(&self) -> Option<Vec<Arc<str>>> {
+        match self {
+            Self::Members(names, _) => Some(names.clone()),
+            Self::Capacity(capacity, _) => Some((0..*capacity).map(|it| it.to_string().into()).collect()),
+            _ => None,
+        }
+    }
+}
+
+/// The reason why a pool was not changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum PoolRefusal {
+    NoPool,
+    NoMember,
+    /// The pool cannot be removed, or change between names and numbers, while its key has requests for permits or their lock delays.
+    InUse,
+    /// The pool would exceed [`MEMBERS_MAX`] or [`POOL_TEXT_BYTES_MAX`].
+    TooLarge,
+}
+
+/// The record of the latest end of the use of a member, by which the member that has been free for the longest time is found (M3).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MemberRelease {
+    pub key: Arc<str>,
+    pub slot: u32,
+}
+
+/// The fact that an operator has moved a ticket to the front of its queue (Q7).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Promotion {
+    /// Greater than those of all earlier promotions and tickets of the shard.
+    pub number: u64,
+    pub key: Arc<str>,
+    pub ticket: TicketId,
+    pub owner: Arc<str>,
+    pub notice: Notice,
+}

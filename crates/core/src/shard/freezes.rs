@@ -1,0 +1,83 @@
+//! Freezes, during which the keys of a scope are not granted (rules F1, F2).
+//!
+//! Each shard has a copy of all freezes, because the keys with a prefix are spread over all shards.
+
+use alloc::collections::BTreeMap;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
+use crate::control::{ActiveFreeze, Scope};
+use crate::record::Extra;
+use crate::shard::{Shard, Step};
+use crate::types::Time;
+
+/// Bound: changed scopes that are compared with each contended key. After more changes, all of these keys are checked for grants.
+const COMPARED_SCOPES_MAX: usize = 8;
+
+impl Shard {
+    /// Returns all freezes, in the order of their scopes.
+    pub fn freezes(&self) -> impl ExactSizeIterator<Item = &ActiveFreeze> {
+        self.freezes.all.values().map(|it| &it.1)
+    }
+
+    /// Returns the freeze of a key that ends last.
+    #[must_use]
+    pub fn freeze_of(&self, key: &str) -> Option<&ActiveFreeze> {
+        let nested = self.freezes.all.range(self.freezes.outermost_of(key)?..);
+        let before = nested.take_while(|(scope, _)| *scope.prefix <= *key);
+        let matching = before.filter(|(scope, _)| scope.contains(key));
+        matching.map(|(_, it)| &it.1).max_by_key(|it| it.end)
+    }
+
+    /// Replaces all freezes. Of two with the same scope, the last one counts. The step is appended as by [`Shard::apply_into`].
+    pub fn set_freezes(&mut self, wanted: &[ActiveFreeze], now: Time, steps: &mut Step) {
+        self.add_step(now, steps, |shard, step| {
+            let mut added = BTreeMap::from_iter(wanted.iter().map(|it| (&it.freeze.scope, it)));
+            added.retain(|_, it| it.end > now);
+            let mut changed = shard.remove_freezes(step, |present| {
+                let scope = &present.freeze.scope;
+                let stays = added.get(scope).is_some_and(|it| it.freeze == present.freeze);
+                !stays || added.remove(scope).is_none()
+            });
+            for (scope, active) in added {
+                let number = shard.next_number(step);
+                shard.write_records_of_extras([Extra::PutFreeze(number, Arc::clone(&active.freeze))], step);
+                shard.freezes.restore(number, active.clone());
+                changed.push(scope.clone());
+            }
+            shard.apply_freezes(&changed);
+        });
+    }
+
+    pub(super) fn end_due_freezes(&mut self, step: &mut Step) {
+        let now = step.now;
+        if self.freezes.next_end.is_some_and(|end| end <= now) {
+            let ended = self.remove_freezes(step, |it| it.end <= now);
+            self.apply_freezes(&ended);
+        }
+    }
+
+    fn remove_freezes(&mut self, step: &mut Step, mut is_over: impl FnMut(&ActiveFreeze) -> bool) -> Vec<Scope> {
+        let removed = self.freezes.all.extract_if(.., |_, it| is_over(&it.1));
+        let (scopes, deleted): (Vec<_>, Vec<_>) = removed.map(|(scope, it)| (scope, Extra::Delete(it.0))).unzip();
+        self.write_records_of_extras(deleted, step);
+        scopes
+    }
+
+    /// Lets later steps grant the keys of the changed scopes and inform their waiters, one key at a time.
+    fn apply_freezes(&mut self, changed: &[Scope]) {
+        if changed.is_empty() {
+            return;
+        }
+        self.freezes.update_index();
+        for &index in &self.contended_keys {
+            let key = &mut self.keys[index];
+            if changed.len() > COMPARED_SCOPES_MAX || changed.iter().any(|it| it.contains(&key.name)) {
+                key.has_news = true;
+                if !core::mem::replace(&mut key.is_in_backlog, true) {
+                    self.grant_backlog.push_back(index);
+                }
+            }
+        }
+    }
+}

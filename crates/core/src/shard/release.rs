@@ -1,0 +1,64 @@
+//! Sends the events of committed steps, and starts the leases of their grants (rules G1, T2).
+
+use crate::output::{Effect, EffectDetails, Event};
+use crate::shard::{Shard, Step};
+use crate::types::Time;
+
+impl Shard {
+    /// Sends the events of a step, and starts the leases of its grants. The changes of the step must already be committed.
+    ///
+    /// A client measures its lease from the latest of its messages that the server had received when it sent the grant. The
+    /// server therefore reads `clock` after sending, and starts the lease at that time (T2). A grant cannot expire before it is
+    /// released.
+    pub fn release(&mut self, mut step: Step, clock: impl Fn() -> Time, send: impl FnMut(Effect)) {
+        self.release_next(&mut step, clock, send);
+    }
+
+    /// As [`Shard::release`], for the oldest of the steps that [`Shard::apply_into`] has collected.
+    pub fn release_next(&mut self, steps: &mut Step, clock: impl Fn() -> Time, mut send: impl FnMut(Effect)) {
+        self.release_with_details(steps, clock, |effect, _| send(effect));
+    }
+
+    /// As [`Shard::release_next`], with the details of those effects that have some.
+    pub fn release_with_details(
+        &mut self,
+        steps: &mut Step,
+        clock: impl Fn() -> Time,
+        mut send: impl FnMut(Effect, Option<&EffectDetails>),
+    ) {
+        let (effects, leases) = steps.lengths.pop_front().unwrap_or_default();
+        let mut sending_at = None;
+        for _ in 0..effects {
+            if let Some(Effect::Push {
+                event: Event::Granted(granted),
+                ..
+            }) = steps.effects.front_mut()
+                && granted.max_hold_left.is_some()
+                && let Some(left) = self.max_hold_left(granted.ticket, *sending_at.get_or_insert_with(&clock))
+            {
+                // The commit has taken some time, which counts towards `max_hold`.
+                granted.ttl = granted.ttl.min(left);
+                granted.max_hold_left = Some(left);
+            }
+            let details = steps.details.front().filter(|it| it.0 == steps.first_effect);
+            if let Some(effect) = steps.effects.pop_front() {
+                send(effect, details.map(|it| &it.1));
+            }
+            if details.is_some() {
+                steps.details.pop_front();
+            }
+            steps.first_effect += 1;
+        }
+        let mut sent_at = None;
+        for (ticket, ttl) in (0..leases).map_while(|_| steps.lease_starts.pop_front()) {
+            let left = sending_at.and_then(|sending_at| self.max_hold_left(ticket, sending_at));
+            let ttl = left.map_or(ttl, |left| ttl.min(left));
+            self.start_lease(ticket, ttl, *sent_at.get_or_insert_with(&clock));
+        }
+        // Frees the memory of a burst, and extras that the caller has not taken.
+        let is_large = steps.effects.capacity().max(steps.changes.capacity()) > 256;
+        if steps.lengths.is_empty() && (is_large || !steps.extras.is_empty()) {
+            *steps = Step::default();
+        }
+    }
+}

@@ -1,0 +1,308 @@
+//! The subcommand `pool`, which defines and shows the members of a key.
+
+use std::io::Write as _;
+use std::process::ExitCode;
+
+use clap_complete::engine::ArgValueCompleter;
+use serde_json::{Value, json};
+use ticketlock_client::{Pool, PoolMember, PoolSize};
+
+use super::action::{as_operator, print_result};
+use crate::cli::args::connection::ConnectionArgs;
+use crate::cli::args::key_completion::complete_keys;
+use crate::cli::client::connect;
+use crate::cli::exit;
+use crate::cli::output::{
+    Format, describe_freeze, freeze_json, holder_json, print_json, print_scope, printable, short_duration, shown_key,
+    table, with_field,
+};
+
+const NO_POOL: &str = "this key has no pool: see `ticketlock pool ls`";
+
+#[derive(Debug, clap::Args)]
+#[command(
+    mut_args(|option| option.global(true)),
+    after_help = "Example:\n  ticketlock pool set staging --members a,b,c\n  \
+    ticketlock lock staging --permits 1 -- sh -c './deploy.sh \"$TICKETLOCK_MEMBER\"'\n\n\
+    Exit status: 0 done, 75 there is no such pool or member, 69 server unavailable."
+)]
+pub struct PoolArgs {
+    #[command(subcommand)]
+    action: PoolAction,
+    /// Format of the output.
+    #[arg(short, long, default_value = "table")]
+    output: Format,
+    #[command(flatten)]
+    pub connection: ConnectionArgs,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum PoolAction {
+    /// Define the members of a key, or change them while it is in use. Holders keep their locks.
+    #[command(group = clap::ArgGroup::new("size").required(true))]
+    Set {
+        #[command(flatten)]
+        change: ChangeArgs,
+        /// Names of all members, separated by commas or line ends.
+        #[arg(long, value_name = "NAMES", group = "size")]
+        members: Option<Vec<String>>,
+        /// Number of members, up to 10000. Their names are the numbers from 0 on.
+        #[arg(long, value_name = "NUMBER", group = "size")]
+        capacity: Option<u32>,
+    },
+    /// List the pools.
+    Ls {
+        /// List only pools whose keys start with this text. Default: all pools.
+        #[arg(default_value = "")]
+        prefix: String,
+    },
+    /// Show the members of a pool, and who has each.
+    Show {
+        /// Key of the pool.
+        #[arg(add = ArgValueCompleter::new(complete_keys))]
+        key: String,
+    },
+    /// Give a member to no further job, for example because it is broken. Its present holder keeps it.
+    #[command(mut_arg("reason", |option| option.required(true)))]
+    TakeOut(MemberArgs),
+    /// Give a member to jobs again.
+    PutBack(MemberArgs),
+    /// Remove a pool that nobody uses.
+    Remove(ChangeArgs),
+}
+
+#[derive(Debug, clap::Args)]
+struct ChangeArgs {
+    /// Key of the pool, as in `ticketlock lock KEY`.
+    #[arg(add = ArgValueCompleter::new(complete_keys))]
+    key: String,
+    /// Reason, which the server writes to its log.
+    #[arg(long)]
+    reason: Option<String>,
+}
+
+#[derive(Debug, clap::Args)]
+struct MemberArgs {
+    #[command(flatten)]
+    change: ChangeArgs,
+    /// Name of the member.
+    member: String,
+}
+
+impl ChangeArgs {
+    fn reason(&self) -> &str {
+        self.reason.as_deref().unwrap_or_default()
+    }
+}
+
+pub async fn run(
+    PoolArgs {
+        action,
+        output,
+        connection,
+    }: PoolArgs,
+) -> anyhow::Result<ExitCode> {
+    match action {
+        PoolAction::Set {
+            change,
+            members,
+            capacity,
+        } => {
+            let size = members.map_or(PoolSize::Capacity(capacity.unwrap_or_default()), |it| {
+                PoolSize::Members(split_names(&it))
+            });
+            let set = as_operator(&connection, async |it| {
+                it.set_pool(&change.key, size.clone(), change.reason(), it.owner())
+                    .await
+            });
+            let pool = set.await?;
+            print_result(output, &pool.key, &summary(&pool), &pool_json(&pool), 0)
+        }
+        PoolAction::Ls { prefix } => list(&connection, &prefix, output).await,
+        PoolAction::Show { key } => show(&connection, &key, output).await,
+        PoolAction::TakeOut(args) => set_member(&connection, &args, true, output).await,
+        PoolAction::PutBack(args) => set_member(&connection, &args, false, output).await,
+        PoolAction::Remove(change) => {
+            let removed = as_operator(&connection, async |it| {
+                it.remove_pool(&change.key, change.reason(), it.owner()).await
+            })
+            .await?;
+            let (message, code) = if removed {
+                ("the pool is removed", 0)
+            } else {
+                (NO_POOL, exit::NOT_ACQUIRED)
+            };
+            print_result(
+                output,
+                &change.key,
+                message,
+                &json!({ "key": change.key, "removed": removed }),
+                code,
+            )
+        }
+    }
+}
+
+/// The names may come from a file, as in `--members "$(cat devices.txt)"`. The server removes the spaces around them.
+fn split_names(lists: &[String]) -> Vec<String> {
+    let lines = lists
+        .iter()
+        .flat_map(|it| it.split(['\n', '\r']))
+        .map(|it| it.trim_start_matches('\u{feff}').trim());
+    let lines = lines
+        .map(|it| it.strip_suffix(',').unwrap_or(it))
+        .filter(|it| !it.is_empty());
+    lines.flat_map(|it| it.split(',')).map(str::to_owned).collect()
+}
+
+async fn set_member(
+    connection: &ConnectionArgs,
+    args: &MemberArgs,
+    is_out: bool,
+    output: Format,
+) -> anyhow::Result<ExitCode> {
+    let (key, name, reason) = (&args.change.key, &args.member, args.change.reason());
+    let member = as_operator(connection, async |it| {
+        it.set_member(key, name, is_out, reason, it.owner()).await
+    })
+    .await?;
+    let message = match member.as_ref().map(|it| &it.holder) {
+        None => format!(
+            "nothing was changed, because there is no pool with the member {name:?}: see `ticketlock pool show`"
+        ),
+        Some(Some(holder)) if is_out => format!("{name} is taken out; {} keeps it until its lock ends", holder.owner),
+        Some(_) if is_out => format!("{name} is taken out"),
+        Some(_) => format!("{name} is put back"),
+    };
+    let object = json!({ "key": key, "member": member.as_ref().map(member_json) });
+    print_result(output, key, &message, &object, member.map_or(exit::NOT_ACQUIRED, |_| 0))
+}
+
+async fn list(connection: &ConnectionArgs, prefix: &str, output: Format) -> anyhow::Result<ExitCode> {
+    let (pools, scope) = connect(connection).await?.pools(prefix).await?;
+    scope.iter().for_each(print_scope);
+    if output == Format::Json {
+        pools.iter().try_for_each(|it| print_json(&pool_json(it)))?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    let mut rows = vec![
+        ["KEY", "MEMBERS", "FREE", "OUT", "HOLDERS", "WAITING"]
+            .map(str::to_owned)
+            .to_vec(),
+    ];
+    for it in &pools {
+        let counts = [
+            it.capacity.into(),
+            it.free_total.into(),
+            it.out_total.into(),
+            it.holders_total,
+            it.waiters_total,
+        ];
+        rows.push(
+            [shown_key(&it.key)]
+                .into_iter()
+                .chain(counts.map(|it| it.to_string()))
+                .collect(),
+        );
+    }
+    write!(std::io::stdout().lock(), "{}", table(&rows))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn show(connection: &ConnectionArgs, key: &str, output: Format) -> anyhow::Result<ExitCode> {
+    let Some(pool) = connect(connection).await?.pool(key).await? else {
+        return print_result(
+            output,
+            key,
+            NO_POOL,
+            &json!({ "key": key, "members": null }),
+            exit::NOT_ACQUIRED,
+        );
+    };
+    if output == Format::Json {
+        let members = Vec::from_iter(pool.members.iter().map(member_json));
+        print_json(&with_field(pool_json(&pool), "members", Some(members)))?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    let mut rows = vec![
+        ["MEMBER", "STATE", "HOLDER", "HELD", "NOTE"]
+            .map(str::to_owned)
+            .to_vec(),
+    ];
+    for it in &pool.members {
+        let note = match &it.out {
+            Some((by, reason)) => format!("taken out by {by}: {reason}"),
+            None if it.is_removed => "removed from the pool".to_owned(),
+            None => String::new(),
+        };
+        let holder = it
+            .holder
+            .as_ref()
+            .map(|it| [printable(&it.owner), short_duration(it.held)]);
+        let [owner, held] = holder.unwrap_or_else(|| ["-"; 2].map(str::to_owned));
+        rows.push(vec![
+            printable(&it.name),
+            state_of(it).to_owned(),
+            owner,
+            held,
+            printable(&note),
+        ]);
+    }
+    write!(
+        std::io::stdout().lock(),
+        "{}: {}\n{}",
+        shown_key(key),
+        summary(&pool),
+        table(&rows)
+    )?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn summary(pool: &Pool) -> String {
+    let frozen = pool.freeze.as_ref().map(|it| format!("; {}", describe_freeze(it)));
+    let Pool {
+        capacity,
+        free_total,
+        out_total,
+        holders_total,
+        waiters_total,
+        ..
+    } = pool;
+    let members = if *capacity == 1 { "member" } else { "members" };
+    format!(
+        "{capacity} {members}, {free_total} free, {out_total} out, {holders_total} in use, {waiters_total} waiting{}",
+        frozen.unwrap_or_default()
+    )
+}
+
+fn state_of(member: &PoolMember) -> &'static str {
+    match member {
+        PoolMember { holder: Some(_), .. } => "held",
+        PoolMember { out: Some(_), .. } => "out",
+        PoolMember { is_blocked: true, .. } => "blocked",
+        _ => "free",
+    }
+}
+
+fn pool_json(pool: &Pool) -> Value {
+    json!({
+        "key": pool.key,
+        "capacity": pool.capacity,
+        "free_total": pool.free_total,
+        "out_total": pool.out_total,
+        "holders_total": pool.holders_total,
+        "waiters_total": pool.waiters_total,
+        "freeze": pool.freeze.as_ref().map(freeze_json),
+    })
+}
+
+fn member_json(member: &PoolMember) -> Value {
+    json!({
+        "name": member.name,
+        "slot": member.slot,
+        "state": state_of(member).to_uppercase(),
+        "holder": member.holder.as_ref().map(holder_json),
+        "out": member.out.as_ref().map(|(by, reason)| json!({ "by": by, "reason": reason })),
+        "removed": member.is_removed,
+    })
+}
