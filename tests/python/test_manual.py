@@ -104,6 +104,9 @@ class RefusalTest(ManualTest):
         return script
 
     def check_refusal(self, key: str, script: str, **variables: str) -> None:
+        if "--permits" in script and "--capacity" not in script:
+            # Without a pool, the server would reject this request before it waits.
+            self.output_of(f"ticketlock pool set {key} --members a")
         release = self.take(key)
         status, output = self.refuse(key, self.start(self.with_work(script), **variables))
         self.output_of(release)
