@@ -40,6 +40,7 @@ def measure(args: argparse.Namespace, bench: list[str], profile: Path) -> int:
             assert server.stdout
             addresses = dict(re.findall(r"(\w+)=(\S+)", server.stdout.readline()))
             load = [args.ticketlock, "bench", "--endpoint", f"http://{addresses['grpc']}", *bench, "--duration"]
+            define_others(args.ticketlock, addresses["grpc"], args.definitions)
             # The start of the server is not counted.
             subprocess.check_output([*load, "1s"])
             before = count_pairs(addresses["http"])
@@ -52,6 +53,14 @@ def measure(args: argparse.Namespace, bench: list[str], profile: Path) -> int:
             return count_pairs(addresses["http"]) - before
         finally:
             server.terminate()
+
+
+def define_others(ticketlock: str, address: str, count: int) -> None:
+    """Defines pools and freezes for keys that the benchmark does not use, but that sort on both sides of its own."""
+    for number in range(count):
+        pool, freeze = ["pool", "set", f"bench/{number}/pool", "--capacity=3"], ["freeze", f"bench/{number}/frozen/", "--for=1h"]
+        for command in [pool, freeze]:
+            subprocess.check_output([ticketlock, *command, "--reason=benchmark", f"--endpoint=http://{address}"])
 
 
 def count_pairs(address: str) -> int:
@@ -69,6 +78,7 @@ def main() -> None:
     parser.add_argument("--store", default="memory:")
     parser.add_argument("--duration", default="15s")
     parser.add_argument("--client", action="store_true", help="count the instructions of `ticketlock bench` instead")
+    parser.add_argument("--definitions", type=int, default=0, help="define this many pools and freezes for other keys first")
     parser.add_argument("--profile", type=Path, help="keep the profile in this file")
     args, bench = parser.parse_known_args()
     with tempfile.TemporaryDirectory() as directory:

@@ -4,6 +4,7 @@
 //! All of them are measured alternately in the same run. Only the ratios within one run are meaningful, because the machine
 //! may be slow or busy. Each server runs in its own process, which this program starts and stops.
 
+mod controls;
 mod echo;
 mod etcd;
 mod file_store;
@@ -41,7 +42,7 @@ struct Args {
     #[arg(
         long,
         value_delimiter = ',',
-        default_value = "echo,ticketlock,file,redis,mariadb,postgres,etcd,shards,clients,keys,cores"
+        default_value = "echo,ticketlock,file,redis,mariadb,postgres,etcd,shards,clients,keys,cores,controls"
     )]
     only: Vec<String>,
     /// Number of times that each benchmark is repeated.
@@ -83,6 +84,7 @@ async fn main() -> anyhow::Result<()> {
                 "clients" => scaling::measure_clients(&args.ticketlock, &mut results).await?,
                 "keys" => scaling::measure_keys(&args.ticketlock, duration, &mut results).await?,
                 "cores" => scaling::measure_cores(&args.ticketlock, duration, &mut results).await?,
+                "controls" => controls::measure(&args.ticketlock, &mut results).await?,
                 "shards" => shards::measure(&args.ticketlock, duration, &mut results).await?,
                 "redis" => redis::measure(args.servers.as_deref(), duration, &mut results).await?,
                 "postgres" => {
@@ -91,7 +93,7 @@ async fn main() -> anyhow::Result<()> {
                 "etcd" => etcd::measure(&args.ticketlock, args.servers.as_deref(), duration, &mut results).await?,
                 "mariadb" => mariadb::measure(args.servers.as_deref(), duration, &mut results).await?,
                 other => anyhow::bail!(
-                    "--only: unknown benchmark {other:?}: expected echo, ticketlock, file, redis, mariadb, postgres, etcd, shards, clients, keys or cores"
+                    "--only: unknown benchmark {other:?}: expected echo, ticketlock, file, redis, mariadb, postgres, etcd, shards, clients, keys, cores or controls"
                 ),
             }
         }
