@@ -34,6 +34,7 @@ def measure(args: argparse.Namespace, bench: list[str], profile: Path) -> int:
     """Writes the profile, and returns the number of pairs in it."""
     callgrind = [*WITHOUT_PRCTL, "valgrind", "--quiet", "--tool=callgrind", "--compress-strings=no", f"--callgrind-out-file={profile}"]
     serve = [args.ticketlock, "serve", "--store", args.store, "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0", "--log", "error"]
+    serve += ["--audit-log", str(profile.with_name("audit.log"))] if args.definitions else []
     command = serve if args.client else [*callgrind, "--instr-atstart=no", *serve]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as server:
         try:

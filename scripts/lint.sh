@@ -17,8 +17,7 @@ check() {
 
 check "$all" '\.pyi?$' ruff check --quiet --no-cache --config tools/lint/ruff.toml
 check "$all" '\.[cm]?tsx?$' eslint --max-warnings 0 --config tools/lint/eslint.config.js
-# The scripts of the web page are joined into one module.
-cat src/http_api/page/*.js | eslint --max-warnings 0 --config tools/lint/eslint.config.js --stdin --stdin-filename page.ts
+check "$all" '^src\/.*\.js$' eslint --max-warnings 0 --config tools/lint/eslint.config.js
 check "$sources" '\.pyi?$' mypy --strict --follow-imports silent --ignore-missing-imports --cache-dir "$target/lint/cache"
 check "$sources" '\.[cm]?tsx?$' tsc --noEmit --strict --skipLibCheck --target ES2022 --lib ES2022,ESNext.Disposable --module NodeNext \
   --typeRoots clients/typescript/node_modules/@types

@@ -190,6 +190,7 @@ case $goal in
     unpack proxies . nginx haproxy
     azurite
     clients
+    node_packages tests/python
     need grpc_cpp_plugin protobuf-compiler-grpc
     grpcurl
     prometheus

@@ -3659,6 +3659,41 @@ pub struct GetOverviewResponse {
     /// The partition that has answered. Missing if the store has no partitions.
     #[prost(message, optional, tag = "13")]
     pub scope: ::core::option::Option<PartitionScope>,
+    /// Cycles of keys whose holders have waited for each other for at least 5 s. The server searches about 8,000 keys with waiters for them.
+    #[prost(message, repeated, tag = "14")]
+    pub deadlocks: ::prost::alloc::vec::Vec<KeyCycle>,
+    /// The latest run of each job, if it has failed or lost its lock within the last 24 hours. Keys below `permanent-prefixes` are left out.
+    #[prost(message, repeated, tag = "15")]
+    pub failed_jobs: ::prost::alloc::vec::Vec<PastEvent>,
+    /// The freezes that contain a key with the prefix.
+    #[prost(message, repeated, tag = "16")]
+    pub freezes: ::prost::alloc::vec::Vec<Freeze>,
+    /// The last hour of the whole server in up to 120 intervals, the oldest first. Empty if there is a prefix, or the server has no metrics.
+    #[prost(message, repeated, tag = "17")]
+    pub activity: ::prost::alloc::vec::Vec<ActivityInterval>,
+}
+/// A deadlock.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeyCycle {
+    /// A holder of each key waits for the next one, and a holder of the last one for the first.
+    #[prost(string, repeated, tag = "1")]
+    pub keys: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// What has happened on the server in about 30 s. The last interval of a list ends now, so it is shorter.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ActivityInterval {
+    /// The length of the interval.
+    #[prost(message, optional, tag = "1")]
+    pub length: ::core::option::Option<::prost_types::Duration>,
+    /// The number of grants.
+    #[prost(uint64, tag = "2")]
+    pub grants: u64,
+    /// The number of those for which the request had to wait.
+    #[prost(uint64, tag = "3")]
+    pub contended_grants: u64,
+    /// The mean length of the holds that have ended. Missing if there are none.
+    #[prost(message, optional, tag = "4")]
+    pub mean_hold: ::core::option::Option<::prost_types::Duration>,
 }
 /// The identity of a client, and what it may do.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3707,6 +3742,9 @@ pub struct KeySummary {
     /// True if a client has held the key for more than 5 s, more than three times `usual_hold`, and longer than nine of ten of those holds.
     #[prost(bool, tag = "10")]
     pub is_unusual: bool,
+    /// The freeze of the key that ends last.
+    #[prost(message, optional, tag = "11")]
+    pub freeze: ::core::option::Option<Freeze>,
 }
 /// Selects the key of a report.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4136,6 +4174,195 @@ pub struct PromoteResponse {
     /// True if the ticket holds the lock now. Otherwise it waits for the present holders.
     #[prost(bool, tag = "2")]
     pub is_held: bool,
+}
+/// Has no fields.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetServerSummaryRequest {}
+/// The server and its client.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetServerSummaryResponse {
+    /// The setting `name` of the server. Empty if it has none.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The release of the server.
+    #[prost(string, tag = "2")]
+    pub version: ::prost::alloc::string::String,
+    /// The type of the store, as in GetServerInfoResponse.
+    #[prost(string, tag = "3")]
+    pub store: ::prost::alloc::string::String,
+    /// False if this server is a standby.
+    #[prost(bool, tag = "4")]
+    pub is_active: bool,
+    /// The name of the partition of this server. Empty if the store has no partitions.
+    #[prost(string, tag = "5")]
+    pub partition: ::prost::alloc::string::String,
+    /// The address on which the server listens for Prometheus. Empty if it has no metrics, or if the client may not inspect all keys.
+    #[prost(string, tag = "6")]
+    pub metrics_address: ::prost::alloc::string::String,
+    /// The identity of the client's token. Empty if it has none.
+    #[prost(string, tag = "7")]
+    pub identity: ::prost::alloc::string::String,
+    /// False if the server has no access file, so that everybody may inspect all keys, and nobody can act over the network.
+    #[prost(bool, tag = "8")]
+    pub has_access_file: bool,
+    /// Where the client has the permission `inspect`, and those of operators. At most 100 of each permission.
+    #[prost(message, repeated, tag = "9")]
+    pub permissions: ::prost::alloc::vec::Vec<PrefixPermission>,
+}
+/// A permission for the keys with a prefix.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PrefixPermission {
+    /// The name of the permission in the access file.
+    #[prost(string, tag = "1")]
+    pub permission: ::prost::alloc::string::String,
+    /// The start of the keys. Empty: all keys.
+    #[prost(string, tag = "2")]
+    pub prefix: ::prost::alloc::string::String,
+}
+/// Selects and sorts keys. In the default order, without `search` and `client`, keys that have a further `/` are combined into folders.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BrowseLocksRequest {
+    /// Only keys that begin with this prefix. Empty: all keys.
+    #[prost(string, tag = "1")]
+    pub prefix: ::prost::alloc::string::String,
+    /// Only keys whose name contains this text, or the owner or the metadata `host` of one of their first 1,000 tickets. Empty: all keys.
+    #[prost(string, tag = "2")]
+    pub search: ::prost::alloc::string::String,
+    /// The same for a whole owner or host. Empty: all keys.
+    #[prost(string, tag = "3")]
+    pub client: ::prost::alloc::string::String,
+    /// Default: by name.
+    #[prost(enumeration = "KeyOrder", tag = "4")]
+    pub order: i32,
+    /// Reverses the order. Default false.
+    #[prost(bool, tag = "5")]
+    pub is_reversed: bool,
+    /// The number of rows to leave out at the start, up to 10,000. Default 0.
+    #[prost(uint32, tag = "6")]
+    pub offset: u32,
+}
+/// A page of keys and folders.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct BrowseLocksResponse {
+    /// At most 50 rows.
+    #[prost(message, repeated, tag = "1")]
+    pub rows: ::prost::alloc::vec::Vec<BrowsedRow>,
+    /// The number of rows on this page and the earlier ones, if further rows follow. Otherwise 0.
+    #[prost(uint32, tag = "2")]
+    pub next_offset: u32,
+    /// All keys that match, as one folder.
+    #[prost(message, optional, tag = "3")]
+    pub total: ::core::option::Option<Folder>,
+    /// The partition that has answered. Missing if the store has no partitions.
+    #[prost(message, optional, tag = "4")]
+    pub scope: ::core::option::Option<PartitionScope>,
+    /// False if the server has more than about 100,000 keys, and `total` and the folders only count some of them.
+    #[prost(bool, tag = "5")]
+    pub are_counts_exact: bool,
+}
+/// One row of a page.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct BrowsedRow {
+    /// What the row stands for.
+    #[prost(oneof = "browsed_row::Row", tags = "1, 2")]
+    pub row: ::core::option::Option<browsed_row::Row>,
+}
+/// Nested message and enum types in `BrowsedRow`.
+pub mod browsed_row {
+    /// What the row stands for.
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Row {
+        /// A single key.
+        #[prost(message, tag = "1")]
+        Key(super::KeySummary),
+        /// Keys that are equal up to the next `/`.
+        #[prost(message, tag = "2")]
+        Folder(super::Folder),
+    }
+}
+/// The keys with a prefix that are in use.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Folder {
+    /// The start of the keys.
+    #[prost(string, tag = "1")]
+    pub prefix: ::prost::alloc::string::String,
+    /// The number of keys.
+    #[prost(uint64, tag = "2")]
+    pub keys_total: u64,
+    /// The number of their holders.
+    #[prost(uint64, tag = "3")]
+    pub holders_total: u64,
+    /// The number of their waiting tickets.
+    #[prost(uint64, tag = "4")]
+    pub waiters_total: u64,
+}
+/// Selects the jobs of a list.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListJobsRequest {
+    /// Only keys that begin with this prefix. Empty: all keys.
+    #[prost(string, tag = "1")]
+    pub prefix: ::prost::alloc::string::String,
+    /// The number of jobs to leave out at the start, up to 10,000. Default 0.
+    #[prost(uint32, tag = "2")]
+    pub offset: u32,
+}
+/// A page of jobs.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListJobsResponse {
+    /// At most 50 jobs. Those whose latest run has failed come first, then those with an earlier failure. Within each group, the latest is
+    /// the first.
+    #[prost(message, repeated, tag = "1")]
+    pub jobs: ::prost::alloc::vec::Vec<JobRuns>,
+    /// The number of jobs on all pages.
+    #[prost(uint32, tag = "2")]
+    pub total: u32,
+    /// The partition that has answered. Missing if the store has no partitions.
+    #[prost(message, optional, tag = "3")]
+    pub scope: ::core::option::Option<PartitionScope>,
+}
+/// A key that has recorded runs.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct JobRuns {
+    /// The latest 10 runs, the latest first.
+    #[prost(message, repeated, tag = "1")]
+    pub runs: ::prost::alloc::vec::Vec<PastEvent>,
+}
+/// The order of a list of keys. Keys that are equal in it are sorted by name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum KeyOrder {
+    /// The byte order of the names.
+    Unspecified = 0,
+    /// The byte order of the owners of the first holders.
+    Holder = 1,
+    /// The longest hold first.
+    Held = 2,
+    /// The most waiters first.
+    Waiters = 3,
+}
+impl KeyOrder {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "KEY_ORDER_UNSPECIFIED",
+            Self::Holder => "KEY_ORDER_HOLDER",
+            Self::Held => "KEY_ORDER_HELD",
+            Self::Waiters => "KEY_ORDER_WAITERS",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "KEY_ORDER_UNSPECIFIED" => Some(Self::Unspecified),
+            "KEY_ORDER_HOLDER" => Some(Self::Holder),
+            "KEY_ORDER_HELD" => Some(Self::Held),
+            "KEY_ORDER_WAITERS" => Some(Self::Waiters),
+            _ => None,
+        }
+    }
 }
 /// Generated client implementations.
 pub mod operator_service_client {
@@ -5804,6 +6031,459 @@ pub mod control_service_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "ticketlock.v1.ControlService";
     impl<T> tonic::server::NamedService for ControlServiceServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+/// Generated client implementations.
+pub mod console_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Further lists for the web page. The server offers it like OperatorService. It changes nothing.
+    #[derive(Debug, Clone)]
+    pub struct ConsoleServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl<T> ConsoleServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> ConsoleServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            ConsoleServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Describes the server, and what the client may do on it. A standby answers it, too. Needs no permission.
+        pub async fn get_server_summary(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetServerSummaryRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetServerSummaryResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/ticketlock.v1.ConsoleService/GetServerSummary",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("ticketlock.v1.ConsoleService", "GetServerSummary"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Counts, sorts and searches the keys with a prefix. To search or to sort many keys, it compares all keys of the server, so programs
+        /// should prefer ListLocks. Needs the permission `inspect`.
+        pub async fn browse_locks(
+            &mut self,
+            request: impl tonic::IntoRequest<super::BrowseLocksRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::BrowseLocksResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/ticketlock.v1.ConsoleService/BrowseLocks",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("ticketlock.v1.ConsoleService", "BrowseLocks"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lists the keys that have recorded runs. Needs the permission `inspect`.
+        pub async fn list_jobs(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListJobsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListJobsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/ticketlock.v1.ConsoleService/ListJobs",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("ticketlock.v1.ConsoleService", "ListJobs"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod console_service_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with ConsoleServiceServer.
+    #[async_trait]
+    pub trait ConsoleService: std::marker::Send + std::marker::Sync + 'static {
+        /// Describes the server, and what the client may do on it. A standby answers it, too. Needs no permission.
+        async fn get_server_summary(
+            &self,
+            request: tonic::Request<super::GetServerSummaryRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetServerSummaryResponse>,
+            tonic::Status,
+        >;
+        /// Counts, sorts and searches the keys with a prefix. To search or to sort many keys, it compares all keys of the server, so programs
+        /// should prefer ListLocks. Needs the permission `inspect`.
+        async fn browse_locks(
+            &self,
+            request: tonic::Request<super::BrowseLocksRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::BrowseLocksResponse>,
+            tonic::Status,
+        >;
+        /// Lists the keys that have recorded runs. Needs the permission `inspect`.
+        async fn list_jobs(
+            &self,
+            request: tonic::Request<super::ListJobsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListJobsResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Further lists for the web page. The server offers it like OperatorService. It changes nothing.
+    #[derive(Debug)]
+    pub struct ConsoleServiceServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> ConsoleServiceServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for ConsoleServiceServer<T>
+    where
+        T: ConsoleService,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/ticketlock.v1.ConsoleService/GetServerSummary" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetServerSummarySvc<T: ConsoleService>(pub Arc<T>);
+                    impl<
+                        T: ConsoleService,
+                    > tonic::server::UnaryService<super::GetServerSummaryRequest>
+                    for GetServerSummarySvc<T> {
+                        type Response = super::GetServerSummaryResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetServerSummaryRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ConsoleService>::get_server_summary(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetServerSummarySvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/ticketlock.v1.ConsoleService/BrowseLocks" => {
+                    #[allow(non_camel_case_types)]
+                    struct BrowseLocksSvc<T: ConsoleService>(pub Arc<T>);
+                    impl<
+                        T: ConsoleService,
+                    > tonic::server::UnaryService<super::BrowseLocksRequest>
+                    for BrowseLocksSvc<T> {
+                        type Response = super::BrowseLocksResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::BrowseLocksRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ConsoleService>::browse_locks(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = BrowseLocksSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/ticketlock.v1.ConsoleService/ListJobs" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListJobsSvc<T: ConsoleService>(pub Arc<T>);
+                    impl<
+                        T: ConsoleService,
+                    > tonic::server::UnaryService<super::ListJobsRequest>
+                    for ListJobsSvc<T> {
+                        type Response = super::ListJobsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListJobsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ConsoleService>::list_jobs(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListJobsSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for ConsoleServiceServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "ticketlock.v1.ConsoleService";
+    impl<T> tonic::server::NamedService for ConsoleServiceServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }

@@ -7,7 +7,7 @@ mod file;
 mod header;
 pub(crate) mod stream;
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -90,6 +90,19 @@ impl From<Permission> for Allowed {
             Permission::Acquire => Self::Acquire,
             Permission::Inspect => Self::Inspect,
             Permission::Check => Self::Check,
+        }
+    }
+}
+
+impl From<Action> for Allowed {
+    fn from(action: Action) -> Self {
+        match action {
+            Action::Revoke => Self::Revoke,
+            Action::Cancel => Self::Cancel,
+            Action::Hold => Self::Hold,
+            Action::Freeze => Self::Freeze,
+            Action::Pool => Self::Pool,
+            Action::Promote => Self::Promote,
         }
     }
 }
@@ -301,15 +314,31 @@ impl Caller {
             );
             return Err(Failure::new(ErrorReason::PermissionDenied, text));
         };
-        let allowed = match action {
-            Action::Revoke => Allowed::Revoke,
-            Action::Cancel => Allowed::Cancel,
-            Action::Hold => Allowed::Hold,
-            Action::Freeze => Allowed::Freeze,
-            Action::Pool => Allowed::Pool,
-            Action::Promote => Allowed::Promote,
+        self.check_rules(action.into(), prefix).map(|()| identity)
+    }
+
+    /// Returns the names of `inspect` and of the actions, each with the prefixes for which the client has this permission.
+    pub(crate) fn prefix_permissions(&self) -> Vec<(String, String)> {
+        /// Bound: prefixes of each permission.
+        const PREFIXES_MAX: usize = 100;
+        let Ok(Some((caller, rules))) = self.current_rules() else {
+            return Vec::from_iter(self.is_unrestricted().then(|| ("inspect".to_owned(), String::new())));
         };
-        self.check_rules(allowed, prefix).map(|()| identity)
+        let actions = Action::ALL.into_iter().filter(|_| self.has_identity());
+        let mut found = Vec::new();
+        for (name, allowed) in [("inspect", Allowed::Inspect)]
+            .into_iter()
+            .chain(actions.map(|it| (it.name(), it.into())))
+        {
+            let prefixes = BTreeSet::from_iter(rules.prefixes(caller, allowed));
+            found.extend(
+                prefixes
+                    .into_iter()
+                    .take(PREFIXES_MAX)
+                    .map(|it| (name.to_owned(), it.to_owned())),
+            );
+        }
+        found
     }
 
     /// Returns `None` without a token.

@@ -11,6 +11,11 @@ use ticketlock_client::{
     Freeze, FreezeScope, Holder, LockDetails, LockInfo, Mode, Outcome, PartitionScope, Promotion, Waiter,
 };
 
+/// The width of output for people, unless a single name is too long for it.
+const COLUMNS_MAX: usize = 100;
+/// The start of lines that continue a row.
+pub const DETAILS_INDENT: usize = 9;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Format {
     /// Text for people, in columns.
@@ -116,6 +121,32 @@ pub fn table(rows: &[Vec<String>]) -> String {
     text
 }
 
+/// As [`table`], for rows that end with details. Those that do not fit behind the columns continue on indented lines.
+pub fn table_with_details(rows: Vec<(Vec<String>, Vec<String>)>) -> String {
+    let (cells, details): (Vec<_>, Vec<_>) = rows.into_iter().unzip();
+    let columns = table(&cells);
+    let width = columns.lines().map(|it| it.chars().count()).max().unwrap_or(0) + 1;
+    let lines = columns.lines().zip(details);
+    lines
+        .map(|(line, words)| wrapped(format!("{line:<width$}"), &words, DETAILS_INDENT) + "\n")
+        .collect()
+}
+
+/// Appends words to a line, and continues on indented lines where it would become too wide.
+pub fn wrapped(mut text: String, words: &[impl AsRef<str>], indent: usize) -> String {
+    let mut width = text.chars().count();
+    for word in words.iter().map(AsRef::as_ref) {
+        width += 1 + word.chars().count();
+        if width > COLUMNS_MAX {
+            text = format!("{}\n{:indent$}{word}", text.trim_end(), "");
+            width = indent + word.chars().count();
+        } else {
+            text = text + " " + word;
+        }
+    }
+    text.trim_end().to_owned()
+}
+
 /// Formats a duration, rounded down to seconds, or to milliseconds if it is shorter than a second.
 pub fn short_duration(duration: Duration) -> String {
     let rounded = match duration.as_secs() {
@@ -157,10 +188,11 @@ pub fn mode_text(mode: Mode) -> String {
     }
 }
 
-/// Formats metadata as `name=value` pairs, separated by spaces.
-pub fn pairs(metadata: &BTreeMap<String, String>) -> String {
-    let pairs: Vec<String> = metadata.iter().map(|(name, value)| pair(name, value)).collect();
-    pairs.join(" ")
+/// Formats the address and the metadata of a client as `name=value` pairs.
+pub fn client_pairs(address: &str, metadata: &BTreeMap<String, String>) -> Vec<String> {
+    let address = (!address.is_empty()).then(|| pair("address", address));
+    let metadata = metadata.iter().map(|(name, value)| pair(name, value));
+    address.into_iter().chain(metadata).collect()
 }
 
 /// Formats `name=value`. Each part is quoted if it could be taken for further pairs.

@@ -54,6 +54,8 @@ pub struct ServerConfig {
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct ServerOptions {
+    /// The name that the web page shows, such as `production`. Default: none.
+    pub name: String,
     /// The size of the record of runs, for all shards together. Default: 20 runs of 10,000 keys.
     pub runs: RunLimits,
     /// The metrics of runs, and of the oldest hold and wait, leave out keys with these prefixes, such as those of leaders. Default: none.

@@ -29,7 +29,11 @@ use crate::telemetry::{RefusedCall, Rpc, Telemetry};
 const HEALTH_CHECKS: [&str; 2] = ["/grpc.health.v1.Health/Check", "/AWS.ALB/healthcheck"];
 
 const ACCEPTED_ENCODINGS: &str = "grpc-accept-encoding";
-const OPERATOR_CALLS: [&str; 2] = ["/ticketlock.v1.OperatorService/", "/ticketlock.v1.ControlService/"];
+const OPERATOR_CALLS: [&str; 3] = [
+    "/ticketlock.v1.OperatorService/",
+    "/ticketlock.v1.ControlService/",
+    "/ticketlock.v1.ConsoleService/",
+];
 
 /// Wraps services in an [`ObservedService`].
 #[derive(Clone)]

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use ticketlock_core::control::POOL_TEXT_BYTES_MAX;
 use ticketlock_proto::v1::admin_service_server::AdminServiceServer;
+use ticketlock_proto::v1::console_service_server::ConsoleServiceServer;
 use ticketlock_proto::v1::control_service_server::ControlServiceServer;
 use ticketlock_proto::v1::lock_service_server::LockServiceServer;
 use ticketlock_proto::v1::operator_service_server::OperatorServiceServer;
@@ -198,7 +199,7 @@ impl Server {
             Arc::clone(&self.telemetry),
         );
         let health = HealthReporter::new();
-        let (admin, [network_operators, local_operators]) = self.operator_calls()?;
+        let (admin, [network_operators, local_operators]) = self.operator_calls(http.as_ref())?;
         let admin_socket = self.open_admin_socket(&*listener);
         let locks = self.lock_calls(admin_socket.as_ref());
         let mut routes = self.routes(&health, locks.clone(), network_operators)?;
@@ -312,7 +313,10 @@ impl Server {
     }
 
     /// Returns `AdminService`, and the other services of operators for the network and for the socket.
-    fn operator_calls(&self) -> Result<(AdminServiceServer<AdminApi>, [Routes; 2]), ServeError> {
+    fn operator_calls(
+        &self,
+        http: Option<&TcpListener>,
+    ) -> Result<(AdminServiceServer<AdminApi>, [Routes; 2]), ServeError> {
         let (config, audit_log) = (self.service.config(), self.open_audit_log()?);
         let admin = Arc::new(AdminApi::new(
             self.service.clone(),
@@ -321,11 +325,18 @@ impl Server {
         ));
         let bytes_max = config.limits.request_bytes_max;
         let operators = [config.admin == AdminAccess::AllClients, true].map(|is_for_admins| {
-            let admin = Arc::clone(&admin);
-            let api = OperatorApi { admin, is_for_admins };
+            let (admin, monitoring) = (Arc::clone(&admin), http.and_then(|it| it.local_addr().ok()));
+            let api = OperatorApi {
+                admin,
+                is_for_admins,
+                monitoring,
+            };
+            let console = ConsoleServiceServer::new(api.clone()).max_decoding_message_size(bytes_max);
             let control =
                 ControlServiceServer::new(api.clone()).max_decoding_message_size(bytes_max.max(POOL_REQUEST_BYTES_MAX));
-            Routes::new(OperatorServiceServer::new(api).max_decoding_message_size(bytes_max)).add_service(control)
+            Routes::new(OperatorServiceServer::new(api).max_decoding_message_size(bytes_max))
+                .add_service(control)
+                .add_service(console)
         });
         Ok((
             AdminServiceServer::from_arc(admin).max_decoding_message_size(bytes_max),
@@ -405,11 +416,11 @@ impl Server {
         );
     }
 
-    /// Lets the statistics record short holds again, and adds the history of the store whenever this server has become active. Never ends.
+    /// Lets time pass for the statistics, and adds the history of the store whenever this server has become active. Never ends.
     async fn maintain_statistics(&self) {
         let (statistics, mut has_history) = (&self.telemetry.statistics, false);
         loop {
-            statistics.refill();
+            self.telemetry.tick();
             has_history &= self.service.check_active().is_ok();
             if !has_history && let Ok(history) = self.service.history(None, "".into(), usize::MAX).await {
                 history.iter().rev().for_each(|past| statistics.add(past));

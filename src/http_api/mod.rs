@@ -1,4 +1,4 @@
-//! The HTTP API: the calls of `LockService`, `OperatorService` and `ControlService` with JSON, for programs without gRPC.
+//! The HTTP API: the calls of the gRPC services for clients and operators with JSON, for programs without gRPC.
 //!
 //! Each request is converted into a gRPC request to the same service. Validation, permissions and limits are therefore the same, and a new
 //! field works without changes here. The JSON format is that of Protocol Buffers, with the names of the `.proto` files.
@@ -38,10 +38,11 @@ use json::{convert_uuid, find_invalid, parse_body};
 pub(crate) use problem::HttpRefusal;
 use problem::Problem;
 
-const SERVICES: [&str; 3] = [
+const SERVICES: [&str; 4] = [
     "ticketlock.v1.LockService",
     "ticketlock.v1.OperatorService",
     "ticketlock.v1.ControlService",
+    "ticketlock.v1.ConsoleService",
 ];
 /// Bound: the size of a request. The service has a smaller limit for the converted message.
 const BODY_BYTES_MAX: usize = 256 * 1024;
@@ -68,6 +69,10 @@ const ROUTES: &[Route] = &[
     Route::get("/v1/overview", "GetOverview"),
     // The key is a parameter, because browsers and proxies change paths that contain `..` or `//`.
     Route::get("/v1/report", "GetKeyReport"),
+    Route::get("/v1/why", "ExplainWait"),
+    Route::get("/v1/server", "GetServerSummary"),
+    Route::get("/v1/browse", "BrowseLocks"),
+    Route::get("/v1/jobs", "ListJobs"),
     Route::post("/v1/force-unlock", "ForceUnlock"),
     Route::post("/v1/cancel-ticket", "CancelTicket"),
     Route::post("/v1/hold", "Hold"),

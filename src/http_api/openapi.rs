@@ -55,7 +55,7 @@ fn operation(route: &Route, method: &MethodDescriptor) -> Value {
         "application/json"
     };
     let mut operation = json!({
-        "operationId": route.call,
+        "operationId": if route.path == "/v1/why" { "ExplainWaitByQuery" } else { route.call },
         "description": comment(&method.parent_service().parent_file(), method.path()),
         "responses": {
             "200": { "description": "The result.", "content": { content_type: result } },

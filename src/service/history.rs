@@ -97,21 +97,61 @@ impl Service {
         })
     }
 
+    /// Returns the first `limit` keys with recorded runs, and the number of all of them. Those whose latest run has failed come first, then
+    /// those with an earlier failure, and within each group the latest. Each has up to `runs_max` runs, the latest first.
+    pub(crate) async fn jobs(
+        &self,
+        prefix: &str,
+        limit: usize,
+        runs_max: usize,
+    ) -> Result<(Vec<History>, usize), ServiceError> {
+        let found = self.read_shards(|_, rules, _| {
+            let rank = |runs: &[Arc<Run>]| {
+                let failure = runs.iter().rev().take(runs_max).position(|it| is_failure(&it.end));
+                let latest = runs.last().map(|it| (it.unix_seconds, it.token));
+                (failure.map_or(2, |at| at.min(1)), Reverse(latest))
+            };
+            let mut keys = Vec::from_iter(self.own_runs(rules.runs_below(prefix)).map(|it| (rank(it), it)));
+            let total = keys.len();
+            keys.sort_unstable_by_key(|it| it.0);
+            let latest = |runs: &[Arc<Run>]| Vec::from_iter(runs.iter().rev().take(runs_max).cloned());
+            (
+                Vec::from_iter(keys.iter().take(limit).map(|it| (it.0, latest(it.1)))),
+                total,
+            )
+        });
+        let (keys, totals): (Vec<_>, Vec<usize>) = found.await?.into_iter().unzip();
+        let (mut keys, total) = (Vec::from_iter(keys.into_iter().flatten()), totals.iter().sum::<usize>());
+        self.pace_reads(total / 8).await;
+        keys.sort_by_key(|it| it.0);
+        let jobs = keys.iter().take(limit).map(|(_, runs)| History {
+            events: runs
+                .iter()
+                .map(|run| (past_ticket(run), Some(Arc::clone(&run.job))))
+                .collect(),
+            ..History::default()
+        });
+        Ok((jobs.collect(), total))
+    }
+
+    /// A partition keeps the runs of keys that it has handed over, until others push them out.
+    fn own_runs<'a>(&self, keys: impl Iterator<Item = &'a [Arc<Run>]>) -> impl Iterator<Item = &'a [Arc<Run>]> {
+        let partition = self.store().partition().map(|it| (it.name(), it.known()));
+        let is_own = move |run: &Arc<Run>| {
+            partition
+                .as_ref()
+                .is_none_or(|(name, it)| it.assignment.owns(name, &run.spec.key))
+        };
+        keys.filter(move |runs| runs.first().is_some_and(&is_own))
+    }
+
     /// Returns one run more than the limit, if there are so many.
     fn find_runs(&self, rules: &Rules, filter: &HistoryFilter) -> FoundRuns {
         let of_keys = match &filter.key {
             Some(key) => vec![rules.runs_of(key)],
             None => rules.runs_below(&filter.prefix).collect(),
         };
-        // A partition keeps the runs of keys that it has handed over, until others push them out.
-        let partition = self.store().partition().map(|it| (it.name(), it.known()));
-        let is_own = |run: &Arc<Run>| {
-            partition
-                .as_ref()
-                .is_none_or(|(name, it)| it.assignment.owns(name, &run.spec.key))
-        };
-        let own = of_keys.into_iter().filter(|runs| runs.first().is_some_and(is_own));
-        let mut runs = Vec::from_iter(own.flatten());
+        let mut runs = Vec::from_iter(self.own_runs(of_keys.into_iter()).flatten());
         let (searched, is_known_key) = (runs.len(), filter.key.is_some() && !runs.is_empty());
         let may_lack_runs = runs.iter().any(|it| it.follows_gap) || !is_known_key && rules.may_have_forgotten_keys();
         runs.retain(|it| filter.matches(&it.end));
@@ -134,12 +174,15 @@ struct FoundRuns {
 
 impl HistoryFilter {
     fn matches(&self, end: &TicketEnd) -> bool {
-        let is_failure = match &end.reason {
-            None => end.outcome.status == OutcomeStatus::Failure,
-            Some(EndReason::Lost(reason)) => *reason != LostReason::NotAcked,
-            Some(EndReason::Refused(_)) => false,
-        };
-        is_failure || !self.only_failures
+        is_failure(end) || !self.only_failures
+    }
+}
+
+pub(crate) fn is_failure(end: &TicketEnd) -> bool {
+    match &end.reason {
+        None => end.outcome.status == OutcomeStatus::Failure,
+        Some(EndReason::Lost(reason)) => *reason != LostReason::NotAcked,
+        Some(EndReason::Refused(_)) => false,
     }
 }
 

@@ -7,6 +7,7 @@
 //! | what a client sees of its locks | `streams/` |
 //! | locks that are taken by hand, and deadlines of operators | `manual`, `revokes` |
 //! | freezes, pools and promotions | `control/` |
+//! | sorted lists and deadlocks for the web page | `browse.rs`, `deadlocks.rs` |
 //! | the locks and runs that have ended | `history` |
 //! | how a prefix is moved to another partition | `partition` |
 //! | how a server stops | `shutdown` |
@@ -18,8 +19,10 @@
 //! Lock order: first a shard, then an event queue or a watcher. A thread never locks two shards, and never waits for I/O or a
 //! client while it holds a lock.
 
+pub(crate) mod browse;
 mod context;
 pub(crate) mod control;
+mod deadlocks;
 mod history;
 mod manual;
 mod partition;
@@ -50,7 +53,7 @@ pub use crate::system::clock::{Clock, unix_seconds};
 pub use crate::system::random::IdSource;
 pub use context::error::ServiceError;
 pub use context::observer::{NoObserver, Observer};
-pub(crate) use history::{History, HistoryFilter};
+pub(crate) use history::{History, HistoryFilter, is_failure};
 pub use shard::{CallReply, Explanation, HeartbeatResult, SessionItem, WatchEvent, WatchKind};
 pub use streams::{DetachProbe, LockItem, LockStream, Session, WatchStream};
 
@@ -427,6 +430,10 @@ impl Service {
     /// Replaces the limits. Those in [`Limits::FIXED`] keep their effect.
     pub fn set_limits(&self, limits: Limits) {
         self.shards.context.limits.store(Arc::new(limits));
+    }
+
+    pub(crate) fn options(&self) -> &ServerOptions {
+        &self.shards.context.options
     }
 
     #[must_use]

@@ -262,8 +262,8 @@ impl From<Refusal> for Failure {
             ),
             Refusal::CapacityMismatch { capacity } => Self::new(
                 ErrorReason::CapacityMismatch,
-                format!("capacity: the key has the capacity {capacity}, which this request does not match. To change it while the key is in use, \
-                     define a pool with `ticketlock pool set KEY --capacity N`, and leave the capacity out of the requests"),
+                format!("capacity: the key has the capacity {capacity}, but this request states another one, or needs more permits. \
+                     `ticketlock pool set` changes it while the key is in use; the requests can then leave the capacity out"),
             )
             .with("capacity", capacity),
             Refusal::ModeMismatch => Self::new(

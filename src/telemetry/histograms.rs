@@ -48,6 +48,20 @@ impl Histograms {
         })
     }
 
+    pub(super) fn total(&self, metric: &Metric) -> (u64, f64) {
+        let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let buckets = all
+            .iter()
+            .filter(|it| it.metric.name == metric.name)
+            .map(|it| &it.buckets);
+        let counts = buckets
+            .clone()
+            .flat_map(|it| &it.counts)
+            .map(|it| it.load(Ordering::Relaxed));
+        let sums = buckets.map(|it| f64::from_bits(it.sum.load(Ordering::Relaxed)));
+        (counts.sum(), sums.sum())
+    }
+
     /// Appends all series in the text format of Prometheus.
     pub(super) fn render(&self, text: &mut String) {
         let mut last_name = "";

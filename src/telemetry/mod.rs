@@ -3,6 +3,7 @@
 //! [`names`] is the table of all metrics. Each server has its own [`Telemetry`], so that several servers in one process do not
 //! mix their metrics. Metrics contain no keys and no owners; logs do.
 
+pub(crate) mod activity;
 mod histograms;
 mod labels;
 pub mod logging;
@@ -12,6 +13,7 @@ mod recorder;
 pub(crate) mod statistics;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use metrics::{Counter, Gauge, Histogram};
 use ticketlock_core::command::UnlockReply;
@@ -20,7 +22,8 @@ use tonic::{Code, Status};
 
 use crate::service::{Clock, Service};
 use crate::status::{ApiError, ErrorReason, Failure, Reason};
-use crate::sync::{AtomicU64, DashMap, Ordering};
+use crate::sync::{AtomicU64, DashMap, Mutex, Ordering};
+use activity::{Activity, Counts};
 use histograms::{gauge_value, gauge_value_of_bytes, gauge_value_of_size};
 pub use labels::{Renewal, Rpc, SessionCall};
 use labels::{UNLOCK_LABELS, code_label, mode_label, refused_label};
@@ -34,7 +37,8 @@ const INSTANT_COMMIT_CHANGES: usize = 16;
 
 /// The metrics that exist separately for each mode.
 struct ModeSeries {
-    granted: Counter,
+    /// The exporter's counters cannot be read, so this is copied into one when the metrics are rendered.
+    granted: AtomicU64,
     /// Grants after a wait.
     contended: Counter,
     wait: Histogram,
@@ -67,6 +71,7 @@ pub struct Telemetry {
     handoffs: Handoffs,
     /// Also kept without metrics.
     pub(crate) statistics: Statistics,
+    activity: Mutex<Activity>,
     /// In the order of [`UNLOCK_LABELS`].
     unlocks: [Counter; UNLOCK_LABELS.len()],
     /// In the order of [`Renewal`].
@@ -101,7 +106,7 @@ impl Telemetry {
         let recorder = Recorder::new(is_enabled);
         recorder.create_known_series();
         let mode = |mode: &'static str| ModeSeries {
-            granted: recorder.counter(&names::ACQUISITIONS, &[mode, "granted"]),
+            granted: AtomicU64::new(0),
             contended: recorder.counter(&names::CONTENDED_ACQUISITIONS, &[mode]),
             wait: recorder.histogram(&names::WAIT, &[mode]),
             hold: recorder.histogram(&names::HOLD, &[mode]),
@@ -118,6 +123,7 @@ impl Telemetry {
             handoff: recorder.histogram(&names::HANDOFF, &[]),
             handoffs: Handoffs::default(),
             statistics: Statistics::new(),
+            activity: Mutex::default(),
             unlocks: UNLOCK_LABELS.map(|label| recorder.counter(&names::UNLOCKS, &[label])),
             renewals: [Renewal::Renewed, Renewal::NotHeld, Renewal::InvalidTtl]
                 .map(|outcome| recorder.counter(&names::RENEWALS, &[outcome.label()])),
@@ -268,6 +274,37 @@ impl Telemetry {
         self.connections_refused.increment(1);
     }
 
+    /// Call this twice a second.
+    pub(crate) fn tick(&self) {
+        self.statistics.refill();
+        if self.is_enabled {
+            self.activity.lock().sample(self.clock.now(), || self.counts());
+        }
+    }
+
+    /// Returns the intervals of the last hour, or none without metrics.
+    pub(crate) fn activity(&self) -> Vec<(Duration, Counts)> {
+        self.activity.lock().intervals(self.clock.now(), self.counts())
+    }
+
+    fn counts(&self) -> Counts {
+        let (holds, held_seconds) = self.recorder.histogram_total(&names::HOLD);
+        Counts {
+            grants: self.modes().iter().map(|it| it.1.granted.load(Ordering::Relaxed)).sum(),
+            contended: self.recorder.histogram_total(&names::WAIT).0,
+            holds,
+            held_seconds,
+        }
+    }
+
+    fn modes(&self) -> [(&'static str, &ModeSeries); 3] {
+        [
+            ("exclusive", &self.exclusive),
+            ("shared", &self.shared),
+            ("permits", &self.permits),
+        ]
+    }
+
     /// Returns all metrics in the text format of Prometheus.
     #[must_use]
     pub fn render(&self, service: &Service) -> String {
@@ -307,6 +344,10 @@ impl Telemetry {
     /// Updates the gauges that depend on the current state of the service.
     fn update_gauges(&self, service: &Service) {
         self.record_instant_commits();
+        for (mode, series) in self.modes() {
+            let counter = self.recorder.counter(&names::ACQUISITIONS, &[mode, "granted"]);
+            counter.absolute(series.granted.load(Ordering::Relaxed));
+        }
         let (mut keys, mut holders, mut waiters) = (0, 0, 0);
         for (shard, totals) in service.totals().into_iter().enumerate() {
             let shard = shard.to_string();

@@ -75,7 +75,8 @@ metrics! {
     OLDEST_HOLD = Gauge, "ticketlock_oldest_hold_seconds", [],
         "Time for which the oldest lock has been held, except those taken by hand or below permanent-prefixes. 0 if no lock is held.";
     OLDEST_WAIT = Gauge, "ticketlock_oldest_wait_seconds", [],
-        "Time for which the oldest waiter has been waiting, except below permanent-prefixes. 0 if nobody waits.";
+        "Time for which the oldest waiter has been waiting, except for frozen keys and below permanent-prefixes. \
+         0 if nobody waits.";
     KEYS = Gauge, "ticketlock_keys", [],
         "Keys that somebody holds or waits for, or that are blocked by a lock_delay or min_hold.";
     SHARD_TICKETS = Gauge, "ticketlock_shard_tickets", ["shard", "state"],

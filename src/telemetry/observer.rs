@@ -169,7 +169,7 @@ impl Telemetry {
         match &key_event.kind {
             KeyEventKind::Queued => {}
             KeyEventKind::Granted { waited, handoff } => {
-                series.granted.increment(1);
+                series.granted.fetch_add(1, Ordering::Relaxed);
                 if let Some(waited) = waited {
                     series.wait.record(*waited);
                     series.contended.increment(1);

@@ -97,6 +97,11 @@ impl Recorder {
         }
     }
 
+    /// Returns the number and the sum of the values in all series of a histogram.
+    pub(super) fn histogram_total(&self, metric: &Metric) -> (u64, f64) {
+        self.0.as_ref().map(|it| it.1.total(metric)).unwrap_or_default()
+    }
+
     /// Updates the standard `process_*` metrics, which only exist on Linux.
     pub(super) fn collect_process(&self) {
         #[cfg(target_os = "linux")]

@@ -76,7 +76,7 @@ impl Statistics {
     }
 
     /// Call this twice a second.
-    pub(crate) fn refill(&self) {
+    pub(super) fn refill(&self) {
         for (budget, (_, count)) in self.budgets.iter().zip(BUDGETS) {
             budget.store(count, Ordering::Relaxed);
         }

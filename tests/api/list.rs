@@ -226,3 +226,50 @@ async fn the_most_contended_keys_come_first() {
         .collect();
     assert_eq!(keys, [("a/three", 3), ("a/two", 2)]);
 }
+
+/// Goal: a server with very many keys still finds each folder and key, although it only counts some. Sorting and searching stay exact.
+#[tokio::test]
+async fn browsing_many_keys_misses_no_row() {
+    use ticketlock_proto::v1::browsed_row::Row;
+    use ticketlock_proto::v1::console_service_client::ConsoleServiceClient;
+
+    // Its keys are all in one shard, so the server takes itself for a large one.
+    let shards = ticketlock_core::sharding::ShardCount::new(64).expect("a power of two");
+    let server = start_server(test_support::server::config(|it| it.shards = shards)).await;
+    let (mut locks, mut console) = (server.locks().await, ConsoleServiceClient::new(server.channel().await));
+    let in_shard = |start: &'static str| {
+        (0..)
+            .map(move |it| format!("{start}{it}"))
+            .filter(|it| shards.shard_of(it) == 0)
+    };
+    let keys = [("a/", 1_600), ("a0", 70), ("b/", 40), ("c/d/", 1)].map(|(start, count)| in_shard(start).take(count));
+    let mut expected = std::collections::BTreeSet::new();
+    for key in keys.into_iter().flatten() {
+        expected.insert(key.split_inclusive('/').next().expect("a name").to_owned());
+        let mut request = v1::TryLockRequest::default();
+        (request.key, request.owner) = (key, "ann".into());
+        request.ttl = Some(prost_types::Duration { seconds: 600, nanos: 0 });
+        locks.try_lock(request).await.expect("granted");
+    }
+    let (mut request, mut found) = (v1::BrowseLocksRequest::default(), Vec::new());
+    while found.is_empty() || request.offset > 0 {
+        let page = console
+            .browse_locks(request.clone())
+            .await
+            .expect("a page")
+            .into_inner();
+        assert!(!page.are_counts_exact);
+        request.offset = page.next_offset;
+        found.extend(page.rows.into_iter().filter_map(|it| it.row).map(|row| match row {
+            Row::Key(it) => it.key,
+            Row::Folder(it) => it.prefix,
+        }));
+    }
+    assert_eq!(found, Vec::from_iter(expected));
+    request.client = "ann".into();
+    let page = console.browse_locks(request).await.expect("a page").into_inner();
+    assert_eq!(
+        (page.are_counts_exact, page.total.map(|it| it.keys_total)),
+        (true, Some(1_711))
+    );
+}

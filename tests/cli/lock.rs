@@ -324,7 +324,7 @@ fn wrong_usage_has_its_own_exit_codes() {
     check(&["serve", "--shards", "33"], "power of two from 1 to 1024");
     check(&["serve", "--keepalive-timeout", "0s"], "longer than 0");
     check(&["lock", "k"], "CMD");
-    check(&["lock", "k", "--permits", "2", "--", "true"], "--capacity");
+    check(&["lock", "k", "--capacity", "2", "--", "true"], "--permits");
     check(&["lock", "k", "--ttl", "soon", "--", "true"], "30s");
     check(
         &["lock", "k", "--on-disconnect", "stay", "--", "true"],

@@ -5,6 +5,7 @@ import hashlib
 import json
 import os
 import pathlib
+import re
 import shutil
 import subprocess
 import tempfile
@@ -16,14 +17,9 @@ from playwright.sync_api import Browser, Locator, Page, expect, sync_playwright
 from processes import BOUND_SECONDS, Child, Server, binary
 
 # The token of each identity is its name with `-token`.
-PERMISSIONS = {
-    "anonymous": ["inspect"],
-    "ops": ["inspect", "revoke", "cancel", "hold"],
-    "team": ["acquire", "inspect", "check"],
-    "no-revoke": ["inspect", "cancel", "hold"],
-    "no-cancel": ["inspect", "revoke", "hold"],
-    "no-hold": ["inspect", "revoke", "cancel"],
-}
+ACTIONS = ["revoke", "cancel", "hold", "freeze", "pool", "promote"]
+PERMISSIONS = {"anonymous": ["inspect"], "ops": ["inspect", *ACTIONS], "team": ["acquire", "inspect", "check"]}
+PERMISSIONS |= {f"no-{missing}": ["inspect", *(it for it in ACTIONS if it != missing)] for missing in ACTIONS}
 expect.set_options(timeout=BOUND_SECONDS * 1000)
 
 
@@ -45,15 +41,14 @@ class PageTest(unittest.TestCase):
         self.folder = pathlib.Path(self.stack.enter_context(tempfile.TemporaryDirectory()))
         self.write_access()
         (self.folder / "audit.log").touch()
-        self.start("--access", str(self.folder / "access.toml"), "--audit-log", str(self.folder / "audit.log"))
+        self.start("--name=production", "--access", str(self.folder / "access.toml"), "--audit-log", str(self.folder / "audit.log"))
         self.faults: list[str] = []
         self.page = self.new_page()
 
     def tearDown(self) -> None:
         self.assertEqual(self.faults, [])
 
-    def write_access(self, expires: str = "2999-01-01", permissions: dict[str, list[str]] = PERMISSIONS) -> None:
-        text = ""
+    def write_access(self, expires: str = "2999-01-01", permissions: dict[str, list[str]] = PERMISSIONS, text: str = "") -> None:
         for identity, allowed in permissions.items():
             text += f'[[rule]]\nidentity = "{identity}"\nallow = {json.dumps(allowed)}\n'
             if identity != "anonymous":
@@ -62,8 +57,8 @@ class PageTest(unittest.TestCase):
         (self.folder / "access.new").write_text(text)
         (self.folder / "access.new").replace(self.folder / "access.toml")
 
-    def start(self, *flags: str, listen: str = "127.0.0.1:0") -> None:
-        self.server = self.stack.enter_context(Server(*flags, listen=listen))
+    def start(self, *flags: str, listen: str = "127.0.0.1:0", store: str = "memory:") -> None:
+        self.server = self.stack.enter_context(Server(*flags, listen=listen, store=store))
         self.url = f"http://{self.server.grpc}"
         self.environment = {**os.environ, "TICKETLOCK_ENDPOINT": self.url, "TICKETLOCK_TOKEN": "team-token"}
 
@@ -84,7 +79,7 @@ class PageTest(unittest.TestCase):
 
     def lock(self, key: str, owner: str, *flags: str, command: tuple[str, ...] = ("cat",), waits: bool = False) -> Child:
         """Runs `ticketlock lock`, and returns when it holds the lock or waits. `cat` runs until the test ends."""
-        arguments = [binary("TICKETLOCK_BIN"), "lock", "-v", "--show-command", "--owner", owner, *flags, key, "--", *command]
+        arguments = [binary("TICKETLOCK_BIN"), "lock", "-v", "--owner", owner, *flags, key, "--", *command]
         child: Child = self.stack.enter_context(Child(*arguments, env=self.environment, stdin=subprocess.PIPE, cwd=self.folder))
         assert child.process.stdin
         self.stack.callback(child.process.stdin.close)
@@ -101,13 +96,20 @@ class PageTest(unittest.TestCase):
         expect(self.page.locator("#account")).to_have_text(f"Sign out ({identity})")
 
     def open_action(self, label: str, reason: str = "because") -> None:
-        self.page.locator("#view").get_by_role("button", name=label).click()
+        name = re.compile("^" + re.escape(label).replace("/", "\\/") + "(:|$)")
+        self.page.locator("#view").get_by_role("button", name=name).first.click()
         self.page.get_by_label("Reason").fill(reason)
 
-    def act(self, label: str, reason: str, result: str) -> None:
+    def act(self, label: str, reason: str, result: str, **inputs: str) -> None:
         self.open_action(label, reason)
+        for name, value in inputs.items():
+            self.page.locator(f"#{name}").fill(value)
         self.page.locator("#confirm").click()
         expect(self.page.locator("#result")).to_contain_text(result)
 
+    def follow(self, *links: str) -> None:
+        for name in links:
+            self.page.get_by_role("link", name=name, exact=True).first.click()
+
     def rows(self, title: str) -> Locator:
-        return self.page.get_by_role("table", name=title).locator("tbody tr")
+        return self.page.get_by_role("table", name=title, exact=True).locator("tbody tr")

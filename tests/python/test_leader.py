@@ -34,7 +34,7 @@ def check(command: list) -> None:
         first = start()
         tokens = [token(first)]
         second = start()
-        wait_for("a candidate", lambda: "waits 0" in ask("show"))
+        wait_for("a candidate", lambda: "waits 1" in ask("show"))
         first.stop()
         assert "released" in ask("history"), command
         tokens.append(token(second))

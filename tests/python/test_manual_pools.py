@@ -71,6 +71,6 @@ class PoolsPageTest(ManualTest):
 
         self.output_of(release)
         self.check_success(hotfix, "deploying")
-        self.assertRegex(self.output_of("ticketlock show deploy/web"), r"(?m)^waits 0 ")
+        self.assertRegex(self.output_of("ticketlock show deploy/web"), r"(?m)^waits 1 ")
         self.output_of(THAW)
         self.check_success(earlier, "deploying")

@@ -28,7 +28,7 @@ class ActionsTest(PageTest):
         holder = self.lock("web", "ann")
         self.open_key()
         self.sign_in("ops")
-        self.act("Ask to finish: team/ann", "urgent fix", "ann was asked to finish")
+        self.act("Revoke: team/ann", "urgent fix", "ann was asked to finish")
         holder.expect("ops.*urgent fix")
         self.page.reload()
         expect(self.page.locator("#view")).to_contain_text("team/ann was asked by ops to finish, and loses the lock in ")
@@ -38,9 +38,9 @@ class ActionsTest(PageTest):
         holder, first, second = (self.lock("web", owner, waits=owner != "ann") for owner in ["ann", "bob", "eve"])
         self.open_key()
         self.sign_in("ops")
-        self.act("Remove: team/bob", "wrong branch", "bob was removed")
+        self.act("Cancel: team/bob", "wrong branch", "bob was removed")
         first.expect("wrong branch")
-        self.act("Take away: team/ann", "it hangs", "taken away from team/ann")
+        self.act("Force unlock: team/ann", "it hangs", "taken away from team/ann")
         holder.expect("it hangs")
         second.expect("acquired")
         expect(self.rows("Recent holds").last).to_contain_text("taken away by ops: it hangs")
@@ -51,7 +51,7 @@ class ActionsTest(PageTest):
         holder, _ = self.lock("web", "ann"), self.lock("web", "bob", waits=True)
         self.open_key()
         self.sign_in("ops")
-        self.open_action("Take away: team/ann")
+        self.open_action("Force unlock: team/ann")
         holder.stop()
         expect(self.page.locator("#verdict")).to_contain_text("Held by team/bob")
         self.page.locator("#confirm").click()
@@ -62,14 +62,15 @@ class ActionsTest(PageTest):
         self.post("lock", key="web", owner="ann", ttl="1s", lock_delay="60s")
         self.open_key()
         self.sign_in("ops")
-        self.act("Unblock", "the machine is off", "not blocked any more")
+        expect(self.page.locator("#verdict")).to_contain_text("blocked by the last holder")
+        self.act("Force unlock", "the machine is off", "not blocked any more")
         expect(self.page.locator("#verdict")).to_have_text("Free.")
 
     def test_take_a_lock_by_hand_then_extend_and_release_it(self) -> None:
         self.page = self.new_page(timezone_id="Asia/Tokyo")
         self.open_key()
         self.sign_in("ops")
-        self.act("Freeze", "the move", "The lock is held until")
+        self.act("Hold", "the move", "The lock is held until")
         waiter = self.lock("web", "ann", waits=True)
         self.assertIn("the move", waiter.seen[-1])
         day = datetime.date.today() + datetime.timedelta(days=10)
@@ -83,34 +84,101 @@ class ActionsTest(PageTest):
         for operation, reason in [("Hold", "the move"), ("ExtendHold", "a longer move"), ("ReleaseHold", "we are done")]:
             self.assert_recorded(operation, reason)
 
+    def test_freeze_all_deployments_and_let_one_through(self) -> None:
+        self.page.goto(self.url)
+        self.sign_in("ops")
+        self.follow("Freezes")
+        expect(self.page.locator("h1")).to_have_text("Freezes")
+        self.act("Freeze", "the sale", "all keys that start with deploy/. Done by ops.", key="deploy/")
+        build, hotfix = (self.lock("deploy/web", owner, waits=True) for owner in ["build", "hotfix"])
+        self.follow("all keys that start with deploy/", "web")
+        self.act("Promote: team/hotfix", "fixes the checkout", "team/hotfix has the lock now")
+        hotfix.expect("acquired")
+        expect(self.page.locator("#view")).to_contain_text("team/hotfix was promoted by ops: fixes the checkout")
+        hotfix.stop()
+        expect(self.page.locator("#verdict")).to_contain_text("Not held, but frozen")
+        self.act("Thaw", "the sale is over", "The freeze has ended")
+        build.expect("acquired")
+        for operation, reason in [("Freeze", "the sale"), ("Promote", "fixes the checkout"), ("Thaw", "the sale is over")]:
+            self.assert_recorded(operation, reason)
+
+    def test_define_change_and_remove_a_pool(self) -> None:
+        self.page.goto(f"{self.url}/#view=pools")
+        self.sign_in("ops")
+        self.act("Set pool", "new", "The pool has 1 member.", key="staging", members=ODD_TEXTS[0])
+        self.act("Take out", "broken", f"{ODD_TEXTS[0]} was taken out")
+        job = self.lock("staging", "ci", "--permits=1", waits=True)
+        self.act("Put back", "repaired", "was put back")
+        job.expect("acquired")
+        self.open_action("Remove pool")
+        self.page.locator("#confirm").click()
+        expect(self.page.locator("#action-problem")).to_contain_text("The server says")
+        self.page.keyboard.press("Escape")
+        job.stop()
+        expect(self.rows("Members of staging").locator(".badge")).to_have_text("free")
+        self.act("Set pool: staging", "numbers", "The pool has 4 members", members="4")
+        self.act("Remove pool", "unused", "The pool was removed")
+        for operation, reason in [("SetPool", "numbers"), ("SetMember", "broken"), ("SetMember", "repaired"), ("RemovePool", "unused")]:
+            self.assert_recorded(operation, reason)
+
     def test_each_action_needs_its_permission(self) -> None:
+        self.post("set-pool", "ops-token", key="web", members=["a", "b"])
+        self.post("set-member", "ops-token", key="web", member="a", is_out=True, reason="broken")
         self.lock("web", "ann"), self.lock("web", "bob", waits=True)
         self.post("hold", "ops-token", key="web", duration="600s", reason="the move")
+        self.post("freeze", "ops-token", prefix="w", duration="600s", reason="the sale")
         records = self.audit_records()
-        needs = {"Ask to finish": "revoke", "Take away": "revoke", "Remove": "cancel"}
-        needs |= dict.fromkeys(["Freeze", "Extend", "Release"], "hold")
-        self.open_key()
-        for identity in ["anonymous", "team", "no-revoke", "no-cancel", "no-hold"]:
+        labels = {"revoke": ["Revoke", "Force unlock"], "cancel": ["Cancel"], "hold": ["Hold", "Extend", "Release"], "promote": ["Promote"]}
+        labels |= {"pool": ["Set pool", "Remove pool", "Take out", "Put back"], "freeze": ["Thaw", "Freeze"]}
+        for identity, permission in [("anonymous", "revoke"), *((f"no-{it}", it) for it in labels)]:
+            self.open_key()
+            expect(self.page.locator("h1")).to_have_text("web")
             if identity != "anonymous":
-                self.page.reload()
                 self.sign_in(identity)
-            for label in (label for label, permission in needs.items() if permission not in PERMISSIONS[identity]):
+            for label in labels[permission]:
                 with self.subTest(identity=identity, action=label):
+                    if label == "Freeze":
+                        self.follow("Freezes")
+                        expect(self.rows("Freezes")).to_have_count(1)
                     self.open_action(label)
-                    expect(self.page.locator("#refusal")).to_contain_text(f'the permission "{needs[label]}"')
+                    if label == "Freeze":
+                        self.page.locator("#key").fill("deploy/")
+                    expect(self.page.locator("#refusal")).to_contain_text(f'the permission "{permission}"')
                     expect(self.page.locator("#confirm")).to_be_hidden()
                     # The server must refuse it, too.
                     self.page.locator("#confirm").evaluate("button => { button.hidden = false; button.click(); }")
-                    expect(self.page.locator("#action-problem")).to_contain_text(re.compile(f"(may not|permission) {needs[label]}"))
+                    expect(self.page.locator("#action-problem")).to_contain_text(re.compile(f"(may not|permission) (change the )?{permission}"))
                     self.page.keyboard.press("Escape")
+            if identity != "anonymous":
+                self.page.locator("#account").click()
         self.assertEqual(self.audit_records(), records)
-        expect(self.rows("Queue")).to_have_count(2)
+
+    def test_a_token_for_one_prefix_lands_on_its_keys_and_survives_a_reload(self) -> None:
+        self.lock("shop/cart", "ann"), self.lock("secret", "bob")
+        rule = '[[rule]]\nidentity = "shop"\nprefix = "shop/"\nallow = ["inspect", "freeze"]\n'
+        self.write_access(permissions={"team": PERMISSIONS["team"], "shop": ["check"]}, text=rule)
+        self.page.goto(f"{self.url}/#view=locks")
+        expect(self.page.locator("#problem")).to_have_text("Sign in to see these locks.")
+        self.sign_in("shop")
+        expect(self.rows("Locks")).to_contain_text("cart")
+        self.follow("Freezes")
+        expect(self.page.locator("h1")).to_have_text("Freezes")
+        self.page.reload()
+        expect(self.page.locator("#account")).to_have_text("Sign out (shop)")
+        self.act("Freeze", "the sale", "all keys that start with shop/")
+        self.assertNotIn("shop-token", self.page.url + self.page.content() + self.page.evaluate("JSON.stringify([sessionStorage, history.state])"))
+        self.assertEqual(self.page.evaluate("[document.cookie, localStorage.length]"), ["", 0])
+        # Signing out also applies to the earlier entries of the history.
+        self.page.locator("#account").click()
+        self.page.go_back()
+        self.page.reload()
+        expect(self.page.locator("#problem")).to_have_text("Sign in to see these locks.")
 
     def test_an_expired_token_is_dropped(self) -> None:
         self.lock("web", "ann")
         self.open_key()
         self.sign_in("ops")
-        self.open_action("Take away")
+        self.open_action("Force unlock")
         self.write_access(expires="2020-01-01")
         expect(self.page.locator("#problem")).to_contain_text("Your token has expired")
         expect(self.page.locator("#confirm")).to_be_hidden()
@@ -122,14 +190,14 @@ class ActionsTest(PageTest):
     def test_locks_are_only_shown_to_those_who_may_inspect_them(self) -> None:
         self.lock("web", "ann")
         self.write_access(permissions={**PERMISSIONS, "anonymous": ["check"]})
-        self.page.goto(self.url)
+        self.page.goto(f"{self.url}/#view=locks")
         expect(self.page.locator("#problem")).to_have_text("Sign in to see these locks.")
         self.sign_in("ops")
-        expect(self.rows("All locks")).to_contain_text("ann")
+        expect(self.rows("Locks")).to_contain_text("ann")
         self.assertNotIn("ops-token", self.page.url + self.page.content() + str(self.page.context.storage_state()))
-        self.assertEqual(self.page.evaluate("sessionStorage.length + document.querySelector('#token').value"), "0")
         self.page.locator("#account").click()
         expect(self.page.locator("#view")).to_be_empty()
+        self.assertEqual(self.page.evaluate("sessionStorage.length + document.querySelector('#token').value"), "0")
 
     def test_another_site_can_neither_act_nor_read(self) -> None:
         self.open_key()
@@ -158,16 +226,16 @@ class ActionsTest(PageTest):
         for text in ODD_TEXTS:
             with self.subTest(text):
                 self.post("lock", key=text, owner=text, ttl="60s", metadata={"command": text + "\u202e"})
-                self.page.locator("#home").click()
-                self.rows("All locks").get_by_role("link", name=text).click()
+                self.page.get_by_role("searchbox").fill(text)
+                self.rows("Locks").get_by_role("link", name=text, exact=True).click()
                 expect(self.page.locator("h1")).to_have_text(text)
                 expect(self.rows("Holders")).to_contain_text(text + "\\u{202e}")
-                self.act("Take away", text, f"taken away from team/{text}")
+                self.act("Force unlock", text, f"taken away from team/{text}")
                 expect(self.rows("Recent holds")).to_contain_text(f"taken away by ops: {text}")
                 self.assertEqual(self.page.evaluate("document.images.length + document.documentElement.scrollWidth"), 1200)
         self.post("lock", key="e\u0301 ", owner="ann", ttl="60s")
-        self.page.locator("#home").click()
-        expect(self.rows("All locks")).to_contain_text('"e\\u{301} "')
+        self.follow("Locks")
+        expect(self.rows("Locks")).to_contain_text('"e\\u{301} "')
 
     def test_without_an_access_file_the_page_shows_commands_that_work(self) -> None:
         self.start()
@@ -176,7 +244,8 @@ class ActionsTest(PageTest):
         self.post("lock", key=key, owner="ann", ttl="60s")
         self.open_key(key)
         self.environment["PATH"] = f"{os.path.dirname(binary('TICKETLOCK_BIN'))}:{os.environ['PATH']}"
-        steps = [("Ask to finish", "ann"), ("Take away", "Free."), ("Freeze", "0"), ("Extend", "1"), ("Release", "Free.")]
+        steps = [("Revoke", "ann"), ("Force unlock", "Free."), ("Hold", "0"), ("Extend", "1"), ("Release", "Free.")]
+        steps += [("Freeze", "frozen"), ("Thaw", "Free.")]
         for label, then in steps:
             self.open_action(label, f"{text} step {then}")
             expect(self.page.locator("#refusal")).to_contain_text("only reads")
@@ -187,14 +256,24 @@ class ActionsTest(PageTest):
             self.page.keyboard.press("Escape")
             subprocess.check_output(command, shell=True, env=self.environment, cwd=self.folder, input=b"", timeout=BOUND_SECONDS)
             expect(self.page.locator("#verdict")).to_contain_text(f"step {then}" if then.isdigit() else then)
+        self.follow("Pools")
+        expect(self.page.locator("h1")).to_have_text("Pools")
+        for label, then in [("Set pool", "free"), ("Take out", "out"), ("Put back", "free"), ("Remove pool", "no pool")]:
+            self.open_action(label, text)
+            if label == "Set pool":
+                self.page.locator("#key").fill(key), self.page.locator("#members").fill(text)
+            command = self.page.locator("#command").inner_text()
+            self.page.keyboard.press("Escape")
+            subprocess.check_output(command, shell=True, env=self.environment, cwd=self.folder, input=b"", timeout=BOUND_SECONDS)
+            expect(self.page.locator("#view" if then == "no pool" else ".badge")).to_contain_text(then)
         self.assertFalse((self.folder / "ran").exists())
 
     def test_the_keyboard_is_enough(self) -> None:
         self.lock("web", "ann")
         self.page.goto(self.url)
         keyboard = self.page.keyboard
-        for name, typed in [("Sign in", "ops-token"), ("web", ""), ("Take away: team/ann", "it hangs")]:
-            target = self.page.get_by_role("link" if name == "web" else "button", name=name, exact=True)
+        for name, typed in [("Sign in", "ops-token"), ("Locks", ""), ("web", ""), ("Force unlock: team/ann", "it hangs")]:
+            target = self.page.get_by_role("link" if not typed else "button", name=name, exact=True)
             expect(target).to_be_visible()
             for _ in range(30):
                 if not target.evaluate("it => it === document.activeElement"):

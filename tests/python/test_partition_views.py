@@ -75,7 +75,7 @@ class PartitionViewsTest(PageTest):
 
         self.page.goto(self.url)
         expect(self.page.locator("#scope")).to_contain_text("partition default. Further keys belong to orders")
-        self.page.goto(f"{self.url}/#prefix=shop/mail/")
+        self.page.goto(f"{self.url}/#view=locks&prefix=shop/mail/")
         expect(self.page.locator("#view")).to_contain_text("Nobody holds or waits for such a lock in this partition")
         watch = self.stack.enter_context(Child(binary("TICKETLOCK_BIN"), "watch", "shop/m", env=self.environment))
         watch.expect("keys of the partition default$")

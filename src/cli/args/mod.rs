@@ -1,6 +1,7 @@
 //! Subcommands and options of `ticketlock`. Their doc comments are the text of `ticketlock --help`.
 
 pub mod connection;
+pub mod help;
 pub mod key_completion;
 mod limits;
 mod lock;

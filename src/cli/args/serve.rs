@@ -72,7 +72,7 @@ pub struct ServeArgs {
     #[arg(long, env = "TICKETLOCK_INSECURE", value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     #[arg(default_value = "false", hide_default_value = true, hide_possible_values = true, action = ArgAction::Set, value_parser = BoolishValueParser::new())]
     pub insecure: bool,
-    /// Path of the unix socket for operators, which only the user of this process can open: for force-unlock, revoke, cancel, hold, drain and backup.
+    /// Path of the unix socket for operators, which only the user of this process can open. The commands of operators use it.
     /// Default: `admin.sock` in the directory of the file store, otherwise a file in $RUNTIME_DIRECTORY, $XDG_RUNTIME_DIR, /run or /tmp.
     /// If another server uses the path, a number is appended to it.
     #[arg(long, env = "TICKETLOCK_ADMIN_SOCKET", value_name = "FILE")]
@@ -117,6 +117,9 @@ pub struct ServeArgs {
     )]
     #[arg(value_parser = parse_positive)]
     pub keepalive_timeout: Duration,
+    /// Name that the web page shows in its header and its title, such as `production`. Without it, the page shows its address.
+    #[arg(long, env = "TICKETLOCK_NAME", value_name = "TEXT")]
+    pub name: Option<String>,
     /// Prefixes of keys that are meant to be held for ever, such as those of leaders, separated by commas. They do not count for the
     /// alerts about long holds, long waits and failed jobs.
     #[arg(long, env = "TICKETLOCK_PERMANENT_PREFIXES", value_name = "PREFIX", value_delimiter = ',', value_parser = parse_prefix)]

@@ -10,30 +10,35 @@ use super::watch::{changed_json, end_fields};
 use crate::cli::args::HistoryArgs;
 use crate::cli::client::connect_without_owner;
 use crate::cli::output::{
-    Format, print_json, print_message, print_scope, printable, short_duration, table, with_field,
+    Format, print_json, print_message, print_scope, printable, short_duration, table_with_details, with_field,
 };
 
 /// Prints the latest holds and waits that have ended, the latest first.
 pub async fn run(args: HistoryArgs) -> anyhow::Result<ExitCode> {
     let query = query(&args)?;
     let history = connect_without_owner(&args.server).await?.search_history(query).await?;
-    history
-        .scope
-        .iter()
-        .filter(|_| args.key.is_none())
-        .for_each(print_scope);
+    match &history.scope {
+        Some(scope) if args.key.is_some() => print_message(&format!(
+            "this is the history in the partition {}; from before a move, it only has the recorded runs",
+            scope.partition
+        )),
+        scope => scope.iter().for_each(print_scope),
+    }
     if args.output == Format::Json {
         let partition = history.scope.as_ref().map(|it| it.partition.as_str());
         for past in &history.events {
             print_json(&with_field(json_line(past), "partition", partition))?;
         }
     } else {
-        let header = ["TIME", "KEY", "EVENT", "OWNER", "AFTER", "TOKEN", "DETAILS"].map(str::to_owned);
-        let mut rows = Vec::from_iter([header.to_vec()].into_iter().chain(history.events.iter().map(row)));
+        let header = ["TIME", "KEY", "EVENT", "OWNER", "AFTER"].map(str::to_owned);
+        let header = (header.to_vec(), vec!["DETAILS".to_owned()]);
+        let mut rows = Vec::from_iter([header].into_iter().chain(history.events.iter().map(row)));
         if args.key.is_some() {
-            rows.iter_mut().for_each(|row| drop(row.remove(1)));
+            rows.iter_mut().for_each(|row| drop(row.0.remove(1)));
         }
-        std::io::stdout().lock().write_all(table(&rows).as_bytes())?;
+        std::io::stdout()
+            .lock()
+            .write_all(table_with_details(rows).as_bytes())?;
     }
     print_gaps(&history, &args);
     Ok(ExitCode::SUCCESS)
@@ -97,22 +102,22 @@ fn json_line(past: &PastEvent) -> Value {
     object
 }
 
-fn row(past: &PastEvent) -> Vec<String> {
+fn row(past: &PastEvent) -> (Vec<String>, Vec<String>) {
     let event = &past.event;
     let mut details = Vec::from_iter(event.end.iter().flat_map(end_fields));
     if let Some(run) = &past.run {
         details.extend(run.once.as_ref().map(|id| format!("once={}", printable(id))));
         details.extend(run.sequence.map(|number| format!("sequence={number}")));
     }
-    vec![
+    details.extend(event.fencing_token.map(|token| format!("token={token}")));
+    let cells = vec![
         time(past),
         printable(&event.key),
         event.kind.as_str().to_owned(),
         printable(&event.owner),
         short_duration(past.lasted),
-        event.fencing_token.map_or("-".to_owned(), |token| token.to_string()),
-        details.join(" "),
-    ]
+    ];
+    (cells, details)
 }
 
 fn time(past: &PastEvent) -> String {

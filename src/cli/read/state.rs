@@ -13,8 +13,9 @@ use crate::cli::args::{HealthArgs, LsArgs, ShowArgs, Sort};
 use crate::cli::client::{connect, connect_without_owner};
 use crate::cli::exit;
 use crate::cli::output::{
-    Format, describe_freeze, describe_promotion, detailed_info_json, info_json, mode_text, ms, or_operator, pairs,
-    print_json, print_message, print_scope, printable, shell_word, short_duration, shown_key, table, with_field,
+    Format, client_pairs, describe_freeze, describe_promotion, detailed_info_json, info_json, mode_text, ms,
+    or_operator, pair, print_json, print_message, print_scope, printable, shell_word, short_duration, shown_key, table,
+    table_with_details, with_field,
 };
 
 pub async fn ls(args: LsArgs) -> anyhow::Result<ExitCode> {
@@ -118,7 +119,7 @@ pub async fn show(args: ShowArgs) -> anyhow::Result<ExitCode> {
             force_unlock_command(&args.key, info.lock_delay_token.unwrap_or_default())
         )?;
     }
-    write!(stdout, "{}", table(&show_rows(&info, &details)))?;
+    write!(stdout, "{}", table_with_details(show_rows(&info, &details)))?;
     for promotion in &details.promotions {
         writeln!(stdout, "{}", describe_promotion(promotion, &promotion.owner))?;
     }
@@ -199,68 +200,42 @@ fn recovered_hint(key: &str, holder: &Holder) -> String {
     )
 }
 
-/// Returns one row per holder, followed by one row per waiter.
-fn show_rows(info: &LockInfo, details: &LockDetails) -> Vec<Vec<String>> {
-    let mut rows = Vec::new();
+/// Returns one row per holder, followed by one row per waiter. The first waiter has the number 1.
+fn show_rows(info: &LockInfo, details: &LockDetails) -> Vec<(Vec<String>, Vec<String>)> {
+    let (mut rows, yes_or_no) = (Vec::new(), |is_true| if is_true { "yes" } else { "no" }.to_owned());
     if !info.holders.is_empty() || !info.waiters.is_empty() {
-        let header = [
-            "",
-            "OWNER",
-            "MODE",
-            "TICKET",
-            "TOKEN",
-            "SINCE",
-            "LEASE LEFT",
-            "CONNECTED",
-            "ADDRESS",
-            "METADATA",
-        ];
-        rows.push(header.map(str::to_owned).to_vec());
+        let header = ["", "OWNER", "MODE", "SINCE", "LEASE LEFT", "CONNECTED"];
+        rows.push((header.map(str::to_owned).to_vec(), vec!["DETAILS".to_owned()]));
     }
     for it in &info.holders {
-        let member = details
-            .members
-            .get(&it.ticket)
-            .map(|name| format!(" member {}", printable(name)));
-        rows.push(vec![
+        let cells = vec![
             "holds".to_owned(),
             printable(&it.owner),
-            mode_text(it.mode)
-                + &member
-                    .or(it.slot.map(|slot| format!(" slot {slot}")))
-                    .unwrap_or_default(),
-            it.ticket.to_string(),
-            it.fencing_token.to_string(),
+            mode_text(it.mode),
             short_duration(it.held),
             short_duration(it.lease_left),
-            if it.connected { "yes" } else { "no" }.to_owned(),
-            or_dash(&it.address),
-            pairs(&it.metadata),
-        ]);
+            yes_or_no(it.connected),
+        ];
+        let member = details.members.get(&it.ticket).map(|name| pair("member", name));
+        let mut words = Vec::from_iter(member.or(it.slot.map(|slot| format!("slot={slot}"))));
+        words.extend([format!("token={}", it.fencing_token), format!("ticket={}", it.ticket)]);
+        words.extend(client_pairs(&it.address, &it.metadata));
+        rows.push((cells, words));
     }
     for it in &info.waiters {
-        rows.push(vec![
-            format!("waits {}", it.position),
+        let cells = vec![
+            format!("waits {}", it.position + 1),
             printable(&it.owner),
             mode_text(it.mode),
-            it.ticket.to_string(),
-            "-".to_owned(),
             short_duration(it.waited),
             "-".to_owned(),
-            if it.connected { "yes" } else { "no" }.to_owned(),
-            or_dash(&it.address),
-            pairs(&it.metadata),
-        ]);
+            yes_or_no(it.connected),
+        ];
+        let mut words = vec![format!("ticket={}", it.ticket)];
+        words.extend(client_pairs(&it.address, &it.metadata));
+        rows.push((cells, words));
     }
     rows
-}
-
-fn or_dash(text: &str) -> String {
-    if text.is_empty() {
-        "-".to_owned()
-    } else {
-        printable(text)
-    }
 }
 
 pub async fn health(args: HealthArgs) -> anyhow::Result<ExitCode> {

@@ -5,15 +5,15 @@ use std::time::{Duration, SystemTime};
 
 use serde_json::{Value, json};
 use ticketlock_client::{
-    Client, Error, EventEnd, LockEvent, LockInfo, LostReason, Obstacle, OutcomeStatus, WatchChange, WatchEvent,
+    Client, Error, EventEnd, LockEvent, LockInfo, LostReason, Mode, Obstacle, OutcomeStatus, WatchChange, WatchEvent,
 };
 use tokio::time::{sleep, timeout};
 
 use crate::cli::args::WatchArgs;
 use crate::cli::client::{RETRY_PAUSE, connect, is_moving};
 use crate::cli::output::{
-    Format, info_json, mode_json, mode_text, outcome_json, pair, pairs, print_json, print_line, print_message,
-    print_scope, printable, shown_key, with_field,
+    DETAILS_INDENT, Format, client_pairs, info_json, mode_json, mode_text, outcome_json, pair, print_json, print_line,
+    print_message, print_scope, shown_key, with_field, wrapped,
 };
 
 /// The interval at which a watch without events checks if a part of its keys was moved to another partition.
@@ -77,46 +77,32 @@ fn now() -> String {
 
 /// Formats an event for people. Returns `None` for events that only programs need.
 fn text_line(event: &WatchEvent) -> Option<String> {
-    let text = match &event.change {
-        WatchChange::Snapshot(info) => snapshot_line(info),
-        WatchChange::Changed(event) => change_line(event),
-        WatchChange::Resync => format!("{:<12} some events were skipped, the current state follows", "resync"),
+    let (kind, key, fields) = match &event.change {
+        WatchChange::Snapshot(info) => ("present", shown_key(&info.key), snapshot_fields(info)),
+        WatchChange::Changed(event) => (event.kind.as_str(), shown_key(&event.key), change_fields(event)),
+        WatchChange::Resync => (
+            "resync",
+            "some events were skipped, the current state follows".to_owned(),
+            Vec::new(),
+        ),
         _ => return None,
     };
-    Some(format!("{} {text}", now()))
+    Some(wrapped(format!("{} {kind:<12} {key}", now()), &fields, DETAILS_INDENT))
 }
 
-fn snapshot_line(info: &LockInfo) -> String {
-    let owners: Vec<String> = info.holders.iter().map(|it| printable(&it.owner)).collect();
-    let key = shown_key(&info.key);
-    format!(
-        "{:<12} {key} holders={} waiting={}",
-        "present",
-        owners.join(","),
-        info.waiters_total
-    )
+fn snapshot_fields(info: &LockInfo) -> Vec<String> {
+    let holders = info.holders.iter().map(|it| pair("holder", &it.owner));
+    holders.chain([format!("waiting={}", info.waiters_total)]).collect()
 }
 
-fn change_line(event: &LockEvent) -> String {
-    let mut fields = vec![
-        pair("owner", &event.owner),
-        pair("mode", &mode_text(event.mode)),
-        format!("ticket={}", event.ticket),
-    ];
-    fields.extend(event.fencing_token.map(|token| format!("token={token}")));
-    fields.push(format!("waiting={}", event.waiters));
+fn change_fields(event: &LockEvent) -> Vec<String> {
+    let mut fields = vec![pair("owner", &event.owner), format!("waiting={}", event.waiters)];
     fields.extend(event.end.iter().flat_map(end_fields));
-    if !event.address.is_empty() {
-        fields.push(pair("address", &event.address));
-    }
-    fields.push(pairs(&event.metadata));
-    let line = format!(
-        "{:<12} {} {}",
-        event.kind.as_str(),
-        shown_key(&event.key),
-        fields.join(" ")
-    );
-    line.trim_end().to_owned()
+    fields.extend((event.mode != Mode::Exclusive).then(|| pair("mode", &mode_text(event.mode))));
+    fields.extend(event.fencing_token.map(|token| format!("token={token}")));
+    fields.extend((event.fencing_token != Some(event.ticket)).then(|| format!("ticket={}", event.ticket)));
+    fields.extend(client_pairs(&event.address, &event.metadata));
+    fields
 }
 
 /// Formats the reason why a hold or a wait ended, and the operator who ended it.

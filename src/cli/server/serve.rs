@@ -265,6 +265,7 @@ fn limits(args: &ServeArgs) -> Limits {
 
 fn options(args: &ServeArgs) -> ServerOptions {
     let mut options = ServerOptions::default();
+    options.name = args.name.clone().unwrap_or_default();
     options.permanent_prefixes.clone_from(&args.permanent_prefixes);
     options.runs.keys_max = args.job_keys_max as usize;
     options.runs.runs_per_key_max = args.runs_per_key_max as usize;

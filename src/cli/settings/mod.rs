@@ -16,6 +16,7 @@ use ticketlock_input::{MONTHS, has_months, read_text, without_secrets};
 
 use super::args::Args;
 use super::args::connection::HOST_FILE;
+use super::args::help::with_groups;
 use value::{FILE_VARIABLE, change_all, has_type, hide_secrets, is_setting, remove_invalid};
 
 /// The settings of a subcommand, and where they come from.
@@ -50,7 +51,10 @@ impl Settings {
     }
 
     fn read_with(arguments: Vec<OsString>, host_file: Option<&Path>) -> Result<(Args, Self), clap::Error> {
-        let (mut command, mut settings) = (change_all(Args::command(), value::prepare), Self::default());
+        let (mut command, mut settings) = (
+            change_all(with_groups(Args::command()), value::prepare),
+            Self::default(),
+        );
         let known = command.get_subcommands().flat_map(Command::get_arguments);
         let known: Vec<Arg> = known.filter(|it| is_setting(it)).cloned().collect();
         settings.warnings = environment::find_misspelt(&known);

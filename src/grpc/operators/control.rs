@@ -236,7 +236,7 @@ impl OperatorApi {
     }
 
     /// Returns the first items that fit into a reply, and at least one.
-    fn shortened<T: Message>(&self, mut items: Vec<T>) -> Vec<T> {
+    pub(super) fn shortened<T: Message>(&self, mut items: Vec<T>) -> Vec<T> {
         let bytes_max = self
             .admin
             .service

@@ -1,7 +1,8 @@
-//! The calls of `AdminService`, `OperatorService` and `ControlService`, and their audit log.
+//! The calls of `AdminService`, `OperatorService`, `ControlService` and `ConsoleService`, and their audit log.
 
 pub mod admin;
 pub mod audit;
+mod console;
 mod control;
 pub(super) mod operator;
 mod overview;

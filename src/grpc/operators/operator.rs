@@ -1,5 +1,6 @@
 //! The `OperatorService` of the API: checks who may act, and records each action in the audit log.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,12 +22,14 @@ use crate::http_api::FromHttpApi;
 use crate::status::{ApiError, Failure};
 use crate::system::clock::ManualEnd;
 
-/// Implements the calls of `OperatorService`, and in `control` those of `ControlService`.
+/// Implements the calls of `OperatorService`, and in `control` and `console` those of the services with these names.
 #[derive(Clone)]
 pub(in crate::grpc) struct OperatorApi {
     pub admin: Arc<AdminApi>,
     /// The gRPC clients of this listener can use `AdminService`, so they need no permissions.
     pub is_for_admins: bool,
+    /// The address for metrics and health checks.
+    pub monitoring: Option<SocketAddr>,
 }
 
 /// The validated fields that all requests for manual holds have.
@@ -147,10 +150,10 @@ impl OperatorApi {
         operation.end(is_found.map_err(Failure::from), |is_found| json!({ "found": is_found }))
     }
 
-    fn sources<T>(&self, request: &Request<T>) -> ReportSources<'_> {
+    pub(super) fn sources<T>(&self, request: &Request<T>) -> ReportSources<'_> {
         ReportSources {
             service: &self.admin.service,
-            statistics: &self.admin.telemetry.statistics,
+            telemetry: &self.admin.telemetry,
             caller: caller_of(request),
         }
     }

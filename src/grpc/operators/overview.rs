@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use prost::Message as _;
-use ticketlock_core::output::{KeyView, PendingRevoke};
+use ticketlock_core::control::Scope;
+use ticketlock_core::output::{KeyDetails, KeyView, PendingRevoke};
 use ticketlock_core::record::EndReason;
 use ticketlock_core::shard::Survey;
 use ticketlock_core::types::Token;
@@ -17,23 +18,27 @@ use crate::access::{Action, Caller, Permission};
 use crate::grpc::convert::{requests, responses};
 use crate::grpc::locks::calls::{REPLY_OVERHEAD_BYTES, check_prefix};
 use crate::grpc::locks::scope;
-use crate::service::{Service, ServiceError};
+use crate::service::{HistoryFilter, Service, ServiceError, is_failure};
 use crate::status::ApiError;
 use crate::system::clock::unix_seconds;
-use crate::telemetry::statistics::{PastSpan, Statistics};
+use crate::telemetry::Telemetry;
+use crate::telemetry::activity::Counts;
+use crate::telemetry::statistics::PastSpan;
 
 /// Bound: entries of each list of an overview.
-const ROWS_MAX: usize = 50;
+pub(super) const ROWS_MAX: usize = 50;
 /// Bound: holders, and waiters, in the report of a key.
 const TICKETS_MAX: usize = 100;
 /// Bound: keys with the prefix that are read in all shards together.
 const KEYS_MAX: usize = 8_192;
 /// Lost locks are shown for this time.
 const LOSS_SECONDS: u64 = 15 * 60;
+/// Failed jobs are shown for this time.
+const FAILURE_SECONDS: u64 = 24 * 60 * 60;
 
 pub(super) struct ReportSources<'a> {
     pub service: &'a Service,
-    pub statistics: &'a Statistics,
+    pub telemetry: &'a Telemetry,
     pub caller: Caller,
 }
 
@@ -53,9 +58,18 @@ impl ReportSources<'_> {
             self.summaries(manual),
             self.summaries(longest(surveys.iter().flat_map(|it| &it.holds))),
             self.summaries(longest(surveys.iter().flat_map(|it| &it.waits))),
-            self.service.list(&prefix, after.as_deref(), ROWS_MAX + 1, 1),
+            self.page(&prefix, after.as_deref()),
         )?;
+        let (deadlocks, failed_jobs) = tokio::try_join!(biased; self.deadlocks(&prefix), self.failed_jobs(&prefix))?;
+        // They are unknown for a moment after a move, when the other lists are known already.
+        let freezes = self
+            .service
+            .freezes(&Scope::new(&*prefix, false))
+            .await
+            .unwrap_or_default();
+        let activity = self.telemetry.activity().into_iter().filter(|_| prefix.is_empty());
         let mut losses = self
+            .telemetry
             .statistics
             .losses(&prefix, unix_seconds().saturating_sub(LOSS_SECONDS));
         losses.truncate(ROWS_MAX);
@@ -70,7 +84,11 @@ impl ReportSources<'_> {
             longest_holds,
             longest_waits,
             losses: responses::history(losses, usize::MAX).events,
-            keys: page.iter().map(|view| self.summary(view)).collect(),
+            keys: page,
+            deadlocks,
+            failed_jobs,
+            freezes: freezes.iter().take(ROWS_MAX).map(responses::details::freeze).collect(),
+            activity: activity.map(activity_interval).collect(),
             next_page_token: String::new(),
             scope: scope::of_prefix(self.service, &prefix),
         };
@@ -81,7 +99,7 @@ impl ReportSources<'_> {
     async fn survey(&self, prefix: &str) -> Result<Vec<(Survey, Vec<(Duration, Arc<str>)>)>, ServiceError> {
         let shards = self.service.shards();
         let mut limits: HashMap<u32, Vec<_>> = HashMap::new();
-        for (key, limit) in self.statistics.limits(prefix) {
+        for (key, limit) in self.telemetry.statistics.limits(prefix) {
             limits.entry(shards.shard_of(&key)).or_default().push((key, limit));
         }
         let keys_max = (KEYS_MAX / shards.get() as usize).max(ROWS_MAX);
@@ -95,19 +113,56 @@ impl ReportSources<'_> {
         found.await
     }
 
-    /// Leaves out keys that have become free in the meantime.
-    async fn summaries(&self, keys: Vec<&Arc<str>>) -> Result<Vec<v1::KeySummary>, ServiceError> {
-        let reads = keys.into_iter().take(ROWS_MAX).map(|key| async {
-            let view = self.service.get(key, 1, None).await?;
-            self.service.pace_reads(1 + view.holders.len()).await;
-            Ok((view.holders_total + view.waiters_total > 0).then(|| self.summary(&view)))
-        });
-        let summaries: Result<Vec<_>, ServiceError> = try_join_all(reads.collect::<Vec<_>>()).await;
-        Ok(summaries?.into_iter().flatten().collect())
+    async fn page(&self, prefix: &str, after: Option<&str>) -> Result<Vec<v1::KeySummary>, ServiceError> {
+        let views = self.service.list(prefix, after, ROWS_MAX + 1, 0).await?;
+        try_join_all(Vec::from_iter(views.iter().map(|it| self.read_summary(&it.key)))).await
     }
 
-    fn summary(&self, view: &KeyView) -> v1::KeySummary {
-        let usual = self.statistics.read(&view.key, |it| it.usual).flatten();
+    /// Leaves out cycles with a key that the client may not inspect.
+    async fn deadlocks(&self, prefix: &str) -> Result<Vec<v1::KeyCycle>, ServiceError> {
+        let is_visible = |key: &Arc<str>| self.caller.check(Permission::Inspect, key).is_ok();
+        let mut cycles = self.service.deadlocks().await?;
+        cycles.retain(|keys| keys.iter().any(|it| it.starts_with(prefix)) && keys.iter().all(is_visible));
+        let cycles = cycles.iter().map(|keys| v1::KeyCycle {
+            keys: keys.iter().map(ToString::to_string).collect(),
+        });
+        Ok(cycles.collect())
+    }
+
+    async fn failed_jobs(&self, prefix: &str) -> Result<Vec<v1::PastEvent>, ServiceError> {
+        let (mut jobs, _) = self.service.jobs(prefix, ROWS_MAX, 1).await?;
+        jobs.retain(|job| {
+            !job.events
+                .iter()
+                .any(|(it, _)| self.service.options().is_permanent(&it.spec.key))
+        });
+        let since = unix_seconds().saturating_sub(FAILURE_SECONDS);
+        let failed = jobs.into_iter().filter(|job| {
+            job.events
+                .iter()
+                .all(|(it, _)| is_failure(&it.end) && it.unix_seconds >= since)
+        });
+        Ok(failed
+            .flat_map(|it| responses::full_history(it, usize::MAX).events)
+            .collect())
+    }
+
+    pub(super) async fn read_summary(&self, key: &str) -> Result<v1::KeySummary, ServiceError> {
+        let (view, details) = self.service.get_with_details(key, 1, None).await?;
+        self.service.pace_reads(1 + view.holders.len()).await;
+        Ok(self.summary(&view, &details))
+    }
+
+    /// Leaves out keys that have become free in the meantime.
+    async fn summaries(&self, keys: Vec<&Arc<str>>) -> Result<Vec<v1::KeySummary>, ServiceError> {
+        let reads = keys.into_iter().take(ROWS_MAX).map(|key| self.read_summary(key));
+        let mut summaries = try_join_all(Vec::from_iter(reads)).await?;
+        summaries.retain(|it| it.holders_total + it.waiters_total > 0);
+        Ok(summaries)
+    }
+
+    fn summary(&self, view: &KeyView, details: &KeyDetails) -> v1::KeySummary {
+        let usual = self.telemetry.statistics.read(&view.key, |it| it.usual).flatten();
         let of_client = view.holders.first().filter(|it| !it.spec.stored_options().is_manual);
         let permits = view
             .holders
@@ -126,6 +181,7 @@ impl ReportSources<'_> {
             is_unusual: of_client
                 .zip(usual)
                 .is_some_and(|(holder, usual)| holder.held > usual.limit),
+            freeze: details.freeze.as_ref().map(responses::details::freeze),
         }
     }
 
@@ -135,14 +191,21 @@ impl ReportSources<'_> {
         crate::grpc::locks::calls::check_key(self.service, &self.caller, Permission::Inspect, &key)?;
         let ((mut view, details), revokes) = tokio::try_join!(biased; self.service.get_with_details(&key, TICKETS_MAX, None), self.service.pending_revokes(&key))?;
         self.service.pace_reads(view.holders.len() + view.waiters.len()).await;
-        // The history also has the waits without a grant, and short holds that the statistics have left out.
-        let history = self
-            .service
-            .history(Some(Arc::clone(&key)), "".into(), TICKETS_MAX)
-            .await?;
-        history.iter().rev().for_each(|past| self.statistics.add(past));
-        let past = self.statistics.read(&key, Clone::clone).unwrap_or_default();
-        let summary = self.summary(&view);
+        // The history also has the waits without a grant, older runs, and short holds that the statistics have left out.
+        let filter = HistoryFilter {
+            key: Some(Arc::clone(&key)),
+            prefix: "".into(),
+            limit: TICKETS_MAX,
+            only_failures: false,
+            only_runs: false,
+        };
+        let history = self.service.full_history(&filter).await?.events;
+        history
+            .iter()
+            .rev()
+            .for_each(|(past, _)| self.telemetry.statistics.add(past));
+        let past = self.telemetry.statistics.read(&key, Clone::clone).unwrap_or_default();
+        let summary = self.summary(&view, &details);
         view.holders.truncate(TICKETS_MAX);
         let mut report = v1::GetKeyReportResponse {
             viewer: Some(self.viewer(&key)),
@@ -202,6 +265,9 @@ fn shorten(mut response: v1::GetOverviewResponse, bytes_max: usize) -> v1::GetOv
             list.truncate(rows);
         }
         response.losses.truncate(rows);
+        response.deadlocks.truncate(rows);
+        response.failed_jobs.truncate(rows);
+        response.freezes.truncate(rows);
         if rows == 1 || response.encoded_len() + REPLY_OVERHEAD_BYTES <= bytes_max {
             break;
         }
@@ -211,6 +277,16 @@ fn shorten(mut response: v1::GetOverviewResponse, bytes_max: usize) -> v1::GetOv
         response.next_page_token = requests::to_page_token(&last.key);
     }
     response
+}
+
+fn activity_interval((length, counts): (Duration, Counts)) -> v1::ActivityInterval {
+    let mean = Duration::try_from_secs_f64(counts.held_seconds / counts.holds as f64);
+    v1::ActivityInterval {
+        length: responses::duration_field(length),
+        grants: counts.grants,
+        contended_grants: counts.contended,
+        mean_hold: mean.ok().map(responses::proto_duration),
+    }
 }
 
 fn span(past: PastSpan, is_hold: bool) -> v1::PastSpan {

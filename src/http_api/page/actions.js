@@ -1,162 +1,110 @@
-// The dialogs for actions and for signing in.
+// What operators can do. Each action has the name of its command.
+
+import { clockTime, shownKey } from "./text.js";
 
 const STOP = "The holder is told so, and ticketlock lock then ends its command.";
-const GONE = "Nothing was changed, because that has ended in the meantime.";
+
+const scopeFields = ({ key, is_exact }) => ({ key: undefined, prefix: key, is_exact });
+const scopeOperands = ({ key, is_exact }) => is_exact ? [`--key=${key}`] : key ? ["--", key] : ["--all"];
+export const scopeText = (prefix, isExact) => isExact ? shownKey(prefix) : prefix ? `all keys that start with ${shownKey(prefix)}` : "all keys";
+const otherPartitions = scope => scope?.other_partitions.length ? ` This does not apply to the keys of ${scope.other_partitions.join(", ")}.` : "";
+const memberNames = members => members.split(",").filter(it => it.trim());
+const isCapacity = members => /^\s*\d+\s*$/.test(members);
 
 /**
- * Each action has the permission and the path of its call. `fields` returns the rest of the request, `options` the same for the command,
- * and `result` a text for the response.
+ * The functions get the subject of the action with the values of the dialog. `fields` returns the request without key and reason, `options`
+ * the same for the command, and `result` a text for the response. `inputs` are the further fields of the dialog.
  */
-const ACTIONS = {
-  ask: {
-    label: "Ask to finish", permission: "revoke", path: "force-unlock", command: "revoke", time: "within",
+export const ACTIONS = {
+  revoke: {
+    label: "Revoke", permission: "revoke", path: "force-unlock", inputs: ["within"],
     effect: ({ owner }) => `${owner} is asked to release the lock. After this time, the lock is taken away, even if its work is still running. ${STOP}`,
-    fields: ({ fencing_token }, time) => ({ fencing_token, within: time }),
-    options: (_, time) => ["--within", time],
+    fields: ({ fencing_token, time }) => ({ fencing_token, within: time }),
+    options: ({ time }) => ["--within", time],
     result: ({ owner }) => owner && `${owner} was asked to finish.`,
   },
-  take: {
-    label: "Take away", permission: "revoke", path: "force-unlock", command: "force-unlock",
-    effect: ({ owner }) => `The next client gets the lock, although the work of ${owner} may still be running. ${STOP}`,
+  "force-unlock": {
+    label: "Force unlock", permission: "revoke", path: "force-unlock",
+    effect: ({ owner }) => owner ? `The next client gets the lock, although the work of ${owner} may still be running. ${STOP}`
+      : "The next client gets the lock at once, although the last holder has asked for a delay.",
     fields: ({ fencing_token }) => ({ fencing_token }),
     options: ({ fencing_token }) => ["--token", fencing_token],
-    result: ({ owner }) => owner && `The lock was taken away from ${owner}.`,
+    result: ({ owner }, subject) => owner && (subject.owner ? `The lock was taken away from ${owner}.` : "The lock is not blocked any more."),
   },
-  remove: {
-    label: "Remove", permission: "cancel", path: "cancel-ticket", command: "cancel",
+  cancel: {
+    label: "Cancel", permission: "cancel", path: "cancel-ticket",
     effect: ({ owner }) => `The request of ${owner} leaves the queue, and fails with your reason.`,
     fields: ({ ticket }) => ({ ticket }),
     options: ({ ticket }) => ["--ticket", ticket],
     result: ({ owner }) => owner && `${owner} was removed from the queue.`,
   },
+  promote: {
+    label: "Promote", permission: "promote", path: "promote",
+    effect: ({ owner }) => `This lets ${owner} through: the request moves to the front of the queue, and past a freeze. It still waits for the holders.`,
+    fields: ({ ticket }) => ({ ticket }),
+    options: ({ ticket }) => ["--ticket", ticket],
+    result: ({ promotion, is_held }) => promotion && `${promotion.owner} ${is_held ? "has the lock now" : "is next"}.`,
+  },
   hold: {
-    label: "Freeze", permission: "hold", path: "hold", command: "hold", time: "until",
-    effect: () => "You take the lock by hand, and keep it until this time or until you release it. Clients that already hold it or wait for it come first.",
-    fields: (_, time) => ({ duration: time }),
-    options: (_, time) => ["--for", time],
+    label: "Hold", permission: "hold", path: "hold", inputs: ["until"],
+    effect: () => "You take this one lock by hand, and keep it until this time or until you release it. Clients that already hold it or wait for it come first.",
+    fields: ({ time }) => ({ duration: time }),
+    options: ({ time }) => ["--for", time],
     result: ({ is_held, until }) => `${is_held ? "The lock is held" : "The request waits in the queue, and then holds the lock"} until ${clockTime(until)}.`,
   },
   extend: {
-    label: "Extend", permission: "hold", path: "extend-hold", command: "extend", time: "until",
-    effect: ({ owner }) => `The freeze of ${owner} gets a new end and a new reason.`,
-    fields: ({ ticket }, time) => ({ ticket, duration: time }),
-    options: ({ ticket }, time) => ["--ticket", ticket, "--for", time],
+    label: "Extend", permission: "hold", path: "extend-hold", inputs: ["until"],
+    effect: ({ owner }) => `The hold of ${owner} gets a new end and a new reason.`,
+    fields: ({ ticket, time }) => ({ ticket, duration: time }),
+    options: ({ ticket, time }) => ["--ticket", ticket, "--for", time],
     result: ({ until }) => until && `The new end is ${clockTime(until)}.`,
   },
   release: {
-    label: "Release", permission: "hold", path: "release-hold", command: "release",
-    effect: ({ owner }) => `This ends the freeze of ${owner}.`,
+    label: "Release", permission: "hold", path: "release-hold",
+    effect: ({ owner }) => `This ends the hold of ${owner}.`,
     fields: ({ ticket }) => ({ ticket }),
     options: ({ ticket }) => ["--ticket", ticket],
     result: ({ released }) => released && "The lock was released.",
   },
+  freeze: {
+    label: "Freeze", permission: "freeze", path: "freeze", inputs: ["until"], keyInput: "Keys that start with",
+    effect: ({ key, is_exact }) => `This stops the grants for ${scopeText(key, is_exact)}. Holders finish their work, and waiting clients keep their places and see your reason.`,
+    fields: subject => ({ ...scopeFields(subject), duration: subject.time }),
+    options: ({ time }) => ["--for", time],
+    operands: scopeOperands,
+    result: ({ freeze, scope }) => `Frozen until ${clockTime(freeze.until)}: ${scopeText(freeze.prefix, freeze.is_exact)}.${otherPartitions(scope)}`,
+  },
+  thaw: {
+    label: "Thaw", permission: "freeze", path: "thaw",
+    effect: ({ key, is_exact }) => `This ends the freeze of ${scopeText(key, is_exact)}. Waiting clients get their locks.`,
+    fields: scopeFields,
+    operands: scopeOperands,
+    result: ({ thawed, remaining, scope }) => thawed && `The freeze has ended.${remaining.length ? " Other freezes still apply to some of its keys." : ""}${otherPartitions(scope)}`,
+  },
+  "pool set": {
+    label: "Set pool", permission: "pool", path: "set-pool", inputs: ["members"], keyInput: "Key",
+    effect: () => "Each job gets one of these members. They replace those that the key has now, but holders keep theirs.",
+    fields: ({ members }) => isCapacity(members) ? { capacity: members.trim() } : { members: memberNames(members) },
+    options: ({ members }) => [isCapacity(members) ? `--capacity=${members.trim()}` : `--members=${memberNames(members)}`],
+    result: ({ pool }) => `The pool has ${pool.capacity} ${pool.capacity === 1 ? "member" : "members"}.`,
+  },
+  "pool remove": {
+    label: "Remove pool", permission: "pool", path: "remove-pool",
+    effect: () => "The key loses its members, so requests that state no capacity fail. This is only possible while nobody uses the pool.",
+    result: ({ removed }) => removed && "The pool was removed.",
+  },
+  "pool take-out": {
+    label: "Take out", permission: "pool", path: "set-member",
+    effect: ({ member }) => `No further job gets ${member}. Its present holder keeps it.`,
+    fields: ({ member }) => ({ member, is_out: true }),
+    operands: ({ key, member }) => ["--", key, member],
+    result: ({ member }) => member && `${member.name} was taken out.`,
+  },
+  "pool put-back": {
+    label: "Put back", permission: "pool", path: "set-member",
+    effect: ({ member }) => `Jobs can get ${member} again.`,
+    fields: ({ member }) => ({ member, is_out: false }),
+    operands: ({ key, member }) => ["--", key, member],
+    result: ({ member }) => member && `${member.name} was put back.`,
+  },
 };
-ACTIONS.unblock = {
-  ...ACTIONS.take,
-  label: "Unblock",
-  effect: () => "The next client gets the lock at once, although the last holder has asked for a delay.",
-  result: ({ owner }) => owner && "The lock is not blocked any more.",
-};
-
-/** The action of the open dialog, with its key and client. It does not change when the view does. */
-let pending;
-
-function actionButton(name, key, client) {
-  const action = ACTIONS[name], attributes = { "aria-label": client.owner && `${action.label}: ${visible(client.owner)}` };
-  return button(`${name} ${client.ticket}`, action.label, () => openAction({ action, key, client }), attributes);
-}
-
-/** Converts a time into the value of an input, which is in local time. */
-function inputTime(time) {
-  return new Date(time - 60000 * new Date(time).getTimezoneOffset()).toISOString().slice(0, 16);
-}
-
-function openAction(chosen) {
-  pending = chosen;
-  const { action, key, client } = chosen, earlier = action === ACTIONS.extend ? client.metadata : {};
-  $("action-title").textContent = `${action.label}: ${shownKey(key)}`;
-  $("action-effect").textContent = visible(action.effect(client));
-  $("confirm").textContent = action.label;
-  $("action-problem").textContent = "";
-  $("reason").value = earlier.reason ?? "";
-  $("within-field").hidden = action.time !== "within";
-  $("until-field").hidden = $("until").disabled = action.time !== "until";
-  const last = Date.now() + 30 * 86400e3, proposed = (earlier.until ? Date.parse(earlier.until) : Date.now()) + 3600e3;
-  Object.assign($("until"), { required: true, min: inputTime(Date.now() + 60e3), max: inputTime(last), value: inputTime(Math.min(last, proposed)) });
-  updateAction();
-  $("action").showModal();
-}
-
-function chosenTime() {
-  const length = pending.action.time === "until" ? Math.ceil((Date.parse($("until").value) - Date.now()) / 1000) : $("within").value;
-  return `${length || 0}s`;
-}
-
-/** Offers the action if the user may perform it, and otherwise shows the command for it. */
-function updateAction() {
-  if (!pending) return;
-  const { action, key, client } = pending, { identity, has_access_file, permissions } = state.viewer;
-  const isAllowed = permissions.includes(action.permission);
-  $("confirm").hidden = !isAllowed;
-  $("instead").hidden = isAllowed;
-  $("action-sign-in").hidden = isAllowed || !has_access_file;
-  const cause = !has_access_file ? "This page only reads, because the server has no access file."
-    : identity ? `${identity} does not have the permission "${action.permission}" for this key.`
-      : `Sign in with a token that has the permission "${action.permission}".`;
-  $("refusal").textContent = `${cause} On the machine of the server, its user can run:`;
-  const options = [action.command, ...action.options(client, chosenTime())].map(quoted).join(" ");
-  const command = `ticketlock ${options} --reason=${quoted($("reason").value || "REASON")} -- ${quoted(key)}`;
-  if ($("command").textContent !== command && !$("command").contains(getSelection().anchorNode)) $("command").textContent = command;
-}
-
-async function perform(event) {
-  event.preventDefault();
-  if ($("confirm").hidden || $("confirm").disabled) return;
-  const { action, key, client } = pending;
-  $("confirm").disabled = true;
-  try {
-    const response = await call(action.path, {}, { key, reason: $("reason").value, ...action.fields(client, chosenTime()) });
-    $("result").textContent = visible(action.result(response) || GONE);
-    $("action").close();
-  } catch (error) {
-    const isUnknown = !error.status || error.status >= 500;
-    $("action-problem").textContent = error.message + (isUnknown ? " It may have happened nevertheless, so look before you repeat it." : "");
-  }
-  $("confirm").disabled = false;
-  load();
-}
-
-function openSignIn() {
-  $("sign-in-problem").textContent = "";
-  $("sign-in").showModal();
-}
-
-async function signIn(event) {
-  event.preventDefault();
-  const token = $("token").value.trim();
-  try {
-    if (!/^[ -~]+$/.test(token)) throw new Error("This is not a token: it contains other characters than ASCII.");
-    await call("info", {}, undefined, token);
-  } catch (error) {
-    $("sign-in-problem").textContent = error.message;
-    return;
-  }
-  Object.assign(state, { token, signedOut: "" });
-  $("sign-in").close();
-  $("action-problem").textContent = "";
-  load();
-}
-
-function signOut(cause) {
-  Object.assign(state, { token: "", signedOut: cause, data: null, viewer: { identity: "", has_access_file: true, permissions: [] } });
-}
-
-$("action").addEventListener("submit", perform);
-$("action").addEventListener("input", () => {
-  if (getSelection().containsNode($("command"), true)) getSelection().empty();
-  updateAction();
-});
-$("action-sign-in").addEventListener("click", openSignIn);
-$("sign-in").addEventListener("submit", signIn);
-$("sign-in").addEventListener("close", () => { $("token").value = ""; });
-for (const close of document.querySelectorAll("[data-close]")) close.addEventListener("click", () => close.closest("dialog").close());

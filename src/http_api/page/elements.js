@@ -1,32 +1,36 @@
 // Builds elements and tables. Texts of clients only ever become text nodes.
 
-const $ = id => document.getElementById(id);
+import { request } from "./state.js";
+import { visible } from "./text.js";
+
+export const $ = id => document.getElementById(id);
 /** The function that each button of the view calls. */
-const clicks = new WeakMap();
+export const clicks = new WeakMap();
 /** The column and the direction that the user has chosen, by the title of the table. */
 const orders = new Map();
 /** The titles of the tables that show all their rows. */
 const expanded = new Set();
 
 /** Creates an element. Attributes and children that are false, null or undefined are left out. */
-function element(name, attributes, ...children) {
-  const created = document.createElement(name), isGiven = value => value != null && value !== false;
+export function element(name, attributes, ...children) {
+  const created = ["svg", "path"].includes(name) ? document.createElementNS("http://www.w3.org/2000/svg", name) : document.createElement(name);
+  const isGiven = value => value != null && value !== false;
   for (const [attribute, value] of Object.entries(attributes)) if (isGiven(value)) created.setAttribute(attribute, value);
-  created.append(...children.flat(2).filter(isGiven).map(child => typeof child === "string" ? visible(child) : child));
+  created.append(...children.flat(Infinity).filter(isGiven).map(child => typeof child === "string" ? visible(child) : child));
   return created;
 }
 
 /** Creates a button. It keeps the focus of the keyboard as long as the view has one with the same `id`. */
-function button(id, label, click, attributes = {}) {
+export function button(id, label, click, attributes = {}) {
   const created = element("button", { type: "button", "data-id": id, ...attributes }, label);
   clicks.set(created, click);
   return created;
 }
 
-const note = (text, kind = "") => element("span", { class: `note ${kind}` }, text);
+export const note = (text, kind = "") => element("span", { class: `note ${kind}` }, text);
 
 /** Changes the children of `shown` into `wanted`. Unchanged nodes stay, so selections and screen readers keep their places. */
-function patch(shown, wanted) {
+export function patch(shown, wanted) {
   wanted.forEach((next, index) => {
     const old = shown.childNodes[index];
     if (!old) return shown.append(next);
@@ -47,22 +51,22 @@ function sortedRows(title, columns, rows) {
   return value ? rows.toSorted((a, b) => compare(value(a), value(b)) * (direction === "ascending" ? 1 : -1)) : rows;
 }
 
-function tableHead(title, { title: column, value, isWide, isNarrow }, first) {
-  const order = orders.get(title), current = order?.column === column && order.direction;
-  const sort = () => {
+function tableHead(title, { title: column, value, sort, direction, isWide, isNarrow }, first) {
+  const order = orders.get(title), current = direction ?? (order?.column === column && order.direction);
+  const sortHere = () => {
     const isDescending = current ? current === "ascending" : typeof value(first) === "number";
     orders.set(title, { column, direction: isDescending ? "descending" : "ascending" });
-    render();
+    request("render");
   };
   const attributes = { scope: "col", role: "columnheader", class: isWide ? "wide" : isNarrow && "narrow", "aria-sort": current };
-  return element("th", attributes, value ? button(`${title} ${column}`, column, sort) : column);
+  return element("th", attributes, sort || value ? button(`${title} ${column}`, column, sort || sortHere) : column);
 }
 
 /**
- * Returns a section with a table, or nothing if there are no rows. A column has a `title`, a `value` by which it is sorted, and a `cell`
- * if that differs from the value. The roles are explicit, because the layout for phones would remove them.
+ * Returns a section with a table, or nothing if there are no rows. A column has a `title` and a `cell`. The page sorts by its `value`, or
+ * the server does if it has `sort` and `direction`. The roles are explicit, because the layout for phones would remove them.
  */
-function table(title, columns, rows, { rowsShown = Infinity, kind, footer } = {}) {
+export function table(title, columns, rows, { rowsShown = Infinity, hasTitle = true, footer } = {}) {
   if (!rows.length) return null;
   const cells = row => columns.map(({ title, value, cell = value }) => {
     const content = element("div", {}, cell(row));
@@ -71,20 +75,13 @@ function table(title, columns, rows, { rowsShown = Infinity, kind, footer } = {}
   const shown = sortedRows(title, columns, rows).slice(0, expanded.has(title) ? Infinity : rowsShown);
   const toggle = () => {
     if (!expanded.delete(title)) expanded.add(title);
-    render();
+    request("render");
   };
   const more = rows.length > rowsShown && button(`${title} more`, expanded.has(title) ? "Show fewer" : `Show all ${rows.length}`, toggle);
-  return element("section", { "data-id": title, "aria-label": title },
-    element("h2", { class: kind }, title),
+  return element("section", { "data-id": title },
+    hasTitle && element("h2", {}, title),
     element("table", { role: "table", "aria-label": title },
       element("thead", { role: "rowgroup" }, element("tr", { role: "row" }, columns.map(column => tableHead(title, column, rows[0])))),
       element("tbody", { role: "rowgroup" }, shown.map(row => element("tr", { role: "row" }, cells(row))))),
     (more || footer) && element("p", { class: "buttons muted" }, more, footer));
-}
-
-const startTime = duration => clockTime(state.loadedAt - 1000 * seconds(duration));
-
-/** Returns the length of a hold or wait that has not ended, and its start. */
-function timeSince(duration) {
-  return [age(seconds(duration)), note(`since ${startTime(duration)}`)];
 }

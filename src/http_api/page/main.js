@@ -1,112 +1,122 @@
 // Loads the data of the view that the address names, and repeats that while the page is visible.
 
+import { call } from "./api.js";
+import { updateAction } from "./dialog.js";
+import { $, clicks, patch } from "./elements.js";
+import { renderHeader } from "./header.js";
+import { keepToken, restoreToken, signOut } from "./session.js";
+import { currentPlace, link, may, prefixesOf, rootOf, state } from "./state.js";
+import { clockTime } from "./text.js";
+import { freezesView } from "./views/freezes.js";
+import { jobsView } from "./views/jobs.js";
+import { keyView } from "./views/key.js";
+import { locksView } from "./views/locks.js";
+import { overviewView } from "./views/overview.js";
+import { poolsView } from "./views/pools.js";
+
 const REFRESH_MS = 2000;
-const TIMEOUT_MS = 5000;
-// A proxy can serve this page below a prefix, with or without a slash at its end.
-const base = location.origin + location.pathname.replace(/\/+$/, "");
+const REFRESH_MS_MAX = 10000;
+/** The pause is this many times as long as the request, so that a page needs little of the time of a large server. */
+const PAUSE_FACTOR = 100;
+const TYPING_MS = 250;
 
-const state = {
-  /** It is never stored, because other applications below the same host name could read it. */
-  token: "",
-  /** The reason why the page has dropped the token. */
-  signedOut: "",
-  viewer: { identity: "", has_access_file: false, permissions: [] },
-  /** The latest response, the place that it belongs to, and the time at which it arrived. */
-  data: null, place: {}, loadedAt: 0,
-  problem: "",
-  isPaused: false,
-  /** The number of the latest request. Responses to earlier ones are ignored. */
-  requests: 0,
-  timer: 0,
-};
+const VIEWS = new Map([["locks", locksView], ["jobs", jobsView], ["pools", poolsView], ["freezes", freezesView]]);
+const viewOf = place => place.key ? keyView : VIEWS.get(place.view) ?? overviewView;
 
-const link = place => "#" + new URLSearchParams(Object.entries(place).filter(([, value]) => value));
-const currentPlace = () => ({ key: "", prefix: "", page: "", ...Object.fromEntries(new URLSearchParams(location.hash.slice(1))) });
+/** The number of the latest request. Responses to earlier ones are ignored. */
+let requests = 0;
+let timer = 0;
 
-/** Calls the API. An error has a message for people, and a `status` if the server itself has answered. */
-async function call(path, query, body, token = state.token) {
-  const headers = token ? { authorization: `Bearer ${token}` } : {};
-  const request = { headers, method: body ? "POST" : "GET", body: JSON.stringify(body), cache: "no-store", signal: AbortSignal.timeout(TIMEOUT_MS) };
-  const response = await fetch(`${base}/v1/${path}?${new URLSearchParams(query)}`, request).catch(() => null);
-  if (!response) throw new Error("The server does not answer.");
-  const answer = await response.json().catch(() => null);
-  if (response.ok && answer) return answer;
-  if (!answer?.detail) throw new Error(`A proxy has answered instead of the server: HTTP ${response.status}.`);
-  throw Object.assign(new Error(`The server says: ${visible(answer.detail)}.`), { status: response.status });
+/** Returns the place of the address. If the user may not see all of its keys, it is first changed to some that the user may see. */
+function allowedPlace() {
+  const place = currentPlace();
+  if (place.key || may("inspect", place.prefix) || !prefixesOf("inspect").length) return place;
+  history.replaceState(history.state, "", link({ ...place, prefix: rootOf(place.prefix) }));
+  return currentPlace();
 }
 
 async function load() {
-  clearTimeout(state.timer);
-  const place = currentPlace(), request = ++state.requests;
-  const reading = place.key ? call("report", { key: place.key }) : call("overview", { prefix: place.prefix, page_token: place.page });
-  const { data, error } = await reading.then(data => ({ data }), error => ({ error }));
-  if (request !== state.requests) return;
-  if (data) {
-    Object.assign(state, { data, place, viewer: data.viewer, loadedAt: Date.now(), problem: "" });
-  } else if (error.status === 401 && state.token) {
-    signOut("Your token has expired or was removed. Sign in again.");
-    return load();
-  } else {
+  clearTimeout(timer);
+  const number = ++requests;
+  let pause = REFRESH_MS;
+  try {
+    const server = await call("server", {});
+    if (number !== requests) return;
+    state.server = server;
+    const place = allowedPlace(), start = performance.now(), data = await viewOf(place).load(place);
+    if (number !== requests) return;
+    if (viewOf(place) === locksView) pause = Math.min(REFRESH_MS_MAX, Math.max(pause, PAUSE_FACTOR * (performance.now() - start)));
+    Object.assign(state, { data, place, loadedAt: Date.now(), problem: "" });
+  } catch (error) {
+    if (number !== requests) return;
+    if (error.status === 401 && state.token) return signOut("Your token has expired or was removed. Sign in again.");
     const isDenied = [401, 403].includes(error.status);
-    if (isDenied) state.viewer = { identity: state.token ? state.viewer.identity : "", has_access_file: true, permissions: [] };
     // After 421, the keys belong to another partition, in which they can be held.
-    if (isDenied || error.status === 421 || link(place) !== link(state.place)) state.data = null;
+    if (isDenied || error.status === 421 || link(currentPlace()) !== link(state.place)) state.data = null;
     const kept = state.data ? ` This is the state of ${clockTime(state.loadedAt)}. The page keeps trying.` : "";
     state.problem = isDenied && !state.token ? "Sign in to see these locks." : error.message + kept;
   }
   render();
-  state.timer = setTimeout(() => state.isPaused || document.hidden || load(), REFRESH_MS);
+  timer = setTimeout(() => state.isPaused || document.hidden || load(), pause);
 }
 
 function render() {
-  const { data, place, viewer } = state, view = $("view");
+  const { data, place } = state, view = $("view");
   const focused = view.contains(document.activeElement) && document.activeElement.dataset.id;
-  patch(view, data ? (place.key ? report(data) : overview(data, place)).filter(Boolean) : []);
-  if (focused && !view.contains(document.activeElement)) {
+  patch(view, data ? viewOf(place).render(data, place).flat().filter(Boolean) : []);
+  if (focused && document.activeElement.dataset.id !== focused) {
     ([...view.querySelectorAll("a, button")].find(it => it.dataset.id === focused) ?? view).focus({ preventScroll: true });
   }
   view.classList.toggle("stale", Boolean(state.problem) || state.isPaused);
   // Screen readers repeat an alert whenever it is set.
   const problem = state.signedOut || state.problem;
   if ($("problem").textContent !== problem) $("problem").textContent = problem;
-  $("account").hidden = !viewer.has_access_file;
-  $("account").textContent = state.token ? `Sign out (${viewer.identity})` : "Sign in";
-  document.title = data && place.key ? `${shownKey(place.key)} – Ticketlock` : "Ticketlock";
+  renderHeader();
   updateAction();
 }
 
-async function navigate() {
-  const { key, prefix } = currentPlace();
-  // A client that may only see some keys needs its prefix to return to the overview.
-  if (!key) $("prefix").value = prefix;
-  if (!state.place.key || !key) $("home").href = link({ prefix: key && state.place.prefix });
+function navigate() {
+  keepToken();
+  if (document.activeElement !== $("query")) $("query").value = currentPlace().search;
   $("result").textContent = "";
   $("action").close();
-  await load();
+  return load();
 }
 
-$("view").addEventListener("click", event => clicks.get(event.target.closest("button"))?.());
-$("prefix").addEventListener("input", () => {
-  history[currentPlace().key ? "pushState" : "replaceState"](null, "", link({ prefix: $("prefix").value }));
+/** Each search is one entry of the history, however many letters it has. */
+function search() {
+  const place = currentPlace(), wanted = { view: "locks", prefix: rootOf(place.key || place.prefix), search: $("query").value };
+  history[place.search ? "replaceState" : "pushState"](null, "", link(wanted));
   navigate();
+}
+
+let typing = 0;
+$("query").addEventListener("input", () => {
+  clearTimeout(typing);
+  typing = setTimeout(search, TYPING_MS);
 });
 $("search").addEventListener("submit", event => {
   event.preventDefault();
-  location.hash = link({ key: $("prefix").value });
+  clearTimeout(typing);
+  search();
 });
+$("view").addEventListener("click", event => clicks.get(event.target.closest("button"))?.());
 $("pause").addEventListener("click", () => {
   $("pause").setAttribute("aria-pressed", state.isPaused = !state.isPaused);
   load();
 });
-$("account").addEventListener("click", () => {
-  if (!state.token) return openSignIn();
-  signOut("");
-  load();
-});
 addEventListener("hashchange", async () => {
+  clearTimeout(typing);
+  const before = state.place;
   await navigate();
-  $("view").focus({ preventScroll: true });
+  // A column that was clicked keeps the focus.
+  if (["view", "key", "prefix", "client", "offset"].every(name => before[name] === state.place[name])) return;
+  if (document.activeElement !== $("query")) $("view").focus({ preventScroll: true });
   scrollTo(0, 0);
 });
+addEventListener("ticketlock-load", load);
+addEventListener("ticketlock-render", render);
 document.addEventListener("visibilitychange", () => document.hidden || state.isPaused || load());
+for (const close of document.querySelectorAll("[data-close]")) close.addEventListener("click", () => close.closest("dialog").close());
+restoreToken();
 navigate();

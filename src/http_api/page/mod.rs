@@ -1,7 +1,7 @@
 //! The web page. Its files are joined into one document, so that it works below every path prefix.
 //!
-//! `text.js` formats values, `elements.js` builds and updates elements, `overview.js` and `report.js` are the two views, `actions.js`
-//! has the dialogs, and `main.js` loads the data.
+//! Each script is a module with one job, which its first line names. They are joined without their imports, so no two of them may declare
+//! the same name, and each has to come after those that it imports.
 
 use std::sync::LazyLock;
 
@@ -13,17 +13,30 @@ use ring::digest::{SHA256, digest};
 const STYLE: &str = include_str!("style.css");
 const SCRIPT: &str = concat!(
     include_str!("text.js"),
+    include_str!("state.js"),
+    include_str!("api.js"),
     include_str!("elements.js"),
-    include_str!("overview.js"),
-    include_str!("report.js"),
+    include_str!("session.js"),
+    include_str!("header.js"),
     include_str!("actions.js"),
+    include_str!("dialog.js"),
+    include_str!("views/parts.js"),
+    include_str!("views/graphs.js"),
+    include_str!("views/overview.js"),
+    include_str!("views/locks.js"),
+    include_str!("views/jobs.js"),
+    include_str!("views/pools.js"),
+    include_str!("views/freezes.js"),
+    include_str!("views/chain.js"),
+    include_str!("views/key.js"),
     include_str!("main.js"),
 );
 
 /// The document, and the policy that only allows its own script and style.
 static PAGE: LazyLock<(String, String)> = LazyLock::new(|| {
     // Browsers convert line ends before they compute the hash.
-    let [style, script] = [STYLE, SCRIPT].map(|text| text.replace("\r\n", "\n"));
+    let style = STYLE.replace("\r\n", "\n");
+    let script = Vec::from_iter(SCRIPT.lines().filter(|line| !line.starts_with("import "))).join("\n");
     let hash = |text: &str| BASE64_STANDARD.encode(digest(&SHA256, text.as_bytes()));
     let policy = format!(
         "default-src 'none'; style-src 'sha256-{}'; script-src 'sha256-{}'; connect-src 'self'; img-src data:; base-uri 'none'; \

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use ticketlock_core::output::KeyView;
 
 use super::reads::Reads;
+use super::state::Rules;
 use super::{Shard, Shards};
 use crate::service::context::error::ServiceError;
 
@@ -98,6 +99,29 @@ pub(in crate::service) async fn most_contended(
     reads.confirm().await?;
     let sorted = longest.into_sorted_vec().into_iter();
     Ok(sorted.map(|Reverse((_, Reverse(key)))| key).collect())
+}
+
+/// Calls `read` for each shard with the steps 0, 1 and so on, and lets other clients use the shard in between. It returns how many keys and
+/// tickets it has compared, and whether it needs a further step.
+pub(in crate::service) async fn scan(
+    shards: &Shards,
+    mut read: impl FnMut(&Rules, usize) -> (usize, bool),
+) -> Result<(), ServiceError> {
+    let (context, mut reads) = (&shards.context, Reads::default());
+    for shard in shards.iter() {
+        for step in 0.. {
+            let (compared, has_more) = reads.read(shard, |rules, _| read(rules, step)).await?;
+            context
+                .clock
+                .sleep_until(context.next_read(compared / KEYS_PER_READ))
+                .await;
+            tokio::task::yield_now().await;
+            if !has_more {
+                break;
+            }
+        }
+    }
+    reads.confirm().await
 }
 
 /// Returns the number of keys, holders and waiters.

@@ -52,7 +52,7 @@ pub use event_queue::{CallReply, HeartbeatResult, SessionItem};
 pub(super) use event_queue::{EventQueue, ItemDetails, PendingHeartbeat};
 pub use explain::Explanation;
 pub(in crate::service) use explain::explain;
-pub(super) use list::{ListQuery, count_of, list, most_contended};
+pub(super) use list::{ListQuery, count_of, list, most_contended, scan};
 pub(super) use state::Shard;
 pub(super) use subscriber::is_last;
 pub(super) use watcher::{SNAPSHOT_PAGE_KEYS, Watcher, WatcherPoll};

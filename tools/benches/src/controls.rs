@@ -26,7 +26,13 @@ struct Others<'a> {
 
 pub async fn measure(program: &Path, results: &mut Results) -> anyhow::Result<()> {
     let (server, endpoint) = start(program, "memory:", &[]).await?;
-    let (others, operator) = (Others { program, endpoint: &endpoint }, connect(&endpoint, 0).await?);
+    let (others, operator) = (
+        Others {
+            program,
+            endpoint: &endpoint,
+        },
+        connect(&endpoint, 0).await?,
+    );
     let scope = FreezeScope::Prefix("frozen/".to_owned());
     operator.freeze(&scope, HOUR, "the first", "bench").await?;
     let mut waiters = Waiters::new();
@@ -47,7 +53,9 @@ pub async fn measure(program: &Path, results: &mut Results) -> anyhow::Result<()
         let names = PoolSize::Members((0..size).map(|number| format!("device-{number}")).collect());
         anyhow::Ok(operator.set_pool(key, names, "", "bench").await?)
     };
-    others.during("new pool of 10,000", results, set_pool("new", MEMBERS)).await?;
+    others
+        .during("new pool of 10,000", results, set_pool("new", MEMBERS))
+        .await?;
     set_pool("growing", 1).await?;
     let (_first, mut waiters) = (operator.lock("growing").member().await?, Waiters::new());
     let keys = (1..MEMBERS).map(|_| "growing".to_owned());
@@ -90,7 +98,9 @@ async fn enqueue(client: &Client, keys: impl Iterator<Item = String>, is_pool: b
     for key in keys {
         let (client, sender) = (client.clone(), std::sync::Mutex::new(Some(sender.clone())));
         waiters.spawn(async move {
-            let request = client.lock(key).on_queued(move |_| drop(sender.lock().map(|mut it| it.take())));
+            let request = client
+                .lock(key)
+                .on_queued(move |_| drop(sender.lock().map(|mut it| it.take())));
             if is_pool { request.member().await } else { request.await }
         });
     }

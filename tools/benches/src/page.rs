@@ -16,12 +16,20 @@ use crate::ticketlock::{get_number, run_bench};
 const PAGES: u32 = 10;
 /// The web page waits for this time between two requests.
 const REFRESH: Duration = Duration::from_secs(2);
+/// In the list of locks, it waits 100 times as long as the request has taken, up to this time.
+const REFRESH_MAX: Duration = Duration::from_secs(10);
 /// The name of each view, and its request.
-const VIEWS: [(&str, &str); 4] = [
-    ("all keys", "overview"),
-    ("a prefix of all keys", "overview?prefix=held/"),
-    ("a prefix of 1 %", "overview?prefix=held/500000/"),
+const VIEWS: [(&str, &str); 10] = [
+    ("overview", "overview"),
+    ("folders", "browse?prefix=held/"),
+    ("overview of all keys with a prefix", "overview?prefix=held/"),
+    ("sorted by time", "browse?order=KEY_ORDER_HELD"),
     ("a key", "report?key=held/500000/7/7"),
+    ("search", "browse?search=/7777/"),
+    ("why a key waits", "why?key=held/500000/7/7"),
+    ("a folder of 1 %", "browse?prefix=held/500000/"),
+    ("jobs", "jobs"),
+    ("pools", "pools"),
 ];
 
 /// The server must have the locks of [`measure_keys`](crate::scaling::measure_keys).
@@ -35,8 +43,14 @@ pub async fn measure(program: &Path, endpoint: &str, seconds: &str, results: &mu
                 let (address, sender) = (address.to_owned(), sender.clone());
                 pages.spawn(async move {
                     sleep(REFRESH * page / PAGES).await;
-                    while sender.send((name, load(&address, path).await)).is_ok() {
-                        sleep(REFRESH).await;
+                    loop {
+                        let time = load(&address, path).await;
+                        let slow = time.as_ref().ok().filter(|_| path.starts_with("browse"));
+                        let pause = slow.map_or(REFRESH, |it| (*it * 100).clamp(REFRESH, REFRESH_MAX));
+                        if sender.send((name, time)).is_err() {
+                            break;
+                        }
+                        sleep(pause).await;
                     }
                 });
             }
@@ -48,8 +62,8 @@ pub async fn measure(program: &Path, endpoint: &str, seconds: &str, results: &mu
             }
         }
     }
-    let slowest = |prefix| {
-        let of_view = times.iter().filter(|(name, _)| name.starts_with(prefix));
+    let slowest = |wanted: &str| {
+        let of_view = times.iter().filter(|(name, _)| wanted.is_empty() || *name == wanted);
         of_view.map(|(_, time)| time.as_secs_f64() * 1e3).fold(0.0, f64::max)
     };
     for (name, _) in VIEWS {
@@ -66,6 +80,7 @@ async fn load(address: &str, path: &str) -> anyhow::Result<Duration> {
     let request = format!("GET /v1/{path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await?;
     stream.read_to_string(&mut response).await?;
-    anyhow::ensure!(response.contains("\"key\":\"held/"), "/v1/{path}: {response}");
+    let is_complete = response.contains("\"held/") || response.contains("\"total\":0");
+    anyhow::ensure!(is_complete, "/v1/{path}: {response}");
     Ok(start.elapsed())
 }

@@ -130,6 +130,7 @@ mod queue;
 mod recover;
 mod release;
 mod run_memory;
+pub mod scan;
 mod state;
 mod survey;
 #[cfg(test)]

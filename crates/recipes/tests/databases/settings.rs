@@ -21,6 +21,8 @@ fn config(server: &Database) -> LockerConfig {
 async fn connect(config: &LockerConfig) -> (Arc<dyn Locker>, String) {
     let log = tempfile::NamedTempFile::new().expect("a file");
     let subscriber = tracing_subscriber::fmt().with_writer(log.reopen().expect("a file"));
+    // With a single subscriber, tracing lets the thread that first reaches a message decide whether all threads log it.
+    let _second = tracing::Dispatch::new(tracing::subscriber::NoSubscriber::new());
     let locker = config
         .clone()
         .build(&Stores::default())

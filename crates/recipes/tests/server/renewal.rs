@@ -142,6 +142,8 @@ async fn a_grant_is_logged_with_the_namespace_and_span_of_the_caller() {
     let locker = config.build_on(server_store(client)).expect("a locker");
     let lines = LogBuffer::default();
     let subscriber = tracing_subscriber::fmt().json().with_writer(lines.clone()).finish();
+    // With a single subscriber, tracing lets the thread that first reaches a message decide whether all threads log it.
+    let _second = tracing::Dispatch::new(tracing::subscriber::NoSubscriber::new());
     let _subscriber = tracing::subscriber::set_default(subscriber);
     let span = tracing::info_span!("checkout");
     {

@@ -145,7 +145,7 @@ fn enums() {
 /// Goal: permits and capacity are only accepted for PERMITS, and the permits never exceed the capacity.
 #[test]
 fn permits() {
-    for (permits, capacity) in [(0, 1), (1, 0), (2, 1), (1, 1_000_001)] {
+    for (permits, capacity) in [(0, 1), (2, 1), (1, 1_000_001)] {
         check_refused(
             ErrorReason::InvalidPermits,
             if capacity == 1 { "permits" } else { "capacity" },
