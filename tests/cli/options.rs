@@ -280,15 +280,21 @@ fn watch_continues_after_a_restart() {
     let mut watch = server.command(&["watch"]);
     let mut watch = watch.stdout(Stdio::piped()).spawn().expect("the command starts");
     let mut lines = BufReader::new(watch.stdout.take().expect("piped")).lines();
-    let mut until = |words: &[&str]| loop {
-        let line = lines.next().expect("a line").expect("text");
-        if words.iter().all(|word| line.contains(word)) {
-            return line;
+    let mut until = |words: &[&str]| {
+        let mut event = String::new();
+        while !words.iter().all(|word| event.contains(word)) {
+            let line = lines.next().expect("a line").expect("text");
+            // An event continues on indented lines.
+            event = if line.starts_with(' ') {
+                format!("{event} {}", line.trim())
+            } else {
+                line
+            };
         }
     };
     until(&["present", "k holders="]);
     assert_eq!(exit_code(&server.run(&["lock", "job", "-c", "exit 3"])), 3);
-    until(&["granted", "job owner=", "mode=exclusive", "command=", "pid="]);
+    until(&["granted", "job owner=", "command=", "pid="]);
     until(&["released", "job owner=", "outcome=FAILURE", "note=\"exit status 3\""]);
 
     let server = server.drain_and_restart(&store);

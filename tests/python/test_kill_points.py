@@ -153,7 +153,7 @@ class KillPointsTest(unittest.TestCase):
         """Waits until the clients use the server."""
         with Child(binary("TICKETLOCK_BIN"), "watch", "--endpoint", f"http://{server.grpc}") as watch:
             for _ in range(CHANGES_BEFORE_SHUTDOWN):
-                watch.expect("")
+                watch.expect(r"^\S")
 
     def inspect(self, store):
         command = [binary("TICKETLOCK_BIN"), "inspect", store, "-o", "json"]

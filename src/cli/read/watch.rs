@@ -91,8 +91,8 @@ fn text_line(event: &WatchEvent) -> Option<String> {
 }
 
 fn snapshot_fields(info: &LockInfo) -> Vec<String> {
-    let holders = info.holders.iter().map(|it| pair("holder", &it.owner));
-    holders.chain([format!("waiting={}", info.waiters_total)]).collect()
+    let owners = Vec::from_iter(info.holders.iter().map(|it| it.owner.as_str())).join(",");
+    vec![pair("holders", &owners), format!("waiting={}", info.waiters_total)]
 }
 
 fn change_fields(event: &LockEvent) -> Vec<String> {
