@@ -1,6 +1,7 @@
 //! Follows the assignment of keys to partitions, and hands over the prefixes that an operator moves to another one. Copies the runs of
 //! the prefixes that it receives.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -85,10 +86,11 @@ impl Service {
             return Ok(());
         };
         let mut next = known.assignment.clone();
-        let ending = Vec::from_iter(
-            next.run_transfers
-                .extract_if(.., |it| it.to == own && it.from == first.from),
-        );
+        let ending: BTreeSet<_>;
+        (ending, next.run_transfers) = next
+            .run_transfers
+            .into_iter()
+            .partition(|it| it.to == own && it.from == first.from);
         let extras = partition.extras_of(&first.from).await?.into_iter();
         let mut runs = Vec::from_iter(extras.filter_map(|it| match it {
             Extra::PutRun(run) => Some(run),

@@ -1,4 +1,4 @@
-"""The pipelines of docs/deployments.md deploy in order, and release their lock after a failure. Their steps run as a CI system runs them."""
+"""The pipelines of docs/deployments.md deploy in order, and release their lock after a failure. Their steps run as in a CI system."""
 
 from collections.abc import Iterator
 from typing import Any

@@ -64,7 +64,7 @@ class PoolsPageTest(ManualTest):
         earlier = self.start("ticketlock lock deploy/web -- ./deploy.sh")
         earlier.expect(r"frozen by .* until .*release 4\.2")
         hotfix = self.start_waiting(HOTFIX)
-        ticket = self.output_of("""ticketlock show deploy/web | awk '$3 == "hotfix" { print $5 }'""")
+        ticket = self.output_of("ticketlock show deploy/web | grep -A1 ' hotfix ' | grep -om1 'ticket=[0-9]*' | cut -d= -f2")
         self.output_of(PROMOTE, TICKET=ticket)
         earlier.expect("promoted hotfix: login is broken")
         self.assertRegex(self.output_of("ticketlock show deploy/web"), r"(?m)^holds +other ")

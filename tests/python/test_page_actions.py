@@ -147,7 +147,8 @@ class ActionsTest(PageTest):
                     expect(self.page.locator("#confirm")).to_be_hidden()
                     # The server must refuse it, too.
                     self.page.locator("#confirm").evaluate("button => { button.hidden = false; button.click(); }")
-                    expect(self.page.locator("#action-problem")).to_contain_text(re.compile(f"(may not|permission) (change the )?{permission}"))
+                    refusal = re.compile(f"(may not|permission) (change the )?{permission}")
+                    expect(self.page.locator("#action-problem")).to_contain_text(refusal)
                     self.page.keyboard.press("Escape")
             if identity != "anonymous":
                 self.page.locator("#account").click()
@@ -166,7 +167,8 @@ class ActionsTest(PageTest):
         self.page.reload()
         expect(self.page.locator("#account")).to_have_text("Sign out (shop)")
         self.act("Freeze", "the sale", "all keys that start with shop/")
-        self.assertNotIn("shop-token", self.page.url + self.page.content() + self.page.evaluate("JSON.stringify([sessionStorage, history.state])"))
+        stored = self.page.evaluate("JSON.stringify([sessionStorage, history.state])")
+        self.assertNotIn("shop-token", self.page.url + self.page.content() + stored)
         self.assertEqual(self.page.evaluate("[document.cookie, localStorage.length]"), ["", 0])
         # Signing out also applies to the earlier entries of the history.
         self.page.locator("#account").click()

@@ -33,11 +33,13 @@ pub enum LockItem {
     },
 }
 
+type UnreadItem = (Result<LockItem, ServiceError>, Option<Box<EffectDetails>>);
+
 /// The events of one lock. The stream ends after the last event or an error. If it is dropped before, the ticket is detached.
 #[must_use = "the ticket is detached if the stream is dropped"]
 pub struct LockStream {
     session: Session,
-    unread: VecDeque<(Result<LockItem, ServiceError>, Option<Box<EffectDetails>>)>,
+    unread: VecDeque<UnreadItem>,
     /// Those of the item that was returned last.
     details: Option<Box<EffectDetails>>,
     /// Reused to avoid an allocation per event.

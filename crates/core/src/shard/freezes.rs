@@ -58,8 +58,9 @@ impl Shard {
     }
 
     fn remove_freezes(&mut self, step: &mut Step, mut is_over: impl FnMut(&ActiveFreeze) -> bool) -> Vec<Scope> {
-        let removed = self.freezes.all.extract_if(.., |_, it| is_over(&it.1));
-        let (scopes, deleted): (Vec<_>, Vec<_>) = removed.map(|(scope, it)| (scope, Extra::Delete(it.0))).unzip();
+        let over = self.freezes.all.iter().filter(|(_, it)| is_over(&it.1));
+        let (scopes, deleted): (Vec<_>, Vec<_>) = over.map(|(scope, it)| (scope.clone(), Extra::Delete(it.0))).unzip();
+        scopes.iter().for_each(|scope| drop(self.freezes.all.remove(scope)));
         self.write_records_of_extras(deleted, step);
         scopes
     }

@@ -95,11 +95,11 @@ impl Shard {
     fn replace_pool(&mut self, key: &Arc<str>, pool: Option<Arc<Pool>>, step: &mut Step) {
         let (mut releases, mut extras) = (BTreeMap::new(), Vec::new());
         if let Some(earlier) = self.pools.remove(key) {
-            releases = earlier.releases;
             let name_at = |pool: &Pool, slot| pool.member_at(slot).map(|it| Arc::clone(&it.name));
             let is_gone = |slot| pool.as_ref().and_then(|it| name_at(it, slot)) != name_at(&earlier.pool, slot);
-            let gone = releases.extract_if(.., |slot, _| is_gone(*slot)).map(|it| it.1);
-            extras.extend(gone.chain([earlier.number]).map(Extra::Delete));
+            let gone: BTreeMap<_, _>;
+            (gone, releases) = earlier.releases.into_iter().partition(|it| is_gone(it.0));
+            extras.extend(gone.into_values().chain([earlier.number]).map(Extra::Delete));
         }
         if let Some(pool) = pool {
             let number = self.next_number(step);
