@@ -6,8 +6,8 @@ use crate::cli::output::wrapped;
 
 const EXAMPLE: &str = "\
 Example:
-  ticketlock serve &                     # start a server
-  ticketlock lock deploy -- ./deploy.sh  # wait for the lock, run the script, and release the lock";
+  $ ticketlock serve &                     # start a server
+  $ ticketlock lock deploy -- ./deploy.sh  # wait for the lock, run the script, release the lock";
 
 /// Subcommands that are in none of these groups come last.
 const GROUPS: [(&str, &str); 4] = [
