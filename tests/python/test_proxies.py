@@ -201,9 +201,9 @@ class ProxiesTest(unittest.TestCase):
                 browser = ["chromium", "--headless", "--disable-gpu", "--no-proxy-server", f"--user-data-dir={profile}"]
                 browser += [f"--host-resolver-rules=MAP tools.test {site.host}, MAP * ~NOTFOUND", "--virtual-time-budget=2000"]
                 browser += ["--no-sandbox"] if os.geteuid() == 0 else []
-                browser += ["--dump-dom", f"http://{host}/locks"]
+                browser += ["--dump-dom", f"http://{host}/locks#view=locks&client=ann"]
                 page = subprocess.run(browser, capture_output=True, text=True, timeout=BOUND_SECONDS, check=True)
-                self.assertIn("ann (./deploy.sh)", page.stdout)
+                self.assertIn(">./deploy.sh<", page.stdout)
                 # HAProxy also forwards paths without the prefix, so the page would work with absolute URLs.
                 if proxy is HaProxy:
-                    self.assertIn((200, "/locks/v1/overview"), site.proxy.ended_requests(HTTP))
+                    self.assertIn((200, "/locks/v1/browse"), site.proxy.ended_requests(HTTP))
