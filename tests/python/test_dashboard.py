@@ -19,7 +19,7 @@ SCRAPES_MIN = 12
 BOUND_SECONDS = 90.0
 # Panels that show zero for a healthy server.
 ZERO_PANELS = {"Connections refused", "Store failures", "Broken invariants", "Log lines dropped", "Take-overs", "Repeated writes"}
-ZERO_PANELS |= {"Prefixes being moved"}
+ZERO_PANELS |= {"Prefixes being moved", "Forgotten job keys"}
 
 CONFIG = """
 global: {{scrape_interval: 1s, evaluation_interval: 1s}}

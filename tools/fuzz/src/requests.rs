@@ -9,6 +9,7 @@ use ticketlock::grpc::requests::{self, ValidatedRenewal};
 use ticketlock::limits::Limits;
 use ticketlock::status::Failure;
 use ticketlock_core::command::{Command, LockRequest, Renew, Unlock};
+use ticketlock_core::control::POOL_CAPACITY;
 use ticketlock_core::record::Records;
 use ticketlock_core::types::{Mode, OnDisconnect, Stream, StreamId, StreamKind, Time, Token};
 use ticketlock_core::{Config, Shard};
@@ -219,7 +220,8 @@ impl RequestHandler {
         self.check_name("key", &spec.key, limits.key_bytes_max);
         self.check_name("owner", &spec.owner, limits.owner_bytes_max);
         if let Mode::Permits { permits, capacity } = spec.mode {
-            let is_valid = (1..=capacity).contains(&permits) && capacity <= limits.permits_max;
+            let highest = if capacity == POOL_CAPACITY { permits } else { capacity };
+            let is_valid = (1..=capacity).contains(&permits) && highest <= limits.permits_max;
             assert!(is_valid, "{permits} of {capacity}");
         }
         let lease = limits.ttl_min..=limits.ttl_max;
