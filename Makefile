@@ -12,7 +12,7 @@
 # fix:      formats the code, and applies automatic fixes.
 # generate: generates the code of the .proto files and the OpenAPI description, and copies files into the packages that need them.
 # package:  builds and tests two Debian packages, a wheel and an archive with the program.
-# bench:    runs the benchmarks of the locking rules, and compares the server with Redis, MariaDB, PostgreSQL, etcd and a plain gRPC service.
+# bench:    runs the benchmarks of the locking rules, and compares the server with Redis, Valkey, databases and a plain gRPC service.
 # bench-clients: compares the client libraries with Redis locks, and puts them under load. ARGUMENTS=--help lists the options.
 # sim:      runs the simulation with SEEDS=A..B, or with a single seed.
 # soak:     runs a server under mixed load for an hour, and then 10,000 locks of one client for ten minutes.
@@ -137,7 +137,8 @@ bench:
 
 bench-clients:
 	scripts/prepare.sh test
-	cargo build --release --locked --bin ticketlock
+	scripts/prepare.sh bench
+	cargo build --profile dist --locked --features jemalloc --bin ticketlock
 	npm run build --prefix tools/benches/clients/typescript --silent
 	tools/benches/clients/go/build.sh $(TARGET)/benches/go
 	tools/benches/clients/java/build.sh $(TARGET)/benches/java

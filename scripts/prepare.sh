@@ -249,6 +249,10 @@ case $goal in
   bench)
     need valgrind valgrind
     servers
+    if command -v micromamba >/dev/null; then
+      conda conda/redis-server redis-server
+      conda conda/valkey-server valkey-server
+    fi
     ;;
   *)
     echo "prepare: unknown goal '$goal': expected check, test, servers, chart, systems, lint, verify, compatibility, image, package or bench" >&2

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Compares the client libraries with the usual Redis lock of their language, and puts them under load. Both servers run in memory.
+"""Compares the client libraries with the usual Redis lock of their language, and puts them under load.
 
 Each client has a program in `CLIENTS`. It gets one of these tasks as its arguments, and prints one line of JSON:
 
@@ -11,7 +11,7 @@ Each client has a program in `CLIENTS`. It gets one of these tasks as its argume
     hold ADDRESS COUNT TTL SECONDS               {"lost": …, "cpu_percent": …}
         Holds COUNT locks with a lease of TTL seconds. The processor time only counts while it holds them.
 
-An ADDRESS is HOST:PORT.
+An ADDRESS is HOST:PORT. If the variable HAS_DELEX is set, the Redis server has the command DELEX, so an unlock needs no script.
 """
 
 import argparse
@@ -22,6 +22,7 @@ import socket
 import statistics
 import subprocess
 import sys
+import tempfile
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -29,6 +30,7 @@ from pathlib import Path
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[2]
 TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
+NEWEST_REDIS = TARGET / "tools/conda/redis-server/bin/redis-server"
 Command = list[str | Path]
 
 CLIENTS: dict[str, Command] = {
@@ -58,9 +60,13 @@ def main() -> None:
     parser.add_argument("--burst", type=int, default=10_000, help="the number of requests at once")
     parser.add_argument("--held", type=int, default=20_000, help="the number of locks to hold")
     parser.add_argument("--hold-seconds", type=float, default=60)
-    parser.add_argument("--ticketlock", type=Path, default=TARGET / "release/ticketlock", help="the program of the server")
-    parser.add_argument("--servers", type=Path, default=TARGET / "tools/servers", help="the folder in which Redis is unpacked")
+    parser.add_argument("--synced", action="store_true", help="both servers sync every change, instead of running in memory")
+    parser.add_argument("--ticketlock", type=Path, default=TARGET / "dist/ticketlock", help="the program of the server")
+    parser.add_argument("--servers", type=Path, default=TARGET / "tools/servers", help="the folder in which Debian's Redis is unpacked")
     arguments = parser.parse_args()
+    if NEWEST_REDIS.exists():
+        os.environ["HAS_DELEX"] = "1"
+    subprocess.run([*redis_command(arguments), "--version"], check=True)
     if comparisons := [it for it in arguments.parts if it in COMPARISONS]:
         print_header("client", "measure", "rival", "Ticketlock", "the rival", "ratio: median", "lowest", "highest")
         for client in arguments.clients:
@@ -77,7 +83,7 @@ def compare(client: str, comparison: str, arguments: argparse.Namespace) -> None
     title, workers, keys, figure = COMPARISONS[comparison]
     rivals = ["redis", *FURTHER_RIVALS.get(client, [])]
     figures: dict[str, list[float]] = {service: [] for service in ["ticketlock", *rivals]}
-    with ticketlock(arguments.ticketlock) as ours, redis(arguments.servers) as theirs:
+    with ticketlock(arguments) as ours, redis(arguments) as theirs:
         services = [("ticketlock", ours), *((rival, theirs) for rival in rivals)]
         for _ in range(arguments.rounds):
             for service, address in services:
@@ -91,7 +97,7 @@ def compare(client: str, comparison: str, arguments: argparse.Namespace) -> None
 
 def load(client: str, kind: str, is_busy: bool, arguments: argparse.Namespace) -> bool:
     """Returns whether all requests have succeeded, and all locks were kept."""
-    with ticketlock(arguments.ticketlock) as address, contextlib.ExitStack() as others:
+    with ticketlock(arguments) as address, contextlib.ExitStack() as others:
         for _ in range((os.cpu_count() or 1) if is_busy else 0):
             others.enter_context(process([sys.executable, "-c", "while True: pass"]))
         if kind == "burst":
@@ -113,23 +119,31 @@ def run(client: str, *task: object) -> dict[str, float]:
 
 
 @contextlib.contextmanager
-def ticketlock(program: Path) -> Iterator[str]:
-    port = free_port()
-    with process([program, "serve", "--store", "memory:", "--listen", f"127.0.0.1:{port}", "--http", "127.0.0.1:0", "--log", "error"]):
+def ticketlock(arguments: argparse.Namespace) -> Iterator[str]:
+    port, store = free_port(), "file:store" if arguments.synced else "memory:"
+    addresses = ["--listen", f"127.0.0.1:{port}", "--http", "127.0.0.1:0"]
+    with process([arguments.ticketlock.resolve(), "serve", "--store", store, *addresses, "--log", "error"]):
         yield listening(port)
 
 
 @contextlib.contextmanager
-def redis(servers: Path) -> Iterator[str]:
-    port, libraries = free_port(), ":".join(map(str, servers.glob("usr/lib/*-linux-gnu")))
-    command: Command = [servers / "usr/bin/redis-server", "--bind", "127.0.0.1", "--port", str(port), "--save", "", "--appendonly", "no"]
-    with process(command, LD_LIBRARY_PATH=libraries):
+def redis(arguments: argparse.Namespace) -> Iterator[str]:
+    port, persistence = free_port(), ["--save", "", "--appendonly", "yes" if arguments.synced else "no", "--appendfsync", "always"]
+    with process([*redis_command(arguments), "--bind", "127.0.0.1", "--port", str(port), *persistence]):
         yield listening(port)
 
 
+def redis_command(arguments: argparse.Namespace) -> Command:
+    if NEWEST_REDIS.exists():
+        return [NEWEST_REDIS]
+    servers = arguments.servers.resolve()
+    return ["env", "LD_LIBRARY_PATH=" + ":".join(map(str, servers.glob("usr/lib/*-linux-gnu"))), servers / "usr/bin/redis-server"]
+
+
 @contextlib.contextmanager
-def process(command: Command, **variables: str) -> Iterator[None]:
-    with subprocess.Popen(command, env=os.environ | variables, stdout=subprocess.DEVNULL) as child:
+def process(command: Command) -> Iterator[None]:
+    """Runs a program in a folder of its own."""
+    with tempfile.TemporaryDirectory() as folder, subprocess.Popen(command, cwd=folder, stdout=subprocess.DEVNULL) as child:
         try:
             yield
         finally:

@@ -1,5 +1,5 @@
-//! Compares Ticketlock with a plain gRPC service with messages of the same size, and with the locks of Redis, MariaDB, PostgreSQL and
-//! etcd. Also measures how its costs grow with the number of clients, locks and cores.
+//! Compares Ticketlock with a plain gRPC service with messages of the same size, and with the locks of Redis, Valkey, MariaDB,
+//! PostgreSQL and etcd. Also measures how its costs grow with the number of clients, locks and cores.
 //!
 //! All of them are measured alternately in the same run. Only the ratios within one run are meaningful, because the machine
 //! may be slow or busy. Each server runs in its own process, which this program starts and stops.
@@ -38,11 +38,14 @@ struct Args {
     /// Directory with unpacked packages of the other servers, if they are not installed.
     #[arg(long, env = "TICKETLOCK_SERVERS")]
     servers: Option<PathBuf>,
+    /// Directory in which `make bench` has installed the newest Redis and Valkey.
+    #[arg(long, env = "TICKETLOCK_NEWEST_SERVERS")]
+    newest_servers: Option<PathBuf>,
     /// Benchmarks to run, separated by commas.
     #[arg(
         long,
         value_delimiter = ',',
-        default_value = "echo,ticketlock,file,redis,mariadb,postgres,etcd,shards,clients,keys,cores,controls"
+        default_value = "echo,ticketlock,file,redis,valkey,mariadb,postgres,etcd,shards,clients,keys,cores,controls"
     )]
     only: Vec<String>,
     /// Number of times that each benchmark is repeated.
@@ -86,14 +89,17 @@ async fn main() -> anyhow::Result<()> {
                 "cores" => scaling::measure_cores(&args.ticketlock, duration, &mut results).await?,
                 "controls" => controls::measure(&args.ticketlock, &mut results).await?,
                 "shards" => shards::measure(&args.ticketlock, duration, &mut results).await?,
-                "redis" => redis::measure(args.servers.as_deref(), duration, &mut results).await?,
+                rival @ ("redis" | "valkey") => {
+                    let folders = (args.newest_servers.as_deref(), args.servers.as_deref());
+                    redis::measure(rival, folders, duration, &mut results).await?;
+                }
                 "postgres" => {
                     postgres::measure(&args.ticketlock, args.servers.as_deref(), duration, &mut results).await?;
                 }
                 "etcd" => etcd::measure(&args.ticketlock, args.servers.as_deref(), duration, &mut results).await?,
                 "mariadb" => mariadb::measure(args.servers.as_deref(), duration, &mut results).await?,
                 other => anyhow::bail!(
-                    "--only: unknown benchmark {other:?}: expected echo, ticketlock, file, redis, mariadb, postgres, etcd, shards, clients, keys, cores or controls"
+                    "--only: unknown benchmark {other:?}: expected echo, ticketlock, file, redis, valkey, mariadb, postgres, etcd, shards, clients, keys, cores or controls"
                 ),
             }
         }

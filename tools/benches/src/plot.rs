@@ -21,10 +21,15 @@ const BARS: &[(&str, &str)] = &[
         "Redis, every change synced (durable)",
         "redis pairs/s, every change synced",
     ),
+    (
+        "Valkey, every change synced (durable)",
+        "valkey pairs/s, every change synced",
+    ),
     ("Ticketlock, file store (durable)", "file pairs/s, 64 workers"),
     ("PostgreSQL, advisory locks", "postgres advisory locks, pairs/s"),
     ("MariaDB, GET_LOCK", "mariadb pairs/s"),
     ("Redis, SET NX", "redis pairs/s"),
+    ("Valkey, SET NX", "valkey pairs/s"),
     ("Ticketlock, memory store", "ticketlock pairs/s, 64 workers"),
 ];
 const TICKETLOCK: RGBColor = RGBColor(31, 111, 235);

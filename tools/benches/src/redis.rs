@@ -1,57 +1,102 @@
-//! Measures Redis as a lock service: `SET NX PX` with a token, and a script that only deletes the key if the token matches.
+//! Measures Redis and Valkey as lock services: `SET NX PX` with a token, and their fastest way to delete the key if the token matches.
 
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use anyhow::Context as _;
 use redis::aio::MultiplexedConnection;
-use redis::{Client, Script};
+use redis::{Client, Cmd};
+use tokio::process::Command;
 use tokio::task::JoinSet;
 
 use crate::process::{Server, free_port, server_command, wait_until_listening};
 use crate::report::Results;
 
 const CONNECTIONS: usize = 4;
-/// Deletes the key only if it still contains the token of this holder.
-const UNLOCK: &str =
+const UNLOCK_SCRIPT: &str =
     "if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('del', KEYS[1]) else return 0 end";
 
-/// Measures Redis without persistence, and then with a sync of each change before it is answered.
-pub async fn measure(servers: Option<&Path>, duration: Duration, results: &mut Results) -> anyhow::Result<()> {
-    for (name, is_synced) in [("redis pairs/s", false), ("redis pairs/s, every change synced", true)] {
-        let folder = tempfile::tempdir()?;
-        let port = free_port()?;
-        let mut command = server_command(servers, "redis-server");
-        command.args([
-            "--port",
-            &port.to_string(),
-            "--bind",
-            "127.0.0.1",
-            "--save",
-            "",
-            "--loglevel",
-            "warning",
-        ]);
-        command
-            .arg("--dir")
-            .arg(folder.path())
-            .stdout(std::process::Stdio::null());
-        if is_synced {
-            command.args(["--appendonly", "yes", "--appendfsync", "always"]);
+/// A way to delete a key only if it still contains the token of its holder.
+#[derive(Clone)]
+enum Unlock {
+    /// Since Redis 8.4.
+    Delex,
+    /// Since Valkey 9.
+    Delifeq,
+    /// The hash of [`UNLOCK_SCRIPT`].
+    Script(String),
+}
+
+impl Unlock {
+    async fn fastest(connection: &mut MultiplexedConnection) -> anyhow::Result<(Self, &'static str)> {
+        for (unlock, name) in [(Self::Delex, "DELEX"), (Self::Delifeq, "DELIFEQ")] {
+            if unlock.command("unused", "0").exec_async(connection).await.is_ok() {
+                return Ok((unlock, name));
+            }
         }
-        let server = Server::start(&mut command)?;
+        let mut load = redis::cmd("SCRIPT");
+        let hash = load.arg("LOAD").arg(UNLOCK_SCRIPT).query_async(connection).await?;
+        Ok((Self::Script(hash), "a script"))
+    }
+
+    fn command(&self, key: &str, token: &str) -> Cmd {
+        let mut command = Cmd::new();
+        match self {
+            Self::Delex => command.arg("DELEX").arg(key).arg("IFEQ"),
+            Self::Delifeq => command.arg("DELIFEQ").arg(key),
+            Self::Script(hash) => command.arg("EVALSHA").arg(hash).arg(1).arg(key),
+        }
+        .arg(token);
+        command
+    }
+}
+
+/// Measures `rival`, which is `redis` or `valkey`: without persistence, and then with a sync of each change before it is answered.
+///
+/// The program is the one in `newest` if it is there. Otherwise, it is Debian's Redis, and Valkey is left out.
+pub async fn measure(
+    rival: &str,
+    (newest, servers): (Option<&Path>, Option<&Path>),
+    duration: Duration,
+    results: &mut Results,
+) -> anyhow::Result<()> {
+    let name = format!("{rival}-server");
+    let program = newest.map(|it| it.join(&name).join("bin").join(&name));
+    let program = program.filter(|it| it.exists());
+    if program.is_none() && rival == "valkey" {
+        results.add_remark("valkey: not measured, because `make bench` needs micromamba to install it".to_owned());
+        return Ok(());
+    }
+    for (suffix, appends) in [("", "no"), (", every change synced", "yes")] {
+        let (folder, port) = (tempfile::tempdir()?, free_port()?);
+        let mut command = program
+            .as_ref()
+            .map_or_else(|| server_command(servers, &name), Command::new);
+        command.args(["--port", &port.to_string(), "--bind", "127.0.0.1", "--save", ""]);
+        command.args(["--appendonly", appends, "--appendfsync", "always", "--dir"]);
+        let server = Server::start(command.arg(folder.path()).stdout(std::process::Stdio::null()))?;
         wait_until_listening(port).await?;
-        results.add(name, measure_pairs(port, 64, duration).await?);
-        results.add(&format!("{name}, 512"), measure_pairs(port, 512, duration).await?);
+        let client = Client::open(format!("redis://127.0.0.1:{port}/"))?;
+        let mut connection = client.get_multiplexed_async_connection().await?;
+        let (unlock, way) = Unlock::fastest(&mut connection).await?;
+        let about: String = redis::cmd("INFO").arg("server").query_async(&mut connection).await?;
+        let field = format!("{rival}_version:");
+        let version = about.lines().find_map(|line| line.strip_prefix(&field));
+        let version = version.with_context(|| format!("{name} does not report its version"))?;
+        results.add_remark(format!("{rival}: version {version}, unlocks with {way}"));
+        for (workers, label) in [(64, ""), (512, ", 512")] {
+            let pairs = measure_pairs(&client, &unlock, workers, duration).await?;
+            results.add(&format!("{rival} pairs/s{suffix}{label}"), pairs);
+        }
         server.stop().await?;
     }
     Ok(())
 }
 
 /// Returns the lock+unlock pairs per second.
-async fn measure_pairs(port: u16, workers: usize, duration: Duration) -> anyhow::Result<f64> {
-    let client = Client::open(format!("redis://127.0.0.1:{port}/"))?;
+async fn measure_pairs(client: &Client, unlock: &Unlock, workers: usize, duration: Duration) -> anyhow::Result<f64> {
     let mut connections = Vec::new();
     for _ in 0..CONNECTIONS {
         connections.push(client.get_multiplexed_async_connection().await?);
@@ -60,8 +105,8 @@ async fn measure_pairs(port: u16, workers: usize, duration: Duration) -> anyhow:
     let started = Instant::now();
     let mut tasks = JoinSet::new();
     for (worker, connection) in (0..workers).zip(connections.iter().cycle()) {
-        let (connection, count) = (connection.clone(), Arc::clone(&count));
-        tasks.spawn(async move { run_worker(connection, worker, started, duration, &count).await });
+        let (connection, unlock, count) = (connection.clone(), unlock.clone(), Arc::clone(&count));
+        tasks.spawn(async move { run_worker(connection, &unlock, worker, started, duration, &count).await });
     }
     while let Some(done) = tasks.join_next().await {
         done??;
@@ -71,12 +116,12 @@ async fn measure_pairs(port: u16, workers: usize, duration: Duration) -> anyhow:
 
 async fn run_worker(
     mut connection: MultiplexedConnection,
+    unlock: &Unlock,
     worker: usize,
     started: Instant,
     duration: Duration,
     count: &AtomicU64,
 ) -> anyhow::Result<()> {
-    let script = Script::new(UNLOCK);
     let key = format!("bench/own/{worker}");
     for round in 0_u64.. {
         if started.elapsed() >= duration {
@@ -90,7 +135,7 @@ async fn run_worker(
             set.is_some(),
             "{key} is already locked, although no other worker uses it"
         );
-        let deleted: i64 = script.key(&key).arg(&token).invoke_async(&mut connection).await?;
+        let deleted: i64 = unlock.command(&key, &token).query_async(&mut connection).await?;
         anyhow::ensure!(deleted == 1, "{key} was no longer locked with this token");
         count.fetch_add(1, Ordering::Relaxed);
     }

@@ -1,20 +1,25 @@
 //! Collects the measured values of several rounds, and compares their ratios with the targets of the design.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 
 use anyhow::bail;
 use serde_json::{Value, json};
 
-/// The measured values by name, with one value for each round.
 #[derive(Default)]
-pub struct Results(BTreeMap<String, Vec<f64>>);
+pub struct Results {
+    /// The measured values by name, with one value for each round.
+    values: BTreeMap<String, Vec<f64>>,
+    /// Say what was measured, such as the version of a rival.
+    remarks: BTreeSet<String>,
+}
 
-/// The name of each ratio, its two values, and the bound for their ratio. The second value is `one` if the bound is for the first one.
+/// The name of each ratio, its two values, and the bound for their ratio, or `none`. The second value is `one` if the bound is for the
+/// first one. Each line for Redis also applies to Valkey.
 const TARGETS: &str = "\
 pairs, 64 workers / unary echo | ticketlock pairs/s, 64 workers | echo unary/s | >= 2.3
 pairs, 512 workers / unary echo | ticketlock pairs/s, 512 workers | echo unary/s | >= 3.2
-pairs, plain streams / unary echo | ticketlock pairs/s, plain | echo unary/s | >= 0.42
+pairs, plain streams / unary echo | ticketlock pairs/s, plain | echo unary/s | >= 0.45
 CPU of a pair / of a unary echo | ticketlock cpu us/pair | echo cpu us/unary | <= 0.4
 hot key / bidi-1 | ticketlock hot key/s | echo bidi/s, 1 in flight | >= 0.9
 hot key, most / least served | ticketlock hot most served | ticketlock hot least served | <= 1.01
@@ -25,6 +30,7 @@ KiB per waiter on a plain stream | ticketlock KiB/waiter, plain streams | one | 
 CPU of a pair with metrics / without | ticketlock cpu us/pair | ticketlock cpu us/pair, no metrics | <= 1.05
 pairs, 64 workers / Redis | ticketlock pairs/s, 64 workers | redis pairs/s | >= 2.0
 pairs, 512 workers / Redis | ticketlock pairs/s, 512 workers | redis pairs/s, 512 | >= 2.0
+pairs, plain streams / Redis | ticketlock pairs/s, plain | redis pairs/s | none
 pairs, 64 workers / MariaDB GET_LOCK | ticketlock pairs/s, 64 workers | mariadb pairs/s | >= 1.0
 pairs, 64 workers / PostgreSQL locks | ticketlock pairs/s, 64 workers | postgres advisory locks, pairs/s | >= 1.0
 etcd x1: 64 workers / its lock service | etcd x1 ticketlock pairs/s, 64 workers | etcd x1 lock service pairs/s, 64 workers | >= 4.0
@@ -32,12 +38,13 @@ etcd x1: 512 workers / its lock service | etcd x1 ticketlock pairs/s, 512 worker
 etcd x3: 64 workers / its lock service | etcd x3 ticketlock pairs/s, 64 workers | etcd x3 lock service pairs/s, 64 workers | >= 4.0
 etcd x3: 512 workers / its lock service | etcd x3 ticketlock pairs/s, 512 workers | etcd x3 lock service pairs/s, 512 workers | >= 10.0
 file: pairs, 64 workers / unary echo | file pairs/s, 64 workers | echo unary/s | >= 0.65
-file: pairs, 64 workers / Redis synced | file pairs/s, 64 workers | redis pairs/s, every change synced | >= 1.1
+file: pairs, 64 workers / Redis synced | file pairs/s, 64 workers | redis pairs/s, every change synced | >= 1.2
 file: pairs, 512 workers / unary echo | file pairs/s, 512 workers | echo unary/s | >= 1.7
-file: pairs, 512 workers / Redis synced | file pairs/s, 512 workers | redis pairs/s, every change synced, 512 | >= 1.1
+file: pairs, 512 workers / Redis synced | file pairs/s, 512 workers | redis pairs/s, every change synced, 512 | >= 1.2
 file: pairs, plain streams / unary echo | file pairs/s, plain | echo unary/s | >= 0.3
+file: pairs, plain streams / Redis synced | file pairs/s, plain | redis pairs/s, every change synced | none
 file: CPU of a pair / of a unary echo | file cpu us/pair | echo cpu us/unary | <= 1.1
-file: hot key / (bidi-1 and one sync) | file hot key/s | bare bidi-1 and one sync, /s | >= 0.65
+file: hot key / (bidi-1 and one sync) | file hot key/s | bare bidi-1 and one sync, /s | >= 0.8
 file: hand-off / (idle RTT + 1.5 syncs) | file hand-off us | bare idle RTT and 1.5 syncs us | <= 1.0
 file: 10,000 / 1,000 waiters | file drained/s of 10000 | file drained/s of 1000 | >= 0.8
 ms of the slowest view | slowest view ms | one | <= 200
@@ -47,26 +54,30 @@ p99 of 64 with / without pages | p99 us of 64 with 10 pages | p99 us of 64 with 
 impl Results {
     /// Adds a value that was measured in the current round.
     pub fn add(&mut self, name: &str, value: f64) {
-        self.0.entry(name.to_owned()).or_default().push(value);
+        self.values.entry(name.to_owned()).or_default().push(value);
+    }
+
+    pub fn add_remark(&mut self, remark: String) {
+        self.remarks.insert(remark);
     }
 
     /// Returns the value of the latest round in which it was measured.
     pub fn latest(&self, name: &str) -> Option<f64> {
-        self.0.get(name)?.last().copied()
+        self.values.get(name)?.last().copied()
     }
 
     /// Returns the median of all rounds.
     pub fn median(&self, name: &str) -> Option<f64> {
-        let mut values = self.0.get(name)?.clone();
+        let mut values = self.values.get(name)?.clone();
         values.sort_by(f64::total_cmp);
         values.get(values.len() / 2).copied()
     }
 
-    /// Prints the median and the range of all values, and then the ratios. A ratio is computed within each round; its median
+    /// Prints the median and the range of all values, and then of the ratios. A ratio is computed within each round; its median
     /// is compared with the target.
     pub fn print(&self, out: &mut impl Write) -> anyhow::Result<()> {
         writeln!(out, "{:<36} {:>12} {:>26}", "value", "median", "minimum … maximum")?;
-        for (name, values) in &self.0 {
+        for (name, values) in &self.values {
             let median = self.median(name).unwrap_or_default();
             let minimum = values.iter().copied().fold(f64::INFINITY, f64::min);
             let maximum = values.iter().copied().fold(0.0, f64::max);
@@ -76,41 +87,62 @@ impl Results {
                 format!("{minimum:.1} … {maximum:.1}")
             )?;
         }
-        writeln!(out, "\n{:<36} {:>8} {:>12}", "ratio", "median", "target")?;
+        writeln!(
+            out,
+            "\n{:<44} {:>8} {:>20} {:>10}",
+            "ratio", "median", "minimum … maximum", "target"
+        )?;
         for target in TARGETS.lines() {
-            let columns: Vec<&str> = target.split(" | ").collect();
-            let [name, numerator, denominator, bound] = columns[..] else {
-                bail!("invalid target: {target}");
-            };
-            let Some(ratio) = self.ratio(numerator, denominator) else {
-                continue;
-            };
-            let is_reached = match bound.split_once(' ') {
-                Some((">=", minimum)) => ratio >= minimum.parse::<f64>()?,
-                Some(("<=", maximum)) => ratio <= maximum.parse::<f64>()?,
-                _ => bail!("invalid target: {target}"),
-            };
-            let verdict = if is_reached { "" } else { "  MISSED" };
-            writeln!(out, "{name:<36} {ratio:>8.2} {bound:>12}{verdict}")?;
+            self.print_ratio(target, out)?;
+            if target.contains("Redis") {
+                self.print_ratio(&target.replace("Redis", "Valkey").replace("redis", "valkey"), out)?;
+            }
         }
-        Ok(())
+        writeln!(out)?;
+        Ok(self.remarks.iter().try_for_each(|remark| writeln!(out, "{remark}"))?)
     }
 
-    fn ratio(&self, numerator: &str, denominator: &str) -> Option<f64> {
-        let numerators = self.0.get(numerator)?;
+    /// Prints nothing if a value of the target was not measured.
+    fn print_ratio(&self, target: &str, out: &mut impl Write) -> anyhow::Result<()> {
+        let columns: Vec<&str> = target.split(" | ").collect();
+        let [name, numerator, denominator, bound] = columns[..] else {
+            bail!("invalid target: {target}");
+        };
+        let Some([lowest, median, highest]) = self.ratio(numerator, denominator) else {
+            return Ok(());
+        };
+        let is_reached = match bound.split_once(' ') {
+            Some((">=", minimum)) => median >= minimum.parse::<f64>()?,
+            Some(("<=", maximum)) => median <= maximum.parse::<f64>()?,
+            None if bound == "none" => true,
+            _ => bail!("invalid target: {target}"),
+        };
+        let (range, verdict) = (
+            format!("{lowest:.2} … {highest:.2}"),
+            if is_reached { "" } else { "  MISSED" },
+        );
+        Ok(writeln!(
+            out,
+            "{name:<44} {median:>8.2} {range:>20} {bound:>10}{verdict}"
+        )?)
+    }
+
+    /// Returns the lowest ratio of all rounds, the median, and the highest.
+    fn ratio(&self, numerator: &str, denominator: &str) -> Option<[f64; 3]> {
+        let numerators = self.values.get(numerator)?;
         let ones = vec![1.0; numerators.len()];
         let denominators = if denominator == "one" {
             &ones
         } else {
-            self.0.get(denominator)?
+            self.values.get(denominator)?
         };
         let mut ratios: Vec<f64> = numerators.iter().zip(denominators).map(|(n, d)| n / d).collect();
         ratios.sort_by(f64::total_cmp);
-        ratios.get(ratios.len() / 2).copied()
+        Some([*ratios.first()?, *ratios.get(ratios.len() / 2)?, *ratios.last()?])
     }
 
     /// Returns the values of all rounds.
     pub fn json(&self) -> Value {
-        json!(self.0)
+        json!(self.values)
     }
 }

@@ -1,7 +1,7 @@
 // The program of the Go client for compare.py, which describes the tasks.
 //
-// The rival is go-redis: `SET NX PX`, and a script that compares and deletes. It polls a taken lock every millisecond. redsync runs on
-// the same library and polls as often, instead of every 50 to 250 ms. Their pool has a connection for each worker.
+// The rival is go-redis: `SET NX PX`, and DELEX or a script that compares and deletes. It polls a taken lock every millisecond. redsync
+// runs on the same library and polls as often, instead of every 50 to 250 ms. Their pool has a connection for each worker.
 package main
 
 import (
@@ -69,6 +69,7 @@ func withTicketlock(address string, _ int) pair {
 func withRedis(address string, workers int) pair {
 	client := redis.NewClient(&redis.Options{Addr: address, PoolSize: workers})
 	release := redis.NewScript(`if redis.call("get", KEYS[1]) == ARGV[1] then return redis.call("del", KEYS[1]) else return 0 end`)
+	hasDelex := os.Getenv("HAS_DELEX") != ""
 	return func(key string) {
 		var random [16]byte
 		must(rand.Read(random[:]))
@@ -81,7 +82,11 @@ func withRedis(address string, workers int) pair {
 			}
 			time.Sleep(poll)
 		}
-		must(release.Run(ctx, client, []string{key}, value).Int())
+		if hasDelex {
+			must(client.Do(ctx, "delex", key, "ifeq", value).Int())
+		} else {
+			must(release.Run(ctx, client, []string{key}, value).Int())
+		}
 	}
 }
 

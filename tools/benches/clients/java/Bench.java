@@ -4,6 +4,7 @@ import io.ticketlock.LockOptions;
 import io.ticketlock.TicketlockException;
 import java.lang.management.CompilationMXBean;
 import java.lang.management.ManagementFactory;
+import java.nio.charset.StandardCharsets;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
@@ -26,8 +27,9 @@ import redis.clients.jedis.params.SetParams;
 /**
  * The program of the Java client for compare.py, which describes the tasks. Each worker is a thread.
  *
- * <p>The rival {@code redis} is Jedis with a connection for each worker, which saves the time of a pool: {@code SET NX PX}, and a script
- * that compares and deletes. It polls a taken lock every millisecond. The rival {@code redisson} is Redisson's fair lock with its defaults.
+ * <p>The rival {@code redis} is Jedis with a connection for each worker, which saves the time of a pool: {@code SET NX PX}, and DELEX or
+ * a script that compares and deletes. It polls a taken lock every millisecond. The rival {@code redisson} is Redisson's fair lock with its
+ * defaults.
  */
 final class Bench {
     /** The warm-up ends when the compiler of the JVM has worked for less than a twentieth of the last step. */
@@ -38,6 +40,7 @@ final class Bench {
     private static final long STACK_BYTES = 256 * 1024;
     /** The threads that request and release the locks to hold. */
     private static final int HOLD_THREADS = 64;
+    private static final byte[] DELEX = "DELEX".getBytes(StandardCharsets.US_ASCII);
     private static final String RELEASE =
             "if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('del', KEYS[1]) else return 0 end";
 
@@ -87,13 +90,18 @@ final class Bench {
     private static Pair jedis(String address) {
         Jedis jedis = new Jedis(HostAndPort.from(address));
         String release = jedis.scriptLoad(RELEASE);
+        boolean hasDelex = System.getenv("HAS_DELEX") != null;
         SetParams options = SetParams.setParams().nx().px(TTL_MS);
         return key -> {
             String value = UUID.randomUUID().toString();
             while (jedis.set(key, value, options) == null) {
                 Thread.sleep(POLL_MS);
             }
-            jedis.evalsha(release, 1, key, value);
+            if (hasDelex) {
+                jedis.sendCommand(() -> DELEX, key, "IFEQ", value);
+            } else {
+                jedis.evalsha(release, 1, key, value);
+            }
         };
     }
 

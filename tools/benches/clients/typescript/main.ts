@@ -1,6 +1,7 @@
 // The program of the TypeScript client for compare.py, which describes the tasks.
 //
-// The rival is ioredis with its defaults: `SET NX PX`, and a script that compares and deletes. It polls a taken lock every millisecond.
+// The rival is ioredis with its defaults: `SET NX PX`, and DELEX or a script that compares and deletes. It polls a taken lock every
+// millisecond.
 
 import { randomUUID } from "node:crypto";
 import { setTimeout as sleep } from "node:timers/promises";
@@ -25,12 +26,13 @@ async function ticketlock(address: string): Promise<Pair> {
 async function redis(address: string): Promise<Pair> {
   const client = new Redis(`redis://${address}`);
   const release = String(await client.script("LOAD", RELEASE));
+  const hasDelex = "HAS_DELEX" in process.env;
   return async (key) => {
     const value = randomUUID();
     while (!(await client.set(key, value, "PX", 30_000, "NX"))) {
       await sleep(POLL_MS);
     }
-    await client.evalsha(release, 1, key, value);
+    await (hasDelex ? client.call("DELEX", key, "IFEQ", value) : client.evalsha(release, 1, key, value));
   };
 }
 
