@@ -22,6 +22,7 @@ use crate::sync::watch;
 pub use journal::JournalStore;
 pub use memory::MemoryStore;
 pub(crate) use shard_records::shrink_if_sparse;
+pub(crate) use types::WakeFn;
 pub(crate) use types::extra_bytes;
 pub use types::{
     AcquiredShard, BoxFuture, CommitCallback, CommitLimits, HistoryQuery, PastTicket, Role, StoreError, StoreUsage,

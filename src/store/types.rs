@@ -90,11 +90,21 @@ pub struct AcquiredShard {
 #[must_use = "dropping it reports an unknown result"]
 pub struct CommitCallback(Option<ReportFn>);
 
-type ReportFn = Box<dyn FnOnce(Result<(), StoreError>) + Send>;
+type ReportFn = Box<dyn FnOnce(Result<(), StoreError>) -> Option<WakeFn> + Send>;
+/// Wakes the receiver of the results that were reported so far.
+pub(crate) type WakeFn = Box<dyn FnOnce()>;
 
 impl CommitCallback {
     /// Creates a callback that calls `report` once.
     pub fn new(report: impl FnOnce(Result<(), StoreError>) + Send + 'static) -> Self {
+        Self::with_wake(|result| {
+            report(result);
+            None
+        })
+    }
+
+    /// As [`new`](Self::new), but the receiver only handles the result after the function that `report` returns was called.
+    pub(crate) fn with_wake(report: impl FnOnce(Result<(), StoreError>) -> Option<WakeFn> + Send + 'static) -> Self {
         Self(Some(Box::new(report)))
     }
 
@@ -108,17 +118,23 @@ impl CommitCallback {
         )
     }
 
-    pub fn report(mut self, result: Result<(), StoreError>) {
-        if let Some(report) = self.0.take() {
-            report(result);
+    pub fn report(self, result: Result<(), StoreError>) {
+        if let Some(wake) = self.report_without_wake(result) {
+            wake();
         }
+    }
+
+    /// Lets a store report several results before their receiver runs, so that it sends their events together.
+    #[must_use = "the receiver has to be woken after the last result"]
+    pub(crate) fn report_without_wake(mut self, result: Result<(), StoreError>) -> Option<WakeFn> {
+        self.0.take()?(result)
     }
 }
 
 impl Drop for CommitCallback {
     fn drop(&mut self) {
-        if let Some(report) = self.0.take() {
-            report(Err(unreported()));
+        if let Some(wake) = self.0.take().and_then(|report| report(Err(unreported()))) {
+            wake();
         }
     }
 }

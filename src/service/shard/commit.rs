@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::commit_queue::{CommitContent, highest_mark};
 use super::state::{Shard, ShardFailure, ShardPhase, ShardState, panic_message};
-use crate::store::{CommitCallback, StoreError};
+use crate::store::{CommitCallback, StoreError, WakeFn};
 use crate::sync::MutexGuard;
 
 impl Shard {
@@ -54,7 +54,7 @@ impl Shard {
     fn start_commit(self: &Arc<Self>, number: u64, epoch: u64, (changes, extras): CommitContent) {
         let shard = Arc::clone(self);
         // If the store panics, the callback is dropped, which reports an unknown result.
-        let callback = CommitCallback::new(move |result| shard.add_result(number, result));
+        let callback = CommitCallback::with_wake(move |result| shard.add_result(number, result));
         let call = || {
             self.context
                 .store
@@ -65,21 +65,22 @@ impl Shard {
         }
     }
 
-    /// Adds the result of a commit to the list. The first one starts the task that empties it.
-    fn add_result(self: Arc<Self>, number: u64, result: Result<(), StoreError>) {
+    /// Adds the result of a commit to the list. For the first one, it returns the function that starts the task that empties the list.
+    fn add_result(self: Arc<Self>, number: u64, result: Result<(), StoreError>) -> Option<WakeFn> {
         let mut results = self.commit_results.lock();
         results.push((Arc::downgrade(&self), number, result));
         if results.len() > 1 {
-            return;
+            return None;
         }
         drop(results);
         let results = Arc::clone(&self.commit_results);
-        self.context.spawn(async move {
+        let end_commits = async move {
             let results = std::mem::take(&mut *results.lock());
             for (shard, number, result) in results {
                 shard.upgrade().inspect(|shard| shard.end_commit(number, result));
             }
-        });
+        };
+        Some(Box::new(move || self.context.spawn(end_commits)))
     }
 
     /// Releases the steps of a commit and of all earlier ones, or fails the shard.

@@ -13,7 +13,7 @@ use super::entry::{BackupOrigin, EntryHeader, EntryId};
 use super::inbox::{Inbox, WriterRequest};
 use super::live::LiveRecords;
 use super::partition::Partition;
-use crate::store::types::{AcquiredShard, CommitCallback, Role, StoreError};
+use crate::store::types::{AcquiredShard, CommitCallback, Role, StoreError, WakeFn};
 use crate::sync::{Ordering, oneshot, thread};
 use crate::system::clock::Clock;
 use crate::system::random::IdSource;
@@ -62,10 +62,13 @@ enum PendingReply {
 }
 
 impl PendingReply {
-    fn send(self) {
+    fn send(self) -> Option<WakeFn> {
         match self {
-            Self::Commit(callback) => callback.report(Ok(())),
-            Self::Acquire(reply, shard) => drop(reply.send(Ok(shard))),
+            Self::Commit(callback) => callback.report_without_wake(Ok(())),
+            Self::Acquire(reply, shard) => {
+                drop(reply.send(Ok(shard)));
+                None
+            }
         }
     }
 
@@ -269,7 +272,8 @@ impl<D: JournalDriver> JournalWriter<D> {
             // The active time has just gone back, and an older, greater value would be deducted from the times that start now.
             self.driver.set_active_time(self.active_time());
         }
-        replies.into_iter().for_each(PendingReply::send);
+        let wakes: Vec<_> = replies.into_iter().filter_map(PendingReply::send).collect();
+        wakes.into_iter().for_each(|wake| wake());
         let used_bytes = self.live.journal_bytes();
         self.inbox.used_bytes.store(used_bytes, Ordering::Relaxed);
         if self.newest.low > earlier_low && (self.untrimmed_bytes > TRIM_BYTES || self.inbox.is_full()) {
