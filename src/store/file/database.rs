@@ -1,5 +1,6 @@
 //! The SQLite database of a file store, with one row for each journal entry.
 
+use std::fs::File;
 use std::io;
 use std::time::Duration;
 
@@ -26,6 +27,9 @@ const PAGE_BYTES: u64 = 8 * 1024;
 /// Stores the journal in a directory of this machine.
 pub(super) struct FileDriver {
     connection: Mutex<Connection>,
+    /// The write-ahead log, to sync it. SQLite would also sync its metadata, unless it is compiled with a flag that neither
+    /// `cargo install --git` nor an application sets.
+    log: File,
     directory: Directory,
     /// Entries below this number are deleted together with the next append, which saves a sync.
     trim_below: AtomicU64,
@@ -48,31 +52,27 @@ impl FileDriver {
             create(&directory, &first_entry()).map_err(failed)?;
         }
         let connection = open_connection(&path).map_err(|error| driver_error(&error))?;
-        let driver = Self {
-            connection: Mutex::new(connection),
-            directory,
-            trim_below: AtomicU64::new(0),
-            has_reserve: AtomicBool::new(true),
-            log_bytes: AtomicU64::new(0),
-        };
-        let newest = driver.newest_entry()?.id.number;
+        let newest = newest_entry(&connection)?.id.number;
         if newest < progress {
             let problem = format!("the last entry in {DATABASE} is number {newest}, but number {progress} was written");
             return Err(DriverError::Damaged(problem));
         }
-        Ok(driver)
+        Ok(Self {
+            connection: Mutex::new(connection),
+            // Order: SQLite has created the log for the query above. It keeps that file until the connection is closed.
+            log: private_file()
+                .create(false)
+                .open(directory.path().join(LOG))
+                .map_err(failed)?,
+            directory,
+            trim_below: AtomicU64::new(0),
+            has_reserve: AtomicBool::new(true),
+            log_bytes: AtomicU64::new(0),
+        })
     }
 
     pub(super) fn newest_entry(&self) -> Result<EntryHeader, DriverError> {
-        let connection = self.connection.lock();
-        let newest = connection
-            .query_row("select data from journal order by number desc limit 1", [], |row| {
-                row.get::<_, Vec<u8>>(0)
-            })
-            .optional()
-            .map_err(|error| driver_error(&error))?
-            .ok_or_else(|| DriverError::Damaged("it contains no entries".to_owned()))?;
-        Ok(EntryHeader::decode(&newest)?.0)
+        newest_entry(&self.connection.lock())
     }
 
     /// Moves the write-ahead log into the database after every few megabytes. SQLite can do this itself, but would ignore errors.
@@ -144,6 +144,8 @@ impl JournalDriver for FileDriver {
             }
         }
         inserted?;
+        let not_synced = |error| DriverError::Failed(format!("flushing data to {LOG}: {error}"));
+        self.log.sync_data().map_err(not_synced)?;
         match self.directory.set_progress(id.number) {
             // An earlier number is harmless.
             Err(error) if !matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => {
@@ -224,12 +226,24 @@ fn create(directory: &Directory, first_entry: &[u8]) -> io::Result<()> {
 fn open_connection(path: &std::path::Path) -> rusqlite::Result<Connection> {
     let connection = Connection::open(path)?;
     // The lock of the directory makes sure that there is only one process, which saves locks and shared memory for each entry.
+    // With `normal`, SQLite syncs the start of a log and each checkpoint, and `append` syncs each entry.
     // Without `fullfsync`, macOS leaves the data in the cache of the disk.
     connection.execute_batch(
-        "pragma locking_mode = exclusive; pragma journal_mode = wal; pragma synchronous = full; \
+        "pragma locking_mode = exclusive; pragma journal_mode = wal; pragma synchronous = normal; \
          pragma fullfsync = on; pragma wal_autocheckpoint = 0",
     )?;
     Ok(connection)
+}
+
+fn newest_entry(connection: &Connection) -> Result<EntryHeader, DriverError> {
+    let newest = connection
+        .query_row("select data from journal order by number desc limit 1", [], |row| {
+            row.get::<_, Vec<u8>>(0)
+        })
+        .optional()
+        .map_err(|error| driver_error(&error))?
+        .ok_or_else(|| DriverError::Damaged("it contains no entries".to_owned()))?;
+    Ok(EntryHeader::decode(&newest)?.0)
 }
 
 /// Order: call this directly after the failed statement. SQLite reports a reached quota like any failed write, so only `errno` tells.
