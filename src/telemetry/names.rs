@@ -114,7 +114,7 @@ metrics! {
         "Time from a call on a session to its first response, by call: Lock, Unlock, Renew, Read. Only one call at a \
          time is measured per session, so not all calls are counted.";
     ERRORS = Counter, "ticketlock_errors_total", ["reason"],
-        "Failed requests and failed calls on sessions, by the reason in ErrorInfo.";
+        "Failed requests and failed calls on sessions, by the reason of the error.";
     READY = Gauge, "ticketlock_ready", [],
         "1 if all shards respond and the server accepts requests, otherwise 0.";
     ACTIVE = Gauge, "ticketlock_active", [],

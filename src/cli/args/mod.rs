@@ -305,7 +305,8 @@ pub struct ShowArgs {
 
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "The server keeps the latest 128 events of each shard. With a durable store, they survive a restart, except for the oldest."
+    after_help = "The server keeps the last runs of each job, 20 by default. Of other locks and waits, it keeps the latest 128 in each of \
+                  its shards, and the oldest of these may be missing after a restart."
 )]
 pub struct HistoryArgs {
     /// Key of the lock, as in `ticketlock lock KEY`. Default: all keys.
