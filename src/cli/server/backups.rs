@@ -170,13 +170,8 @@ pub async fn inspect(args: InspectArgs) -> anyhow::Result<ExitCode> {
         print_json(&all)?;
         return Ok(ExitCode::SUCCESS);
     }
-    writeln!(stdout, "intact: store {id}, {shards} shards, {entries} entries")?;
-    writeln!(
-        stdout,
-        "{} holders, {} waiters, {ends} remembered ends, {outcomes} pending outcomes",
-        holders.len(),
-        waiters.len()
-    )?;
+    writeln!(stdout, "intact: store {id}, {shards} shards")?;
+    writeln!(stdout, "{} holders, {} waiters", holders.len(), waiters.len())?;
     for (what, tickets) in [("holds", holders), ("waits", waiters)] {
         for ticket in tickets {
             let text = |name: &str| {

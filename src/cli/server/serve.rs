@@ -176,8 +176,11 @@ async fn reload(earlier: &Settings, reloader: &Reloader, log_filter: &FilterHand
                 let name = name.replace('-', "_");
                 name != "log" && (Limits::default().get(&name).is_none() || Limits::FIXED.contains(&name.as_str()))
             };
-            let after_restart: Vec<_> = changed.into_iter().filter(is_fixed).collect();
-            tracing::info!("the configuration was read again");
+            let (after_restart, applied): (Vec<_>, Vec<_>) = changed.into_iter().partition(is_fixed);
+            tracing::info!(
+                changed_since_start = applied.join(", "),
+                "the configuration was read again"
+            );
             if !after_restart.is_empty() {
                 tracing::warn!(
                     settings = after_restart.join(", "),
