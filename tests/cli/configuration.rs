@@ -166,8 +166,13 @@ async fn the_configuration_can_change_while_the_server_runs() {
     held.message().await.expect("no error").expect("granted");
 
     write("key-bytes-max = 2\nshards = 64");
-    let warning = server.reload("restart");
-    assert!(warning.contains("shards"), "{warning}");
+    let applied = server.reload("read again");
+    assert!(
+        applied.contains("key-bytes-max") && !applied.contains("shards"),
+        "{applied}"
+    );
+    let warning = server.log.next().expect("the server runs").expect("text");
+    assert!(warning.contains("restart") && warning.contains("shards"), "{warning}");
     locks
         .lock(request("long"))
         .await
