@@ -60,6 +60,11 @@ fn a_backup_can_be_restored() {
     assert!(of_backup.contains("ticketlock restore"), "{of_backup}");
     let twice = stderr_of_failure(server.run(&["backup", &text("copy")]));
     assert!(twice.contains("already exists; nothing was changed"), "{twice}");
+    let below_file = stderr_of_failure(server.run(&["backup", &text("copy/second")]));
+    assert!(
+        below_file.contains(&format!("cannot write {}", text("copy/second"))),
+        "{below_file}"
+    );
     let in_use = stderr_of_failure(run(&["inspect", &text("store")]));
     assert!(in_use.contains("in use by process"), "{in_use}");
     // The backup does not contain this lock. Nevertheless, the restored store must not issue its token again.

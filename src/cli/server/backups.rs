@@ -24,10 +24,11 @@ const CLOCK_LEAD_MAX: Duration = Duration::from_secs(60);
 /// Writes a backup. The file gets its final name only when it is complete.
 pub async fn backup(args: BackupArgs) -> anyhow::Result<ExitCode> {
     let path = args.file.display().to_string();
-    anyhow::ensure!(!args.file.try_exists()?, "{path} already exists; nothing was changed");
+    let written = || format!("cannot write {path}");
+    let exists = args.file.try_exists().with_context(written)?;
+    anyhow::ensure!(!exists, "{path} already exists; nothing was changed");
     let client = operator_builder(&args.connection).connect().await?;
     let mut chunks = client.backup().await?;
-    let written = || format!("cannot write {path}");
     // The file has a random name, is only readable for this user, and is removed after an error.
     let folder = args.file.parent().filter(|it| !it.as_os_str().is_empty());
     let mut file = tempfile::NamedTempFile::new_in(folder.unwrap_or(Path::new("."))).with_context(written)?;
