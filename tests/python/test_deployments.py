@@ -7,13 +7,14 @@ import yaml
 from manual import ManualTest, blocks
 
 
-def steps_of(pipeline: dict[str, Any]) -> Iterator[tuple[str, bool]]:
-    """Returns each script, and whether it only runs after a failure."""
+def steps_of(pipeline: dict[str, Any]) -> Iterator[tuple[str, bool, bool]]:
+    """Returns each script, whether it only runs after a failure, and whether it only runs with a lock token."""
     for step in pipeline.get("steps", []):
-        yield step["run"], "if" in step
+        condition = step.get("if", "")
+        yield step["run"], "!success()" in condition, "env.LOCK_TOKEN" in condition
     for job in pipeline.values():
         if "script" in job:
-            yield "\n".join(job["script"]), job.get("when") == "on_failure"
+            yield "\n".join(job["script"]), job.get("when") == "on_failure", False
 
 
 class DeploymentsTest(ManualTest):
@@ -25,11 +26,13 @@ class DeploymentsTest(ManualTest):
         (self.folder / "lock.env").write_text("")
         variables = {"GITHUB_ENV": "lock.env", "GITHUB_RUN_NUMBER": str(number), "CI_PIPELINE_IID": str(number)}
         has_failed, outputs = False, ""
-        for script, is_for_failures in steps_of(pipeline):
-            if is_for_failures == has_failed:
+        for script, is_for_failures, needs_token in steps_of(pipeline):
+            has_token = bool((self.folder / "lock.env").read_text().strip().removeprefix("LOCK_TOKEN="))
+            if is_for_failures == has_failed and (has_token or not needs_token):
                 code, output = self.start(f"set -e; . ./lock.env\n{script}", **variables).finish()
                 has_failed, outputs = has_failed or code != 0, outputs + output
-        self.assertEqual(has_failed, status != 0 or "deploying" not in outputs, outputs)
+        is_github = "steps" in pipeline
+        self.assertEqual(has_failed, status != 0 if "deploying" in outputs else not is_github, outputs)
         self.output_of("ticketlock lock deploy/web --no-wait true")
         return "deploying" in outputs
 
