@@ -44,8 +44,13 @@ class ProductionTest(ManualTest):
         return re.sub(r"/etc/(ticketlock/)?|/var/lib/ticketlock/", f"{self.folder}/", text).replace("locks.example.com", "localhost")
 
     def leave_the_servers_machine(self) -> None:
-        """Removes the socket over which the server's own user acts without a token."""
-        (self.folder / "store/admin.sock").unlink()
+        """Hides the socket over which the server's own user acts without a token. If it were removed, the server would create it again."""
+        wrapper = self.folder / "elsewhere/ticketlock"
+        wrapper.parent.mkdir()
+        hide = "unshare --mount sh -ec 'mount -t tmpfs none store; exec \"$@\"' sh"
+        wrapper.write_text(f"#!/bin/sh\nexec {hide} '{binary('TICKETLOCK_BIN')}' \"$@\"\n")
+        wrapper.chmod(0o755)
+        self.variables["PATH"] = f"{wrapper.parent}:{self.variables['PATH']}"
 
     def allowed(self, identity: str, command: str) -> str:
         return self.output_of(f"ticketlock {command}", TICKETLOCK_TOKEN_FILE=f"{identity}.token")
