@@ -26,6 +26,8 @@ pub struct Jobs {
 struct JobsState {
     keys: BTreeMap<Arc<str>, KeyRuns>,
     report: CheckReport,
+    /// The number of times that the store was replaced.
+    restores: u64,
 }
 
 #[derive(Default)]
@@ -74,6 +76,7 @@ impl Jobs {
             Err(_) => return,
         };
         let (token, succeeds) = (guard.fencing_token(), random.below(3) > 0);
+        let restores = self.state().restores;
         tokio::time::sleep(random.duration_below(ttl / 100)).await;
         run.success = succeeds.then_some(false);
         self.record(&key, token, run);
@@ -82,7 +85,9 @@ impl Jobs {
         } else {
             Outcome::failure("")
         };
-        if matches!(guard.unlock(outcome).await, Ok(Unlocked::Unlocked)) && succeeds {
+        let is_unlocked = matches!(guard.unlock(outcome).await, Ok(Unlocked::Unlocked));
+        // An unlock can return after a restore, although only the earlier store has recorded its success.
+        if is_unlocked && succeeds && restores == self.state().restores {
             run.success = Some(true);
             self.record(&key, token, run);
         }
@@ -90,7 +95,9 @@ impl Jobs {
 
     /// Call this if the store was replaced by a backup, which lacks the latest runs.
     pub fn forget_runs(&self) {
-        self.state().keys.values_mut().for_each(|it| it.runs.clear());
+        let mut state = self.state();
+        state.restores += 1;
+        state.keys.values_mut().for_each(|it| it.runs.clear());
     }
 
     /// Returns the violations since the last call.

@@ -37,3 +37,9 @@ fn an_outage_causes_few_connections() {
 fn a_failed_takeover_sends_clients_to_the_active_server() {
     assert!(run_seeds(&["2883"]));
 }
+
+/// The unlock of a job returns after a backup without its success was restored. The job may run again then.
+#[test]
+fn a_success_after_the_backup_does_not_count() {
+    assert!(run_seeds(&["2439"]));
+}
