@@ -14,8 +14,8 @@ const JOB = { once: "monday" };
 test("a job runs until it has succeeded", async (t) => {
   const client = connect(t, (await serve(t)).url);
   await assert.rejects(
-    client.withLock("k", JOB, () => assert.fail("work")),
-    /work/,
+    client.withLock("k", JOB, () => assert.fail("the job has failed")),
+    /the job has failed/,
   );
   await (await client.lock("k", JOB)).unlock({ note: "no outcome" });
   assert(await (await client.lock("k", JOB)).release());
