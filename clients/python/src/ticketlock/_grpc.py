@@ -98,10 +98,12 @@ class _Tls:
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_hostname=host)
         # Data that waits for the end of the handshake.
         self._unsent = b""
+        self._is_verified = False
 
     def encrypt(self, data: bytes) -> bytes:
         self._unsent += data
         with contextlib.suppress(ssl.SSLWantReadError):
+            self._finish_handshake()
             while self._unsent:
                 self._unsent = self._unsent[self._tls.write(self._unsent) :]
         return self._outgoing.read()
@@ -110,9 +112,20 @@ class _Tls:
         self._incoming.write(data)
         parts = []
         with contextlib.suppress(ssl.SSLWantReadError):
+            self._finish_handshake()
             while part := self._tls.read(16 * 1024):
                 parts.append(part)
         return b"".join(parts)
+
+    def _finish_handshake(self) -> None:
+        """Raises `SSLWantReadError` until the handshake is complete, and another error if the certificate is refused.
+
+        `read` and `write` would also make a handshake, but without `do_handshake`. On macOS and Windows, the package truststore turns
+        off the check of OpenSSL, and only checks the certificate in that method.
+        """
+        if not self._is_verified:
+            self._tls.do_handshake()
+            self._is_verified = True
 
 
 def _read_status(headers: dict[str, str]) -> Error | None:
