@@ -39,6 +39,25 @@ class Snippets {{
         }}
     }}
 }}"""
+SPRING_APPLICATION = """import io.ticketlock.Client;
+import org.springframework.context.annotation.AnnotationConfigApplicationContext;
+public class Application {
+    @net.javacrumbs.shedlock.spring.annotation.SchedulerLock(name = "report")
+    public void report(Runnable work) {
+        work.run();
+    }
+
+    public static void main(String[] arguments) {
+        var context = new AnnotationConfigApplicationContext(Locks.class, Application.class);
+        try (var other = new Client()) {
+            context.getBean(Application.class).report(() -> {
+                context.close();
+                System.out.print("holders: " + other.get("report").getHoldersCount());
+            });
+            System.out.println(", then " + other.get("report").getHoldersCount());
+        }
+    }
+}"""
 
 
 def dependency(name: str, version: str, rest: str = "") -> str:
@@ -84,11 +103,17 @@ class NewProjectTest(ManualTest):
         path = self.build(blocks(README, "xml")[:1], Example=blocks(README, "java")[0])
         self.assertRegex(self.output_of(f"java -cp {path} Example"), r"(?m)^token \d+$")
 
+    def test_a_task_with_the_spring_beans_holds_its_lock_through_the_shutdown(self) -> None:
+        dependencies = [*blocks(README, "xml"), dependency("net.javacrumbs.shedlock:shedlock-spring", NEWEST["shedlock"])]
+        path = self.build(dependencies, Locks=blocks(README, "java")[-1], Application=SPRING_APPLICATION)
+        self.assertIn("holders: 1, then 0", self.output_of(f"java -cp {path} Application"))
+
     def test_the_other_examples_and_all_tests_pass_with_the_newest_libraries(self) -> None:
         managed = dependency("io.grpc:grpc-bom", NEWEST["grpc"], "<type>pom</type><scope>import</scope>")
         managed += dependency("com.google.protobuf:protobuf-java", NEWEST["protobuf"])
         dependencies = [*blocks(README, "xml"), dependency("net.javacrumbs.shedlock:shedlock-core", NEWEST["shedlock"])]
-        path = self.build(dependencies, managed, Snippets=SNIPPETS.format("".join(f"{{{it}}}" for it in blocks(README, "java")[2:])))
+        statements = blocks(README, "java")[2:-1]
+        path = self.build(dependencies, managed, Snippets=SNIPPETS.format("".join(f"{{{it}}}" for it in statements)))
         self.output_of("ticketlock pool set staging --members a,b,c")
         self.assertRegex(self.output_of(f"java -cp {path} Snippets"), r"shipped\ntesting on a\ntoken \d+$")
 

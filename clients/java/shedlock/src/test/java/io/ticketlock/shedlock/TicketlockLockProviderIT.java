@@ -9,6 +9,7 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import io.ticketlock.Client;
 import io.ticketlock.LockOptions;
+import io.ticketlock.NotAcquiredException;
 import io.ticketlock.TicketlockException;
 import java.time.Duration;
 import java.time.Instant;
@@ -57,7 +58,7 @@ class TicketlockLockProviderIT {
         run("extended minimum", HOUR, Duration.ZERO, () -> LockExtender.extendActiveLock(HOUR, HOUR));
         client.close();
         assertNull(other.tryLock("minimum"));
-        assertTrue(other.get("extended minimum").getHolders(0).getLeaseLeft().getSeconds() > 600);
+        assertTrue(leaseLeft("extended minimum").toMinutes() > 10);
     }
 
     @Test
@@ -67,10 +68,49 @@ class TicketlockLockProviderIT {
     }
 
     @Test
-    void aMinimumThatTheServerRefusesDoesNotKeepTheLock() throws Throwable {
+    void timesAboveTheLongestLeaseGetThatLease() throws Throwable {
         Duration month = Duration.ofDays(30);
-        assertThrows(TicketlockException.class, () -> run("month", HOUR, Duration.ZERO, () -> LockExtender.extendActiveLock(month, month)));
-        assertNotNull(other.tryLock("month"));
+        run("month", month, Duration.ZERO, () -> assertTrue(leaseLeft("month").toHours() >= 23));
+        run("month", HOUR, Duration.ZERO, () -> LockExtender.extendActiveLock(month, month));
+        assertTrue(leaseLeft("month").toHours() >= 23);
+    }
+
+    @Test
+    void aTaskKeepsItsLockAndItsResultIfTheClientIsClosed() throws Throwable {
+        LockingTaskExecutor.TaskWithResult<Integer> work = () -> {
+            client.close();
+            assertNull(other.tryLock("closed"));
+            assertThrows(LockExtender.LockCanNotBeExtendedException.class, () -> LockExtender.extendActiveLock(HOUR, Duration.ZERO));
+            return 7;
+        };
+        assertEquals(7, new DefaultLockingTaskExecutor(provider).executeWithLock(work, task("closed", HOUR, Duration.ZERO)).getResult());
+        assertTrue(leaseLeft("closed").toMinutes() >= 58);
+    }
+
+    @Test
+    void anInterruptedTaskReleasesItsLockBeforeTheClientIsClosed() throws Throwable {
+        run("interrupted", HOUR, Duration.ZERO, () -> Thread.currentThread().interrupt());
+        assertTrue(Thread.interrupted());
+        client.close();
+        assertNotNull(other.tryLock("interrupted"));
+    }
+
+    @Test
+    void aShortTtlIsRenewedAndFreesTheLockOfANodeThatIsGone() throws InterruptedException {
+        assertThrows(IllegalArgumentException.class, () -> new TicketlockLockProvider(client, Duration.ZERO));
+        new TicketlockLockProvider(client, Duration.ofSeconds(3)).lock(task("short ttl", HOUR, Duration.ZERO)).orElseThrow();
+        assertThrows(NotAcquiredException.class, () -> other.lock("short ttl", new LockOptions().waitTimeout(Duration.ofSeconds(4))));
+        client.close();
+        assertNotNull(other.lock("short ttl", PATIENT));
+    }
+
+    @Test
+    void theMinimumOfAnExtensionOutlivesAShortTtl() {
+        TicketlockLockProvider quick = new TicketlockLockProvider(client, Duration.ofSeconds(30));
+        SimpleLock first = quick.lock(task("long minimum", HOUR, Duration.ZERO)).orElseThrow();
+        first.extend(HOUR, HOUR).orElseThrow().unlock();
+        client.close();
+        assertTrue(leaseLeft("long minimum").toMinutes() >= 58);
     }
 
     @Test
@@ -127,6 +167,10 @@ class TicketlockLockProviderIT {
             return null;
         };
         assertTrue(new DefaultLockingTaskExecutor(provider).executeWithLock(call, task(name, atMost, atLeast)).wasExecuted());
+    }
+
+    private Duration leaseLeft(String name) {
+        return Duration.ofSeconds(other.get(name).getHolders(0).getLeaseLeft().getSeconds());
     }
 
     private static LockConfiguration task(String name, Duration atMost, Duration atLeast) {
