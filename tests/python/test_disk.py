@@ -4,6 +4,7 @@ The tests need root, to mount a small file system in memory, and strace, to make
 """
 
 import pathlib
+import re
 import subprocess
 import tempfile
 import time
@@ -12,6 +13,10 @@ import unittest
 from processes import BOUND_SECONDS, Server, binary
 
 UNAVAILABLE = 69
+LOG = "journal.db-wal"
+# Calls in the output of strace: a write with its offset and length, and a sync with its result.
+WRITE = re.compile(r"pwrite64\(.*, (\d+)\) += (\d+)$")
+SYNC = re.compile(r"sync\(\d+\) += (-1|0)")
 
 
 def ticketlock(server, *arguments):
@@ -29,6 +34,48 @@ def keys(server):
     status, listed = ticketlock(server, "ls", "-o", "json")
     assert status == 0, listed
     return {line.split('"key":"', 1)[1].split('"', 1)[0] for line in listed.splitlines()}
+
+
+class TracedFile:
+    """Follows the writes and syncs of servers to one file, to find out which of its bytes the disk lacks.
+
+    After a failed sync, Linux keeps the data in its cache, but no later sync stores it unless it is written again.
+    """
+
+    def __init__(self, path, trace):
+        self.path = path
+        self.trace = trace
+
+    def strace(self, fault=None, all_threads=True):
+        """Returns the prefix for the command of a server. The first thread opens the store, and another one appends the entries."""
+        command = ["strace", "-D", "-qq", "-A", "-o", self.trace, "-P", self.path, "-e", "trace=pwrite64,fsync,fdatasync"]
+        if all_threads:
+            command.append("-f")
+        if fault:
+            command += ["-e", f"inject={fault}"]
+        return [*command, "--"]
+
+    def lost_offsets(self):
+        written = set()
+        lost = set()
+        for line in self.trace.read_text().splitlines():
+            if write := WRITE.search(line):
+                offset, length = map(int, write.groups())
+                written.update(range(offset, offset + length))
+            elif sync := SYNC.search(line):
+                if sync.group(1) == "0":
+                    lost -= written
+                else:
+                    lost |= written
+                written.clear()
+        return lost
+
+    def lose_power(self):
+        """Replaces the bytes that the disk lacks with zeros."""
+        content = bytearray(self.path.read_bytes())
+        for offset in self.lost_offsets():
+            content[offset] = 0
+        self.path.write_bytes(content)
 
 
 class DiskTest(unittest.TestCase):
@@ -148,3 +195,59 @@ class DiskTest(unittest.TestCase):
     def test_the_server_exits_after_a_failed_write(self):
         # The write can belong to the database or to the file with the number of the last entry.
         self.check_failed_call("pwrite64", 400, "(writing to disk|Input/output error)")
+
+    def fail_a_sync_of_the_log(self, store):
+        """Runs a server until a sync fails. Returns the log and the acknowledged locks."""
+        log = TracedFile(store / LOG, self.directory() / "trace")
+        server = self.serve(store, prefix=log.strace("fdatasync:error=EIO:when=50+"))
+        acquired = set()
+        for key in map(str, range(100)):
+            if lock(server, key)[0] != 0:
+                break
+            acquired.add(key)
+        self.assertEqual(server.process.wait(BOUND_SECONDS), 1)
+        server.stop()
+        self.assertTrue(log.lost_offsets(), "no sync has failed")
+        return log, acquired
+
+    def check_power_loss(self, server, log, acquired):
+        """Acquires another lock. All locks must survive a power loss."""
+        self.assertEqual(lock(server, "later")[0], 0)
+        server.process.kill()
+        server.stop()
+        log.lose_power()
+        self.assertLessEqual({"later", *acquired}, keys(self.serve(log.path.parent)))
+
+    def test_a_power_loss_after_a_failed_sync_loses_no_lock(self):
+        """The restarted server reads an entry that the disk lacks. SQLite would ignore all entries behind this gap."""
+        store = self.directory() / "store"
+        log, acquired = self.fail_a_sync_of_the_log(store)
+        self.check_power_loss(self.serve(store, prefix=log.strace()), log, acquired)
+
+    def test_the_server_does_not_start_while_syncs_fail(self):
+        store = self.directory() / "store"
+        log, acquired = self.fail_a_sync_of_the_log(store)
+        with self.assertRaisesRegex(AssertionError, f"flushing data to {LOG}"):
+            self.serve(store, prefix=log.strace("fdatasync:error=EIO:when=1", all_threads=False))
+        self.check_power_loss(self.serve(store, prefix=log.strace()), log, acquired)
+
+    def test_the_server_starts_on_a_full_disk_after_a_failed_sync(self):
+        """Some file systems need free space even to overwrite data."""
+        store = self.directory() / "store"
+        log, acquired = self.fail_a_sync_of_the_log(store)
+        server = self.serve(store, prefix=log.strace("pwrite64:error=ENOSPC:when=1", all_threads=False))
+        self.wait_until(lambda: lock(server, "first")[0] == 0, "there is space again, but new locks are still refused")
+        self.check_power_loss(server, log, acquired)
+
+    def test_a_failed_sync_of_a_checkpoint_loses_no_lock(self):
+        """The log must stay until a later checkpoint has written the same pages again."""
+        store = self.directory() / "store"
+        self.assertEqual(self.serve(store).stop(), 0)
+        database = TracedFile(store / "journal.db", self.directory() / "trace")
+        server = self.serve(store, prefix=database.strace("fdatasync:error=EIO"))
+        self.assertEqual(lock(server, "kept")[0], 0)
+        server.stop()
+        self.assertTrue(database.lost_offsets(), "no sync has failed")
+        self.assertEqual(self.serve(store, prefix=database.strace()).stop(), 0)
+        database.lose_power()
+        self.assertEqual(keys(self.serve(store)), {"kept"})

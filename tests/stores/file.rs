@@ -9,9 +9,11 @@
 )]
 
 use std::fs;
+use std::io::Read as _;
 use std::os::unix::fs::{MetadataExt as _, chown, symlink};
 use std::path::Path;
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use ticketlock::service::{Clock, IdSource};
 use ticketlock::store::file::{self, OpenError};
@@ -24,6 +26,7 @@ use ticketlock_core::types::{LockSpec, LostReason, Outcome, OutcomeStatus, Reque
 
 const SHARDS: u32 = 4;
 const DATABASE: &str = "journal.db";
+const LOG: &str = "journal.db-wal";
 
 async fn open(dir: &Path) -> Result<JournalStore, OpenError> {
     open_with(dir, SHARDS).await
@@ -201,6 +204,33 @@ async fn an_outdated_database_is_refused() {
     assert!(refused.contains("journal.db is missing"), "{refused}");
 }
 
+/// Goal: a log whose last entry was never confirmed is written again, because the entry may only be in the cache after a failed sync.
+/// `tests/python/test_disk.py` has the failed sync and the power loss.
+#[tokio::test]
+async fn a_log_with_an_unconfirmed_entry_is_written_again() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let store = open(dir.path()).await.expect("new");
+    let earlier_progress = fs::read(dir.path().join("progress")).expect("readable");
+    fill(&store).await;
+    let copy = tempfile::tempdir().expect("a directory");
+    for name in [DATABASE, LOG] {
+        fs::copy(dir.path().join(name), copy.path().join(name)).expect("copied");
+    }
+    fs::write(copy.path().join("progress"), earlier_progress).expect("written");
+    let mut log = fs::File::open(copy.path().join(LOG)).expect("readable");
+    log.set_modified(SystemTime::UNIX_EPOCH).expect("changed");
+
+    // This opens the store without adding an entry.
+    file::inspect(copy.path()).await.expect("intact");
+
+    let modified = log.metadata().and_then(|it| it.modified()).expect("readable");
+    assert!(modified > SystemTime::UNIX_EPOCH, "the log was not written again");
+    let mut content = Vec::new();
+    log.read_to_end(&mut content).expect("readable");
+    let original = fs::read(dir.path().join(LOG)).expect("readable");
+    assert!(content == original, "the content of the log has changed");
+}
+
 /// Opens a damaged copy of a directory. Returns false if it is refused as damaged. Otherwise it must contain all records.
 async fn check_damaged(dir: &Path, damage: &str, expected: &[String]) -> bool {
     match open(dir).await {
@@ -226,7 +256,6 @@ async fn check_damaged(dir: &Path, damage: &str, expected: &[String]) -> bool {
 async fn damage_is_detected_or_harmless() {
     /// The distance between two changed bytes. A prime number, so that all parts of a page are covered.
     const STEP: usize = 331;
-    const LOG: &str = "journal.db-wal";
     let dir = tempfile::tempdir().expect("a directory");
     let store = open(dir.path()).await.expect("new");
     fill(&store).await;

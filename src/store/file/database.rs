@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io;
+use std::os::unix::fs::FileExt as _;
 use std::time::Duration;
 
 use rusqlite::config::DbConfig;
@@ -23,6 +24,8 @@ const READ_BYTES: usize = 4 * 1024 * 1024;
 const LOG_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// The additional space that an entry needs in the log, which consists of whole pages.
 const PAGE_BYTES: u64 = 8 * 1024;
+/// The size of the pieces in which the log is written again. It is a multiple of the size of a page in the kernel's cache.
+const REWRITE_BYTES: usize = 256 * 1024;
 
 /// Stores the journal in a directory of this machine.
 pub(super) struct FileDriver {
@@ -57,7 +60,7 @@ impl FileDriver {
             let problem = format!("the last entry in {DATABASE} is number {newest}, but number {progress} was written");
             return Err(DriverError::Damaged(problem));
         }
-        Ok(Self {
+        let driver = Self {
             connection: Mutex::new(connection),
             // Order: SQLite has created the log for the query above. It keeps that file until the connection is closed.
             log: private_file()
@@ -68,6 +71,34 @@ impl FileDriver {
             trim_below: AtomicU64::new(0),
             has_reserve: AtomicBool::new(true),
             log_bytes: AtomicU64::new(0),
+        };
+        // `append` only sets the progress after a successful sync, so the disk may lack a later entry.
+        if newest > progress {
+            driver.make_log_durable().inspect_err(|_| driver.keep_log(true))?;
+        }
+        Ok(driver)
+    }
+
+    /// Makes sure that the disk has everything that SQLite has read from the log.
+    ///
+    /// After a failed sync, Linux keeps the data in its cache, but no later sync stores it unless it is written again. A power loss
+    /// would leave a gap in the log, and SQLite would ignore all entries behind it. A checkpoint is no substitute, because the database
+    /// cannot grow on a full disk.
+    fn make_log_durable(&self) -> Result<(), DriverError> {
+        let mut rewritten = rewrite(&self.log);
+        // File systems with copy-on-write need free space even to overwrite data.
+        if rewritten.as_ref().is_err_and(is_out_of_space) && self.directory.free_reserve().map_err(failed)? {
+            rewritten = rewrite(&self.log);
+        }
+        rewritten.map_err(|error| DriverError::Failed(format!("writing {LOG} again: {error}")))?;
+        self.sync_log()
+    }
+
+    fn sync_log(&self) -> Result<(), DriverError> {
+        self.log.sync_data().map_err(|error| {
+            // A checkpoint would copy pages that may be lost into the database, without checking them.
+            self.keep_log(true);
+            DriverError::Failed(format!("flushing data to {LOG}: {error}"))
         })
     }
 
@@ -95,8 +126,13 @@ impl FileDriver {
     /// Without a reserve, the log stays when the server stops, because the next server could not write a new one.
     fn set_has_reserve(&self, has_reserve: bool) {
         self.has_reserve.store(has_reserve, Ordering::Relaxed);
+        self.keep_log(!has_reserve);
+    }
+
+    /// Unless the log is kept, SQLite moves it into the database when the connection is closed.
+    fn keep_log(&self, is_kept: bool) {
         let connection = self.connection.lock();
-        if let Err(error) = connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, !has_reserve) {
+        if let Err(error) = connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, is_kept) {
             tracing::debug!(%error, "the log may be removed when the server stops");
         }
     }
@@ -144,13 +180,10 @@ impl JournalDriver for FileDriver {
             }
         }
         inserted?;
-        let not_synced = |error| DriverError::Failed(format!("flushing data to {LOG}: {error}"));
-        self.log.sync_data().map_err(not_synced)?;
+        self.sync_log()?;
         match self.directory.set_progress(id.number) {
             // An earlier number is harmless.
-            Err(error) if !matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => {
-                return Err(failed(error));
-            }
+            Err(error) if !is_out_of_space(&error) => return Err(failed(error)),
             _ => {}
         }
         self.checkpoint(entry.len())
@@ -244,6 +277,26 @@ fn newest_entry(connection: &Connection) -> Result<EntryHeader, DriverError> {
         .map_err(|error| driver_error(&error))?
         .ok_or_else(|| DriverError::Damaged("it contains no entries".to_owned()))?;
     Ok(EntryHeader::decode(&newest)?.0)
+}
+
+/// Overwrites a file with its own content, so that the next sync stores all of it.
+fn rewrite(file: &File) -> io::Result<()> {
+    let mut piece = Vec::new();
+    let mut offset = 0;
+    loop {
+        piece.resize(REWRITE_BYTES, 0);
+        let length = file.read_at(&mut piece, offset)?;
+        if length == 0 {
+            return Ok(());
+        }
+        piece.truncate(length);
+        file.write_all_at(&piece, offset)?;
+        offset += length as u64;
+    }
+}
+
+fn is_out_of_space(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
 /// Order: call this directly after the failed statement. SQLite reports a reached quota like any failed write, so only `errno` tells.

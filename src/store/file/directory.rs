@@ -156,6 +156,14 @@ impl Directory {
         Ok(true)
     }
 
+    /// Frees the reserved space. Returns false if nothing was reserved.
+    pub(super) fn free_reserve(&self) -> io::Result<bool> {
+        match std::fs::remove_file(self.reserve_path()) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+            removed => removed.map(|()| true),
+        }
+    }
+
     pub(super) fn free_bytes(&self) -> io::Result<u64> {
         let disk = rustix::fs::statvfs(&self.path)?;
         Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
