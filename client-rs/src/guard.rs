@@ -155,10 +155,12 @@ impl Guard {
     /// # Errors
     /// The reason that the lock was lost before that.
     pub async fn confirmed(&self) -> Result<(), LostReason> {
+        // After a pause, the lease in an answer can be over when the answer is read.
+        let has_lease = |status: &LockStatus| status.is_confirmed && !self.lease_left(status).is_zero();
         let status = self
             .handle
             .status
-            .wait_for(|it| it.lost_reason.is_some() || it.is_confirmed)
+            .wait_for(|it| it.lost_reason.is_some() || has_lease(it))
             .await;
         status.map_or(Err(LostReason::Closed), |it| it.lost_reason.clone().map_or(Ok(()), Err))
     }
@@ -198,7 +200,8 @@ impl Guard {
     ///
     /// # Errors
     /// An error if the server did not respond in time. The client then keeps trying in the background until it is
-    /// dropped. At the latest, the lock ends with its lease.
+    /// dropped. At the latest, the lock ends with its lease. For the success of a job with `once` or `sequence`, also an error if the
+    /// lock has ended, but the response that would confirm the success was lost.
     pub async fn unlock(mut self, outcome: Outcome) -> Result<Unlocked, Error> {
         if let Some(reason) = self.lost_reason() {
             return Ok(Unlocked::AlreadyLost(reason));
@@ -228,7 +231,7 @@ impl Guard {
     }
 
     /// Stops the renewals and keeps the lock until its lease ends. Everybody who knows the key and the token can still
-    /// renew or unlock it. Returns the fencing token.
+    /// renew or unlock it. Waits until the lock is [`confirmed`](Self::confirmed), and returns the fencing token.
     ///
     /// # Errors
     /// [`Error::Argument`] unless the policy is [`OnDisconnect::Lease`](crate::OnDisconnect::Lease), [`Error::Closed`]
@@ -239,7 +242,8 @@ impl Guard {
                 "only a lock with the policy `OnDisconnect::Lease` can be detached".to_owned(),
             ));
         }
-        if !self.handle.session.detach(self.handle.id) {
+        // Order: nobody acknowledges a detached lock, and the server withdraws a grant that is not acknowledged.
+        if self.confirmed().await.is_err() || !self.handle.session.detach(self.handle.id) {
             return Err(Error::Closed);
         }
         // Until this is set, dropping the handle unlocks.

@@ -179,6 +179,9 @@ impl LockBuilder {
 
     /// Lets a newer request for the same key replace this one while it waits, if both set this option. Use this for
     /// deployments, because only the latest one matters.
+    ///
+    /// If this request misses its grant or loses its place, it ends with [`RefusedReason::NotAcked`] or [`RefusedReason::Disconnected`],
+    /// because it would count as the newest one again. A request with [`sequence`](Self::sequence) joins the queue again instead.
     pub fn newest(mut self) -> Self {
         self.options().newest = true;
         self
@@ -201,7 +204,7 @@ impl LockBuilder {
 
     /// Sets the policy for a ticket or a hold if this process ends or its connection is lost. By default, a ticket
     /// is kept for 10 s, and a hold until its lease ends. If the server has removed the ticket, the client joins the queue
-    /// again, at its end.
+    /// again, at its end, except with [`newest`](Self::newest).
     pub fn on_disconnect(mut self, policy: OnDisconnect) -> Self {
         self.options().on_disconnect = Some(policy);
         self
@@ -266,7 +269,9 @@ impl IntoFuture for LockBuilder {
                     Err(Error::NotAcquired {
                         reason: RefusedReason::NotAcked | RefusedReason::Disconnected,
                         ..
-                    }) if !handle.options.has_chosen_id => handle = request_again(handle),
+                    }) if !handle.options.has_chosen_id && !handle.options.depends_on_arrival() => {
+                        handle = request_again(handle)
+                    }
                     result => return Ok(Guard::new(handle, result?)),
                 }
             }

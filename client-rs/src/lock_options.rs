@@ -84,6 +84,12 @@ impl LockOptions {
         self.once.is_some() || self.sequence.is_some()
     }
 
+    /// Returns true if only its time of arrival says how new the request is. It must never get a second ticket, which would replace
+    /// requests that are really newer.
+    pub(crate) fn depends_on_arrival(&self) -> bool {
+        self.newest && self.sequence.is_none()
+    }
+
     /// Rejects a request that does not fit into a message, because it would end the stream that all locks share.
     pub(crate) fn check_size(&self, owner: &str) -> Result<(), Error> {
         let metadata: usize = self.metadata.iter().map(|(name, value)| name.len() + value.len()).sum();

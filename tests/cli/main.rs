@@ -4,6 +4,7 @@
 
 mod configuration;
 mod counter;
+mod exit_status;
 mod interruptions;
 mod jobs;
 mod lock;

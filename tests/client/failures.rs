@@ -214,7 +214,9 @@ async fn miss_a_grant(request_id: Option<[u8; 16]>) -> Result<Unlocked, Error> {
         let connecting = builder.runtime(runtime.handle().clone()).connect();
         let waiter = runtime.block_on(connecting).expect("connected");
         let (first_queued, mut is_first_queued) = tokio::sync::mpsc::unbounded_channel();
-        let mut waiting = waiter.lock("k").on_queued(move |_| {
+        // The server keeps the grant for the length of the lease.
+        let waiting = waiter.lock("k").ttl(Duration::from_secs(3));
+        let mut waiting = waiting.on_queued(move |_| {
             let _ = first_queued.send(());
         });
         if let Some(id) = request_id {

@@ -14,7 +14,7 @@ use crate::control_types::WaitDetails;
 use crate::error::Recovery;
 use crate::lock_options::OnQueued;
 use crate::lock_status::Grant;
-use crate::types::{LostReason, Outcome, Queued, ReleaseRequest, RenewResult, UnlockResult, Unlocked};
+use crate::types::{LostReason, Outcome, OutcomeStatus, Queued, ReleaseRequest, RenewResult, UnlockResult, Unlocked};
 use crate::{Error, convert};
 
 /// The pause before the first renewal of a grant that does not guarantee a lease. A lock that is unlocked earlier needs
@@ -122,6 +122,10 @@ impl<C: LockObserver> SessionState<C> {
             Event::Lost(wire) => self.report_loss(id, convert::lost(wire)),
             Event::Refused(wire) => match self.locks.get(&id).map(|entry| entry.phase) {
                 Some(Phase::Held { .. }) => self.report_loss(id, LostReason::Disconnected),
+                // The request was only allowed to continue with its ticket.
+                _ if wire.reason() == v1::RefusedReason::NotHeld && self.has_had_ticket(id) => {
+                    self.report_loss(id, LostReason::Disconnected);
+                }
                 _ => self.report_refusal(id, convert::refused(wire)),
             },
             Event::Unlock(answer) => self.on_unlock_response(id, convert::unlock(answer)),
@@ -134,6 +138,10 @@ impl<C: LockObserver> SessionState<C> {
             // other events, or does not know them.
             _ => {}
         }
+    }
+
+    fn has_had_ticket(&self, id: u64) -> bool {
+        self.locks.get(&id).is_some_and(|entry| entry.has_had_ticket)
     }
 
     fn on_queued(
@@ -154,6 +162,7 @@ impl<C: LockObserver> SessionState<C> {
             entry.update_status(|status| status.is_disconnected = false);
         }
         entry.grant = None;
+        entry.has_had_ticket = true;
         entry.phase = Phase::Waiting { is_queued: true };
         let details = details.map(|it| WaitDetails::new(*it)).unwrap_or_default();
         Some((entry.options.on_queued.clone()?, convert::queued(wire), details))
@@ -191,6 +200,7 @@ impl<C: LockObserver> SessionState<C> {
             return self.report_loss(id, LostReason::Disconnected);
         }
         entry.granted_as_of = Some(as_of);
+        entry.has_had_ticket = true;
         // A grant that is the first response to its request needs no acknowledgement. Others may need one: after a
         // wait, or if the request was sent again.
         let is_immediate = matches!(entry.phase, Phase::Waiting { is_queued: false }) && !entry.is_resumed;
@@ -306,14 +316,25 @@ impl<C: LockObserver> SessionState<C> {
         // The lock was held when the unlock was first sent, even if the lease has ended since.
         let was_held = entry.status.promised_until > Some(unlock.started);
         let was_waiting = matches!(entry.phase, Phase::Waiting { .. });
-        let answer = answer.map(|result| match result {
-            UnlockResult::Released { .. } | UnlockResult::Cancelled => Unlocked::Unlocked,
-            // An earlier attempt of this unlock was successful but its response was lost, or there never was a ticket.
-            UnlockResult::AlreadyReleased { ended_by: None } if was_held => Unlocked::Unlocked,
-            UnlockResult::NotFound if was_waiting => Unlocked::Unlocked,
-            UnlockResult::AlreadyReleased { ended_by } => ended_by.unwrap_or(LostReason::Unknown).into(),
-            UnlockResult::NotFound => LostReason::StoreChanged.into(),
-            UnlockResult::LockByOther => LostReason::Unknown.into(),
+        // The call of a plain stream repeats itself.
+        let is_repeated = entry.unlocks_sent > 1 || self.is_plain;
+        let needs_record = entry.options.depends_on_runs() && unlock.outcome.status == OutcomeStatus::Success;
+        let answer = answer.and_then(|result| match result {
+            UnlockResult::Released { .. } | UnlockResult::Cancelled => Ok(Unlocked::Unlocked),
+            // An earlier attempt has probably released the lock, and its response was lost. But the server gives the same answer if
+            // another program has released it, or if the store was restored from an older backup.
+            UnlockResult::AlreadyReleased { ended_by: None } if was_held => match (is_repeated, needs_record) {
+                (false, _) => Ok(LostReason::Unlocked.into()),
+                (true, false) => Ok(Unlocked::Unlocked),
+                (true, true) => Err(Error::no_answer(
+                    "the lock has ended, but no server has confirmed the success of its job".to_owned(),
+                )),
+            },
+            // There never was a ticket.
+            UnlockResult::NotFound if was_waiting => Ok(Unlocked::Unlocked),
+            UnlockResult::AlreadyReleased { ended_by } => Ok(ended_by.unwrap_or(LostReason::Unknown).into()),
+            UnlockResult::NotFound => Ok(LostReason::StoreChanged.into()),
+            UnlockResult::LockByOther => Ok(LostReason::Unknown.into()),
         });
         entry.update_status(|status| match &answer {
             // If the client was closed in the meantime, that remains the reason.

@@ -131,6 +131,10 @@ pub(super) struct LockEntry<C> {
     pub is_max_hold_reached: bool,
     /// The request was sent, so the server may know it.
     pub was_sent: bool,
+    /// The server has reported a position or a grant.
+    pub has_had_ticket: bool,
+    /// The number of unlocks that were sent.
+    pub unlocks_sent: u32,
     /// The request was sent again on a later stream.
     pub is_resumed: bool,
     /// The server has asked for a pause, so the request is not sent before its time in `retries`.
@@ -272,7 +276,7 @@ impl<C: LockObserver> SessionState<C> {
             return;
         };
         entry.was_sent = true;
-        let mode = if must_exist {
+        let mode = if must_exist || (entry.has_had_ticket && entry.options.depends_on_arrival()) {
             v1::AttachMode::Only
         } else {
             v1::AttachMode::OrCreate
@@ -434,6 +438,8 @@ impl<C: LockObserver> LockEntry<C> {
             has_expired: false,
             is_max_hold_reached: false,
             was_sent: false,
+            has_had_ticket: false,
+            unlocks_sent: 0,
             is_resumed: false,
             is_backing_off: false,
             granted_as_of: None,

@@ -20,11 +20,13 @@ use super::unlocks::unlock_call;
 use crate::client_state::ClientState;
 use crate::token::Channel;
 use crate::types::{LostReason, Outcome};
-use crate::{Error, runtime};
+use crate::{Error, convert, runtime};
 
 /// The minimum and maximum pause between two attempts to connect.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
+/// The server keeps a grant this much longer for a program that is paused when its turn comes, as it does for the other clients.
+const ACK_PATIENCE: Duration = Duration::from_secs(15);
 
 /// Starts the background task of a session.
 pub(super) fn start(inner: &Arc<ClientState>, session: &Arc<Session>) {
@@ -269,7 +271,7 @@ async fn open(inner: &Arc<ClientState>, session: &Arc<Session>) -> Result<Stream
         let hello = v1::Hello {
             owner: inner.owner.clone(),
             attach: inner.next_attach_number(),
-            ..v1::Hello::default()
+            ack_patience: Some(convert::duration_to_wire(ACK_PATIENCE)),
         };
         channel.session(RequestStream {
             session: Arc::clone(session),

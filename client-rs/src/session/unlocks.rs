@@ -35,12 +35,13 @@ impl<C: LockObserver> SessionState<C> {
     }
 
     pub(super) fn send_unlock(&mut self, id: u64, unlock: &PendingUnlock<C>) {
-        let Some(entry) = self.locks.get(&unlock.lock_id) else {
+        let Some(entry) = self.locks.get_mut(&unlock.lock_id) else {
             return;
         };
         if !self.is_welcomed {
             return;
         }
+        entry.unlocks_sent = entry.unlocks_sent.saturating_add(1);
         let call = unlock_call(entry, &unlock.outcome);
         self.outbox.unlock(id, &entry.options, &call);
     }

@@ -63,7 +63,7 @@ Exit status:
   64   wrong usage, or the server rejected a value
   69   no server is available
   75   the lock was not acquired (change this code with -E)
-  76   the lock was acquired, but lost
+  76   the lock was acquired, but lost, or a success was not recorded
   77   the server does not permit it
   126  the command cannot be run
   127  the command was not found";
@@ -149,7 +149,8 @@ pub struct LockArgs {
     /// Keep the lock until all processes that the command started have ended, including those in the background.
     #[arg(long)]
     pub tree: bool,
-    /// Exit status if somebody else has the lock, or it is frozen. An overloaded server, a limit or a moving prefix still gives 75.
+    /// Exit status if somebody else has the lock, it is frozen, or a newer request takes its place. Other causes still give 75, such as
+    /// `ticketlock cancel`, an overloaded server or a limit.
     #[arg(short = 'E', long = "conflict-exit-code", value_name = "CODE", default_value_t = exit::NOT_ACQUIRED)]
     pub not_acquired_code: u8,
     /// Acquire the lock, print its fencing token, and exit without running a command. The lock is held until `ticketlock unlock`,
@@ -192,6 +193,11 @@ impl LockArgs {
     pub fn depends_on_runs(&self) -> bool {
         self.once.is_some() || self.sequence.is_some()
     }
+
+    /// Returns true if only its time of arrival says how new the request is.
+    pub fn depends_on_arrival(&self) -> bool {
+        self.newest && self.sequence.is_none()
+    }
 }
 
 fn parse_once(text: &str) -> Result<String, String> {
@@ -212,7 +218,8 @@ pub enum OnLost {
     Term,
     /// Send SIGKILL to all processes of the command, before the lease ends.
     Kill,
-    /// Let the command continue without the lock.
+    /// Let the command continue without the lock. With `--once` or `--sequence`, its success is then not recorded, so the exit status
+    /// is 76 instead of 0.
     Ignore,
 }
 

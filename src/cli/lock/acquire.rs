@@ -62,11 +62,12 @@ pub async fn connect(args: &LockArgs, connections: &ConnectionTracker, started: 
     result
 }
 
-/// Requests the lock, and does it again in three cases:
+/// Requests the lock, and waits until the server has confirmed its lease. Repeats the request in three cases:
 /// - The key belongs to another partition.
 /// - The server stops before it has accepted the request. This is only repeated for a short time, in which the server may be restarted or
 ///   replaced. With a time limit, the client does this itself.
-/// - The lock or the ticket is lost before the command can start, for example because this process was paused.
+/// - The lock or the ticket is lost before it can be used, for example because this process was paused. A request that depends on its
+///   time of arrival is refused instead, because it would count as the newest one again.
 pub async fn acquire_soon(
     client: &Client,
     args: &LockArgs,
@@ -85,23 +86,15 @@ pub async fn acquire_soon(
             command.set_request(request);
         }
         match acquire(client, args, lock, wait).await {
-            Ok(guard) if !args.detach => match guard.confirmed().await {
-                Err(
-                    reason @ (LostReason::Expired
-                    | LostReason::Disconnected
-                    | LostReason::NotAcked
-                    | LostReason::StoreChanged
-                    | LostReason::Unconfirmed),
-                ) => print_message(&format!(
-                    "{}: the lock was lost before its command was started: {reason}. Waiting again",
+            Ok(guard) => match confirm(&guard, wait).await? {
+                None => return Ok(guard),
+                Some(_) if args.depends_on_arrival() => return Err(not_acknowledged()),
+                Some(reason) => print_message(&format!(
+                    "{}: the lock was lost before it was used: {reason}. Waiting again",
                     printable(&args.key)
                 )),
-                _ => return Ok(guard),
             },
-            Err(Error::NotAcquired {
-                reason: RefusedReason::NotAcked | RefusedReason::Disconnected,
-                ..
-            }) => {}
+            Err(error) if has_lost_its_place(&error) && !args.depends_on_arrival() => {}
             Err(error) if may_retry && error.is_unavailable() && error.reason() != "STORE_FULL" => {
                 sleep(RETRY_PAUSE).await;
             }
@@ -110,8 +103,43 @@ pub async fn acquire_soon(
                 client.set_endpoints(endpoints)?;
                 sleep(pause).await;
             }
-            result => return result,
         }
+    }
+}
+
+/// Waits for the first renewal, because a grant that had to wait does not say when its lease ends. Returns the reason if the lock was
+/// lost meanwhile by accident, and an error if it was ended on purpose.
+async fn confirm(guard: &Guard, wait: Option<Duration>) -> Result<Option<LostReason>, Error> {
+    let limit = wait.map_or(Duration::MAX, |wait| wait.max(CONNECT_TIMEOUT_MAX));
+    match timeout(limit, guard.confirmed()).await {
+        Ok(Ok(())) => Ok(None),
+        Ok(Err(
+            reason @ (LostReason::Expired
+            | LostReason::Disconnected
+            | LostReason::NotAcked
+            | LostReason::StoreChanged
+            | LostReason::Unconfirmed),
+        )) => Ok(Some(reason)),
+        Ok(Err(reason)) => Err(Error::Lost(reason)),
+        Err(_) => Err(not_acknowledged()),
+    }
+}
+
+/// Returns true if the request has left the queue because this process was paused or disconnected.
+pub fn has_lost_its_place(error: &Error) -> bool {
+    matches!(
+        error,
+        Error::NotAcquired {
+            reason: RefusedReason::NotAcked | RefusedReason::Disconnected,
+            ..
+        }
+    )
+}
+
+fn not_acknowledged() -> Error {
+    Error::NotAcquired {
+        reason: RefusedReason::NotAcked,
+        obstacle: None,
     }
 }
 

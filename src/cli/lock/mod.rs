@@ -23,7 +23,7 @@ use super::exit;
 use super::output::{Format, print_json, print_message, printable, printable_lines, short_duration, with_field};
 use super::signals::{self, ForwardedSignals};
 use super::supervisor::ipc::Job;
-use acquire::{KILL_MARGIN, acquire_soon, command_line, connect};
+use acquire::{KILL_MARGIN, acquire_soon, command_line, connect, has_lost_its_place};
 use progress::{describe_refusal, outer_keys};
 use shared_connection::ConnectionTracker;
 use supervised_command::{CommandEvent, SupervisedCommand};
@@ -81,6 +81,11 @@ pub async fn run(args: Box<LockArgs>, has_default_endpoint: bool) -> anyhow::Res
 
 /// Prints why the lock was not acquired, and returns the exit code. Other errors are returned.
 async fn report_refusal(client: &Client, args: &LockArgs, error: Error) -> Result<u8, Error> {
+    if let Error::Lost(reason) = &error {
+        let text = format!("{}: the lock was lost before it was used: {reason}", args.key);
+        print_message(&printable(&text));
+        return Ok(exit::LOST);
+    }
     if exit::code_of_client_error(&error) != exit::NOT_ACQUIRED {
         return Err(error);
     }
@@ -91,19 +96,24 @@ async fn report_refusal(client: &Client, args: &LockArgs, error: Error) -> Resul
         // A script with `--detach` would take the status 0 for the lock, and do the job again.
         return Ok(if args.detach { args.not_acquired_code } else { 0 });
     }
-    let is_ordinary = matches!(
+    // In all other cases, nobody else does the work, so neither `--quiet` nor `-E` may hide them.
+    let is_conflict = matches!(
         error,
         Error::NotAcquired {
             reason: RefusedReason::WouldWait | RefusedReason::WaitTimeout | RefusedReason::Replaced,
             ..
         }
     );
-    if !(args.quiet && is_ordinary) {
+    if !(args.quiet && is_conflict) {
         let text = describe_refusal(client, &args.key, &error).await;
         print_message(&format!("{}: {text}", printable(&args.key)));
     }
-    // After an overload or a limit, no other host runs the job either.
-    let is_conflict = matches!(error, Error::NotAcquired { .. });
+    if args.depends_on_arrival() && has_lost_its_place(&error) {
+        print_message(
+            "the request has not joined the queue again, because --newest would let it replace a newer one. Start it again if it is \
+             still the newest, or add --sequence",
+        );
+    }
     Ok(if is_conflict {
         args.not_acquired_code
     } else {
@@ -158,6 +168,7 @@ fn job(client: &Client, guard: &Guard, args: &LockArgs) -> Job {
             OnLost::Term => args.grace.min(guard.ttl() / 3),
             OnLost::Kill | OnLost::Ignore => Duration::ZERO,
         },
+        lease_end: (args.on_lost != OnLost::Ignore).then(|| BootClock.now() + guard.promised_for()),
         margin: KILL_MARGIN.min(guard.ttl() / 10),
         waits_for_descendants: args.tree,
     }
@@ -204,14 +215,6 @@ async fn run_command(
     signals: &mut ForwardedSignals,
     connections: &ConnectionTracker,
 ) -> anyhow::Result<u8> {
-    // Do not start the command before the first renewal was answered: a grant that had to wait does not say when its lease ends.
-    if let Err(reason) = guard.confirmed().await {
-        print_message(&format!(
-            "{}: the lock was lost before its command was started: {reason}",
-            args.key
-        ));
-        return Ok(exit::LOST);
-    }
     command.start(job(client, &guard, args), connections.latest().as_deref())?;
     let (code, lost_reason) = wait_for_command(command, &guard, args, signals, connections).await;
     let was_killed = code.is_none();
@@ -241,10 +244,19 @@ async fn run_command(
         }
         Some(_) => true,
     };
-    Ok(if is_lost && args.on_lost != OnLost::Ignore {
-        exit::LOST
-    } else {
+    if !is_lost {
+        return Ok(code);
+    }
+    if code == 0 && args.depends_on_runs() {
+        let problem =
+            "the command has exited with 0, but the server has not confirmed a success, so the job may run again";
+        print_message(&format!("{}: {problem}", printable(&args.key)));
+        return Ok(exit::LOST);
+    }
+    Ok(if args.on_lost == OnLost::Ignore {
         code
+    } else {
+        exit::LOST
     })
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ticketlock_client::{Client, Error, Guard, Outcome, UnlockResult, Unlocked};
+use ticketlock_client::{Client, Error, EventEnd, Guard, HistoryQuery, Outcome, OutcomeStatus, UnlockResult, Unlocked};
 use tokio::time::{sleep, timeout};
 
 use crate::cli::args::LockArgs;
@@ -27,9 +27,7 @@ pub async fn after_command(client: &Client, guard: Guard, code: u8, was_killed: 
         Err(error) if code == 0 && args.depends_on_runs() => {
             let is_recorded = timeout(SUCCESS_PATIENCE, repeat_success(client, &args.key, token)).await == Ok(true);
             if !is_recorded {
-                print_message(&format!(
-                    "{key}: the command has succeeded, but the server has not confirmed that, so the job may run again: {error}"
-                ));
+                print_message(&format!("{key}: cannot report the success: {error}"));
             }
             is_recorded
         }
@@ -53,9 +51,32 @@ pub fn report_error(args: &LockArgs, result: Result<Unlocked, Error>) {
 async fn repeat_success(client: &Client, key: &str, token: u64) -> bool {
     loop {
         match client.unlock_token(key, token, Outcome::success()).await {
-            Ok(UnlockResult::Released { .. } | UnlockResult::AlreadyReleased { ended_by: None }) => return true,
+            Ok(UnlockResult::Released { .. }) => return true,
+            // An earlier attempt may have released the lock, or the store may have lost it.
+            Ok(UnlockResult::AlreadyReleased { ended_by: None }) => {
+                return has_recorded_success(client, key, token).await;
+            }
             Ok(_) => return false,
             Err(_) => sleep(RETRY_PAUSE).await,
         }
+    }
+}
+
+/// Looks the run up in the history. Returns false without the permission for that.
+async fn has_recorded_success(client: &Client, key: &str, token: u64) -> bool {
+    let history = loop {
+        match client.search_history(HistoryQuery::key(key).only_runs()).await {
+            Ok(history) => break history,
+            Err(error) if error.is_retryable() => sleep(RETRY_PAUSE).await,
+            Err(_) => return false,
+        }
+    };
+    let run = history
+        .events
+        .iter()
+        .find(|past| past.event.fencing_token == Some(token));
+    match run.and_then(|past| past.event.end.as_ref()) {
+        Some(EventEnd::Released(outcome)) => outcome.status == OutcomeStatus::Success,
+        _ => false,
     }
 }

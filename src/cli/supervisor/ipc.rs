@@ -58,6 +58,9 @@ pub enum SignalSource {
 /// A command, and the way in which the supervisor ends it.
 #[derive(Deserialize, Serialize)]
 pub struct Job {
+    /// The first end of the lease on the boot clock, in case `ticketlock lock` is paused before it sends [`Message::LeaseEnd`]. `None` if
+    /// the command may run without the lock.
+    pub lease_end: Option<Duration>,
     /// The program, followed by its arguments.
     pub command: Vec<OsString>,
     /// Added to the environment of the command.

@@ -119,6 +119,7 @@ fn supervise(job: Job, files: Vec<OwnedFd>, socket: &UnixStream, group: i32, cau
     let mut supervisor = Supervisor {
         events,
         socket,
+        lease_end: job.lease_end,
         job,
         command,
         witness: witness.as_ref().map(|witness| witness.pid),
@@ -126,7 +127,6 @@ fn supervise(job: Job, files: Vec<OwnedFd>, socket: &UnixStream, group: i32, cau
         unresolved_signals: 0,
         group,
         _connection: files.next(),
-        lease_end: None,
         ask_at: None,
         kill_at: None,
         asked: HashMap::new(),
