@@ -114,9 +114,11 @@ func (s *session) onLockEvent(t *ticket, c *call, event *pb.SessionEvent, now ti
 	switch it := event.Event.(type) {
 	case *pb.SessionEvent_Granted:
 		t.isOnStream, t.grantedAsOf = true, event.AsOf
+		t.wasInQueue = true
 		s.onGranted(t, c, it.Granted, now)
 	case *pb.SessionEvent_Queued:
 		t.wasServed, t.unservedSince = true, never
+		t.wasInQueue = true
 		t.observer.onQueued(newWaitStatus(it.Queued, event.WaitDetails))
 	case *pb.SessionEvent_Contended:
 		t.observer.onContended(it.Contended.Waiters)
@@ -185,8 +187,7 @@ func (s *session) onLastEvent(t *ticket, c *call, event *pb.SessionEvent, now ti
 }
 
 func (s *session) onGrantWithdrawn(t *ticket) {
-	if t.options.Newest && t.options.Sequence == nil {
-		// A new request could replace one that is really newer. With a sequence, the server compares the numbers.
+	if t.dependsOnArrival() {
 		s.refuse(t, t.notAcquired("NOT_ACKED", ", because the program was paused when it was granted"))
 		return
 	}

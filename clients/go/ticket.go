@@ -59,6 +59,8 @@ type ticket struct {
 	mayExist bool
 	// A server has answered the request at least once.
 	wasServed bool
+	// A server has reported a position or a grant for this request id.
+	wasInQueue bool
 	// The request is sent again after a pause, and not earlier because of a new stream.
 	isDelayed bool
 	// The run time since which the request has had no server, or never.
@@ -97,12 +99,17 @@ func newTicket(observer observer, key string, options LockOptions, waitEnd time.
 func (t *ticket) startAgain() {
 	t.requestID = randomBytes(16)
 	t.phase, t.token, t.deadline, t.mayExist = waiting, 0, 0, false
+	t.wasInQueue = false
 	// An acknowledgement that was not sent yet is dropped, and gets no response.
 	t.isRenewing = false
 }
 
 // isWanted returns true if a caller waits for the lock or holds it.
 func (t *ticket) isWanted() bool { return t.phase <= held }
+
+// dependsOnArrival returns true if only its time of arrival says how new the request is. A second ticket could replace a request that
+// is really newer.
+func (t *ticket) dependsOnArrival() bool { return t.options.Newest && t.options.Sequence == nil }
 
 // request returns a new message for each attempt, because gRPC may still be reading the previous one.
 func (t *ticket) request(now time.Duration) *pb.LockRequest {
@@ -134,7 +141,7 @@ func (t *ticket) request(now time.Duration) *pb.LockRequest {
 		// With a timeout of 0, the reason of a refusal would be another one.
 		request.WaitTimeout = durationpb.New(later(time.Millisecond, t.waitEnd-now))
 	}
-	if t.phase == held {
+	if t.phase == held || (t.wasInQueue && t.dependsOnArrival()) {
 		request.Attach = &pb.Attach{Mode: pb.AttachMode_ATTACH_MODE_ONLY}
 	}
 	return request
@@ -171,6 +178,9 @@ func (t *ticket) refusal(refused *pb.Refused) error {
 	if refused.GetReason() == pb.RefusedReason_REFUSED_REASON_ALREADY_DONE {
 		message := "the lock " + t.key + " was not acquired, because the job has already succeeded with this id"
 		return &Error{Reason: "ALREADY_DONE", Message: message, kind: ErrAlreadyDone}
+	}
+	if refused.GetReason() == pb.RefusedReason_REFUSED_REASON_NOT_HELD {
+		return t.notAcquired("DISCONNECTED", ", because the request has lost its place while the connection was lost")
 	}
 	cause := ""
 	if holder := refused.GetObstacle().GetHolder(); holder != nil {

@@ -5,7 +5,7 @@ import { inspect } from "node:util";
 
 import { GET_LOCK, RENEW, UNLOCK, type Method } from "./api.js";
 import { clock, sleep } from "./clock.js";
-import type { Request } from "./ticket.js";
+import { dependsOnArrival, type Request } from "./ticket.js";
 import { closed, invalidTtl, LockLost, NotAcquired, TicketlockError, Unavailable } from "./errors.js";
 import { toLockInfo, type LockInfo } from "./info.js";
 import { certainUntil } from "./leases.js";
@@ -203,9 +203,8 @@ export class Client {
           return lock;
         }
       } catch (error) {
-        // The program was too busy for its grant, so it queues again. With `newest` alone, that could replace a later request.
-        const mayQueueAgain = !request.message.newest || request.message.sequence !== undefined;
-        if (!(error instanceof LockLost && error.reason === "NOT_ACKED" && mayQueueAgain)) {
+        // The program was too busy for its grant, so it queues again.
+        if (!(error instanceof LockLost && error.reason === "NOT_ACKED" && !dependsOnArrival(request))) {
           await this.follow(key, partition, error, hops++);
         }
       }

@@ -66,6 +66,9 @@ export function notAcquired(key: string, { reason = "UNSPECIFIED", obstacle, fre
     return new AlreadyDone(reason, `this job of ${key} has already succeeded`);
   }
   let text = `the lock ${key} was not acquired`;
+  if (reason === "NOT_HELD") {
+    return new NotAcquired("DISCONNECTED", `${text}, because the request has lost its place while the connection was lost`);
+  }
   if (freeze) {
     const until = new Date(freeze.until ?? 0).toISOString().replace(".000Z", "Z");
     text += `, because ${freeze.by} has frozen it until ${until}: ${freeze.reason ?? ""}`;

@@ -4,6 +4,7 @@ import type { SessionCall } from "./api.js";
 import { CLOCK_MS } from "./clock.js";
 import type { TicketlockError } from "./errors.js";
 import type { Attachment, Call, Ticket, Probe, Renewal, Unlock } from "./ticket.js";
+import { dependsOnArrival } from "./ticket.js";
 
 /** Bound: calls without a response. New requests only get half of them, so that they cannot delay renewals for long. */
 export const IN_FLIGHT_MAX = 1_000;
@@ -220,7 +221,8 @@ export class Outbox {
       const { message, waitEnd } = ticket.request;
       message.requestId = ticket.requestId;
       // A held lock must not wait for another grant.
-      message.attach = ticket.phase === "held" ? ONLY : undefined;
+      const mustExist = ticket.phase === "held" || (ticket.wasInQueue && dependsOnArrival(ticket.request));
+      message.attach = mustExist ? ONLY : undefined;
       message.waitTimeout = waitEnd === Infinity ? undefined : waitEnd === -Infinity ? 0 : Math.max(1, waitEnd - now);
       ticket.callId = ++this.lastId;
       ticket.sentAt = now;

@@ -247,6 +247,7 @@ export class Session {
       return this.onLockError(ticket, fromStatus(error), now);
     } else if (queued || granted) {
       this.outbox.setAttachment(ticket, queued ? "queued" : "granted");
+      ticket.wasInQueue = true;
       ticket.hasReachedServer = true;
       ticket.failingSince = undefined;
     } else if (lost || refused || unlocked) {

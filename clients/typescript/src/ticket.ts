@@ -44,6 +44,11 @@ export type Phase = "waiting" | "granted" | "held" | "unlocking" | "ended";
 /** The state of a `lock` call on the current stream. */
 export type Attachment = "none" | "unanswered" | "queued" | "granted";
 
+/** True if only its time of arrival says how new a request is. A second ticket could replace a request that is really newer. */
+export function dependsOnArrival({ message }: Request): boolean {
+  return Boolean(message.newest) && message.sequence === undefined;
+}
+
 export class Ticket {
   phase: Phase = "waiting";
   attachment: Attachment = "none";
@@ -54,6 +59,8 @@ export class Ticket {
   attempts = 0;
   /** A server has reported a position or a grant, or has asked for a pause. */
   hasReachedServer = false;
+  /** A server has reported a position or a grant. */
+  wasInQueue = false;
   /** The `lock` call waits for a retry. */
   isPaused = false;
   /** On the session's `runMs`: the time of the request, and since when no server has answered it. */

@@ -99,7 +99,7 @@ class Requests:
         if 0 < ticket.wait_timeout < math.inf:
             # With a timeout of 0, the reason of a refusal would be another one.
             ticket.request.wait_timeout.CopyFrom(_api.duration(max(0.001, ticket.wait_end - now)))
-        if ticket.phase is HELD:
+        if ticket.phase is HELD or (ticket.was_in_queue and ticket.depends_on_arrival()):
             ticket.request.attach.mode = _api.ATTACH_ONLY
         # The outbox counts this attempt. So the number is 1 if, and only if, no server can know the request yet.
         call.attempts = int(ticket.may_exist)
@@ -130,6 +130,7 @@ class Requests:
             self._on_granted(ticket, call, event, now)
         elif kind == "queued":
             ticket.was_served, ticket.unserved_since = True, None
+            ticket.was_in_queue = True
             self.notifications.append((ticket.observer.on_queued, event.queued.position))
             if ticket.update_wait_details(event.wait_details):
                 self.notifications.append((ticket.observer.on_wait_details, ticket.wait_details))
@@ -144,6 +145,7 @@ class Requests:
         granted = event.granted
         length = _api.seconds(granted.ttl)
         ticket.was_served, ticket.unserved_since, ticket.granted_as_of = True, None, event.as_of
+        ticket.was_in_queue = True
         if not ticket.has_new_ttl:
             ticket.lease = length
         if ticket.phase is HELD:
@@ -308,8 +310,7 @@ class Requests:
             self._remove(ticket)
         elif error.reason != "NOT_ACKED":
             self._end(ticket, ticket.observer.on_answer, error)
-        elif ticket.request.newest and not ticket.request.HasField("sequence"):
-            # Without a number, a new request could replace one that is really newer.
+        elif ticket.depends_on_arrival():
             self._end(ticket, ticket.observer.on_answer, NotAcquired("NOT_ACKED", f"the program was paused when {ticket.key} was granted"))
         else:
             ticket.start_again()

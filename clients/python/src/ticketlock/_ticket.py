@@ -82,6 +82,8 @@ class Ticket:
     was_served: bool = False
     # The run time since which the request has had no server.
     unserved_since: float | None = None
+    # A server has reported a position or a grant for this request id.
+    was_in_queue: bool = False
     # The request is sent again after a pause, and not earlier because of a new stream.
     is_delayed: bool = False
     token: int = 0
@@ -106,8 +108,14 @@ class Ticket:
         """Makes this a new request, which no server knows."""
         self.request.request_id = os.urandom(16)
         self.phase, self.token, self.deadline, self.may_exist = WAITING, 0, 0.0, False
+        self.was_in_queue = False
+        self.request.ClearField("attach")
         # An acknowledgement that was not sent yet is dropped, and gets no response.
         self.is_renewing = False
+
+    def depends_on_arrival(self) -> bool:
+        """True if only its time of arrival says how new the request is. A second ticket could replace a request that is really newer."""
+        return bool(self.request.newest) and not self.request.HasField("sequence")
 
     def update_wait_details(self, wire: Any) -> bool:
         """Returns true if the details have changed."""
@@ -125,6 +133,8 @@ class Ticket:
     def refusal(self, refused: Any) -> NotAcquired:
         if (reason := _api.reason("RefusedReason", refused.reason)) == "ALREADY_DONE":
             return AlreadyDone(reason, f"the job {self.request.once} of {self.key} has already succeeded")
+        if reason == "NOT_HELD":
+            return NotAcquired("DISCONNECTED", f"the request for {self.key} has lost its place while the connection was lost")
         text, kind = f"the lock {self.key} was not acquired", refused.obstacle.WhichOneof("kind")
         if refused.HasField("freeze"):
             freeze = _freeze(refused.freeze)

@@ -127,9 +127,10 @@ abstract class Requests {
             notifications.add(ticket.observer::onOverflow);
             return false;
         }
-        if (ticket.phase == Phase.HELD) {
+        if (ticket.phase == Phase.HELD || (ticket.wasInQueue && ticket.dependsOnArrival())) {
             call.body = ((LockRequest) call.body).toBuilder().setAttach(Attach.newBuilder().setMode(AttachMode.ATTACH_MODE_ONLY)).build();
-        } else if (Messages.seconds(ticket.terms.getWaitTimeout()) > 0) {
+        }
+        if (ticket.phase != Phase.HELD && Messages.seconds(ticket.terms.getWaitTimeout()) > 0) {
             // With a timeout of 0, the reason of a refusal would be another one.
             Duration left = Clock.duration(Math.max(0.001, ticket.waitEnd - now));
             call.body = ((LockRequest) call.body).toBuilder().setWaitTimeout(Messages.toProto(left)).build();
@@ -220,8 +221,7 @@ abstract class Requests {
             remove(ticket);
         } else if (!error.reason().equals("NOT_ACKED")) {
             endRequest(ticket, error);
-        } else if (ticket.terms.getNewest() && !ticket.terms.hasSequence()) {
-            // A new request could replace one that is really newer. With a sequence, the server compares the numbers.
+        } else if (ticket.dependsOnArrival()) {
             endRequest(ticket, new NotAcquiredException("NOT_ACKED", "the program was paused when " + ticket.key + " was granted"));
         } else {
             ticket.forgetGrant();

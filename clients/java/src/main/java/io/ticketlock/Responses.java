@@ -64,6 +64,7 @@ abstract class Responses extends Requests {
 
     private void onProgress(Ticket ticket, Call call, SessionEvent event, double now) {
         markServed(ticket);
+        ticket.wasInQueue = true;
         switch (event.getEventCase()) {
             case GRANTED -> onGranted(ticket, call, event, now);
             case QUEUED -> notifications.add(() -> ticket.observer.onQueued(new WaitStatus(event.getQueued(), event.getWaitDetails())));

@@ -66,6 +66,8 @@ final class Ticket {
     boolean mayExist;
     /** A server has answered the request at least once. */
     boolean wasServed;
+    /** A server has reported a position or a grant. */
+    boolean wasInQueue;
     /** The run time since which the request has had no server. */
     double unservedSince = Clock.NEVER;
     /** The request is sent again after a pause, and not earlier because of a new stream. */
@@ -101,6 +103,11 @@ final class Ticket {
         return phase == Phase.WAITING || phase == Phase.GRANTED || phase == Phase.HELD;
     }
 
+    /** True if only its time of arrival says how new the request is. A second ticket could replace a request that is really newer. */
+    boolean dependsOnArrival() {
+        return terms.getNewest() && !terms.hasSequence();
+    }
+
     void leaveStream() {
         callId = 0;
         grantedAsOf = Long.MAX_VALUE;
@@ -134,6 +141,9 @@ final class Ticket {
 
     NotAcquiredException refusal(Refused refused) {
         String text = "the lock " + key + " was not acquired";
+        if (refused.getReason() == RefusedReason.REFUSED_REASON_NOT_HELD) {
+            return new NotAcquiredException("DISCONNECTED", text + ", because the request has lost its place while the connection was lost");
+        }
         if (refused.getReason() == RefusedReason.REFUSED_REASON_ALREADY_DONE) {
             text += ", because the job has already succeeded with this id";
         } else if (refused.getObstacle().hasHolder()) {
