@@ -1,6 +1,6 @@
 # run:      starts a server (release build).
 # test:     runs the tests of `cargo test --workspace`, and those that need root and other programs, which it installs.
-# test-long: runs the others: load, series of faults, the simulation and the checker of interleavings.
+# test-long: runs the others: load, series of faults, journeys, the simulation and the checker of interleavings.
 # compatibility: builds the releases from the history, and tests their crates, clients and servers with this version.
 #           ONLY=NAME selects tests.
 # test-databases: runs the tests of databases on MySQL, Valkey, Redis and PostgreSQL from conda-forge. Needs micromamba.
@@ -17,6 +17,7 @@
 # sim:      runs the simulation with SEEDS=A..B, or with a single seed.
 # soak:     runs a server under mixed load for an hour, and then 10,000 locks of one client for ten minutes.
 # torture:  breaks a thousand connections, kills 500 servers under load, and separates, kills and pauses the machines of an etcd cluster.
+# journeys: checks all interfaces and options together for an hour, on the file store and on PostgreSQL with a standby.
 # abuse:    attacks servers in fourteen ways and checks that ordinary clients are not affected.
 # defects:  adds defects to the code, one after the other, and checks that the tests detect each of them.
 # image:    builds the container image without Docker, and tests it.
@@ -25,7 +26,7 @@ SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 TARGET := $(abspath $(or $(CARGO_TARGET_DIR),target))
 .DEFAULT_GOAL := help
-.PHONY: help run test test-long test-databases test-clients test-chart test-systems test-programs compatibility samples lint verify generate fix image package bench bench-clients sim soak torture abuse defects
+.PHONY: help run test test-long test-databases test-clients test-chart test-systems test-programs compatibility samples lint verify generate fix image package bench bench-clients sim soak torture journeys abuse defects
 
 help:
 	@sed -n '/^#/!q; s/^# //p' Makefile
@@ -97,6 +98,15 @@ torture:
 	TICKETLOCK_KILLS=500 cargo test --locked --test long killed -- --nocapture
 	cd tests/python && TICKETLOCK_BIN=$(TARGET)/debug/ticketlock \
 	  $(TARGET)/venv/bin/python -m unittest etcd_failures
+
+JOURNEYS = cargo test --locked --workspace --test journeys
+JOURNEY_SECONDS ?= 3600
+journeys: export TICKETLOCK_JOURNEY_SECONDS = $(JOURNEY_SECONDS)
+journeys: test-programs
+	$(JOURNEYS) --no-run
+	TICKETLOCK_JOURNEY_STORE=postgres $(JOURNEYS) -- --nocapture >$(TARGET)/journeys-postgres.log 2>&1 & \
+	  status=0; $(JOURNEYS) -- --nocapture || status=$$?; wait $$! || status=$$?; cat $(TARGET)/journeys-postgres.log; exit $$status
+	@echo "make journeys: passed"
 
 abuse:
 	scripts/prepare.sh test

@@ -32,7 +32,7 @@ CARGO_TEST = "cargo test --locked --workspace".split()
 TIMEOUT_SECONDS = 1800
 
 # Programs of `make test-long`: load, series of faults, many random cases, and further builds.
-LONG = "long */failovers history/linearizability fuzz/* test_alerts test_connections test_dashboard test_kill_points".split()
+LONG = "long journeys */failovers history/linearizability fuzz/* test_alerts test_connections test_dashboard test_kill_points".split()
 LONG += ["test_nights", "test_pause"]
 # These targets need another profile, or the build of a release.
 SEPARATE = "sim/seeds released/take_over released/record".split()
@@ -104,6 +104,9 @@ def build(*options: str) -> list[Program]:
 def further_programs(is_long: bool) -> Iterator[Program]:
     targets = further_targets().items()
     for program in build(*(option for name, option in targets if name not in SEPARATE and is_in(name, LONG) == is_long)):
+        if program.name == "journeys":
+            # The log has what it has tried, also after a success.
+            program.command.append("--nocapture")
         yield from modules_of(program) if program.name == "long" else [program]
     for module in sorted(ROOT.glob("tests/*/test_*.py")):
         if is_in(module.stem, LONG) == is_long:

@@ -5,11 +5,17 @@
 //! ```text
 //! lock NAME KEY TTL_MS WAIT_MS … requests a lock in the background. WAIT_MS is the time limit, 0 to try it, or - for no limit
 //!                                Options: shared, permits=N/CAPACITY, newest, min_hold=MS, max_hold=MS, lock_delay=MS,
-//!                                label=TEXT (metadata), manual (no automatic renewal), notify (`contended` and `asked`)
+//!                                label=TEXT (metadata), manual (no automatic renewal), notify (`contended` and `asked`),
+//!                                once=ID, sequence=NUMBER, record_run, permits=N/0 (a pool), reenter (enters the lock again and
+//!                                leaves it), detach (at once, and prints `detached` instead of `granted`)
+//!                                Only Rust and the API: on_disconnect=release|lease, grace=MS, detect_deadlock
 //! cancel NAME                    cancels a request that waits
 //! held NAME                      asks whether the client considers the lock as held
 //! unlock NAME [NOTE]             releases the lock
-//! release NAME                   the same; prints `NAME released true|false`
+//! finish NAME success|failure    the same, with an outcome
+//! lease NAME                     prints `NAME lease MS`, the time for which the lock is certainly held
+//! member NAME                    prints `NAME member TEXT`
+//! release NAME                   releases the lock; prints `NAME released true|false`
 //! extend NAME TTL_MS             prints `NAME valid SECONDS`
 //! slot NAME                      prints `NAME slot NUMBER`
 //! detach NAME                    prints `NAME detached TOKEN`
@@ -22,6 +28,7 @@
 //!
 //! NAME queued AHEAD              also printed whenever the position changes
 //! NAME granted TOKEN
+//! NAME reentered TOKEN
 //! NAME refused REASON
 //! NAME contended WAITERS
 //! NAME asked MESSAGE MINUTES     an operator asks for the lock
@@ -37,85 +44,15 @@
 
 use std::collections::VecDeque;
 use std::io::{BufRead as _, BufReader, Write as _};
-use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::Duration;
 
+use rustix::process::{Pid, Signal, kill_process};
+pub use test_support::agent_programs::Language;
+
 /// A timeout that is long enough for all events in these tests, even on a slow machine.
 const PATIENCE: Duration = Duration::from_secs(60);
-
-/// The language of a client.
-#[derive(Clone, Copy, Debug)]
-pub enum Language {
-    Rust,
-    Python,
-    TypeScript,
-    Java,
-    Go,
-}
-
-impl Language {
-    /// Returns the command that starts the agent with these servers.
-    pub fn agent(self, endpoints: &str) -> Command {
-        let mut command = match self {
-            Self::Rust => Command::new(target().join("debug/examples/rust_agent")),
-            Self::Python => python(&clients().join("python/tests/agent.py")),
-            Self::TypeScript => node(&clients().join("typescript/test/agent.js")),
-            Self::Java => java(Path::new("Agent")),
-            Self::Go => Command::new(prepared("clients/go/agent")),
-        };
-        command.env("TICKETLOCK_ENDPOINT", endpoints);
-        // Programs often read it from a file, with its line break.
-        command.env("TICKETLOCK_TOKEN", "secret\n");
-        // Templates for deployments leave unused variables empty.
-        command.envs(["TOKEN_FILE", "CA", "CERT", "CERT_KEY"].map(|name| (format!("TICKETLOCK_{name}"), "")));
-        command
-    }
-}
-
-pub fn clients() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("clients")
-}
-
-/// The folder in which cargo and `scripts/prepare.sh` build programs.
-fn target() -> PathBuf {
-    Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("")
-}
-
-/// Returns the path of something that `scripts/prepare.sh` builds. A relative path begins in the target folder.
-pub fn prepared(path: impl AsRef<Path>) -> PathBuf {
-    let path = target().join(path);
-    assert!(
-        path.exists(),
-        "{} is missing: run `scripts/prepare.sh test`",
-        path.display()
-    );
-    path
-}
-
-/// Returns a command that runs a program with the Python client.
-pub fn python(program: &Path) -> Command {
-    let mut command = Command::new(prepared("venv/bin/python"));
-    command.env("PYTHONPATH", clients().join("python/src"));
-    command.env("PYTHONDONTWRITEBYTECODE", "1").arg(program);
-    command
-}
-
-pub fn node(program: &Path) -> Command {
-    prepared(clients().join("typescript/dist"));
-    let mut command = Command::new("node");
-    command.arg(program);
-    command
-}
-
-/// Returns a command that runs a class or a source file with the Java client.
-pub fn java(program: &Path) -> Command {
-    let mut command = Command::new("java");
-    command.arg(format!("@{}", prepared("clients/java/options").display()));
-    command.arg(program);
-    command
-}
 
 /// A running agent, which is killed when this is dropped.
 pub struct Agent {
@@ -154,6 +91,10 @@ impl Agent {
 
     pub fn send(&mut self, command: &str) {
         writeln!(self.commands, "{command}").expect("the agent runs");
+    }
+
+    pub fn signal(&self, signal: Signal) {
+        kill_process(Pid::from_child(&self.child), signal).expect("the agent runs");
     }
 
     /// Sends a command, waits for an event of this kind for its name, and returns its value.

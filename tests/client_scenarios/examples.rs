@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 use tempfile::TempDir;
 use test_support::built::binary;
 
-use super::agent::{clients, java, node, prepared, python};
+use test_support::agent_programs::{clients, java, node, prepared, python};
 
 /// Starts a server in a network of its own, in which the usual port is free. Runs a command there to its end, after which the
 /// lock must be free.

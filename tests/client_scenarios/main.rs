@@ -8,6 +8,7 @@ mod environment;
 mod examples;
 mod kinds;
 mod load;
+mod missed_grants;
 mod overload;
 
 use std::time::{Duration, Instant};
@@ -16,6 +17,7 @@ use agent::{Agent, Language};
 use endings::*;
 use environment::*;
 use kinds::*;
+use missed_grants::*;
 use overload::*;
 use rustix::process::{Pid, Signal, kill_process};
 use test_support::cli_server::ServerProcess;
@@ -261,6 +263,10 @@ test_clients!(rust: Rust, python: Python, typescript: TypeScript, java: Java, go
     a_hold_has_time_limits,
     a_holder_is_asked_for_its_lock,
     a_lock_is_left_to_another_process,
+    only_a_confirmed_lock_is_detached,
+    a_paused_deployment_does_not_become_the_newest,
+    a_disconnected_deployment_does_not_become_the_newest,
+    a_success_needs_its_confirmation,
 ]);
 
 /// In Rust, `unlock` consumes the guard, a guard always renews its lease, and the library reads no variables.

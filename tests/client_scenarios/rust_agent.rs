@@ -1,4 +1,5 @@
-//! The agent program of the Rust client: see `agent.rs`. With the argument `plain`, each lock has its own stream.
+//! The agent program of the Rust client: see `agent.rs`. With the argument `plain`, each lock has its own stream. With `patient`, it
+//! waits until it reaches a server.
 
 #![expect(clippy::print_stdout, reason = "it reports events")]
 
@@ -7,7 +8,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use ticketlock_client::{
-    Client, Error, Guard, GuardEvent, LockBuilder, OnDisconnect, Outcome, RenewResult, UnlockResult, Unlocked,
+    Client, Error, Guard, GuardEvent, LockBuilder, OnDisconnect, Outcome, RenewResult, SameOwner, UnlockResult,
+    Unlocked,
 };
 use tokio::io::{AsyncBufReadExt as _, BufReader, stdin};
 use tokio::sync::oneshot;
@@ -32,25 +34,28 @@ fn take(states: &States, name: &str) -> Option<State> {
     states.lock().unwrap_or_else(PoisonError::into_inner).remove(name)
 }
 
+fn read_guard<T>(states: &States, name: &str, read: impl FnOnce(&Guard) -> T) -> Option<T> {
+    match states.lock().unwrap_or_else(PoisonError::into_inner).get(name)? {
+        State::Held(guard) => Some(read(guard)),
+        State::Waiting { .. } => None,
+    }
+}
+
 fn is_known(states: &States, name: &str) -> bool {
     states.lock().unwrap_or_else(PoisonError::into_inner).contains_key(name)
 }
 
 #[tokio::main]
 async fn main() -> AgentResult<()> {
-    let endpoints = std::env::var("TICKETLOCK_ENDPOINT")?;
-    let is_plain = std::env::args().any(|argument| argument == "plain");
-    let client = Client::builder()
-        .endpoints(endpoints.split(','))
-        .plain_streams(is_plain)
-        .connect()
-        .await?;
+    let client = connect().await?;
     let states = States::default();
     let mut commands = BufReader::new(stdin()).lines();
     while let Some(command) = commands.next_line().await? {
         let words: Vec<&str> = command.split(' ').collect();
         match *words {
             ["lock", name, key, ttl, wait, ref options @ ..] => {
+                let after_grant = AfterGrant::new(&client, name, key, options)?;
+                let client = after_grant.client().unwrap_or(&client);
                 let reported = name.to_owned();
                 let mut request = client.lock(key).ttl(Duration::from_millis(ttl.parse()?));
                 request = request.on_queued(move |queued| println!("{reported} queued {}", queued.position));
@@ -60,28 +65,97 @@ async fn main() -> AgentResult<()> {
                 request = options.iter().copied().try_fold(request, with_option)?;
                 let (_cancel, cancelled) = oneshot::channel();
                 set(&states, name, State::Waiting { _cancel });
-                tokio::spawn(lock(request, name.to_owned(), Arc::clone(&states), cancelled));
+                tokio::spawn(lock(
+                    request,
+                    after_grant,
+                    name.to_owned(),
+                    Arc::clone(&states),
+                    cancelled,
+                ));
             }
-            ["cancel", name] => drop(take(&states, name)),
-            ["held", name] => {
-                let states = states.lock().unwrap_or_else(PoisonError::into_inner);
-                let is_held = matches!(states.get(name), Some(State::Held(guard)) if guard.is_held());
-                println!("{name} held {is_held}");
-            }
-            ["unlock", name] => {
-                if let Some(State::Held(guard)) = take(&states, name) {
-                    tokio::spawn(unlock(guard, name.to_owned()));
+            ["cancel", name] => {
+                let mut states = states.lock().unwrap_or_else(PoisonError::into_inner);
+                if let Some(State::Waiting { .. }) = states.get(name) {
+                    states.remove(name);
                 }
             }
+            ["lease", name] => {
+                let left = read_guard(&states, name, Guard::valid_for).unwrap_or_default();
+                println!("{name} lease {}", left.as_millis());
+            }
+            ["held", name] => {
+                let is_held = read_guard(&states, name, Guard::is_held).unwrap_or_default();
+                println!("{name} held {is_held}");
+            }
+            ["unlock", name] | ["finish", name, "success"] => unlock(&states, name, Outcome::success()),
+            ["finish", name, "failure"] => unlock(&states, name, Outcome::failure("")),
             ["close"] => {
                 client.close(Duration::from_secs(5)).await?;
                 println!("closed");
             }
             ["end"] => break,
-            _ => answer(&client, &states, &words).await?,
+            [_, name, ..] => {
+                if let Err(error) = answer(&client, &states, &words).await {
+                    println!("{name} failed {error}");
+                }
+            }
+            _ => return Err(format!("unknown command: {command}").into()),
         }
     }
     Ok(())
+}
+
+async fn connect() -> AgentResult<Client> {
+    let endpoints = std::env::var("TICKETLOCK_ENDPOINT")?;
+    let has_argument = |wanted| std::env::args().any(|argument| argument == wanted);
+    let mut attempts = tokio::time::interval(Duration::from_millis(200));
+    loop {
+        attempts.tick().await;
+        let builder = Client::builder().endpoints(endpoints.split(','));
+        match builder.plain_streams(has_argument("plain")).connect().await {
+            Err(error) if error.is_retryable() && has_argument("patient") => {}
+            result => return Ok(result?),
+        }
+    }
+}
+
+/// What the agent does with a guard before it takes further commands for it.
+enum AfterGrant {
+    Nothing,
+    Detach,
+    /// Re-entry goes by the owner, so the lock has a client of its own.
+    Reenter {
+        client: Client,
+        request: LockBuilder,
+    },
+}
+
+impl AfterGrant {
+    fn new(client: &Client, name: &str, key: &str, options: &[&str]) -> AgentResult<Self> {
+        if options.contains(&"detach") {
+            return Ok(Self::Detach);
+        }
+        if !options.contains(&"reenter") {
+            return Ok(Self::Nothing);
+        }
+        let client = client.on_behalf_of(name);
+        let mut request = client.lock(key).same_owner(SameOwner::Reenter).no_wait();
+        for option in options {
+            if *option == "shared" || option.starts_with("permits=") {
+                request = with_option(request, option)?;
+            }
+        }
+        // Otherwise, this entry would extend the lease to the default.
+        let request = request.ttl(Duration::from_secs(1));
+        Ok(Self::Reenter { client, request })
+    }
+
+    fn client(&self) -> Option<&Client> {
+        match self {
+            Self::Reenter { client, .. } => Some(client),
+            Self::Nothing | Self::Detach => None,
+        }
+    }
 }
 
 fn with_option(request: LockBuilder, option: &str) -> AgentResult<LockBuilder> {
@@ -89,7 +163,14 @@ fn with_option(request: LockBuilder, option: &str) -> AgentResult<LockBuilder> {
         ["shared"] => request.shared(),
         ["newest"] => request.newest(),
         ["notify"] => request.report_contention(),
-        ["manual"] => request.on_disconnect(OnDisconnect::Lease),
+        ["manual" | "detach"] | ["on_disconnect", "lease"] => request.on_disconnect(OnDisconnect::Lease),
+        ["on_disconnect", "release"] => request.on_disconnect(OnDisconnect::Release),
+        ["grace", time] => request.on_disconnect(OnDisconnect::Grace(Duration::from_millis(time.parse()?))),
+        ["detect_deadlock"] => request.detect_deadlock(),
+        ["once", id] => request.once(id),
+        ["sequence", number] => request.sequence(number.parse()?),
+        ["record_run"] => request.record_run(),
+        ["reenter"] => request,
         ["label", text] => request.metadata("label", text),
         ["permits", permits, capacity] => request.permits(permits.parse()?, capacity.parse()?),
         ["min_hold", time] => request.min_hold(Duration::from_millis(time.parse()?)),
@@ -107,9 +188,12 @@ async fn answer(client: &Client, states: &States, words: &[&str]) -> AgentResult
     };
     match *words {
         ["slot", name] => {
-            let guard = take_guard(name)?;
-            println!("{name} slot {}", guard.slot().ok_or("no slot")?);
-            set(states, name, State::Held(guard));
+            let slot = read_guard(states, name, |guard| guard.slot()).flatten();
+            println!("{name} slot {}", slot.ok_or("no slot")?);
+        }
+        ["member", name] => {
+            let member = read_guard(states, name, |guard| guard.member().map(str::to_owned)).flatten();
+            println!("{name} member {}", member.ok_or("no member")?);
         }
         ["detach", name] => println!("{name} detached {}", take_guard(name)?.detach().await?),
         ["renew", name, key, token, ttl] => {
@@ -139,19 +223,35 @@ fn labels<'a>(tickets: impl Iterator<Item = &'a BTreeMap<String, String>>) -> St
     labels.join(",")
 }
 
-async fn lock(request: LockBuilder, name: String, states: States, cancelled: oneshot::Receiver<()>) {
+async fn lock(
+    request: LockBuilder,
+    after_grant: AfterGrant,
+    name: String,
+    states: States,
+    cancelled: oneshot::Receiver<()>,
+) {
     let granted = tokio::select! {
         biased;
         _ = cancelled => return println!("{name} cancelled"),
         granted = request => granted,
     };
     match granted {
+        Ok(guard) if matches!(after_grant, AfterGrant::Detach) => match guard.detach().await {
+            Ok(token) => println!("{name} detached {token}"),
+            Err(error) => println!("{name} failed {error}"),
+        },
         Ok(guard) => {
             // The other clients also wait for the first renewal. A loss is reported below.
             let _ = guard.confirmed().await;
             let (token, mut events) = (guard.fencing_token(), guard.events());
             set(&states, &name, State::Held(guard));
             println!("{name} granted {token}");
+            if let AfterGrant::Reenter { request, .. } = after_grant {
+                match reenter(request).await {
+                    Ok(token) => println!("{name} reentered {token}"),
+                    Err(error) => println!("{name} failed {error}"),
+                }
+            }
             while let Some(event) = events.next().await {
                 match event {
                     // After `unlock`, its result is the only report.
@@ -173,10 +273,24 @@ async fn lock(request: LockBuilder, name: String, states: States, cancelled: one
     }
 }
 
-async fn unlock(guard: Guard, name: String) {
-    match guard.unlock(Outcome::success()).await {
-        Ok(Unlocked::Unlocked) => println!("{name} unlocked"),
-        Ok(Unlocked::AlreadyLost(reason)) => println!("{name} lost {}", reason.as_str()),
-        Err(error) => println!("{name} failed {error}"),
-    }
+/// Enters a lock again, leaves it, and returns the token of that entry.
+async fn reenter(request: LockBuilder) -> Result<u64, Error> {
+    let inner = request.await?;
+    let token = inner.fencing_token();
+    inner.unlock(Outcome::default()).await?;
+    Ok(token)
+}
+
+fn unlock(states: &States, name: &str, outcome: Outcome) {
+    let Some(State::Held(guard)) = take(states, name) else {
+        return;
+    };
+    let name = name.to_owned();
+    tokio::spawn(async move {
+        match guard.unlock(outcome).await {
+            Ok(Unlocked::Unlocked) => println!("{name} unlocked"),
+            Ok(Unlocked::AlreadyLost(reason)) => println!("{name} lost {}", reason.as_str()),
+            Err(error) => println!("{name} failed {error}"),
+        }
+    });
 }

@@ -28,10 +28,16 @@ class Agent:
             elif option == "manual":
                 options["auto_renew"] = False
             elif option == "permits":
-                options["permits"], options["capacity"] = map(int, value.split("/"))
+                permits, capacity = map(int, value.split("/"))
+                options["permits"] = permits
+                options["capacity"] = capacity or None
+            elif option == "once":
+                options["once"] = value
+            elif option == "sequence":
+                options["sequence"] = int(value)
             elif option == "label":
                 options["metadata"] = {"label": value}
-            else:
+            elif option not in ("reenter", "detach"):
                 options[option] = int(value) / 1000 if value else True
         if wait == "0":
             lock = await self.client.try_lock(key, **options)
@@ -40,13 +46,30 @@ class Agent:
         else:
             lock = await self.client.lock(key, wait_timeout=None if wait == "-" else int(wait) / 1000, **options)
         self.locks[name] = lock
+        if "detach" in extras:
+            return await self.detach(name)
         report(name, "granted", lock.fencing_token)
+        if "reenter" in extras:
+            mode = {option: options[option] for option in ("shared", "permits", "capacity") if option in options}
+            inner = await self.client.lock(key, reentrant=True, wait_timeout=0, **mode)
+            await inner.unlock()
+            report(name, "reentered", inner.fencing_token)
         if error := await lock.lost():
             report(name, "lost", error.reason)
 
     async def unlock(self, name, note=""):
         await self.locks[name].unlock(note=note)
         report(name, "unlocked")
+
+    async def finish(self, name, outcome):
+        await self.locks[name].unlock(success=outcome == "success")
+        report(name, "unlocked")
+
+    async def lease(self, name):
+        report(name, "lease", int(self.locks[name].valid_for * 1000))
+
+    async def member(self, name):
+        report(name, "member", self.locks[name].member)
 
     async def release(self, name):
         report(name, "released", str(await self.locks[name].release()).lower())

@@ -24,7 +24,16 @@ function parseOption(name, [option, value]) {
     case "manual":
       return { autoRenew: false };
     case "permits":
-      return { permits: Number(value.split("/")[0]), capacity: Number(value.split("/")[1]) };
+      return { permits: Number(value.split("/")[0]), capacity: Number(value.split("/")[1]) || undefined };
+    case "once":
+      return { once: value };
+    case "sequence":
+      return { sequence: Number(value) };
+    case "record_run":
+      return { recordRun: true };
+    case "reenter":
+    case "detach":
+      return {};
     case "label":
       return { metadata: { label: value } };
     default:
@@ -32,19 +41,52 @@ function parseOption(name, [option, value]) {
   }
 }
 
+// Only the work of `withLock` can enter a lock again. That work never ends here, because a later command releases the lock.
+function lockForReentry(key, options) {
+  const { shared, permits, capacity } = options;
+  const inner = { shared, permits, capacity, reentrant: true };
+  return new Promise((resolve, reject) => {
+    const work = (lock) => {
+      resolve({ lock, innerToken: client.withLock(key, inner, (entered) => entered.fencingToken) });
+      return new Promise(() => undefined);
+    };
+    client.withLock(key, options, work).catch(reject);
+  });
+}
+
+async function acquire(key, wait, options, reenters) {
+  const waiting = wait === "-" ? options : { ...options, waitTimeoutMs: Number(wait) };
+  if (reenters) {
+    return lockForReentry(key, waiting);
+  }
+  return { lock: wait === "0" ? await client.tryLock(key, options) : await client.lock(key, waiting) };
+}
+
 const actions = {
   async lock(name, key, ttl, wait, ...extras) {
     const { signal } = requests.get(name);
     const options = { ttlMs: Number(ttl), signal, onQueued: (ahead) => console.log(`${name} queued ${ahead}`) };
     Object.assign(options, ...extras.map((extra) => parseOption(name, extra.split("="))));
-    const lock = wait === "0" ? await client.tryLock(key, options) : await client.lock(key, wait === "-" ? options : { ...options, waitTimeoutMs: Number(wait) });
+    const { lock, innerToken } = await acquire(key, wait, options, extras.includes("reenter"));
     if (!lock) {
       return console.log(`${name} refused HELD`);
     }
     locks.set(name, lock);
+    if (extras.includes("detach")) {
+      return actions.detach(name);
+    }
     lock.signal.addEventListener("abort", () => console.log(`${name} lost ${lock.signal.reason.reason}`), { signal: ending.signal });
     console.log(`${name} granted ${lock.fencingToken}`);
+    if (innerToken) {
+      console.log(`${name} reentered ${await innerToken}`);
+    }
   },
+  async finish(name, outcome) {
+    await locks.get(name).unlock({ success: outcome === "success" });
+    console.log(`${name} unlocked`);
+  },
+  lease: async (name) => console.log(`${name} lease ${Math.floor(locks.get(name).validForMs)}`),
+  member: async (name) => console.log(`${name} member ${locks.get(name).member}`),
   async unlock(name, note) {
     await locks.get(name).unlock({ note });
     console.log(`${name} unlocked`);

@@ -4,10 +4,11 @@
 //!   [`examples`] runs example programs against it.
 //! - [`cli_server`] runs the program `ticketlock`, and [`lock_job`] sends signals to the processes of `ticketlock lock`.
 //! - [`proxy`], [`faulty_store`] and [`small_disk`] cause faults. [`store_contract`] has the tests that each store must pass.
-//! - [`databases`] runs the servers that `scripts/prepare.sh` installs.
+//! - [`databases`] runs the servers that `scripts/prepare.sh` installs, and [`agent_programs`] the clients that it builds.
 //!
 //! Tests that use [`databases`] or [`small_disk`] need more than Rust, so their targets have `test = false`.
 
+pub mod agent_programs;
 pub mod built;
 #[cfg(feature = "server")]
 pub mod calls;

@@ -60,15 +60,42 @@ func acquire(ctx context.Context, name string, parameters []string) {
 		return
 	}
 	locks.Store(name, lock)
+	if hasOption(parameters, "detach") {
+		answer("detach", name, nil)
+		return
+	}
 	report(name, nil, "granted", lock.FencingToken())
+	if hasOption(parameters, "reenter") {
+		token, err := reenter(lock, options)
+		report(name, err, "reentered", token)
+	}
 	if <-lock.Context().Done(); errors.Is(lock.Err(), ticketlock.ErrLockLost) {
 		report(name, lock.Err())
 	}
 }
 
+func hasOption(parameters []string, option string) bool {
+	for _, parameter := range parameters[3:] {
+		if parameter == option {
+			return true
+		}
+	}
+	return false
+}
+
+// reenter enters a lock again, leaves it, and returns the token of that entry.
+func reenter(outer *ticketlock.Lock, first ticketlock.LockOptions) (uint64, error) {
+	options := ticketlock.LockOptions{Reentrant: true, Shared: first.Shared, Permits: first.Permits, Capacity: first.Capacity}
+	inner, err := client.TryLock(outer.Context(), outer.Key(), options)
+	if err != nil {
+		return 0, err
+	}
+	return inner.FencingToken(), inner.Unlock()
+}
+
 func lockOptions(name string, extras []string) ticketlock.LockOptions {
 	options := ticketlock.LockOptions{OnQueued: func(ahead uint64) { fmt.Println(name, "queued", ahead) }}
-	flags := map[string]*bool{"shared": &options.Shared, "newest": &options.Newest, "manual": &options.NoAutoRenew}
+	flags := map[string]*bool{"shared": &options.Shared, "newest": &options.Newest, "manual": &options.NoAutoRenew, "record_run": &options.RecordRun}
 	times := map[string]*time.Duration{"min_hold": &options.MinHold, "max_hold": &options.MaxHold, "lock_delay": &options.LockDelay}
 	for _, extra := range extras {
 		switch option, value, hasValue := strings.Cut(extra, "="); {
@@ -81,6 +108,13 @@ func lockOptions(name string, extras []string) ticketlock.LockOptions {
 			fmt.Sscanf(value, "%d/%d", &options.Permits, &options.Capacity)
 		case option == "label":
 			options.Metadata = map[string]string{"label": value}
+		case option == "once":
+			options.Once = &value
+		case option == "sequence":
+			sequence := number(value)
+			options.Sequence = &sequence
+		case option == "reenter" || option == "detach":
+			// These apply after the grant.
 		case hasValue:
 			*times[option] = milliseconds(value)
 		default:
@@ -101,6 +135,12 @@ func answer(action, name string, parameters []string) {
 		report(name, nil, "slot", lock.Slot())
 	case "unlock":
 		report(name, lock.UnlockWithOutcome(true, strings.Join(parameters, "")), "unlocked")
+	case "finish":
+		report(name, lock.UnlockWithOutcome(parameters[0] == "success", ""), "unlocked")
+	case "lease":
+		report(name, nil, "lease", lock.ValidFor().Milliseconds())
+	case "member":
+		report(name, nil, "member", lock.Member())
 	case "release":
 		isReleased, err := lock.Release()
 		report(name, err, "released", isReleased)

@@ -42,12 +42,13 @@ final class Agent {
         String name = command.length > 1 ? command[1] : "";
         switch (command[0]) {
             case "lock" -> {
-                Thread thread = new Thread(() -> lock(name, command[2], command[4], options(name, command)));
+                Thread thread = new Thread(() -> lock(name, command));
                 waiting.put(name, thread);
                 thread.start();
             }
             case "cancel" -> waiting.get(name).interrupt();
             case "held" -> print(name, "held " + locks.get(name).isHeld());
+            case "lease" -> print(name, "lease " + locks.get(name).validFor().toMillis());
             case "close" -> {
                 client.close();
                 System.out.println("closed");
@@ -61,11 +62,17 @@ final class Agent {
                 .ttl(millis(command[3]))
                 .onQueued(ahead -> print(name, "queued " + ahead))
                 .onLost(error -> print(name, "lost " + error.reason()));
-        for (String extra : List.of(command).subList(5, command.length)) {
+        for (String extra : extras(command)) {
             String[] option = extra.split("[=/]");
             switch (option[0]) {
                 case "shared" -> options.shared();
                 case "newest" -> options.newest();
+                case "once" -> options.once(option[1]);
+                case "sequence" -> options.sequence(Long.parseLong(option[1]));
+                case "record_run" -> options.recordRun();
+                case "reenter", "detach" -> {
+                    // These apply after the grant.
+                }
                 case "manual" -> options.autoRenew(false);
                 case "permits" -> options.permits(Integer.parseInt(option[1]), Integer.parseInt(option[2]));
                 case "min_hold" -> options.minHold(millis(option[1]));
@@ -80,7 +87,14 @@ final class Agent {
         return options;
     }
 
-    private void lock(String name, String key, String wait, LockOptions options) {
+    private static List<String> extras(String[] command) {
+        return List.of(command).subList(5, command.length);
+    }
+
+    private void lock(String name, String[] command) {
+        String key = command[2];
+        String wait = command[4];
+        LockOptions options = options(name, command);
         if (!wait.equals("-")) {
             options.waitTimeout(millis(wait));
         }
@@ -88,10 +102,17 @@ final class Agent {
             Lock lock = wait.equals("0") ? client.tryLock(key, options) : client.lock(key, options);
             if (lock == null) {
                 print(name, "refused HELD");
+            } else if (extras(command).contains("detach")) {
+                print(name, "detached " + lock.detach());
             } else {
                 locks.put(name, lock);
                 print(name, "granted " + lock.fencingToken());
+                if (extras(command).contains("reenter")) {
+                    print(name, "reentered " + reenter(key, extras(command)));
+                }
             }
+        } catch (LockLostException error) {
+            print(name, "lost " + error.reason());
         } catch (InterruptedException cancelled) {
             print(name, "cancelled");
         } catch (NotAcquiredException error) {
@@ -104,6 +125,22 @@ final class Agent {
         }
     }
 
+    /** Enters a lock of this thread again, leaves it, and returns the token of that entry. */
+    private long reenter(String key, List<String> extras) throws InterruptedException {
+        LockOptions options = new LockOptions().reentrant().waitTimeout(Duration.ZERO);
+        for (String extra : extras) {
+            String[] option = extra.split("[=/]");
+            if (option[0].equals("shared")) {
+                options.shared();
+            } else if (option[0].equals("permits")) {
+                options.permits(Integer.parseInt(option[1]), Integer.parseInt(option[2]));
+            }
+        }
+        try (Lock inner = client.lock(key, options)) {
+            return inner.fencingToken();
+        }
+    }
+
     private void answer(String name, String[] command) {
         Lock lock = locks.get(name);
         try {
@@ -112,6 +149,11 @@ final class Agent {
                     lock.unlock(true, command.length > 2 ? command[2] : "");
                     yield "unlocked";
                 }
+                case "finish" -> {
+                    lock.unlock(command[2].equals("success"), "");
+                    yield "unlocked";
+                }
+                case "member" -> "member " + lock.member().orElseThrow();
                 case "extend" -> {
                     lock.extend(millis(command[2]));
                     yield "valid " + lock.validFor().toSeconds();

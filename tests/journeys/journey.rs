@@ -1,0 +1,431 @@
+//! Takes one request through its program: the wait, the work, the unlock, and what the plan lets happen in between.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::mpsc::Receiver;
+use std::time::Duration;
+
+use fastrand::Rng;
+use rustix::process::Signal;
+use serde_json::Value;
+use test_support::proxy::Link;
+use ticketlock_history::Time;
+
+use crate::clock::{now, pause};
+use crate::plan::{JOB_FAILED, Plan};
+use crate::program::{Line, Program};
+use crate::record::{Answer, Fault, Hold, Journey, Unlock};
+use crate::site::ticketlock;
+use crate::table::TABLE;
+use crate::traveller::{Interface, Traveller};
+
+/// A program hangs if it is silent for this long. All faults and holds are much shorter.
+const SILENCE_MAX: Duration = Duration::from_secs(120);
+/// Longer than a short lease, the grace period, and the time to acknowledge a grant that the server allows by itself.
+const INTERRUPTION_MS: u64 = 2_500;
+const WHILE_WAITING: [&str; 4] = ["cut_waiting", "pause_waiting", "cancel", "kill_waiting"];
+const WHILE_HOLDING: [&str; 4] = ["cut_holding", "pause_holding", "terminate", "kill_holding"];
+/// `ticketlock lock` prints one of these if it has not released its lock as usual.
+const WARNINGS: [&str; 3] = ["lock was lost", "cannot release", "has not confirmed"];
+const LOST: i32 = 76;
+
+pub fn travel(traveller: &Traveller, plan: Plan, random: &mut Rng) -> Journey {
+    let requested_at = now();
+    let (program, lines, request) = traveller.request(&plan);
+    let mut guide = Guide {
+        traveller,
+        program,
+        lines,
+        lease_questions: VecDeque::new(),
+        is_over: false,
+        has_program_ended: false,
+        journey: Journey {
+            plan,
+            requested_at,
+            queued_at: None,
+            hold: None,
+            refusal: None,
+            exit_code: None,
+            malfunction: None,
+            outages: Vec::new(),
+            interruptions: Vec::new(),
+            ended_at: requested_at,
+            story: vec![(requested_at, format!("> {request}"))],
+        },
+    };
+    guide.wait_for_grant();
+    if guide.journey.hold.is_some() && guide.has("detach") {
+        guide.use_detached_lock(random);
+    } else if guide.journey.hold.is_some() {
+        guide.use_lock();
+    }
+    guide.journey.ended_at = now();
+    guide.journey
+}
+
+/// Talks to the program of a journey, and keeps the record.
+struct Guide<'a> {
+    traveller: &'a Traveller,
+    program: Arc<Program>,
+    lines: Receiver<Line>,
+    /// The times of the questions about the lease that have no answer yet.
+    lease_questions: VecDeque<Time>,
+    /// The program has nothing more to say about the request.
+    is_over: bool,
+    has_program_ended: bool,
+    journey: Journey,
+}
+
+impl Guide<'_> {
+    fn wait_for_grant(&mut self) {
+        while !self.is_over && self.journey.hold.is_none() {
+            let line = self.hear();
+            let is_position = line.value.contains("you are next") || line.value.contains("ahead of you");
+            if (line.kind == "queued" || is_position) && self.journey.queued_at.is_none() {
+                self.journey.queued_at = Some(line.at);
+                self.interrupt(WHILE_WAITING);
+            }
+            match line.kind.as_str() {
+                "granted" | "detached" => self.on_grant(line.value.parse().expect("a token"), line.at),
+                "says" if self.is_command() && self.has("detach") => self.read_printed_token(&line),
+                "failed" | "cancelled" => self.is_over = true,
+                _ => {}
+            }
+        }
+    }
+
+    fn read_printed_token(&mut self, line: &Line) {
+        let printed: Value = serde_json::from_str(&line.value).unwrap_or_default();
+        if let Some(token) = printed.get("fencing_token").unwrap_or(&printed).as_u64() {
+            self.on_grant(token, line.at);
+            self.hold().seat = printed.get("member").and_then(Value::as_str).map(str::to_owned);
+        }
+    }
+
+    fn on_grant(&mut self, token: u64, granted_at: Time) {
+        self.journey.hold = Some(Hold {
+            token,
+            granted_at,
+            seat: None,
+            valid_until: Time::ZERO,
+            lost_at: None,
+            unlock: None,
+        });
+    }
+
+    fn use_lock(&mut self) {
+        let is_entered_once = !self.has("reenter") || self.check_reentry();
+        self.ask_for_lease();
+        for (option, question) in [("permits", "slot"), ("member", "member")] {
+            if self.has(option) {
+                self.hold().seat = self.ask(question, "", question).map(|line| line.value);
+            }
+        }
+        self.interrupt(WHILE_HOLDING);
+        let work_end = now() + self.journey.plan.work;
+        while !self.is_over && now() < work_end {
+            self.ask_for_lease();
+            pause(30);
+        }
+        if !self.is_over {
+            self.finish();
+        }
+        if let (false, Some(unlock)) = (is_entered_once, &mut self.hold().unlock) {
+            // The inner entry may still keep the lock.
+            unlock.answer = None;
+        }
+    }
+
+    /// Returns true if the program has left its inner entry. An entry with another token shows that the lock had ended.
+    fn check_reentry(&mut self) -> bool {
+        let Some(line) = self.await_line("reentered") else {
+            return false;
+        };
+        if line.value != self.hold().token.to_string() {
+            self.hold().lost_at.get_or_insert(line.at);
+        }
+        true
+    }
+
+    fn ask_for_lease(&mut self) {
+        self.send_lease_question();
+        while !self.lease_questions.is_empty() && !self.is_over {
+            self.hear();
+        }
+    }
+
+    fn send_lease_question(&mut self) {
+        self.lease_questions.push_back(now());
+        self.program.send(&format!("lease {}", self.journey.plan.name));
+    }
+
+    /// An agent answers how long its lock is certain. The job of a command shows by its answer that it still runs.
+    fn on_lease(&mut self, line: &Line) {
+        let asked_at = self.lease_questions.pop_front().expect("a question");
+        let left = Duration::from_millis(line.value.parse().expect("a number"));
+        if self.is_command() && !self.has("on_lost_ignore") {
+            self.rely_until(asked_at);
+        } else if !left.is_zero() {
+            self.rely_until(asked_at + left);
+        }
+    }
+
+    fn finish(&mut self) {
+        let (word, outcome) = match self.has("failure") {
+            true => ("failure", "FAILURE"),
+            false => ("success", "SUCCESS"),
+        };
+        let mut unlock = Unlock {
+            sent_at: now(),
+            outcome: Some(outcome),
+            answer: None,
+        };
+        if self.is_command() {
+            if self.ask("finish", word, "finished").is_none() {
+                unlock.outcome = None;
+            }
+            let end = self.await_line("exit");
+            let has_own_status = matches!(self.journey.exit_code, Some(0 | JOB_FAILED));
+            if has_own_status && !WARNINGS.iter().any(|warning| self.journey.was_told(warning)) {
+                unlock.answer = end.map(|line| (line.at, Answer::Unlocked));
+            }
+        } else {
+            let answer = self.ask("finish", word, "unlocked");
+            let loss = self.hold().lost_at.map(|at| (at, Answer::Lost));
+            unlock.answer = answer.map(|line| (line.at, Answer::Unlocked)).or(loss);
+        }
+        self.hold().unlock = Some(unlock);
+    }
+
+    /// Nobody watches a detached lock, so its lease is a promise. It began with the grant, which was later than the request.
+    fn use_detached_lock(&mut self, random: &mut Rng) {
+        let plan = &self.journey.plan;
+        let lease = plan.ttl.min(plan.time("max_hold").unwrap_or(Duration::MAX));
+        self.rely_until(self.journey.requested_at + certain_part(lease));
+        if self.is_command() {
+            self.await_line("exit");
+        }
+        self.interrupt(WHILE_HOLDING);
+        pause(self.journey.plan.work.as_millis().try_into().expect("a short time"));
+        let may_use_agent = !self.is_command() && !self.has("kill_holding") && !self.has("failure");
+        match random.u32(..3) {
+            0 if may_use_agent => self.renew_through_agent(),
+            1 => self.renew_through_command(),
+            _ => {}
+        }
+        if may_use_agent && !self.has_program_ended && random.bool() {
+            self.unlock_through_agent();
+        } else {
+            self.unlock_through_command();
+        }
+    }
+
+    fn renew_through_agent(&mut self) {
+        let (sent_at, token) = (now(), self.hold().token);
+        let plan = &self.journey.plan;
+        let arguments = format!("{} {token} {}", plan.key, plan.ttl.as_millis());
+        let Some(line) = self.ask("renew", &arguments, "valid") else {
+            return;
+        };
+        match line.value.parse().expect("whole seconds") {
+            // This is also the answer if less than a second is left.
+            0 => self.hold().lost_at = Some(line.at + Duration::from_secs(1)),
+            seconds => self.rely_until(sent_at + certain_part(Duration::from_secs(seconds))),
+        }
+    }
+
+    fn renew_through_command(&mut self) {
+        let sent_at = now();
+        let (code, printed) = self.run_step("renew");
+        let printed: Value = serde_json::from_str(&printed).unwrap_or_default();
+        match (code, printed.get("ttl_ms").and_then(Value::as_u64)) {
+            (Some(0), Some(ttl)) => self.rely_until(sent_at + certain_part(Duration::from_millis(ttl))),
+            (Some(LOST), _) => self.hold().lost_at = Some(now()),
+            _ => {}
+        }
+    }
+
+    fn unlock_through_agent(&mut self) {
+        let (sent_at, token) = (now(), self.hold().token);
+        let arguments = format!("{} {token}", self.journey.plan.key);
+        let answer = self.ask("unlock_token", &arguments, "released");
+        let answer = answer.map(|line| match line.value.as_str() {
+            "true" => (line.at, Answer::Unlocked),
+            _ => (line.at, Answer::NotHeld),
+        });
+        let outcome = match self.traveller.interface {
+            Interface::Java | Interface::Go => Some(""),
+            _ => Some("SUCCESS"),
+        };
+        self.hold().unlock = Some(Unlock {
+            sent_at,
+            outcome,
+            answer,
+        });
+    }
+
+    fn unlock_through_command(&mut self) {
+        let (step, outcome) = match self.has("failure") {
+            true => ("unlock_failed", "FAILURE"),
+            false => ("unlock", "SUCCESS"),
+        };
+        let sent_at = now();
+        let answer = match self.run_step(step) {
+            (Some(0), _) => Some((now(), Answer::Unlocked)),
+            (Some(LOST), _) => Some((now(), Answer::NotHeld)),
+            _ => None,
+        };
+        self.hold().unlock = Some(Unlock {
+            sent_at,
+            outcome: Some(outcome),
+            answer,
+        });
+    }
+
+    /// Runs a further command on the host. Returns its exit status and its standard output.
+    fn run_step(&mut self, step: &str) -> (Option<i32>, String) {
+        let values = self.journey.plan.values().with("token", self.hold().token);
+        let arguments = TABLE.step(step, &values);
+        self.note(now(), format!("> {}", arguments.join(" ")));
+        let output = ticketlock(&self.traveller.endpoints(), &arguments).output();
+        let output = output.expect("the command runs");
+        let [printed, errors] = [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text));
+        self.note(now(), format!("{} {}{}", output.status, printed.trim(), errors.trim()));
+        (output.status.code(), printed.into_owned())
+    }
+
+    /// Carries out those of these options that the plan has.
+    fn interrupt(&mut self, options: [&'static str; 4]) {
+        for option in options {
+            if !self.has(option) || self.has_program_ended {
+                continue;
+            }
+            self.journey.interruptions.push(option);
+            let from = now();
+            self.note(from, format!("> ({option})"));
+            match option {
+                "cut_waiting" | "cut_holding" => {
+                    self.traveller.set_link(Link::Reset);
+                    self.watch_interruption();
+                    self.traveller.set_link(Link::Open);
+                    self.journey.outages.push(Fault {
+                        name: "outage",
+                        from,
+                        until: now(),
+                    });
+                }
+                "pause_waiting" | "pause_holding" => {
+                    self.program.signal(Signal::STOP);
+                    self.watch_interruption();
+                    self.program.signal(Signal::CONT);
+                }
+                "cancel" if self.is_command() => self.program.signal(Signal::INT),
+                "cancel" => self.program.send(&format!("cancel {}", self.journey.plan.name)),
+                "terminate" => self.program.signal(Signal::TERM),
+                _ => self.program.signal(Signal::KILL),
+            }
+        }
+    }
+
+    /// Lets an interruption pass. The job of a command goes on meanwhile, and has to end before its lock does.
+    fn watch_interruption(&mut self) {
+        if !self.is_command() || self.journey.hold.is_none() {
+            return pause(INTERRUPTION_MS);
+        }
+        // A paused command does not report the end of its job, so this cannot wait for the answers.
+        for _ in 0..INTERRUPTION_MS / 100 {
+            self.send_lease_question();
+            pause(100);
+        }
+    }
+
+    /// Sends a command of the agents, and waits for the event that answers it.
+    fn ask(&mut self, question: &str, arguments: &str, expected: &str) -> Option<Line> {
+        if self.is_over {
+            return None;
+        }
+        let text = format!("{question} {} {arguments}", self.journey.plan.name);
+        self.note(now(), format!("> {text}"));
+        self.program.send(text.trim_end());
+        self.await_line(expected)
+    }
+
+    /// Returns `None` if the request ends or fails first.
+    fn await_line(&mut self, expected: &str) -> Option<Line> {
+        while !self.is_over {
+            let line = self.hear();
+            if line.kind == expected {
+                return Some(line);
+            }
+            if ["failed", "cancelled", "refused"].contains(&line.kind.as_str()) {
+                break;
+            }
+        }
+        None
+    }
+
+    fn hear(&mut self) -> Line {
+        let line = self.lines.recv_timeout(SILENCE_MAX).unwrap_or_else(|_| {
+            self.program.signal(Signal::KILL);
+            Line::new("crashed", "it does not answer")
+        });
+        self.record(&line);
+        line
+    }
+
+    /// Notes what a line means at any point of the journey.
+    fn record(&mut self, line: &Line) {
+        if line.kind == "lease" {
+            return self.on_lease(line);
+        }
+        self.note(line.at, format!("{} {}", line.kind, line.value));
+        match (line.kind.as_str(), &mut self.journey.hold) {
+            ("lost", Some(hold)) => drop(hold.lost_at.get_or_insert(line.at)),
+            ("refused", None) => self.journey.refusal = Some(line.value.clone()),
+            ("lost", None) => {}
+            ("exit" | "killed" | "crashed", _) => self.on_program_end(line),
+            _ => return,
+        }
+        self.is_over = true;
+    }
+
+    fn on_program_end(&mut self, line: &Line) {
+        self.has_program_ended = true;
+        if line.kind == "exit" && self.is_command() {
+            self.journey.exit_code = line.value.parse().ok();
+        } else if line.kind != "killed" {
+            self.journey.malfunction = Some(format!("the program has ended: {} {}", line.kind, line.value));
+        }
+    }
+
+    fn note(&mut self, at: Time, text: String) {
+        self.journey.story.push((at, text));
+    }
+
+    fn rely_until(&mut self, time: Time) {
+        let hold = self.hold();
+        hold.valid_until = hold.valid_until.max(time);
+    }
+
+    fn hold(&mut self) -> &mut Hold {
+        self.journey.hold.as_mut().expect("the lock was granted")
+    }
+
+    fn has(&self, option: &str) -> bool {
+        self.journey.plan.has(option)
+    }
+
+    fn is_command(&self) -> bool {
+        self.traveller.interface == Interface::Command
+    }
+}
+
+/// The manual tells clients to subtract 2 % of a lease.
+fn certain_part(lease: Duration) -> Duration {
+    lease - lease / 50
+}
+
+/// Returns true if an option is a fault of the program or of its network.
+pub fn is_interruption(option: &str) -> bool {
+    WHILE_WAITING.contains(&option) || WHILE_HOLDING.contains(&option)
+}

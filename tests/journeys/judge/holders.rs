@@ -1,0 +1,98 @@
+//! Lets `ticketlock-history` check who held which lock, slot and member.
+
+use std::sync::Arc;
+
+use ticketlock_history::{Event, EventKind, History, Mode, Property, Time, UnlockAnswer, Violation};
+
+use super::Finding;
+use crate::record::{Answer, Hold, Journey, Round};
+
+pub fn check<'a>(round: &'a Round, findings: &mut Vec<Finding<'a>>) {
+    let mut history = History::default();
+    let mut request = 0;
+    let mut add = |key: &str, events: Vec<(Time, EventKind)>| {
+        request += 1;
+        let key: Arc<str> = key.into();
+        for (at, kind) in events {
+            let key = Arc::clone(&key);
+            history.events.push(Event { at, key, request, kind });
+        }
+    };
+    for (journey, hold) in round.holds() {
+        let key = &journey.plan.key;
+        add(key, events(round, journey, hold, journey.plan.mode()));
+        // A slot or a member is like a key of its own, with one holder.
+        if let Some(seat) = &hold.seat {
+            add(&format!("{key} {seat}"), events(round, journey, hold, Mode::Exclusive));
+        }
+    }
+    for read in &round.reads {
+        let (sent_at, tokens) = (read.sent_at, read.tokens.clone());
+        add(&read.key, vec![(read.answered_at, EventKind::Read { sent_at, tokens })]);
+    }
+    findings.extend(history.violations().iter().map(|it| finding(round, it)));
+}
+
+fn events(round: &Round, journey: &Journey, hold: &Hold, mode: Mode) -> Vec<(Time, EventKind)> {
+    let (token, valid_until) = (hold.token, hold.valid_until.min(may_end_from(round, journey, hold)));
+    let mut events = vec![
+        (journey.requested_at, EventKind::Requested(mode)),
+        (hold.granted_at, EventKind::Granted { token, valid_until }),
+    ];
+    events.extend(hold.lost_at.map(|at| (at, EventKind::Lost)));
+    let Some(unlock) = &hold.unlock else { return events };
+    events.push((unlock.sent_at, EventKind::Unlocking));
+    let is_recorded_as_lost = round
+        .entry(&journey.plan.key, token)
+        .is_some_and(|entry| entry.event != "released");
+    match unlock.answer {
+        Some((at, Answer::Unlocked)) => events.push((at, EventKind::Unlocked(UnlockAnswer::Released))),
+        Some((at, Answer::Lost)) => events.push((at, EventKind::Unlocked(UnlockAnswer::AlreadyReleased))),
+        Some((at, Answer::NotHeld)) if is_recorded_as_lost => {
+            events.push((at, EventKind::Unlocked(UnlockAnswer::AlreadyReleased)));
+        }
+        Some((_, Answer::NotHeld)) | None => {}
+    }
+    events
+}
+
+/// Returns the time from which the manual allows a lock to end before its lease: an operator takes it away, or it depends on a connection
+/// that breaks.
+fn may_end_from(round: &Round, journey: &Journey, hold: &Hold) -> Time {
+    let mut time = Time::MAX;
+    for act in round.acts.iter().filter(|act| act.key == journey.plan.key) {
+        let is_target = match act.name {
+            "force_unlock" => act.token == Some(hold.token),
+            "revoke" => journey.requested_at <= act.answered_at,
+            _ => false,
+        };
+        if is_target {
+            time = time.min(act.sent_at);
+        }
+    }
+    if journey.plan.has("release") {
+        for fault in round.all_faults().filter(|fault| journey.requested_at <= fault.until) {
+            time = time.min(fault.from);
+        }
+    }
+    time
+}
+
+fn finding<'a>(round: &'a Round, violation: &Violation) -> Finding<'a> {
+    let mut holds: Vec<(&Journey, &Hold)> = round.holds().collect();
+    holds.retain(|(journey, hold)| {
+        let is_named = violation.text.contains(&hold.token.to_string());
+        let is_holder = hold.granted_at <= violation.at && violation.at < journey.ended_at;
+        violation.key.starts_with(&journey.plan.key) && (is_named || is_holder)
+    });
+    holds.sort_by_key(|(_, hold)| hold.token);
+    let journeys: Vec<&Journey> = holds.into_iter().map(|(journey, _)| journey).collect();
+    let is_detached = journeys.first().is_some_and(|journey| journey.plan.has("detach"));
+    let rule = match violation.property {
+        Property::TokenGrowth => "tokens grow",
+        _ if is_detached => "a detached lock lasts for its lease",
+        Property::MutualExclusion => "a lock has one holder",
+        _ => "a lock lasts for its lease",
+    };
+    Finding::new(rule, violation.to_string(), &journeys)
+}

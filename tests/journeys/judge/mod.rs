@@ -1,0 +1,89 @@
+//! Finds what contradicts the guarantees in the record of a round.
+//!
+//! - [`holders`]: whoever was told that it has a lock keeps it, and nobody else has it.
+//! - [`effects`]: a reported success has had its effect, and the history agrees.
+//! - [`jobs`]: a job does not run after its success, nor an older deployment after a newer one.
+
+mod effects;
+mod holders;
+mod jobs;
+
+use ticketlock_history::Time;
+
+use crate::record::{Journey, Round};
+
+pub struct Finding<'a> {
+    /// The guarantee that was not kept.
+    pub rule: &'static str,
+    pub text: String,
+    /// The journeys that show it. The first one has suffered or caused the violation.
+    pub journeys: Vec<&'a Journey>,
+}
+
+impl<'a> Finding<'a> {
+    fn new(rule: &'static str, text: impl Into<String>, journeys: &[&'a Journey]) -> Self {
+        Self {
+            rule,
+            text: text.into(),
+            journeys: journeys.to_vec(),
+        }
+    }
+
+    /// Returns the name of the first journey, with its interruptions.
+    pub fn subject(&self) -> String {
+        let Some(journey) = self.journeys.first() else {
+            return String::new();
+        };
+        let mut words = vec![journey.plan.name.as_str()];
+        words.extend(&journey.interruptions);
+        words.join(" ")
+    }
+
+    /// Tells what the journeys did and heard, with the faults and the actions of the operator in that time.
+    pub fn story(&self, round: &Round) -> String {
+        let mut lines: Vec<(Time, &str, String)> = Vec::new();
+        for journey in &self.journeys {
+            let (name, key) = (journey.plan.name.as_str(), &journey.plan.key);
+            lines.extend(journey.story.iter().map(|(at, text)| (*at, name, text.clone())));
+            let Some(hold) = &journey.hold else { continue };
+            let until = hold.valid_until.as_secs_f64();
+            lines.push((hold.granted_at, name, format!("(relies on the lock until {until:.3})")));
+            if let Some(entry) = round.entry(key, hold.token) {
+                let text = format!("(the history says: {} {})", entry.event, entry.outcome);
+                lines.push((journey.ended_at, name, text));
+            }
+        }
+        for act in &round.acts {
+            let until = act.undone_at.unwrap_or(act.answered_at);
+            let concerns = |journey: &&Journey| journey.plan.key == act.key && journey.overlaps(act.sent_at, until);
+            if self.journeys.iter().any(concerns) {
+                lines.extend(act.story.iter().map(|(at, text)| (*at, "operator", text.clone())));
+            }
+        }
+        for fault in &round.faults {
+            if self.journeys.iter().any(|it| it.overlaps(fault.from, fault.until)) {
+                let text = format!("{} until {:.3}", fault.name, fault.until.as_secs_f64());
+                lines.push((fault.from, "fault", text));
+            }
+        }
+        lines.sort_by_key(|(at, ..)| *at);
+        let mut story = format!("{}: {}\n", self.rule, self.text);
+        for (at, who, text) in lines {
+            story += &format!("{:10.3}  {who:<18} {text}\n", at.as_secs_f64());
+        }
+        story
+    }
+}
+
+pub fn judge(round: &Round) -> Vec<Finding<'_>> {
+    let mut findings = Vec::new();
+    for journey in &round.journeys {
+        if let Some(text) = &journey.malfunction {
+            findings.push(Finding::new("programs work", text, &[journey]));
+        }
+    }
+    holders::check(round, &mut findings);
+    effects::check(round, &mut findings);
+    jobs::check(round, &mut findings);
+    findings
+}

@@ -1,0 +1,182 @@
+//! Chooses the key and the options of a request.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use fastrand::Rng;
+use ticketlock_history::Mode;
+
+use crate::table::{RequestOption, TABLE, Values};
+use crate::traveller::Interface;
+
+/// Each option can occur on each key, but the table makes it more likely on one of them.
+pub const KEY_NAMES: [&str; 5] = ["plain", "job", "deploy", "rollout", "pool"];
+/// The permits of a semaphore, and the most members of the pool.
+const CAPACITY: u32 = 3;
+/// The job of the command. It answers like an agent, for as long as it runs.
+const JOB: &str = r#"
+echo "$TICKETLOCK_OWNER granted $TICKETLOCK_FENCING_TOKEN"
+while read -r question name outcome; do
+  case $question in
+    slot) echo "$name slot $TICKETLOCK_SLOT" ;;
+    member) echo "$name member $TICKETLOCK_MEMBER" ;;
+    lease) echo "$name lease 0" ;;
+    finish) echo "$name finished $outcome"; if [ "$outcome" = success ]; then exit 0; fi; exit 3 ;;
+  esac
+done
+exit 4"#;
+pub const JOB_FAILED: i32 = 3;
+pub const CONFLICT_CODE: i32 = 79;
+
+/// The keys of a round. Each round has its own, so that their history is complete.
+pub struct Keys {
+    round: u64,
+    /// Job ids and sequence numbers grow with this.
+    requests: AtomicU64,
+}
+
+impl Keys {
+    pub fn new(round: u64) -> Self {
+        Self {
+            round,
+            requests: AtomicU64::new(0),
+        }
+    }
+
+    pub fn key(&self, name: &str) -> String {
+        format!("round-{}/{name}", self.round)
+    }
+}
+
+pub struct Plan {
+    /// Identifies the request in the output of its program and in the history.
+    pub name: String,
+    pub interface: Interface,
+    pub key: String,
+    pub options: Vec<&'static RequestOption>,
+    pub ttl: Duration,
+    pub work: Duration,
+    permits: u32,
+    job_id: String,
+    sequence: u64,
+}
+
+impl Plan {
+    pub fn draw(interface: Interface, keys: &Keys, random: &mut Rng) -> Self {
+        let key = random.choice(KEY_NAMES).expect("a key");
+        let number = keys.requests.fetch_add(1, Ordering::Relaxed);
+        let mut plan = Self {
+            name: format!("{interface:?}-{}-{number}", keys.round),
+            interface,
+            key: keys.key(key),
+            options: draw_options(interface, key, random),
+            ttl: Duration::from_millis(if random.bool() { 1_500 } else { 3_000 }),
+            work: Duration::from_millis(random.u64(10..200)),
+            permits: if random.u32(..4) == 0 { 2 } else { 1 },
+            job_id: format!("id-{}", (number + random.u64(..8)) / 8),
+            sequence: number + random.u64(..20),
+        };
+        if plan.has("detach") {
+            // The judge counts this lease from the request, so it has to outlast the wait.
+            plan.ttl = Duration::from_secs(8);
+            // The server takes back a grant that is not acknowledged within a second.
+            plan.work = Duration::from_millis(if random.u32(..3) == 0 { 50 } else { 1_200 });
+        }
+        if plan.has("long_work") {
+            plan.work = Duration::from_millis(1_700);
+        }
+        plan
+    }
+
+    pub fn has(&self, name: &str) -> bool {
+        let wanted = TABLE.option(name);
+        self.options.iter().any(|option| option.name == wanted.name)
+    }
+
+    pub fn once(&self) -> Option<&str> {
+        self.has("once").then_some(&self.job_id)
+    }
+
+    pub fn sequence(&self) -> Option<u64> {
+        self.has("sequence").then_some(self.sequence)
+    }
+
+    /// Returns true if the server decides by earlier successes, and has to remember this one.
+    pub fn depends_on_runs(&self) -> bool {
+        self.has("once") || self.has("sequence")
+    }
+
+    pub fn is_recorded(&self) -> bool {
+        self.interface == Interface::Command || self.has("record_run") || self.depends_on_runs()
+    }
+
+    pub fn mode(&self) -> Mode {
+        if self.has("permits") || self.has("member") {
+            Mode::Permits {
+                permits: self.permits,
+                capacity: CAPACITY,
+            }
+        } else if self.has("shared") {
+            Mode::Shared
+        } else {
+            Mode::Exclusive
+        }
+    }
+
+    /// Returns the time that an option such as `max_hold` sets, if the request has it.
+    pub fn time(&self, name: &str) -> Option<Duration> {
+        let (_, milliseconds) = TABLE.option(name).agent.split_once('=').expect("an option with a time");
+        let time = Duration::from_millis(milliseconds.parse().expect("a number"));
+        self.has(name).then_some(time)
+    }
+
+    pub fn values(&self) -> Values {
+        Values::default()
+            .with("name", &self.name)
+            .with("key", &self.key)
+            .with("ttl", self.ttl.as_millis())
+            .with("permits", self.permits)
+            .with("id", &self.job_id)
+            .with("sequence", self.sequence)
+    }
+
+    /// Returns the command `lock` for an agent.
+    pub fn agent_line(&self) -> String {
+        let wait = self.time("wait").or(self.time("no_wait"));
+        let wait = wait.map_or("-".to_owned(), |wait| wait.as_millis().to_string());
+        let values = self.values();
+        let options = self.options.iter().flat_map(|option| values.fill(option.agent));
+        let options: Vec<String> = options.filter(|word| !word.starts_with("wait=")).collect();
+        let ttl = self.ttl.as_millis();
+        format!("lock {} {} {ttl} {wait} {}", self.name, self.key, options.join(" "))
+    }
+
+    /// Returns the arguments of `ticketlock`, and the same as a text without the job.
+    pub fn command_line(&self) -> (Vec<String>, String) {
+        let arguments_with = |job: &str| {
+            let values = self.values().with("job", job);
+            let mut arguments = vec!["lock".to_owned(), self.key.clone()];
+            arguments.extend(self.options.iter().flat_map(|option| values.fill(option.command)));
+            if !self.has("detach") && !self.has("shell") {
+                arguments.extend(["--", "sh", "-c", job].map(str::to_owned));
+            }
+            arguments
+        };
+        (arguments_with(JOB), arguments_with("JOB").join(" "))
+    }
+}
+
+fn draw_options(interface: Interface, key: &str, random: &mut Rng) -> Vec<&'static RequestOption> {
+    let mut candidates: Vec<&RequestOption> = TABLE.options.iter().collect();
+    // Otherwise, the earlier one of two options that exclude each other would always win.
+    random.shuffle(&mut candidates);
+    let mut options: Vec<&RequestOption> = Vec::new();
+    for candidate in candidates {
+        let is_drawn = random.u32(..100) < candidate.chance(interface, key);
+        if is_drawn && options.iter().all(|option| option.fits_with(candidate)) {
+            options.push(candidate);
+        }
+    }
+    options.sort_by_key(|option| option.name);
+    options
+}

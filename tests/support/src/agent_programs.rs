@@ -1,0 +1,86 @@
+//! The commands that start the agent programs of the clients. `tests/client_scenarios/agent.rs` describes what an agent does.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use crate::built::{example_path, in_target};
+
+/// The language of a client.
+#[derive(Clone, Copy, Debug)]
+pub enum Language {
+    Rust,
+    Python,
+    TypeScript,
+    Java,
+    Go,
+}
+
+impl Language {
+    /// Returns the command that starts the agent with these servers.
+    pub fn agent(self, endpoints: &str) -> Command {
+        let mut command = match self {
+            Self::Rust => Command::new(example_path("rust_agent")),
+            Self::Python => python(&clients().join("python/tests/agent.py")),
+            Self::TypeScript => node(&clients().join("typescript/test/agent.js")),
+            Self::Java => java(Path::new("Agent")),
+            Self::Go => Command::new(prepared("clients/go/agent")),
+        };
+        command.env("TICKETLOCK_ENDPOINT", endpoints);
+        // Programs often read it from a file, with its line break.
+        command.env("TICKETLOCK_TOKEN", "secret\n");
+        // Templates for deployments leave unused variables empty.
+        command.envs(["TOKEN_FILE", "CA", "CERT", "CERT_KEY"].map(|name| (format!("TICKETLOCK_{name}"), "")));
+        command
+    }
+}
+
+/// Returns the command that starts an agent of `tests/python`, which uses no client library.
+pub fn api_agent(file: &str, endpoints: &str) -> Command {
+    let mut command = Command::new(prepared("venv/bin/python"));
+    command.arg("-B").arg(repository().join("tests/python").join(file));
+    command.env("TICKETLOCK_ENDPOINT", endpoints);
+    command
+}
+
+fn repository() -> &'static Path {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR"));
+    folder.ancestors().nth(2).expect("this crate is in tests/support")
+}
+
+pub fn clients() -> PathBuf {
+    repository().join("clients")
+}
+
+/// Returns the path of something that `scripts/prepare.sh` builds. A relative path begins in the target folder.
+pub fn prepared(path: impl AsRef<Path>) -> PathBuf {
+    let path = in_target("").join(path);
+    assert!(
+        path.exists(),
+        "{} is missing: run `scripts/prepare.sh test`",
+        path.display()
+    );
+    path
+}
+
+/// Returns a command that runs a program with the Python client.
+pub fn python(program: &Path) -> Command {
+    let mut command = Command::new(prepared("venv/bin/python"));
+    command.env("PYTHONPATH", clients().join("python/src"));
+    command.env("PYTHONDONTWRITEBYTECODE", "1").arg(program);
+    command
+}
+
+pub fn node(program: &Path) -> Command {
+    prepared(clients().join("typescript/dist"));
+    let mut command = Command::new("node");
+    command.arg(program);
+    command
+}
+
+/// Returns a command that runs a class or a source file with the Java client.
+pub fn java(program: &Path) -> Command {
+    let mut command = Command::new("java");
+    command.arg(format!("@{}", prepared("clients/java/options").display()));
+    command.arg(program);
+    command
+}
