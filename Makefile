@@ -114,7 +114,7 @@ abuse:
 	$${CARGO_TARGET_DIR:-target}/venv/bin/python scripts/abuse/main.py
 	$${CARGO_TARGET_DIR:-target}/venv/bin/python scripts/abuse/main.py --with-tokens heartbeats holds resets lost_locks unread_requests
 
-defects:
+defects: test-programs
 	scripts/defects.py
 
 generate:

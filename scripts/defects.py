@@ -26,6 +26,7 @@ API = ["-p", "ticketlock", "--test", "api"]
 PARTITIONS = ["-p", "ticketlock", "--test", "long"]
 DATABASES = ["-p", "ticketlock", "--test", "databases", "partitions::"]
 COMMAND = ["-p", "ticketlock", "--test", "cli"]
+JOURNEYS = ["--workspace", "--test", "journeys"]
 
 RULES = "crates/core/src/shard/"
 SHARD = "src/service/shard/"
@@ -162,6 +163,16 @@ DEFECTS = [
      "rules.import_runs(runs, now, steps)", "rules.import_runs(&runs[..0], now, steps)", [*DATABASES[:-1], "partitions::runs"]),
     ("many-sessions", "the sessions of a connection are limited", "src/grpc/locks/streams.rs",
      "Some(self.connection.session_count())", "None", API),
+    ("gap-in-log", "locks survive a power loss after a failed sync", "src/store/file/database.rs",
+     "if newest > progress {", "if false {", ["--workspace", "--test", "stores", "file::"]),
+    ("detached-unconfirmed", "a detached lock is a confirmed lock", "client-rs/src/guard.rs",
+     "it.lost_reason.is_some() || has_lease(it)", "true || has_lease(it)", JOURNEYS),
+    ("newest-again", "a pause does not reverse deployments", "src/cli/args/lock.rs",
+     "self.newest && self.sequence.is_none()", "false", JOURNEYS),
+    ("failure-as-success", "the history has the result of the command", "src/cli/lock/release.rs",
+     "0 => Outcome::success(),", "0..=127 => Outcome::success(),", JOURNEYS),
+    ("python-forgets-once", "a job in Python does not run after its success", "clients/python/src/ticketlock/_options.py",
+     "            once=once,\n", "            once=once and f\"{once}{id(self)}\",\n", JOURNEYS),
 ]
 
 

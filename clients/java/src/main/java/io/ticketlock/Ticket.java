@@ -142,7 +142,8 @@ final class Ticket {
     NotAcquiredException refusal(Refused refused) {
         String text = "the lock " + key + " was not acquired";
         if (refused.getReason() == RefusedReason.REFUSED_REASON_NOT_HELD) {
-            return new NotAcquiredException("DISCONNECTED", text + ", because the request has lost its place while the connection was lost");
+            text += ", because the request has lost its place while the connection was lost";
+            return new NotAcquiredException("DISCONNECTED", text);
         }
         if (refused.getReason() == RefusedReason.REFUSED_REASON_ALREADY_DONE) {
             text += ", because the job has already succeeded with this id";
