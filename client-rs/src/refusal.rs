@@ -62,7 +62,7 @@ impl fmt::Display for RefusedReason {
             Self::Deadlock => "it would cause a deadlock",
             Self::Revoked => "an operator removed the ticket",
             Self::NotHeld => "not held any more",
-            Self::Disconnected => "the connection was lost for too long",
+            Self::Disconnected => "the request lost its place while its connection was broken",
             Self::NotAcked => "the grant was not confirmed in time",
             Self::Replaced => "a newer request took its place",
             Self::AlreadyDone => "the job has already succeeded with this id",

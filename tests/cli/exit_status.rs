@@ -97,6 +97,29 @@ fn a_job_that_ignores_its_loss_has_no_recorded_success() {
     }
 }
 
+/// The supervisor ends the job a third of the lease before the server would end the lock.
+#[test]
+fn a_job_that_was_ended_in_time_is_a_failure() {
+    let server = ServerProcess::start();
+    let job = "trap 'echo ended; exit' TERM; echo ready; read line";
+    let mut job = LockJob::start(&server, &["--ttl=9s", "-c", job], "ready");
+    job.signal("wrapper", Signal::STOP);
+    job.expect("ended");
+    job.signal("wrapper", Signal::CONT);
+    assert_eq!(status(job), Some(76));
+    wait_for("the failure", || {
+        check(&server, "history k --failed -o json", 0).contains("fencing_token")
+    });
+}
+
+#[test]
+fn a_policy_that_cannot_be_detached_takes_no_lock() {
+    let server = ServerProcess::start();
+    let message = check(&server, "lock k --detach --on-disconnect release", 64);
+    assert!(message.contains("--on-disconnect"), "{message}");
+    assert!(!check(&server, "history k -o json", 0).contains("released"));
+}
+
 #[test]
 fn the_history_confirms_a_success_whose_response_was_lost() {
     let (server, runtime) = (ServerProcess::start(), Runtime::new().expect("a runtime"));

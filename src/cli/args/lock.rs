@@ -62,7 +62,7 @@ Exit status:
   0    also if the job had already succeeded (--once)
   64   wrong usage, or the server rejected a value
   69   no server is available
-  75   the lock was not acquired (change this code with -E)
+  75   the lock was not acquired (-E changes this code for conflicts)
   76   the lock was acquired, but lost, or a success was not recorded
   77   the server does not permit it
   126  the command cannot be run
@@ -109,7 +109,8 @@ pub struct LockArgs {
     /// `--no-wait`, this limits how often a command can run.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub min_hold: Option<Duration>,
-    /// Cancel an older request that is still waiting for the same key and also used this option.
+    /// Cancel an older request that is still waiting for the same key and also used this option. Without `--sequence`, this request
+    /// fails if it loses its place during a pause or a disconnect.
     #[arg(long, conflicts_with = "no_wait")]
     pub newest: bool,
     /// With `--newest`: the higher number counts as newer, such as that of the pipeline. The lock is not acquired if a higher number waits
@@ -129,7 +130,7 @@ pub struct LockArgs {
     ///
     /// `release` releases the lock as soon as the connection is closed, even if a proxy closes it and the command still runs.
     /// `grace=DURATION` keeps it for this time, or until its lease ends if that is later, so that the client can reconnect.
-    /// `lease` keeps it until its lease ends, and is the default with `--detach`. If the network fails
+    /// `lease` keeps it until its lease ends, and is the only policy for `--detach`. If the network fails
     /// without closing the connection, the lock is always kept until its lease ends.
     #[arg(long, default_value_if("detach", ArgPredicate::Equals("true".into()), "lease"))]
     #[arg(value_parser = parse_on_disconnect, value_name = "POLICY")]

@@ -14,7 +14,9 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 use ticketlock_client::platform::{BootClock, Clock as _};
-use ticketlock_client::{Client, Error, Guard, GuardEvent, LostReason, Outcome, RefusedReason, ReleaseRequest};
+use ticketlock_client::{
+    Client, Error, Guard, GuardEvent, LostReason, OnDisconnect, Outcome, RefusedReason, ReleaseRequest,
+};
 use tokio::time::{sleep, timeout};
 
 use super::args::connection::{DEFAULT_ENDPOINT, HOST_FILE};
@@ -37,6 +39,10 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 const NOTE_CHARACTERS_MAX: usize = 4_096;
 
 pub async fn run(args: Box<LockArgs>, has_default_endpoint: bool) -> anyhow::Result<ExitCode> {
+    if args.detach && args.on_disconnect != Some(OnDisconnect::Lease) {
+        let problem = "--on-disconnect: with --detach, only `lease` is possible, because no connection stays open. Leave the option out";
+        return Err(Error::Argument(problem.to_owned()).into());
+    }
     let started = BootClock.now();
     let connections = ConnectionTracker::default();
     let client = connect(&args, &connections, started).await?;
@@ -226,7 +232,7 @@ async fn run_command(
         command.abandon().await;
     }
     let code = code.unwrap_or(signals::exit_code(Signal::KILL));
-    if let (Some(LostReason::MaxHold), Some(delay)) = (&lost_reason, args.lock_delay)
+    if let (Some(_), Some(delay)) = (&lost_reason, args.lock_delay)
         && guard.is_held()
     {
         // The server only adds this delay if it takes the lock away itself.
@@ -242,7 +248,12 @@ async fn run_command(
             release::report_error(args, guard.unlock_at_max_hold().await);
             true
         }
-        Some(_) => true,
+        // The supervisor ends the command before the lease, so the server may still have the lock. The unlock continues in the background.
+        Some(reason) => {
+            let outcome = Outcome::failure(format!("the command was ended, because {reason}"));
+            let _ = timeout(Duration::ZERO, guard.unlock(outcome)).await;
+            true
+        }
     };
     if !is_lost {
         return Ok(code);

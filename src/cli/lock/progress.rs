@@ -131,7 +131,9 @@ impl<'a> WaitReporter<'a> {
         let cause = match (&details.freeze, holders.is_empty(), queued.reason) {
             (Some(freeze), ..) => describe_freeze(freeze),
             (None, false, _) => describe_holders(&holders),
-            (None, true, WaitReason::Held) if queued.holders == 0 && self.has_permits => {
+            // The access token does not allow it to see the holders.
+            (None, true, WaitReason::Held) if queued.holders > 0 => "held by another client".to_owned(),
+            (None, true, WaitReason::Held) if self.has_permits => {
                 "the members of its pool that fit this request are taken out".to_owned()
             }
             (None, true, WaitReason::LockDelay) => {
@@ -256,9 +258,12 @@ pub fn describe_holders(holders: &[Holder]) -> String {
         0 => String::new(),
         count => format!(", and {count} more"),
     };
+    let owner = match first.owner.as_str() {
+        "" => "another client".to_owned(),
+        owner => printable(owner),
+    };
     format!(
-        "held by {}{pid}{command}, for {}{manual}{others}",
-        printable(&first.owner),
+        "held by {owner}{pid}{command}, for {}{manual}{others}",
         short_duration(first.held)
     )
 }

@@ -27,7 +27,9 @@ pub async fn after_command(client: &Client, guard: Guard, code: u8, was_killed: 
         Err(error) if code == 0 && args.depends_on_runs() => {
             let is_recorded = timeout(SUCCESS_PATIENCE, repeat_success(client, &args.key, token)).await == Ok(true);
             if !is_recorded {
-                print_message(&format!("{key}: cannot report the success: {error}"));
+                print_message(&format!(
+                    "{key}: {error}. `ticketlock history` shows whether the success has arrived, if the access token may inspect the key"
+                ));
             }
             is_recorded
         }

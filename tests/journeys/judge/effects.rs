@@ -8,6 +8,7 @@ use super::Finding;
 use crate::operator::REASON;
 use crate::plan::CONFLICT_CODE;
 use crate::record::{Act, Hold, Journey, Round};
+use crate::traveller::Interface;
 
 const HISTORY: &str = "the history is true";
 const EXIT_STATUS: &str = "the exit status is as documented";
@@ -56,6 +57,10 @@ fn wrong_history(round: &Round, journey: &Journey, hold: &Hold) -> Option<&'stat
     };
     if hold.is_unlocked() && (entry.event != "released" || Some(entry.outcome.as_str()) != hold.outcome()) {
         return Some("the unlock was confirmed, but the history has another end");
+    }
+    let is_job = journey.plan.interface == Interface::Command && !journey.plan.has("detach");
+    if is_job && entry.event == "released" && entry.outcome.is_empty() {
+        return Some("the job has run, but the history has neither a result nor a loss");
     }
     let takes_locks = |act: &Act| act.key == entry.key && ["force_unlock", "revoke"].contains(&act.name);
     if entry.event == "revoked" && !round.acts.iter().any(takes_locks) {

@@ -80,12 +80,12 @@ fn may_end_from(round: &Round, journey: &Journey, hold: &Hold) -> Time {
 
 fn finding<'a>(round: &'a Round, violation: &Violation) -> Finding<'a> {
     let mut holds: Vec<(&Journey, &Hold)> = round.holds().collect();
+    let is_named = |hold: &Hold| violation.text.contains(&hold.token.to_string());
     holds.retain(|(journey, hold)| {
-        let is_named = violation.text.contains(&hold.token.to_string());
         let is_holder = hold.granted_at <= violation.at && violation.at < journey.ended_at;
-        violation.key.starts_with(&journey.plan.key) && (is_named || is_holder)
+        violation.key.starts_with(&journey.plan.key) && (is_named(hold) || is_holder)
     });
-    holds.sort_by_key(|(_, hold)| hold.token);
+    holds.sort_by_key(|(_, hold)| (!is_named(hold), hold.token));
     let journeys: Vec<&Journey> = holds.into_iter().map(|(journey, _)| journey).collect();
     let is_detached = journeys.first().is_some_and(|journey| journey.plan.has("detach"));
     let rule = match violation.property {
