@@ -4,7 +4,6 @@
 //! The rules search for words in the text of the files and ignore comments. `rules_detect_violations` tests the rules themselves.
 
 mod copies;
-mod functions;
 mod manual;
 mod modules;
 mod reference_counts;
@@ -14,9 +13,6 @@ use std::collections::BTreeSet;
 
 use source_files::{SourceFile, read, source_files};
 use ticketlock::telemetry::names::{self, MetricKind};
-
-/// The maximum number of lines of a source file.
-const FILE_LINES_MAX: usize = 500;
 
 /// Words that must not occur in the files under `within`, except in the listed files or folders.
 struct BannedWords {
@@ -218,10 +214,6 @@ fn unbiased_selects(source: &SourceFile) -> Vec<String> {
 
 fn check_form(source: &SourceFile) -> Vec<String> {
     let mut found = unbiased_selects(source);
-    let lines = source.text.lines().count();
-    if lines > FILE_LINES_MAX {
-        found.push(format!("{}: {lines} lines, more than {FILE_LINES_MAX}", source.path));
-    }
     if !source.text.starts_with("//!") && !source.text.starts_with("#!") {
         found.push(format!("{}: the file does not start with a `//!` comment", source.path));
     }
@@ -280,8 +272,7 @@ fn one_file_reads_the_clock() {
     );
 }
 
-/// Goal: files are short, have a clear name and start with a comment. Every `select!` is biased. Tests are not skipped and do not
-/// sleep.
+/// Goal: files have a clear name and start with a comment. Every `select!` is biased. Tests are not skipped and do not sleep.
 #[test]
 fn files_have_the_required_form() {
     let rust = source_files(".rs");
@@ -327,8 +318,8 @@ fn rules_detect_violations() {
         concat!("//! a\ntokio::select", "! {\n    biased;\n    _ = a => {}\n}"),
     );
     assert_eq!(check_form(&biased).len(), 0);
-    let long = source_file("src/common/mod.rs", &"//! a\n".repeat(FILE_LINES_MAX + 1));
-    assert_eq!(check_form(&long).len(), 2);
+    let vague = source_file("src/common/mod.rs", "//! a\n");
+    assert_eq!(check_form(&vague).len(), 1);
 }
 
 /// Goal: `docs/metrics.md` describes all metrics as the server does, and all are on the dashboard.

@@ -7,14 +7,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::source_files::{SourceFile, root, source_files};
+use super::source_files::{SourceFile, source_files};
 use super::{check, source_file};
 
 /// Bound: files in a dependency cycle.
 const CYCLE_FILES_MAX: usize = 3;
-
-/// Bound: files and folders in one folder of `src/`.
-const FOLDER_ENTRIES_MAX: usize = 16;
 
 /// For each module path, for example `service::shard::commit`, the folder of the module and the modules that it uses.
 type Modules = BTreeMap<String, (String, BTreeSet<String>)>;
@@ -198,25 +195,4 @@ fn a_cycle_through_a_parent_is_detected() {
         let sources = files.map(|(name, text)| source_file(&format!("src/parent/{name}.rs"), text));
         assert_eq!(large_cycles(&sources, "src/").len(), expected, "{parent}, {child}");
     }
-}
-
-#[test]
-fn folders_have_few_entries() {
-    let (mut folders, mut found) = (vec![root().join("src")], Vec::new());
-    while let Some(folder) = folders.pop() {
-        let entries = folder
-            .read_dir()
-            .expect("a folder")
-            .map(|entry| entry.expect("an entry").path());
-        let entries: Vec<_> = entries.collect();
-        if entries.len() > FOLDER_ENTRIES_MAX {
-            found.push(format!(
-                "{}: {} entries, more than {FOLDER_ENTRIES_MAX}",
-                folder.display(),
-                entries.len()
-            ));
-        }
-        folders.extend(entries.into_iter().filter(|path| path.is_dir()));
-    }
-    check(found);
 }

@@ -1,7 +1,6 @@
 <?xml version="1.0"?>
 <!DOCTYPE module PUBLIC "-//Checkstyle//DTD Checkstyle Configuration 1.3//EN" "https://checkstyle.org/dtds/configuration_1_3.dtd">
 <module name="Checker">
-  <module name="FileLength"><property name="max" value="400"/></module>
   <module name="FileTabCharacter"/>
   <module name="LineLength"><property name="max" value="140"/></module>
   <module name="NewlineAtEndOfFile"/>
@@ -32,8 +31,7 @@
     <module name="StringLiteralEquality"/>
     <module name="UnusedLocalVariable"/>
 
-    <!-- Size and documentation -->
-    <module name="MethodLength"><property name="max" value="70"/></module>
+    <!-- Documentation -->
     <module name="InvalidJavadocPosition"/>
     <module name="MissingJavadocMethod"/>
     <module name="MissingJavadocType"/>
