@@ -36,7 +36,7 @@ const SCRIPT: &str = concat!(
 static PAGE: LazyLock<(String, String)> = LazyLock::new(|| {
     // Browsers convert line ends before they compute the hash.
     let style = STYLE.replace("\r\n", "\n");
-    let script = Vec::from_iter(SCRIPT.lines().filter(|line| !line.starts_with("import "))).join("\n");
+    let script = without_imports(SCRIPT);
     let hash = |text: &str| BASE64_STANDARD.encode(digest(&SHA256, text.as_bytes()));
     let policy = format!(
         "default-src 'none'; style-src 'sha256-{}'; script-src 'sha256-{}'; connect-src 'self'; img-src data:; base-uri 'none'; \
@@ -47,6 +47,20 @@ static PAGE: LazyLock<(String, String)> = LazyLock::new(|| {
     let document = include_str!("page.html").replace("/* style */", &style);
     (document.replace("/* script */", &script), policy)
 });
+
+/// Removes the imports from a script. An import can have several lines, and its last one ends with a semicolon.
+fn without_imports(script: &str) -> String {
+    let mut kept = Vec::new();
+    let mut is_in_import = false;
+    for line in script.lines() {
+        if is_in_import || line.starts_with("import ") {
+            is_in_import = !line.ends_with(';');
+        } else {
+            kept.push(line);
+        }
+    }
+    kept.join("\n")
+}
 
 pub(super) async fn respond() -> impl IntoResponse {
     let (document, policy) = &*PAGE;
