@@ -126,8 +126,9 @@ generate:
 	UPDATE_GENERATED=1 clients/go/build.sh $(TARGET)/clients/go
 
 fix:
-	cargo fmt --all
+	scripts/prepare.sh lint
 	cargo clippy --workspace --all-targets --locked --fix --allow-dirty --allow-staged
+	scripts/format.sh
 
 image:
 	scripts/prepare.sh image

@@ -100,6 +100,18 @@ typescript() {
   node_packages tools/benches/clients/typescript
 }
 
+# Installs Checkstyle and google-java-format.
+java_linters() {
+  need mvn maven
+  local folder
+  folder=$(realpath -m "$target/lint/java")
+  if cmp -s tools/lint/java/pom.xml "$folder/installed.xml"; then return; fi
+  rm -rf "$folder"
+  MAVEN_OPTS="-XX:TieredStopAtLevel=1 -XX:+UseSerialGC ${MAVEN_OPTS:-}" mvn --batch-mode --quiet --file tools/lint/java \
+    -Dticketlock.output="$folder" dependency:copy-dependencies
+  cp tools/lint/java/pom.xml "$folder/installed.xml"
+}
+
 # packages NAMES…: installs the packages, unless all of them are installed.
 packages() {
   if dpkg-query --show "$@" >/dev/null 2>&1; then return; fi
@@ -212,7 +224,7 @@ case $goal in
     ;;
   lint)
     need go golang-go
-    need mvn maven
+    java_linters
     typescript
     node_packages tools/lint
     venv=$target/lint python tools/lint/requirements.txt

@@ -5,11 +5,5 @@ cd "$(dirname "$0")/../.."
 tools=$(realpath -m "${CARGO_TARGET_DIR:-target}/lint/java")
 quick=(-XX:TieredStopAtLevel=1 -XX:+UseSerialGC)
 
-if ! cmp -s tools/lint/java/pom.xml "$tools/installed.xml"; then
-  rm -rf "$tools"
-  MAVEN_OPTS="${quick[*]} ${MAVEN_OPTS:-}" mvn --batch-mode --quiet --file tools/lint/java -Dticketlock.output="$tools" \
-    dependency:copy-dependencies
-  cp tools/lint/java/pom.xml "$tools/installed.xml"
-fi
 git ls-files -z --cached --others --exclude-standard '*.java' ':!tests/released' |
   xargs -0 java "${quick[@]}" -cp "$tools/dependency/*" com.puppycrawl.tools.checkstyle.Main -c tools/lint/java/checkstyle.xml

@@ -2,7 +2,6 @@
 <!DOCTYPE module PUBLIC "-//Checkstyle//DTD Checkstyle Configuration 1.3//EN" "https://checkstyle.org/dtds/configuration_1_3.dtd">
 <module name="Checker">
   <module name="FileTabCharacter"/>
-  <module name="LineLength"><property name="max" value="140"/></module>
   <module name="NewlineAtEndOfFile"/>
   <module name="SuppressionSingleFilter">
     <property name="checks" value="MissingJavadoc"/>

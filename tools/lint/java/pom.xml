@@ -2,7 +2,7 @@
 <project xmlns="http://maven.apache.org/POM/4.0.0" xmlns:xsi="http://www.w3.org/2001/XMLSchema-instance"
     xsi:schemaLocation="http://maven.apache.org/POM/4.0.0 https://maven.apache.org/xsd/maven-4.0.0.xsd">
   <modelVersion>4.0.0</modelVersion>
-  <!-- The tools of ../java.sh. Later versions of Checkstyle do not run on Java 17. -->
+  <!-- The linter and the formatter for Java. Their later versions do not run on Java 17. -->
   <groupId>io.ticketlock</groupId>
   <artifactId>ticketlock-lint</artifactId>
   <version>0</version>
@@ -13,6 +13,11 @@
       <groupId>com.puppycrawl.tools</groupId>
       <artifactId>checkstyle</artifactId>
       <version>12.3.1</version>
+    </dependency>
+    <dependency>
+      <groupId>com.google.googlejavaformat</groupId>
+      <artifactId>google-java-format</artifactId>
+      <version>1.28.0</version>
     </dependency>
   </dependencies>
 
