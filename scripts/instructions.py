@@ -32,15 +32,42 @@ WITHOUT_PRCTL = "strace --daemonize --follow-forks --seccomp-bpf --output=/dev/n
 
 def measure(args: argparse.Namespace, bench: list[str], profile: Path) -> int:
     """Writes the profile, and returns the number of pairs in it."""
-    callgrind = [*WITHOUT_PRCTL, "valgrind", "--quiet", "--tool=callgrind", "--compress-strings=no", f"--callgrind-out-file={profile}"]
-    serve = [args.ticketlock, "serve", "--store", args.store, "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0", "--log", "error"]
-    serve += ["--audit-log", str(profile.with_name("audit.log"))] if args.definitions else []
+    callgrind = [
+        *WITHOUT_PRCTL,
+        "valgrind",
+        "--quiet",
+        "--tool=callgrind",
+        "--compress-strings=no",
+        f"--callgrind-out-file={profile}",
+    ]
+    serve = [
+        args.ticketlock,
+        "serve",
+        "--store",
+        args.store,
+        "--listen",
+        "127.0.0.1:0",
+        "--http",
+        "127.0.0.1:0",
+        "--log",
+        "error",
+    ]
+    serve += (
+        ["--audit-log", str(profile.with_name("audit.log"))] if args.definitions else []
+    )
     command = serve if args.client else [*callgrind, "--instr-atstart=no", *serve]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as server:
         try:
             assert server.stdout
             addresses = dict(re.findall(r"(\w+)=(\S+)", server.stdout.readline()))
-            load = [args.ticketlock, "bench", "--endpoint", f"http://{addresses['grpc']}", *bench, "--duration"]
+            load = [
+                args.ticketlock,
+                "bench",
+                "--endpoint",
+                f"http://{addresses['grpc']}",
+                *bench,
+                "--duration",
+            ]
             define_others(args.ticketlock, addresses["grpc"], args.definitions)
             # The start of the server is not counted.
             subprocess.check_output([*load, "1s"])
@@ -49,7 +76,11 @@ def measure(args: argparse.Namespace, bench: list[str], profile: Path) -> int:
                 subprocess.check_output([*callgrind, *load, args.duration])
             else:
                 switch = ["callgrind_control", str(server.pid)]
-                for step in [[*switch, "--instr=on"], [*load, args.duration], [*switch, "--instr=off"]]:
+                for step in [
+                    [*switch, "--instr=on"],
+                    [*load, args.duration],
+                    [*switch, "--instr=off"],
+                ]:
                     subprocess.run(step, check=True, capture_output=True)
             return count_pairs(addresses["http"]) - before
         finally:
@@ -59,14 +90,26 @@ def measure(args: argparse.Namespace, bench: list[str], profile: Path) -> int:
 def define_others(ticketlock: str, address: str, count: int) -> None:
     """Defines pools and freezes for keys that the benchmark does not use, but that sort on both sides of its own."""
     for number in range(count):
-        pool, freeze = ["pool", "set", f"bench/{number}/pool", "--capacity=3"], ["freeze", f"bench/{number}/frozen/", "--for=1h"]
+        pool, freeze = (
+            ["pool", "set", f"bench/{number}/pool", "--capacity=3"],
+            ["freeze", f"bench/{number}/frozen/", "--for=1h"],
+        )
         for command in [pool, freeze]:
-            subprocess.check_output([ticketlock, *command, "--reason=benchmark", f"--endpoint=http://{address}"])
+            subprocess.check_output(
+                [
+                    ticketlock,
+                    *command,
+                    "--reason=benchmark",
+                    f"--endpoint=http://{address}",
+                ]
+            )
 
 
 def count_pairs(address: str) -> int:
     with urllib.request.urlopen(f"http://{address}/metrics") as metrics:
-        return total_of(r"^ticketlock_hold_seconds_count\S* (\d+)", metrics.read().decode())
+        return total_of(
+            r"^ticketlock_hold_seconds_count\S* (\d+)", metrics.read().decode()
+        )
 
 
 def total_of(pattern: str, text: str) -> int:
@@ -78,20 +121,36 @@ def main() -> None:
     parser.add_argument("--ticketlock", default="target/release/ticketlock")
     parser.add_argument("--store", default="memory:")
     parser.add_argument("--duration", default="15s")
-    parser.add_argument("--client", action="store_true", help="count the instructions of `ticketlock bench` instead")
-    parser.add_argument("--definitions", type=int, default=0, help="define this many pools and freezes for other keys first")
+    parser.add_argument(
+        "--client",
+        action="store_true",
+        help="count the instructions of `ticketlock bench` instead",
+    )
+    parser.add_argument(
+        "--definitions",
+        type=int,
+        default=0,
+        help="define this many pools and freezes for other keys first",
+    )
     parser.add_argument("--profile", type=Path, help="keep the profile in this file")
     args, bench = parser.parse_known_args()
     with tempfile.TemporaryDirectory() as directory:
         profile = args.profile or Path(directory, "profile")
         pairs = measure(args, bench, profile)
         # The line after a call contains the cost of the function that was called.
-        functions = re.sub(r"\ncalls=.*\n.*", "", profile.read_text()).split("\nfn=")[1:]
+        functions = re.sub(r"\ncalls=.*\n.*", "", profile.read_text()).split("\nfn=")[
+            1:
+        ]
     layers: Counter[str] = Counter()
     for name, _, lines in (function.partition("\n") for function in functions):
-        layer = next(layer for layer, pattern in LAYERS.items() if re.search(pattern, name))
+        layer = next(
+            layer for layer, pattern in LAYERS.items() if re.search(pattern, name)
+        )
         layers[layer] += total_of(r"^[-+*\d]+ (\d+)", lines)
-    for layer, total in [*layers.most_common(), (f"in all, for each of {pairs} pairs", layers.total())]:
+    for layer, total in [
+        *layers.most_common(),
+        (f"in all, for each of {pairs} pairs", layers.total()),
+    ]:
         print(f"{total // pairs:8,}  {layer}")
 
 

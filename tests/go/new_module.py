@@ -15,7 +15,13 @@ BUILD_SECONDS = 900
 def run(script: str, folder: Path, **variables: str) -> None:
     """Unlike the examples, this has the network and the caches of the machine."""
     options = {"cwd": folder, "env": os.environ | variables, "timeout": BUILD_SECONDS}
-    done = subprocess.run(["bash", "-ec", script], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, **options)
+    done = subprocess.run(
+        ["bash", "-ec", script],
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+        **options,
+    )
     assert done.returncode == 0, f"{script}\n{done.stdout}"
 
 

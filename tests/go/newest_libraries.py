@@ -16,6 +16,12 @@ class NewestLibrariesTest(ModuleTest):
         self.install(SHORTEST)
         (self.module / "imports.go").write_text(IMPORTS)
         # An old gRPC would lead to "ambiguous import" in the first step.
-        run("go get google.golang.org/genproto/googleapis/rpc@latest; go mod tidy; go list -deps .", self.module)
-        run("go get google.golang.org/grpc@latest google.golang.org/protobuf@latest; go mod tidy; go build", self.module)
+        run(
+            "go get google.golang.org/genproto/googleapis/rpc@latest; go mod tidy; go list -deps .",
+            self.module,
+        )
+        run(
+            "go get google.golang.org/grpc@latest google.golang.org/protobuf@latest; go mod tidy; go build",
+            self.module,
+        )
         self.check_takes_and_releases_a_lock()

@@ -10,7 +10,11 @@ from new_module import SHORTEST, WITH_SIGTERM, ModuleTest, run
 class PackageTest(unittest.TestCase):
     def test_tests_and_examples_pass(self) -> None:
         # Most tests wait for leases and servers. `make lint` runs `go vet`.
-        run("go test -count 1 -parallel 8 -vet off .", ROOT / "clients/go", CARGO_TARGET_DIR=str(TARGET))
+        run(
+            "go test -count 1 -parallel 8 -vet off .",
+            ROOT / "clients/go",
+            CARGO_TARGET_DIR=str(TARGET),
+        )
 
 
 class ReadmeTest(ModuleTest):

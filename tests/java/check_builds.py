@@ -22,7 +22,9 @@ README = "clients/java/README.md"
 CHECKS = TARGET / "clients/java-checks"
 NEWEST = {"grpc": "1.85.1", "protobuf": "4.36.2", "shedlock": "7.10.1"}
 # The artifacts that the README installs must not end up in the repository of the user.
-MAVEN_OPTS = f"-XX:TieredStopAtLevel=1 -XX:+UseSerialGC -Dmaven.repo.local={CHECKS}/repository"
+MAVEN_OPTS = (
+    f"-XX:TieredStopAtLevel=1 -XX:+UseSerialGC -Dmaven.repo.local={CHECKS}/repository"
+)
 PROJECT = """<project>
   <modelVersion>4.0.0</modelVersion><groupId>example</groupId><artifactId>example</artifactId><version>1</version>
   <properties><maven.compiler.source>17</maven.compiler.source><maven.compiler.target>17</maven.compiler.target></properties>
@@ -67,7 +69,14 @@ def dependency(name: str, version: str, rest: str = "") -> str:
 
 def shell(script: str, folder: pathlib.Path) -> None:
     environment = os.environ | {"MAVEN_OPTS": MAVEN_OPTS}
-    done = subprocess.run(["bash", "-ec", script], cwd=folder, env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+    done = subprocess.run(
+        ["bash", "-ec", script],
+        cwd=folder,
+        env=environment,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+    )
     assert done.returncode == 0, done.stdout[-5000:]
 
 
@@ -75,7 +84,10 @@ def new_java_home() -> pathlib.Path:
     if home := os.environ.get("NEW_JAVA_HOME"):
         return pathlib.Path(home)
     releases = pathlib.Path("/usr/lib/jvm").glob("*/release")
-    version, release = max((int(re.findall(r'JAVA_VERSION="(\d+)', it.read_text())[0]), it) for it in releases)
+    version, release = max(
+        (int(re.findall(r'JAVA_VERSION="(\d+)', it.read_text())[0]), it)
+        for it in releases
+    )
     assert version >= 21, "set NEW_JAVA_HOME to a JDK of version 21 or later"
     return release.parent
 
@@ -85,51 +97,106 @@ def setUpModule() -> None:
     shutil.rmtree(CHECKS / "repository/io/ticketlock", ignore_errors=True)
     with tempfile.TemporaryDirectory() as copy:
         for part in ("clients/java", "proto/ticketlock"):
-            shutil.copytree(ROOT / part, pathlib.Path(copy, part), ignore=shutil.ignore_patterns("target"))
+            shutil.copytree(
+                ROOT / part,
+                pathlib.Path(copy, part),
+                ignore=shutil.ignore_patterns("target"),
+            )
         shell("".join(blocks(README, "sh")), pathlib.Path(copy))
 
 
 class NewProjectTest(ManualTest):
     def build(self, dependencies: list[str], managed: str = "", **sources: str) -> str:
         """Compiles a new Maven project, and returns its class path."""
-        (self.folder / "pom.xml").write_text(PROJECT.format(dependencies="".join(dependencies), managed=managed))
+        (self.folder / "pom.xml").write_text(
+            PROJECT.format(dependencies="".join(dependencies), managed=managed)
+        )
         (self.folder / "src/main/java").mkdir(parents=True)
         for name, text in sources.items():
             (self.folder / f"src/main/java/{name}.java").write_text(text)
-        shell("mvn -B compile org.apache.maven.plugins:maven-dependency-plugin:3.8.1:build-classpath -Dmdep.outputFile=path", self.folder)
+        shell(
+            "mvn -B compile org.apache.maven.plugins:maven-dependency-plugin:3.8.1:build-classpath -Dmdep.outputFile=path",
+            self.folder,
+        )
         return f"{self.folder}/target/classes:{(self.folder / 'path').read_text()}"
 
     def test_the_first_program_takes_a_lock(self) -> None:
         path = self.build(blocks(README, "xml")[:1], Example=blocks(README, "java")[0])
         self.assertRegex(self.output_of(f"java -cp {path} Example"), r"(?m)^token \d+$")
 
-    def test_a_task_with_the_spring_beans_holds_its_lock_through_the_shutdown(self) -> None:
-        dependencies = [*blocks(README, "xml"), dependency("net.javacrumbs.shedlock:shedlock-spring", NEWEST["shedlock"])]
-        path = self.build(dependencies, Locks=blocks(README, "java")[-1], Application=SPRING_APPLICATION)
-        self.assertIn("holders: 1, then 0", self.output_of(f"java -cp {path} Application"))
+    def test_a_task_with_the_spring_beans_holds_its_lock_through_the_shutdown(
+        self,
+    ) -> None:
+        dependencies = [
+            *blocks(README, "xml"),
+            dependency("net.javacrumbs.shedlock:shedlock-spring", NEWEST["shedlock"]),
+        ]
+        path = self.build(
+            dependencies,
+            Locks=blocks(README, "java")[-1],
+            Application=SPRING_APPLICATION,
+        )
+        self.assertIn(
+            "holders: 1, then 0", self.output_of(f"java -cp {path} Application")
+        )
 
-    def test_the_other_examples_and_all_tests_pass_with_the_newest_libraries(self) -> None:
-        managed = dependency("io.grpc:grpc-bom", NEWEST["grpc"], "<type>pom</type><scope>import</scope>")
+    def test_the_other_examples_and_all_tests_pass_with_the_newest_libraries(
+        self,
+    ) -> None:
+        managed = dependency(
+            "io.grpc:grpc-bom", NEWEST["grpc"], "<type>pom</type><scope>import</scope>"
+        )
         managed += dependency("com.google.protobuf:protobuf-java", NEWEST["protobuf"])
-        dependencies = [*blocks(README, "xml"), dependency("net.javacrumbs.shedlock:shedlock-core", NEWEST["shedlock"])]
+        dependencies = [
+            *blocks(README, "xml"),
+            dependency("net.javacrumbs.shedlock:shedlock-core", NEWEST["shedlock"]),
+        ]
         statements = blocks(README, "java")[2:-1]
-        path = self.build(dependencies, managed, Snippets=SNIPPETS.format("".join(f"{{{it}}}" for it in statements)))
+        path = self.build(
+            dependencies,
+            managed,
+            Snippets=SNIPPETS.format("".join(f"{{{it}}}" for it in statements)),
+        )
         self.output_of("ticketlock pool set staging --members a,b,c")
-        self.assertRegex(self.output_of(f"java -cp {path} Snippets"), r"shipped\ntesting on a\ntoken \d+$")
+        self.assertRegex(
+            self.output_of(f"java -cp {path} Snippets"),
+            r"shipped\ntesting on a\ntoken \d+$",
+        )
 
         # The tests are those of the usual build. Of its libraries, they only need JUnit.
         usual, build = test_client_java.BUILD, self.folder / "newest"
-        junit = [it for it in usual.glob("dependency/*.jar") if re.match("junit|open-?test|apiguardian", it.name)]
+        junit = [
+            it
+            for it in usual.glob("dependency/*.jar")
+            if re.match("junit|open-?test|apiguardian", it.name)
+        ]
         for module in (".", "shedlock"):
-            shutil.copytree(usual / module / "test-classes", build / module / "test-classes")
-            (build / module / "options").write_text(f"-cp {':'.join(map(str, [path, build / module / 'test-classes', *junit]))}")
+            shutil.copytree(
+                usual / module / "test-classes", build / module / "test-classes"
+            )
+            (build / module / "options").write_text(
+                f"-cp {':'.join(map(str, [path, build / module / 'test-classes', *junit]))}"
+            )
         tests = unittest.defaultTestLoader.loadTestsFromModule(test_client_java)
-        with mock.patch.object(test_client_java, "BUILD", build), mock.patch.dict(os.environ):
+        with (
+            mock.patch.object(test_client_java, "BUILD", build),
+            mock.patch.dict(os.environ),
+        ):
             os.environ["PATH"] = f"{new_java_home()}/bin:{os.environ['PATH']}"
             self.assertTrue(unittest.TextTestRunner().run(tests).wasSuccessful())
 
 
 class VirtualThreadTest(unittest.TestCase):
     def test_a_wait_does_not_pin_its_thread(self) -> None:
-        environment = os.environ | {"TICKETLOCK_ENDPOINT": self.enterContext(Server()).grpc}
-        subprocess.run([new_java_home() / "bin/java", f"@{test_client_java.BUILD}/options", "VirtualThreads"], env=environment, check=True)
+        environment = os.environ | {
+            "TICKETLOCK_ENDPOINT": self.enterContext(Server()).grpc
+        }
+        subprocess.run(
+            [
+                new_java_home() / "bin/java",
+                f"@{test_client_java.BUILD}/options",
+                "VirtualThreads",
+            ],
+            env=environment,
+            check=True,
+        )

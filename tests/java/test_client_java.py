@@ -27,29 +27,76 @@ SETTINGS = {
 
 class JavaTest(unittest.TestCase):
     def check(self, module: pathlib.Path, *options: str, **variables: str) -> None:
-        command = ["java", *options, f"@{module}/options", "org.junit.platform.console.ConsoleLauncher", "execute", "--disable-banner"]
-        command += ["--disable-ansi-colors", f"--scan-classpath={module}/test-classes", "--include-classname=.*(Test|IT)"]
-        command += [f"--config=junit.jupiter.execution.{name}={value}" for name, value in SETTINGS.items()]
-        done = subprocess.run(command, env=os.environ | variables, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+        command = [
+            "java",
+            *options,
+            f"@{module}/options",
+            "org.junit.platform.console.ConsoleLauncher",
+            "execute",
+            "--disable-banner",
+        ]
+        command += [
+            "--disable-ansi-colors",
+            f"--scan-classpath={module}/test-classes",
+            "--include-classname=.*(Test|IT)",
+        ]
+        command += [
+            f"--config=junit.jupiter.execution.{name}={value}"
+            for name, value in SETTINGS.items()
+        ]
+        done = subprocess.run(
+            command,
+            env=os.environ | variables,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+        )
         print(done.stdout)
         self.assertEqual(done.returncode, 0)
-        found, passed = (int(re.findall(rf"(\d+) tests {word}", done.stdout)[0]) for word in ("found", "successful"))
+        found, passed = (
+            int(re.findall(rf"(\d+) tests {word}", done.stdout)[0])
+            for word in ("found", "successful")
+        )
         self.assertTrue(0 < found == passed)
 
     def test_the_client(self) -> None:
         folder = pathlib.Path(self.enterContext(tempfile.TemporaryDirectory()))
         # Loopback addresses of its own, so that nobody else takes their ports.
         network = f"127.{1 + os.getpid() // 256 % 254}.{os.getpid() % 256}"
-        (folder / "hosts").write_text("127.0.0.1 localhost\n" + "".join(f"{network}.{it} locks.test\n" for it in (241, 242, 243)))
-        client, peer, store = f"http://{network}.240:12379", f"http://{network}.240:12380", f"etcd://{network}.240:12379"
-        etcd = [TARGET / "tools/servers/usr/bin/etcd", "--data-dir", folder / "etcd", "--initial-cluster", f"default={peer}"]
+        (folder / "hosts").write_text(
+            "127.0.0.1 localhost\n"
+            + "".join(f"{network}.{it} locks.test\n" for it in (241, 242, 243))
+        )
+        client, peer, store = (
+            f"http://{network}.240:12379",
+            f"http://{network}.240:12380",
+            f"etcd://{network}.240:12379",
+        )
+        etcd = [
+            TARGET / "tools/servers/usr/bin/etcd",
+            "--data-dir",
+            folder / "etcd",
+            "--initial-cluster",
+            f"default={peer}",
+        ]
         etcd += ["--listen-client-urls", client, "--advertise-client-urls", client]
         etcd += ["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]
-        self.enterContext(Child(*etcd, env=tool_environment("servers"))).expect("ready to serve client requests")
-        default, orders = (self.enterContext(Server(store=f"{store}?partition={name}")) for name in ("default", "orders"))
+        self.enterContext(Child(*etcd, env=tool_environment("servers"))).expect(
+            "ready to serve client requests"
+        )
+        default, orders = (
+            self.enterContext(Server(store=f"{store}?partition={name}"))
+            for name in ("default", "orders")
+        )
         wait_for("both partitions", lambda: is_ready(default) and is_ready(orders))
-        partitions = {"PARTITIONS_STORE": store, "PARTITION_DEFAULT": default.grpc, "PARTITION_ORDERS": orders.grpc}
+        partitions = {
+            "PARTITIONS_STORE": store,
+            "PARTITION_DEFAULT": default.grpc,
+            "PARTITION_ORDERS": orders.grpc,
+        }
         self.check(BUILD, f"-Djdk.net.hosts.file={folder}/hosts", **partitions)
 
     def test_the_provider_for_shedlock(self) -> None:
-        self.check(BUILD / "shedlock", TICKETLOCK_ENDPOINT=self.enterContext(Server()).grpc)
+        self.check(
+            BUILD / "shedlock", TICKETLOCK_ENDPOINT=self.enterContext(Server()).grpc
+        )

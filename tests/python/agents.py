@@ -29,7 +29,9 @@ CLIENTS = [COMMAND, *PROGRAMS]
 T = TypeVar("T")
 
 
-def wait_for(expected: str, probe: Callable[[], T | None], pause_seconds: float = 0.1) -> T:
+def wait_for(
+    expected: str, probe: Callable[[], T | None], pause_seconds: float = 0.1
+) -> T:
     """Returns the first result of `probe` that is true."""
     deadline = time.monotonic() + BOUND_SECONDS
     while not (result := probe()):
@@ -45,7 +47,11 @@ class Agent:
         self.client = client
         # All lines of standard output and standard error.
         self.output: list[str] = []
-        self._environment = {**os.environ, "TICKETLOCK_ENDPOINT": endpoint, "PYTHONPATH": str(ROOT / "clients/python/src")}
+        self._environment = {
+            **os.environ,
+            "TICKETLOCK_ENDPOINT": endpoint,
+            "PYTHONPATH": str(ROOT / "clients/python/src"),
+        }
         self._processes: dict[str, subprocess.Popen] = {}
 
     def lock(self, name: str, key: str, ttl_seconds: int) -> None:
@@ -60,15 +66,25 @@ class Agent:
     def is_held(self, name: str) -> bool:
         answered = len(self.events(name, "held"))
         self._send(self.client, f"held {name}")
-        return wait_for(f"{name} held", lambda: self.events(name, "held")[answered:]) == ["true"]
+        return wait_for(
+            f"{name} held", lambda: self.events(name, "held")[answered:]
+        ) == ["true"]
 
     def events(self, name: str, *kinds: str) -> list[str]:
         """Returns the values of all events of these kinds so far."""
         prefixes = [f"{name} {kind}" for kind in kinds]
-        return [line.removeprefix(prefix).strip() for line in self.output for prefix in prefixes if line.startswith(prefix)]
+        return [
+            line.removeprefix(prefix).strip()
+            for line in self.output
+            for prefix in prefixes
+            if line.startswith(prefix)
+        ]
 
     def expect(self, name: str, kind: str) -> str:
-        wait_for(f"{name} {kind}", lambda: self.events(name, kind, "lost", "refused", "failed"))
+        wait_for(
+            f"{name} {kind}",
+            lambda: self.events(name, kind, "lost", "refused", "failed"),
+        )
         assert self.events(name, kind), f"{name} has ended, and was not {kind}"
         return self.events(name, kind)[0]
 
@@ -88,7 +104,14 @@ class Agent:
 
     def _start(self, name: str, command: list) -> None:
         pipe = subprocess.PIPE
-        process = subprocess.Popen(command, env=self._environment, stdin=pipe, stdout=pipe, stderr=subprocess.STDOUT, text=True)
+        process = subprocess.Popen(
+            command,
+            env=self._environment,
+            stdin=pipe,
+            stdout=pipe,
+            stderr=subprocess.STDOUT,
+            text=True,
+        )
         self._processes[name] = process
         threading.Thread(target=self._read, args=(name, process), daemon=True).start()
 
@@ -97,7 +120,11 @@ class Agent:
         with process.stdout:
             for line in process.stdout:
                 self.output.append(line.rstrip())
-        self.output.append(f"{name} failed with status {process.returncode}" if process.wait() else f"{name} unlocked")
+        self.output.append(
+            f"{name} failed with status {process.returncode}"
+            if process.wait()
+            else f"{name} unlocked"
+        )
 
     def _send(self, name: str, line: str) -> None:
         print(line, file=self._processes[name].stdin, flush=True)
@@ -110,7 +137,10 @@ class Commands(Agent):
         script = f"echo {name} pid $$; echo {name} granted $TICKETLOCK_FENCING_TOKEN; read line"
         # The ratio of the defaults: 5 s of 30 s.
         times = ["--ttl", f"{ttl_seconds}s", "--grace", f"{ttl_seconds * 1000 // 6}ms"]
-        self._start(name, [binary("TICKETLOCK_BIN"), "lock", key, *times, "--", "sh", "-c", script])
+        self._start(
+            name,
+            [binary("TICKETLOCK_BIN"), "lock", key, *times, "--", "sh", "-c", script],
+        )
 
     def unlock(self, name: str) -> None:
         self._send(name, "")
@@ -118,6 +148,8 @@ class Commands(Agent):
 
     def is_held(self, name: str) -> bool:
         try:
-            return "zombie" not in pathlib.Path(f"/proc/{self.expect(name, 'pid')}/status").read_text(encoding="utf-8")
+            return "zombie" not in pathlib.Path(
+                f"/proc/{self.expect(name, 'pid')}/status"
+            ).read_text(encoding="utf-8")
         except (FileNotFoundError, ProcessLookupError):
             return False

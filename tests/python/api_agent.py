@@ -19,7 +19,14 @@ RETRY_SECONDS = 0.3
 CALL_SECONDS = 2.0
 # The share of a lease on which a client may rely, because clocks differ.
 CERTAIN_SHARE = 0.98
-TRY_LOCK_LACKS = ("wait_timeout", "on_disconnect", "grace", "client_renews", "events", "detect_deadlock")
+TRY_LOCK_LACKS = (
+    "wait_timeout",
+    "on_disconnect",
+    "grace",
+    "client_renews",
+    "events",
+    "detect_deadlock",
+)
 Message = dict[str, Any]
 
 
@@ -44,7 +51,9 @@ def new_request_id() -> str:
     return base64.b64encode(os.urandom(16)).decode()
 
 
-def lock_request(name: str, key: str, ttl_ms: str, wait_ms: str, options: list[str]) -> Message:
+def lock_request(
+    name: str, key: str, ttl_ms: str, wait_ms: str, options: list[str]
+) -> Message:
     request: Message = {
         "key": key,
         "owner": f"{name}/{os.getpid()}",
@@ -60,21 +69,32 @@ def lock_request(name: str, key: str, ttl_ms: str, wait_ms: str, options: list[s
             case ["shared"]:
                 request["mode"] = "LOCK_MODE_SHARED"
             case ["permits", permits, capacity]:
-                request.update(mode="LOCK_MODE_PERMITS", permits=permits, capacity=capacity)
+                request.update(
+                    mode="LOCK_MODE_PERMITS", permits=permits, capacity=capacity
+                )
             case ["once", job_id]:
                 request.update(mode="LOCK_MODE_EXCLUSIVE_JOB", once=job_id)
             case ["sequence", number]:
-                request.update(mode="LOCK_MODE_EXCLUSIVE_JOB", sequence=number, newest=True)
+                request.update(
+                    mode="LOCK_MODE_EXCLUSIVE_JOB", sequence=number, newest=True
+                )
             case ["newest" | "record_run" | "detect_deadlock" as field]:
                 request[field] = True
-            case ["min_hold" | "max_hold" | "lock_delay" | "grace" as field, milliseconds]:
+            case [
+                "min_hold" | "max_hold" | "lock_delay" | "grace" as field,
+                milliseconds,
+            ]:
                 request[field] = duration(milliseconds)
             case ["on_disconnect", policy]:
                 request["on_disconnect"] = f"ON_DISCONNECT_{policy.upper()}"
             case ["server_renews"]:
                 request["client_renews"] = False
             case ["notify"]:
-                request["events"] = {"queue_updates": True, "contended": True, "expiring": True}
+                request["events"] = {
+                    "queue_updates": True,
+                    "contended": True,
+                    "expiring": True,
+                }
             case ["label", text]:
                 request["metadata"] = {"label": text}
             case ["detach"]:
@@ -106,7 +126,9 @@ def seconds_renewed(response: Message) -> float:
 class Lock:
     """A request, and later its lock."""
 
-    def __init__(self, api: Api, name: str, request: Message, options: list[str]) -> None:
+    def __init__(
+        self, api: Api, name: str, request: Message, options: list[str]
+    ) -> None:
         self.api = api
         self.name = name
         self.request = request
@@ -116,22 +138,37 @@ class Lock:
         self.valid_until = 0.0
         self.ended = threading.Event()
         self._ending = threading.Lock()
-        is_try = request.get("wait_timeout") == duration("0") and "newest" not in request
-        threading.Thread(target=self._try if is_try else self._attach, daemon=True).start()
+        is_try = (
+            request.get("wait_timeout") == duration("0") and "newest" not in request
+        )
+        threading.Thread(
+            target=self._try if is_try else self._attach, daemon=True
+        ).start()
 
     def valid_for(self) -> float:
-        return 0.0 if self.ended.is_set() else max(0.0, self.valid_until - time.monotonic())
+        return (
+            0.0
+            if self.ended.is_set()
+            else max(0.0, self.valid_until - time.monotonic())
+        )
 
     def unlock(self, outcome: Message) -> None:
         if not self._end():
             return
-        response = call_until_answered(self.api, "Unlock", {**self._identity(), "outcome": outcome})
+        response = call_until_answered(
+            self.api, "Unlock", {**self._identity(), "outcome": outcome}
+        )
         if response["result"] == "UNLOCK_RESULT_RELEASED":
             report(self.name, "unlocked")
-        elif response.get("ended_by", "LOST_REASON_UNSPECIFIED") != "LOST_REASON_UNSPECIFIED":
+        elif (
+            response.get("ended_by", "LOST_REASON_UNSPECIFIED")
+            != "LOST_REASON_UNSPECIFIED"
+        ):
             report(self.name, f"lost {response['ended_by']}")
         elif outcome or response["result"] != "UNLOCK_RESULT_ALREADY_RELEASED":
-            report(self.name, f"failed {response['result']}: the outcome is not confirmed")
+            report(
+                self.name, f"failed {response['result']}: the outcome is not confirmed"
+            )
         else:
             # An earlier attempt has released the lock.
             report(self.name, "unlocked")
@@ -142,19 +179,33 @@ class Lock:
             report(self.name, "cancelled")
 
     def _identity(self) -> Message:
-        identity = {field: self.request[field] for field in ("key", "owner", "request_id")}
+        identity = {
+            field: self.request[field] for field in ("key", "owner", "request_id")
+        }
         return {**identity, "fencing_token": self.grant.get("fencing_token", 0)}
 
     def _try(self) -> None:
-        request = {field: value for field, value in self.request.items() if field not in TRY_LOCK_LACKS}
+        request = {
+            field: value
+            for field, value in self.request.items()
+            if field not in TRY_LOCK_LACKS
+        }
         self._handle(call_until_answered(self.api, "TryLock", request))
 
     def _attach(self) -> None:
         is_detached = "detach" in self.options
         for number in itertools.count(1):
             # A new ticket would count as the newest one.
-            keeps_place = self.was_queued and "newest" in self.request and "sequence" not in self.request
-            mode = "ATTACH_MODE_ONLY" if self.grant or keeps_place else "ATTACH_MODE_OR_CREATE"
+            keeps_place = (
+                self.was_queued
+                and "newest" in self.request
+                and "sequence" not in self.request
+            )
+            mode = (
+                "ATTACH_MODE_ONLY"
+                if self.grant or keeps_place
+                else "ATTACH_MODE_OR_CREATE"
+            )
             request = {**self.request, "attach": {"number": str(number), "mode": mode}}
             with contextlib.suppress(CallError):
                 for event in self.api.lock(request, is_detached=is_detached):
@@ -178,12 +229,19 @@ class Lock:
 
     def _renew(self) -> None:
         """Reports the grant after the first renewal, because the client does not know how long the grant was on its way."""
-        item = {"key": self.request["key"], "fencing_token": self.grant["fencing_token"]}
+        item = {
+            "key": self.request["key"],
+            "fencing_token": self.grant["fencing_token"],
+        }
         next_pause = 0.0
         while not self.ended.wait(next_pause):
             sent = time.monotonic()
             try:
-                seconds = seconds_renewed(self.api.call("Renew", {"owner": self.request["owner"], "items": [item]}))
+                seconds = seconds_renewed(
+                    self.api.call(
+                        "Renew", {"owner": self.request["owner"], "items": [item]}
+                    )
+                )
             except CallError:
                 next_pause = RETRY_SECONDS
                 continue
@@ -208,7 +266,14 @@ class Lock:
                 threading.Thread(target=self._reenter, daemon=True).start()
 
     def _reenter(self) -> None:
-        fields = self.request.keys() & {"key", "owner", "ttl", "mode", "permits", "capacity"}
+        fields = self.request.keys() & {
+            "key",
+            "owner",
+            "ttl",
+            "mode",
+            "permits",
+            "capacity",
+        }
         request = {field: self.request[field] for field in fields}
         if request.get("mode") == "LOCK_MODE_EXCLUSIVE_JOB":
             del request["mode"]
@@ -217,7 +282,11 @@ class Lock:
         if "granted" not in response:
             report(self.name, f"refused {response['refused']['reason']}")
             return
-        call_until_answered(self.api, "Unlock", {field: request[field] for field in ("key", "owner", "request_id")})
+        call_until_answered(
+            self.api,
+            "Unlock",
+            {field: request[field] for field in ("key", "owner", "request_id")},
+        )
         report(self.name, f"reentered {response['granted']['fencing_token']}")
 
     def _end(self) -> bool:
@@ -241,14 +310,23 @@ def answer(api: Api, locks: dict[str, Lock], command: list[str]) -> None:
         case ["unlock", name]:
             locks[name].unlock({})
         case ["finish", name, outcome]:
-            locks[name].unlock({"status": f"OUTCOME_STATUS_{outcome.upper()}", "note": name})
+            locks[name].unlock(
+                {"status": f"OUTCOME_STATUS_{outcome.upper()}", "note": name}
+            )
         case ["renew", name, key, token, ttl_ms]:
             item = {"key": key, "fencing_token": token, "ttl": duration(ttl_ms)}
             response = call_until_answered(api, "Renew", {"items": [item]})
             report(name, f"valid {int(seconds_renewed(response))}")
         case ["unlock_token", name, key, token]:
-            request = {"key": key, "fencing_token": token, "outcome": {"status": "OUTCOME_STATUS_SUCCESS"}}
-            is_released = call_until_answered(api, "Unlock", request)["result"] == "UNLOCK_RESULT_RELEASED"
+            request = {
+                "key": key,
+                "fencing_token": token,
+                "outcome": {"status": "OUTCOME_STATUS_SUCCESS"},
+            }
+            is_released = (
+                call_until_answered(api, "Unlock", request)["result"]
+                == "UNLOCK_RESULT_RELEASED"
+            )
             report(name, "released true" if is_released else "released false")
         case _:
             report(command[1], f"failed unknown command: {command[0]}")
@@ -260,9 +338,16 @@ def serve(api: Api) -> None:
     for line in sys.stdin:
         match line.split():
             case ["lock", name, key, ttl_ms, wait_ms, *options]:
-                locks[name] = Lock(api, name, lock_request(name, key, ttl_ms, wait_ms, options), options)
+                locks[name] = Lock(
+                    api,
+                    name,
+                    lock_request(name, key, ttl_ms, wait_ms, options),
+                    options,
+                )
             case command:
-                threading.Thread(target=answer, args=(api, locks, command), daemon=True).start()
+                threading.Thread(
+                    target=answer, args=(api, locks, command), daemon=True
+                ).start()
 
 
 def endpoints() -> list[str]:

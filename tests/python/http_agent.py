@@ -10,7 +10,12 @@ from collections.abc import Iterator
 from api_agent import CALL_SECONDS, CallError, Message, endpoints, serve
 
 OPENER = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-PATHS = {"Lock": "/v1/lock", "TryLock": "/v1/try-lock", "Renew": "/v1/renew", "Unlock": "/v1/unlock"}
+PATHS = {
+    "Lock": "/v1/lock",
+    "TryLock": "/v1/try-lock",
+    "Renew": "/v1/renew",
+    "Unlock": "/v1/unlock",
+}
 REFUSED = 409
 
 
@@ -36,9 +41,15 @@ class HttpApi:
                     yield json.loads(line.removeprefix(b"data:"))
 
     @contextlib.contextmanager
-    def _post(self, method: str, fields: Message, accept: str, seconds: float | None) -> Iterator[http.client.HTTPResponse]:
+    def _post(
+        self, method: str, fields: Message, accept: str, seconds: float | None
+    ) -> Iterator[http.client.HTTPResponse]:
         server = self.current
-        request = urllib.request.Request(self.servers[server] + PATHS[method], json.dumps(fields).encode(), {"Accept": accept})
+        request = urllib.request.Request(
+            self.servers[server] + PATHS[method],
+            json.dumps(fields).encode(),
+            {"Accept": accept},
+        )
         try:
             try:
                 response = OPENER.open(request, timeout=seconds)

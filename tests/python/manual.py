@@ -13,12 +13,23 @@ from pathlib import Path
 from agents import ROOT, TARGET, wait_for
 from processes import BOUND_SECONDS, Child, binary
 
-NEW_NETWORK = ["unshare", "--user", "--map-root-user", "--net", "sh", "-ec", 'ip link set lo up; exec "$@"', "sh"]
+NEW_NETWORK = [
+    "unshare",
+    "--user",
+    "--map-root-user",
+    "--net",
+    "sh",
+    "-ec",
+    'ip link set lo up; exec "$@"',
+    "sh",
+]
 
 
 def blocks(page: str, language: str) -> list[str]:
     """Returns the code blocks of a page, whose path is relative to the repository."""
-    return re.findall(rf"```{language}(?:,\w+)?\n(.*?)```", (ROOT / page).read_text(), re.DOTALL)
+    return re.findall(
+        rf"```{language}(?:,\w+)?\n(.*?)```", (ROOT / page).read_text(), re.DOTALL
+    )
 
 
 class Terminal(Child):
@@ -47,14 +58,36 @@ class ManualTest(unittest.TestCase):
         (self.folder / "target").mkdir()
         (self.folder / "target/debug").symlink_to(program.parent)
         (self.folder / "proto").symlink_to(ROOT / "proto")
-        path = [program.parent, Path(sys.executable).parent, TARGET / "tools/bin", os.environ["PATH"]]
-        self.variables = {"PATH": os.pathsep.join(map(str, path)), "HOME": str(self.folder), "PYTHONDONTWRITEBYTECODE": "1"}
-        self.server = self.enterContext(Child(*NEW_NETWORK, program, "serve", cwd=self.folder, env=self.variables))
+        path = [
+            program.parent,
+            Path(sys.executable).parent,
+            TARGET / "tools/bin",
+            os.environ["PATH"],
+        ]
+        self.variables = {
+            "PATH": os.pathsep.join(map(str, path)),
+            "HOME": str(self.folder),
+            "PYTHONDONTWRITEBYTECODE": "1",
+        }
+        self.server = self.enterContext(
+            Child(*NEW_NETWORK, program, "serve", cwd=self.folder, env=self.variables)
+        )
         self.server.expect("listening")
 
     def start(self, script: str, **variables: str) -> Terminal:
-        enter = ["nsenter", f"--target={self.server.process.pid}", "--user", "--net", "--preserve-credentials"]
-        options = {"cwd": self.folder, "env": self.variables | variables, "stdin": subprocess.DEVNULL, "start_new_session": True}
+        enter = [
+            "nsenter",
+            f"--target={self.server.process.pid}",
+            "--user",
+            "--net",
+            "--preserve-credentials",
+        ]
+        options = {
+            "cwd": self.folder,
+            "env": self.variables | variables,
+            "stdin": subprocess.DEVNULL,
+            "start_new_session": True,
+        }
         return self.enterContext(Terminal(*enter, "bash", "-c", script, **options))
 
     def output_of(self, script: str, **variables: str) -> str:
@@ -65,13 +98,20 @@ class ManualTest(unittest.TestCase):
 
     def take(self, key: str) -> str:
         """Takes a lock for another owner, and returns the command that releases it."""
-        token = self.output_of(f"ticketlock lock {key} --detach --no-wait --quiet --ttl 10m --owner other")
+        token = self.output_of(
+            f"ticketlock lock {key} --detach --no-wait --quiet --ttl 10m --owner other"
+        )
         return f"ticketlock unlock {key} --token {token}"
 
     def wait_for_ticket(self, key: str, example: Terminal) -> str | None:
         """Returns the ticket with which the example waits for a key, or `None` if the example ends first."""
-        ask = f"curl -sS localhost:8476/v1/locks/{key} | jq -r '.lock.waiters[]?.ticket'"
-        wait_for(f"a request for {key}", lambda: example.process.poll() is not None or self.output_of(ask))
+        ask = (
+            f"curl -sS localhost:8476/v1/locks/{key} | jq -r '.lock.waiters[]?.ticket'"
+        )
+        wait_for(
+            f"a request for {key}",
+            lambda: example.process.poll() is not None or self.output_of(ask),
+        )
         return self.output_of(ask) or None
 
     def refuse(self, key: str, example: Terminal) -> tuple[int, str]:

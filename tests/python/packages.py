@@ -19,37 +19,81 @@ PACKAGES, NIGHTS = TARGET / "package", 20
 
 def shell(script: str, *prefix: str, folder: Path = ROOT) -> str:
     command = [*prefix, "bash", "-ec", script]
-    done = subprocess.run(command, cwd=folder, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=300)
+    done = subprocess.run(
+        command,
+        cwd=folder,
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        text=True,
+        timeout=300,
+    )
     assert done.returncode == 0, f"{script}\n{done.stdout}{done.stderr}"
     return done.stdout + done.stderr
 
 
 class Host:
     def __init__(self, test: "PackagesTest", number: int) -> None:
-        self.root, network = test.folder / f"host{number}", test.new_network(f"host{number}")
+        self.root, network = (
+            test.folder / f"host{number}",
+            test.new_network(f"host{number}"),
+        )
         shell(f"""cp -a '{TARGET}/tools/debian' {self.root}; cp '{PACKAGES}'/*.deb {self.root}/root
             ip -n {test.switch} link add port{number} type veth peer eth0 netns {network}
             ip -n {test.switch} link set port{number} master switch up
             ip -n {network} address add 192.0.2.{number}/24 dev eth0; ip -n {network} link set eth0 up; ip -n {network} link set lo up""")
         (self.root / "etc/hostname").write_text(f"host{number}\n")
-        (self.root / "etc/hosts").write_text(f"127.0.0.1 localhost host{number}\n192.0.2.1 locks.example.com\n")
-        for program, script in [("usr/sbin/sendmail", "cat >>/root/mail"), ("usr/local/bin/nightly", "echo >>/root/runs")]:
+        (self.root / "etc/hosts").write_text(
+            f"127.0.0.1 localhost host{number}\n192.0.2.1 locks.example.com\n"
+        )
+        for program, script in [
+            ("usr/sbin/sendmail", "cat >>/root/mail"),
+            ("usr/local/bin/nightly", "echo >>/root/runs"),
+        ]:
             (self.root / program).write_text(f"#!/bin/sh\n{script}\n")
             (self.root / program).chmod(0o755)
-        options = ["--boot", "--register=no", "--keep-unit", "--resolv-conf=off", f"--network-namespace-path=/run/netns/{network}"]
+        options = [
+            "--boot",
+            "--register=no",
+            "--keep-unit",
+            "--resolv-conf=off",
+            f"--network-namespace-path=/run/netns/{network}",
+        ]
         # Each systemd needs its own control group. Depending on the machine, it uses one hierarchy or two.
-        mounts = re.findall(r" (\S+) (?:cgroup2 |cgroup \S*name=systemd)", Path("/proc/mounts").read_text())
+        mounts = re.findall(
+            r" (\S+) (?:cgroup2 |cgroup \S*name=systemd)",
+            Path("/proc/mounts").read_text(),
+        )
         groups = " ".join(f"{mount}/{network}" for mount in mounts)
         shell(f"mkdir {groups}")
         test.addCleanup(shell, f"find {groups} -type d -delete")
         script = f'for group in {groups}; do echo $$ >$group/cgroup.procs; done; exec systemd-nspawn "$@"'
-        machine = test.enterContext(Child("sh", "-ec", script, "sh", *options, "-D", self.root, stdin=subprocess.DEVNULL))
+        machine = test.enterContext(
+            Child(
+                "sh",
+                "-ec",
+                script,
+                "sh",
+                *options,
+                "-D",
+                self.root,
+                stdin=subprocess.DEVNULL,
+            )
+        )
         machine.expect("Reached target.*Multi-User")
         self.init = shell(f"pgrep --parent {machine.process.pid}").strip()
         self.run("systemctl stop cron; touch mail runs")
 
     def run(self, script: str) -> str:
-        return shell(f"cd /root\n{script}", "nsenter", "--all", "--target", self.init, "env", "-i", "PATH=/usr/sbin:/usr/bin")
+        return shell(
+            f"cd /root\n{script}",
+            "nsenter",
+            "--all",
+            "--target",
+            self.init,
+            "env",
+            "-i",
+            "PATH=/usr/sbin:/usr/bin",
+        )
 
     def read(self, name: str) -> str:
         return (self.root / "root" / name).read_text()
@@ -58,7 +102,9 @@ class Host:
         """Runs cron with a clock that shows this second before three o'clock, until its job has ended."""
         count = "journalctl -q -t CRON | grep -c 'session closed' || true"
         before = self.run(count)
-        self.run(f"systemd-run --collect --unit=night faketime '02:59:{second}' cron -f")
+        self.run(
+            f"systemd-run --collect --unit=night faketime '02:59:{second}' cron -f"
+        )
         wait_for("the end of the job", lambda: self.run(count) != before, 0.5)
         self.run("systemctl stop night")
 
@@ -79,19 +125,37 @@ class PackagesTest(unittest.TestCase):
         on_server, on_others, everywhere, job = blocks("docs/several-hosts.md", "sh")
         server, *others = hosts = [Host(self, number) for number in (1, 2, 3)]
         server.run(on_server)
-        self.assertIn("its own server", others[0].run("apt install -y ./ticketlock_*.deb"))
-        self.assertIn("no endpoint is set", others[0].run("ticketlock lock jobs/nightly --quiet --no-wait --min-hold 1m true"))
+        self.assertIn(
+            "its own server", others[0].run("apt install -y ./ticketlock_*.deb")
+        )
+        self.assertIn(
+            "no endpoint is set",
+            others[0].run(
+                "ticketlock lock jobs/nightly --quiet --no-wait --min-hold 1m true"
+            ),
+        )
         for host in others:
             for name in ("server.pem", "jobs.token"):
                 shutil.copy(server.root / "root" / name, host.root / "root")
-            host.run(on_others + "test -s /usr/share/doc/ticketlock/docs/several-hosts.md; ! pgrep -x ticketlock")
+            host.run(
+                on_others
+                + "test -s /usr/share/doc/ticketlock/docs/several-hosts.md; ! pgrep -x ticketlock"
+            )
         for host in hosts:
-            self.assertIn("acquired from https://locks.example.com:8476", host.run(everywhere + job))
+            self.assertIn(
+                "acquired from https://locks.example.com:8476",
+                host.run(everywhere + job),
+            )
         with ThreadPoolExecutor() as threads:
             for night in range(NIGHTS):
-                seconds = [54 + (night + number) % 3 if night % 2 else 56 for number in range(3)]
+                seconds = [
+                    54 + (night + number) % 3 if night % 2 else 56
+                    for number in range(3)
+                ]
                 list(threads.map(Host.night, hosts, seconds))
-                self.assertEqual(sum(len(host.read("runs")) for host in hosts), night + 1)
+                self.assertEqual(
+                    sum(len(host.read("runs")) for host in hosts), night + 1
+                )
                 self.assertEqual([host.read("mail") for host in hosts], [""] * 3)
                 # Only cron has the false clock, so the next night needs another id.
                 for host in hosts:
@@ -104,7 +168,11 @@ class PackagesTest(unittest.TestCase):
     def test_an_update_keeps_the_service_its_settings_and_its_locks(self) -> None:
         """EARLIER_PACKAGE can name the package of a release."""
         host = Host(self, 1)
-        shutil.copy(os.environ.get("EARLIER_PACKAGE") or next(PACKAGES.glob("ticketlock_*.deb")), host.root / "root/earlier.deb")
+        shutil.copy(
+            os.environ.get("EARLIER_PACKAGE")
+            or next(PACKAGES.glob("ticketlock_*.deb")),
+            host.root / "root/earlier.deb",
+        )
         host.run("""dpkg --install earlier.deb; systemd-analyze verify --man=no ticketlock.service
             token=$(ticketlock lock demo --detach --ttl 10m); echo '# mine' >>/etc/ticketlock.toml
             dpkg --install ticketlock_*.deb; systemctl is-enabled ticketlock; grep mine /etc/ticketlock.toml
@@ -112,7 +180,9 @@ class PackagesTest(unittest.TestCase):
 
     def test_the_wheel_runs_a_job_and_a_server_for_pytest(self) -> None:
         job = '\n\ndef test_a_job(ticketlock_server):\n    assert os.system("venv/bin/ticketlock lock job -- touch done") == 0\n'
-        (self.folder / "test_app.py").write_text("import os\n" + blocks("docs/install.md", "python")[0] + job)
+        (self.folder / "test_app.py").write_text(
+            "import os\n" + blocks("docs/install.md", "python")[0] + job
+        )
         shutil.copytree(ROOT / "clients/python", self.folder / "client")
         script = f"'{sys.executable}' -m venv venv; venv/bin/pip install '{PACKAGES}'/*.whl ./client pytest; venv/bin/pytest test_app.py"
         self.assertIn("2 passed", shell(script + "; test -e done", folder=self.folder))

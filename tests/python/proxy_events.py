@@ -80,10 +80,14 @@ class Silence(Event):
     SERVER_FLAGS = ("--keepalive-interval", "400ms")
 
     def happen(self, site: Site) -> None:
-        self.ended_before = {agent.client: ended_streams(site, agent.client) for agent in site.agents}
+        self.ended_before = {
+            agent.client: ended_streams(site, agent.client) for agent in site.agents
+        }
 
     def confirm(self, site: Site, client: str) -> None:
-        assert ended_streams(site, client) == self.ended_before[client], "a quiet stream has ended"
+        assert ended_streams(site, client) == self.ended_before[client], (
+            "a quiet stream has ended"
+        )
 
 
 class Timeout(Silence):
@@ -92,7 +96,9 @@ class Timeout(Silence):
     name = "timeout"
 
     def confirm(self, site: Site, client: str) -> None:
-        assert ended_streams(site, client) > self.ended_before[client], "the proxy has not ended a stream"
+        assert ended_streams(site, client) > self.ended_before[client], (
+            "the proxy has not ended a stream"
+        )
 
 
 class Refusal(Event):
@@ -129,4 +135,7 @@ class TakeOver(Event):
 
 
 def ended_streams(site: Site, client: str) -> int:
-    return sum(path.endswith(("/Lock", "/Session", "/v1/lock")) for _, path in site.proxy.ended_requests(client))
+    return sum(
+        path.endswith(("/Lock", "/Session", "/v1/lock"))
+        for _, path in site.proxy.ended_requests(client)
+    )

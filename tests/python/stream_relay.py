@@ -33,7 +33,9 @@ class Relay(socketserver.ThreadingTCPServer):
         self.cut_before = 0.0
         self.stream_age_max_seconds = float("inf")
         self.cuts = self.resets = 0
-        threading.Thread(target=self.serve_forever, args=(TICK_SECONDS,), daemon=True).start()
+        threading.Thread(
+            target=self.serve_forever, args=(TICK_SECONDS,), daemon=True
+        ).start()
 
     def close(self) -> None:
         self.shutdown()
@@ -47,21 +49,32 @@ class RelayedConnection(socketserver.BaseRequestHandler):
         self.opened = time.monotonic()
         # The start times of the open streams, by id.
         self.streams: dict[int, float] = {}
-        with contextlib.suppress(OSError), self.request, socket.create_connection(self.server.target) as self.upstream:
+        with (
+            contextlib.suppress(OSError),
+            self.request,
+            socket.create_connection(self.server.target) as self.upstream,
+        ):
             start = self.request.recv(len(PREFACE), socket.MSG_WAITALL)
             self.upstream.sendall(start)
             self.is_http2 = start == PREFACE
             peers = {self.request: self.upstream, self.upstream: self.request}
             while not self._disturb():
                 for source in self._readable():
-                    if not (data := self._read_frame(source) if self.is_http2 else source.recv(CHUNK_BYTES)):
+                    if not (
+                        data := self._read_frame(source)
+                        if self.is_http2
+                        else source.recv(CHUNK_BYTES)
+                    ):
                         return
                     peers[source].sendall(data)
             for one in peers:
                 one.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, LINGER_RESET)
 
     def _readable(self) -> list[socket.socket]:
-        sockets, poll = {one.fileno(): one for one in (self.request, self.upstream)}, select.poll()
+        sockets, poll = (
+            {one.fileno(): one for one in (self.request, self.upstream)},
+            select.poll(),
+        )
         for number in sockets:
             poll.register(number, select.POLLIN)
         return [sockets[number] for number, _ in poll.poll(TICK_SECONDS * 1000)]
@@ -73,7 +86,9 @@ class RelayedConnection(socketserver.BaseRequestHandler):
         length, kind, flags, stream = struct.unpack(">IBBI", b"\0" + header)
         if source is self.request and kind == HEADERS:
             self.streams[stream] = time.monotonic()
-        elif kind == RST_STREAM or (source is self.upstream and kind in (DATA, HEADERS) and flags & END_STREAM):
+        elif kind == RST_STREAM or (
+            source is self.upstream and kind in (DATA, HEADERS) and flags & END_STREAM
+        ):
             self.streams.pop(stream, None)
         return header + source.recv(length, socket.MSG_WAITALL)
 
@@ -86,7 +101,9 @@ class RelayedConnection(socketserver.BaseRequestHandler):
         if not self.is_http2 and self.opened < oldest:
             self.server.resets += 1
             return True
-        for stream in [stream for stream, started in self.streams.items() if started < oldest]:
+        for stream in [
+            stream for stream, started in self.streams.items() if started < oldest
+        ]:
             del self.streams[stream]
             self.server.resets += 1
             for peer, code in ((self.request, INTERNAL_ERROR), (self.upstream, CANCEL)):

@@ -9,7 +9,9 @@ from google.protobuf import json_format, message
 from stubs import lock_pb2, service_pb2_grpc
 
 # By default, a channel waits for up to two minutes before it connects again.
-CHANNEL_OPTIONS = [(f"grpc.{limit}_reconnect_backoff_ms", 300) for limit in ("initial", "min", "max")]
+CHANNEL_OPTIONS = [
+    (f"grpc.{limit}_reconnect_backoff_ms", 300) for limit in ("initial", "min", "max")
+]
 
 
 def to_wire(method: str, request: Message) -> message.Message:
@@ -24,13 +26,20 @@ class StubApi:
     """Goes to the next server after a failure."""
 
     def __init__(self) -> None:
-        channels = [grpc.insecure_channel(url.removeprefix("http://"), CHANNEL_OPTIONS) for url in endpoints()]
-        self.servers = [service_pb2_grpc.LockServiceStub(channel) for channel in channels]
+        channels = [
+            grpc.insecure_channel(url.removeprefix("http://"), CHANNEL_OPTIONS)
+            for url in endpoints()
+        ]
+        self.servers = [
+            service_pb2_grpc.LockServiceStub(channel) for channel in channels
+        ]
         self.current = 0
 
     def call(self, method: str, request: Message) -> Message:
         with self._server() as server:
-            return from_wire(getattr(server, method)(to_wire(method, request), timeout=CALL_SECONDS))
+            return from_wire(
+                getattr(server, method)(to_wire(method, request), timeout=CALL_SECONDS)
+            )
 
     def lock(self, request: Message, *, is_detached: bool) -> Iterator[Message]:
         with self._server() as server:

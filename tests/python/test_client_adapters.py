@@ -17,12 +17,16 @@ import ticketlock  # noqa: E402
 class AdapterTest(unittest.TestCase):
     def setUp(self) -> None:
         self.threads = self.enterContext(ThreadPoolExecutor())
-        self.client = self.enterContext(ticketlock.Client(self.enterContext(Server()).grpc))
+        self.client = self.enterContext(
+            ticketlock.Client(self.enterContext(Server()).grpc)
+        )
 
     def test_a_redis_lock_has_one_owner(self) -> None:
         other = redis_lock.Lock(self.client, "k", blocking_timeout=0.1)
         with redis_lock.Lock(self.client, "k") as lock:
-            self.assertEqual((lock.owned(), other.owned(), other.locked()), (True, False, True))
+            self.assertEqual(
+                (lock.owned(), other.owned(), other.locked()), (True, False, True)
+            )
             self.assertFalse(self.threads.submit(lock.owned).result())
             self.assertFalse(other.acquire(blocking=False))
             for misuse in (other.__enter__, other.release, lock.reacquire):
@@ -32,11 +36,21 @@ class AdapterTest(unittest.TestCase):
 
     def test_a_redis_lock_is_extended_or_ends(self) -> None:
         with redis_lock.Lock(self.client, "k", timeout=100) as lock:
-            for extend, seconds in [(lock.reacquire, 100), (lambda: lock.extend(100), 200), (lambda: lock.extend(300, True), 300)]:
+            for extend, seconds in [
+                (lock.reacquire, 100),
+                (lambda: lock.extend(100), 200),
+                (lambda: lock.extend(300, True), 300),
+            ]:
                 self.assertTrue(extend())
-                self.assertAlmostEqual(self.client.get("k").holders[0].lease_left, seconds, delta=BOUND_SECONDS)
+                self.assertAlmostEqual(
+                    self.client.get("k").holders[0].lease_left,
+                    seconds,
+                    delta=BOUND_SECONDS,
+                )
         short = redis_lock.Lock(self.client, "k", timeout=2)
-        self.assertTrue(short.acquire() and lock.acquire(blocking_timeout=BOUND_SECONDS))
+        self.assertTrue(
+            short.acquire() and lock.acquire(blocking_timeout=BOUND_SECONDS)
+        )
         self.assertFalse(short.owned())
         self.assertRaises(redis_lock.LockNotOwnedError, short.extend, 10)
         self.assertRaises(redis_lock.LockNotOwnedError, short.release)
@@ -50,17 +64,26 @@ class AdapterTest(unittest.TestCase):
             second.cancel()
             self.assertRaises(kazoo_locks.CancelledError, waiting.result, BOUND_SECONDS)
             self.assertEqual(first.contenders(), ["a"])
-        self.assertEqual((second.acquire(), second.is_acquired, second.release(), second.release()), (True, True, True, False))
+        self.assertEqual(
+            (second.acquire(), second.is_acquired, second.release(), second.release()),
+            (True, True, True, False),
+        )
 
     def test_kazoo_readers_exclude_a_writer(self) -> None:
-        reader, writer = kazoo_locks.ReadLock(self.client, "/k"), kazoo_locks.WriteLock(self.client, "/k")
+        reader, writer = (
+            kazoo_locks.ReadLock(self.client, "/k"),
+            kazoo_locks.WriteLock(self.client, "/k"),
+        )
         with reader, kazoo_locks.ReadLock(self.client, "/k"):
             self.assertFalse(writer.acquire(blocking=False))
         with writer:
             self.assertFalse(reader.acquire(blocking=False))
 
     def test_a_kazoo_semaphore_counts(self) -> None:
-        first, second, third = (kazoo_locks.Semaphore(self.client, "/k", name, max_leases=2) for name in "abc")
+        first, second, third = (
+            kazoo_locks.Semaphore(self.client, "/k", name, max_leases=2)
+            for name in "abc"
+        )
         with first:
             with second:
                 self.assertFalse(third.acquire(blocking=False))

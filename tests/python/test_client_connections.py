@@ -27,25 +27,49 @@ class ConnectionTest(unittest.TestCase):
 
     def command(self, *arguments: object) -> str:
         command = [binary("TICKETLOCK_BIN"), *map(str, arguments)]
-        return subprocess.run(command, check=True, capture_output=True, text=True, timeout=BOUND_SECONDS).stdout
+        return subprocess.run(
+            command, check=True, capture_output=True, text=True, timeout=BOUND_SECONDS
+        ).stdout
 
     def new_certificate(self) -> list[object]:
         """Replaces the one certificate that servers and clients use and trust. Returns the options of a server."""
         command = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -keyout key -out cert -subj /CN=test"
-        extensions = ["-addext", "subjectAltName=IP:127.0.0.1", "-addext", "basicConstraints=critical,CA:FALSE"]
-        subprocess.run([*command.split(), *extensions], cwd=self.folder, check=True, capture_output=True)
+        extensions = [
+            "-addext",
+            "subjectAltName=IP:127.0.0.1",
+            "-addext",
+            "basicConstraints=critical,CA:FALSE",
+        ]
+        subprocess.run(
+            [*command.split(), *extensions],
+            cwd=self.folder,
+            check=True,
+            capture_output=True,
+        )
         return ["--tls-cert", self.folder / "cert", "--tls-key", self.folder / "key"]
 
     def test_renewed_certificates_and_authorities_are_used(self) -> None:
-        cert, key, store = self.folder / "cert", self.folder / "key", f"file:{self.folder}/store"
-        with Server(*self.new_certificate(), "--tls-client-ca", cert, store=store) as server:
-            client = self.enterContext(ticketlock.Client(f"https://{server.grpc}", ca=cert, cert=cert, cert_key=key))
+        cert, key, store = (
+            self.folder / "cert",
+            self.folder / "key",
+            f"file:{self.folder}/store",
+        )
+        with Server(
+            *self.new_certificate(), "--tls-client-ca", cert, store=store
+        ) as server:
+            client = self.enterContext(
+                ticketlock.Client(
+                    f"https://{server.grpc}", ca=cert, cert=cert, cert_key=key
+                )
+            )
             lock = client.lock("k")
             flags = self.new_certificate()
         with Server(*flags, "--tls-client-ca", cert, store=store, listen=server.grpc):
             self.assertTrue(lock.release())
         # An idle client only connects with its next request. Then the key is in the middle of an update.
-        self.enterContext(Server(*flags, "--tls-client-ca", cert, store=store, listen=server.grpc))
+        self.enterContext(
+            Server(*flags, "--tls-client-ca", cert, store=store, listen=server.grpc)
+        )
         key.write_text(key.read_text()[:50])
         with self.assertLogs("ticketlock"):
             self.assertTrue(client.lock("k").release())
@@ -53,9 +77,16 @@ class ConnectionTest(unittest.TestCase):
     def test_a_new_token_is_used_on_an_open_connection(self) -> None:
         access, token = self.folder / "access", self.folder / "token"
         access.write_text('[[rule]]\nidentity = "*"\nallow = ["acquire", "inspect"]\n')
-        tokens = [self.command("new-token", name, "--access", access) for name in ("first", "second")]
+        tokens = [
+            self.command("new-token", name, "--access", access)
+            for name in ("first", "second")
+        ]
         token.write_text(tokens[0])
-        client = self.enterContext(ticketlock.Client(self.enterContext(Server("--access", access)).grpc, token_file=token))
+        client = self.enterContext(
+            ticketlock.Client(
+                self.enterContext(Server("--access", access)).grpc, token_file=token
+            )
+        )
 
         def identity() -> str:
             client.lock(key := os.urandom(8).hex()).detach()
@@ -69,15 +100,25 @@ class ConnectionTest(unittest.TestCase):
         hanging, working = self.enterContext(Server()), self.enterContext(Server())
         hanging.process.send_signal(signal.SIGSTOP)
         self.addCleanup(hanging.process.send_signal, signal.SIGCONT)
-        addresses = [socket.getaddrinfo(*it.grpc.split(":"), type=socket.SOCK_STREAM)[0] for it in (hanging, working)]
-        with mock.patch("socket.getaddrinfo", return_value=addresses), ticketlock.Client("localhost:8476") as client:
+        addresses = [
+            socket.getaddrinfo(*it.grpc.split(":"), type=socket.SOCK_STREAM)[0]
+            for it in (hanging, working)
+        ]
+        with (
+            mock.patch("socket.getaddrinfo", return_value=addresses),
+            ticketlock.Client("localhost:8476") as client,
+        ):
             self.assertTrue(client.lock("k").release())
 
     def test_unknown_frames_are_ignored(self) -> None:
         server = self.enterContext(Server())
 
-        async def relay(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-            responses, to_server = await asyncio.open_connection(*server.grpc.split(":"))
+        async def relay(
+            reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+        ) -> None:
+            responses, to_server = await asyncio.open_connection(
+                *server.grpc.split(":")
+            )
 
             async def forward_requests() -> None:
                 while data := await reader.read(4096):
@@ -86,16 +127,26 @@ class ConnectionTest(unittest.TestCase):
 
             async def add_frames() -> None:
                 while header := await responses.readexactly(9):
-                    writer.write(header + await responses.readexactly(int.from_bytes(header[:3], "big")))
+                    writer.write(
+                        header
+                        + await responses.readexactly(int.from_bytes(header[:3], "big"))
+                    )
                     writer.write(b"\0\0\x03\xee\xff" + header[5:] + b"new")
 
-            await asyncio.gather(forward_requests(), add_frames(), return_exceptions=True)
+            await asyncio.gather(
+                forward_requests(), add_frames(), return_exceptions=True
+            )
             writer.close()
             has_ended.set()
 
         async def run() -> None:
             async with await asyncio.start_server(relay, "127.0.0.1") as listener:
-                async with ticketlock.aio.Client(f"127.0.0.1:{listener.sockets[0].getsockname()[1]}") as client, client.lock("k"):
+                async with (
+                    ticketlock.aio.Client(
+                        f"127.0.0.1:{listener.sockets[0].getsockname()[1]}"
+                    ) as client,
+                    client.lock("k"),
+                ):
                     self.assertTrue((await client.get("k")).holders)
                 await has_ended.wait()
 
@@ -105,11 +156,23 @@ class ConnectionTest(unittest.TestCase):
     def start_partitions(self, *flags: object) -> tuple[Server, Server]:
         """Returns the server of the default partition, which has the flags, and the one that owns `orders/`."""
         host = f"127.{1 + os.getpid() // 256 % 254}.{os.getpid() % 256}.250"
-        client, peer, store = f"http://{host}:12379", f"http://{host}:12380", f"etcd://{host}:12379"
-        etcd = [TARGET / "tools/servers/usr/bin/etcd", "--data-dir", self.folder / "etcd", "--initial-cluster", f"default={peer}"]
+        client, peer, store = (
+            f"http://{host}:12379",
+            f"http://{host}:12380",
+            f"etcd://{host}:12379",
+        )
+        etcd = [
+            TARGET / "tools/servers/usr/bin/etcd",
+            "--data-dir",
+            self.folder / "etcd",
+            "--initial-cluster",
+            f"default={peer}",
+        ]
         etcd += ["--listen-client-urls", client, "--advertise-client-urls", client]
         etcd += ["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]
-        self.enterContext(Child(*etcd, env=tool_environment("servers"))).expect("ready to serve client requests")
+        self.enterContext(Child(*etcd, env=tool_environment("servers"))).expect(
+            "ready to serve client requests"
+        )
         default = self.enterContext(Server(*flags, store=f"{store}?partition=default"))
         orders = self.enterContext(Server(store=f"{store}?partition=orders"))
         wait_for("both partitions", lambda: is_ready(default) and is_ready(orders))
@@ -119,11 +182,19 @@ class ConnectionTest(unittest.TestCase):
 
     def test_a_client_follows_a_prefix_there_and_back(self) -> None:
         default, orders = self.start_partitions()
-        plain, owner = (self.enterContext(ticketlock.Client(it.grpc)) for it in (default, orders))
-        client = self.enterContext(ticketlock.Client(default.grpc, follow_partitions=True))
-        self.assertRaisesRegex(ticketlock.Error, "WRONG_PARTITION", plain.lock, "orders/1")
+        plain, owner = (
+            self.enterContext(ticketlock.Client(it.grpc)) for it in (default, orders)
+        )
+        client = self.enterContext(
+            ticketlock.Client(default.grpc, follow_partitions=True)
+        )
+        self.assertRaisesRegex(
+            ticketlock.Error, "WRONG_PARTITION", plain.lock, "orders/1"
+        )
         with client.lock("orders/1"), client.lock("other"):
-            self.assertTrue(owner.get("orders/1").holders and plain.get("other").holders)
+            self.assertTrue(
+                owner.get("orders/1").holders and plain.get("other").holders
+            )
         token = owner.lock("orders/2").detach()
         with ticketlock.Client(default.grpc, follow_partitions=True) as fresh:
             self.assertTrue(fresh.unlock_token("orders/2", token))
@@ -133,7 +204,15 @@ class ConnectionTest(unittest.TestCase):
 
     def test_a_client_does_not_follow_from_tls_to_a_plain_server(self) -> None:
         default, _ = self.start_partitions(*self.new_certificate())
-        client = self.enterContext(ticketlock.Client(f"https://{default.grpc}", ca=self.folder / "cert", follow_partitions=True))
+        client = self.enterContext(
+            ticketlock.Client(
+                f"https://{default.grpc}",
+                ca=self.folder / "cert",
+                follow_partitions=True,
+            )
+        )
         with self.assertLogs("ticketlock") as logs:
-            self.assertRaisesRegex(ticketlock.Error, "WRONG_PARTITION", client.lock, "orders/1")
+            self.assertRaisesRegex(
+                ticketlock.Error, "WRONG_PARTITION", client.lock, "orders/1"
+            )
         self.assertIn("use https", logs.output[0])

@@ -37,7 +37,15 @@ class HabitTest(unittest.IsolatedAsyncioTestCase):
         def function(order: int) -> int:
             return self.holders(f"orders/{order}")
 
-        self.assertEqual((function(1), function(order=2), function.__name__, self.holders("orders/1")), (1, 1, "function", 0))
+        self.assertEqual(
+            (
+                function(1),
+                function(order=2),
+                function.__name__,
+                self.holders("orders/1"),
+            ),
+            (1, 1, "function", 0),
+        )
         for client in (self.client, self.aio):
 
             @client.locked("k")
@@ -59,10 +67,17 @@ class HabitTest(unittest.IsolatedAsyncioTestCase):
         for call in (coroutine, self.aio.locked("k")(self.aio.close)):
             with self.assertRaisesRegex(ticketlock.LockLost, "CLOSED"):
                 await call()
-        self.assertRaisesRegex(ticketlock.LockLost, "CLOSED", second.locked("k")(second.close))
-        self.assertRaises(ZeroDivisionError, self.client.locked("k")(lambda: self.client.close() or 1 / 0))
+        self.assertRaisesRegex(
+            ticketlock.LockLost, "CLOSED", second.locked("k")(second.close)
+        )
+        self.assertRaises(
+            ZeroDivisionError,
+            self.client.locked("k")(lambda: self.client.close() or 1 / 0),
+        )
 
-    def test_a_decorated_coroutine_does_not_keep_its_lock_after_its_loop_is_closed(self) -> None:
+    def test_a_decorated_coroutine_does_not_keep_its_lock_after_its_loop_is_closed(
+        self,
+    ) -> None:
         loop = asyncio.new_event_loop()
 
         @self.client.locked("k")
@@ -80,18 +95,28 @@ class HabitTest(unittest.IsolatedAsyncioTestCase):
         self.assertTrue(self.client.lock("k", wait_timeout=BOUND_SECONDS).release())
 
     def test_a_decorator_refuses_what_it_cannot_lock(self) -> None:
-        self.assertRaisesRegex(TypeError, "is a generator", self.client.locked("k"), lambda: (yield))
-        self.assertRaisesRegex(TypeError, "not a coroutine function", self.aio.locked("k"), print)
-        self.assertRaisesRegex(TypeError, "^timeout: not an option", self.client.locked, "k", timeout=1)
+        self.assertRaisesRegex(
+            TypeError, "is a generator", self.client.locked("k"), lambda: (yield)
+        )
+        self.assertRaisesRegex(
+            TypeError, "not a coroutine function", self.aio.locked("k"), print
+        )
+        self.assertRaisesRegex(
+            TypeError, "^timeout: not an option", self.client.locked, "k", timeout=1
+        )
         self.assertRaisesRegex(TypeError, "^ttl: ", self.aio.locked, "k", ttl="1")
 
     def test_times_can_be_timedeltas_and_infinite(self) -> None:
         with ticketlock.Client(self.server.grpc, timeout=math.inf) as client:
-            lock = client.lock("k", ttl=timedelta(minutes=10), wait_timeout=math.inf, max_hold=math.inf)
+            lock = client.lock(
+                "k", ttl=timedelta(minutes=10), wait_timeout=math.inf, max_hold=math.inf
+            )
             self.assertAlmostEqual(lock.valid_for, 588, delta=BOUND_SECONDS)
             lock.extend(timedelta(hours=1))
             self.assertGreater(lock.valid_for, 3000)
-            self.assertGreater(client.renew("k", lock.detach(), timedelta(hours=2)), 7000)
+            self.assertGreater(
+                client.renew("k", lock.detach(), timedelta(hours=2)), 7000
+            )
 
     def test_an_error_names_the_option(self) -> None:
         odd = {
@@ -107,12 +132,30 @@ class HabitTest(unittest.IsolatedAsyncioTestCase):
             "on_lost": ["print", asyncio.sleep],
             "cancel": [True],
         }
-        for name, value in ((name, value) for name, values in odd.items() for value in values):
-            with self.subTest(name, value=value), self.assertRaisesRegex((TypeError, ValueError, ticketlock.Error), rf"\b{name}\b"):
+        for name, value in (
+            (name, value) for name, values in odd.items() for value in values
+        ):
+            with (
+                self.subTest(name, value=value),
+                self.assertRaisesRegex(
+                    (TypeError, ValueError, ticketlock.Error), rf"\b{name}\b"
+                ),
+            ):
                 self.client.lock(**{"key": "k", name: value})
-        for name, value in {"endpoints": 8476, "owner": 1, "token": 1, "ca": 1, "timeout": "1", "follow_partitions": "no"}.items():
-            self.assertRaisesRegex(TypeError, f"^{name}: ", ticketlock.Client, **{name: value})
-        self.assertRaisesRegex(TypeError, "^fencing_token: ", self.client.unlock_token, "k", "1")
+        for name, value in {
+            "endpoints": 8476,
+            "owner": 1,
+            "token": 1,
+            "ca": 1,
+            "timeout": "1",
+            "follow_partitions": "no",
+        }.items():
+            self.assertRaisesRegex(
+                TypeError, f"^{name}: ", ticketlock.Client, **{name: value}
+            )
+        self.assertRaisesRegex(
+            TypeError, "^fencing_token: ", self.client.unlock_token, "k", "1"
+        )
         with self.client.lock("k") as lock:
             self.assertRaisesRegex(TypeError, "^note: ", lock.unlock, note=1)
             self.assertTrue(lock.is_held)
@@ -122,30 +165,59 @@ class HabitTest(unittest.IsolatedAsyncioTestCase):
         with self.client.lock("k", reentrant=True) as outer:
             with self.client.lock("k", reentrant=True) as inner:
                 self.assertEqual(inner.fencing_token, outer.fencing_token)
-                self.assertIsNone(threads.submit(self.client.try_lock, "k", reentrant=True).result())
-                self.assertRaisesRegex(ticketlock.Error, "MODE_MISMATCH", self.client.lock, "k", reentrant=True, shared=True)
+                self.assertIsNone(
+                    threads.submit(self.client.try_lock, "k", reentrant=True).result()
+                )
+                self.assertRaisesRegex(
+                    ticketlock.Error,
+                    "MODE_MISMATCH",
+                    self.client.lock,
+                    "k",
+                    reentrant=True,
+                    shared=True,
+                )
                 self.assertRaisesRegex(RuntimeError, "re-entered", inner.detach)
                 self.assertTrue(inner.release())
-            self.assertEqual((inner.is_held, outer.is_held, self.holders("k")), (False, True, 1))
+            self.assertEqual(
+                (inner.is_held, outer.is_held, self.holders("k")), (False, True, 1)
+            )
         self.assertEqual(self.holders("k"), 0)
 
-    async def test_a_task_enters_its_lock_again_and_each_entry_learns_of_the_loss(self) -> None:
+    async def test_a_task_enters_its_lock_again_and_each_entry_learns_of_the_loss(
+        self,
+    ) -> None:
         locks = [await self.aio.lock("k", reentrant=True) for _ in range(2)]
-        self.assertIsNone(await asyncio.create_task(self.aio.try_lock("k", reentrant=True)))
+        self.assertIsNone(
+            await asyncio.create_task(self.aio.try_lock("k", reentrant=True))
+        )
         with self.assertLogs("ticketlock"):
             self.client.unlock_token("k", locks[1].fencing_token)
-            self.assertEqual([(await lock.lost()).reason for lock in locks], ["UNLOCKED"] * 2)
+            self.assertEqual(
+                [(await lock.lost()).reason for lock in locks], ["UNLOCKED"] * 2
+            )
 
     def test_waiting_for_an_own_lock_is_reported(self) -> None:
         with self.client.lock("k"), ThreadPoolExecutor(1) as threads:
-            with self.assertLogs("ticketlock", "WARNING") as logs, self.assertRaises(ticketlock.NotAcquired):
+            with (
+                self.assertLogs("ticketlock", "WARNING") as logs,
+                self.assertRaises(ticketlock.NotAcquired),
+            ):
                 self.client.lock("k", wait_timeout=0.1)
             self.assertIn("reentrant=True", logs.output[0])
-            with self.assertNoLogs("ticketlock"), self.assertRaises(ticketlock.NotAcquired):
+            with (
+                self.assertNoLogs("ticketlock"),
+                self.assertRaises(ticketlock.NotAcquired),
+            ):
                 threads.submit(self.client.lock, "k", wait_timeout=0.1).result()
 
-    async def test_a_callback_can_be_a_coroutine_and_has_the_context_of_its_request(self) -> None:
-        variable, holder, seen = contextvars.ContextVar("name"), self.client.lock("k"), []
+    async def test_a_callback_can_be_a_coroutine_and_has_the_context_of_its_request(
+        self,
+    ) -> None:
+        variable, holder, seen = (
+            contextvars.ContextVar("name"),
+            self.client.lock("k"),
+            [],
+        )
 
         async def on_queued(_: int) -> None:
             seen.append(variable.get())
@@ -156,12 +228,18 @@ class HabitTest(unittest.IsolatedAsyncioTestCase):
         await self.aio.lock("k", on_queued=on_queued)
         self.assertEqual(seen, ["request"])
 
-    async def test_a_callback_that_raises_cancelled_error_does_not_hide_the_loss(self) -> None:
-        lock = await self.aio.lock("k", on_lost=mock.Mock(side_effect=asyncio.CancelledError))
+    async def test_a_callback_that_raises_cancelled_error_does_not_hide_the_loss(
+        self,
+    ) -> None:
+        lock = await self.aio.lock(
+            "k", on_lost=mock.Mock(side_effect=asyncio.CancelledError)
+        )
         lost = asyncio.create_task(lock.lost())
         with self.assertLogs("ticketlock", "ERROR") as logs:
             await self.aio.unlock_token("k", lock.fencing_token)
-            self.assertEqual((await asyncio.wait_for(lost, BOUND_SECONDS)).reason, "UNLOCKED")
+            self.assertEqual(
+                (await asyncio.wait_for(lost, BOUND_SECONDS)).reason, "UNLOCKED"
+            )
         self.assertIn("a callback has failed", logs.output[0])
 
     def test_programs_of_version_0_2(self) -> None:
@@ -170,9 +248,22 @@ class HabitTest(unittest.IsolatedAsyncioTestCase):
             with ticketlock.Client(self.server.grpc, **options) as client:
                 client.lock("k").unlock()
         folder = pathlib.Path(self.enterContext(tempfile.TemporaryDirectory()))
-        (folder / "access").write_text('[[rule]]\nidentity = "anonymous"\nallow = ["acquire"]\n')
+        (folder / "access").write_text(
+            '[[rule]]\nidentity = "anonymous"\nallow = ["acquire"]\n'
+        )
         (folder / "token").write_text("unknown")
         server = self.enterContext(Server("--access", folder / "access"))
-        self.enterContext(mock.patch.dict(os.environ, TICKETLOCK_TOKEN_FILE=str(folder / "token")))
-        self.assertRaisesRegex(ticketlock.Error, "UNAUTHENTICATED", self.enterContext(ticketlock.Client(server.grpc)).lock, "k")
-        self.assertTrue(self.enterContext(ticketlock.Client(server.grpc, token="")).lock("k").release())
+        self.enterContext(
+            mock.patch.dict(os.environ, TICKETLOCK_TOKEN_FILE=str(folder / "token"))
+        )
+        self.assertRaisesRegex(
+            ticketlock.Error,
+            "UNAUTHENTICATED",
+            self.enterContext(ticketlock.Client(server.grpc)).lock,
+            "k",
+        )
+        self.assertTrue(
+            self.enterContext(ticketlock.Client(server.grpc, token=""))
+            .lock("k")
+            .release()
+        )

@@ -23,25 +23,40 @@ class HolderTest(unittest.IsolatedAsyncioTestCase):
 
     async def start(self, *flags: str) -> None:
         self.server = self.enterContext(Server(*flags))
-        self.other = self.enterContext(ticketlock.Client(self.server.grpc, owner="other"))
-        self.client = await self.enterAsyncContext(ticketlock.aio.Client(self.server.grpc))
+        self.other = self.enterContext(
+            ticketlock.Client(self.server.grpc, owner="other")
+        )
+        self.client = await self.enterAsyncContext(
+            ticketlock.aio.Client(self.server.grpc)
+        )
 
     async def test_thousands_of_requests_at_once(self) -> None:
-        locks = await asyncio.gather(*(self.client.lock(str(number)) for number in range(3000)))
-        states = await asyncio.gather(*(self.client.get(lock.key) for lock in locks[:300]))
-        self.assertEqual([it.holders[0].fencing_token for it in states], [lock.fencing_token for lock in locks[:300]])
+        locks = await asyncio.gather(
+            *(self.client.lock(str(number)) for number in range(3000))
+        )
+        states = await asyncio.gather(
+            *(self.client.get(lock.key) for lock in locks[:300])
+        )
+        self.assertEqual(
+            [it.holders[0].fencing_token for it in states],
+            [lock.fencing_token for lock in locks[:300]],
+        )
         self.assertTrue(all(await asyncio.gather(*(lock.release() for lock in locks))))
 
     async def test_more_locks_than_a_session_can_have(self) -> None:
         await self.start("--locks-per-connection-max", "3")
-        locks = await asyncio.gather(*(self.client.lock(str(number)) for number in range(10)))
+        locks = await asyncio.gather(
+            *(self.client.lock(str(number)) for number in range(10))
+        )
         self.assertTrue(all([await lock.release() for lock in locks]))
 
     async def test_large_requests_do_not_harm_others(self) -> None:
         await self.start("--request-bytes-max", "2048")
         held = await self.client.lock("held")
         keys = [f"{number:100}" for number in range(100)]
-        locks = await asyncio.gather(*map(self.client.lock, [*keys, "k" * 100_000]), return_exceptions=True)
+        locks = await asyncio.gather(
+            *map(self.client.lock, [*keys, "k" * 100_000]), return_exceptions=True
+        )
         self.assertEqual(locks.pop().reason, "MESSAGE_TOO_LARGE")
         self.assertTrue(all([await lock.release() for lock in (held, *locks)]))
 
@@ -51,14 +66,22 @@ class HolderTest(unittest.IsolatedAsyncioTestCase):
         manual = await self.client.lock("manual", ttl=4, auto_renew=False)
         with self.assertLogs("ticketlock"):
             for key in ("detached", "manual"):
-                await asyncio.to_thread(self.other.lock, key, wait_timeout=BOUND_SECONDS)
-        self.assertEqual(((await manual.lost()).reason, await renewed.release()), ("EXPIRED", True))
+                await asyncio.to_thread(
+                    self.other.lock, key, wait_timeout=BOUND_SECONDS
+                )
+        self.assertEqual(
+            ((await manual.lost()).reason, await renewed.release()), ("EXPIRED", True)
+        )
 
     async def test_a_paused_waiter_keeps_its_turn(self) -> None:
         holder, is_queued, ahead = self.other.lock("k"), asyncio.Event(), queue.Queue()
-        waiting = asyncio.ensure_future(self.client.lock("k", on_queued=lambda _: is_queued.set()))
+        waiting = asyncio.ensure_future(
+            self.client.lock("k", on_queued=lambda _: is_queued.set())
+        )
         await is_queued.wait()
-        later = threading.Thread(target=lambda: self.other.lock("k", on_queued=ahead.put).unlock())
+        later = threading.Thread(
+            target=lambda: self.other.lock("k", on_queued=ahead.put).unlock()
+        )
         later.start()
         self.assertEqual(ahead.get(timeout=BOUND_SECONDS), 1)
         holder.unlock()
@@ -71,11 +94,20 @@ class HolderTest(unittest.IsolatedAsyncioTestCase):
 
     async def test_close_tells_a_task_before_it_releases_the_lock(self) -> None:
         seen = []
-        lock = await self.client.lock("k", lock_delay=60, on_lost=lambda it: seen.append((it.reason, len(self.other.get("k").holders))))
+        lock = await self.client.lock(
+            "k",
+            lock_delay=60,
+            on_lost=lambda it: seen.append(
+                (it.reason, len(self.other.get("k").holders))
+            ),
+        )
         watching = asyncio.ensure_future(lock.lost())
         with self.assertNoLogs("ticketlock"):
             await self.client.close()
-        self.assertEqual((seen, (await watching).reason, lock.is_held), ([("CLOSED", 1)], "CLOSED", False))
+        self.assertEqual(
+            (seen, (await watching).reason, lock.is_held),
+            ([("CLOSED", 1)], "CLOSED", False),
+        )
         await lock.unlock()
         self.assertFalse(await lock.release())
         # An ordinary unlock has no lock delay.
@@ -84,7 +116,12 @@ class HolderTest(unittest.IsolatedAsyncioTestCase):
     def test_close_tells_a_thread_before_it_releases_the_lock(self) -> None:
         seen = []
         with ticketlock.Client(self.server.grpc) as client:
-            client.lock("k", on_lost=lambda it: seen.append((it.reason, len(self.other.get("k").holders))))
+            client.lock(
+                "k",
+                on_lost=lambda it: seen.append(
+                    (it.reason, len(self.other.get("k").holders))
+                ),
+            )
         self.assertEqual((seen, self.other.get("k").holders), ([("CLOSED", 1)], []))
 
     async def test_release_notices_an_unlock_by_somebody_else(self) -> None:
@@ -94,4 +131,6 @@ class HolderTest(unittest.IsolatedAsyncioTestCase):
         taken = self.other.lock("k")
         with self.assertLogs("ticketlock"):
             self.assertFalse(await lock.release())
-        self.assertEqual(((await lock.lost()).reason, taken.release()), ("UNLOCKED", True))
+        self.assertEqual(
+            ((await lock.lost()).reason, taken.release()), ("UNLOCKED", True)
+        )

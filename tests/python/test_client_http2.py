@@ -36,7 +36,9 @@ class Reader:
 class Http2Test(unittest.TestCase):
     def setUp(self) -> None:
         self.client, self.reader = Http2(), Reader()
-        self.server = h2.connection.H2Connection(h2.config.H2Configuration(client_side=False, header_encoding="ascii"))
+        self.server = h2.connection.H2Connection(
+            h2.config.H2Configuration(client_side=False, header_encoding="ascii")
+        )
         self.server.initiate_connection()
         self.exchange()
 
@@ -55,30 +57,52 @@ class Http2Test(unittest.TestCase):
         return stream
 
     def test_a_request_respects_the_settings_and_windows_of_the_peer(self) -> None:
-        settings = {SettingCodes.INITIAL_WINDOW_SIZE: 20_000, SettingCodes.MAX_CONCURRENT_STREAMS: 1, SettingCodes.HEADER_TABLE_SIZE: 0}
+        settings = {
+            SettingCodes.INITIAL_WINDOW_SIZE: 20_000,
+            SettingCodes.MAX_CONCURRENT_STREAMS: 1,
+            SettingCodes.HEADER_TABLE_SIZE: 0,
+        }
         self.server.update_settings(settings)
         self.exchange()
-        headers, data = REQUEST | {"authorization": "x" * 40_000}, bytes(range(256)) * 1000
-        self.client.send(stream := self.client.open(headers, self.reader), data, is_last=True)
+        headers, data = (
+            REQUEST | {"authorization": "x" * 40_000},
+            bytes(range(256)) * 1000,
+        )
+        self.client.send(
+            stream := self.client.open(headers, self.reader), data, is_last=True
+        )
         request, *events = self.exchange()
-        self.assertEqual((dict(request.headers), self.client.has_room()), (headers, False))
+        self.assertEqual(
+            (dict(request.headers), self.client.has_room()), (headers, False)
+        )
         received = b""
         while events:
             *_, last = events
-            for event in (it for it in events if isinstance(it, h2.events.DataReceived)):
+            for event in (
+                it for it in events if isinstance(it, h2.events.DataReceived)
+            ):
                 received += event.data
-                self.server.acknowledge_received_data(event.flow_controlled_length, stream)
+                self.server.acknowledge_received_data(
+                    event.flow_controlled_length, stream
+                )
             events = self.exchange()
         self.assertEqual((received, type(last)), (data, h2.events.StreamEnded))
 
-    def test_a_response_has_long_headers_and_padding_and_arrives_in_pieces(self) -> None:
+    def test_a_response_has_long_headers_and_padding_and_arrives_in_pieces(
+        self,
+    ) -> None:
         stream = self.open()
         self.server.send_headers(stream, [(":status", "200"), ("long", "x" * 40_000)])
         self.server.send_data(stream, b"data", pad_length=9)
         self.server.send_headers(stream, [("grpc-status", "0")], end_stream=True)
         # The client ends its own side of the stream.
-        self.assertEqual([type(it) for it in self.exchange(piece_bytes=7)], [h2.events.StreamReset])
-        self.assertEqual(self.reader.headers, {":status": "200", "long": "x" * 40_000, "grpc-status": "0"})
+        self.assertEqual(
+            [type(it) for it in self.exchange(piece_bytes=7)], [h2.events.StreamReset]
+        )
+        self.assertEqual(
+            self.reader.headers,
+            {":status": "200", "long": "x" * 40_000, "grpc-status": "0"},
+        )
         self.assertEqual((self.reader.data, self.reader.ends), (b"data", [None]))
 
     def test_a_response_is_larger_than_the_window(self) -> None:
@@ -92,17 +116,31 @@ class Http2Test(unittest.TestCase):
     def test_goaway_only_ends_later_streams(self) -> None:
         first, _ = self.open(), self.open()
         self.client.receive(GoAwayFrame(last_stream_id=first).serialize())
-        self.assertEqual((self.client.is_draining, self.reader.ends), (True, ["GOAWAY"]))
+        self.assertEqual(
+            (self.client.is_draining, self.reader.ends), (True, ["GOAWAY"])
+        )
         self.server.send_headers(first, [(":status", "200")])
         self.server.reset_stream(first)
         self.exchange()
-        self.assertEqual((self.reader.headers, self.reader.ends), ({":status": "200"}, ["GOAWAY", "RESET"]))
+        self.assertEqual(
+            (self.reader.headers, self.reader.ends),
+            ({":status": "200"}, ["GOAWAY", "RESET"]),
+        )
 
     def test_pings_are_answered(self) -> None:
         self.client.ping()
         self.server.ping(b"12345678")
-        answers = [it.ping_data for it in self.exchange() if isinstance(it, h2.events.PingAckReceived)]
+        answers = [
+            it.ping_data
+            for it in self.exchange()
+            if isinstance(it, h2.events.PingAckReceived)
+        ]
         self.assertEqual((answers, self.client.awaits_ping), ([b"12345678"], False))
 
     def test_another_protocol_is_named(self) -> None:
-        self.assertRaisesRegex(ConnectionError, "not HTTP/2", self.client.receive, b"HTTP/1.1 400 Bad Request\r\n")
+        self.assertRaisesRegex(
+            ConnectionError,
+            "not HTTP/2",
+            self.client.receive,
+            b"HTTP/1.1 400 Bad Request\r\n",
+        )

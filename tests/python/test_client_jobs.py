@@ -30,9 +30,14 @@ class JobTest(unittest.TestCase):
     def check_runs(self, *expected: str) -> None:
         """Compares the outcomes that the server has recorded, the oldest first."""
         opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-        with opener.open(f"http://{self.server.http}/v1/history?key=k&only_runs=true", timeout=BOUND_SECONDS) as response:
+        with opener.open(
+            f"http://{self.server.http}/v1/history?key=k&only_runs=true",
+            timeout=BOUND_SECONDS,
+        ) as response:
             events = [it["event"] for it in reversed(json.load(response)["events"])]
-        statuses = [it["outcome"]["status"].removeprefix("OUTCOME_STATUS_") for it in events]
+        statuses = [
+            it["outcome"]["status"].removeprefix("OUTCOME_STATUS_") for it in events
+        ]
         self.assertEqual(statuses, list(expected))
 
     def test_a_job_runs_until_it_has_succeeded(self) -> None:
@@ -43,10 +48,18 @@ class JobTest(unittest.TestCase):
         positions: queue.Queue[int] = queue.Queue()
         with ThreadPoolExecutor(1) as threads, self.client.lock("k", once="monday"):
             self.assertIsNone(self.client.try_lock("k", once="monday"))
-            waiter = threads.submit(self.client.lock, "k", once="monday", on_queued=positions.put)
+            waiter = threads.submit(
+                self.client.lock, "k", once="monday", on_queued=positions.put
+            )
             positions.get(timeout=BOUND_SECONDS)
         self.assertIsInstance(waiter.exception(), ticketlock.AlreadyDone)
-        self.assertRaisesRegex(ticketlock.NotAcquired, "^ALREADY_DONE", self.client.try_lock, "k", once="monday")
+        self.assertRaisesRegex(
+            ticketlock.NotAcquired,
+            "^ALREADY_DONE",
+            self.client.try_lock,
+            "k",
+            once="monday",
+        )
         self.client.locked("k", record_run=True, shared=True)(lambda: None)()
         self.check_runs("FAILURE", "UNSPECIFIED", "UNSPECIFIED", "SUCCESS", "SUCCESS")
 
@@ -76,25 +89,59 @@ class JobTest(unittest.TestCase):
         for number in (0, 2**53 - 1):
             self.client.lock("k", sequence=number).unlock(success=True)
         for request in (self.client.lock, self.client.try_lock):
-            self.assertRaisesRegex(ticketlock.NotAcquired, "^REPLACED", request, "k", sequence=0)
+            self.assertRaisesRegex(
+                ticketlock.NotAcquired, "^REPLACED", request, "k", sequence=0
+            )
 
     def test_invalid_options_are_named(self) -> None:
-        cases: list[dict[str, Any]] = [{"once": it} for it in ("", True, 1.0, datetime.date.min)]
-        cases += [{"sequence": it} for it in (False, 1.0, "1", -1, 2**53, datetime.date.min)]
-        cases += [job | other for job in ({"once": "a"}, {"sequence": 0}) for other in ({"shared": True}, {"capacity": 2})]
-        cases += [job | {"reentrant": True} for job in ({"once": "a"}, {"sequence": 0}, {"record_run": True})]
+        cases: list[dict[str, Any]] = [
+            {"once": it} for it in ("", True, 1.0, datetime.date.min)
+        ]
+        cases += [
+            {"sequence": it} for it in (False, 1.0, "1", -1, 2**53, datetime.date.min)
+        ]
+        cases += [
+            job | other
+            for job in ({"once": "a"}, {"sequence": 0})
+            for other in ({"shared": True}, {"capacity": 2})
+        ]
+        cases += [
+            job | {"reentrant": True}
+            for job in ({"once": "a"}, {"sequence": 0}, {"record_run": True})
+        ]
         for options in cases:
             for request in (self.client.lock, self.client.try_lock, self.client.locked):
-                self.assertRaisesRegex((TypeError, ValueError), f"^{next(iter(options))}: ", request, "k", **options)
-        self.assertRaisesRegex(ticketlock.Error, "^INVALID_JOB: once", self.client.lock, "k", once="x" * 129)
+                self.assertRaisesRegex(
+                    (TypeError, ValueError),
+                    f"^{next(iter(options))}: ",
+                    request,
+                    "k",
+                    **options,
+                )
+        self.assertRaisesRegex(
+            ticketlock.Error,
+            "^INVALID_JOB: once",
+            self.client.lock,
+            "k",
+            once="x" * 129,
+        )
 
     def test_only_the_job_itself_reports_its_success(self) -> None:
-        with self.assertRaisesRegex(RuntimeError, "still re-entered"), self.client.lock("k", once="monday"):
+        with (
+            self.assertRaisesRegex(RuntimeError, "still re-entered"),
+            self.client.lock("k", once="monday"),
+        ):
             inner = self.client.lock("k", reentrant=True)
         inner.unlock()
-        with self.assertRaisesRegex(RuntimeError, "without an outcome"), self.client.lock("k", once="monday") as lock:
+        with (
+            self.assertRaisesRegex(RuntimeError, "without an outcome"),
+            self.client.lock("k", once="monday") as lock,
+        ):
             lock.unlock()
-        with self.client.lock("k", once="monday"), self.client.lock("k", reentrant=True):
+        with (
+            self.client.lock("k", once="monday"),
+            self.client.lock("k", reentrant=True),
+        ):
             pass
         self.check_runs("FAILURE", "UNSPECIFIED", "SUCCESS")
 
@@ -110,7 +157,9 @@ class JobTest(unittest.TestCase):
                 async with client.lock("closed", once="monday"):
                     await client.close()
             client = ticketlock.aio.Client(self.server.grpc, timeout=0.5)
-            with self.assertRaisesRegex(ticketlock.Unavailable, "no server has confirmed"):
+            with self.assertRaisesRegex(
+                ticketlock.Unavailable, "no server has confirmed"
+            ):
                 async with client.lock("k", record_run=True):
                     self.server.process.kill()
                     self.server.process.wait()
@@ -118,10 +167,27 @@ class JobTest(unittest.TestCase):
         asyncio.run(run())
 
     def test_the_example_of_the_readme(self) -> None:
-        (program,) = (it for it in blocks("clients/python/README.md", "python") if "once=" in it)
-        command = [sys.executable, "-B", "-c", program.replace("127.0.0.1:8476", self.server.grpc).replace("today.isoformat()", "'a'")]
+        (program,) = (
+            it for it in blocks("clients/python/README.md", "python") if "once=" in it
+        )
+        command = [
+            sys.executable,
+            "-B",
+            "-c",
+            program.replace("127.0.0.1:8476", self.server.grpc).replace(
+                "today.isoformat()", "'a'"
+            ),
+        ]
         for expected in ("token", "already done"):
-            self.assertIn(expected, subprocess.check_output(command, cwd=ROOT / "clients/python/src", text=True, timeout=BOUND_SECONDS))
+            self.assertIn(
+                expected,
+                subprocess.check_output(
+                    command,
+                    cwd=ROOT / "clients/python/src",
+                    text=True,
+                    timeout=BOUND_SECONDS,
+                ),
+            )
 
 
 class JobSessionTest(unittest.TestCase):
@@ -142,7 +208,9 @@ class JobSessionTest(unittest.TestCase):
         (call,) = self.driver.calls()
         self.driver.answer(call, queued={})
         self.driver.answer(call, lost={"reason": "LOST_REASON_NOT_ACKED"})
-        self.assertEqual([it.lock.HasField("sequence") for it in self.driver.calls()], [True])
+        self.assertEqual(
+            [it.lock.HasField("sequence") for it in self.driver.calls()], [True]
+        )
 
     def test_a_repeated_unlock_does_not_confirm_a_success(self) -> None:
         driver = self.driver

@@ -24,24 +24,44 @@ class PoolTest(unittest.TestCase):
     def setUp(self) -> None:
         self.threads = self.enterContext(ThreadPoolExecutor(2))
         self.server = self.enterContext(Server())
-        self.client = self.enterContext(ticketlock.Client(self.server.grpc, owner="job"))
+        self.client = self.enterContext(
+            ticketlock.Client(self.server.grpc, owner="job")
+        )
 
     def operate(self, *arguments: str) -> str:
-        command = [binary("TICKETLOCK_BIN"), *arguments, "--endpoint", f"http://{self.server.grpc}", "--owner", "ann"]
-        return subprocess.run(command, capture_output=True, text=True, check=True, timeout=BOUND_SECONDS).stdout
+        command = [
+            binary("TICKETLOCK_BIN"),
+            *arguments,
+            "--endpoint",
+            f"http://{self.server.grpc}",
+            "--owner",
+            "ann",
+        ]
+        return subprocess.run(
+            command, capture_output=True, text=True, check=True, timeout=BOUND_SECONDS
+        ).stdout
 
     def test_a_lock_names_its_member(self) -> None:
-        self.assertRaisesRegex(ticketlock.Error, "^INVALID_PERMITS", self.client.lock, "k", permits=1)
+        self.assertRaisesRegex(
+            ticketlock.Error, "^INVALID_PERMITS", self.client.lock, "k", permits=1
+        )
         self.assertIsNone(self.client.lock("other", capacity=2).member)
         self.operate("pool", "set", "k", "--members", "a,b")
-        first, second = self.client.lock("k", permits=1), self.client.try_lock("k", permits=1)
+        first, second = (
+            self.client.lock("k", permits=1),
+            self.client.try_lock("k", permits=1),
+        )
         self.assertEqual((first.member, second.member), ("a", "b"))
         self.assertEqual(self.client.lock("k", permits=1, reentrant=True).member, "a")
         self.assertIsNone(self.client.try_lock("k", permits=1))
 
         async def wait() -> str | None:
             async with ticketlock.aio.Client(self.server.grpc) as client:
-                return (await client.lock("k", permits=1, on_queued=lambda _: second.unlock())).member
+                return (
+                    await client.lock(
+                        "k", permits=1, on_queued=lambda _: second.unlock()
+                    )
+                ).member
 
         self.assertEqual(asyncio.run(wait()), "b")
 
@@ -52,43 +72,88 @@ class PoolTest(unittest.TestCase):
         positions: queue.Queue[int] = queue.Queue()
         with ticketlock.Client(self.server.grpc) as client:
             held = client.lock("k", permits=1)
-            waiter = self.threads.submit(client.lock, "k", permits=1, on_queued=positions.put)
+            waiter = self.threads.submit(
+                client.lock, "k", permits=1, on_queued=positions.put
+            )
             positions.get(timeout=BOUND_SECONDS)
             self.server.process.kill()
             self.server.process.wait()
             self.enterContext(Server(store=store, listen=self.server.grpc))
             held.unlock()
-            self.assertEqual((held.member, waiter.result(BOUND_SECONDS).member), ("a", "a"))
+            self.assertEqual(
+                (held.member, waiter.result(BOUND_SECONDS).member), ("a", "a")
+            )
 
     def test_a_refusal_names_the_freeze(self) -> None:
         self.operate("freeze", "deploy/", "--for", "1h", "--reason", "release")
         self.assertIsNone(self.client.try_lock("deploy/web"))
         for wait_timeout, reason in ((0, "WOULD_WAIT"), (0.01, "WAIT_TIMEOUT")):
-            with self.assertRaisesRegex(ticketlock.NotAcquired, rf"^{reason}: .*ann has frozen it until 2[\d:T-]+Z: release$"):
+            with self.assertRaisesRegex(
+                ticketlock.NotAcquired,
+                rf"^{reason}: .*ann has frozen it until 2[\d:T-]+Z: release$",
+            ):
                 self.client.lock("deploy/web", wait_timeout=wait_timeout)
 
     def test_a_waiter_sees_a_freeze_a_promotion_and_a_thaw(self) -> None:
         self.operate("freeze", "deploy/", "--for", "1h", "--reason", "release")
         seen: queue.Queue[ticketlock.WaitDetails] = queue.Queue()
-        waiter = self.threads.submit(self.client.lock, "deploy/web", on_wait_details=seen.put)
+        waiter = self.threads.submit(
+            self.client.lock, "deploy/web", on_wait_details=seen.put
+        )
         freeze = seen.get(timeout=BOUND_SECONDS).freeze
-        self.assertEqual(freeze, ticketlock.Freeze("deploy/", False, "ann", "release", freeze.until))
-        self.assertAlmostEqual((freeze.until - datetime.datetime.now(datetime.UTC)).total_seconds(), 3600, delta=600)
+        self.assertEqual(
+            freeze, ticketlock.Freeze("deploy/", False, "ann", "release", freeze.until)
+        )
+        self.assertAlmostEqual(
+            (freeze.until - datetime.datetime.now(datetime.UTC)).total_seconds(),
+            3600,
+            delta=600,
+        )
 
         positions: queue.Queue[int] = queue.Queue()
-        hotfix = self.threads.submit(self.client.lock, "deploy/web", on_queued=positions.put)
+        hotfix = self.threads.submit(
+            self.client.lock, "deploy/web", on_queued=positions.put
+        )
         positions.get(timeout=BOUND_SECONDS)
-        ticket = int(json.loads(self.operate("show", "deploy/web", "-o", "json"))["waiters"][1]["ticket"])
-        self.operate("promote", "deploy/web", "--ticket", str(ticket), "--reason", "hotfix")
+        ticket = int(
+            json.loads(self.operate("show", "deploy/web", "-o", "json"))["waiters"][1][
+                "ticket"
+            ]
+        )
+        self.operate(
+            "promote", "deploy/web", "--ticket", str(ticket), "--reason", "hotfix"
+        )
         promotion = ticketlock.Promotion(ticket, "job", "ann", "hotfix")
         with hotfix.result(BOUND_SECONDS):
-            self.assertEqual(seen.get(timeout=BOUND_SECONDS), ticketlock.WaitDetails(freeze, promotion))
+            self.assertEqual(
+                seen.get(timeout=BOUND_SECONDS),
+                ticketlock.WaitDetails(freeze, promotion),
+            )
             self.operate("thaw", "deploy/")
-            self.assertEqual(seen.get(timeout=BOUND_SECONDS), ticketlock.WaitDetails(None, promotion))
+            self.assertEqual(
+                seen.get(timeout=BOUND_SECONDS), ticketlock.WaitDetails(None, promotion)
+            )
         waiter.result(BOUND_SECONDS).unlock()
 
     def test_the_example_of_the_readme(self) -> None:
         self.operate("pool", "set", "staging", "--members", "a,b")
-        (program,) = (it for it in blocks("clients/python/README.md", "python") if "lock.member" in it)
-        command = [sys.executable, "-B", "-c", program.replace("127.0.0.1:8476", self.server.grpc)]
-        self.assertIn("deploying to a", subprocess.check_output(command, cwd=ROOT / "clients/python/src", text=True, timeout=BOUND_SECONDS))
+        (program,) = (
+            it
+            for it in blocks("clients/python/README.md", "python")
+            if "lock.member" in it
+        )
+        command = [
+            sys.executable,
+            "-B",
+            "-c",
+            program.replace("127.0.0.1:8476", self.server.grpc),
+        ]
+        self.assertIn(
+            "deploying to a",
+            subprocess.check_output(
+                command,
+                cwd=ROOT / "clients/python/src",
+                text=True,
+                timeout=BOUND_SECONDS,
+            ),
+        )

@@ -24,13 +24,32 @@ import ticketlock  # noqa: E402
 class RuntimeTest(unittest.TestCase):
     def setUp(self) -> None:
         self.server = self.enterContext(Server())
-        self.environment = {**os.environ, "TICKETLOCK_ENDPOINT": self.server.grpc, "PYTHONPATH": f"{CLIENT}/src:{CLIENT}/tests"}
+        self.environment = {
+            **os.environ,
+            "TICKETLOCK_ENDPOINT": self.server.grpc,
+            "PYTHONPATH": f"{CLIENT}/src:{CLIENT}/tests",
+        }
 
     def check(self, program: str) -> None:
         # Python 3.12 warns about each fork of a process with threads.
-        command = [sys.executable, "-W", "ignore::DeprecationWarning", "-m", "runtimes", program]
-        done = subprocess.run(command, env=self.environment, capture_output=True, text=True, timeout=BOUND_SECONDS)
-        self.assertEqual((done.returncode, done.stdout, done.stderr), (0, "done\n", ""), done.stderr)
+        command = [
+            sys.executable,
+            "-W",
+            "ignore::DeprecationWarning",
+            "-m",
+            "runtimes",
+            program,
+        ]
+        done = subprocess.run(
+            command,
+            env=self.environment,
+            capture_output=True,
+            text=True,
+            timeout=BOUND_SECONDS,
+        )
+        self.assertEqual(
+            (done.returncode, done.stdout, done.stderr), (0, "done\n", ""), done.stderr
+        )
 
     def test_a_child_does_not_release_the_lock_of_its_parent(self) -> None:
         self.check("fork")
@@ -72,23 +91,48 @@ class RuntimeTest(unittest.TestCase):
             pause(2.1)
             return resolve(*arguments, **options)
 
-        with mock.patch("socket.getaddrinfo", resolve_slowly), ticketlock.Client(self.server.grpc) as client:
+        with (
+            mock.patch("socket.getaddrinfo", resolve_slowly),
+            ticketlock.Client(self.server.grpc) as client,
+        ):
             self.assertFalse(client.get("k").holders)
 
-    def test_the_second_program_of_the_readme_releases_its_lock_after_sigterm(self) -> None:
-        program = blocks("clients/python/README.md", "python")[1].replace("127.0.0.1:8476", self.server.grpc).replace("(2)", "(600)")
-        with Child(sys.executable, "-c", program, env=self.environment) as child, ticketlock.Client(self.server.grpc) as client:
+    def test_the_second_program_of_the_readme_releases_its_lock_after_sigterm(
+        self,
+    ) -> None:
+        program = (
+            blocks("clients/python/README.md", "python")[1]
+            .replace("127.0.0.1:8476", self.server.grpc)
+            .replace("(2)", "(600)")
+        )
+        with (
+            Child(sys.executable, "-c", program, env=self.environment) as child,
+            ticketlock.Client(self.server.grpc) as client,
+        ):
             child.expect("token")
-            self.assertEqual((child.stop(), client.get("reports/daily").holders), (143, []))
+            self.assertEqual(
+                (child.stop(), client.get("reports/daily").holders), (143, [])
+            )
 
     def test_gevent(self) -> None:
         self.check("greenlets")
         self.check("orphan_with_greenlets")
 
     def test_gunicorn_with_preload(self) -> None:
-        command = [sys.executable, "-m", "gunicorn", "--preload", "--no-control-socket", "--bind", "127.0.0.1:0", "runtimes"]
+        command = [
+            sys.executable,
+            "-m",
+            "gunicorn",
+            "--preload",
+            "--no-control-socket",
+            "--bind",
+            "127.0.0.1:0",
+            "runtimes",
+        ]
         gunicorn = self.enterContext(Child(*command, env=self.environment))
-        connection = http.client.HTTPConnection(gunicorn.expect(r"Listening at: http://(\S+)")[1], timeout=BOUND_SECONDS)
+        connection = http.client.HTTPConnection(
+            gunicorn.expect(r"Listening at: http://(\S+)")[1], timeout=BOUND_SECONDS
+        )
         connection.request("GET", "/")
         self.assertEqual(connection.getresponse().read(), b"True False")
 
@@ -113,23 +157,35 @@ class RuntimeTest(unittest.TestCase):
     def test_other_hosts_are_reached_through_the_http_proxy(self) -> None:
         requests = []
 
-        async def copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        async def copy(
+            reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+        ) -> None:
             try:
                 while data := await reader.read(4096):
                     writer.write(data)
             finally:
                 writer.close()
 
-        async def tunnel(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        async def tunnel(
+            reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+        ) -> None:
             requests.append(await reader.readuntil(b"\r\n\r\n"))
-            responses, to_server = await asyncio.open_connection(*self.server.grpc.split(":"))
+            responses, to_server = await asyncio.open_connection(
+                *self.server.grpc.split(":")
+            )
             writer.write(b"HTTP/1.1 200 OK\r\n\r\n")
-            await asyncio.gather(copy(reader, to_server), copy(responses, writer), return_exceptions=True)
+            await asyncio.gather(
+                copy(reader, to_server), copy(responses, writer), return_exceptions=True
+            )
 
         async def run() -> None:
             async with await asyncio.start_server(tunnel, "127.0.0.1") as proxy:
                 url = f"http://a:b@127.0.0.1:{proxy.sockets[0].getsockname()[1]}"
-                self.environment.update(TICKETLOCK_ENDPOINT="locks.invalid:8476", https_proxy=url, no_proxy="other.invalid,10.0.0.0/8")
+                self.environment.update(
+                    TICKETLOCK_ENDPOINT="locks.invalid:8476",
+                    https_proxy=url,
+                    no_proxy="other.invalid,10.0.0.0/8",
+                )
                 await asyncio.to_thread(self.check, "fork")
 
         asyncio.run(run())

@@ -17,7 +17,10 @@ from ticketlock._options import Options, outcome  # noqa: E402
 from ticketlock._session import Session  # noqa: E402
 from ticketlock._ticket import Ticket  # noqa: E402
 
-DEFAULTS = {name: it.default for name, it in inspect.signature(ticketlock.Client.lock).parameters.items()}
+DEFAULTS = {
+    name: it.default
+    for name, it in inspect.signature(ticketlock.Client.lock).parameters.items()
+}
 Response = _api.method("Session")[1]
 BROKEN = ticketlock.Unavailable("UNAVAILABLE", "broken")
 
@@ -29,7 +32,9 @@ class Recorder:
         self.events: list[str] = []
 
     def __getattr__(self, name: str) -> Any:
-        return lambda value: self.events.append(f"{name} {getattr(value, 'reason', '')}".strip())
+        return lambda value: self.events.append(
+            f"{name} {getattr(value, 'reason', '')}".strip()
+        )
 
 
 class SessionTest(unittest.TestCase):
@@ -41,7 +46,15 @@ class SessionTest(unittest.TestCase):
         self.session.on_stream_opened()
         (hello,) = self.sent()
         self.assertEqual(hello.hello.owner, "owner")
-        self.receive(welcome={"store_id": store, "heartbeat": {"seconds": 10}, "locks_max": limit, "waiters_max": limit, "calls_max": 300})
+        self.receive(
+            welcome={
+                "store_id": store,
+                "heartbeat": {"seconds": 10},
+                "locks_max": limit,
+                "waiters_max": limit,
+                "calls_max": 300,
+            }
+        )
 
     def sent(self) -> list[Any]:
         messages = list(iter(lambda: self.session.next_message(self.now), None))
@@ -72,12 +85,22 @@ class SessionTest(unittest.TestCase):
     def run_for(self, seconds: float) -> None:
         end = self.now + seconds
         while self.now < end:
-            self.pause(max(0.0, min(end, self.session.next_deadline(self.now)) - self.now))
+            self.pause(
+                max(0.0, min(end, self.session.next_deadline(self.now)) - self.now)
+            )
 
     def request(self, key: str = "k", **arguments: object) -> Ticket:
         options = Options(DEFAULTS | arguments | {"key": key})
         terms, wait = options.terms, options.terms.wait_timeout
-        ticket = Ticket(Recorder(), key, options.to_request(), terms.ttl, terms.auto_renew, wait, self.now + wait)
+        ticket = Ticket(
+            Recorder(),
+            key,
+            options.to_request(),
+            terms.ttl,
+            terms.auto_renew,
+            wait,
+            self.now + wait,
+        )
         self.session.lock(ticket)
         return ticket
 
@@ -93,7 +116,10 @@ class SessionTest(unittest.TestCase):
         (call,) = self.calls()
         self.pause(5)
         self.answer(call, granted={"fencing_token": 7, "ttl": {"seconds": 100}})
-        self.assertEqual((self.events(ticket), ticket.deadline, self.calls()), (["on_answer"], 1098, []))
+        self.assertEqual(
+            (self.events(ticket), ticket.deadline, self.calls()),
+            (["on_answer"], 1098, []),
+        )
 
     def test_a_grant_after_a_wait_is_acknowledged_first(self) -> None:
         ticket = self.request()
@@ -101,7 +127,9 @@ class SessionTest(unittest.TestCase):
         self.answer(call, queued={})
         self.answer(call, granted={"fencing_token": 7, "ttl": {"seconds": 30}})
         (renewal,) = self.calls()
-        self.assertEqual((self.events(ticket), renewal.renew.fencing_token), (["on_queued"], 7))
+        self.assertEqual(
+            (self.events(ticket), renewal.renew.fencing_token), (["on_queued"], 7)
+        )
         self.answer(renewal, renew={"status": _api.RENEWED, "ttl": {"seconds": 30}})
         self.assertEqual(self.events(ticket), ["on_answer"])
 
@@ -116,9 +144,14 @@ class SessionTest(unittest.TestCase):
             self.answer(call, lost={"reason": "LOST_REASON_NOT_ACKED"})
             self.answer(renewal, renew={"status": "RENEW_STATUS_NOT_HELD"})
             self.assertEqual(self.events(ticket)[1:], expected)
-            self.assertEqual([it.lock.request_id != call.lock.request_id for it in self.calls()], [] if newest else [True])
+            self.assertEqual(
+                [it.lock.request_id != call.lock.request_id for it in self.calls()],
+                [] if newest else [True],
+            )
 
-    def test_a_request_that_starts_again_forgets_its_unsent_acknowledgement(self) -> None:
+    def test_a_request_that_starts_again_forgets_its_unsent_acknowledgement(
+        self,
+    ) -> None:
         ticket = self.request()
         (call,) = self.calls()
         self.answer(call, queued={})
@@ -139,28 +172,45 @@ class SessionTest(unittest.TestCase):
         (call,) = self.calls()
         self.answer(call, error={"code": 8, "reason": "TOO_MANY_LOCKS"})
         self.run_for(1.5)
-        self.assertEqual([it.renew.fencing_token for it in self.calls() if it.HasField("renew")], [7])
+        self.assertEqual(
+            [it.renew.fencing_token for it in self.calls() if it.HasField("renew")], [7]
+        )
 
     def test_a_shortened_lease_is_renewed_before_it_ends(self) -> None:
         _, call = self.hold(ttl=30)
         for _ in range(2):
             self.run_for(10)
             (message,) = self.sent()
-            self.receive(heartbeat={"as_of": message.number, "shorter": [{"id": call.id, "lease_left": {"seconds": 3}}]})
+            self.receive(
+                heartbeat={
+                    "as_of": message.number,
+                    "shorter": [{"id": call.id, "lease_left": {"seconds": 3}}],
+                }
+            )
         # The first lease ends after 29.4 s, before the next regular round.
         self.run_for(5)
         self.assertEqual([it.heartbeat for it in self.sent()], [True])
 
     def test_a_heartbeat_only_confirms_what_it_has_renewed(self) -> None:
-        (renewed, _), (skipped, skipped_call), (shorter, shorter_call) = (self.hold(key, ttl=30) for key in "abc")
+        (renewed, _), (skipped, skipped_call), (shorter, shorter_call) = (
+            self.hold(key, ttl=30) for key in "abc"
+        )
         self.run_for(10)
         later = self.request("later", ttl=20)
         (message,) = self.sent()
         self.assertTrue(message.heartbeat)
-        self.answer(message.calls[0], granted={"fencing_token": 8, "ttl": {"seconds": 20}})
-        exceptions = {"not_renewed": [skipped_call.id], "shorter": [{"id": shorter_call.id, "lease_left": {"seconds": 25}}]}
+        self.answer(
+            message.calls[0], granted={"fencing_token": 8, "ttl": {"seconds": 20}}
+        )
+        exceptions = {
+            "not_renewed": [skipped_call.id],
+            "shorter": [{"id": shorter_call.id, "lease_left": {"seconds": 25}}],
+        }
         self.receive(heartbeat={"as_of": message.number, **exceptions})
-        self.assertEqual([round(it.deadline - 1000, 1) for it in (renewed, skipped, shorter, later)], [39.4, 29.4, 34.5, 29.6])
+        self.assertEqual(
+            [round(it.deadline - 1000, 1) for it in (renewed, skipped, shorter, later)],
+            [39.4, 29.4, 34.5, 29.6],
+        )
 
     def test_no_heartbeat_keeps_a_lock_that_must_end(self) -> None:
         for is_manual in (True, False):
@@ -171,7 +221,10 @@ class SessionTest(unittest.TestCase):
                 self.session.detach(ticket)
             self.run_for(10)
             (message,) = self.sent()
-            self.assertEqual((message.heartbeat, [it.renew.key for it in message.calls]), (False, ["kept"]))
+            self.assertEqual(
+                (message.heartbeat, [it.renew.key for it in message.calls]),
+                (False, ["kept"]),
+            )
             self.answer(call, lost={"reason": "LOST_REASON_EXPIRED"})
             self.run_for(10)
             self.assertEqual([it.heartbeat for it in self.sent()], [True])
@@ -182,7 +235,9 @@ class SessionTest(unittest.TestCase):
         for _ in range(3):
             for message in self.sent():
                 for call in message.calls:
-                    self.answer(call, renew={"status": _api.RENEWED, "ttl": {"seconds": 30}})
+                    self.answer(
+                        call, renew={"status": _api.RENEWED, "ttl": {"seconds": 30}}
+                    )
                 self.receive(heartbeat={"as_of": message.number})
             self.assertGreater(ticket.deadline - self.now, 29)
             self.run_for(12)
@@ -201,11 +256,17 @@ class SessionTest(unittest.TestCase):
         self.assertEqual((self.events(ticket), self.calls()), (["on_lost EXPIRED"], []))
         self.run_for(2)
         (call,) = self.calls()
-        self.assertEqual((call.unlock.abandoned, call.unlock.outcome.status), (True, _api.OUTCOME_LOST))
+        self.assertEqual(
+            (call.unlock.abandoned, call.unlock.outcome.status),
+            (True, _api.OUTCOME_LOST),
+        )
 
     def test_calls_wait_in_the_client_and_unlocks_overtake_them(self) -> None:
         held, _ = self.hold()
-        tickets = [self.request(str(number), metadata={"a": "b" * 200}) for number in range(3000)]
+        tickets = [
+            self.request(str(number), metadata={"a": "b" * 200})
+            for number in range(3000)
+        ]
         messages = self.sent()
         self.assertEqual(sum(len(it.calls) for it in messages), 1000)
         self.assertLess(max(it.ByteSize() for it in messages), 64 * 1024)
@@ -214,7 +275,10 @@ class SessionTest(unittest.TestCase):
         for call in messages[0].calls[:2]:
             self.answer(call, queued={})
         unlock, lock = self.calls()
-        self.assertEqual((unlock.unlock.key, lock.lock.key, self.events(tickets[1000])), ("k", "1001", ["on_unlocked"]))
+        self.assertEqual(
+            (unlock.unlock.key, lock.lock.key, self.events(tickets[1000])),
+            ("k", "1001", ["on_unlocked"]),
+        )
 
     def test_a_full_session_returns_requests(self) -> None:
         self.session.on_stream_lost(BROKEN, self.now)
@@ -243,14 +307,33 @@ class SessionTest(unittest.TestCase):
         self.session.on_stream_lost(BROKEN, self.now)
         self.run_for(5)
         self.open()
-        again = [(it.lock.request_id, it.lock.attach.mode, round(_api.seconds(it.lock.wait_timeout))) for it in self.calls()]
-        self.assertEqual(again, [(first.lock.request_id, _api.ATTACH_ONLY, 0), (second.lock.request_id, 0, 15)])
+        again = [
+            (
+                it.lock.request_id,
+                it.lock.attach.mode,
+                round(_api.seconds(it.lock.wait_timeout)),
+            )
+            for it in self.calls()
+        ]
+        self.assertEqual(
+            again,
+            [
+                (first.lock.request_id, _api.ATTACH_ONLY, 0),
+                (second.lock.request_id, 0, 15),
+            ],
+        )
         self.session.on_stream_lost(BROKEN, self.now)
         self.open(store=b"another")
-        self.assertEqual((self.events(held), [it.lock.key for it in self.calls()]), (["on_lost STORE_CHANGED"], ["waiting"]))
+        self.assertEqual(
+            (self.events(held), [it.lock.key for it in self.calls()]),
+            (["on_lost STORE_CHANGED"], ["waiting"]),
+        )
 
     def test_only_a_repeated_unlock_may_find_its_lock_released(self) -> None:
-        for is_repeated, expected in ((False, "on_unlocked UNLOCKED"), (True, "on_unlocked")):
+        for is_repeated, expected in (
+            (False, "on_unlocked UNLOCKED"),
+            (True, "on_unlocked"),
+        ):
             ticket, _ = self.hold()
             self.session.unlock(ticket, outcome(True, ""), self.now)
             (call,) = self.calls()
@@ -274,4 +357,6 @@ class SessionTest(unittest.TestCase):
         # The responses that have arrived in this time are not read yet.
         self.now += 3600
         self.assertTrue(self.session.renew_if_due(self.now))
-        self.assertEqual(([it.heartbeat for it in self.sent()], self.events(ticket)), ([True], []))
+        self.assertEqual(
+            ([it.heartbeat for it in self.sent()], self.events(ticket)), ([True], [])
+        )

@@ -19,9 +19,16 @@ class InheritedVariablesTest(unittest.TestCase):
         (self.folder / "empty").touch()
 
     def check(self, endpoints: str, **files: str) -> None:
-        variables = {f"TICKETLOCK_{name}": str(self.folder / file) for name, file in files.items()}
+        variables = {
+            f"TICKETLOCK_{name}": str(self.folder / file)
+            for name, file in files.items()
+        }
         for client in ("Python", "TypeScript", "Java"):
-            with self.subTest(client, **files), mock.patch.dict(os.environ, variables), contextlib.closing(Agent(client, endpoints)) as it:
+            with (
+                self.subTest(client, **files),
+                mock.patch.dict(os.environ, variables),
+                contextlib.closing(Agent(client, endpoints)) as it,
+            ):
                 # With the name of its client, the request also fails if the agent exits.
                 it.lock(client, "k", 30)
                 it.expect(client, "granted")
@@ -36,7 +43,11 @@ class InheritedVariablesTest(unittest.TestCase):
 
     def test_a_certificate_that_cannot_be_used(self) -> None:
         command = "openssl req -x509 -newkey rsa:2048 -nodes -keyout key -out cert -subj /CN=test -addext subjectAltName=IP:127.0.0.1"
-        subprocess.run(command.split(), cwd=self.folder, check=True, capture_output=True)
-        server = self.enterContext(Server("--tls-cert", self.folder / "cert", "--tls-key", self.folder / "key"))
+        subprocess.run(
+            command.split(), cwd=self.folder, check=True, capture_output=True
+        )
+        server = self.enterContext(
+            Server("--tls-cert", self.folder / "cert", "--tls-key", self.folder / "key")
+        )
         self.check(f"https://{server.grpc}", CA="cert", CERT="cert", CERT_KEY="missing")
         self.check(f"https://{server.grpc}", CA="cert", CERT="cert", CERT_KEY="token")

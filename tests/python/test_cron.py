@@ -24,25 +24,77 @@ job a
 class CronTest(UserFilesTest):
     def test_the_file_of_the_host_names_the_server(self) -> None:
         self.file(self.access, "access")
-        command = ["unshare", "--map-root-user", "--net", "--mount", "sh", "-ec", HOST, binary("TICKETLOCK_BIN")]
+        command = [
+            "unshare",
+            "--map-root-user",
+            "--net",
+            "--mount",
+            "sh",
+            "-ec",
+            HOST,
+            binary("TICKETLOCK_BIN"),
+        ]
         variables = {"PATH": "/usr/bin:/bin:/usr/sbin", "TICKETLOCK_TOKEN": self.token}
-        lines = subprocess.check_output(command, cwd=self.folder, env=variables, text=True, timeout=BOUND_SECONDS).splitlines()
+        lines = subprocess.check_output(
+            command, cwd=self.folder, env=variables, text=True, timeout=BOUND_SECONDS
+        ).splitlines()
         expected = [".1:8476", "no endpoint is set", ".1:8476", ".2:1", ".2:1", ".3:1"]
-        expected += ["anonymous", "exit 77", "token file missing", "exit 64", "NOT_FOUND", "client.toml, line 1: endpont", "exit 64"]
+        expected += [
+            "anonymous",
+            "exit 77",
+            "token file missing",
+            "exit 64",
+            "NOT_FOUND",
+            "client.toml, line 1: endpont",
+            "exit 64",
+        ]
         for part, line in zip(expected, lines, strict=True):
             self.assertIn(part, line)
 
     def test_quiet_only_hides_that_the_lock_is_taken(self) -> None:
         server = self.serve()
-        self.check(0, f"acquired from http://{server.grpc}", "lock", "k", "--detach", "--verbose")
+        self.check(
+            0,
+            f"acquired from http://{server.grpc}",
+            "lock",
+            "k",
+            "--detach",
+            "--verbose",
+        )
         for option in ("--nonblocking", "--wait=300ms"):
-            self.assertEqual(self.run_command("lock", "k", "--quiet", option, "true"), (75, ""))
+            self.assertEqual(
+                self.run_command("lock", "k", "--quiet", option, "true"), (75, "")
+            )
         self.check(0, "", "lock", "short", "--min-hold=1s", "true")
-        self.assertEqual(self.run_command("lock", "short", "-q", "-c", "echo failed >&2; exit 3"), (3, "failed\n"))
+        self.assertEqual(
+            self.run_command("lock", "short", "-q", "-c", "echo failed >&2; exit 3"),
+            (3, "failed\n"),
+        )
         self.check(127, "missing", "lock", "other", "-q", "./missing")
-        self.check(69, server.http, "lock", "k", "-qn", "true", ENDPOINT=f"http://{server.http}")
+        self.check(
+            69,
+            server.http,
+            "lock",
+            "k",
+            "-qn",
+            "true",
+            ENDPOINT=f"http://{server.http}",
+        )
 
     def test_each_outer_lock_is_known(self) -> None:
         self.serve()
         inner = [binary("TICKETLOCK_BIN"), "lock"]
-        self.check(75, "may wait for itself", "lock", "a", "--", *inner, "b", "--", *inner, "a", "--wait=2s", "true")
+        self.check(
+            75,
+            "may wait for itself",
+            "lock",
+            "a",
+            "--",
+            *inner,
+            "b",
+            "--",
+            *inner,
+            "a",
+            "--wait=2s",
+            "true",
+        )

@@ -32,7 +32,12 @@ DEFECTS: list[tuple[str, str, object, str]] = [
     ("Overview", "panels", REMOVE, "missing field"),
     ("Ready", "options.graphMode", "bars", "not one of"),
     ("Ready", "options.legend", {}, "unknown field"),
-    ("Ready", "fieldConfig.defaults.mappings.0.options.1.txt", "ready", "unknown field"),
+    (
+        "Ready",
+        "fieldConfig.defaults.mappings.0.options.1.txt",
+        "ready",
+        "unknown field",
+    ),
     ("Hold time", "type", "timeserie", "not one of"),
     ("Hold time", "gridPos.w", 7.5, "not of type int"),
     ("Hold time", "gridPos.h", None, "not of type int"),
@@ -76,7 +81,9 @@ class LayoutTest(unittest.TestCase):
         """Only these panels are outside of collapsed rows, and all of them are visible without scrolling."""
         visible = [panel for panel in self.board["panels"] if panel["type"] != "row"]
         self.assertEqual([panel["title"] for panel in visible], FIRST_SCREEN)
-        self.assertLessEqual(max(rows_of_grid(panel).stop for panel in visible), SCREEN_HEIGHT)
+        self.assertLessEqual(
+            max(rows_of_grid(panel).stop for panel in visible), SCREEN_HEIGHT
+        )
 
     def test_all_other_panels_are_in_collapsed_rows(self) -> None:
         """In Grafana's format, a collapsed row contains its panels, and an open row is followed by them."""
@@ -84,7 +91,9 @@ class LayoutTest(unittest.TestCase):
         self.assertEqual((overview["collapsed"], overview["panels"]), (False, []))
         self.assertEqual(self.board["panels"][-len(others) :], others)
         for row in others:
-            self.assertTrue(row["collapsed"] and row["title"] and row["panels"], row["title"])
+            self.assertTrue(
+                row["collapsed"] and row["title"] and row["panels"], row["title"]
+            )
 
     def test_panels_fill_the_grid_without_overlap(self) -> None:
         """This holds for the initial view, and for the contents of each collapsed row."""
@@ -94,12 +103,17 @@ class LayoutTest(unittest.TestCase):
 
     def test_ids_and_titles_are_unique(self) -> None:
         for key in ("id", "title"):
-            values = [panel[key] for panel in (*self.rows, *dashboard.panels(self.board))]
+            values = [
+                panel[key] for panel in (*self.rows, *dashboard.panels(self.board))
+            ]
             self.assertCountEqual(values, set(values))
 
     def test_no_query_is_skipped(self) -> None:
         """The list of queries that test_dashboard.py runs on Prometheus includes those in collapsed rows."""
-        self.assertEqual(len(list(dashboard.queries(self.board))), dashboard.PATH.read_text(encoding="utf-8").count('"expr"'))
+        self.assertEqual(
+            len(list(dashboard.queries(self.board))),
+            dashboard.PATH.read_text(encoding="utf-8").count('"expr"'),
+        )
 
     def check_grid(self, panels: list[Json]) -> None:
         """Checks that the panels are in reading order, and cover a rectangle of the full width exactly once."""
@@ -108,11 +122,22 @@ class LayoutTest(unittest.TestCase):
         titles: dict[tuple[int, int], str] = {}
         for panel in panels:
             left, width = panel["gridPos"]["x"], panel["gridPos"]["w"]
-            for cell in itertools.product(rows_of_grid(panel), range(left, left + width)):
-                self.assertIsNone(titles.get(cell), f"this panel overlaps with {panel['title']}")
+            for cell in itertools.product(
+                rows_of_grid(panel), range(left, left + width)
+            ):
+                self.assertIsNone(
+                    titles.get(cell), f"this panel overlaps with {panel['title']}"
+                )
                 titles[cell] = panel["title"]
-        rectangle = itertools.product(range(rows_of_grid(panels[0]).start, rows_of_grid(panels[-1]).stop), range(GRID_WIDTH))
-        self.assertEqual(set(titles), set(rectangle), f"a gap or a panel outside of the grid below {panels[0]['title']}")
+        rectangle = itertools.product(
+            range(rows_of_grid(panels[0]).start, rows_of_grid(panels[-1]).stop),
+            range(GRID_WIDTH),
+        )
+        self.assertEqual(
+            set(titles),
+            set(rectangle),
+            f"a gap or a panel outside of the grid below {panels[0]['title']}",
+        )
 
 
 def rows_of_grid(panel: Json) -> range:
@@ -120,7 +145,11 @@ def rows_of_grid(panel: Json) -> range:
 
 
 def find_panel(board: Json, title: str) -> Json:
-    return next(panel for panel in (*board["panels"], *dashboard.panels(board)) if panel["title"] == title)
+    return next(
+        panel
+        for panel in (*board["panels"], *dashboard.panels(board))
+        if panel["title"] == title
+    )
 
 
 def change(node: Any, path: str, value: object) -> None:

@@ -12,14 +12,21 @@ from concurrent.futures import ThreadPoolExecutor
 from agents import ROOT, TARGET, wait_for
 from processes import BOUND_SECONDS, Child, Server
 
-PROGRAMS = dict(re.findall(r"```(\w+)\n(.*?)```", (ROOT / "docs/leader-election.md").read_text(), re.DOTALL))
+PROGRAMS = dict(
+    re.findall(
+        r"```(\w+)\n(.*?)```", (ROOT / "docs/leader-election.md").read_text(), re.DOTALL
+    )
+)
 
 
 def check(command: list) -> None:
     with contextlib.ExitStack() as stack:
         server = stack.enter_context(Server())
         stack.callback(server.process.kill)
-        variables = {"TICKETLOCK_ENDPOINT": f"http://{server.grpc}", "PYTHONPATH": ROOT / "clients/python/src"}
+        variables = {
+            "TICKETLOCK_ENDPOINT": f"http://{server.grpc}",
+            "PYTHONPATH": ROOT / "clients/python/src",
+        }
         variables["PATH"] = f"{TARGET}/debug:{os.environ['PATH']}"
 
         def start() -> Child:
@@ -29,7 +36,9 @@ def check(command: list) -> None:
             return int(worker.expect(r"working with token (\d+)")[1])
 
         def ask(subcommand: str) -> str:
-            return subprocess.check_output(["ticketlock", subcommand, "leader/mailer"], env=variables, text=True)
+            return subprocess.check_output(
+                ["ticketlock", subcommand, "leader/mailer"], env=variables, text=True
+            )
 
         first = start()
         tokens = [token(first)]
@@ -52,6 +61,10 @@ def check(command: list) -> None:
 
 class LeaderTest(unittest.TestCase):
     def test_sigterm_a_pause_and_a_silent_server(self) -> None:
-        commands = [["sh", "-c", "exec " + PROGRAMS["sh"]], [sys.executable, "-c", PROGRAMS["python"]], [TARGET / "debug/examples/leader"]]
+        commands = [
+            ["sh", "-c", "exec " + PROGRAMS["sh"]],
+            [sys.executable, "-c", PROGRAMS["python"]],
+            [TARGET / "debug/examples/leader"],
+        ]
         with ThreadPoolExecutor() as threads:
             list(threads.map(check, commands))

@@ -10,9 +10,15 @@ from agents import ROOT, TARGET
 from manual import ManualTest, Terminal, blocks
 
 FOLDERS = [".", "docs/**", "client-rs", "clients/*", "examples/*", "grafana"]
-PAGES = sorted(str(page.relative_to(ROOT)) for folder in FOLDERS for page in ROOT.glob(f"{folder}/*.md"))
+PAGES = sorted(
+    str(page.relative_to(ROOT))
+    for folder in FOLDERS
+    for page in ROOT.glob(f"{folder}/*.md")
+)
 PYTHON_CLIENT = str(ROOT / "clients/python/src")
-TAKES_A_LOCK = re.compile(r'ticketlock lock (?P<key>[a-z][\w/]*) |(?s:/lock\b.*?)"key": "(?P<json_key>[^"]+)"')
+TAKES_A_LOCK = re.compile(
+    r'ticketlock lock (?P<key>[a-z][\w/]*) |(?s:/lock\b.*?)"key": "(?P<json_key>[^"]+)"'
+)
 
 
 def without_variable_parts(output: str) -> str:
@@ -24,9 +30,13 @@ def without_variable_parts(output: str) -> str:
 class ReadmeTest(ManualTest):
     def hold(self) -> Terminal:
         """Starts the job that holds the lock. Its `sleep` lasts until `end_sleep`, so that a slow machine cannot miss it."""
-        (self.folder / "sleep").write_text("#!/bin/sh\necho started\nread -r line <wake\n")
+        (self.folder / "sleep").write_text(
+            "#!/bin/sh\necho started\nread -r line <wake\n"
+        )
         (self.folder / "sleep").chmod(0o755)
-        job = self.start(blocks("README.md", "sh")[1], PATH=f"{self.folder}:{self.variables['PATH']}")
+        job = self.start(
+            blocks("README.md", "sh")[1], PATH=f"{self.folder}:{self.variables['PATH']}"
+        )
         job.expect("started")
         return job
 
@@ -37,9 +47,15 @@ class ReadmeTest(ManualTest):
         self.assertEqual(without_variable_parts(output), without_variable_parts(shown))
 
     def test_the_commands_print_what_the_readme_shows(self) -> None:
-        self.assertEqual(blocks("README.md", "sh")[0].split("#")[0].split(), ["cargo", "run", "--", *self.server.command[-1:]])
+        self.assertEqual(
+            blocks("README.md", "sh")[0].split("#")[0].split(),
+            ["cargo", "run", "--", *self.server.command[-1:]],
+        )
         os.mkfifo(self.folder / "wake")
-        job, stream, metrics = (block.removeprefix("$ ").split("\n", 1) for block in blocks("README.md", "console"))
+        job, stream, metrics = (
+            block.removeprefix("$ ").split("\n", 1)
+            for block in blocks("README.md", "console")
+        )
 
         self.hold()
         waiting = self.start(job[0])
@@ -62,7 +78,10 @@ class ReadmeTest(ManualTest):
         self.check_output(metrics[1], self.output_of(metrics[0]))
 
     def test_curl_shows_the_events(self) -> None:
-        for key, command in [("deploy/web", blocks("README.md", "sh")[2]), ("backup", blocks("docs/http.md", "sh")[1])]:
+        for key, command in [
+            ("deploy/web", blocks("README.md", "sh")[2]),
+            ("backup", blocks("docs/http.md", "sh")[1]),
+        ]:
             release = self.take(key)
             curl = self.start(command)
             curl.expect('^data: {"queued"')
@@ -71,9 +90,17 @@ class ReadmeTest(ManualTest):
 
     def test_the_programs_take_and_release_a_lock(self) -> None:
         (rust,), (python,) = blocks("README.md", "rust"), blocks("README.md", "python")
-        self.assertTrue((ROOT / "client-rs/examples/first_lock.rs").read_text().endswith(rust))
-        for command in [str(TARGET / "debug/examples/first_lock"), 'python3 -c "$PROGRAM"']:
-            self.assertRegex(self.output_of(command, PROGRAM=python, PYTHONPATH=PYTHON_CLIENT), r"^token \d+$")
+        self.assertTrue(
+            (ROOT / "client-rs/examples/first_lock.rs").read_text().endswith(rust)
+        )
+        for command in [
+            str(TARGET / "debug/examples/first_lock"),
+            'python3 -c "$PROGRAM"',
+        ]:
+            self.assertRegex(
+                self.output_of(command, PROGRAM=python, PYTHONPATH=PYTHON_CLIENT),
+                r"^token \d+$",
+            )
             self.output_of("ticketlock lock reports/daily --no-wait -- true")
 
 
@@ -88,10 +115,16 @@ def shell_examples() -> Iterator[Example]:
     for page in PAGES:
         for block in blocks(page, "sh") + blocks(page, "console"):
             for script in [block] if block.startswith("#!") else block.split("\n\n"):
-                lines = re.findall(r"^[^#\n]*?((?:\S*/)?ticketlock lock .* -- .*?)(?: &| & +#.*)?$", script, re.MULTILINE)
+                lines = re.findall(
+                    r"^[^#\n]*?((?:\S*/)?ticketlock lock .* -- .*?)(?: &| & +#.*)?$",
+                    script,
+                    re.MULTILINE,
+                )
                 for part in lines or [script]:
                     # The examples that only print events run no work, and `ReadmeTest` covers them.
-                    if (found := TAKES_A_LOCK.search(part)) and "text/event-stream" not in part:
+                    if (
+                        found := TAKES_A_LOCK.search(part)
+                    ) and "text/event-stream" not in part:
                         yield Example(page, found["key"] or found["json_key"], part)
 
 
@@ -99,7 +132,9 @@ class RefusalTest(ManualTest):
     def with_work(self, script: str, work: str = "") -> str:
         """Creates the programs `./NAME.sh` that a script runs. They print their name and arguments."""
         for name in re.findall(r"\./(\w+\.sh)", script):
-            (self.folder / name).write_text(f'#!/bin/sh\necho "working in {name}" "$@"\n{work}\n')
+            (self.folder / name).write_text(
+                f'#!/bin/sh\necho "working in {name}" "$@"\n{work}\n'
+            )
             (self.folder / name).chmod(0o755)
         return script
 
@@ -108,7 +143,9 @@ class RefusalTest(ManualTest):
             # Without a pool, the server would reject this request before it waits.
             self.output_of(f"ticketlock pool set {key} --members a")
         release = self.take(key)
-        status, output = self.refuse(key, self.start(self.with_work(script), **variables))
+        status, output = self.refuse(
+            key, self.start(self.with_work(script), **variables)
+        )
         self.output_of(release)
         self.assertNotRegex(output, r"(?m)^(working|deploying|token)")
         if "-E 0" in script:
@@ -120,33 +157,68 @@ class RefusalTest(ManualTest):
 
     def test_no_shell_example_continues_without_its_lock(self) -> None:
         examples = list(shell_examples())
-        self.assertLessEqual({"README.md", "docs/command.md", "docs/http.md", "docs/several-hosts.md"}, {it.page for it in examples})
+        self.assertLessEqual(
+            {"README.md", "docs/command.md", "docs/http.md", "docs/several-hosts.md"},
+            {it.page for it in examples},
+        )
         for page, key, script in examples:
             with self.subTest(page=page, script=script):
                 self.check_refusal(key, script)
 
     def test_no_program_continues_without_its_lock(self) -> None:
-        (self.folder / "Example.java").write_text(blocks("clients/java/README.md", "java")[0])
+        (self.folder / "Example.java").write_text(
+            blocks("clients/java/README.md", "java")[0]
+        )
         for key, command in [
             ("reports/daily", f"{TARGET}/debug/examples/first_lock"),
             ("reports/daily", f"{TARGET}/clients/go/example"),
             ("reports/daily", f"java @{TARGET}/clients/java/options Example.java"),
-            ("leader/mailer", f"TICKETLOCK_ENDPOINT=http://127.0.0.1:8476 {TARGET}/debug/examples/leader"),
+            (
+                "leader/mailer",
+                f"TICKETLOCK_ENDPOINT=http://127.0.0.1:8476 {TARGET}/debug/examples/leader",
+            ),
         ]:
             with self.subTest(command):
                 self.check_refusal(key, command)
-        for key, page in [("reports/daily", "README.md"), ("leader/mailer", "docs/leader-election.md")]:
+        for key, page in [
+            ("reports/daily", "README.md"),
+            ("leader/mailer", "docs/leader-election.md"),
+        ]:
             with self.subTest(page):
-                self.check_refusal(key, 'python3 -c "$PROGRAM"', PROGRAM=blocks(page, "python")[0], PYTHONPATH=PYTHON_CLIENT)
+                self.check_refusal(
+                    key,
+                    'python3 -c "$PROGRAM"',
+                    PROGRAM=blocks(page, "python")[0],
+                    PYTHONPATH=PYTHON_CLIENT,
+                )
 
-    def test_scripts_with_two_steps_release_their_lock_and_stop_after_a_loss(self) -> None:
-        examples = [example for example in shell_examples() if "renew" in example.script]
-        self.assertEqual([example.page for example in examples], ["docs/command.md", "docs/http.md"])
+    def test_scripts_with_two_steps_release_their_lock_and_stop_after_a_loss(
+        self,
+    ) -> None:
+        examples = [
+            example for example in shell_examples() if "renew" in example.script
+        ]
+        self.assertEqual(
+            [example.page for example in examples], ["docs/command.md", "docs/http.md"]
+        )
         for page, key, script in examples:
             with self.subTest(page):
-                self.assertEqual(self.output_of(self.with_work(script)).count("working in"), 2)
-                self.assertFalse(json.loads(self.output_of(f"curl -sS localhost:8476/v1/locks/{key}"))["held"])
+                self.assertEqual(
+                    self.output_of(self.with_work(script)).count("working in"), 2
+                )
+                self.assertFalse(
+                    json.loads(
+                        self.output_of(f"curl -sS localhost:8476/v1/locks/{key}")
+                    )["held"]
+                )
 
                 token = f"$(curl -sS localhost:8476/v1/locks/{key} | jq -r '.lock.holders[0].fencing_token')"
-                status, output = self.start(self.with_work(script, f"ticketlock force-unlock {key} --token {token} --reason test")).finish()
-                self.assertEqual((status != 0, output.count("working in")), (True, 1), output)
+                status, output = self.start(
+                    self.with_work(
+                        script,
+                        f"ticketlock force-unlock {key} --token {token} --reason test",
+                    )
+                ).finish()
+                self.assertEqual(
+                    (status != 0, output.count("working in")), (True, 1), output
+                )

@@ -8,7 +8,11 @@ class FirstExampleTest(ManualTest):
     def test_the_program_waits_works_and_unlocks(self) -> None:
         (program,) = blocks("docs/clients.md", "python")
         release = self.take("reports/daily")
-        client = self.start('python3 -c "$PROGRAM"', PROGRAM=program, PYTHONPATH=str(ROOT / "clients/python/src"))
+        client = self.start(
+            'python3 -c "$PROGRAM"',
+            PROGRAM=program,
+            PYTHONPATH=str(ROOT / "clients/python/src"),
+        )
         self.assertIsNotNone(self.wait_for_ticket("reports/daily", client))
         self.output_of(release)
         status, output = client.finish()

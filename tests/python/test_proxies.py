@@ -20,7 +20,19 @@ from concurrent.futures import ThreadPoolExecutor
 from agents import CLIENTS, COMMAND, HTTP, Agent, wait_for
 from pauses import pause
 from processes import BOUND_SECONDS
-from proxy_events import LEASE_SECONDS, Cut, Event, Kill, Refusal, Reload, Reset, Restart, Silence, TakeOver, Timeout
+from proxy_events import (
+    LEASE_SECONDS,
+    Cut,
+    Event,
+    Kill,
+    Refusal,
+    Reload,
+    Reset,
+    Restart,
+    Silence,
+    TakeOver,
+    Timeout,
+)
 from proxy_site import Site, call
 from reverse_proxies import PORTS, UNIMPLEMENTED, HaProxy, Nginx, ReverseProxy
 
@@ -38,7 +50,9 @@ class Cell:
         self.site, self.event, self.agent = site, event, agent
         self.failure = ""
         prefix = f"{event.name}-{agent.client}".replace(" ", "-")
-        self.holder, self.first, self.second = (f"{prefix}-{role}" for role in ("holder", "first", "second"))
+        self.holder, self.first, self.second = (
+            f"{prefix}-{role}" for role in ("holder", "first", "second")
+        )
         self.held_key, self.awaited_key = f"{prefix}-held", f"{prefix}-awaited"
 
     def run(self, step: Callable[["Cell"], None]) -> None:
@@ -47,7 +61,9 @@ class Cell:
             if not self.failure:
                 step(self)
         except (AssertionError, OSError) as error:
-            self.failure = "\n    ".join([f"{step.__name__}: {error}", *self.agent.output[-8:]])
+            self.failure = "\n    ".join(
+                [f"{step.__name__}: {error}", *self.agent.output[-8:]]
+            )
             self.agent.close()
 
     def queue(self) -> None:
@@ -68,8 +84,13 @@ class Cell:
         while not is_over:
             pause(max(0, min(2, end - time.monotonic())))
             is_over = time.monotonic() >= end
-            assert [holder["fencing_token"] for holder in self._list(self.held_key, "holders")] == [self.token], "the lock is lost"
-            assert self.agent.is_held(self.holder) and not self.agent.events(self.holder, "lost"), "the client has given up its lock"
+            assert [
+                holder["fencing_token"]
+                for holder in self._list(self.held_key, "holders")
+            ] == [self.token], "the lock is lost"
+            assert self.agent.is_held(self.holder) and not self.agent.events(
+                self.holder, "lost"
+            ), "the client has given up its lock"
             assert self._tickets() == self.tickets, "a place in the queue is lost"
         assert not self._try_lock(self.held_key), "two holders"
         self.event.confirm(self.site, self.agent.client)
@@ -87,7 +108,9 @@ class Cell:
     def freeze(self) -> None:
         self._lose_lock(signal.SIGSTOP)
         self.agent.signal(signal.SIGCONT)
-        assert not self.agent.is_held(self.second), "two holders after the client has continued"
+        assert not self.agent.is_held(self.second), (
+            "two holders after the client has continued"
+        )
 
     def kill(self) -> None:
         self._lose_lock(signal.SIGKILL)
@@ -100,20 +123,34 @@ class Cell:
             # Order: the time is read before the server answers, so a slow test cannot make the lease look longer.
             now, holders = time.monotonic(), self._list(self.awaited_key, "holders")
             for holder in holders:
-                assert now + float(holder.get("lease_left", "0s").removesuffix("s")) <= latest_end, "the lock outlasts the last lease"
+                assert (
+                    now + float(holder.get("lease_left", "0s").removesuffix("s"))
+                    <= latest_end
+                ), "the lock outlasts the last lease"
             return not holders
 
         wait_for("the end of the lease", is_free, 0.5)
         assert self._try_lock(self.awaited_key), "the lock is not free"
-        assert self.agent.client != COMMAND or not self.agent.is_held(self.second), "the command runs without its lock"
+        assert self.agent.client != COMMAND or not self.agent.is_held(self.second), (
+            "the command runs without its lock"
+        )
 
     def _expect_grant(self, name: str, ticket: str) -> None:
         token = self.agent.expect(name, "granted")
-        holders = [(holder["ticket"], holder["fencing_token"]) for holder in self._list(self.awaited_key, "holders")]
-        assert holders == [(ticket, token)], f"expected ticket {ticket} with token {token}, found {holders}"
+        holders = [
+            (holder["ticket"], holder["fencing_token"])
+            for holder in self._list(self.awaited_key, "holders")
+        ]
+        assert holders == [(ticket, token)], (
+            f"expected ticket {ticket} with token {token}, found {holders}"
+        )
 
     def _try_lock(self, key: str) -> str:
-        return self.site.ask("try-lock", key=key, owner="test", ttl="600s").get("granted", {}).get("fencing_token", "")
+        return (
+            self.site.ask("try-lock", key=key, owner="test", ttl="600s")
+            .get("granted", {})
+            .get("fencing_token", "")
+        )
 
     def _tickets(self) -> list[str]:
         return [waiter["ticket"] for waiter in self._list(self.awaited_key, "waiters")]
@@ -133,10 +170,25 @@ def start_sites(stack: contextlib.ExitStack) -> Iterator[tuple[Site, list[Event]
             [TakeOver()],
         ]
         for group in groups:
-            if events := [event for event in group if re.search(os.environ.get("TICKETLOCK_ROWS", ""), f"{proxy.name}: {event.name}")]:
+            if events := [
+                event
+                for event in group
+                if re.search(
+                    os.environ.get("TICKETLOCK_ROWS", ""), f"{proxy.name}: {event.name}"
+                )
+            ]:
                 kinds = set(map(type, group))
                 flags = Silence.SERVER_FLAGS if Silence in kinds else ()
-                yield Site(stack, proxy, *flags, standby=TakeOver in kinds, relays=Cut in kinds), events
+                yield (
+                    Site(
+                        stack,
+                        proxy,
+                        *flags,
+                        standby=TakeOver in kinds,
+                        relays=Cut in kinds,
+                    ),
+                    events,
+                )
 
 
 def run_step(cells: list[Cell], *steps: Callable[[Cell], None]) -> None:
@@ -154,7 +206,12 @@ def run_rows(site: Site, events: list[Event]) -> list[list[Cell]]:
         run_step(cells, Cell.hold)
         event.happen(site)
         # A frozen client is the harder case, because its connections stay open. It can also be used again.
-        run_step(cells, Cell.survive, Cell.hand_over, Cell.kill if event is events[-1] and len(events) > 1 else Cell.freeze)
+        run_step(
+            cells,
+            Cell.survive,
+            Cell.hand_over,
+            Cell.kill if event is events[-1] and len(events) > 1 else Cell.freeze,
+        )
     return rows
 
 
@@ -166,7 +223,9 @@ class ProxiesTest(unittest.TestCase):
         sites = []
         for site, events in start_sites(self.stack):
             # Order: all programs have started before any lease matters.
-            libraries = [agent for agent in site.agents if agent.client not in (COMMAND, HTTP)]
+            libraries = [
+                agent for agent in site.agents if agent.client not in (COMMAND, HTTP)
+            ]
             for number, agent in enumerate(libraries):
                 agent.lock("start", f"start-{number}", 60)
             for agent in libraries:
@@ -180,30 +239,81 @@ class ProxiesTest(unittest.TestCase):
                 # Spreads the load: otherwise, all clients would reconnect at the same time.
                 pause(1)
         rows = [row for run in runs for row in run.result()]
-        table, failures = ["", " " * 27 + "".join(f"{client:12}" for client in CLIENTS)], []
+        table, failures = (
+            ["", " " * 27 + "".join(f"{client:12}" for client in CLIENTS)],
+            [],
+        )
         for cells in rows:
             title = f"{cells[0].site.proxy.name}: {cells[0].event.name}"
-            table.append(f"{title:27}" + "".join(f"{'FAILED' if cell.failure else 'ok':12}" for cell in cells))
-            failures += [f"{title}, {cell.agent.client}, {cell.failure}" for cell in cells if cell.failure]
+            table.append(
+                f"{title:27}"
+                + "".join(f"{'FAILED' if cell.failure else 'ok':12}" for cell in cells)
+            )
+            failures += [
+                f"{title}, {cell.agent.client}, {cell.failure}"
+                for cell in cells
+                if cell.failure
+            ]
         print("\n".join(table), file=sys.stderr)
         if failures:
             self.fail("\n".join(failures))
 
     def test_page_and_api_work_below_a_prefix_with_another_host_name(self) -> None:
         for proxy in PROXIES:
-            with self.subTest(proxy.name), tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as profile:
+            with (
+                self.subTest(proxy.name),
+                tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as profile,
+            ):
                 site = Site(self.stack, proxy)
                 url, host = site.endpoint(HTTP), f"tools.test:{PORTS[HTTP]}"
-                request = {"key": "jobs//a b?", "owner": "ann", "ttl": "600s", "metadata": {"command": "./deploy.sh"}}
-                self.assertEqual(call(f"{url}/v1/try-lock", request, {"Host": host, "Origin": "http://other.test"})[0], 403)
-                self.assertEqual(call(f"{url}/v1/try-lock", request, {"Host": host, "Origin": f"http://{host}"})[0], 200)
-                self.assertTrue(json.loads(call(f"{url}/v1/locks/jobs//a%20b%3F")[1])["held"])
-                browser = ["chromium", "--headless", "--disable-gpu", "--no-proxy-server", f"--user-data-dir={profile}"]
-                browser += [f"--host-resolver-rules=MAP tools.test {site.host}, MAP * ~NOTFOUND", "--virtual-time-budget=2000"]
+                request = {
+                    "key": "jobs//a b?",
+                    "owner": "ann",
+                    "ttl": "600s",
+                    "metadata": {"command": "./deploy.sh"},
+                }
+                self.assertEqual(
+                    call(
+                        f"{url}/v1/try-lock",
+                        request,
+                        {"Host": host, "Origin": "http://other.test"},
+                    )[0],
+                    403,
+                )
+                self.assertEqual(
+                    call(
+                        f"{url}/v1/try-lock",
+                        request,
+                        {"Host": host, "Origin": f"http://{host}"},
+                    )[0],
+                    200,
+                )
+                self.assertTrue(
+                    json.loads(call(f"{url}/v1/locks/jobs//a%20b%3F")[1])["held"]
+                )
+                browser = [
+                    "chromium",
+                    "--headless",
+                    "--disable-gpu",
+                    "--no-proxy-server",
+                    f"--user-data-dir={profile}",
+                ]
+                browser += [
+                    f"--host-resolver-rules=MAP tools.test {site.host}, MAP * ~NOTFOUND",
+                    "--virtual-time-budget=2000",
+                ]
                 browser += ["--no-sandbox"] if os.geteuid() == 0 else []
                 browser += ["--dump-dom", f"http://{host}/locks#view=locks&client=ann"]
-                page = subprocess.run(browser, capture_output=True, text=True, timeout=BOUND_SECONDS, check=True)
+                page = subprocess.run(
+                    browser,
+                    capture_output=True,
+                    text=True,
+                    timeout=BOUND_SECONDS,
+                    check=True,
+                )
                 self.assertIn(">./deploy.sh<", page.stdout)
                 # HAProxy also forwards paths without the prefix, so the page would work with absolute URLs.
                 if proxy is HaProxy:
-                    self.assertIn((200, "/locks/v1/browse"), site.proxy.ended_requests(HTTP))
+                    self.assertIn(
+                        (200, "/locks/v1/browse"), site.proxy.ended_requests(HTTP)
+                    )

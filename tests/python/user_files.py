@@ -25,36 +25,66 @@ class UserFilesTest(unittest.TestCase):
         self.variables: dict[str, str] = {}
         self.certificate, self.key = self.new_certificate("server")
         self.token = self.check(0, "", "new-token", "ann", "--access=access").strip()
-        self.access = (self.folder / "access").read_text() + '[[rule]]\nidentity = "ann"\nallow = ["acquire", "inspect"]\n'
+        self.access = (
+            self.folder / "access"
+        ).read_text() + '[[rule]]\nidentity = "ann"\nallow = ["acquire", "inspect"]\n'
 
     def new_certificate(self, name: str, *prefix: str) -> tuple[str, str]:
         line = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 2 -addext subjectAltName=IP:127.0.0.1"
         line += f" -addext basicConstraints=CA:FALSE -subj /CN={name} -keyout {name}.key -out {name}.pem"
-        subprocess.run([*prefix, *line.split()], cwd=self.folder, check=True, capture_output=True)
-        return (self.folder / f"{name}.pem").read_text(), (self.folder / f"{name}.key").read_text()
+        subprocess.run(
+            [*prefix, *line.split()], cwd=self.folder, check=True, capture_output=True
+        )
+        return (self.folder / f"{name}.pem").read_text(), (
+            self.folder / f"{name}.key"
+        ).read_text()
 
     def openssl(self, line: str) -> bytes:
-        return subprocess.run(["openssl", *line.split()], cwd=self.folder, check=True, capture_output=True).stdout
+        return subprocess.run(
+            ["openssl", *line.split()], cwd=self.folder, check=True, capture_output=True
+        ).stdout
 
     def file(self, content: str | bytes, name: str = "file") -> str:
-        (self.folder / name).write_bytes(content.encode() if isinstance(content, str) else content)
+        (self.folder / name).write_bytes(
+            content.encode() if isinstance(content, str) else content
+        )
         return str(self.folder / name)
 
     def serve(self, *options: str, store: str = "memory:") -> Server:
-        server = self.enterContext(Server(*options, store=store, prefix=("env", "-C", self.folder)))
+        server = self.enterContext(
+            Server(*options, store=store, prefix=("env", "-C", self.folder))
+        )
         self.addCleanup(server.process.kill)
-        self.variables["ENDPOINT"] = f"{'https' if '--tls' in str(options) else 'http'}://{server.grpc}"
+        self.variables["ENDPOINT"] = (
+            f"{'https' if '--tls' in str(options) else 'http'}://{server.grpc}"
+        )
         return server
 
     def run_command(self, *arguments: str, **variables: str) -> tuple[int, str]:
         """Returns the exit code and all output. The names of the variables lack `TICKETLOCK_`."""
-        named = {f"TICKETLOCK_{name}": value for name, value in (self.variables | variables).items()}
-        options = {"cwd": self.folder, "env": {"PATH": os.environ["PATH"], **named}, "timeout": BOUND_SECONDS, "errors": "replace"}
-        done = subprocess.run([binary("TICKETLOCK_BIN"), *arguments], stdin=subprocess.DEVNULL, capture_output=True, **options)
+        named = {
+            f"TICKETLOCK_{name}": value
+            for name, value in (self.variables | variables).items()
+        }
+        options = {
+            "cwd": self.folder,
+            "env": {"PATH": os.environ["PATH"], **named},
+            "timeout": BOUND_SECONDS,
+            "errors": "replace",
+        }
+        done = subprocess.run(
+            [binary("TICKETLOCK_BIN"), *arguments],
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            **options,
+        )
         return done.returncode, done.stdout + done.stderr
 
     def check(self, code: int, text: str, *arguments: str, **variables: str) -> str:
         found, output = self.run_command(*arguments, **variables)
         with self.subTest(arguments=arguments, variables=variables):
-            self.assertTrue(found == code and text in output, f"expected {code} and {text!r}, found {found}: {output}")
+            self.assertTrue(
+                found == code and text in output,
+                f"expected {code} and {text!r}, found {found}: {output}",
+            )
         return output

@@ -11,17 +11,32 @@ PROGRAMS = HERE / "0.2"
 
 
 def check(tree: Path, java_build: Path, server_program: Path) -> None:
-    with tempfile.TemporaryDirectory() as folder, Server(server_program, "memory:") as server:
+    with (
+        tempfile.TemporaryDirectory() as folder,
+        Server(server_program, "memory:") as server,
+    ):
         package, modules = tree / "clients/typescript", Path(folder, "node_modules")
         modules.mkdir()
         (modules / "ticketlock").symlink_to(package)
         (modules / "@types").symlink_to(package / "node_modules/@types")
         settings = "--strict --skipLibCheck --target ES2022 --lib ES2022,ESNext.Disposable --module NodeNext".split()
-        output_of(package / "node_modules/.bin/tsc", *settings, shutil.copy(PROGRAMS / "program.mts", folder), cwd=folder)
-        variables = {"PYTHONPATH": tree / "clients/python/src", "PYTHONDONTWRITEBYTECODE": "1", "COMMAND": server_program}
+        output_of(
+            package / "node_modules/.bin/tsc",
+            *settings,
+            shutil.copy(PROGRAMS / "program.mts", folder),
+            cwd=folder,
+        )
+        variables = {
+            "PYTHONPATH": tree / "clients/python/src",
+            "PYTHONDONTWRITEBYTECODE": "1",
+            "COMMAND": server_program,
+        }
         for command in [
             [sys.executable, PROGRAMS / "program.py"],
             ["node", "program.mjs"],
             ["java", "-ea", f"@{java_build}/options", PROGRAMS / "Program.java"],
         ]:
-            assert output_of(*command, cwd=folder, env=server.environment | variables) == "done\n", command
+            assert (
+                output_of(*command, cwd=folder, env=server.environment | variables)
+                == "done\n"
+            ), command

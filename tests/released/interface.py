@@ -96,44 +96,84 @@ def fields(value: object, path: str = "") -> Iterator[str]:
         for inner in value:
             yield from fields(inner, f"{path}[]")
     else:
-        is_name = isinstance(value, str) and (re.fullmatch("[A-Z_]+", value) or path == ".event")
+        is_name = isinstance(value, str) and (
+            re.fullmatch("[A-Z_]+", value) or path == ".event"
+        )
         yield f"{path} {value if is_name else type(value).__name__}"
 
 
 def options(program: Path) -> Iterator[str]:
-    for command in re.findall(r"^  (?!help)([a-z][a-z-]+) ", output_of(program, "--help"), re.MULTILINE):
+    for command in re.findall(
+        r"^  (?!help)([a-z][a-z-]+) ", output_of(program, "--help"), re.MULTILINE
+    ):
         text = output_of(program, command, "--help", env={"COLUMNS": "100000"})
         for entry in re.split(r"\n {2,6}(?=-[a-zA-Z-]|[<\[][A-Z])", text)[1:]:
             name = re.match(r"(-\w, )?(\S+?)(\[=|\s)", entry)
-            properties = re.findall(r"\[(env: \w+|default: [^\]]*)", entry) + re.findall(r"^ +(- [\w-]+):", entry, re.MULTILINE)
+            properties = re.findall(
+                r"\[(env: \w+|default: [^\]]*)", entry
+            ) + re.findall(r"^ +(- [\w-]+):", entry, re.MULTILINE)
             for values in re.findall(r"\[possible values: (.*)\]", entry):
                 properties += [f"- {value}" for value in values.split(", ")]
             # An optional argument, such as [KEY], also serves the programs for which it was required.
             for spelling in {name[2], re.sub(r"^\[(\w+)\]$", r"<\1>", name[2])}:
-                yield from (f"option of {command} => {spelling} {it}".strip(", ") for it in ["", name[1] or "", *properties])
+                yield from (
+                    f"option of {command} => {spelling} {it}".strip(", ")
+                    for it in ["", name[1] or "", *properties]
+                )
 
 
 def declarations(tree: Path) -> Iterator[str]:
     """Features of crates, error reasons and metrics. `tests/tidy` checks that these two pages agree with the server."""
-    for path in [tree / "Cargo.toml", *tree.glob("*/Cargo.toml"), *tree.glob("crates/*/Cargo.toml")]:
+    for path in [
+        tree / "Cargo.toml",
+        *tree.glob("*/Cargo.toml"),
+        *tree.glob("crates/*/Cargo.toml"),
+    ]:
         manifest = tomllib.loads(path.read_text())
         if manifest["package"].get("publish", True):
-            yield from (f"features of {manifest['package']['name']} => {feature}" for feature in manifest.get("features", []))
-    for reason, code in re.findall(r"^\| `(\w+)` \| ([A-Z_]+ )?", (tree / "docs/errors.md").read_text(), re.MULTILINE):
+            yield from (
+                f"features of {manifest['package']['name']} => {feature}"
+                for feature in manifest.get("features", [])
+            )
+    for reason, code in re.findall(
+        r"^\| `(\w+)` \| ([A-Z_]+ )?",
+        (tree / "docs/errors.md").read_text(),
+        re.MULTILINE,
+    ):
         yield f"errors => {reason} {code}".strip()
-    for name, kind, labels in re.findall(r"^\| `(\w+)` \| (\w+) \|(.*?)\|", (tree / "docs/metrics.md").read_text(), re.MULTILINE):
-        yield from (f"metrics => {name} {it}" for it in [kind, *re.findall(r"\w+", labels)])
+    for name, kind, labels in re.findall(
+        r"^\| `(\w+)` \| (\w+) \|(.*?)\|",
+        (tree / "docs/metrics.md").read_text(),
+        re.MULTILINE,
+    ):
+        yield from (
+            f"metrics => {name} {it}" for it in [kind, *re.findall(r"\w+", labels)]
+        )
 
 
 def commands(program: Path, server: Server, folder: str) -> Iterator[str]:
     numbers = {}
 
     def describe(line: str) -> Iterator[str]:
-        done = run(program, *(numbers.get(word, word) for word in shlex.split(line)), env=server.environment, cwd=folder)
-        found = [f"exit {done.returncode}", *re.findall(r"^TICKETLOCK_\w+", done.stdout, re.MULTILINE)]
+        done = run(
+            program,
+            *(numbers.get(word, word) for word in shlex.split(line)),
+            env=server.environment,
+            cwd=folder,
+        )
+        found = [
+            f"exit {done.returncode}",
+            *re.findall(r"^TICKETLOCK_\w+", done.stdout, re.MULTILINE),
+        ]
         if line.endswith("json"):
-            found += [field for text in done.stdout.splitlines() for field in fields(json.loads(text))]
-        if re.match("lock [de] --detach", line) and (token := re.search(r"\d{15,}", done.stdout)):
+            found += [
+                field
+                for text in done.stdout.splitlines()
+                for field in fields(json.loads(text))
+            ]
+        if re.match("lock [de] --detach", line) and (
+            token := re.search(r"\d{15,}", done.stdout)
+        ):
             numbers["TOKEN"] = token[0]
         yield from (f"ticketlock {line} => {it}" for it in found)
 
@@ -141,13 +181,20 @@ def commands(program: Path, server: Server, folder: str) -> Iterator[str]:
     with Child(program, "watch", "d", "-o", "json", env=server.environment) as watch:
         watch.expect('"snapshot"')
         with Child(program, "lock", "d", "true", env=server.environment) as waiter:
-            queue = wait_for("a waiter", lambda: server.locks.GetLock(api.GetLockRequest(key="d")).lock.waiters)
+            queue = wait_for(
+                "a waiter",
+                lambda: server.locks.GetLock(api.GetLockRequest(key="d")).lock.waiters,
+            )
             numbers["TICKET"] = queue[0].ticket
             for line in COMMANDS.splitlines():
                 yield from describe(line)
             yield f"a cancelled waiter => exit {waiter.stop()}"
         watch.expect('"event":"revoked"')
-        yield from (f"ticketlock watch => {field}" for line in watch.seen for field in fields(json.loads(line)))
+        yield from (
+            f"ticketlock watch => {field}"
+            for line in watch.seen
+            for field in fields(json.loads(line))
+        )
     yield from http(server)
     yield from describe("drain --reason test -o json")
     yield from describe("health")
@@ -159,40 +206,77 @@ def fetch(url: str, body: str = "") -> tuple[str, str]:
     except urllib.error.HTTPError as error:
         response = error
     with response:
-        return f"{response.status} {response.headers.get_content_type()}", response.read().decode()
+        return (
+            f"{response.status} {response.headers.get_content_type()}",
+            response.read().decode(),
+        )
 
 
 def http(server: Server) -> Iterator[str]:
     token = ""
     for line in REQUESTS.splitlines():
         head, text = fetch(*(server.url + line.replace("TOKEN", token)).split(" ", 1))
-        yield from (f"HTTP {line} => {it}" for it in [head, *fields(json.loads(text) if head.endswith("json") else {})])
+        yield from (
+            f"HTTP {line} => {it}"
+            for it in [head, *fields(json.loads(text) if head.endswith("json") else {})]
+        )
         if '"ann"' in line and (granted := re.search(r'"fencing_token":"(\d+)', text)):
             token = granted[1]
-    for path, calls in json.loads(fetch(f"{server.url}/openapi.json")[1])["paths"].items():
-        yield from (f"HTTP /openapi.json => {method} {path} {call['operationId']}" for method, call in calls.items())
+    for path, calls in json.loads(fetch(f"{server.url}/openapi.json")[1])[
+        "paths"
+    ].items():
+        yield from (
+            f"HTTP /openapi.json => {method} {path} {call['operationId']}"
+            for method, call in calls.items()
+        )
     for path in ("/healthz", "/readyz"):
         head, text = fetch(server.monitoring + path)
         yield f"monitoring => {path} {head} {text.split()[:1]}"
-    for name, labels in re.findall(r"^(ticketlock_\w+_total)\{(.*)\}", fetch(f"{server.monitoring}/metrics")[1], re.MULTILINE):
-        yield from (f"values of {name} => {label}" for label in labels.split(",") if "errors" not in name)
+    for name, labels in re.findall(
+        r"^(ticketlock_\w+_total)\{(.*)\}",
+        fetch(f"{server.monitoring}/metrics")[1],
+        re.MULTILINE,
+    ):
+        yield from (
+            f"values of {name} => {label}"
+            for label in labels.split(",")
+            if "errors" not in name
+        )
 
 
 def describe(program: Path, server_program: Path, tree: Path) -> set[str]:
-    with tempfile.TemporaryDirectory() as folder, Server(server_program, f"file:{folder}/store") as server:
-        return {*options(program), *declarations(tree), *commands(program, server, folder)}
+    with (
+        tempfile.TemporaryDirectory() as folder,
+        Server(server_program, f"file:{folder}/store") as server,
+    ):
+        return {
+            *options(program),
+            *declarations(tree),
+            *commands(program, server, folder),
+        }
 
 
 def save(lines: set[str], path: Path) -> None:
     groups: dict[str, list[str]] = {}
     for subject, fact in sorted(line.split(" => ") for line in lines):
         groups.setdefault(subject, []).append(fact)
-    path.write_text("".join(f"{subject} => {' | '.join(facts)}\n" for subject, facts in groups.items()))
+    path.write_text(
+        "".join(
+            f"{subject} => {' | '.join(facts)}\n" for subject, facts in groups.items()
+        )
+    )
 
 
 def missing(path: Path, present: set[str]) -> list[str]:
     groups = (line.split(" => ") for line in path.read_text().splitlines())
-    released = {f"{subject} => {fact}" for subject, facts in groups for fact in facts.split(" | ")}
+    released = {
+        f"{subject} => {fact}"
+        for subject, facts in groups
+        for fact in facts.split(" | ")
+    }
     # Behind a proxy, these defaults let two commands run at the same time, and refused the fifth one.
-    corrected = {"option of lock => --on-disconnect default: release", "option of serve => --sessions-per-connection-max default: 4"}
+    corrected = {
+        "option of lock => --on-disconnect default: release",
+        "option of serve => --sessions-per-connection-max default: 4",
+    }
     return sorted(released - present - corrected)

@@ -18,16 +18,35 @@ HOLDERS = [
     *[{"key": "shared", "mode": api.LOCK_MODE_SHARED}] * 2,
     *[{"key": "permits", "permits": permits, **PERMITS} for permits in (2, 1)],
     *[{"key": "reentered", "owner": "ann", "same_owner": api.SAME_OWNER_REENTER}] * 2,
-    {"key": "limits", "max_hold": HOUR, "lock_delay": {"seconds": 60}, "min_hold": HOUR},
+    {
+        "key": "limits",
+        "max_hold": HOUR,
+        "lock_delay": {"seconds": 60},
+        "min_hold": HOUR,
+    },
     {"key": "unusual: ä漢 %/#", "owner": "ä/1"},
 ]
-WAITERS = [{"key": "queue"}, {"key": "queue", "newest": True}, {"key": "queue", "wait_timeout": HOUR}, {"key": "pending"}]
+WAITERS = [
+    {"key": "queue"},
+    {"key": "queue", "newest": True},
+    {"key": "queue", "wait_timeout": HOUR},
+    {"key": "pending"},
+]
 OUTCOME = api.Outcome(status=api.OUTCOME_STATUS_FAILURE, note="half done")
 
 
 def request(number: int, fields: dict, version: str) -> dict:
-    common = {"owner": f"owner-{number}", "request_id": b"%016d" % number, "ttl": HOUR, "metadata": {"host": "a"}}
-    return {name: value for name, value in (common | fields).items() if version != "0.1" or name not in ("min_hold", "newest")}
+    common = {
+        "owner": f"owner-{number}",
+        "request_id": b"%016d" % number,
+        "ttl": HOUR,
+        "metadata": {"host": "a"},
+    }
+    return {
+        name: value
+        for name, value in (common | fields).items()
+        if version != "0.1" or name not in ("min_hold", "newest")
+    }
 
 
 def try_lock(server: Server, fields: dict) -> api.TryLockResponse:
@@ -38,39 +57,115 @@ def waiters(server: Server, version: str, attach: int) -> list:
     """Returns the streams of the waiters, each with its first event."""
     streams = []
     for number, fields in enumerate(WAITERS, 100):
-        policy = {"on_disconnect": api.ON_DISCONNECT_GRACE, "grace": HOUR, "attach": {"number": attach}}
-        stream = server.locks.Lock(api.LockRequest(**request(number, fields, version), **policy), timeout=BOUND_SECONDS)
+        policy = {
+            "on_disconnect": api.ON_DISCONNECT_GRACE,
+            "grace": HOUR,
+            "attach": {"number": attach},
+        }
+        stream = server.locks.Lock(
+            api.LockRequest(**request(number, fields, version), **policy),
+            timeout=BOUND_SECONDS,
+        )
         streams.append((stream, next(stream)))
     return streams
 
 
 def listed(server: Server) -> list[dict]:
     """Returns the locks without the fields that a restart changes."""
-    locks = [MessageToDict(lock) for lock in server.locks.ListLocks(api.ListLocksRequest()).locks]
-    changing = {"held", "leaseLeft", "waited", "connected", "address", "recovered", "lockDelayLeft"}
-    return json.loads(json.dumps(locks), object_hook=lambda fields: {name: fields[name] for name in sorted(fields.keys() - changing)})
+    locks = [
+        MessageToDict(lock)
+        for lock in server.locks.ListLocks(api.ListLocksRequest()).locks
+    ]
+    changing = {
+        "held",
+        "leaseLeft",
+        "waited",
+        "connected",
+        "address",
+        "recovered",
+        "lockDelayLeft",
+    }
+    return json.loads(
+        json.dumps(locks),
+        object_hook=lambda fields: {
+            name: fields[name] for name in sorted(fields.keys() - changing)
+        },
+    )
 
 
 def inspected(program: Path, store: Path) -> dict:
     found = json.loads(output_of(program, "inspect", store, "-o", "json"))
-    return {name: found[name] for name in ("store_id", "shards", "highest_number", "remembered_ends", "pending_outcomes")}
+    return {
+        name: found[name]
+        for name in (
+            "store_id",
+            "shards",
+            "highest_number",
+            "remembered_ends",
+            "pending_outcomes",
+        )
+    }
 
 
 def write(program: Path, samples: Path) -> None:
     version = samples.name
-    with tempfile.TemporaryDirectory() as folder, Server(program, f"file:{folder}") as server:
-        ending = [{"key": "pending"}, {"key": "blocked", "min_hold": HOUR}, {"key": "revoked"}]
-        requests = [request(number, fields, version) for number, fields in enumerate(HOLDERS + ending)]
-        *tokens, pending, blocked, revoked = (try_lock(server, fields).granted.fencing_token for fields in requests)
-        detached = output_of(program, *"lock detached --detach --ttl=2h --owner=ann --metadata=host=a".split(), env=server.environment)
+    with (
+        tempfile.TemporaryDirectory() as folder,
+        Server(program, f"file:{folder}") as server,
+    ):
+        ending = [
+            {"key": "pending"},
+            {"key": "blocked", "min_hold": HOUR},
+            {"key": "revoked"},
+        ]
+        requests = [
+            request(number, fields, version)
+            for number, fields in enumerate(HOLDERS + ending)
+        ]
+        *tokens, pending, blocked, revoked = (
+            try_lock(server, fields).granted.fencing_token for fields in requests
+        )
+        detached = output_of(
+            program,
+            *"lock detached --detach --ttl=2h --owner=ann --metadata=host=a".split(),
+            env=server.environment,
+        )
         for stream, _ in waiters(server, version, 1):
             stream.cancel()
-        wait_for("a disconnect", lambda: not server.locks.GetLock(api.GetLockRequest(key="pending")).lock.waiters[0].connected)
+        wait_for(
+            "a disconnect",
+            lambda: (
+                not server.locks.GetLock(api.GetLockRequest(key="pending"))
+                .lock.waiters[0]
+                .connected
+            ),
+        )
         for fields, token in [(requests[-3], pending), (requests[-2], blocked)]:
-            server.locks.Unlock(api.UnlockRequest(key=fields["key"], owner=fields["owner"], fencing_token=token, outcome=OUTCOME))
-        output_of(program, "force-unlock", "revoked", "--token", revoked, "--reason=stuck", "--owner=op", "-y", env=server.environment)
+            server.locks.Unlock(
+                api.UnlockRequest(
+                    key=fields["key"],
+                    owner=fields["owner"],
+                    fencing_token=token,
+                    outcome=OUTCOME,
+                )
+            )
+        output_of(
+            program,
+            "force-unlock",
+            "revoked",
+            "--token",
+            revoked,
+            "--reason=stuck",
+            "--owner=op",
+            "-y",
+            env=server.environment,
+        )
         output_of(program, "backup", samples / "locks.backup", env=server.environment)
-        expected = {"locks": listed(server), "tokens": tokens, "detached": int(detached)}
+        expected = {
+            "locks": listed(server),
+            "tokens": tokens,
+            "detached": int(detached),
+        }
         server.process.kill()
         server.stop()
         pack(Path(folder), samples / "killed.tar.gz")
@@ -100,18 +195,38 @@ def check(store: Path, samples: Path, *, is_restored: bool = False) -> None:
             assert old == new, f"\nstored {old}\nfound  {new}"
         *queue, (stream, event) = waiters(server, version, 2)
         assert [event.queued.position for _, event in queue] == [0, 1, 2]
-        assert (event if event.HasField("granted") else next(stream)).granted.previous_outcome == OUTCOME
-        for number, (fields, token) in enumerate(zip(HOLDERS, expected["tokens"], strict=True)):
+        assert (
+            event if event.HasField("granted") else next(stream)
+        ).granted.previous_outcome == OUTCOME
+        for number, (fields, token) in enumerate(
+            zip(HOLDERS, expected["tokens"], strict=True)
+        ):
             fields = request(number, fields, version)
             assert try_lock(server, fields).granted.fencing_token == token, fields
-            unlock = api.UnlockRequest(key=fields["key"], fencing_token=token, request_id=fields["request_id"])
-            assert server.locks.Unlock(unlock).result == api.UNLOCK_RESULT_RELEASED, fields
+            unlock = api.UnlockRequest(
+                key=fields["key"], fencing_token=token, request_id=fields["request_id"]
+            )
+            assert server.locks.Unlock(unlock).result == api.UNLOCK_RESULT_RELEASED, (
+                fields
+            )
         highest = expected["tokens"][0]
         for stream, queued in queue:
-            granted = next(event.granted for event in stream if event.HasField("granted"))
-            assert granted.ticket == queued.queued.ticket and granted.fencing_token > highest
+            granted = next(
+                event.granted for event in stream if event.HasField("granted")
+            )
+            assert (
+                granted.ticket == queued.queued.ticket
+                and granted.fencing_token > highest
+            )
             highest = granted.fencing_token
             server.locks.Unlock(api.UnlockRequest(key="queue", fencing_token=highest))
         for command in ("renew", "unlock"):
-            output_of(PRESENT, command, "detached", "--token", expected["detached"], env=server.environment)
+            output_of(
+                PRESENT,
+                command,
+                "detached",
+                "--token",
+                expected["detached"],
+                env=server.environment,
+            )
         server.process.kill()

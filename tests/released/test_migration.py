@@ -34,20 +34,30 @@ class MigrationTest(unittest.TestCase):
             before = content(store)
             serve = ["serve", "--listen=127.0.0.1:0", "--http=off", "--store"]
             for command in (serve, ["inspect"], ["restore", HERE / "0.2/locks.backup"]):
-                self.refused(f"ticketlock-migrate {store}", PRESENT, *command, f"file:{store}")
+                self.refused(
+                    f"ticketlock-migrate {store}", PRESENT, *command, f"file:{store}"
+                )
             self.assertEqual(content(store), before)
             output_of(MIGRATE, store)
             stored_locks.check(store, SAMPLES)
             # Another conversion does not bring back the locks that were released.
             output_of(MIGRATE, store)
             self.assertNotIn("detached", output_of(PRESENT, "inspect", store))
-            self.assertEqual((store / "locks.redb.converted").read_bytes(), before["locks.redb"])
+            self.assertEqual(
+                (store / "locks.redb.converted").read_bytes(), before["locks.redb"]
+            )
 
     def test_a_backup_is_converted(self) -> None:
         folder = self.unpack()
-        (folder / "old").write_bytes(gzip.decompress((SAMPLES / "locks.backup.gz").read_bytes()))
-        self.refused("ticketlock-migrate", PRESENT, "restore", folder / "old", folder / "store")
-        self.refused("nothing was changed", MIGRATE, folder / "old", folder / "progress")
+        (folder / "old").write_bytes(
+            gzip.decompress((SAMPLES / "locks.backup.gz").read_bytes())
+        )
+        self.refused(
+            "ticketlock-migrate", PRESENT, "restore", folder / "old", folder / "store"
+        )
+        self.refused(
+            "nothing was changed", MIGRATE, folder / "old", folder / "progress"
+        )
         for _ in range(2):
             output_of(MIGRATE, folder / "old", folder / "new")
         output_of(PRESENT, "restore", folder / "new", folder / "store")
@@ -60,12 +70,27 @@ class MigrationTest(unittest.TestCase):
         for calls in ("pwrite64", "/sync$", "/^rename", "/^unlink"):
             for number in itertools.count(1):
                 store = self.unpack()
-                if run("strace", f"--trace={calls}", f"--inject={calls}:signal=KILL:when={number}", MIGRATE, store).returncode == 0:
+                if (
+                    run(
+                        "strace",
+                        f"--trace={calls}",
+                        f"--inject={calls}:signal=KILL:when={number}",
+                        MIGRATE,
+                        store,
+                    ).returncode
+                    == 0
+                ):
                     break
                 between = run(PRESENT, "inspect", store)
-                self.assertTrue(between.stdout == expected or "ticketlock-migrate" in between.stderr, (calls, number, between))
+                self.assertTrue(
+                    between.stdout == expected
+                    or "ticketlock-migrate" in between.stderr,
+                    (calls, number, between),
+                )
                 output_of(MIGRATE, store)
-                self.assertEqual(output_of(PRESENT, "inspect", store), expected, (calls, number))
+                self.assertEqual(
+                    output_of(PRESENT, "inspect", store), expected, (calls, number)
+                )
                 self.assertLess(number, 100, "strace fails")
             self.assertGreater(number, 1, calls)
 
@@ -81,10 +106,17 @@ class MigrationTest(unittest.TestCase):
 
     def test_a_damaged_store_is_not_converted(self) -> None:
         for archive in ("killed.tar.gz", "stopped.tar.gz"):
-            for damage in (lambda data: data[:5000], lambda data: data.replace(b"stuck", b"stock")):
+            for damage in (
+                lambda data: data[:5000],
+                lambda data: data.replace(b"stuck", b"stock"),
+            ):
                 store = self.unpack(SAMPLES / archive)
-                (store / "locks.redb").write_bytes(damage((store / "locks.redb").read_bytes()))
+                (store / "locks.redb").write_bytes(
+                    damage((store / "locks.redb").read_bytes())
+                )
                 self.refused("damaged", MIGRATE, store)
                 self.assertFalse((store / "journal.db").exists())
         (store / "locks.redb").write_bytes(b"")
-        self.refused("damaged", PRESENT, "serve", "--check-config", "--store", f"file:{store}")
+        self.refused(
+            "damaged", PRESENT, "serve", "--check-config", "--store", f"file:{store}"
+        )

@@ -18,14 +18,25 @@ SAMPLES = HERE / "0.2"
 class ReleasedTest(unittest.TestCase):
     def test_the_samples_are_unchanged(self) -> None:
         for version in ("0.1", "0.2"):
-            output_of("sha256sum", "--check", "--quiet", "SHA256SUMS", cwd=HERE / version)
+            output_of(
+                "sha256sum", "--check", "--quiet", "SHA256SUMS", cwd=HERE / version
+            )
 
     def test_the_messages_are_compatible(self) -> None:
         for name, module in [("api", "proto"), ("refcount", "crates/content/proto")]:
-            output_of(Path(sys.executable).with_name("buf"), "breaking", module, "--against", SAMPLES / f"{name}.binpb", cwd=ROOT)
+            output_of(
+                Path(sys.executable).with_name("buf"),
+                "breaking",
+                module,
+                "--against",
+                SAMPLES / f"{name}.binpb",
+                cwd=ROOT,
+            )
 
     def test_options_output_paths_and_metrics_are_kept(self) -> None:
-        missing = interface.missing(SAMPLES / "interface.txt", interface.describe(PRESENT, PRESENT, ROOT))
+        missing = interface.missing(
+            SAMPLES / "interface.txt", interface.describe(PRESENT, PRESENT, ROOT)
+        )
         assert not missing, "\n".join(["no longer true:", *missing])
 
     def test_programs_for_the_clients_work(self) -> None:
@@ -43,8 +54,12 @@ class ReleasedTest(unittest.TestCase):
     def test_names_of_the_first_release_work(self) -> None:
         with tempfile.TemporaryDirectory() as folder:
             with Server(PRESENT, f"file:{folder}") as server:
-                answer = server.channel.unary_unary("/ticketlock.v1.AdminService/GetServerInfo")(b"")
-                self.assertEqual(api.GetServerInfoResponse.FromString(answer).store, "file")
+                answer = server.channel.unary_unary(
+                    "/ticketlock.v1.AdminService/GetServerInfo"
+                )(b"")
+                self.assertEqual(
+                    api.GetServerInfoResponse.FromString(answer).store, "file"
+                )
             found = json.loads(output_of(PRESENT, "inspect", folder, "-o", "json"))
             self.assertEqual(found["commits"], found["entries"])
 
@@ -58,6 +73,13 @@ class ReleasedTest(unittest.TestCase):
                 command(f"lock {key} --shared --detach")
             self.assertEqual(len(command("ls -o json").splitlines()), 2)
             self.assertEqual(json.loads(command("show b -o json"))["holders_total"], 2)
-            self.assertEqual(len(json.loads(command("revoke b --within 100ms --reason test -o json"))["asked"]), 2)
+            self.assertEqual(
+                len(
+                    json.loads(
+                        command("revoke b --within 100ms --reason test -o json")
+                    )["asked"]
+                ),
+                2,
+            )
             command("wait b")
             server.process.kill()

@@ -18,7 +18,9 @@ PRESENT = Path(binary("TICKETLOCK_BIN"))
 
 def run(*command: object, **options: object) -> subprocess.CompletedProcess[str]:
     options = {"stdin": subprocess.DEVNULL, "timeout": 2 * BOUND_SECONDS} | options
-    return subprocess.run(list(map(str, command)), capture_output=True, text=True, **options)
+    return subprocess.run(
+        list(map(str, command)), capture_output=True, text=True, **options
+    )
 
 
 def output_of(*command: object, **options: object) -> str:
@@ -51,7 +53,16 @@ def cargo_test_in_release(version: str, name: str, **variables: object) -> None:
         source.touch()
     if not (target / "tools").exists():
         (target / "tools").symlink_to(TARGET / "tools")
-    command = ["cargo", "test", "--target-dir", target, "-p", "ticketlock-released", "--test", name]
+    command = [
+        "cargo",
+        "test",
+        "--target-dir",
+        target,
+        "-p",
+        "ticketlock-released",
+        "--test",
+        name,
+    ]
     subprocess.run(command, cwd=tree, env=os.environ | variables, check=True)
 
 
@@ -59,7 +70,15 @@ class Server(Child):
     """A server of any version on free ports."""
 
     def __init__(self, program: Path, store: str, *options: str) -> None:
-        super().__init__(program, "serve", "--listen=127.0.0.1:0", "--http=127.0.0.1:0", "--store", store, *options)
+        super().__init__(
+            program,
+            "serve",
+            "--listen=127.0.0.1:0",
+            "--http=127.0.0.1:0",
+            "--store",
+            store,
+            *options,
+        )
         try:
             line = self.expect(r"listening grpc=").string
         except AssertionError:

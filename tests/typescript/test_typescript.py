@@ -24,11 +24,21 @@ async function main() {
   await client.close();
 }
 """
-IMPORT, REQUIRE = "import { Client, NotAcquired } from 'ticketlock';", "const { Client, NotAcquired } = require('ticketlock');"
+IMPORT, REQUIRE = (
+    "import { Client, NotAcquired } from 'ticketlock';",
+    "const { Client, NotAcquired } = require('ticketlock');",
+)
 
 
 def run(*command: str | Path, cwd: Path, **variables: str) -> str:
-    done = subprocess.run(command, cwd=cwd, env=os.environ | variables, capture_output=True, text=True, timeout=900)
+    done = subprocess.run(
+        command,
+        cwd=cwd,
+        env=os.environ | variables,
+        capture_output=True,
+        text=True,
+        timeout=900,
+    )
     assert done.returncode == 0, f"{command}:\n{done.stdout}{done.stderr}"
     return done.stdout
 
@@ -47,21 +57,42 @@ class PackageTest(unittest.TestCase):
         """Runs the line of the README with a copy of the client's folder alone, in which nothing is installed or built."""
         folder = Path(cls.enterClassContext(tempfile.TemporaryDirectory()))
         source, cls.project = folder / "source", folder / "project"
-        shutil.copytree(CLIENT, source, symlinks=True, ignore=shutil.ignore_patterns("node_modules", "dist", "build"))
-        assert not any(path.is_symlink() for path in source.rglob("*")), "Git for Windows checks out a link as text"
+        shutil.copytree(
+            CLIENT,
+            source,
+            symlinks=True,
+            ignore=shutil.ignore_patterns("node_modules", "dist", "build"),
+        )
+        assert not any(path.is_symlink() for path in source.rglob("*")), (
+            "Git for Windows checks out a link as text"
+        )
         cls.project.mkdir()
         (cls.project / "package.json").write_text("{}")
-        line = re.findall(r"```sh\n(.*)", README)[0].replace("PATH/TO/ticketlock/clients/typescript", str(source))
-        run("sh", "-c", line, cwd=cls.project, npm_config_prefer_offline="true", npm_config_audit="false")
+        line = re.findall(r"```sh\n(.*)", README)[0].replace(
+            "PATH/TO/ticketlock/clients/typescript", str(source)
+        )
+        run(
+            "sh",
+            "-c",
+            line,
+            cwd=cls.project,
+            npm_config_prefer_offline="true",
+            npm_config_audit="false",
+        )
         shutil.rmtree(source)
         cls.endpoint = f"http://{cls.enterClassContext(Server()).grpc}"
 
     def write(self, name: str, text: str) -> Path:
-        (self.project / name).write_text(text.replace("http://127.0.0.1:8476", self.endpoint))
+        (self.project / name).write_text(
+            text.replace("http://127.0.0.1:8476", self.endpoint)
+        )
         return self.project / name
 
     def check(self, *command: str | Path) -> None:
-        self.assertIn("has run", run(*command, cwd=self.project, TICKETLOCK_ENDPOINT=self.endpoint))
+        self.assertIn(
+            "has run",
+            run(*command, cwd=self.project, TICKETLOCK_ENDPOINT=self.endpoint),
+        )
 
     def test_import_and_require(self) -> None:
         self.check("node", self.write("main.mjs", f"{IMPORT}{MAIN}main();"))
@@ -77,7 +108,13 @@ class PackageTest(unittest.TestCase):
         program = self.write("bundled.mjs", f"{IMPORT}{MAIN}main();")
         for form, name in (("cjs", "bundle.cjs"), ("esm", "bundle.mjs")):
             with self.subTest(form), tempfile.TemporaryDirectory() as elsewhere:
-                options = ["--bundle", "--minify", "--platform=node", f"--format={form}", f"--outfile={elsewhere}/{name}"]
+                options = [
+                    "--bundle",
+                    "--minify",
+                    "--platform=node",
+                    f"--format={form}",
+                    f"--outfile={elsewhere}/{name}",
+                ]
                 run(TOOLS / "esbuild", program, *options, cwd=self.project)
                 self.check("node", Path(elsewhere, name))
 
@@ -92,4 +129,7 @@ class PackageTest(unittest.TestCase):
             self.assertEqual(worker.stop(), 0)
         at_once = first.replace('daily", ', 'daily", { waitTimeoutMs: 0 }, ')
         self.assertNotEqual(at_once, first)
-        self.assertRegex(run("node", self.write("first.mjs", at_once), cwd=self.project), r"token \d+")
+        self.assertRegex(
+            run("node", self.write("first.mjs", at_once), cwd=self.project),
+            r"token \d+",
+        )

@@ -19,7 +19,9 @@ class Lock:
     _shared = False
     _capacity: int | None = None
 
-    def __init__(self, client: ticketlock.Client, path: str, identifier: str | None = None) -> None:
+    def __init__(
+        self, client: ticketlock.Client, path: str, identifier: str | None = None
+    ) -> None:
         self.client, self.path, self.identifier = client, path, identifier
         self._cancel = threading.Event()
         # Threads that share a `ReadLock` or `Semaphore` each add a lock.
@@ -58,7 +60,10 @@ class Lock:
 
     def contenders(self) -> list[str]:
         info = self.client.get(self.path)
-        return [it.metadata.get("identifier", it.owner) for it in info.holders + info.waiters]
+        return [
+            it.metadata.get("identifier", it.owner)
+            for it in info.holders + info.waiters
+        ]
 
     def __enter__(self) -> None:
         self.acquire()
@@ -76,9 +81,18 @@ class ReadLock(Lock):
 
 
 class Semaphore(Lock):
-    def __init__(self, client: ticketlock.Client, path: str, identifier: str | None = None, max_leases: int = 1) -> None:
+    def __init__(
+        self,
+        client: ticketlock.Client,
+        path: str,
+        identifier: str | None = None,
+        max_leases: int = 1,
+    ) -> None:
         super().__init__(client, path, identifier)
         self._capacity = max_leases
 
     def lease_holders(self) -> list[str]:
-        return [it.metadata.get("identifier", it.owner) for it in self.client.get(self.path).holders]
+        return [
+            it.metadata.get("identifier", it.owner)
+            for it in self.client.get(self.path).holders
+        ]

@@ -33,12 +33,22 @@ class Lock:
         self.blocking, self.blocking_timeout = blocking, blocking_timeout
         self._local = threading.local() if thread_local else SimpleNamespace()
 
-    def acquire(self, sleep: float | None = None, blocking: bool | None = None, blocking_timeout: float | None = None) -> bool:
+    def acquire(
+        self,
+        sleep: float | None = None,
+        blocking: bool | None = None,
+        blocking_timeout: float | None = None,
+    ) -> bool:
         wait = self.blocking_timeout if blocking_timeout is None else blocking_timeout
         if not (self.blocking if blocking is None else blocking):
             wait = 0
         try:
-            self._local.lock = self.client.lock(self.name, wait_timeout=wait, ttl=self.timeout or 30, auto_renew=not self.timeout)
+            self._local.lock = self.client.lock(
+                self.name,
+                wait_timeout=wait,
+                ttl=self.timeout or 30,
+                auto_renew=not self.timeout,
+            )
         except ticketlock.NotAcquired:
             return False
         return True
@@ -55,7 +65,9 @@ class Lock:
         if not self.timeout:
             raise LockError(f"{self.name} has no timeout to extend")
         try:
-            lock.extend(additional_time if replace_ttl else lock.valid_for + additional_time)
+            lock.extend(
+                additional_time if replace_ttl else lock.valid_for + additional_time
+            )
         except ticketlock.LockLost as error:
             raise LockNotOwnedError(str(error)) from error
         return True

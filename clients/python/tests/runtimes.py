@@ -27,14 +27,20 @@ def use_lock(key: str) -> str:
 
 def application(_: object, start_response: Callable[..., object]) -> list[bytes]:
     start_response("200 OK", [])
-    return [f"{use_lock('job').endswith(f'/{os.getpid()}')} {parent_lock.is_held}".encode()]
+    return [
+        f"{use_lock('job').endswith(f'/{os.getpid()}')} {parent_lock.is_held}".encode()
+    ]
 
 
 def fork() -> None:
     """The child leaves the block of its parent's lock, closes the client, and runs all finalizers."""
     with client, parent_lock:
         if not (child := os.fork()):
-            assert not parent_lock.is_held and not parent_lock.release() and client.try_lock("parent") is None
+            assert (
+                not parent_lock.is_held
+                and not parent_lock.release()
+                and client.try_lock("parent") is None
+            )
             assert use_lock("job").endswith(f"/{os.getpid()}")
             try:
                 parent_lock.extend()
@@ -72,7 +78,9 @@ def fork_in_event_loop() -> None:
 
     async def parent() -> None:
         async with shared, shared.lock("job"):
-            process = multiprocessing.get_context("fork").Process(target=lambda: asyncio.run(child()))
+            process = multiprocessing.get_context("fork").Process(
+                target=lambda: asyncio.run(child())
+            )
             process.start()
             await asyncio.to_thread(process.join)
             assert process.exitcode == 0 and (await shared.get("job")).holders
@@ -83,7 +91,9 @@ def fork_in_event_loop() -> None:
 def after_main_thread() -> None:
     def work() -> None:
         threading.main_thread().join()
-        with ticketlock.Client(os.environ["TICKETLOCK_ENDPOINT"].replace("127.0.0.1", "localhost")) as other:
+        with ticketlock.Client(
+            os.environ["TICKETLOCK_ENDPOINT"].replace("127.0.0.1", "localhost")
+        ) as other:
             other.lock("parent", on_queued=lambda _: parent_lock.unlock())
 
     threading.Thread(target=work).start()

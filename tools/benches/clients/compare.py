@@ -54,27 +54,64 @@ LOADS = ["burst", "hold"]
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("--clients", nargs="+", choices=CLIENTS, default=list(CLIENTS))
-    parser.add_argument("--parts", nargs="+", choices=[*COMPARISONS, *LOADS], default=[*COMPARISONS, *LOADS])
+    parser.add_argument(
+        "--parts",
+        nargs="+",
+        choices=[*COMPARISONS, *LOADS],
+        default=[*COMPARISONS, *LOADS],
+    )
     parser.add_argument("--rounds", type=int, default=5, help="of each comparison")
     parser.add_argument("--seconds", type=float, default=3, help="of each round")
-    parser.add_argument("--burst", type=int, default=10_000, help="the number of requests at once")
-    parser.add_argument("--held", type=int, default=20_000, help="the number of locks to hold")
+    parser.add_argument(
+        "--burst", type=int, default=10_000, help="the number of requests at once"
+    )
+    parser.add_argument(
+        "--held", type=int, default=20_000, help="the number of locks to hold"
+    )
     parser.add_argument("--hold-seconds", type=float, default=60)
-    parser.add_argument("--synced", action="store_true", help="both servers sync every change, instead of running in memory")
-    parser.add_argument("--ticketlock", type=Path, default=TARGET / "dist/ticketlock", help="the program of the server")
-    parser.add_argument("--servers", type=Path, default=TARGET / "tools/servers", help="the folder in which Debian's Redis is unpacked")
+    parser.add_argument(
+        "--synced",
+        action="store_true",
+        help="both servers sync every change, instead of running in memory",
+    )
+    parser.add_argument(
+        "--ticketlock",
+        type=Path,
+        default=TARGET / "dist/ticketlock",
+        help="the program of the server",
+    )
+    parser.add_argument(
+        "--servers",
+        type=Path,
+        default=TARGET / "tools/servers",
+        help="the folder in which Debian's Redis is unpacked",
+    )
     arguments = parser.parse_args()
     if NEWEST_REDIS.exists():
         os.environ["HAS_DELEX"] = "1"
     subprocess.run([*redis_command(arguments), "--version"], check=True)
     if comparisons := [it for it in arguments.parts if it in COMPARISONS]:
-        print_header("client", "measure", "rival", "Ticketlock", "the rival", "ratio: median", "lowest", "highest")
+        print_header(
+            "client",
+            "measure",
+            "rival",
+            "Ticketlock",
+            "the rival",
+            "ratio: median",
+            "lowest",
+            "highest",
+        )
         for client in arguments.clients:
             for comparison in comparisons:
                 compare(client, comparison, arguments)
     if loads := [it for it in arguments.parts if it in LOADS]:
         print_header("client", "load", "other work", "result")
-        passed = [load(client, it, is_busy, arguments) for client in arguments.clients for it in loads for is_busy in (False, True)]
+        passed = [
+            load(client, it, is_busy, arguments)
+            for client in arguments.clients
+            for it in loads
+            for is_busy in (False, True)
+        ]
         if not all(passed):
             sys.exit("compare: requests have failed, or locks were lost")
 
@@ -82,17 +119,41 @@ def main() -> None:
 def compare(client: str, comparison: str, arguments: argparse.Namespace) -> None:
     title, workers, keys, figure = COMPARISONS[comparison]
     rivals = ["redis", *FURTHER_RIVALS.get(client, [])]
-    figures: dict[str, list[float]] = {service: [] for service in ["ticketlock", *rivals]}
+    figures: dict[str, list[float]] = {
+        service: [] for service in ["ticketlock", *rivals]
+    }
     with ticketlock(arguments) as ours, redis(arguments) as theirs:
         services = [("ticketlock", ours), *((rival, theirs) for rival in rivals)]
         for _ in range(arguments.rounds):
             for service, address in services:
-                figures[service].append(run(client, "pairs", service, address, workers, keys, arguments.seconds)[figure])
+                figures[service].append(
+                    run(
+                        client,
+                        "pairs",
+                        service,
+                        address,
+                        workers,
+                        keys,
+                        arguments.seconds,
+                    )[figure]
+                )
             services.reverse()
     for rival in rivals:
-        ratios = [one / other for one, other in zip(figures["ticketlock"], figures[rival], strict=True)]
-        medians = (f"{statistics.median(figures[service]):,.0f}" for service in ("ticketlock", rival))
-        print_row(client, title, rival, *medians, *(f"{choose(ratios):.2f}" for choose in (statistics.median, min, max)))
+        ratios = [
+            one / other
+            for one, other in zip(figures["ticketlock"], figures[rival], strict=True)
+        ]
+        medians = (
+            f"{statistics.median(figures[service]):,.0f}"
+            for service in ("ticketlock", rival)
+        )
+        print_row(
+            client,
+            title,
+            rival,
+            *medians,
+            *(f"{choose(ratios):.2f}" for choose in (statistics.median, min, max)),
+        )
 
 
 def load(client: str, kind: str, is_busy: bool, arguments: argparse.Namespace) -> bool:
@@ -102,9 +163,14 @@ def load(client: str, kind: str, is_busy: bool, arguments: argparse.Namespace) -
             others.enter_context(process([sys.executable, "-c", "while True: pass"]))
         if kind == "burst":
             result = run(client, "burst", address, arguments.burst)
-            title, text = f"{arguments.burst:,} requests at once", f"{result['failures']} failed, {result['seconds']:.1f} s"
+            title, text = (
+                f"{arguments.burst:,} requests at once",
+                f"{result['failures']} failed, {result['seconds']:.1f} s",
+            )
         else:
-            result = run(client, "hold", address, arguments.held, 10, arguments.hold_seconds)
+            result = run(
+                client, "hold", address, arguments.held, 10, arguments.hold_seconds
+            )
             title = f"{arguments.held:,} locks with leases of 10 s for {arguments.hold_seconds:g} s"
             text = f"{result['lost']} lost, {result['cpu_percent']:.1f} % of a core"
     print_row(client, title, "on all cores" if is_busy else "none", text)
@@ -112,9 +178,19 @@ def load(client: str, kind: str, is_busy: bool, arguments: argparse.Namespace) -
 
 
 def run(client: str, *task: object) -> dict[str, float]:
-    environment = {name: value for name, value in os.environ.items() if not name.startswith("TICKETLOCK_")}
+    environment = {
+        name: value
+        for name, value in os.environ.items()
+        if not name.startswith("TICKETLOCK_")
+    }
     environment["PYTHONPATH"] = str(ROOT / "clients/python/src")
-    done = subprocess.run([*CLIENTS[client], *map(str, task)], env=environment, stdout=subprocess.PIPE, text=True, check=True)
+    done = subprocess.run(
+        [*CLIENTS[client], *map(str, task)],
+        env=environment,
+        stdout=subprocess.PIPE,
+        text=True,
+        check=True,
+    )
     return dict(json.loads(done.stdout))
 
 
@@ -122,14 +198,43 @@ def run(client: str, *task: object) -> dict[str, float]:
 def ticketlock(arguments: argparse.Namespace) -> Iterator[str]:
     port, store = free_port(), "file:store" if arguments.synced else "memory:"
     addresses = ["--listen", f"127.0.0.1:{port}", "--http", "127.0.0.1:0"]
-    with process([arguments.ticketlock.resolve(), "serve", "--store", store, *addresses, "--log", "error"]):
+    with process(
+        [
+            arguments.ticketlock.resolve(),
+            "serve",
+            "--store",
+            store,
+            *addresses,
+            "--log",
+            "error",
+        ]
+    ):
         yield listening(port)
 
 
 @contextlib.contextmanager
 def redis(arguments: argparse.Namespace) -> Iterator[str]:
-    port, persistence = free_port(), ["--save", "", "--appendonly", "yes" if arguments.synced else "no", "--appendfsync", "always"]
-    with process([*redis_command(arguments), "--bind", "127.0.0.1", "--port", str(port), *persistence]):
+    port, persistence = (
+        free_port(),
+        [
+            "--save",
+            "",
+            "--appendonly",
+            "yes" if arguments.synced else "no",
+            "--appendfsync",
+            "always",
+        ],
+    )
+    with process(
+        [
+            *redis_command(arguments),
+            "--bind",
+            "127.0.0.1",
+            "--port",
+            str(port),
+            *persistence,
+        ]
+    ):
         yield listening(port)
 
 
@@ -137,13 +242,20 @@ def redis_command(arguments: argparse.Namespace) -> Command:
     if NEWEST_REDIS.exists():
         return [NEWEST_REDIS]
     servers = arguments.servers.resolve()
-    return ["env", "LD_LIBRARY_PATH=" + ":".join(map(str, servers.glob("usr/lib/*-linux-gnu"))), servers / "usr/bin/redis-server"]
+    return [
+        "env",
+        "LD_LIBRARY_PATH=" + ":".join(map(str, servers.glob("usr/lib/*-linux-gnu"))),
+        servers / "usr/bin/redis-server",
+    ]
 
 
 @contextlib.contextmanager
 def process(command: Command) -> Iterator[None]:
     """Runs a program in a folder of its own."""
-    with tempfile.TemporaryDirectory() as folder, subprocess.Popen(command, cwd=folder, stdout=subprocess.DEVNULL) as child:
+    with (
+        tempfile.TemporaryDirectory() as folder,
+        subprocess.Popen(command, cwd=folder, stdout=subprocess.DEVNULL) as child,
+    ):
         try:
             yield
         finally:
@@ -159,7 +271,10 @@ def listening(port: int) -> str:
     """Waits until a server accepts connections, and returns its address."""
     deadline = time.monotonic() + 30
     while time.monotonic() < deadline:
-        with contextlib.suppress(ConnectionRefusedError), socket.create_connection(("127.0.0.1", port)):
+        with (
+            contextlib.suppress(ConnectionRefusedError),
+            socket.create_connection(("127.0.0.1", port)),
+        ):
             return f"127.0.0.1:{port}"
         time.sleep(0.05)
     sys.exit(f"compare: no server listens on port {port}")

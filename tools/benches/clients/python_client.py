@@ -27,7 +27,10 @@ class Stopwatch:
     """Collects the durations of the pairs that end in the measured time."""
 
     def __init__(self, seconds: str) -> None:
-        self._seconds, self._start = float(seconds), time.perf_counter() + WARM_UP_SECONDS
+        self._seconds, self._start = (
+            float(seconds),
+            time.perf_counter() + WARM_UP_SECONDS,
+        )
         self._durations: list[float] = []
 
     def record(self, started: float) -> bool:
@@ -38,12 +41,21 @@ class Stopwatch:
         return now < self._start + self._seconds
 
     def result(self) -> Result:
-        return {"pairs_per_second": len(self._durations) / self._seconds, "median_microseconds": statistics.median(self._durations) * 1e6}
+        return {
+            "pairs_per_second": len(self._durations) / self._seconds,
+            "median_microseconds": statistics.median(self._durations) * 1e6,
+        }
 
 
 class Asyncio:
-    async def pairs(self, service: str, address: str, workers: str, keys: str, seconds: str) -> Result:
-        client: Any = ticketlock.aio.Client(address) if service == "ticketlock" else redis.asyncio.Redis.from_url(f"redis://{address}")
+    async def pairs(
+        self, service: str, address: str, workers: str, keys: str, seconds: str
+    ) -> Result:
+        client: Any = (
+            ticketlock.aio.Client(address)
+            if service == "ticketlock"
+            else redis.asyncio.Redis.from_url(f"redis://{address}")
+        )
         options, watch = lock_options(service), Stopwatch(seconds)
 
         async def work(key: str) -> None:
@@ -54,28 +66,55 @@ class Asyncio:
                     pass
 
         async with client:
-            await asyncio.gather(*(work(f"key/{number % int(keys)}") for number in range(int(workers))))
+            await asyncio.gather(
+                *(work(f"key/{number % int(keys)}") for number in range(int(workers)))
+            )
         return watch.result()
 
     async def burst(self, address: str, count: str) -> Result:
         async with ticketlock.aio.Client(address) as client:
             started = time.perf_counter()
-            locks = await asyncio.gather(*(client.lock(f"key/{number}") for number in range(int(count))), return_exceptions=True)
-            released = await asyncio.gather(*(it.release() for it in locks if isinstance(it, ticketlock.aio.Lock)), return_exceptions=True)
-            return {"failures": int(count) - released.count(True), "seconds": time.perf_counter() - started}
+            locks = await asyncio.gather(
+                *(client.lock(f"key/{number}") for number in range(int(count))),
+                return_exceptions=True,
+            )
+            released = await asyncio.gather(
+                *(it.release() for it in locks if isinstance(it, ticketlock.aio.Lock)),
+                return_exceptions=True,
+            )
+            return {
+                "failures": int(count) - released.count(True),
+                "seconds": time.perf_counter() - started,
+            }
 
     async def hold(self, address: str, count: str, ttl: str, seconds: str) -> Result:
         async with ticketlock.aio.Client(address) as client:
-            locks = await asyncio.gather(*(client.lock(f"key/{number}", ttl=float(ttl)) for number in range(int(count))))
+            locks = await asyncio.gather(
+                *(
+                    client.lock(f"key/{number}", ttl=float(ttl))
+                    for number in range(int(count))
+                )
+            )
             started = time.process_time()
             await asyncio.sleep(float(seconds))
             percent = (time.process_time() - started) / float(seconds) * 100
-            return {"lost": (await asyncio.gather(*(lock.release() for lock in locks))).count(False), "cpu_percent": percent}
+            return {
+                "lost": (
+                    await asyncio.gather(*(lock.release() for lock in locks))
+                ).count(False),
+                "cpu_percent": percent,
+            }
 
 
 class Blocking:
-    def pairs(self, service: str, address: str, workers: str, keys: str, seconds: str) -> Result:
-        client: Any = ticketlock.Client(address) if service == "ticketlock" else redis.Redis.from_url(f"redis://{address}")
+    def pairs(
+        self, service: str, address: str, workers: str, keys: str, seconds: str
+    ) -> Result:
+        client: Any = (
+            ticketlock.Client(address)
+            if service == "ticketlock"
+            else redis.Redis.from_url(f"redis://{address}")
+        )
         options, watch = lock_options(service), Stopwatch(seconds)
 
         def work(number: int) -> None:
@@ -92,7 +131,9 @@ class Blocking:
     def burst(self, address: str, count: str) -> Result:
         """Each request has a thread of its own. The time does not include their start."""
         times: list[float] = []
-        together = threading.Barrier(int(count), lambda: times.append(time.perf_counter()))
+        together = threading.Barrier(
+            int(count), lambda: times.append(time.perf_counter())
+        )
 
         def work(number: int) -> bool:
             together.wait()
@@ -104,19 +145,35 @@ class Blocking:
             return lock is not None and lock.release()
 
         with ticketlock.Client(address) as client:
-            return {"failures": in_threads(work, int(count), int(count)).count(False), "seconds": time.perf_counter() - times[0]}
+            return {
+                "failures": in_threads(work, int(count), int(count)).count(False),
+                "seconds": time.perf_counter() - times[0],
+            }
 
     def hold(self, address: str, count: str, ttl: str, seconds: str) -> Result:
         with ticketlock.Client(address) as client:
-            locks = in_threads(lambda number: client.lock(f"key/{number}", ttl=float(ttl)), int(count), 64)
+            locks = in_threads(
+                lambda number: client.lock(f"key/{number}", ttl=float(ttl)),
+                int(count),
+                64,
+            )
             started = time.process_time()
             time.sleep(float(seconds))
             percent = (time.process_time() - started) / float(seconds) * 100
-            return {"lost": in_threads(lambda number: locks[number].release(), int(count), 64).count(False), "cpu_percent": percent}
+            return {
+                "lost": in_threads(
+                    lambda number: locks[number].release(), int(count), 64
+                ).count(False),
+                "cpu_percent": percent,
+            }
 
 
 def lock_options(service: str) -> dict[str, float]:
-    return {"ttl": 30} if service == "ticketlock" else {"timeout": 30, "sleep": POLL_SECONDS}
+    return (
+        {"ttl": 30}
+        if service == "ticketlock"
+        else {"timeout": 30, "sleep": POLL_SECONDS}
+    )
 
 
 def in_threads(work: Callable[[int], Any], count: int, threads: int) -> list[Any]:
@@ -126,4 +183,10 @@ def in_threads(work: Callable[[int], Any], count: int, threads: int) -> list[Any
 
 if __name__ == "__main__":
     kind, task, *arguments = sys.argv[1:]
-    print(json.dumps(asyncio.run(getattr(Asyncio(), task)(*arguments)) if kind == "asyncio" else getattr(Blocking(), task)(*arguments)))
+    print(
+        json.dumps(
+            asyncio.run(getattr(Asyncio(), task)(*arguments))
+            if kind == "asyncio"
+            else getattr(Blocking(), task)(*arguments)
+        )
+    )

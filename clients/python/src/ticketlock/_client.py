@@ -43,11 +43,23 @@ class Configuration:
     @staticmethod
     def of(arguments: dict[str, Any]) -> Configuration:
         """Reads the `locals()` of a constructor."""
-        owner = _options.text("owner", arguments["owner"]) if arguments["owner"] else None
+        owner = (
+            _options.text("owner", arguments["owner"]) if arguments["owner"] else None
+        )
         if (timeout := _options.limit("timeout", arguments["timeout"])) < 0:
             raise ValueError(f"timeout: expected 0 or more seconds, not {timeout}")
-        settings = Settings(*(arguments[it] for it in ("endpoints", "token", "token_file", "ca", "cert", "cert_key")))
-        return Configuration(settings, owner, timeout, _options.flag("follow_partitions", arguments["follow_partitions"]))
+        settings = Settings(
+            *(
+                arguments[it]
+                for it in ("endpoints", "token", "token_file", "ca", "cert", "cert_key")
+            )
+        )
+        return Configuration(
+            settings,
+            owner,
+            timeout,
+            _options.flag("follow_partitions", arguments["follow_partitions"]),
+        )
 
 
 class Sessions:
@@ -60,7 +72,9 @@ class Sessions:
         self.holds: set[Hold] = set()
         # Locks that are held, by their thread or task and their key.
         self.own: dict[tuple[object, str], Hold] = {}
-        self.partitions = Partitions(configuration.settings, configuration.follows_partitions)
+        self.partitions = Partitions(
+            configuration.settings, configuration.follows_partitions
+        )
         self._configuration = configuration
         self._owner = configuration.owner or f"{socket.gethostname()}/{os.getpid()}"
         self._connections: dict[Endpoints, list[Connection]] = {}
@@ -72,31 +86,56 @@ class Sessions:
         endpoints = self.partitions.endpoints(key)
         connections = self._connections.setdefault(endpoints, [])
         for connection in connections:
-            if len(connection.session.tickets) < connection.session.tickets_max or not needs_room:
+            if (
+                len(connection.session.tickets) < connection.session.tickets_max
+                or not needs_room
+            ):
                 return connection
         session = Session(self._owner, self._configuration.timeout)
         if connections:
             session.tickets_max = connections[0].session.tickets_max
-        connections.append(Connection(self.loop, self._configuration.settings, endpoints, session))
+        connections.append(
+            Connection(self.loop, self._configuration.settings, endpoints, session)
+        )
         return connections[-1]
 
     def get(self, key: str, done: Done) -> None:
-        self._call("GetLock", key, _api.GetLockRequest(key=key), lambda response: _lock_info(response.lock), done)
+        self._call(
+            "GetLock",
+            key,
+            _api.GetLockRequest(key=key),
+            lambda response: _lock_info(response.lock),
+            done,
+        )
 
     def renew(self, key: str, token: int, ttl: float | None, done: Done) -> None:
         def read(response: Any) -> float | Error:
             if response.results[0].status == _api.INVALID_TTL:
                 return invalid_ttl(ttl)
-            return max(0.0, started + _api.seconds(response.results[0].ttl) * LEASE_PART - clock())
+            return max(
+                0.0,
+                started + _api.seconds(response.results[0].ttl) * LEASE_PART - clock(),
+            )
 
-        started, item = clock(), _api.RenewItem(key=key, fencing_token=token, ttl=_api.duration(ttl))
+        started, item = (
+            clock(),
+            _api.RenewItem(key=key, fencing_token=token, ttl=_api.duration(ttl)),
+        )
         self._call("Renew", key, _api.RenewRequest(items=[item]), read, done)
 
     def unlock_token(self, key: str, token: int, outcome: Any, done: Done) -> None:
         request = _api.UnlockRequest(key=key, fencing_token=token, outcome=outcome)
-        self._call("Unlock", key, request, lambda response: response.result == _api.RELEASED, done)
+        self._call(
+            "Unlock",
+            key,
+            request,
+            lambda response: response.result == _api.RELEASED,
+            done,
+        )
 
-    def close(self, after_callbacks: Callable[[Task], object] | None, done: Done) -> None:
+    def close(
+        self, after_callbacks: Callable[[Task], object] | None, done: Done
+    ) -> None:
         """Tells the holders, releases their locks, and closes the connections.
 
         `after_callbacks` runs a task when the callbacks have returned. Without it, they get one turn of the loop.
@@ -108,10 +147,17 @@ class Sessions:
         if self.is_closed:
             return
         self.is_closed = True
-        timers = [self.loop.call_later(CLOSE_SECONDS, self._finish), self.loop.call_later(_CALLBACK_SECONDS, self._release_all)]
+        timers = [
+            self.loop.call_later(CLOSE_SECONDS, self._finish),
+            self.loop.call_later(_CALLBACK_SECONDS, self._release_all),
+        ]
         self._closing.append(lambda _: [timer.cancel() for timer in timers])
         has_callbacks = [hold.announce_close() for hold in list(self.holds)]
-        (after_callbacks if after_callbacks and any(has_callbacks) else self.loop.call_soon)(self._release_all)
+        (
+            after_callbacks
+            if after_callbacks and any(has_callbacks)
+            else self.loop.call_soon
+        )(self._release_all)
 
     def _release_all(self) -> None:
         for hold in list(self.holds):
@@ -131,20 +177,41 @@ class Sessions:
         for connection in self._all():
             for ticket in connection.session.tickets:
                 if ticket.phase is UNLOCKING and ticket.deadline:
-                    _log.warning("no server has confirmed the release of %s, so it ends with its lease", ticket.key)
+                    _log.warning(
+                        "no server has confirmed the release of %s, so it ends with its lease",
+                        ticket.key,
+                    )
             connection.close(Unavailable("UNAVAILABLE", "the client is closed"))
         for done in waiting:
             done(None)
 
     def _all(self) -> list[Connection]:
-        return [connection for connections in self._connections.values() for connection in connections]
+        return [
+            connection
+            for connections in self._connections.values()
+            for connection in connections
+        ]
 
-    def _call(self, name: str, key: str, request: Any, read: Callable[[Any], object], done: Done, hops: int = 0) -> None:
+    def _call(
+        self,
+        name: str,
+        key: str,
+        request: Any,
+        read: Callable[[Any], object],
+        done: Done,
+        hops: int = 0,
+    ) -> None:
         def on_result(result: Any) -> None:
             if not isinstance(result, Exception):
                 done(read(result))
-            elif (pause := self.partitions.follow(key, result, connection.servers.current(), hops)) is not None:
-                self.loop.call_later(pause, lambda: self._call(name, key, request, read, done, hops + 1))
+            elif (
+                pause := self.partitions.follow(
+                    key, result, connection.servers.current(), hops
+                )
+            ) is not None:
+                self.loop.call_later(
+                    pause, lambda: self._call(name, key, request, read, done, hops + 1)
+                )
             else:
                 # Many calls can fail with the same error, but each needs its own traceback.
                 done(copy.copy(result))
@@ -162,8 +229,20 @@ def closed() -> RuntimeError:
 
 
 def _lock_info(lock: Any) -> LockInfo:
-    holders = [Holder(it.owner, _mode(it), dict(it.metadata), it.fencing_token, _api.seconds(it.lease_left)) for it in lock.holders]
-    waiters = [Waiter(it.owner, _mode(it), dict(it.metadata), _api.seconds(it.waited)) for it in lock.waiters]
+    holders = [
+        Holder(
+            it.owner,
+            _mode(it),
+            dict(it.metadata),
+            it.fencing_token,
+            _api.seconds(it.lease_left),
+        )
+        for it in lock.holders
+    ]
+    waiters = [
+        Waiter(it.owner, _mode(it), dict(it.metadata), _api.seconds(it.waited))
+        for it in lock.waiters
+    ]
     return LockInfo(holders, waiters, lock.waiters_total)
 
 

@@ -32,7 +32,13 @@ _TOKEN_SECONDS = 1.0
 class Connection:
     """Connects when its session has work. Call `wake` after each call of the session."""
 
-    def __init__(self, loop: Loop, settings: Settings, endpoints: Sequence[SplitResult], session: Session) -> None:
+    def __init__(
+        self,
+        loop: Loop,
+        settings: Settings,
+        endpoints: Sequence[SplitResult],
+        session: Session,
+    ) -> None:
         self.session, self.servers = session, Servers(settings, endpoints)
         # Called after each step.
         self.on_progress: Task | None = None
@@ -57,7 +63,11 @@ class Connection:
         if not self._is_woken:
             self._is_woken = True
             self._loop.call_soon(self._on_woken)
-        elif self._link and self.session.renew_if_due(clock()) and self._process == _process.current():
+        elif (
+            self._link
+            and self.session.renew_if_due(clock())
+            and self._process == _process.current()
+        ):
             # Thousands of tasks can make their calls in one turn, and no timer runs until its end.
             self._send(*self._link)
 
@@ -99,7 +109,11 @@ class Connection:
                 self.session.on_unary_result(call_id, response, now)
         elif isinstance(response, Error):
             # If a proxy ends a stream that has worked, the address is probably still the right one.
-            self._fail(response, keeps_server=self.session.is_welcomed and response.reason in ("CANCELLED", "INTERNAL", "UNKNOWN"))
+            self._fail(
+                response,
+                keeps_server=self.session.is_welcomed
+                and response.reason in ("CANCELLED", "INTERNAL", "UNKNOWN"),
+            )
         else:
             self.session.on_message(response, now)
 
@@ -110,8 +124,16 @@ class Connection:
     def _on_timer(self) -> None:
         self._timer, self._timer_at = None, math.inf
         self.session.tick(clock())
-        if self._silent_since is not None and self.session.run_time - self._silent_since > _SILENCE_SECONDS:
-            self._fail(Unavailable("DEADLINE_EXCEEDED", f"{self.servers.current().netloc} does not respond"))
+        if (
+            self._silent_since is not None
+            and self.session.run_time - self._silent_since > _SILENCE_SECONDS
+        ):
+            self._fail(
+                Unavailable(
+                    "DEADLINE_EXCEEDED",
+                    f"{self.servers.current().netloc} does not respond",
+                )
+            )
         self._step()
 
     def _step(self) -> None:
@@ -131,17 +153,30 @@ class Connection:
         if not self._attempt and self.session.has_work() and now >= self._retry_at:
             self._connect(now)
         deadline = self.session.next_deadline(now)
-        if not self._attempt or not (self.session.expects_response() or (self._link and self._link[0].http.awaits_ping)):
+        if not self._attempt or not (
+            self.session.expects_response()
+            or (self._link and self._link[0].http.awaits_ping)
+        ):
             self._silent_since = None
-            deadline = min(deadline, self._ping_at if self._link and self.session.tickets else math.inf)
+            deadline = min(
+                deadline,
+                self._ping_at if self._link and self.session.tickets else math.inf,
+            )
         else:
-            self._silent_since = self.session.run_time if self._silent_since is None else self._silent_since
+            self._silent_since = (
+                self.session.run_time
+                if self._silent_since is None
+                else self._silent_since
+            )
             deadline = min(deadline, now + STEP_SECONDS)
         # The timers of the loop do not count the sleep of the machine, so one that is long overdue may not be about to fire.
         if deadline < self._timer_at or self._timer_at < now - _SILENCE_SECONDS:
             if self._timer:
                 self._timer.cancel()
-            self._timer, self._timer_at = self._loop.call_later(deadline - now, self._on_timer), deadline
+            self._timer, self._timer_at = (
+                self._loop.call_later(deadline - now, self._on_timer),
+                deadline,
+            )
 
     def _notify(self) -> None:
         notifications = self.session.notifications
@@ -154,17 +189,28 @@ class Connection:
         if now >= self._token_check_at and session.is_welcomed:
             self._token_check_at = now + _TOKEN_SECONDS
             if self._settings.headers() != self._headers:
-                return self._fail(self._unavailable("the token has changed"), keeps_server=True)
+                return self._fail(
+                    self._unavailable("the token has changed"), keeps_server=True
+                )
         if channel.http.is_draining and session.has_unary():
-            return self._fail(self._unavailable("the peer closes the connection"), keeps_server=True)
+            return self._fail(
+                self._unavailable("the peer closes the connection"), keeps_server=True
+            )
         try:
             while message := session.next_message(now):
                 channel.send(self._stream, message)
             while session.has_unary() and channel.http.has_room():
                 call_id, call = session.next_unary()
-                self._unary[(stream := channel.start(call.kind, self._headers))] = call_id
+                self._unary[(stream := channel.start(call.kind, self._headers))] = (
+                    call_id
+                )
                 channel.send(stream, call.body, is_last=True)
-            if now >= self._ping_at and session.tickets and not session.expects_response() and not channel.http.awaits_ping:
+            if (
+                now >= self._ping_at
+                and session.tickets
+                and not session.expects_response()
+                and not channel.http.awaits_ping
+            ):
                 channel.http.ping()
             data = channel.data_to_send()
         except Exception as error:
@@ -202,8 +248,14 @@ class Connection:
             self._loop.call_soon(functools.partial(on_failed, error))
 
     def _open_stream(self, channel: Channel, connection: socket.socket) -> None:
-        self._link, self._silent_since = (channel, self._loop.attach(connection, self)), None
-        self._headers, self._token_check_at = self._settings.headers(), clock() + _TOKEN_SECONDS
+        self._link, self._silent_since = (
+            (channel, self._loop.attach(connection, self)),
+            None,
+        )
+        self._headers, self._token_check_at = (
+            self._settings.headers(),
+            clock() + _TOKEN_SECONDS,
+        )
         self._stream = channel.start("Session", self._headers)
         self.session.on_stream_opened()
         self._step()

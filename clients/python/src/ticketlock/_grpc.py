@@ -23,7 +23,12 @@ _CODES = (
     "FAILED_PRECONDITION ABORTED OUT_OF_RANGE UNIMPLEMENTED INTERNAL UNAVAILABLE DATA_LOSS UNAUTHENTICATED"
 ).split()
 # The codes of gRPC for the statuses of a proxy.
-_HTTP_CODES = {"400": "INTERNAL", "401": "UNAUTHENTICATED", "403": "PERMISSION_DENIED", "404": "UNIMPLEMENTED"}
+_HTTP_CODES = {
+    "400": "INTERNAL",
+    "401": "UNAUTHENTICATED",
+    "403": "PERMISSION_DENIED",
+    "404": "UNIMPLEMENTED",
+}
 _HTTP_CODES |= dict.fromkeys(("429", "502", "503", "504"), "UNAVAILABLE")
 
 
@@ -32,20 +37,33 @@ class Channel:
         self.http = Http2()
         # Streams with their responses. The last item of each stream is an `Error`, also if it has ended as it should.
         self.responses: deque[tuple[int, Any]] = deque()
-        self._scheme, self._authority = endpoint.scheme, endpoint.netloc.rpartition("@")[2]
+        self._scheme, self._authority = (
+            endpoint.scheme,
+            endpoint.netloc.rpartition("@")[2],
+        )
         self._tls = _Tls(tls, str(endpoint.hostname)) if tls else None
 
     def start(self, name: str, headers: dict[str, str]) -> int:
         """Starts a call, and returns its stream."""
         path, response_type = _api.method(name)
-        target = {":method": "POST", ":scheme": self._scheme, ":path": path, ":authority": self._authority}
+        target = {
+            ":method": "POST",
+            ":scheme": self._scheme,
+            ":path": path,
+            ":authority": self._authority,
+        }
         reader = _Reader(self.responses, response_type, self._authority)
-        reader.stream = self.http.open(target | {"te": "trailers", "content-type": "application/grpc"} | headers, reader)
+        reader.stream = self.http.open(
+            target | {"te": "trailers", "content-type": "application/grpc"} | headers,
+            reader,
+        )
         return reader.stream
 
     def send(self, stream: int, message: Any, *, is_last: bool = False) -> None:
         data = message.SerializeToString()
-        self.http.send(stream, _MESSAGE_PREFIX.pack(0, len(data)) + data, is_last=is_last)
+        self.http.send(
+            stream, _MESSAGE_PREFIX.pack(0, len(data)) + data, is_last=is_last
+        )
 
     def data_to_send(self) -> bytes:
         data = self.http.data_to_send()
@@ -59,9 +77,15 @@ class Channel:
 class _Reader:
     """Reads the responses of one call."""
 
-    def __init__(self, responses: deque[tuple[int, Any]], response_type: Any, peer: str) -> None:
+    def __init__(
+        self, responses: deque[tuple[int, Any]], response_type: Any, peer: str
+    ) -> None:
         self.stream = 0
-        self._responses, self._response_type, self._peer = responses, response_type, peer
+        self._responses, self._response_type, self._peer = (
+            responses,
+            response_type,
+            peer,
+        )
         # The beginning of the next message.
         self._unread = b""
         self._has_failed = False
@@ -72,15 +96,24 @@ class _Reader:
 
     def on_data(self, data: bytes) -> None:
         # The error page of a proxy has no messages.
-        data, start = b"" if self._has_failed else self._unread + data, _MESSAGE_PREFIX.size
-        while len(data) >= start and len(data) >= (end := start + _MESSAGE_PREFIX.unpack_from(data)[1]):
-            self._responses.append((self.stream, self._response_type.FromString(data[start:end])))
+        data, start = (
+            b"" if self._has_failed else self._unread + data,
+            _MESSAGE_PREFIX.size,
+        )
+        while len(data) >= start and len(data) >= (
+            end := start + _MESSAGE_PREFIX.unpack_from(data)[1]
+        ):
+            self._responses.append(
+                (self.stream, self._response_type.FromString(data[start:end]))
+            )
             data = data[end:]
         self._unread = data
 
     def on_end(self, problem: str | None) -> None:
         if problem == "GOAWAY":
-            self._fail(Unavailable("UNAVAILABLE", f"{self._peer} closes the connection"))
+            self._fail(
+                Unavailable("UNAVAILABLE", f"{self._peer} closes the connection")
+            )
         elif problem:
             self._fail(Unavailable("INTERNAL", f"{self._peer} has reset the stream"))
         else:
@@ -95,7 +128,9 @@ class _Reader:
 class _Tls:
     def __init__(self, context: ssl.SSLContext, host: str) -> None:
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
-        self._tls = context.wrap_bio(self._incoming, self._outgoing, server_hostname=host)
+        self._tls = context.wrap_bio(
+            self._incoming, self._outgoing, server_hostname=host
+        )
         # Data that waits for the end of the handshake.
         self._unsent = b""
         self._is_verified = False
@@ -133,11 +168,22 @@ def _read_status(headers: dict[str, str]) -> Error | None:
     status, code = headers.get(":status", "200"), int(headers.get("grpc-status", 0))
     if not code:
         if status != "200":
-            return Unavailable(_HTTP_CODES.get(status, "UNKNOWN"), f"a proxy has answered with the HTTP status {status}")
-        is_grpc = ":status" not in headers or headers.get("content-type", "").startswith("application/grpc")
+            return Unavailable(
+                _HTTP_CODES.get(status, "UNKNOWN"),
+                f"a proxy has answered with the HTTP status {status}",
+            )
+        is_grpc = ":status" not in headers or headers.get(
+            "content-type", ""
+        ).startswith("application/grpc")
         return None if is_grpc else Unavailable("UNKNOWN", "the response is not gRPC")
     message = unquote(headers.get("grpc-message", ""))
-    details = _api.error_details(base64.b64decode(headers.get("grpc-status-details-bin", "") + "=="))
+    details = _api.error_details(
+        base64.b64decode(headers.get("grpc-status-details-bin", "") + "==")
+    )
     if not details and "ticketlock-reason" not in headers:
         return Unavailable(_CODES[code] if code < len(_CODES) else "UNKNOWN", message)
-    return _from_status(code, message, details or _api.ErrorDetails(headers["ticketlock-reason"], {}, None))
+    return _from_status(
+        code,
+        message,
+        details or _api.ErrorDetails(headers["ticketlock-reason"], {}, None),
+    )

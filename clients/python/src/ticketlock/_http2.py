@@ -16,9 +16,23 @@ import hpack
 _PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 # The length and the type share the first number. The others are the flags and the stream.
 _HEADER = struct.Struct(">IBI")
-_DATA, _HEADERS, _RST_STREAM, _SETTINGS, _PING, _GOAWAY, _WINDOW_UPDATE, _CONTINUATION = 0, 1, 3, 4, 6, 7, 8, 9
+(
+    _DATA,
+    _HEADERS,
+    _RST_STREAM,
+    _SETTINGS,
+    _PING,
+    _GOAWAY,
+    _WINDOW_UPDATE,
+    _CONTINUATION,
+) = 0, 1, 3, 4, 6, 7, 8, 9
 _END_STREAM, _ACK, _END_HEADERS, _PADDED, _PRIORITY = 1, 1, 4, 8, 32
-_HEADER_TABLE_SIZE, _ENABLE_PUSH, _MAX_CONCURRENT_STREAMS, _INITIAL_WINDOW_SIZE = 1, 2, 3, 4
+_HEADER_TABLE_SIZE, _ENABLE_PUSH, _MAX_CONCURRENT_STREAMS, _INITIAL_WINDOW_SIZE = (
+    1,
+    2,
+    3,
+    4,
+)
 _CANCEL = 8
 _NUMBER_MASK = 2**31 - 1
 # The defaults of the protocol.
@@ -69,7 +83,12 @@ class Http2:
         self._encoder, self._decoder = hpack.Encoder(), hpack.Decoder()
         # The parts of a header block so far, and whether it ends its stream.
         self._block, self._block_is_last = b"", False
-        self._write(_SETTINGS, 0, 0, struct.pack(">HIHI", _ENABLE_PUSH, 0, _INITIAL_WINDOW_SIZE, _WINDOW_BYTES))
+        self._write(
+            _SETTINGS,
+            0,
+            0,
+            struct.pack(">HIHI", _ENABLE_PUSH, 0, _INITIAL_WINDOW_SIZE, _WINDOW_BYTES),
+        )
         self._write(_WINDOW_UPDATE, 0, 0, struct.pack(">I", _WINDOW_BYTES))
 
     def has_room(self) -> bool:
@@ -79,12 +98,22 @@ class Http2:
         """Starts a request, and returns its stream."""
         stream, previous = self._next_stream, _is_secret.set(True)
         try:
-            block = self._encoder.encode([(name, value, name == "authorization") for name, value in headers.items()])
+            block = self._encoder.encode(
+                [
+                    (name, value, name == "authorization")
+                    for name, value in headers.items()
+                ]
+            )
         finally:
             _is_secret.reset(previous)
         for start in range(0, len(block), _FRAME_BYTES):
             end = start + _FRAME_BYTES
-            self._write(_CONTINUATION if start else _HEADERS, _END_HEADERS if end >= len(block) else 0, stream, block[start:end])
+            self._write(
+                _CONTINUATION if start else _HEADERS,
+                _END_HEADERS if end >= len(block) else 0,
+                stream,
+                block[start:end],
+            )
         self._streams[stream] = _Stream(reader, self._stream_window)
         self._next_stream += 2
         self.is_draining |= self._next_stream > _NUMBER_MASK - 2**10
@@ -111,7 +140,9 @@ class Http2:
             length_and_kind, flags, stream = _HEADER.unpack_from(data, start)
             length, kind = divmod(length_and_kind, 256)
             if length > _FRAME_BYTES:
-                raise ConnectionError("the response is not HTTP/2; check the port, and whether the server uses http or https")
+                raise ConnectionError(
+                    "the response is not HTTP/2; check the port, and whether the server uses http or https"
+                )
             if len(data) < (end := start + _HEADER.size + length):
                 break
             self._on_frame(kind, flags, stream & _NUMBER_MASK, data[end - length : end])
@@ -142,7 +173,9 @@ class Http2:
         elif kind == _GOAWAY:
             last_stream, code = struct.unpack_from(">II", payload)
             self.is_draining = True
-            for refused in [it for it in self._streams if code or it > last_stream & _NUMBER_MASK]:
+            for refused in [
+                it for it in self._streams if code or it > last_stream & _NUMBER_MASK
+            ]:
                 self._end(refused, "GOAWAY")
 
     def _on_data(self, flags: int, stream: int, payload: bytes) -> None:
@@ -152,11 +185,16 @@ class Http2:
             if flags & _END_STREAM:
                 self._end(stream, None)
             else:
-                state.received = self._update_window(stream, state.received + len(payload))
+                state.received = self._update_window(
+                    stream, state.received + len(payload)
+                )
 
     def _on_headers(self, kind: int, flags: int, stream: int, payload: bytes) -> None:
         if kind == _HEADERS:
-            self._block, self._block_is_last = _without_padding(flags, payload)[5 if flags & _PRIORITY else 0 :], bool(flags & _END_STREAM)
+            self._block, self._block_is_last = (
+                _without_padding(flags, payload)[5 if flags & _PRIORITY else 0 :],
+                bool(flags & _END_STREAM),
+            )
         elif len(self._block) < _HEADER_BLOCK_BYTES:
             self._block += payload
         else:
@@ -164,7 +202,10 @@ class Http2:
         if not flags & _END_HEADERS:
             return
         # The block of a stream that has ended still changes the table of the decoder.
-        headers = {name.decode("latin-1"): value.decode("latin-1") for name, value in self._decoder.decode(self._block, raw=True)}
+        headers = {
+            name.decode("latin-1"): value.decode("latin-1")
+            for name, value in self._decoder.decode(self._block, raw=True)
+        }
         if state := self._streams.get(stream):
             state.reader.on_headers(headers)
         if self._block_is_last:
@@ -173,9 +214,14 @@ class Http2:
     def _on_settings(self, settings: dict[int, int]) -> None:
         self._write(_SETTINGS, _ACK, 0, b"")
         if _HEADER_TABLE_SIZE in settings:
-            self._encoder.header_table_size = min(settings[_HEADER_TABLE_SIZE], _TABLE_BYTES)
+            self._encoder.header_table_size = min(
+                settings[_HEADER_TABLE_SIZE], _TABLE_BYTES
+            )
         self._streams_max = settings.get(_MAX_CONCURRENT_STREAMS, self._streams_max)
-        change = settings.get(_INITIAL_WINDOW_SIZE, self._stream_window) - self._stream_window
+        change = (
+            settings.get(_INITIAL_WINDOW_SIZE, self._stream_window)
+            - self._stream_window
+        )
         self._stream_window += change
         for state in self._streams.values():
             state.window += change
@@ -199,14 +245,23 @@ class Http2:
             self._write_data(stream, state)
 
     def _write_data(self, stream: int, state: _Stream) -> None:
-        while (size := min(len(state.unsent), state.window, self._window, _FRAME_BYTES)) > 0:
+        while (
+            size := min(len(state.unsent), state.window, self._window, _FRAME_BYTES)
+        ) > 0:
             data, state.unsent = state.unsent[:size], state.unsent[size:]
             state.window -= size
             self._window -= size
-            self._write(_DATA, _END_STREAM if state.is_complete and not state.unsent else 0, stream, data)
+            self._write(
+                _DATA,
+                _END_STREAM if state.is_complete and not state.unsent else 0,
+                stream,
+                data,
+            )
 
     def _write(self, kind: int, flags: int, stream: int, payload: bytes) -> None:
-        self._output.append(_HEADER.pack(len(payload) << 8 | kind, flags, stream) + payload)
+        self._output.append(
+            _HEADER.pack(len(payload) << 8 | kind, flags, stream) + payload
+        )
 
 
 def _without_padding(flags: int, payload: bytes) -> bytes:

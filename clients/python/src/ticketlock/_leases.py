@@ -53,7 +53,10 @@ class Leases:
     def plan_round(self, ticket: Ticket, now: float) -> None:
         """Makes sure that there is a round after a third of the time that a lock has left."""
         if ticket.auto_renew:
-            self.round_at = min(self.round_at, now + max(_PAUSE_SECONDS, min(ticket.lease, ticket.deadline - now) / 3))
+            self.round_at = min(
+                self.round_at,
+                now + max(_PAUSE_SECONDS, min(ticket.lease, ticket.deadline - now) / 3),
+            )
 
     def start_round(self, now: float) -> tuple[bool, list[Ticket]]:
         """Returns whether a heartbeat is allowed, and the locks that need a `renew` call."""
@@ -62,8 +65,18 @@ class Leases:
         shortest = min((ticket.lease for ticket in renewed), default=math.inf)
         self.round_at = now + max(_PAUSE_SECONDS, min(self.interval, shortest / 3))
         # A heartbeat misses a lock whose `lock` call the server has refused on this stream.
-        by_call = (ticket for ticket in renewed if ticket.has_new_ttl or ticket.granted_as_of == math.inf or not allows_heartbeat)
-        return allows_heartbeat, [it for it in by_call if it.deadline - now < it.lease * _DUE_PART and not it.is_renewing]
+        by_call = (
+            ticket
+            for ticket in renewed
+            if ticket.has_new_ttl
+            or ticket.granted_as_of == math.inf
+            or not allows_heartbeat
+        )
+        return allows_heartbeat, [
+            it
+            for it in by_call
+            if it.deadline - now < it.lease * _DUE_PART and not it.is_renewing
+        ]
 
     def on_heartbeat(self, done: Any, sent: float, now: float) -> None:
         as_of, not_renewed = done.as_of, set(done.not_renewed)
@@ -71,15 +84,26 @@ class Leases:
         for ticket in self._held:
             if ticket.call_id in not_renewed:
                 self.plan_round(ticket, now)
-            elif ticket.granted_as_of < as_of and ticket.auto_renew and not ticket.has_new_ttl:
-                self.confirm(ticket, sent, shorter.get(ticket.call_id, ticket.lease), now)
+            elif (
+                ticket.granted_as_of < as_of
+                and ticket.auto_renew
+                and not ticket.has_new_ttl
+            ):
+                self.confirm(
+                    ticket, sent, shorter.get(ticket.call_id, ticket.lease), now
+                )
                 # Somebody has shortened the lease with `renew`. Near the end of `max_hold`, more rounds would not help.
-                if ticket.call_id in shorter and not ticket.request.HasField("max_hold"):
+                if ticket.call_id in shorter and not ticket.request.HasField(
+                    "max_hold"
+                ):
                     self.plan_round(ticket, now)
 
     def expired(self, now: float) -> list[Ticket]:
         if now < self.expiry_at:
             return []
-        earliest = min((ticket.deadline for ticket in self._held if ticket.deadline > now), default=math.inf)
+        earliest = min(
+            (ticket.deadline for ticket in self._held if ticket.deadline > now),
+            default=math.inf,
+        )
         self.expiry_at = max(earliest, now + _PAUSE_SECONDS)
         return [ticket for ticket in self._held if ticket.deadline <= now]

@@ -47,8 +47,12 @@ class BaseLock:
         """The seconds for which the lock is certainly held without another renewal."""
         return self._claim.valid_for()
 
-    def _on_failed_exit(self, problem: Error, error_of_block: BaseException | None) -> None:
-        if isinstance(problem, Unavailable) and not self._needs_confirmation(error_of_block is None):
+    def _on_failed_exit(
+        self, problem: Error, error_of_block: BaseException | None
+    ) -> None:
+        if isinstance(problem, Unavailable) and not self._needs_confirmation(
+            error_of_block is None
+        ):
             _log.warning("%s", problem)
         elif error_of_block is None:
             raise problem
@@ -58,7 +62,11 @@ class BaseLock:
 
     def _needs_confirmation(self, success: bool) -> bool:
         """The caller must get an error if the server does not record the success of a job."""
-        return self._claim.options.terms.is_job and success is not _options.UNSTATED and bool(success)
+        return (
+            self._claim.options.terms.is_job
+            and success is not _options.UNSTATED
+            and bool(success)
+        )
 
 
 def is_busy(refusal: NotAcquired) -> bool:
@@ -90,12 +98,18 @@ class Claim:
 
     def valid_for(self) -> float:
         """Any thread may call this."""
-        return 0.0 if self.is_stopped or not self.hold or self.is_inherited() else max(0.0, self.hold.ticket.deadline - clock())
+        return (
+            0.0
+            if self.is_stopped or not self.hold or self.is_inherited()
+            else max(0.0, self.hold.ticket.deadline - clock())
+        )
 
     def check_process(self) -> None:
         """Any thread may call this."""
         if self.is_inherited():
-            raise RuntimeError(f"the lock {self.options.key} belongs to the parent process; acquire it after the fork, or use `detach`")
+            raise RuntimeError(
+                f"the lock {self.options.key} belongs to the parent process; acquire it after the fork, or use `detach`"
+            )
 
     def is_closed(self) -> bool:
         """True if `close` has released the lock. Any thread may call this."""
@@ -109,7 +123,11 @@ class Claim:
     def acquire(self, caller: object, done: Done) -> None:
         """`caller` stands for the thread or task. The result is the ticket."""
         self._answer = done
-        own = self.sessions.own.get((caller, self.options.key)) if self.options.terms.reentrant else None
+        own = (
+            self.sessions.own.get((caller, self.options.key))
+            if self.options.terms.reentrant
+            else None
+        )
         if self.sessions.is_closed:
             self.end(error=closed())
         elif not own:
@@ -119,7 +137,9 @@ class Claim:
             problem = f"{self.options.key} is already held with other values of `shared`, `permits` or `capacity`; use the same ones"
             self.end(error=Error("MODE_MISMATCH", f"reentrant: {problem}"))
         elif own.ticket.deadline <= clock():
-            self.end(error=LockLost("EXPIRED", f"the lock {self.options.key} has ended"))
+            self.end(
+                error=LockLost("EXPIRED", f"the lock {self.options.key} has ended")
+            )
         else:
             self.hold = own
             own.claims.append(self)
@@ -127,10 +147,20 @@ class Claim:
 
     def unlock(self, outcome: Any, done: Done) -> None:
         """The result is false if the claim had stopped before."""
-        is_first, key, is_job = not self.is_stopped, self.options.key, self.options.terms.is_job
-        is_job_success = is_job and outcome is not None and outcome.status == _api.OUTCOME_SUCCESS
+        is_first, key, is_job = (
+            not self.is_stopped,
+            self.options.key,
+            self.options.terms.is_job,
+        )
+        is_job_success = (
+            is_job and outcome is not None and outcome.status == _api.OUTCOME_SUCCESS
+        )
         if is_job_success and self._lacks_outcome:
-            done(RuntimeError(f"the lock {key} was released without an outcome, so its job is not done; use `unlock(success=True)`"))
+            done(
+                RuntimeError(
+                    f"the lock {key} was released without an outcome, so its job is not done; use `unlock(success=True)`"
+                )
+            )
             return
         if self.has_ended or not self.hold:
             done((self.reason if is_job_success else self.loss) or False)
@@ -141,7 +171,11 @@ class Claim:
         self._unlocking += (lambda error: done(error or is_first),)
         if len(self.hold.claims) == 1:
             # A re-entry that outlasts a job cannot report a success for it.
-            self.hold.release(_options.outcome(False, "") if self.hold.terms.is_job and not is_job else outcome)
+            self.hold.release(
+                _options.outcome(False, "")
+                if self.hold.terms.is_job and not is_job
+                else outcome
+            )
         else:
             self.hold.claims.remove(self)
             problem = f"the lock {key} is still re-entered, so its job counts as failed; unlock the other entries first"
@@ -150,7 +184,12 @@ class Claim:
     def withdraw(self, done: Done) -> None:
         """Leaves the queue or releases the lock for a caller that was cancelled. `done` is called when the server has confirmed it."""
         self._answer = None
-        if self.hold and not self.has_ended and not self.is_stopped and len(self.hold.claims) > 1:
+        if (
+            self.hold
+            and not self.has_ended
+            and not self.is_stopped
+            and len(self.hold.claims) > 1
+        ):
             self.hold.claims.remove(self)
             self.end()
         if self.has_ended or not self.hold:
@@ -162,14 +201,22 @@ class Claim:
         if not self.hold or not self.valid_for():
             done(self._not_held())
             return
-        self.hold.connection.session.extend(self.hold.ticket, ttl, lambda error: done(error if self.valid_for() else self._not_held()))
+        self.hold.connection.session.extend(
+            self.hold.ticket,
+            ttl,
+            lambda error: done(error if self.valid_for() else self._not_held()),
+        )
         self.hold.connection.wake()
 
     def detach(self, done: Done) -> None:
         if not self.hold or not self.valid_for():
             done(self._not_held())
         elif len(self.hold.claims) > 1:
-            done(RuntimeError(f"the lock {self.options.key} has been re-entered; unlock the other entries before `detach`"))
+            done(
+                RuntimeError(
+                    f"the lock {self.options.key} has been re-entered; unlock the other entries before `detach`"
+                )
+            )
         else:
             self.hold.detach()
             done(self.hold.ticket.token)
@@ -190,7 +237,9 @@ class Claim:
         for done in unlocking:
             done(error)
 
-    def end(self, reason: LockLost | None = None, error: Exception | None = None) -> None:
+    def end(
+        self, reason: LockLost | None = None, error: Exception | None = None
+    ) -> None:
         """`reason` goes to `lost` and `on_lost`. `error` goes to a caller that waits for the grant or for the unlock."""
         if self.has_ended:
             return
@@ -213,20 +262,39 @@ class Claim:
             _log.exception("a callback has failed")
 
     def _not_held(self) -> LockLost:
-        return self.reason or LockLost("EXPIRED", f"the lock {self.options.key} has ended")
+        return self.reason or LockLost(
+            "EXPIRED", f"the lock {self.options.key} has ended"
+        )
 
 
 class Hold:
     """A ticket and its claims. It is the observer of the ticket."""
 
-    __slots__ = ("claims", "terms", "ticket", "connection", "_sessions", "_place", "_hops", "_has_queued")
+    __slots__ = (
+        "claims",
+        "terms",
+        "ticket",
+        "connection",
+        "_sessions",
+        "_place",
+        "_hops",
+        "_has_queued",
+    )
     connection: Connection
 
     def __init__(self, claim: Claim, caller: object) -> None:
         options, terms = claim.options, claim.options.terms
         self.claims, self.terms, self._sessions = [claim], terms, claim.sessions
         wait_end = clock() + terms.wait_timeout
-        self.ticket = Ticket(self, options.key, options.to_request(), terms.ttl, terms.auto_renew, terms.wait_timeout, wait_end)
+        self.ticket = Ticket(
+            self,
+            options.key,
+            options.to_request(),
+            terms.ttl,
+            terms.auto_renew,
+            terms.wait_timeout,
+            wait_end,
+        )
         self._place = caller, options.key
         # The number of partitions that have referred to another one.
         self._hops = 0
@@ -258,14 +326,26 @@ class Hold:
         is_told = any("on_lost" in claim.options.callbacks for claim in self.claims)
         for claim in self.claims:
             if self.ticket.phase is HELD:
-                claim.end(LockLost("CLOSED", f"the client was closed while it held the lock {self.ticket.key}"))
+                claim.end(
+                    LockLost(
+                        "CLOSED",
+                        f"the client was closed while it held the lock {self.ticket.key}",
+                    )
+                )
             else:
                 claim.end(error=closed())
         return is_told and self.ticket.phase is HELD
 
     def on_queued(self, position: int) -> None:
-        if not self._has_queued and self._place in self._sessions.own and not self.terms.has_permits:
-            _log.warning("this thread or task waits for %s, which it holds itself; use reentrant=True", self.ticket.key)
+        if (
+            not self._has_queued
+            and self._place in self._sessions.own
+            and not self.terms.has_permits
+        ):
+            _log.warning(
+                "this thread or task waits for %s, which it holds itself; use reentrant=True",
+                self.ticket.key,
+            )
         self._has_queued = True
         self._notify_waiter("on_queued", position)
 
@@ -278,7 +358,9 @@ class Hold:
                 self._sessions.own.setdefault(self._place, self)
                 self.claims[0].on_granted(self.ticket)
             return
-        pause = self._sessions.partitions.follow(self.ticket.key, error, self.connection.servers.current(), self._hops)
+        pause = self._sessions.partitions.follow(
+            self.ticket.key, error, self.connection.servers.current(), self._hops
+        )
         if pause is None:
             # Many requests can fail with the same error, but each needs its own traceback.
             return self._end(error=copy.copy(error))
@@ -315,7 +397,9 @@ class Hold:
         """An exception of the callback ends the request."""
         for claim in self.claims:
             try:
-                if not claim.is_stopped and (callback := claim.options.callbacks.get(name)):
+                if not claim.is_stopped and (
+                    callback := claim.options.callbacks.get(name)
+                ):
                     callback(value)
             except Exception as error:
                 claim.end(error=error)
@@ -325,7 +409,9 @@ class Hold:
         for claim in [claim for claim in self.claims if not claim.is_stopped]:
             claim.notify(name, value)
 
-    def _end(self, reason: LockLost | None = None, error: Exception | None = None) -> None:
+    def _end(
+        self, reason: LockLost | None = None, error: Exception | None = None
+    ) -> None:
         self._forget()
         claims, self.claims = self.claims, []
         if claims and self.ticket.phase is ENDED:

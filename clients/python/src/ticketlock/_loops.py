@@ -65,13 +65,20 @@ class AsyncioLoop:
 
 
 class _AsyncioWire(asyncio.BufferedProtocol):
-    def __init__(self, loop: asyncio.AbstractEventLoop, connection: socket.socket, receiver: Receiver) -> None:
+    def __init__(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        connection: socket.socket,
+        receiver: Receiver,
+    ) -> None:
         self._receiver: Receiver | None = receiver
         self._transport: asyncio.Transport | None = None
         self._buffer = memoryview(bytearray(READ_BYTES))
         # Data that was written before the loop had created the transport.
         self._unsent = b""
-        self._opening = loop.create_task(loop.create_connection(lambda: self, sock=connection))
+        self._opening = loop.create_task(
+            loop.create_connection(lambda: self, sock=connection)
+        )
         self._opening.add_done_callback(self._on_opened)
 
     def write(self, data: bytes) -> None:
@@ -104,5 +111,7 @@ class _AsyncioWire(asyncio.BufferedProtocol):
             self._receiver.on_closed(exc)
 
     def _on_opened(self, opening: asyncio.Future[Any]) -> None:
-        if not opening.cancelled() and isinstance(error := opening.exception(), Exception):
+        if not opening.cancelled() and isinstance(
+            error := opening.exception(), Exception
+        ):
             self.connection_lost(error)

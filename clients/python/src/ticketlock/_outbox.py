@@ -39,10 +39,19 @@ class Outbox:
         self._largest: tuple[int, Call | None] = (0, None)
 
     def is_empty(self) -> bool:
-        return not (self.in_flight or self._urgent or self._requests or self._unary or self._delayed)
+        return not (
+            self.in_flight
+            or self._urgent
+            or self._requests
+            or self._unary
+            or self._delayed
+        )
 
     def has_batch(self) -> bool:
-        return bool(self._urgent or self._requests) and len(self.in_flight) < _IN_FLIGHT_MAX
+        return (
+            bool(self._urgent or self._requests)
+            and len(self.in_flight) < _IN_FLIGHT_MAX
+        )
 
     def has_unary(self) -> bool:
         return bool(self._unary) and self._unary_in_flight < _UNARY_MAX
@@ -64,7 +73,9 @@ class Outbox:
     def pop_retry(self, now: float) -> Call | None:
         return heapq.heappop(self._delayed)[2] if self.next_retry() <= now else None
 
-    def fill(self, message: Any, now: float, admit: Callable[[Call, int, float], bool]) -> None:
+    def fill(
+        self, message: Any, now: float, admit: Callable[[Call, int, float], bool]
+    ) -> None:
         """Adds calls to a `SessionRequest`. `admit` gets each call with its id, and can change or drop it."""
         add, count, size, last = message.calls.add, 0, 0, None
         room = min(self.calls_max, _IN_FLIGHT_MAX - len(self.in_flight))
@@ -76,7 +87,9 @@ class Outbox:
             if admit(call, call_id, now):
                 entry = add()
                 entry.id = call_id
-                getattr(entry, "unlock" if call.kind == "probe" else call.kind).CopyFrom(call.body)
+                getattr(
+                    entry, "unlock" if call.kind == "probe" else call.kind
+                ).CopyFrom(call.body)
                 self.in_flight[call_id], call.sent, last = call, now, call
                 call.attempts += 1
                 count, size = count + 1, size + call_size

@@ -26,25 +26,38 @@ class Partitions:
         prefix = self._longest_prefix(key) if self._routes else None
         return self._default if prefix is None else self._routes[prefix]
 
-    def follow(self, key: str, error: Exception, source: SplitResult, hops: int) -> float | None:
+    def follow(
+        self, key: str, error: Exception, source: SplitResult, hops: int
+    ) -> float | None:
         """Learns from the error of the server `source`. Returns the pause before the next attempt, or `None` if the error is final."""
-        if not self._follows or not isinstance(error, Error) or error.reason != "WRONG_PARTITION" or hops >= _HOPS_MAX:
+        if (
+            not self._follows
+            or not isinstance(error, Error)
+            or error.reason != "WRONG_PARTITION"
+            or hops >= _HOPS_MAX
+        ):
             return None
         endpoints = []
         for url in filter(None, error.metadata.get("endpoints", "").split(",")):
             try:
                 endpoint = self._settings.parse(url)
                 if source.scheme == "https" != endpoint.scheme:
-                    raise ValueError(f"endpoint {url!r}: the client does not change from TLS to a plain connection; use https")
+                    raise ValueError(
+                        f"endpoint {url!r}: the client does not change from TLS to a plain connection; use https"
+                    )
                 endpoints.append(endpoint)
             except ValueError as problem:
-                logging.getLogger("ticketlock").warning("the partition of %s is not followed to %s", key, problem)
+                logging.getLogger("ticketlock").warning(
+                    "the partition of %s is not followed to %s", key, problem
+                )
         if not endpoints:
             return None
         prefix = error.metadata.get("prefix", key)
         prefix = prefix if key.startswith(prefix) else key
         # Longer prefixes are out of date, and would lead to the wrong server again.
-        while (known := self._longest_prefix(key)) is not None and len(known) >= len(prefix):
+        while (known := self._longest_prefix(key)) is not None and len(known) >= len(
+            prefix
+        ):
             del self._routes[known]
         if len(self._routes) >= _ROUTES_MAX:
             del self._routes[next(iter(self._routes))]
@@ -52,4 +65,11 @@ class Partitions:
         return _HOP_SECONDS if hops else 0.0
 
     def _longest_prefix(self, key: str) -> str | None:
-        return next((key[:length] for length in range(len(key), -1, -1) if key[:length] in self._routes), None)
+        return next(
+            (
+                key[:length]
+                for length in range(len(key), -1, -1)
+                if key[:length] in self._routes
+            ),
+            None,
+        )

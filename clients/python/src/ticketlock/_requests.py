@@ -10,7 +10,18 @@ from typing import Any
 from ticketlock import _api
 from ticketlock._leases import Leases
 from ticketlock._outbox import Outbox
-from ticketlock._ticket import DETACHED, ENDED, GIVEN_UP, GRANTED, HELD, UNLOCKING, WAITING, Call, Done, Ticket
+from ticketlock._ticket import (
+    DETACHED,
+    ENDED,
+    GIVEN_UP,
+    GRANTED,
+    HELD,
+    UNLOCKING,
+    WAITING,
+    Call,
+    Done,
+    Ticket,
+)
 from ticketlock.errors import Error, LockLost, NotAcquired, Unavailable, _from_status
 from ticketlock.info import ReleaseRequest
 
@@ -58,13 +69,27 @@ class Requests:
         token = ticket.token if ticket.phase is HELD else 0
         ticket.phase = UNLOCKING
         self._leases.remove(ticket)
-        body = _api.UnlockRequest(key=ticket.key, fencing_token=token, request_id=ticket.request.request_id, outcome=outcome)
+        body = _api.UnlockRequest(
+            key=ticket.key,
+            fencing_token=token,
+            request_id=ticket.request.request_id,
+            outcome=outcome,
+        )
         self._add(Call("unlock", body, ticket, started=now))
 
     def extend(self, ticket: Ticket, ttl: float | None, done: Done) -> None:
         """`done` also gets `None` if the lock ends before the response."""
         ticket.has_new_ttl |= ttl is not None
-        self._add(Call("renew", _api.RenewItem(key=ticket.key, fencing_token=ticket.token, ttl=_api.duration(ttl)), ticket, done))
+        self._add(
+            Call(
+                "renew",
+                _api.RenewItem(
+                    key=ticket.key, fencing_token=ticket.token, ttl=_api.duration(ttl)
+                ),
+                ticket,
+                done,
+            )
+        )
 
     def detach(self, ticket: Ticket) -> None:
         if ticket.call_id:
@@ -81,7 +106,11 @@ class Requests:
         """Fails the calls that are left."""
         calls = self._outbox.take_all() + self._outbox.take_delayed()
         self.notifications.extend((call.done, error) for call in calls if call.done)
-        self.notifications.extend((it.observer.on_unlocked, error) for it in self.tickets if it.phase is UNLOCKING)
+        self.notifications.extend(
+            (it.observer.on_unlocked, error)
+            for it in self.tickets
+            if it.phase is UNLOCKING
+        )
 
     def _add(self, call: Call) -> None:
         call.unserved_since = None if self.is_welcomed else self.run_time
@@ -98,17 +127,31 @@ class Requests:
             return False
         if 0 < ticket.wait_timeout < math.inf:
             # With a timeout of 0, the reason of a refusal would be another one.
-            ticket.request.wait_timeout.CopyFrom(_api.duration(max(0.001, ticket.wait_end - now)))
-        if ticket.phase is HELD or (ticket.was_in_queue and ticket.depends_on_arrival()):
+            ticket.request.wait_timeout.CopyFrom(
+                _api.duration(max(0.001, ticket.wait_end - now))
+            )
+        if ticket.phase is HELD or (
+            ticket.was_in_queue and ticket.depends_on_arrival()
+        ):
             ticket.request.attach.mode = _api.ATTACH_ONLY
         # The outbox counts this attempt. So the number is 1 if, and only if, no server can know the request yet.
         call.attempts = int(ticket.may_exist)
-        self._attached[call_id], ticket.call_id, ticket.may_exist = ticket, call_id, True
+        self._attached[call_id], ticket.call_id, ticket.may_exist = (
+            ticket,
+            call_id,
+            True,
+        )
         return True
 
     def _renew(self, ticket: Ticket) -> None:
         ticket.is_renewing = True
-        self._outbox.add(Call("renew", _api.RenewItem(key=ticket.key, fencing_token=ticket.token), ticket))
+        self._outbox.add(
+            Call(
+                "renew",
+                _api.RenewItem(key=ticket.key, fencing_token=ticket.token),
+                ticket,
+            )
+        )
 
     def _is_dropped(self, call: Call) -> bool:
         """Ends a call if its ticket has no more use for it."""
@@ -117,7 +160,9 @@ class Requests:
             self.notifications.append((call.done, None))
         return is_obsolete
 
-    def _on_lock_event(self, ticket: Ticket, call: Call | None, kind: str, event: Any, now: float) -> None:
+    def _on_lock_event(
+        self, ticket: Ticket, call: Call | None, kind: str, event: Any, now: float
+    ) -> None:
         """`call` is only set for the first event on a stream."""
         if kind in ("unlocked", "lost", "refused", "error"):
             del self._attached[ticket.call_id]
@@ -131,20 +176,34 @@ class Requests:
         elif kind == "queued":
             ticket.was_served, ticket.unserved_since = True, None
             ticket.was_in_queue = True
-            self.notifications.append((ticket.observer.on_queued, event.queued.position))
+            self.notifications.append(
+                (ticket.observer.on_queued, event.queued.position)
+            )
             if ticket.update_wait_details(event.wait_details):
-                self.notifications.append((ticket.observer.on_wait_details, ticket.wait_details))
+                self.notifications.append(
+                    (ticket.observer.on_wait_details, ticket.wait_details)
+                )
         elif kind == "contended":
-            self.notifications.append((ticket.observer.on_contended, event.contended.waiters))
+            self.notifications.append(
+                (ticket.observer.on_contended, event.contended.waiters)
+            )
         elif kind == "revoke_requested":
             asked = event.revoke_requested
-            request = ReleaseRequest(asked.by, asked.reason, _api.seconds(asked.time_left))
+            request = ReleaseRequest(
+                asked.by, asked.reason, _api.seconds(asked.time_left)
+            )
             self.notifications.append((ticket.observer.on_release_requested, request))
 
-    def _on_granted(self, ticket: Ticket, call: Call | None, event: Any, now: float) -> None:
+    def _on_granted(
+        self, ticket: Ticket, call: Call | None, event: Any, now: float
+    ) -> None:
         granted = event.granted
         length = _api.seconds(granted.ttl)
-        ticket.was_served, ticket.unserved_since, ticket.granted_as_of = True, None, event.as_of
+        ticket.was_served, ticket.unserved_since, ticket.granted_as_of = (
+            True,
+            None,
+            event.as_of,
+        )
         ticket.was_in_queue = True
         if not ticket.has_new_ttl:
             ticket.lease = length
@@ -171,9 +230,13 @@ class Requests:
         self._leases.plan_round(ticket, now)
         self.notifications.append((ticket.observer.on_answer, None))
 
-    def _on_last_event(self, ticket: Ticket, call: Call | None, kind: str, event: Any, now: float) -> None:
+    def _on_last_event(
+        self, ticket: Ticket, call: Call | None, kind: str, event: Any, now: float
+    ) -> None:
         if kind == "error" and ticket.phase in (WAITING, GRANTED, HELD):
-            self._on_lock_error(ticket, call is not None and call.attempts == 1, self._error(event), now)
+            self._on_lock_error(
+                ticket, call is not None and call.attempts == 1, self._error(event), now
+            )
         elif kind == "error" and ticket.phase is GIVEN_UP:
             return
         elif kind == "lost":
@@ -183,15 +246,28 @@ class Requests:
         elif ticket.phase is WAITING:
             self._end(ticket, ticket.observer.on_answer, ticket.refusal(event.refused))
         else:
-            self._lose(ticket, LockLost("EXPIRED", f"the lock {ticket.key} has ended while the connection was lost"))
+            self._lose(
+                ticket,
+                LockLost(
+                    "EXPIRED",
+                    f"the lock {ticket.key} has ended while the connection was lost",
+                ),
+            )
 
-    def _on_lock_error(self, ticket: Ticket, was_new: bool, error: Error, now: float) -> None:
+    def _on_lock_error(
+        self, ticket: Ticket, was_new: bool, error: Error, now: float
+    ) -> None:
         if error.reason == "INVALID_MODE" and ticket.request.mode == _api.EXCLUSIVE_JOB:
-            error = Error("UNIMPLEMENTED", "the server is too old for once and sequence: update it")
+            error = Error(
+                "UNIMPLEMENTED",
+                "the server is too old for once and sequence: update it",
+            )
         if ticket.phase is GRANTED:
             ticket.phase, ticket.token = WAITING, 0
         # A key only moves to another partition when it has no tickets.
-        if (was_new and not isinstance(error, Unavailable)) or (error.reason == "WRONG_PARTITION" and ticket.phase is WAITING):
+        if (was_new and not isinstance(error, Unavailable)) or (
+            error.reason == "WRONG_PARTITION" and ticket.phase is WAITING
+        ):
             ticket.may_exist = False
         pause = RETRY_SECONDS
         if ticket.phase is HELD:
@@ -210,7 +286,9 @@ class Requests:
         ticket.is_delayed = True
         self._outbox.add_later(Call("lock", ticket.request, ticket), now + pause)
 
-    def _on_response(self, ticket: Ticket, call: Call, kind: str, event: Any, now: float) -> None:
+    def _on_response(
+        self, ticket: Ticket, call: Call, kind: str, event: Any, now: float
+    ) -> None:
         if call.kind == "renew" and not call.done:
             ticket.is_renewing = False
         if call.kind == "probe" or self._is_dropped(call):
@@ -218,7 +296,11 @@ class Requests:
         if kind == "error":
             self._on_call_error(call, self._error(event), now)
         elif kind == "unlock":
-            self._end(ticket, ticket.observer.on_unlocked, call.refusal or ticket.unlock_result(call, event.unlock))
+            self._end(
+                ticket,
+                ticket.observer.on_unlocked,
+                call.refusal or ticket.unlock_result(call, event.unlock),
+            )
         elif kind == "renew":
             self._on_renewed(ticket, call, event.renew, now)
 
@@ -228,7 +310,10 @@ class Requests:
             error = invalid_ttl(_api.seconds(call.body.ttl))
         elif result.status != _api.RENEWED:
             # If there is another reason, it has arrived before as an event.
-            self._lose(ticket, LockLost(ticket.expiry_reason, f"the lock {ticket.key} has ended"))
+            self._lose(
+                ticket,
+                LockLost(ticket.expiry_reason, f"the lock {ticket.key} has ended"),
+            )
         else:
             if call.body.HasField("ttl"):
                 ticket.ttl = ticket.lease = _api.seconds(call.body.ttl)
@@ -245,11 +330,15 @@ class Requests:
             self._problem = str(error)
             if call.ticket.phase is HELD:
                 self._leases.plan_round(call.ticket, now)
-            elif isinstance(error, Unavailable) and not self._is_out_of_patience(call.ticket, now):
+            elif isinstance(error, Unavailable) and not self._is_out_of_patience(
+                call.ticket, now
+            ):
                 self._outbox.add_later(call, now + RETRY_SECONDS)
             else:
                 self._fail_request(call.ticket, error, now)
-        elif not isinstance(error, Unavailable) and not (call.ticket and error.retry_after):
+        elif not isinstance(error, Unavailable) and not (
+            call.ticket and error.retry_after
+        ):
             self._fail_call(call, error)
         elif self._keeps_trying(call, error):
             if call.ticket and call.kind == "unlock":
@@ -268,7 +357,9 @@ class Requests:
                 return False
             if call.ticket:
                 call.unserved_since = self.run_time
-                self.notifications.append((call.ticket.observer.on_unlock_overdue, error))
+                self.notifications.append(
+                    (call.ticket.observer.on_unlock_overdue, error)
+                )
         return True
 
     def _fail_call(self, call: Call, error: Error) -> None:
@@ -291,7 +382,9 @@ class Requests:
             return False
         unserved = self.run_time - ticket.unserved_since
         is_over = now >= ticket.wait_end + _EXTRA_SECONDS and unserved >= _EXTRA_SECONDS
-        return is_over or unserved >= (self._timeout if ticket.was_served else min(self._timeout, _CONNECT_SECONDS))
+        return is_over or unserved >= (
+            self._timeout if ticket.was_served else min(self._timeout, _CONNECT_SECONDS)
+        )
 
     def _fail_request(self, ticket: Ticket, error: Error, now: float) -> None:
         if ticket.may_exist:
@@ -311,17 +404,37 @@ class Requests:
         elif error.reason != "NOT_ACKED":
             self._end(ticket, ticket.observer.on_answer, error)
         elif ticket.depends_on_arrival():
-            self._end(ticket, ticket.observer.on_answer, NotAcquired("NOT_ACKED", f"the program was paused when {ticket.key} was granted"))
+            self._end(
+                ticket,
+                ticket.observer.on_answer,
+                NotAcquired(
+                    "NOT_ACKED", f"the program was paused when {ticket.key} was granted"
+                ),
+            )
         else:
             ticket.start_again()
             self._outbox.add(Call("lock", ticket.request, ticket))
 
     def _give_up(self, ticket: Ticket) -> None:
-        problem = f"could not be renewed: {self._problem}" if ticket.auto_renew else "was not extended in time"
-        self.notifications.append((ticket.observer.on_lost, LockLost(ticket.expiry_reason, f"the lock {ticket.key} {problem}")))
+        problem = (
+            f"could not be renewed: {self._problem}"
+            if ticket.auto_renew
+            else "was not extended in time"
+        )
+        self.notifications.append(
+            (
+                ticket.observer.on_lost,
+                LockLost(ticket.expiry_reason, f"the lock {ticket.key} {problem}"),
+            )
+        )
         ticket.phase = GIVEN_UP
         self._leases.exclude(ticket)
-        body = _api.UnlockRequest(key=ticket.key, fencing_token=ticket.token, request_id=ticket.request.request_id, abandoned=True)
+        body = _api.UnlockRequest(
+            key=ticket.key,
+            fencing_token=ticket.token,
+            request_id=ticket.request.request_id,
+            abandoned=True,
+        )
         if _api.seconds(ticket.request.lock_delay):
             # Servers up to version 0.2 ignore `abandoned`, and would skip the lock delay. They refuse this outcome.
             body.outcome.status = _api.OUTCOME_LOST
@@ -329,8 +442,14 @@ class Requests:
 
     def _error(self, event: Any) -> Error:
         wire = event.error
-        retry_after = _api.seconds(wire.retry_after) if wire.HasField("retry_after") else None
-        error = _from_status(wire.code, wire.message, _api.ErrorDetails(wire.reason, dict(wire.metadata), retry_after))
+        retry_after = (
+            _api.seconds(wire.retry_after) if wire.HasField("retry_after") else None
+        )
+        error = _from_status(
+            wire.code,
+            wire.message,
+            _api.ErrorDetails(wire.reason, dict(wire.metadata), retry_after),
+        )
         if error.reason == "NOT_ACTIVE":
             self.failure = error
         return error
@@ -347,4 +466,7 @@ class Requests:
 
 
 def invalid_ttl(ttl: float | None) -> Error:
-    return Error("INVALID_TTL", f"ttl: {ttl} s is out of range; by default, the server allows 0.1 s to 24 h")
+    return Error(
+        "INVALID_TTL",
+        f"ttl: {ttl} s is out of range; by default, the server allows 0.1 s to 24 h",
+    )

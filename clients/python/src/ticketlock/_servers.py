@@ -38,10 +38,15 @@ class Servers:
 
     def fail_over(self, error: Error, now: float) -> None:
         if self._advertised:
-            self._advertised, self._ignored = None, (self._advertised, now + _IGNORE_SECONDS)
+            self._advertised, self._ignored = (
+                None,
+                (self._advertised, now + _IGNORE_SECONDS),
+            )
             return
         self._index = (self._index + 1) % len(self._endpoints)
-        if error.reason == "NOT_ACTIVE" and (named := error.metadata.get("active_server")):
+        if error.reason == "NOT_ACTIVE" and (
+            named := error.metadata.get("active_server")
+        ):
             with contextlib.suppress(ValueError):
                 endpoint = self._settings.parse(named)
                 if endpoint != self._ignored[0] or now >= self._ignored[1]:

@@ -14,7 +14,15 @@ from typing import Any
 
 from ticketlock import _api
 from ticketlock._requests import Requests
-from ticketlock._ticket import DETACHED, GIVEN_UP, GRANTED, HELD, UNLOCKING, WAITING, Call
+from ticketlock._ticket import (
+    DETACHED,
+    GIVEN_UP,
+    GRANTED,
+    HELD,
+    UNLOCKING,
+    WAITING,
+    Call,
+)
 from ticketlock.errors import Error, LockLost, Unavailable
 
 # While the client waits for a server, it ticks at this interval. A tick that is more than a little late adds no more run time.
@@ -44,11 +52,21 @@ class Session(Requests):
         return self.is_welcomed and self._outbox.has_unary()
 
     def expects_response(self) -> bool:
-        return not self.is_welcomed or bool(self._outbox.in_flight) or self._heartbeat_sent is not None
+        return (
+            not self.is_welcomed
+            or bool(self._outbox.in_flight)
+            or self._heartbeat_sent is not None
+        )
 
     def next_deadline(self, now: float) -> float:
-        is_waiting = self._outbox.next_retry() < math.inf or (self.has_work() and self.expects_response())
-        deadline = min(self._leases.expiry_at, self._outbox.next_retry(), now + STEP_SECONDS if is_waiting else math.inf)
+        is_waiting = self._outbox.next_retry() < math.inf or (
+            self.has_work() and self.expects_response()
+        )
+        deadline = min(
+            self._leases.expiry_at,
+            self._outbox.next_retry(),
+            now + STEP_SECONDS if is_waiting else math.inf,
+        )
         return min(deadline, self._leases.round_at) if self.is_welcomed else deadline
 
     def tick(self, now: float) -> None:
@@ -72,18 +90,37 @@ class Session(Requests):
 
     def next_message(self, now: float) -> Any:
         """Returns the next `SessionRequest`, or `None`."""
-        if not (self._needs_hello or (self.is_welcomed and (self._needs_heartbeat or self._outbox.has_batch()))):
+        if not (
+            self._needs_hello
+            or (
+                self.is_welcomed and (self._needs_heartbeat or self._outbox.has_batch())
+            )
+        ):
             return None
         self._last_sent += 1
         message = _api.SessionRequest(number=self._last_sent, seen=self._last_received)
         if self._needs_hello:
             self._needs_hello = False
-            message.hello.CopyFrom(_api.Hello(owner=self._owner, attach=self._streams, ack_patience=_api.duration(_ACK_PATIENCE_SECONDS)))
+            message.hello.CopyFrom(
+                _api.Hello(
+                    owner=self._owner,
+                    attach=self._streams,
+                    ack_patience=_api.duration(_ACK_PATIENCE_SECONDS),
+                )
+            )
             return message
         if self._needs_heartbeat:
-            message.heartbeat, self._needs_heartbeat, self._heartbeat_sent = True, False, now
+            message.heartbeat, self._needs_heartbeat, self._heartbeat_sent = (
+                True,
+                False,
+                now,
+            )
         self._outbox.fill(message, now, self._admit)
-        self._leases.round_at = min(self._leases.round_at, now + self._leases.interval) if self.tickets else math.inf
+        self._leases.round_at = (
+            min(self._leases.round_at, now + self._leases.interval)
+            if self.tickets
+            else math.inf
+        )
         return message
 
     def next_unary(self) -> tuple[int, Call]:
@@ -123,7 +160,9 @@ class Session(Requests):
         """Also reports a failed attempt to open a stream. Requests only run out of patience here, or after an error of their own."""
         # A stream that has worked is opened again in any case, because there may be a new token.
         is_final = not self.is_welcomed and not isinstance(error, Unavailable)
-        too_large = self._outbox.on_too_large() if error.reason == "MESSAGE_TOO_LARGE" else None
+        too_large = (
+            self._outbox.on_too_large() if error.reason == "MESSAGE_TOO_LARGE" else None
+        )
         self.is_welcomed = self._needs_hello = self._needs_heartbeat = False
         self.failure, self._heartbeat_sent, self._problem = None, None, str(error)
         attached, self._attached = self._attached, {}
@@ -134,14 +173,27 @@ class Session(Requests):
             elif ticket.phase is DETACHED:
                 self._remove(ticket)
         # The others are created again after the next `Welcome`.
-        calls = [call for call in self._outbox.take_all() if call.done or call.kind == "unlock"]
-        error = error if is_final or too_large or isinstance(error, Unavailable) else Unavailable(error.reason, error._message)
+        calls = [
+            call
+            for call in self._outbox.take_all()
+            if call.done or call.kind == "unlock"
+        ]
+        error = (
+            error
+            if is_final or too_large or isinstance(error, Unavailable)
+            else Unavailable(error.reason, error._message)
+        )
         for call in calls:
             if call is too_large or is_final:
                 self._fail_call(call, error)
             elif self._keeps_trying(call, error):
                 self._outbox.add(call)
-        if too_large and too_large.ticket and too_large.kind == "lock" and too_large.ticket.phase is WAITING:
+        if (
+            too_large
+            and too_large.ticket
+            and too_large.kind == "lock"
+            and too_large.ticket.phase is WAITING
+        ):
             too_large.ticket.may_exist = False
             self._fail_request(too_large.ticket, error, now)
         for ticket in [it for it in self.tickets if it.phase is WAITING]:
@@ -160,17 +212,33 @@ class Session(Requests):
             # Proxies end a stream without messages, and only a response shows that the server is alive. The probe cancels a request that
             # does not exist. Unlike `get`, that needs no further permission.
             ticket = next(iter(self.tickets))
-            self._outbox.add(Call("probe", _api.UnlockRequest(key=ticket.key, request_id=bytes(range(16))), ticket))
+            self._outbox.add(
+                Call(
+                    "probe",
+                    _api.UnlockRequest(key=ticket.key, request_id=bytes(range(16))),
+                    ticket,
+                )
+            )
 
     def _on_welcome(self, welcome: Any) -> None:
         is_new_store = self._store_id not in (b"", welcome.store_id)
-        self.is_welcomed, self._store_id, self._problem = True, welcome.store_id, "no server has responded in time"
+        self.is_welcomed, self._store_id, self._problem = (
+            True,
+            welcome.store_id,
+            "no server has responded in time",
+        )
         self.tickets_max = max(1, min(welcome.locks_max, welcome.waiters_max))
         self._outbox.calls_max = max(1, welcome.calls_max)
         self._leases.interval = _api.seconds(welcome.heartbeat)
         for ticket in list(self.tickets):
             ticket.is_renewing = False
             if is_new_store and ticket.token:
-                self._lose(ticket, LockLost("STORE_CHANGED", f"the server does not know the lock {ticket.key} any more"))
+                self._lose(
+                    ticket,
+                    LockLost(
+                        "STORE_CHANGED",
+                        f"the server does not know the lock {ticket.key} any more",
+                    ),
+                )
             elif ticket.phase in (WAITING, HELD) and not ticket.is_delayed:
                 self._outbox.add(Call("lock", ticket.request, ticket))

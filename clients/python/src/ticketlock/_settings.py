@@ -24,10 +24,25 @@ Token = str | bytes | None
 class Settings:
     """Everything that is needed to connect."""
 
-    def __init__(self, urls: str | Sequence[str] | None, token: Token, token_file: File, ca: File, cert: File, cert_key: File) -> None:
-        for name, file in (("token_file", token_file), ("ca", ca), ("cert", cert), ("cert_key", cert_key)):
+    def __init__(
+        self,
+        urls: str | Sequence[str] | None,
+        token: Token,
+        token_file: File,
+        ca: File,
+        cert: File,
+        cert_key: File,
+    ) -> None:
+        for name, file in (
+            ("token_file", token_file),
+            ("ca", ca),
+            ("cert", cert),
+            ("cert_key", cert_key),
+        ):
             if file and not isinstance(file, str | bytes | os.PathLike):
-                raise TypeError(f"{name}: expected the path of a file, not {type(file).__name__}")
+                raise TypeError(
+                    f"{name}: expected the path of a file, not {type(file).__name__}"
+                )
         if token and not isinstance(token, str | bytes):
             raise TypeError(f"token: expected a string, not {type(token).__name__}")
         may_inherit_file = token not in ("", b"")
@@ -35,15 +50,29 @@ class Settings:
         if not token and not token_file:
             token = _variable("TICKETLOCK_TOKEN")
         self._token = _clean_token(token or "", "token (TICKETLOCK_TOKEN)")
-        self._token_file = Path(token_file).absolute() if token_file and not self._token else None
+        self._token_file = (
+            Path(token_file).absolute() if token_file and not self._token else None
+        )
         self._read_token_file()
-        listed = _split(urls or "") or _split(_variable("TICKETLOCK_ENDPOINT")) or ["http://127.0.0.1:8476"]
+        listed = (
+            _split(urls or "")
+            or _split(_variable("TICKETLOCK_ENDPOINT"))
+            or ["http://127.0.0.1:8476"]
+        )
         self.endpoints = list(dict.fromkeys(map(self.parse, listed)))
-        if not self._token and may_inherit_file and (inherited := _variable("TICKETLOCK_TOKEN_FILE")):
+        if (
+            not self._token
+            and may_inherit_file
+            and (inherited := _variable("TICKETLOCK_TOKEN_FILE"))
+        ):
             self._inherit_token_file(inherited)
         self._is_cert_optional = not cert and not cert_key
         # The files are read again later, when the program may have another working directory.
-        self._ca = _absolute(ca or _variable("TICKETLOCK_CA") or _variable("GRPC_DEFAULT_SSL_ROOTS_FILE_PATH"))
+        self._ca = _absolute(
+            ca
+            or _variable("TICKETLOCK_CA")
+            or _variable("GRPC_DEFAULT_SSL_ROOTS_FILE_PATH")
+        )
         self._cert = _absolute(cert or _variable("TICKETLOCK_CERT"))
         self._cert_key = _absolute(cert_key or _variable("TICKETLOCK_CERT_KEY"))
         self._tls: ssl.SSLContext | None = None
@@ -61,18 +90,33 @@ class Settings:
     def parse(self, url: str) -> SplitResult:
         try:
             endpoint = urlsplit(url if "://" in url else f"http://{url}")
-            is_valid = endpoint.scheme in ("http", "https") and endpoint.hostname and endpoint.port
+            is_valid = (
+                endpoint.scheme in ("http", "https")
+                and endpoint.hostname
+                and endpoint.port
+            )
         except ValueError:
             is_valid = False
         if not is_valid:
-            raise ValueError(f"endpoint {url!r}: expected http://HOST:PORT or https://HOST:PORT")
+            raise ValueError(
+                f"endpoint {url!r}: expected http://HOST:PORT or https://HOST:PORT"
+            )
         if self._token and not _protects_token(endpoint):
-            raise ValueError(f"endpoint {url!r}: the token would be sent without encryption; use https")
+            raise ValueError(
+                f"endpoint {url!r}: the token would be sent without encryption; use https"
+            )
         return endpoint
 
     def tls(self) -> ssl.SSLContext:
         """Returns the context for a new connection. While its files are being replaced, that is the previous one."""
-        versions = [_version(it) for it in (self._ca or ssl.get_default_verify_paths().cafile, self._cert, self._cert_key)]
+        versions = [
+            _version(it)
+            for it in (
+                self._ca or ssl.get_default_verify_paths().cafile,
+                self._cert,
+                self._cert_key,
+            )
+        ]
         if self._tls and versions == self._tls_versions:
             return self._tls
         try:
@@ -80,7 +124,9 @@ class Settings:
         except (OSError, ValueError) as error:
             if not self._tls:
                 raise
-            logging.getLogger("ticketlock").warning("the previous certificates are used: %s", error)
+            logging.getLogger("ticketlock").warning(
+                "the previous certificates are used: %s", error
+            )
         return self._tls
 
     def _read_tls(self) -> ssl.SSLContext:
@@ -95,7 +141,10 @@ class Settings:
         if self._cert or self._cert_key:
             with (
                 _inheriting() if self._is_cert_optional else contextlib.nullcontext(),
-                _reading("cert and cert_key (TICKETLOCK_CERT, TICKETLOCK_CERT_KEY)", "PEM files of a certificate and its unencrypted key"),
+                _reading(
+                    "cert and cert_key (TICKETLOCK_CERT, TICKETLOCK_CERT_KEY)",
+                    "PEM files of a certificate and its unencrypted key",
+                ),
             ):
                 context.load_cert_chain(self._cert, self._cert_key or None, password="")
                 # A certificate that has worked is not dropped because of a broken update.
@@ -105,8 +154,13 @@ class Settings:
     def _inherit_token_file(self, file: str) -> None:
         with _inheriting():
             if not all(map(_protects_token, self.endpoints)):
-                raise ValueError("TICKETLOCK_TOKEN_FILE: the token would be sent without encryption; use https")
-            self._token, self._token_file = _read_token(Path(file)), Path(file).absolute()
+                raise ValueError(
+                    "TICKETLOCK_TOKEN_FILE: the token would be sent without encryption; use https"
+                )
+            self._token, self._token_file = (
+                _read_token(Path(file)),
+                Path(file).absolute(),
+            )
 
     def _read_token_file(self) -> None:
         if self._token_file:
@@ -129,9 +183,17 @@ def _variable(name: str) -> str:
 
 
 def _split(urls: str | Sequence[str]) -> list[str]:
-    listed = urls.split(",") if isinstance(urls, str) else list(urls) if isinstance(urls, Iterable) else None
+    listed = (
+        urls.split(",")
+        if isinstance(urls, str)
+        else list(urls)
+        if isinstance(urls, Iterable)
+        else None
+    )
     if listed is None or not all(isinstance(url, str) for url in listed):
-        raise TypeError('endpoints: expected a string such as "http://HOST:PORT", or a list of them')
+        raise TypeError(
+            'endpoints: expected a string such as "http://HOST:PORT", or a list of them'
+        )
     return [url.strip() for url in listed if url.strip()]
 
 
@@ -152,15 +214,23 @@ def _read_token(file: Path) -> str:
     with _reading(setting, "the path of a file with the token"):
         text = file.read_text("latin-1")
     if not (token := _clean_token(text, setting)):
-        raise ValueError(f"{setting}: the file is empty; write the output of `ticketlock new-token` to it")
+        raise ValueError(
+            f"{setting}: the file is empty; write the output of `ticketlock new-token` to it"
+        )
     return token
 
 
 def _clean_token(text: str, setting: str) -> str:
     """Removes what editors and shells add. Tokens are ASCII, so UTF-16 only adds a byte order mark and zeros."""
-    token = re.sub(r"""(?i)^[\ufeff\xef\xbb\xbf\xfe\xff\s"']*(bearer\s[\s"']*)?|[\s"']+$""", "", text.replace("\0", ""))
+    token = re.sub(
+        r"""(?i)^[\ufeff\xef\xbb\xbf\xfe\xff\s"']*(bearer\s[\s"']*)?|[\s"']+$""",
+        "",
+        text.replace("\0", ""),
+    )
     if not (token.isascii() and token.isprintable()):
-        raise ValueError(f"{setting}: the token has several lines or invalid characters; use the output of `ticketlock new-token`")
+        raise ValueError(
+            f"{setting}: the token has several lines or invalid characters; use the output of `ticketlock new-token`"
+        )
     return token
 
 
@@ -181,4 +251,6 @@ def _reading(setting: str, expected: str) -> Iterator[None]:
         raise ValueError(f"{setting}: invalid content; expected {expected}") from None
     except OSError as error:
         error.filename = None
-        raise OSError(error.errno, f"{setting}: {error.strerror}; expected {expected}") from None
+        raise OSError(
+            error.errno, f"{setting}: {error.strerror}; expected {expected}"
+        ) from None

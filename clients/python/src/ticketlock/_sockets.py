@@ -25,13 +25,19 @@ def connect(endpoint: SplitResult, tried: dict[object, None]) -> socket.socket:
     proxy = _proxy_for(str(endpoint.hostname))
     addresses = _resolve(proxy or endpoint)
     ranks = {address: rank for rank, address in enumerate(list(tried))}
-    for family, kind, protocol, _, address in sorted(addresses, key=lambda it: ranks.get(it[4], -1)):
+    for family, kind, protocol, _, address in sorted(
+        addresses, key=lambda it: ranks.get(it[4], -1)
+    ):
         tried.pop(address, None)
         tried[address] = None
         try:
             with contextlib.ExitStack() as on_error:
-                connection = on_error.enter_context(socket.socket(family, kind, protocol))
-                connection.settimeout(max(_ADDRESS_SECONDS, _CONNECT_SECONDS / len(addresses)))
+                connection = on_error.enter_context(
+                    socket.socket(family, kind, protocol)
+                )
+                connection.settimeout(
+                    max(_ADDRESS_SECONDS, _CONNECT_SECONDS / len(addresses))
+                )
                 connection.connect(address)
                 if proxy:
                     _open_tunnel(connection, proxy, endpoint.netloc)
@@ -48,7 +54,9 @@ def _resolve(peer: SplitResult) -> list[Any]:
     started = time.monotonic()
     cached_until, addresses = _slow_lookups.get(peer, (started, []))
     if started >= cached_until:
-        addresses = socket.getaddrinfo(peer.hostname, peer.port or 80, type=socket.SOCK_STREAM)
+        addresses = socket.getaddrinfo(
+            peer.hostname, peer.port or 80, type=socket.SOCK_STREAM
+        )
         if time.monotonic() > started + _SLOW_SECONDS:
             _slow_lookups[peer] = time.monotonic() + _CACHE_SECONDS, addresses
     return addresses
@@ -56,9 +64,20 @@ def _resolve(peer: SplitResult) -> list[Any]:
 
 def _proxy_for(host: str) -> SplitResult | None:
     variable = os.environ.get
-    proxy = urlsplit(variable("grpc_proxy", variable("https_proxy", variable("http_proxy", ""))))
-    exceptions = variable("no_grpc_proxy", variable("no_proxy", "")).lower().replace(",", " ").split()
-    if proxy.scheme != "http" or is_loopback(host) or any(_matches(host, it) for it in exceptions):
+    proxy = urlsplit(
+        variable("grpc_proxy", variable("https_proxy", variable("http_proxy", "")))
+    )
+    exceptions = (
+        variable("no_grpc_proxy", variable("no_proxy", ""))
+        .lower()
+        .replace(",", " ")
+        .split()
+    )
+    if (
+        proxy.scheme != "http"
+        or is_loopback(host)
+        or any(_matches(host, it) for it in exceptions)
+    ):
         return None
     return proxy
 
@@ -66,7 +85,9 @@ def _proxy_for(host: str) -> SplitResult | None:
 def _open_tunnel(connection: socket.socket, proxy: SplitResult, address: str) -> None:
     request = f"CONNECT {address} HTTP/1.1\r\nHost: {address}\r\n"
     if user := unquote(proxy.netloc.rpartition("@")[0]):
-        request += f"Proxy-Authorization: Basic {base64.b64encode(user.encode()).decode()}\r\n"
+        request += (
+            f"Proxy-Authorization: Basic {base64.b64encode(user.encode()).decode()}\r\n"
+        )
     connection.settimeout(_CONNECT_SECONDS)
     connection.sendall(f"{request}\r\n".encode())
     response = b""
@@ -75,11 +96,15 @@ def _open_tunnel(connection: socket.socket, proxy: SplitResult, address: str) ->
         response += byte
     status = response.partition(b" ")[2][:3].decode("latin-1")
     if not status.startswith("2"):
-        raise ConnectionError(f"the proxy {proxy.hostname} refuses with status {status!r}; add the server to no_proxy")
+        raise ConnectionError(
+            f"the proxy {proxy.hostname} refuses with status {status!r}; add the server to no_proxy"
+        )
 
 
 def _matches(host: str, exception: str) -> bool:
     try:
-        return ipaddress.ip_address(host) in ipaddress.ip_network(exception, strict=False)
+        return ipaddress.ip_address(host) in ipaddress.ip_network(
+            exception, strict=False
+        )
     except ValueError:
         return exception == "*" or f".{host}".endswith("." + exception.lstrip("*."))

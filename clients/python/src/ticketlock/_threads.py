@@ -75,13 +75,17 @@ class ThreadLoop:
                 return
             self._selector = selectors.DefaultSelector()
             self._waker, self._woken = socket.socketpair()
-            self._selector.register(self._woken, selectors.EVENT_READ, lambda _: self._woken.recv(4096))
+            self._selector.register(
+                self._woken, selectors.EVENT_READ, lambda _: self._woken.recv(4096)
+            )
             start_thread(self._run, daemon=True)
             self._is_started = True
 
     def _run(self) -> None:
         # Unlike a thread, a greenlet continues in a forked child. It must not touch the connections of the parent.
-        while (self._tasks or self._timers or not self._is_stopped) and self._process == _process.current():
+        while (
+            self._tasks or self._timers or not self._is_stopped
+        ) and self._process == _process.current():
             try:
                 self._turn()
             except Exception:
@@ -98,7 +102,13 @@ class ThreadLoop:
         next_timer = min(self._timers.values(), default=None)
         # Order: a task that arrives after the check below finds the flag.
         self._is_asleep = True
-        seconds = 0.0 if self._tasks else None if next_timer is None else max(0.0, next_timer - time.monotonic())
+        seconds = (
+            0.0
+            if self._tasks
+            else None
+            if next_timer is None
+            else max(0.0, next_timer - time.monotonic())
+        )
         ready = self._selector.select(seconds)
         self._is_asleep = False
         if self._process != _process.current():
@@ -124,7 +134,12 @@ class _Timer:
 
 
 class _SocketWire:
-    def __init__(self, selector: selectors.BaseSelector, connection: socket.socket, receiver: Receiver) -> None:
+    def __init__(
+        self,
+        selector: selectors.BaseSelector,
+        connection: socket.socket,
+        receiver: Receiver,
+    ) -> None:
         self._selector, self._socket, self._receiver = selector, connection, receiver
         self._unsent = b""
         self._is_open = True
@@ -199,7 +214,9 @@ class CallbackThread:
 
 def start_thread(function: Task, *, daemon: bool) -> None:
     """The pool of `asyncio.to_thread` can be full of the application's work, and refuses all work once the main thread has ended."""
-    if "gevent.monkey" in sys.modules and sys.modules["gevent.monkey"].is_module_patched("threading"):
+    if "gevent.monkey" in sys.modules and sys.modules[
+        "gevent.monkey"
+    ].is_module_patched("threading"):
         # `Thread.start` would let other greenlets run in the middle of a task.
         sys.modules["gevent"].spawn(function)
     else:

@@ -122,27 +122,42 @@ class Ticket:
         promoted, earlier = wire.promotion, self.wait_details
         self.wait_details = WaitDetails(
             _freeze(wire.freeze) if wire.HasField("freeze") else None,
-            Promotion(promoted.ticket, promoted.owner, promoted.by, promoted.reason) if wire.HasField("promotion") else None,
+            Promotion(promoted.ticket, promoted.owner, promoted.by, promoted.reason)
+            if wire.HasField("promotion")
+            else None,
         )
         return self.wait_details != earlier
 
     def loss(self, lost: Any) -> LockLost:
-        text = f"{lost.by}: {lost.message}" if lost.by else f"the lock {self.key} was lost"
+        text = (
+            f"{lost.by}: {lost.message}" if lost.by else f"the lock {self.key} was lost"
+        )
         return LockLost(_api.reason("LostReason", lost.reason), text)
 
     def refusal(self, refused: Any) -> NotAcquired:
         if (reason := _api.reason("RefusedReason", refused.reason)) == "ALREADY_DONE":
-            return AlreadyDone(reason, f"the job {self.request.once} of {self.key} has already succeeded")
+            return AlreadyDone(
+                reason,
+                f"the job {self.request.once} of {self.key} has already succeeded",
+            )
         if reason == "NOT_HELD":
-            return NotAcquired("DISCONNECTED", f"the request for {self.key} has lost its place while the connection was lost")
-        text, kind = f"the lock {self.key} was not acquired", refused.obstacle.WhichOneof("kind")
+            return NotAcquired(
+                "DISCONNECTED",
+                f"the request for {self.key} has lost its place while the connection was lost",
+            )
+        text, kind = (
+            f"the lock {self.key} was not acquired",
+            refused.obstacle.WhichOneof("kind"),
+        )
         if refused.HasField("freeze"):
             freeze = _freeze(refused.freeze)
             text += f", because {freeze.by} has frozen it until {freeze.until:%Y-%m-%dT%H:%M:%SZ}: {freeze.reason}"
         elif kind == "holder":
             text += f", because {refused.obstacle.holder.owner} holds it"
         elif kind == "operator":
-            text += f": {refused.obstacle.operator.by}: {refused.obstacle.operator.message}"
+            text += (
+                f": {refused.obstacle.operator.by}: {refused.obstacle.operator.message}"
+            )
         return NotAcquired(reason, text)
 
     def unlock_result(self, call: Call, response: Any) -> Error | None:
@@ -150,14 +165,22 @@ class Ticket:
         if response.result == _api.RELEASED or not call.body.fencing_token:
             return None
         if response.ended_by:
-            return LockLost(_api.reason("LostReason", response.ended_by), f"the lock {self.key} was lost")
+            return LockLost(
+                _api.reason("LostReason", response.ended_by),
+                f"the lock {self.key} was lost",
+            )
         if response.result != _api.ALREADY_RELEASED or call.started >= self.deadline:
             return LockLost(self.expiry_reason, f"the lock {self.key} was lost")
         if call.attempts <= 1:
             return self.unlocked_by_other()
         # The response to an earlier attempt may have been lost. But a server that has forgotten a loss gives the same answer.
-        if call.body.outcome.status == _api.OUTCOME_SUCCESS and (self.request.record_run or self.request.mode == _api.EXCLUSIVE_JOB):
-            return Unavailable("UNAVAILABLE", f"the lock {self.key} has ended, but no server has confirmed the success of its job")
+        if call.body.outcome.status == _api.OUTCOME_SUCCESS and (
+            self.request.record_run or self.request.mode == _api.EXCLUSIVE_JOB
+        ):
+            return Unavailable(
+                "UNAVAILABLE",
+                f"the lock {self.key} has ended, but no server has confirmed the success of its job",
+            )
         return None
 
     def unlocked_by_other(self) -> LockLost:
@@ -190,10 +213,15 @@ class Call:
         if self.kind == "unlock":
             return self.ticket.phase not in (UNLOCKING, GIVEN_UP)
         if self.kind == "renew":
-            return self.ticket.phase not in (GRANTED, HELD) or self.body.fencing_token != self.ticket.token
+            return (
+                self.ticket.phase not in (GRANTED, HELD)
+                or self.body.fencing_token != self.ticket.token
+            )
         return self.kind == "lock" and self.ticket.phase not in (WAITING, HELD)
 
 
 def _freeze(wire: Any) -> Freeze:
-    until = datetime.datetime.fromtimestamp(_api.seconds(wire.until), datetime.timezone.utc)
+    until = datetime.datetime.fromtimestamp(
+        _api.seconds(wire.until), datetime.timezone.utc
+    )
     return Freeze(wire.prefix, wire.is_exact, wire.by, wire.reason, until)

@@ -1,8 +1,8 @@
 """The asyncio client.
 
-    async with ticketlock.aio.Client() as client:
-        async with client.lock("reports/daily") as lock:
-            ...  # Send lock.fencing_token with each write.
+async with ticketlock.aio.Client() as client:
+    async with client.lock("reports/daily") as lock:
+        ...  # Send lock.fencing_token with each write.
 """
 
 from __future__ import annotations
@@ -22,10 +22,27 @@ from ticketlock._client import CLOSE_SECONDS, Configuration, Sessions, closed
 from ticketlock._lock import CANCEL_SECONDS, BaseLock, Claim, is_busy
 from ticketlock._loops import AsyncioLoop
 from ticketlock._options import UNSTATED, Options, Seconds
-from ticketlock.errors import AlreadyDone, Error, LockLost, NotAcquired, Unavailable, from_grpc
+from ticketlock.errors import (
+    AlreadyDone,
+    Error,
+    LockLost,
+    NotAcquired,
+    Unavailable,
+    from_grpc,
+)
 from ticketlock.info import Holder, LockInfo, ReleaseRequest, WaitDetails, Waiter  # noqa: F401
 
-__all__ = ["AlreadyDone", "Client", "Error", "Lock", "LockLost", "NotAcquired", "Request", "Unavailable", "from_grpc"]
+__all__ = [
+    "AlreadyDone",
+    "Client",
+    "Error",
+    "Lock",
+    "LockLost",
+    "NotAcquired",
+    "Request",
+    "Unavailable",
+    "from_grpc",
+]
 
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
@@ -150,7 +167,9 @@ class Client:
 
     def locked(
         self, key: str | Callable[..., str], **options: Any
-    ) -> Callable[[Callable[_P, Coroutine[Any, Any, _T]]], Callable[_P, Coroutine[Any, Any, _T]]]:
+    ) -> Callable[
+        [Callable[_P, Coroutine[Any, Any, _T]]], Callable[_P, Coroutine[Any, Any, _T]]
+    ]:
         """Decorates a coroutine function, so that each call holds the lock. The options are those of `lock`.
 
         If `key` is a function, it gets the arguments of each call, and returns the key. A call raises `LockLost` if the lock was
@@ -158,9 +177,13 @@ class Client:
         """
         key_of = _options.key_function(self.lock, key, options)
 
-        def decorate(function: Callable[_P, Coroutine[Any, Any, _T]]) -> Callable[_P, Coroutine[Any, Any, _T]]:
+        def decorate(
+            function: Callable[_P, Coroutine[Any, Any, _T]],
+        ) -> Callable[_P, Coroutine[Any, Any, _T]]:
             if not inspect.iscoroutinefunction(function):
-                raise TypeError(f"locked: {function!r} is not a coroutine function; use `async def`, or `ticketlock.Client`")
+                raise TypeError(
+                    f"locked: {function!r} is not a coroutine function; use `async def`, or `ticketlock.Client`"
+                )
 
             @functools.wraps(function)
             async def call(*arguments: _P.args, **keywords: _P.kwargs) -> _T:
@@ -178,13 +201,29 @@ class Client:
         info: LockInfo = await self._ask(Sessions.get, _options.text("key", key))
         return info
 
-    async def renew(self, key: str, fencing_token: int, ttl: Seconds | None = None) -> float:
+    async def renew(
+        self, key: str, fencing_token: int, ttl: Seconds | None = None
+    ) -> float:
         """Extends the lease of a detached lock. Returns the seconds for which it is certainly held, or 0 if it has ended."""
-        return float(await self._ask(Sessions.renew, *_options.held(key, fencing_token), _options.seconds("ttl", ttl)))
+        return float(
+            await self._ask(
+                Sessions.renew,
+                *_options.held(key, fencing_token),
+                _options.seconds("ttl", ttl),
+            )
+        )
 
-    async def unlock_token(self, key: str, fencing_token: int, *, success: bool = True, note: str = "") -> bool:
+    async def unlock_token(
+        self, key: str, fencing_token: int, *, success: bool = True, note: str = ""
+    ) -> bool:
         """Releases a detached lock. Returns False if it had already ended. The default reports a success, also for a job."""
-        return bool(await self._ask(Sessions.unlock_token, *_options.held(key, fencing_token), _options.outcome(success, note)))
+        return bool(
+            await self._ask(
+                Sessions.unlock_token,
+                *_options.held(key, fencing_token),
+                _options.outcome(success, note),
+            )
+        )
 
     async def close(self) -> None:
         """Tells the holders of this process with `on_lost`, releases their locks, and closes the connections. Waits at most 5 s."""
@@ -192,7 +231,10 @@ class Client:
         for (process, loop), sessions in self._loops.copy().items():
             if process == _process.current() and loop.is_running():
                 # Another loop can end before it has finished.
-                await _wait(_ask(here, sessions, sessions.close, None), None if loop is here else CLOSE_SECONDS)
+                await _wait(
+                    _ask(here, sessions, sessions.close, None),
+                    None if loop is here else CLOSE_SECONDS,
+                )
 
     async def __aenter__(self) -> Client:
         return self
@@ -200,14 +242,21 @@ class Client:
     async def __aexit__(self, *_: object) -> None:
         await self.close()
 
-    def _ask(self, operation: Callable[..., None], *arguments: object) -> asyncio.Future[Any]:
+    def _ask(
+        self, operation: Callable[..., None], *arguments: object
+    ) -> asyncio.Future[Any]:
         sessions = self._sessions()
-        return _ask(asyncio.get_running_loop(), sessions, operation, sessions, *arguments)
+        return _ask(
+            asyncio.get_running_loop(), sessions, operation, sessions, *arguments
+        )
 
     def _request(self, arguments: Mapping[str, Any]) -> Request:
         options = Options(arguments)
         if options.callbacks:
-            options.callbacks = {name: _in_context(callback) for name, callback in options.callbacks.items()}
+            options.callbacks = {
+                name: _in_context(callback)
+                for name, callback in options.callbacks.items()
+            }
         return Request(Claim(self._sessions(), options))
 
     def _sessions(self) -> Sessions:
@@ -218,7 +267,9 @@ class Client:
             for process, loop in self._loops.copy():
                 if process == place[0] and loop.is_closed():
                     self._loops.pop((process, loop), None)
-            sessions = self._loops[place] = Sessions(self._configuration, AsyncioLoop(place[1]))
+            sessions = self._loops[place] = Sessions(
+                self._configuration, AsyncioLoop(place[1])
+            )
         return sessions
 
 
@@ -241,13 +292,20 @@ class Request(Awaitable["Lock"]):
         caller = weakref.ref(task) if (task := asyncio.current_task(here)) else None
         del task
         try:
-            self._lock = Lock(claim, await _ask(here, claim.sessions, claim.acquire, caller))
+            self._lock = Lock(
+                claim, await _ask(here, claim.sessions, claim.acquire, caller)
+            )
         except asyncio.CancelledError:
             await _withdraw(claim)
             raise
         return self._lock
 
-    async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
         await self._lock.__aexit__(kind, error, trace)
 
 
@@ -293,7 +351,12 @@ class Lock(BaseLock):
     async def __aenter__(self) -> Lock:
         return self
 
-    async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, _: TracebackType | None) -> None:
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        _: TracebackType | None,
+    ) -> None:
         """Releases the lock. Raises `LockLost` if it was lost before, unless there is another error."""
         try:
             await self._unlock(error is None, "")
@@ -304,20 +367,41 @@ class Lock(BaseLock):
         if self._claim.is_inherited():
             return False
         try:
-            return bool(await self._ask(self._claim.unlock, self._outcome(success, note)))
+            return bool(
+                await self._ask(self._claim.unlock, self._outcome(success, note))
+            )
         except asyncio.CancelledError:
             await _withdraw(self._claim)
             raise
 
-    def _ask(self, operation: Callable[..., None], *arguments: object) -> asyncio.Future[Any]:
-        claim, loop, here = self._claim, self._claim.sessions.loop, asyncio.get_running_loop()
-        if isinstance(loop, AsyncioLoop) and loop.loop is not here and not claim.has_ended:
-            raise RuntimeError(f"the lock {self.key} belongs to another event loop; use it only there, or use `ticketlock.Client`")
+    def _ask(
+        self, operation: Callable[..., None], *arguments: object
+    ) -> asyncio.Future[Any]:
+        claim, loop, here = (
+            self._claim,
+            self._claim.sessions.loop,
+            asyncio.get_running_loop(),
+        )
+        if (
+            isinstance(loop, AsyncioLoop)
+            and loop.loop is not here
+            and not claim.has_ended
+        ):
+            raise RuntimeError(
+                f"the lock {self.key} belongs to another event loop; use it only there, or use `ticketlock.Client`"
+            )
         # A claim that has ended answers without its loop, which may not run any more.
-        return _ask(here, None if claim.has_ended else claim.sessions, operation, *arguments)
+        return _ask(
+            here, None if claim.has_ended else claim.sessions, operation, *arguments
+        )
 
 
-def _ask(here: _EventLoop, sessions: Sessions | None, operation: Callable[..., None], *arguments: object) -> asyncio.Future[Any]:
+def _ask(
+    here: _EventLoop,
+    sessions: Sessions | None,
+    operation: Callable[..., None],
+    *arguments: object,
+) -> asyncio.Future[Any]:
     """Starts an operation in the loop of the sessions. Its last argument is the function that gets the result."""
     future = here.create_future()
 
@@ -329,16 +413,24 @@ def _ask(here: _EventLoop, sessions: Sessions | None, operation: Callable[..., N
         else:
             future.set_result(result)
 
-    if not sessions or (isinstance(sessions.loop, AsyncioLoop) and sessions.loop.loop is here):
+    if not sessions or (
+        isinstance(sessions.loop, AsyncioLoop) and sessions.loop.loop is here
+    ):
         operation(*arguments, done)
-    elif not sessions.loop.post(lambda: operation(*arguments, lambda result: AsyncioLoop(here).post(lambda: done(result)))):
+    elif not sessions.loop.post(
+        lambda: operation(
+            *arguments, lambda result: AsyncioLoop(here).post(lambda: done(result))
+        )
+    ):
         done(closed())
     return future
 
 
 async def _withdraw(claim: Claim) -> None:
     """Waits a moment for the server, so that the next request of the caller does not meet this one."""
-    await _wait(_ask(asyncio.get_running_loop(), claim.sessions, claim.withdraw), CANCEL_SECONDS)
+    await _wait(
+        _ask(asyncio.get_running_loop(), claim.sessions, claim.withdraw), CANCEL_SECONDS
+    )
 
 
 async def _wait(future: asyncio.Future[Any], seconds: float | None) -> None:

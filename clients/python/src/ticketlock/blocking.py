@@ -77,7 +77,9 @@ class Client:
         If another thread sets `cancel`, the wait ends with `NotAcquired`. Callbacks are called in another thread, one after the other.
         """
         if cancel is not None and not hasattr(cancel, "is_set"):
-            raise TypeError(f"cancel: expected a threading.Event, not {type(cancel).__name__}")
+            raise TypeError(
+                f"cancel: expected a threading.Event, not {type(cancel).__name__}"
+            )
         return self._acquire(locals(), cancel)
 
     def try_lock(
@@ -114,7 +116,9 @@ class Client:
                 return None
             raise
 
-    def locked(self, key: str | Callable[..., str], **options: Any) -> Callable[[_Function], _Function]:
+    def locked(
+        self, key: str | Callable[..., str], **options: Any
+    ) -> Callable[[_Function], _Function]:
         """Decorates a function or a coroutine function, so that each call holds the lock. The options are those of `lock`.
 
         If `key` is a function, it gets the arguments of each call, and returns the key. A call raises `LockLost` if the lock was
@@ -125,7 +129,9 @@ class Client:
         def decorate(function: _Function) -> _Function:
             def call(*arguments: Any, **keywords: Any) -> Any:
                 with contextlib.ExitStack() as stack:
-                    claim = stack.enter_context(self.lock(key_of(*arguments, **keywords), **options))._claim
+                    claim = stack.enter_context(
+                        self.lock(key_of(*arguments, **keywords), **options)
+                    )._claim
                     try:
                         result = function(*arguments, **keywords)
                     finally:
@@ -136,7 +142,11 @@ class Client:
                 return result
 
             async def call_coroutine(*arguments: Any, **keywords: Any) -> Any:
-                request = {**(self.lock.__kwdefaults__ or {}), **options, "key": key_of(*arguments, **keywords)}
+                request = {
+                    **(self.lock.__kwdefaults__ or {}),
+                    **options,
+                    "key": key_of(*arguments, **keywords),
+                }
                 claim = self._runtime().claim(request)
                 try:
                     async with aio.Request(claim):
@@ -146,13 +156,26 @@ class Client:
                 finally:
                     # If the event loop was closed before the task had ended, the thread of the client would renew the lock for ever.
                     if not claim.is_stopped and not claim.is_inherited():
-                        claim.sessions.loop.post(functools.partial(claim.withdraw, lambda _: None))
+                        claim.sessions.loop.post(
+                            functools.partial(claim.withdraw, lambda _: None)
+                        )
 
-            if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
-                raise TypeError(f"locked: {function!r} is a generator, whose body runs after the call; use `with client.lock(key)` in it")
+            if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(
+                function
+            ):
+                raise TypeError(
+                    f"locked: {function!r} is a generator, whose body runs after the call; use `with client.lock(key)` in it"
+                )
             if inspect.iscoroutinefunction(function) and options.get("cancel"):
-                raise TypeError("cancel: not for a coroutine function; cancel its task instead")
-            return cast(_Function, functools.wraps(function)(call_coroutine if inspect.iscoroutinefunction(function) else call))
+                raise TypeError(
+                    "cancel: not for a coroutine function; cancel its task instead"
+                )
+            return cast(
+                _Function,
+                functools.wraps(function)(
+                    call_coroutine if inspect.iscoroutinefunction(function) else call
+                ),
+            )
 
         return decorate
 
@@ -165,12 +188,28 @@ class Client:
     def renew(self, key: str, fencing_token: int, ttl: Seconds | None = None) -> float:
         """Extends the lease of a detached lock. Returns the seconds for which it is certainly held, or 0 if it has ended."""
         sessions = self._runtime().sessions
-        return float(_ask(sessions, sessions.renew, *_options.held(key, fencing_token), _options.seconds("ttl", ttl)))
+        return float(
+            _ask(
+                sessions,
+                sessions.renew,
+                *_options.held(key, fencing_token),
+                _options.seconds("ttl", ttl),
+            )
+        )
 
-    def unlock_token(self, key: str, fencing_token: int, *, success: bool = True, note: str = "") -> bool:
+    def unlock_token(
+        self, key: str, fencing_token: int, *, success: bool = True, note: str = ""
+    ) -> bool:
         """Releases a detached lock. Returns False if it had already ended. The default reports a success, also for a job."""
         sessions = self._runtime().sessions
-        return bool(_ask(sessions, sessions.unlock_token, *_options.held(key, fencing_token), _options.outcome(success, note)))
+        return bool(
+            _ask(
+                sessions,
+                sessions.unlock_token,
+                *_options.held(key, fencing_token),
+                _options.outcome(success, note),
+            )
+        )
 
     def close(self) -> None:
         """Tells the holders of this process with `on_lost`, releases their locks, and closes the connections. Waits at most 5 s."""
@@ -185,14 +224,18 @@ class Client:
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def _acquire(self, arguments: Mapping[str, Any], cancel: threading.Event | None) -> Lock:
+    def _acquire(
+        self, arguments: Mapping[str, Any], cancel: threading.Event | None
+    ) -> Lock:
         runtime = self._runtime()
         claim = runtime.claim(arguments)
         try:
             result = _Result(claim.sessions, claim.acquire, runtime.caller())
             while cancel and not result.is_ready():
                 if cancel.is_set():
-                    raise NotAcquired("CANCELLED", f"the wait for {claim.options.key} was cancelled")
+                    raise NotAcquired(
+                        "CANCELLED", f"the wait for {claim.options.key} was cancelled"
+                    )
                 result.wait(_POLL_SECONDS)
             return Lock(claim, result.get())
         except BaseException:
@@ -204,7 +247,9 @@ class Client:
 
     def _runtime(self) -> _Runtime:
         process = _process.current()
-        return self._runtimes.get(process) or self._runtimes.setdefault(process, _Runtime(self._configuration))
+        return self._runtimes.get(process) or self._runtimes.setdefault(
+            process, _Runtime(self._configuration)
+        )
 
 
 class Lock(BaseLock):
@@ -249,21 +294,32 @@ class Lock(BaseLock):
     def __enter__(self) -> Lock:
         return self
 
-    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
         try:
             self._unlock(error is None, "")
         except (Unavailable, LockLost) as problem:
             self._on_failed_exit(problem, error)
 
     def _unlock(self, success: bool, note: str) -> bool:
-        return not self._claim.is_inherited() and _ask(self._claim.sessions, self._claim.unlock, self._outcome(success, note))
+        return not self._claim.is_inherited() and _ask(
+            self._claim.sessions, self._claim.unlock, self._outcome(success, note)
+        )
 
 
 class _Runtime:
     """The threads and sessions of a client in one process."""
 
     def __init__(self, configuration: Configuration) -> None:
-        self._loop, self._callbacks, self._local = ThreadLoop(), CallbackThread(), threading.local()
+        self._loop, self._callbacks, self._local = (
+            ThreadLoop(),
+            CallbackThread(),
+            threading.local(),
+        )
         self.sessions = Sessions(configuration, self._loop)
 
     def caller(self) -> object:
@@ -274,7 +330,9 @@ class _Runtime:
         options = Options(arguments)
         for name, callback in options.callbacks.items():
             if inspect.iscoroutinefunction(callback):
-                raise TypeError(f"{name}: a coroutine function needs `ticketlock.aio.Client`")
+                raise TypeError(
+                    f"{name}: a coroutine function needs `ticketlock.aio.Client`"
+                )
             options.callbacks[name] = functools.partial(self._callbacks.add, callback)
         return Claim(self.sessions, options)
 
@@ -283,13 +341,17 @@ class _Runtime:
             self._loop.stop()
             done(None)
 
-        self.sessions.close(lambda task: self._callbacks.add(self._loop.post, task), on_closed)
+        self.sessions.close(
+            lambda task: self._callbacks.add(self._loop.post, task), on_closed
+        )
 
 
 class _Result:
     """Starts an operation in the loop of the sessions. Its last argument is the function that gets the result."""
 
-    def __init__(self, sessions: Sessions, operation: Callable[..., None], *arguments: object) -> None:
+    def __init__(
+        self, sessions: Sessions, operation: Callable[..., None], *arguments: object
+    ) -> None:
         self._values: list[Any] = []
         # A plain lock is the cheapest way to wake a thread.
         self._pending = threading.Lock()
