@@ -9,10 +9,24 @@ const options = { stdio: ["ignore", process.stderr, process.stderr] };
 
 if (!existsSync(compiler)) {
   // The options of the npm that runs this script are inherited.
-  execSync("npm ci --prefix . --include dev --ignore-scripts --no-global --no-dry-run --silent", options);
+  execSync(
+    "npm ci --prefix . --include dev --ignore-scripts --no-global --no-dry-run --silent",
+    options,
+  );
 }
 rmSync("dist", { recursive: true, force: true });
-for (const flags of [[], ["--module", "commonjs", "--moduleResolution", "node10", "--outDir", "dist/commonjs", "--noCheck"]]) {
+for (const flags of [
+  [],
+  [
+    "--module",
+    "commonjs",
+    "--moduleResolution",
+    "node10",
+    "--outDir",
+    "dist/commonjs",
+    "--noCheck",
+  ],
+]) {
   execFileSync(process.execPath, [compiler, ...flags], options);
 }
 writeFileSync("dist/commonjs/package.json", '{ "type": "commonjs" }\n');

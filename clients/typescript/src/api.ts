@@ -1,19 +1,44 @@
 // The calls and messages of proto/ticketlock/v1, with the fields that this client uses. All durations are numbers of milliseconds.
 
-import { bytes, converted, enumeration, flag, integer, integers, message, repeated, text, type Message, type ValueOf } from "./wire.js";
+import {
+  bytes,
+  converted,
+  enumeration,
+  flag,
+  integer,
+  integers,
+  message,
+  repeated,
+  text,
+  type Message,
+  type ValueOf,
+} from "./wire.js";
 
 const duration = converted(
   message({ seconds: [1, integer], nanos: [2, integer] }),
   ({ seconds = 0, nanos = 0 }) => seconds * 1000 + nanos / 1e6,
-  (milliseconds) => ({ seconds: Math.floor(milliseconds / 1000), nanos: Math.floor((milliseconds % 1000) * 1e6) }),
+  (milliseconds) => ({
+    seconds: Math.floor(milliseconds / 1000),
+    nanos: Math.floor((milliseconds % 1000) * 1e6),
+  }),
 );
 /** Milliseconds since 1970. A timestamp has the same fields as a duration. */
 const timestamp = duration;
 /** A map is a list of its entries. */
 const entries = repeated(message({ key: [1, text], value: [2, text] }));
 const mode = enumeration("EXCLUSIVE", "SHARED", "PERMITS", "EXCLUSIVE_JOB");
-const lostReason = enumeration("EXPIRED", "DISCONNECTED", "REVOKED", "MAX_HOLD", "NOT_ACKED", "STORE_CHANGED");
-const outcome = message({ status: [1, enumeration("SUCCESS", "FAILURE", "LOST")], note: [2, text] });
+const lostReason = enumeration(
+  "EXPIRED",
+  "DISCONNECTED",
+  "REVOKED",
+  "MAX_HOLD",
+  "NOT_ACKED",
+  "STORE_CHANGED",
+);
+const outcome = message({
+  status: [1, enumeration("SUCCESS", "FAILURE", "LOST")],
+  note: [2, text],
+});
 
 const lockRequest = message({
   key: [1, text],
@@ -36,14 +61,41 @@ const lockRequest = message({
   sequence: [22, integer],
   recordRun: [23, flag],
 });
-const freeze = message({ prefix: [1, text], isExact: [2, flag], by: [3, text], reason: [4, text], until: [5, timestamp] });
-const promotion = message({ ticket: [1, integer], owner: [2, text], by: [3, text], reason: [4, text] });
+const freeze = message({
+  prefix: [1, text],
+  isExact: [2, flag],
+  by: [3, text],
+  reason: [4, text],
+  until: [5, timestamp],
+});
+const promotion = message({
+  ticket: [1, integer],
+  owner: [2, text],
+  by: [3, text],
+  reason: [4, text],
+});
 const refused = message({
   reason: [
     1,
-    enumeration("WOULD_WAIT", "WAIT_TIMEOUT", "CANCELLED", "DEADLOCK", "REVOKED", "NOT_HELD", "DISCONNECTED", "REPLACED", "ALREADY_DONE"),
+    enumeration(
+      "WOULD_WAIT",
+      "WAIT_TIMEOUT",
+      "CANCELLED",
+      "DEADLOCK",
+      "REVOKED",
+      "NOT_HELD",
+      "DISCONNECTED",
+      "REPLACED",
+      "ALREADY_DONE",
+    ),
   ],
-  obstacle: [2, message({ holder: [1, message({ owner: [1, text] })], operator: [4, message({ by: [1, text], message: [2, text] })] })],
+  obstacle: [
+    2,
+    message({
+      holder: [1, message({ owner: [1, text] })],
+      operator: [4, message({ by: [1, text], message: [2, text] })],
+    }),
+  ],
   freeze: [3, freeze],
 });
 
@@ -55,12 +107,28 @@ const unlockRequest = message({
   abandoned: [6, flag],
 });
 const unlockResponse = message({
-  result: [1, enumeration("RELEASED", "ALREADY_RELEASED", "NOT_FOUND", "LOCK_BY_OTHER", "CANCELLED")],
+  result: [
+    1,
+    enumeration(
+      "RELEASED",
+      "ALREADY_RELEASED",
+      "NOT_FOUND",
+      "LOCK_BY_OTHER",
+      "CANCELLED",
+    ),
+  ],
   endedBy: [2, lostReason],
 });
 
-const renewItem = message({ key: [1, text], fencingToken: [2, integer], ttl: [3, duration] });
-const renewResult = message({ status: [1, enumeration("RENEWED", "NOT_HELD", "INVALID_TTL")], ttl: [2, duration] });
+const renewItem = message({
+  key: [1, text],
+  fencingToken: [2, integer],
+  ttl: [3, duration],
+});
+const renewResult = message({
+  status: [1, enumeration("RENEWED", "NOT_HELD", "INVALID_TTL")],
+  ttl: [2, duration],
+});
 
 const getLockRequest = message({ key: [1, text], waitersLimit: [3, integer] });
 const holder = message({
@@ -70,9 +138,21 @@ const holder = message({
   leaseLeft: [8, duration],
   metadata: [10, entries],
 });
-const waiter = message({ owner: [1, text], mode: [4, mode], waited: [6, duration], metadata: [8, entries] });
+const waiter = message({
+  owner: [1, text],
+  mode: [4, mode],
+  waited: [6, duration],
+  metadata: [8, entries],
+});
 const getLockResponse = message({
-  lock: [1, message({ holders: [2, repeated(holder)], waiters: [3, repeated(waiter)], waitersTotal: [4, integer] })],
+  lock: [
+    1,
+    message({
+      holders: [2, repeated(holder)],
+      waiters: [3, repeated(waiter)],
+      waitersTotal: [4, integer],
+    }),
+  ],
 });
 
 const sessionCall = message({
@@ -85,31 +165,79 @@ const sessionCall = message({
 const sessionRequest = message({
   number: [1, integer],
   seen: [2, integer],
-  hello: [3, message({ owner: [1, text], attach: [2, integer], ackPatience: [3, duration] })],
+  hello: [
+    3,
+    message({
+      owner: [1, text],
+      attach: [2, integer],
+      ackPatience: [3, duration],
+    }),
+  ],
   heartbeat: [4, flag],
   calls: [5, repeated(sessionCall)],
 });
 const sessionEvent = message({
   id: [1, integer],
   queued: [3, message({ position: [2, integer] })],
-  granted: [4, message({ fencingToken: [2, integer], ttl: [4, duration], slot: [9, integer], member: [10, text] })],
+  granted: [
+    4,
+    message({
+      fencingToken: [2, integer],
+      ttl: [4, duration],
+      slot: [9, integer],
+      member: [10, text],
+    }),
+  ],
   contended: [5, message({ waiters: [1, integer] })],
-  revokeRequested: [7, message({ by: [1, text], reason: [2, text], timeLeft: [3, duration] })],
-  lost: [8, message({ reason: [2, lostReason], by: [3, text], message: [4, text] })],
+  revokeRequested: [
+    7,
+    message({ by: [1, text], reason: [2, text], timeLeft: [3, duration] }),
+  ],
+  lost: [
+    8,
+    message({ reason: [2, lostReason], by: [3, text], message: [4, text] }),
+  ],
   refused: [9, refused],
   unlocked: [10, message({})],
   unlock: [11, unlockResponse],
   renew: [12, renewResult],
-  error: [15, message({ code: [1, integer], reason: [2, text], message: [3, text], metadata: [4, entries], retryAfter: [5, duration] })],
-  waitDetails: [16, message({ freeze: [1, freeze], promotion: [2, promotion] })],
+  error: [
+    15,
+    message({
+      code: [1, integer],
+      reason: [2, text],
+      message: [3, text],
+      metadata: [4, entries],
+      retryAfter: [5, duration],
+    }),
+  ],
+  waitDetails: [
+    16,
+    message({ freeze: [1, freeze], promotion: [2, promotion] }),
+  ],
 });
 const sessionResponse = message({
   number: [1, integer],
   welcome: [
     3,
-    message({ storeId: [1, bytes], heartbeat: [3, duration], locksMax: [5, integer], waitersMax: [6, integer], callsMax: [7, integer] }),
+    message({
+      storeId: [1, bytes],
+      heartbeat: [3, duration],
+      locksMax: [5, integer],
+      waitersMax: [6, integer],
+      callsMax: [7, integer],
+    }),
   ],
-  heartbeat: [4, message({ notRenewed: [2, integers], shorter: [3, repeated(message({ id: [1, integer], leaseLeft: [2, duration] }))] })],
+  heartbeat: [
+    4,
+    message({
+      notRenewed: [2, integers],
+      shorter: [
+        3,
+        repeated(message({ id: [1, integer], leaseLeft: [2, duration] })),
+      ],
+    }),
+  ],
   events: [5, repeated(sessionEvent)],
 });
 
@@ -120,9 +248,21 @@ export interface Method<Request, Response> {
   response: Message<Response>;
 }
 
-export const SESSION = { name: "Session", request: sessionRequest, response: sessionResponse };
-export const UNLOCK = { name: "Unlock", request: unlockRequest, response: unlockResponse };
-export const GET_LOCK = { name: "GetLock", request: getLockRequest, response: getLockResponse };
+export const SESSION = {
+  name: "Session",
+  request: sessionRequest,
+  response: sessionResponse,
+};
+export const UNLOCK = {
+  name: "Unlock",
+  request: unlockRequest,
+  response: unlockResponse,
+};
+export const GET_LOCK = {
+  name: "GetLock",
+  request: getLockRequest,
+  response: getLockResponse,
+};
 export const RENEW = {
   name: "Renew",
   request: message({ items: [2, repeated(renewItem)] }),
@@ -135,8 +275,14 @@ export const GET_SERVER_INFO = {
 };
 
 /** The messages of google.rpc in the details of an error. */
-export const STATUS = message({ details: [3, repeated(message({ typeUrl: [1, text], value: [2, bytes] }))] });
-export const ERROR_INFO = message({ reason: [1, text], domain: [2, text], metadata: [3, entries] });
+export const STATUS = message({
+  details: [3, repeated(message({ typeUrl: [1, text], value: [2, bytes] }))],
+});
+export const ERROR_INFO = message({
+  reason: [1, text],
+  domain: [2, text],
+  metadata: [3, entries],
+});
 export const RETRY_INFO = message({ retryDelay: [1, duration] });
 
 export type Outcome = ValueOf<typeof outcome>;
@@ -155,6 +301,10 @@ export function isJob({ mode, recordRun }: LockRequest): boolean {
   return mode === "EXCLUSIVE_JOB" || Boolean(recordRun);
 }
 
-export function toRecord(map: ValueOf<typeof entries> = []): Record<string, string> {
-  return Object.fromEntries(map.map(({ key = "", value = "" }) => [key, value]));
+export function toRecord(
+  map: ValueOf<typeof entries> = [],
+): Record<string, string> {
+  return Object.fromEntries(
+    map.map(({ key = "", value = "" }) => [key, value]),
+  );
 }

@@ -25,7 +25,10 @@ export class Calls {
   ) {}
 
   /** Repeats a call until a server answers, or none has done so for the timeout. */
-  async call<Request, Response>(method: Method<Request, Response>, request: Request): Promise<Response> {
+  async call<Request, Response>(
+    method: Method<Request, Response>,
+    request: Request,
+  ): Promise<Response> {
     const started = clock();
     if (this.running < CALLS_MAX) {
       this.running += 1;
@@ -38,7 +41,10 @@ export class Calls {
           return await this.attempt(method, request);
         } catch (error) {
           since = Math.min(since, Math.max(started, this.failingSince));
-          if (!(error instanceof Unavailable) || clock() + RETRY_MS > since + this.timeoutMs) {
+          if (
+            !(error instanceof Unavailable) ||
+            clock() + RETRY_MS > since + this.timeoutMs
+          ) {
             throw error;
           }
         }
@@ -57,14 +63,21 @@ export class Calls {
     this.users.forEach((_, transport) => transport.close());
   }
 
-  private async attempt<Request, Response>(method: Method<Request, Response>, request: Request): Promise<Response> {
+  private async attempt<Request, Response>(
+    method: Method<Request, Response>,
+    request: Request,
+  ): Promise<Response> {
     if (!this.transport?.acceptsCalls) {
       this.transport = this.servers.connect();
     }
     const { transport } = this;
     this.count(transport, 1);
     try {
-      const response = await transport.call(method, this.servers.headers(), request);
+      const response = await transport.call(
+        method,
+        this.servers.headers(),
+        request,
+      );
       this.failingSince = Infinity;
       return response;
     } catch (error) {

@@ -6,17 +6,41 @@ import { inspect } from "node:util";
 import { GET_LOCK, RENEW, UNLOCK, type Method } from "./api.js";
 import { clock, sleep } from "./clock.js";
 import { dependsOnArrival, type Request } from "./ticket.js";
-import { closed, invalidTtl, LockLost, NotAcquired, TicketlockError, Unavailable } from "./errors.js";
+import {
+  closed,
+  invalidTtl,
+  LockLost,
+  NotAcquired,
+  TicketlockError,
+  Unavailable,
+} from "./errors.js";
 import { toLockInfo, type LockInfo } from "./info.js";
 import { certainUntil } from "./leases.js";
 import { endsWithin, keepAlive } from "./liveness.js";
 import { ignoreUnavailable, LEAVE_MS, Lock } from "./lock.js";
 import { Metadata } from "./metadata.js";
-import { checkCallback, toDuration, toFencingToken, toFlag, toLimit, toObject, toOutcome, toRequest, toText } from "./options.js";
+import {
+  checkCallback,
+  toDuration,
+  toFencingToken,
+  toFlag,
+  toLimit,
+  toObject,
+  toOutcome,
+  toRequest,
+  toText,
+} from "./options.js";
 import type { LockOptions, UnlockOptions, WithLockOptions } from "./options.js";
 import { Partitions, type Partition } from "./partitions.js";
 import { RETRY_MS } from "./servers.js";
-import { checkCredentials, listEndpoints, parseEndpoint, tlsSource, tokenSource, type Credentials } from "./settings.js";
+import {
+  checkCredentials,
+  listEndpoints,
+  parseEndpoint,
+  tlsSource,
+  tokenSource,
+  type Credentials,
+} from "./settings.js";
 import { currentScope, findScope, inScope, type Scope } from "./tasks.js";
 
 /** Bound: the partitions that one request tries. Two of them can refer to each other until both know of a move. */
@@ -50,11 +74,26 @@ export class Client {
     options = toObject("options", options);
     checkCredentials(options);
     const urls = listEndpoints(endpoints);
-    this.owner = toText("owner", options.owner ?? `${hostname()}/${process.pid}`);
-    this.timeoutMs = toLimit("timeoutMs", options.timeoutMs ?? 30_000, "INVALID_ARGUMENT") ?? Infinity;
-    this.followsPartitions = toFlag("followPartitions", options.followPartitions) ?? false;
-    const identity = { token: tokenSource(options, urls.map(parseEndpoint)), tls: tlsSource(options), metadata: this.metadata };
-    this.partitions = new Partitions(urls, identity, this.owner, this.timeoutMs);
+    this.owner = toText(
+      "owner",
+      options.owner ?? `${hostname()}/${process.pid}`,
+    );
+    this.timeoutMs =
+      toLimit("timeoutMs", options.timeoutMs ?? 30_000, "INVALID_ARGUMENT") ??
+      Infinity;
+    this.followsPartitions =
+      toFlag("followPartitions", options.followPartitions) ?? false;
+    const identity = {
+      token: tokenSource(options, urls.map(parseEndpoint)),
+      tls: tlsSource(options),
+      metadata: this.metadata,
+    };
+    this.partitions = new Partitions(
+      urls,
+      identity,
+      this.owner,
+      this.timeoutMs,
+    );
   }
 
   /** Waits for a lock. It is renewed until it is released or lost. */
@@ -72,9 +111,16 @@ export class Client {
    */
   async tryLock(key: string, options?: LockOptions): Promise<Lock | null> {
     try {
-      return await this.acquire(this.checkRequest(key, options, false), options ?? {});
+      return await this.acquire(
+        this.checkRequest(key, options, false),
+        options ?? {},
+      );
     } catch (error) {
-      if (error instanceof NotAcquired && error.reason !== "ALREADY_DONE" && error.reason !== "REPLACED") {
+      if (
+        error instanceof NotAcquired &&
+        error.reason !== "ALREADY_DONE" &&
+        error.reason !== "REPLACED"
+      ) {
         return null;
       }
       throw error;
@@ -87,34 +133,65 @@ export class Client {
    * `Unavailable` if no server has confirmed the success.
    */
   withLock<T>(key: string, work: Work<T>): Promise<T>;
-  withLock<T>(key: string, options: WithLockOptions | undefined, work: Work<T>): Promise<T>;
-  async withLock<T>(key: string, second: WithLockOptions | Work<T> | undefined, third?: Work<T>): Promise<T> {
+  withLock<T>(
+    key: string,
+    options: WithLockOptions | undefined,
+    work: Work<T>,
+  ): Promise<T>;
+  async withLock<T>(
+    key: string,
+    second: WithLockOptions | Work<T> | undefined,
+    third?: Work<T>,
+  ): Promise<T> {
     const [options, work] =
-      typeof second === "function" && !third ? [{}, second] : [toObject("options", second as WithLockOptions), third!];
+      typeof second === "function" && !third
+        ? [{}, second]
+        : [toObject("options", second as WithLockOptions), third!];
     checkCallback("work", work || "nothing");
     const request = toRequest(toText("key", key), options, clock(), true);
-    const entered = toFlag("reentrant", options.reentrant) ? this.reenter(request) : undefined;
+    const entered = toFlag("reentrant", options.reentrant)
+      ? this.reenter(request)
+      : undefined;
     const lock = entered?.lock ?? (await this.acquire(request, options));
     const { permits, capacity } = request.message;
-    const mode = request.message.mode === "EXCLUSIVE_JOB" ? undefined : request.message.mode;
-    const scope = entered ?? { client: this, lock, mode, permits, capacity, users: 0, hasWarned: false, outer: currentScope() };
+    const mode =
+      request.message.mode === "EXCLUSIVE_JOB"
+        ? undefined
+        : request.message.mode;
+    const scope = entered ?? {
+      client: this,
+      lock,
+      mode,
+      permits,
+      capacity,
+      users: 0,
+      hasWarned: false,
+      outer: currentScope(),
+    };
     scope.users += 1;
     let result: T;
     try {
-      result = await inScope(entered ? currentScope() : scope, () => work(lock));
+      result = await inScope(entered ? currentScope() : scope, () =>
+        work(lock),
+      );
     } catch (error) {
       // The error of the work says more than that of the release.
-      await (--scope.users === 0 && lock.unlock({ success: false }).catch(() => undefined));
+      await (--scope.users === 0 &&
+        lock.unlock({ success: false }).catch(() => undefined));
       throw error;
     }
     const isJob = lock.isJob && !entered;
     if (--scope.users === 0) {
       // A re-entry that outlasts a job cannot report a success for it.
-      await (isJob ? lock.unlock({ success: true }) : lock.unlock({ success: !lock.isJob }).catch(ignoreUnavailable));
+      await (isJob
+        ? lock.unlock({ success: true })
+        : lock.unlock({ success: !lock.isJob }).catch(ignoreUnavailable));
     } else if (!lock.isHeld) {
       await lock.unlock(isJob ? { success: true } : undefined);
     } else if (isJob) {
-      throw new TypeError(`the lock ${lock.key} is still re-entered, so its job counts as failed; await the inner calls of withLock`);
+      throw new TypeError(
+        `the lock ${lock.key} is still re-entered, so its job counts as failed; await the inner calls of withLock`,
+      );
     }
     lock.checkNotClosed();
     return result;
@@ -127,10 +204,20 @@ export class Client {
   }
 
   /** Extends the lease of a detached lock. Returns the milliseconds for which it is certainly held, or 0 if it has ended. */
-  async renew(key: string, fencingToken: number, ttlMs?: number): Promise<number> {
-    const item = { key: toText("key", key), fencingToken: toFencingToken(fencingToken), ttl: toDuration("ttlMs", ttlMs, "INVALID_TTL") };
+  async renew(
+    key: string,
+    fencingToken: number,
+    ttlMs?: number,
+  ): Promise<number> {
+    const item = {
+      key: toText("key", key),
+      fencingToken: toFencingToken(fencingToken),
+      ttl: toDuration("ttlMs", ttlMs, "INVALID_TTL"),
+    };
     const sentAt = clock();
-    const { results: [result] = [] } = await this.call(item.key, RENEW, { items: [item] });
+    const { results: [result] = [] } = await this.call(item.key, RENEW, {
+      items: [item],
+    });
     if (result?.status === "INVALID_TTL") {
       throw invalidTtl(ttlMs);
     }
@@ -138,17 +225,32 @@ export class Client {
   }
 
   /** Releases a detached lock. Returns false if it had already ended. The default reports a success, also for a job. */
-  async unlockToken(key: string, fencingToken: number, options?: UnlockOptions): Promise<boolean> {
-    const request = { key: toText("key", key), fencingToken: toFencingToken(fencingToken), outcome: toOutcome(options) };
-    return (await this.call(request.key, UNLOCK, request)).result === "RELEASED";
+  async unlockToken(
+    key: string,
+    fencingToken: number,
+    options?: UnlockOptions,
+  ): Promise<boolean> {
+    const request = {
+      key: toText("key", key),
+      fencingToken: toFencingToken(fencingToken),
+      outcome: toOutcome(options),
+    };
+    return (
+      (await this.call(request.key, UNLOCK, request)).result === "RELEASED"
+    );
   }
 
   /** Aborts the signals of all held locks, releases them, and closes the connections. Waits at most 5 s for a server. */
   close(): Promise<void> {
     // Order: a listener of a signal finds the client closed.
     this.closing ??= Promise.resolve().then(async () => {
-      const connections = this.partitions.all.flatMap((partition) => partition.connections);
-      await endsWithin(Promise.all(connections.map((connection) => connection.emptied())), LEAVE_MS);
+      const connections = this.partitions.all.flatMap(
+        (partition) => partition.connections,
+      );
+      await endsWithin(
+        Promise.all(connections.map((connection) => connection.emptied())),
+        LEAVE_MS,
+      );
       this.partitions.all.forEach((partition) => partition.close());
     });
     this.locks.forEach((lock) => lock.leave());
@@ -161,7 +263,11 @@ export class Client {
 
   /** @internal The other fields lead to the token and to request ids. */
   toJSON(): object {
-    return { owner: this.owner, timeoutMs: this.timeoutMs, endpoints: this.partitions.first.servers.endpoints };
+    return {
+      owner: this.owner,
+      timeoutMs: this.timeoutMs,
+      endpoints: this.partitions.first.servers.endpoints,
+    };
   }
 
   /** @internal */
@@ -169,10 +275,16 @@ export class Client {
     return this.toJSON();
   }
 
-  private checkRequest(key: string, options: WithLockOptions | undefined, mayWait: boolean): Request {
+  private checkRequest(
+    key: string,
+    options: WithLockOptions | undefined,
+    mayWait: boolean,
+  ): Request {
     options = toObject("options", options);
     if (options.reentrant) {
-      throw new TypeError("reentrant: only `withLock` knows which task holds a lock; use it for the outer and the inner call");
+      throw new TypeError(
+        "reentrant: only `withLock` knows which task holds a lock; use it for the outer and the inner call",
+      );
     }
     return toRequest(toText("key", key), options, clock(), mayWait);
   }
@@ -180,9 +292,16 @@ export class Client {
   private reenter({ key, message }: Request): Scope | undefined {
     const scope = findScope(this, key);
     if (scope?.mode && scope.mode !== message.mode) {
-      throw new TypeError(`reentrant: this task holds ${key} in the mode ${scope.mode}; use the same mode, or an exclusive outer lock`);
-    } else if (scope?.mode === "PERMITS" && (scope.permits !== message.permits || scope.capacity !== message.capacity)) {
-      throw new TypeError(`reentrant: this task holds ${key} with other values of permits or capacity; use the same ones`);
+      throw new TypeError(
+        `reentrant: this task holds ${key} in the mode ${scope.mode}; use the same mode, or an exclusive outer lock`,
+      );
+    } else if (
+      scope?.mode === "PERMITS" &&
+      (scope.permits !== message.permits || scope.capacity !== message.capacity)
+    ) {
+      throw new TypeError(
+        `reentrant: this task holds ${key} with other values of permits or capacity; use the same ones`,
+      );
     }
     scope?.lock.checkHeld();
     return scope;
@@ -198,20 +317,33 @@ export class Client {
       options.signal?.throwIfAborted();
       const partition = this.partitions.find(key);
       try {
-        const lock = await new Lock(this, partition.connection(), request, options).granted;
+        const lock = await new Lock(
+          this,
+          partition.connection(),
+          request,
+          options,
+        ).granted;
         if (lock) {
           return lock;
         }
       } catch (error) {
         // The program was too busy for its grant, so it queues again.
-        if (!(error instanceof LockLost && error.reason === "NOT_ACKED" && !dependsOnArrival(request))) {
+        if (!(
+          error instanceof LockLost &&
+          error.reason === "NOT_ACKED" &&
+          !dependsOnArrival(request)
+        )) {
           await this.follow(key, partition, error, hops++);
         }
       }
     }
   }
 
-  private async call<Request, Response>(key: string, method: Method<Request, Response>, request: Request): Promise<Response> {
+  private async call<Request, Response>(
+    key: string,
+    method: Method<Request, Response>,
+    request: Request,
+  ): Promise<Response> {
     for (let hops = 0; ; hops++) {
       const partition = this.partitions.find(key);
       try {
@@ -223,8 +355,18 @@ export class Client {
   }
 
   /** Throws the error, unless the request can continue in another partition. */
-  private async follow(key: string, from: Partition, error: unknown, hops: number): Promise<void> {
-    if (!this.followsPartitions || !(error instanceof TicketlockError) || error.reason !== "WRONG_PARTITION" || hops >= HOPS_MAX) {
+  private async follow(
+    key: string,
+    from: Partition,
+    error: unknown,
+    hops: number,
+  ): Promise<void> {
+    if (
+      !this.followsPartitions ||
+      !(error instanceof TicketlockError) ||
+      error.reason !== "WRONG_PARTITION" ||
+      hops >= HOPS_MAX
+    ) {
       throw error;
     } else if (this.closing) {
       throw new Unavailable("UNAVAILABLE", "the client is closed");
@@ -236,9 +378,18 @@ export class Client {
   }
 }
 
-function warnIfHeld(scope: Scope | undefined, { key, message, waitEnd }: Request): void {
+function warnIfHeld(
+  scope: Scope | undefined,
+  { key, message, waitEnd }: Request,
+): void {
   // Shared locks and permits can be held twice.
-  if (scope && !scope.hasWarned && waitEnd > -Infinity && !(scope.mode && scope.mode === message.mode) && scope.lock.isHeld) {
+  if (
+    scope &&
+    !scope.hasWarned &&
+    waitEnd > -Infinity &&
+    !(scope.mode && scope.mode === message.mode) &&
+    scope.lock.isHeld
+  ) {
     scope.hasWarned = true;
     const text = `this task waits for the lock ${key}, which it holds itself; use withLock with { reentrant: true } to enter it again`;
     process.emitWarning(text, { code: "TICKETLOCK_OWN_LOCK" });

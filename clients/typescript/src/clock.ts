@@ -20,16 +20,25 @@ export function clock(): number {
   const offset = Date.now() - now;
   if (Math.abs(offset - wallOffset) > CLOCK_MS / 2) {
     wallOffset = offset;
-    sleptMs = Math.max(sleptMs, uptime() * 1000 - performance.now() - bootOffset);
+    sleptMs = Math.max(
+      sleptMs,
+      uptime() * 1000 - performance.now() - bootOffset,
+    );
   }
   return now + sleptMs;
 }
 
 /** Calls `action` when the program has been able to run for this time, and lets the process end. Returns a function that cancels it. */
-export function afterRunning(milliseconds: number, action: () => void): () => void {
+export function afterRunning(
+  milliseconds: number,
+  action: () => void,
+): () => void {
   let timer: NodeJS.Timeout;
   const step = (leftMs: number): void => {
-    timer = setTimeout(leftMs > STEP_MS ? () => step(leftMs - STEP_MS) : action, Math.min(leftMs, STEP_MS)).unref();
+    timer = setTimeout(
+      leftMs > STEP_MS ? () => step(leftMs - STEP_MS) : action,
+      Math.min(leftMs, STEP_MS),
+    ).unref();
   };
   step(milliseconds);
   return () => clearTimeout(timer);

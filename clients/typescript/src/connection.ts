@@ -4,7 +4,12 @@ import { clearTimeout, setImmediate, setTimeout } from "node:timers";
 
 import { SESSION, type SessionRequest, type SessionResponse } from "./api.js";
 import { clock, CLOCK_MS, STEP_MS } from "./clock.js";
-import { fromStatus, noResponse, Unavailable, type TicketlockError } from "./errors.js";
+import {
+  fromStatus,
+  noResponse,
+  Unavailable,
+  type TicketlockError,
+} from "./errors.js";
 import { RETRY_MS, type Servers } from "./servers.js";
 import type { Session } from "./session.js";
 import type { Notification, Ticket } from "./ticket.js";
@@ -77,12 +82,27 @@ export class Connection {
     }
     const { stream } = this;
     if (stream?.send) {
-      for (let message = session.nextMessage(now); message; message = session.nextMessage(now)) {
+      for (
+        let message = session.nextMessage(now);
+        message;
+        message = session.nextMessage(now)
+      ) {
         stream.send(message);
       }
     }
-    const check = !stream ? Infinity : session.isAwaiting || stream.isPinging ? now + STEP_MS : stream.heardAt + PING_MS;
-    this.plan(Math.min(session.nextDeadline(now), check, stream || session.isEmpty ? Infinity : this.connectAt), now);
+    const check = !stream
+      ? Infinity
+      : session.isAwaiting || stream.isPinging
+        ? now + STEP_MS
+        : stream.heardAt + PING_MS;
+    this.plan(
+      Math.min(
+        session.nextDeadline(now),
+        check,
+        stream || session.isEmpty ? Infinity : this.connectAt,
+      ),
+      now,
+    );
     this.deliver();
   };
 
@@ -93,7 +113,11 @@ export class Connection {
       this.deliverPostponed();
       // If all callers ran together, client and server would wait for each other in turns. This way, the server executes the calls of the
       // first half while the second one runs.
-      if (notifications.length >= SPLIT_MIN && !this.session.isAwaiting && notifications.every(isResult)) {
+      if (
+        notifications.length >= SPLIT_MIN &&
+        !this.session.isAwaiting &&
+        notifications.every(isResult)
+      ) {
         this.postponed = notifications.splice(notifications.length >> 1);
         setImmediate(this.deliverPostponed);
       }
@@ -104,14 +128,18 @@ export class Connection {
     }
   }
 
-  private readonly deliverPostponed = (): void => this.postponed.splice(0).forEach(notify);
+  private readonly deliverPostponed = (): void =>
+    this.postponed.splice(0).forEach(notify);
 
   private plan(at: number, now: number): void {
     if (at < this.timerAt) {
       clearTimeout(this.timer);
       this.timerAt = at;
       // A timer stops while the machine sleeps, so none is long.
-      this.timer = setTimeout(this.onTimer, Math.ceil(Math.min(Math.max(1, at - now), PING_MS))).unref();
+      this.timer = setTimeout(
+        this.onTimer,
+        Math.ceil(Math.min(Math.max(1, at - now), PING_MS)),
+      ).unref();
     }
   }
 
@@ -130,7 +158,8 @@ export class Connection {
     const wasAwaiting = session.isAwaiting;
     session.tick(now);
     if (stream) {
-      stream.silentSince = wasAwaiting || stream.isPinging ? stream.silentSince : session.runMs;
+      stream.silentSince =
+        wasAwaiting || stream.isPinging ? stream.silentSince : session.runMs;
       this.watch(stream, now);
     }
     this.flush();
@@ -142,10 +171,17 @@ export class Connection {
       return this.fail(stream, noResponse());
     } else if (session.isEmpty && now > this.usedAt + IDLE_MS) {
       return this.disconnect(endedEarly());
-    } else if (now >= stream.checkedAt + PING_MS && this.replaceCredentials(stream, now)) {
+    } else if (
+      now >= stream.checkedAt + PING_MS &&
+      this.replaceCredentials(stream, now)
+    ) {
       return;
     }
-    if (now >= stream.heardAt + PING_MS && !session.isAwaiting && !stream.isPinging) {
+    if (
+      now >= stream.heardAt + PING_MS &&
+      !session.isAwaiting &&
+      !stream.isPinging
+    ) {
       stream.isPinging = true;
       stream.transport.ping(() => {
         stream.isPinging = false;
@@ -155,7 +191,10 @@ export class Connection {
   }
 
   private connect(now: number): Stream {
-    const [transport, headers] = [this.servers.connect(), this.servers.headers()];
+    const [transport, headers] = [
+      this.servers.connect(),
+      this.servers.headers(),
+    ];
     const stream: Stream = {
       transport,
       credentials: JSON.stringify(headers),
@@ -166,8 +205,10 @@ export class Connection {
     };
     this.connectAt = now + RETRY_MS;
     const listener = {
-      onMessage: (response: SessionResponse) => this.onMessage(stream, response),
-      onEnd: (error: TicketlockError = endedEarly()) => this.fail(stream, error),
+      onMessage: (response: SessionResponse) =>
+        this.onMessage(stream, response),
+      onEnd: (error: TicketlockError = endedEarly()) =>
+        this.fail(stream, error),
     };
     transport.open(SESSION, headers, listener, (send) => {
       stream.send = send;
@@ -180,10 +221,16 @@ export class Connection {
 
   private onMessage(stream: Stream, response: SessionResponse): void {
     const now = clock();
-    const errors = response.events?.filter((event) => event.error).map((event) => event.error!) ?? [];
+    const errors =
+      response.events
+        ?.filter((event) => event.error)
+        .map((event) => event.error!) ?? [];
     // The next stream repeats all calls, so this message is not needed then.
     if (
-      errors.some(({ reason }) => reason === "UNAUTHENTICATED" || reason === "PERMISSION_DENIED") &&
+      errors.some(
+        ({ reason }) =>
+          reason === "UNAUTHENTICATED" || reason === "PERMISSION_DENIED",
+      ) &&
       this.replaceCredentials(stream, now)
     ) {
       return;
@@ -203,9 +250,12 @@ export class Connection {
   /** A stream keeps the token with which it was opened. Ends it, and returns true, if there is a new one. */
   private replaceCredentials(stream: Stream, now: number): boolean {
     stream.checkedAt = now;
-    const hasChanged = JSON.stringify(this.servers.headers()) !== stream.credentials;
+    const hasChanged =
+      JSON.stringify(this.servers.headers()) !== stream.credentials;
     if (hasChanged) {
-      this.disconnect(new Unavailable("UNAVAILABLE", "the credentials have changed"));
+      this.disconnect(
+        new Unavailable("UNAVAILABLE", "the credentials have changed"),
+      );
     }
     return hasChanged;
   }
@@ -215,7 +265,10 @@ export class Connection {
       return;
     }
     // If a proxy ends a stream that has worked, the address is probably still the right one.
-    const isReset = this.session.isWelcomed && !stream.transport.error && ["CANCELLED", "INTERNAL", "UNKNOWN"].includes(error.reason);
+    const isReset =
+      this.session.isWelcomed &&
+      !stream.transport.error &&
+      ["CANCELLED", "INTERNAL", "UNKNOWN"].includes(error.reason);
     if (error instanceof Unavailable && !isReset) {
       this.servers.failOver(stream.transport, error);
     }

@@ -3,9 +3,17 @@
 import { toRecord, type Refused, type SessionEvent } from "./api.js";
 
 /** The names of the status codes of gRPC, by their numbers. */
-const CODES = `OK CANCELLED UNKNOWN INVALID_ARGUMENT DEADLINE_EXCEEDED NOT_FOUND ALREADY_EXISTS PERMISSION_DENIED RESOURCE_EXHAUSTED
-  FAILED_PRECONDITION ABORTED OUT_OF_RANGE UNIMPLEMENTED INTERNAL UNAVAILABLE DATA_LOSS UNAUTHENTICATED`.split(/\s+/);
-const TRANSIENT_CODES = ["UNAVAILABLE", "DEADLINE_EXCEEDED", "INTERNAL", "CANCELLED"];
+const CODES =
+  `OK CANCELLED UNKNOWN INVALID_ARGUMENT DEADLINE_EXCEEDED NOT_FOUND ALREADY_EXISTS PERMISSION_DENIED RESOURCE_EXHAUSTED
+  FAILED_PRECONDITION ABORTED OUT_OF_RANGE UNIMPLEMENTED INTERNAL UNAVAILABLE DATA_LOSS UNAUTHENTICATED`.split(
+    /\s+/,
+  );
+const TRANSIENT_CODES = [
+  "UNAVAILABLE",
+  "DEADLINE_EXCEEDED",
+  "INTERNAL",
+  "CANCELLED",
+];
 
 /** The values that the server has sent with an error. */
 export interface ErrorDetails {
@@ -49,11 +57,21 @@ export function closed(): TicketlockError {
 }
 
 /** Converts the status of a call. The result is an `Unavailable` if the same request can succeed later, or at another server. */
-export function fromStatus({ code = 2, reason, message = "", metadata, retryAfter }: NonNullable<SessionEvent["error"]>): TicketlockError {
+export function fromStatus({
+  code = 2,
+  reason,
+  message = "",
+  metadata,
+  retryAfter,
+}: NonNullable<SessionEvent["error"]>): TicketlockError {
   const name = CODES[code] ?? "UNKNOWN";
   // A status without a reason comes from a proxy or the network, whatever its code.
-  const kind = !reason || TRANSIENT_CODES.includes(name) ? Unavailable : TicketlockError;
-  return new kind(reason || name, message, { metadata: toRecord(metadata), retryAfterMs: retryAfter });
+  const kind =
+    !reason || TRANSIENT_CODES.includes(name) ? Unavailable : TicketlockError;
+  return new kind(reason || name, message, {
+    metadata: toRecord(metadata),
+    retryAfterMs: retryAfter,
+  });
 }
 
 /** Returns true if the same call can succeed later. */
@@ -61,16 +79,24 @@ export function isTemporary(error: TicketlockError): boolean {
   return error instanceof Unavailable || error.retryAfterMs !== undefined;
 }
 
-export function notAcquired(key: string, { reason = "UNSPECIFIED", obstacle, freeze }: Refused): NotAcquired {
+export function notAcquired(
+  key: string,
+  { reason = "UNSPECIFIED", obstacle, freeze }: Refused,
+): NotAcquired {
   if (reason === "ALREADY_DONE") {
     return new AlreadyDone(reason, `this job of ${key} has already succeeded`);
   }
   let text = `the lock ${key} was not acquired`;
   if (reason === "NOT_HELD") {
-    return new NotAcquired("DISCONNECTED", `${text}, because the request has lost its place while the connection was lost`);
+    return new NotAcquired(
+      "DISCONNECTED",
+      `${text}, because the request has lost its place while the connection was lost`,
+    );
   }
   if (freeze) {
-    const until = new Date(freeze.until ?? 0).toISOString().replace(".000Z", "Z");
+    const until = new Date(freeze.until ?? 0)
+      .toISOString()
+      .replace(".000Z", "Z");
     text += `, because ${freeze.by} has frozen it until ${until}: ${freeze.reason ?? ""}`;
   } else if (obstacle?.holder) {
     text += `, because ${obstacle.holder.owner} holds it`;
@@ -81,7 +107,10 @@ export function notAcquired(key: string, { reason = "UNSPECIFIED", obstacle, fre
 }
 
 export function invalidTtl(ttlMs: number | undefined): TicketlockError {
-  return new TicketlockError("INVALID_TTL", `ttlMs: ${ttlMs} is out of range; by default, the server allows 100 ms to 24 h`);
+  return new TicketlockError(
+    "INVALID_TTL",
+    `ttlMs: ${ttlMs} is out of range; by default, the server allows 100 ms to 24 h`,
+  );
 }
 
 export function noResponse(): Unavailable {

@@ -5,7 +5,20 @@
 
 export { Client, type ClientOptions } from "./client.js";
 export type { ReleaseRequest } from "./ticket.js";
-export { AlreadyDone, LockLost, NotAcquired, TicketlockError, Unavailable } from "./errors.js";
-export type { Freeze, Holder, LockInfo, Promotion, WaitDetails, Waiter } from "./info.js";
+export {
+  AlreadyDone,
+  LockLost,
+  NotAcquired,
+  TicketlockError,
+  Unavailable,
+} from "./errors.js";
+export type {
+  Freeze,
+  Holder,
+  LockInfo,
+  Promotion,
+  WaitDetails,
+  Waiter,
+} from "./info.js";
 export type { Lock } from "./lock.js";
 export type { LockOptions, UnlockOptions, WithLockOptions } from "./options.js";

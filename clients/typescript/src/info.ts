@@ -51,22 +51,51 @@ export interface WaitDetails {
   promotion: Promotion | undefined;
 }
 
-export function toWaitDetails({ freeze, promotion }: SessionEvent["waitDetails"] = {}): WaitDetails {
+export function toWaitDetails({
+  freeze,
+  promotion,
+}: SessionEvent["waitDetails"] = {}): WaitDetails {
   return {
-    freeze: freeze && { prefix: "", isExact: false, by: "", reason: "", ...freeze, until: new Date(freeze.until ?? 0) },
-    promotion: promotion && { ticket: 0, owner: "", by: "", reason: "", ...promotion },
+    freeze: freeze && {
+      prefix: "",
+      isExact: false,
+      by: "",
+      reason: "",
+      ...freeze,
+      until: new Date(freeze.until ?? 0),
+    },
+    promotion: promotion && {
+      ticket: 0,
+      owner: "",
+      by: "",
+      reason: "",
+      ...promotion,
+    },
   };
 }
 
-export function toLockInfo({ lock: { holders = [], waiters = [], waitersTotal = 0 } = {} }: GetLockResponse): LockInfo {
-  const toTicket = ({ owner = "", mode, metadata }: (typeof holders | typeof waiters)[number]): Ticket => ({
+export function toLockInfo({
+  lock: { holders = [], waiters = [], waitersTotal = 0 } = {},
+}: GetLockResponse): LockInfo {
+  const toTicket = ({
+    owner = "",
+    mode,
+    metadata,
+  }: (typeof holders | typeof waiters)[number]): Ticket => ({
     owner,
     mode: mode as Ticket["mode"],
     metadata: toRecord(metadata),
   });
   return {
-    holders: holders.map((it) => ({ ...toTicket(it), fencingToken: it.fencingToken ?? 0, leaseLeftMs: it.leaseLeft ?? 0 })),
-    waiters: waiters.map((it) => ({ ...toTicket(it), waitedMs: it.waited ?? 0 })),
+    holders: holders.map((it) => ({
+      ...toTicket(it),
+      fencingToken: it.fencingToken ?? 0,
+      leaseLeftMs: it.leaseLeft ?? 0,
+    })),
+    waiters: waiters.map((it) => ({
+      ...toTicket(it),
+      waitedMs: it.waited ?? 0,
+    })),
     waitersTotal,
   };
 }

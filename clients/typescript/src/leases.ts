@@ -30,7 +30,10 @@ export class Leases {
     if (ticket.request.message.maxHold && leaseMs < ticket.ttlMs * LEASE_PART) {
       ticket.expiryReason = "MAX_HOLD";
     }
-    ticket.heldUntil = Math.max(ticket.heldUntil, certainUntil(sentAt, leaseMs));
+    ticket.heldUntil = Math.max(
+      ticket.heldUntil,
+      certainUntil(sentAt, leaseMs),
+    );
     ticket.leaseEnd = Math.max(ticket.leaseEnd, now + leaseMs + CLOCK_MS);
     if (ticket.request.autoRenew) {
       // The pause also counts from the request, so a program that reads the response late renews at once.
@@ -60,18 +63,33 @@ export class Leases {
         expired.push(ticket);
         continue;
       }
-      next = Math.min(next, ticket.heldUntil, now < ticket.renewFrom ? ticket.renewAt : Infinity);
+      next = Math.min(
+        next,
+        ticket.heldUntil,
+        now < ticket.renewFrom ? ticket.renewAt : Infinity,
+      );
       // The response to a repeated `lock` call has a new lease, too.
-      if (now >= ticket.renewFrom && (ticket.attachment === "granted" || ticket.isPaused)) {
+      if (
+        now >= ticket.renewFrom &&
+        (ticket.attachment === "granted" || ticket.isPaused)
+      ) {
         due.push(ticket);
       }
     }
     // A short lease must not make the server renew thousands of long ones.
-    if (expired.length === 0 && 2 * due.length > this.outbox.attached.size && due.some(isKeptByHeartbeats)) {
+    if (
+      expired.length === 0 &&
+      2 * due.length > this.outbox.attached.size &&
+      due.some(isKeptByHeartbeats)
+    ) {
       this.startHeartbeat();
     }
     const number = this.heartbeat?.number ?? 0;
-    due.forEach((ticket) => (isKeptByHeartbeats(ticket) && ticket.confirmedAfter < number) || this.renew(ticket));
+    due.forEach(
+      (ticket) =>
+        (isKeptByHeartbeats(ticket) && ticket.confirmedAfter < number) ||
+        this.renew(ticket),
+    );
     this.checkAt = expired.length > 0 ? now : Math.max(next, now + CLOCK_MS);
     return expired;
   }
@@ -79,7 +97,12 @@ export class Leases {
   /** Returns false if a heartbeat would keep a lock that has to end with its lease. */
   startHeartbeat(): boolean {
     for (const { phase, request, unlock } of this.outbox.attached.values()) {
-      if (!request.autoRenew || phase === "ended" || unlock?.isAbandoned || unlock?.isDelayed) {
+      if (
+        !request.autoRenew ||
+        phase === "ended" ||
+        unlock?.isAbandoned ||
+        unlock?.isDelayed
+      ) {
         return false;
       }
     }
@@ -87,13 +110,25 @@ export class Leases {
     return true;
   }
 
-  onHeartbeatDone({ notRenewed = [], shorter = [] }: NonNullable<SessionResponse["heartbeat"]>, now: number): void {
+  onHeartbeatDone(
+    {
+      notRenewed = [],
+      shorter = [],
+    }: NonNullable<SessionResponse["heartbeat"]>,
+    now: number,
+  ): void {
     const { number = 0, sentAt = 0 } = this.heartbeat ?? {};
     this.heartbeat = undefined;
-    const exceptions = new Map(shorter.map(({ id, leaseLeft = 0 }) => [id, leaseLeft]));
+    const exceptions = new Map(
+      shorter.map(({ id, leaseLeft = 0 }) => [id, leaseLeft]),
+    );
     notRenewed.forEach((id) => exceptions.set(id, 0));
     for (const [id, ticket] of this.outbox.attached) {
-      if (ticket.phase === "held" && ticket.confirmedAfter < number && isKeptByHeartbeats(ticket)) {
+      if (
+        ticket.phase === "held" &&
+        ticket.confirmedAfter < number &&
+        isKeptByHeartbeats(ticket)
+      ) {
         const leaseMs = exceptions.get(id) ?? ticket.grantedMs;
         if (leaseMs > 0) {
           this.extend(ticket, sentAt, leaseMs, now);
@@ -105,11 +140,19 @@ export class Leases {
   }
 }
 
-export function renewal(ticket: Ticket, isExtension: boolean, ttlMs?: number): Renewal {
+export function renewal(
+  ticket: Ticket,
+  isExtension: boolean,
+  ttlMs?: number,
+): Renewal {
   return { kind: "renew", ticket, isExtension, ttlMs, sentAt: 0 };
 }
 
 /** The response to a heartbeat confirms at most the lease of the grant, which is too little after `extend` with a longer one. */
 function isKeptByHeartbeats(ticket: Ticket): boolean {
-  return ticket.request.autoRenew && ticket.confirmedAfter < Infinity && ticket.grantedMs >= ticket.ttlMs * LEASE_PART;
+  return (
+    ticket.request.autoRenew &&
+    ticket.confirmedAfter < Infinity &&
+    ticket.grantedMs >= ticket.ttlMs * LEASE_PART
+  );
 }

@@ -32,9 +32,14 @@ export function keepAlive<T>(work: Promise<T>): Promise<T> {
 }
 
 /** Keeps the process alive until the work has ended, or the time is over. Returns true in the first case. */
-export function endsWithin(work: Promise<unknown>, milliseconds: number): Promise<boolean> {
+export function endsWithin(
+  work: Promise<unknown>,
+  milliseconds: number,
+): Promise<boolean> {
   const ended = new Promise<boolean>((resolve, reject) => {
-    work.finally(afterRunning(milliseconds, () => resolve(false))).then(() => resolve(true), reject);
+    work
+      .finally(afterRunning(milliseconds, () => resolve(false)))
+      .then(() => resolve(true), reject);
   });
   return keepAlive(ended);
 }
@@ -45,7 +50,10 @@ export function keepAliveForListeners(signal: AbortSignal): () => void {
   let isOver = false;
   const check = () => {
     clearTimeout(timer);
-    timer = !isOver && getEventListeners(signal, "abort").length > 0 ? setTimeout(check, CHECK_MS) : undefined;
+    timer =
+      !isOver && getEventListeners(signal, "abort").length > 0
+        ? setTimeout(check, CHECK_MS)
+        : undefined;
   };
   const add = signal.addEventListener.bind(signal);
   signal.addEventListener = (...parameters: Parameters<typeof add>) => {

@@ -8,11 +8,26 @@ import { inspect, isDeepStrictEqual } from "node:util";
 import { isJob, type Outcome, type SessionEvent } from "./api.js";
 import { clock } from "./clock.js";
 import type { Connection } from "./connection.js";
-import { Ticket, type Notification, type Renewal, type Request } from "./ticket.js";
+import {
+  Ticket,
+  type Notification,
+  type Renewal,
+  type Request,
+} from "./ticket.js";
 import { closed, LockLost, noResponse, Unavailable } from "./errors.js";
 import { toWaitDetails } from "./info.js";
-import { beginWork, endsWithin, endWork, keepAliveForListeners } from "./liveness.js";
-import { toDuration, toOutcome, type LockOptions, type UnlockOptions } from "./options.js";
+import {
+  beginWork,
+  endsWithin,
+  endWork,
+  keepAliveForListeners,
+} from "./liveness.js";
+import {
+  toDuration,
+  toOutcome,
+  type LockOptions,
+  type UnlockOptions,
+} from "./options.js";
 import { outsideOfScopes } from "./tasks.js";
 
 /** The maximum time for which `close` and the end of the process wait for releases in the background. */
@@ -66,13 +81,21 @@ export class Lock {
   private onLeft: (() => void) | undefined;
 
   /** @internal Sends the request. */
-  constructor(owner: Owner, connection: Connection, request: Request, options: LockOptions) {
+  constructor(
+    owner: Owner,
+    connection: Connection,
+    request: Request,
+    options: LockOptions,
+  ) {
     this.owner = owner;
     this.connection = connection;
     this.options = keptOptions(options);
     this.ticket = new Ticket(request, newRequestId(), this);
     const { signal } = options;
-    signal?.addEventListener("abort", (this.cancel = () => this.giveUp(signal.reason)));
+    signal?.addEventListener(
+      "abort",
+      (this.cancel = () => this.giveUp(signal.reason)),
+    );
     owner.locks.add(this);
     beginWork();
     connection.session.lock(this.ticket);
@@ -100,7 +123,9 @@ export class Lock {
 
   /** The time for which the lock is certainly held without another renewal. */
   get validForMs(): number {
-    return this.state === "held" && this.ticket.phase === "held" ? Math.max(0, this.ticket.heldUntil - clock()) : 0;
+    return this.state === "held" && this.ticket.phase === "held"
+      ? Math.max(0, this.ticket.heldUntil - clock())
+      : 0;
   }
 
   /**
@@ -152,10 +177,20 @@ export class Lock {
   /** Starts a new lease now, optionally with a new length. The lock never ends earlier for it. Throws `LockLost` if it has ended. */
   async extend(ttlMs?: number): Promise<void> {
     this.checkHeld();
-    const [renewal, result] = [this.connection.session.extend(this.ticket, toDuration("ttlMs", ttlMs, "INVALID_TTL")), new Pending<void>()];
+    const [renewal, result] = [
+      this.connection.session.extend(
+        this.ticket,
+        toDuration("ttlMs", ttlMs, "INVALID_TTL"),
+      ),
+      new Pending<void>(),
+    ];
     (this.extensions ??= new Map()).set(renewal, result);
     this.connection.wake();
-    if (!(await endsWithin(result.promise, this.owner.timeoutMs).finally(() => this.extensions?.delete(renewal)))) {
+    if (
+      !(await endsWithin(result.promise, this.owner.timeoutMs).finally(() =>
+        this.extensions?.delete(renewal),
+      ))
+    ) {
       throw noResponse();
     }
     this.checkHeld();
@@ -181,7 +216,11 @@ export class Lock {
 
   /** @internal The other fields lead to the token and to request ids. */
   toJSON(): object {
-    return { key: this.key, fencingToken: this.fencingToken, isHeld: this.isHeld };
+    return {
+      key: this.key,
+      fencingToken: this.fencingToken,
+      isHeld: this.isHeld,
+    };
   }
 
   /** @internal */
@@ -195,7 +234,12 @@ export class Lock {
       this.giveUp(closed());
     } else if (this.state === "held") {
       this.isClosed = true;
-      this.end(new LockLost("CLOSED", `the client was closed, so the lock ${this.key} is released`));
+      this.end(
+        new LockLost(
+          "CLOSED",
+          `the client was closed, so the lock ${this.key} is released`,
+        ),
+      );
       this.connection.session.unlock(this.ticket, undefined, clock());
       this.leaveInBackground();
     }
@@ -204,7 +248,9 @@ export class Lock {
   /** @internal */
   checkHeld(): void {
     if (!this.isHeld) {
-      throw this.loss ?? new LockLost("EXPIRED", `the lock ${this.key} has ended`);
+      throw (
+        this.loss ?? new LockLost("EXPIRED", `the lock ${this.key} has ended`)
+      );
     }
   }
 
@@ -222,7 +268,9 @@ export class Lock {
       const problem = `the lock ${this.key} was released without an outcome, so its job is not done; use unlock({ success: true })`;
       return Promise.reject(new TypeError(problem));
     } else if (this.state === "ended") {
-      return this.loss && (!this.isClosed || isJobSuccess) ? Promise.reject(this.loss) : Promise.resolve();
+      return this.loss && (!this.isClosed || isJobSuccess)
+        ? Promise.reject(this.loss)
+        : Promise.resolve();
     } else if (!this.releasing) {
       this.lacksOutcome ||= this.state === "held" && !outcome?.status;
       this.releasing = new Pending();
@@ -252,12 +300,18 @@ export class Lock {
       case "overdue":
         return this.settleRelease(notification.error);
       case "contended":
-        return this.callLater(() => this.options.onContended?.(notification.waiters));
+        return this.callLater(() =>
+          this.options.onContended?.(notification.waiters),
+        );
       case "releaseRequested":
-        return this.callLater(() => this.options.onReleaseRequested?.(notification.request));
+        return this.callLater(() =>
+          this.options.onReleaseRequested?.(notification.request),
+        );
       case "extended": {
         const result = this.extensions?.get(notification.renewal);
-        return notification.error ? result?.reject(notification.error) : result?.resolve();
+        return notification.error
+          ? result?.reject(notification.error)
+          : result?.resolve();
       }
     }
   }
@@ -267,7 +321,10 @@ export class Lock {
       if (this.state === "waiting") {
         this.options.onQueued?.(ahead);
       }
-      if (this.state === "waiting" && !isDeepStrictEqual(details, this.waitDetails)) {
+      if (
+        this.state === "waiting" &&
+        !isDeepStrictEqual(details, this.waitDetails)
+      ) {
         this.waitDetails = details;
         this.options.onWaitDetails?.(toWaitDetails(details));
       }
@@ -311,7 +368,8 @@ export class Lock {
 
   /** Runs a callback after the application has received the lock, because it probably uses it. */
   private callLater(callback: () => void): void {
-    const call = (): void => void setImmediate(() => this.state === "held" && callback());
+    const call = (): void =>
+      void setImmediate(() => this.state === "held" && callback());
     this.grant.promise.then(call, () => undefined);
   }
 
@@ -343,7 +401,10 @@ export class Lock {
 
   private leaveInBackground(): void {
     this.connection.wake();
-    void endsWithin(new Promise<void>((resolve) => (this.onLeft = resolve)), LEAVE_MS);
+    void endsWithin(
+      new Promise<void>((resolve) => (this.onLeft = resolve)),
+      LEAVE_MS,
+    );
   }
 
   private end(loss?: LockLost): void {
@@ -368,8 +429,12 @@ export function ignoreUnavailable(error: unknown): void {
 /** The caller can reuse its options. Each callback runs in the asynchronous context of its request, and not in that of the connection. */
 function keptOptions(options: LockOptions): LockOptions {
   const bind = <T>(callback: ((value: T) => void) | undefined) =>
-    callback && AsyncResource.bind((value: T) => outsideOfScopes(() => callback.call(options, value)));
-  const { signal, onQueued, onWaitDetails, onContended, onReleaseRequested } = options;
+    callback &&
+    AsyncResource.bind((value: T) =>
+      outsideOfScopes(() => callback.call(options, value)),
+    );
+  const { signal, onQueued, onWaitDetails, onContended, onReleaseRequested } =
+    options;
   return {
     signal,
     onQueued: bind(onQueued),

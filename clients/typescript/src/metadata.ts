@@ -15,7 +15,10 @@ export class Metadata {
   }
 
   add(name: string, value: Value): void {
-    this.values.set(name.toLowerCase(), [...this.get(name), checked(name, value)]);
+    this.values.set(name.toLowerCase(), [
+      ...this.get(name),
+      checked(name, value),
+    ]);
   }
 
   remove(name: string): void {
@@ -24,7 +27,9 @@ export class Metadata {
 
   /** Adds all values of `other`. */
   merge(other: { toJSON(): Record<string, Value[]> }): void {
-    Object.entries(other.toJSON()).forEach(([name, values]) => values.forEach((value) => this.add(name, value)));
+    Object.entries(other.toJSON()).forEach(([name, values]) =>
+      values.forEach((value) => this.add(name, value)),
+    );
   }
 
   clone(): Metadata {
@@ -35,7 +40,9 @@ export class Metadata {
 
   /** Returns the first value of each name. */
   getMap(): Record<string, Value> {
-    return Object.fromEntries([...this.values].map(([name, values]) => [name, values[0]!]));
+    return Object.fromEntries(
+      [...this.values].map(([name, values]) => [name, values[0]!]),
+    );
   }
 
   toJSON(): Record<string, Value[]> {
@@ -43,13 +50,18 @@ export class Metadata {
   }
 
   toHttp2Headers(): Record<string, string[]> {
-    const toText = (value: Value): string => (typeof value === "string" ? value : value.toString("base64"));
-    return Object.fromEntries([...this.values].map(([name, values]) => [name, values.map(toText)]));
+    const toText = (value: Value): string =>
+      typeof value === "string" ? value : value.toString("base64");
+    return Object.fromEntries(
+      [...this.values].map(([name, values]) => [name, values.map(toText)]),
+    );
   }
 }
 
 function checked(name: string, value: Value): Value {
-  const isValid = /-bin$/i.test(name) ? Buffer.isBuffer(value) : !Buffer.isBuffer(value) && /^[ -~]*$/.test(value);
+  const isValid = /-bin$/i.test(name)
+    ? Buffer.isBuffer(value)
+    : !Buffer.isBuffer(value) && /^[ -~]*$/.test(value);
   if (!/^[\w.-]+$/.test(name) || !isValid) {
     throw new TypeError(
       `metadata "${name}": expected a header name with printable ASCII text, or a name that ends with -bin with a Buffer`,

@@ -15,8 +15,12 @@ const CALL_BYTES = 128;
 const JOB_BYTES = 20;
 /** Names that people try, and the options that they mean. */
 const MISTAKES = new Map([
-  ...["ttl", "waitTimeout", "minHold", "maxHold", "lockDelay"].map((name) => [name, `${name}Ms`] as const),
-  ...["timeout", "timeoutMs", "wait"].map((name) => [name, "waitTimeoutMs"] as const),
+  ...["ttl", "waitTimeout", "minHold", "maxHold", "lockDelay"].map(
+    (name) => [name, `${name}Ms`] as const,
+  ),
+  ...["timeout", "timeoutMs", "wait"].map(
+    (name) => [name, "waitTimeoutMs"] as const,
+  ),
   ["record_run", "recordRun"] as const,
 ]);
 
@@ -73,30 +77,67 @@ export interface UnlockOptions {
   note?: string;
 }
 
-export function toRequest(key: string, options: WithLockOptions, now: number, mayWait: boolean): Request {
+export function toRequest(
+  key: string,
+  options: WithLockOptions,
+  now: number,
+  mayWait: boolean,
+): Request {
   checkNames(options);
-  const [permits, capacity] = [toCount("permits", options.permits), toCount("capacity", options.capacity)];
-  const [isShared, hasPermits] = [toFlag("shared", options.shared), permits !== undefined || capacity !== undefined];
+  const [permits, capacity] = [
+    toCount("permits", options.permits),
+    toCount("capacity", options.capacity),
+  ];
+  const [isShared, hasPermits] = [
+    toFlag("shared", options.shared),
+    permits !== undefined || capacity !== undefined,
+  ];
   if (isShared && hasPermits) {
-    throw new TypeError("shared: a shared lock has no permits; remove `shared`, or `permits` and `capacity`");
+    throw new TypeError(
+      "shared: a shared lock has no permits; remove `shared`, or `permits` and `capacity`",
+    );
   }
-  const [once, sequence, recordRun] = [toOnce(options.once), toSequence(options.sequence), toFlag("recordRun", options.recordRun)];
-  const condition = once !== undefined ? "once" : sequence !== undefined ? "sequence" : undefined;
+  const [once, sequence, recordRun] = [
+    toOnce(options.once),
+    toSequence(options.sequence),
+    toFlag("recordRun", options.recordRun),
+  ];
+  const condition =
+    once !== undefined
+      ? "once"
+      : sequence !== undefined
+        ? "sequence"
+        : undefined;
   if (condition && (isShared || hasPermits)) {
-    throw new TypeError(`${condition}: only allowed for an exclusive lock; remove \`shared\`, \`permits\` and \`capacity\``);
+    throw new TypeError(
+      `${condition}: only allowed for an exclusive lock; remove \`shared\`, \`permits\` and \`capacity\``,
+    );
   } else if ((condition || recordRun) && options.reentrant) {
-    throw new TypeError(`${condition ?? "recordRun"}: a re-entry does not reach the server; remove \`reentrant\``);
+    throw new TypeError(
+      `${condition ?? "recordRun"}: a re-entry does not reach the server; remove \`reentrant\``,
+    );
   }
   const { signal, onQueued, onWaitDetails, onContended } = options;
   if (signal && typeof signal.addEventListener !== "function") {
-    throw wrongType("signal", signal, "an AbortSignal, such as `controller.signal`");
+    throw wrongType(
+      "signal",
+      signal,
+      "an AbortSignal, such as `controller.signal`",
+    );
   }
   checkCallback("onQueued", onQueued);
   checkCallback("onWaitDetails", onWaitDetails);
   checkCallback("onContended", onContended);
   checkCallback("onReleaseRequested", options.onReleaseRequested);
   // Programs in JavaScript can pass `null` for a request that never waits.
-  const waitMs = options.waitTimeoutMs === null ? 0 : (toLimit("waitTimeoutMs", options.waitTimeoutMs, "INVALID_WAIT_TIMEOUT") ?? Infinity);
+  const waitMs =
+    options.waitTimeoutMs === null
+      ? 0
+      : (toLimit(
+          "waitTimeoutMs",
+          options.waitTimeoutMs,
+          "INVALID_WAIT_TIMEOUT",
+        ) ?? Infinity);
   const metadata = toEntries(options.metadata);
   const queueUpdates = Boolean(onQueued || onWaitDetails);
   const message: LockRequest = {
@@ -104,25 +145,44 @@ export function toRequest(key: string, options: WithLockOptions, now: number, ma
     requestId: undefined,
     attach: undefined,
     // An older server refuses EXCLUSIVE_JOB, instead of ignoring the condition.
-    mode: condition ? "EXCLUSIVE_JOB" : hasPermits ? "PERMITS" : isShared ? "SHARED" : undefined,
+    mode: condition
+      ? "EXCLUSIVE_JOB"
+      : hasPermits
+        ? "PERMITS"
+        : isShared
+          ? "SHARED"
+          : undefined,
     permits: permits ?? (hasPermits ? 1 : undefined),
     capacity,
     ttl: toDuration("ttlMs", options.ttlMs, "INVALID_TTL") ?? 30_000,
     waitTimeout: undefined,
     onDisconnect: "GRACE",
-    lockDelay: toDuration("lockDelayMs", options.lockDelayMs, "INVALID_LOCK_DELAY"),
+    lockDelay: toDuration(
+      "lockDelayMs",
+      options.lockDelayMs,
+      "INVALID_LOCK_DELAY",
+    ),
     maxHold: toLimit("maxHoldMs", options.maxHoldMs, "INVALID_MAX_HOLD"),
     metadata,
-    events: queueUpdates || onContended ? { queueUpdates, contended: Boolean(onContended) } : undefined,
+    events:
+      queueUpdates || onContended
+        ? { queueUpdates, contended: Boolean(onContended) }
+        : undefined,
     minHold: toDuration("minHoldMs", options.minHoldMs, "INVALID_MIN_HOLD"),
-    newest: toFlag("newest", options.newest) || sequence !== undefined || undefined,
+    newest:
+      toFlag("newest", options.newest) || sequence !== undefined || undefined,
     clientRenews: true,
     once,
     sequence,
     recordRun,
   };
-  const jobBytes = condition || recordRun ? JOB_BYTES + Buffer.byteLength(once ?? "") : 0;
-  const metadataBytes = metadata?.reduce((sum, it) => sum + 12 + Buffer.byteLength(it.key + it.value), 0) ?? 0;
+  const jobBytes =
+    condition || recordRun ? JOB_BYTES + Buffer.byteLength(once ?? "") : 0;
+  const metadataBytes =
+    metadata?.reduce(
+      (sum, it) => sum + 12 + Buffer.byteLength(it.key + it.value),
+      0,
+    ) ?? 0;
   const bytes = CALL_BYTES + Buffer.byteLength(key) + jobBytes + metadataBytes;
   return {
     key,
@@ -134,13 +194,23 @@ export function toRequest(key: string, options: WithLockOptions, now: number, ma
 }
 
 /** A job only succeeds if the caller says so, because a plain `unlock` is often in a `finally` block. */
-export function toOutcome(options: UnlockOptions | undefined, isJob = false): Outcome {
+export function toOutcome(
+  options: UnlockOptions | undefined,
+  isJob = false,
+): Outcome {
   const { success, note } = toObject("options", options);
   const isSuccess = toFlag("success", success) ?? (isJob ? undefined : true);
-  return { status: isSuccess === undefined ? undefined : isSuccess ? "SUCCESS" : "FAILURE", note: note ? String(note) : undefined };
+  return {
+    status:
+      isSuccess === undefined ? undefined : isSuccess ? "SUCCESS" : "FAILURE",
+    note: note ? String(note) : undefined,
+  };
 }
 
-export function toObject<T extends object>(name: string, value: T | undefined | null): Partial<T> {
+export function toObject<T extends object>(
+  name: string,
+  value: T | undefined | null,
+): Partial<T> {
   if (typeof (value ?? {}) !== "object" || Array.isArray(value)) {
     throw wrongType(name, value, "an object");
   }
@@ -152,7 +222,10 @@ export function toText(name: string, value: unknown): string {
     return value;
   }
   // Objects such as URLs and ids have a text of their own.
-  const text = value === undefined || value === null || typeof value === "function" ? undefined : String(value);
+  const text =
+    value === undefined || value === null || typeof value === "function"
+      ? undefined
+      : String(value);
   if (text === undefined || text.startsWith("[object ")) {
     throw wrongType(name, value, "a string");
   }
@@ -169,24 +242,44 @@ export function toFlag(name: string, value: unknown): boolean | undefined {
 }
 
 export function toFencingToken(value: unknown): number {
-  return toInteger("fencingToken", value ?? NaN, Number.MAX_SAFE_INTEGER, "INVALID_TOKEN");
+  return toInteger(
+    "fencingToken",
+    value ?? NaN,
+    Number.MAX_SAFE_INTEGER,
+    "INVALID_TOKEN",
+  );
 }
 
 /** `reason` is that of the server for other values that are out of range. */
-export function toDuration(name: string, value: unknown, reason: string): number | undefined {
+export function toDuration(
+  name: string,
+  value: unknown,
+  reason: string,
+): number | undefined {
   if (value === undefined || value === null) {
     return undefined;
   }
   const milliseconds = toNumber(name, value, "a number of milliseconds");
   if (!(milliseconds >= 0 && milliseconds <= DURATION_MAX_MS)) {
-    throw outOfRange(name, value, reason, "a finite number of milliseconds that is not negative");
+    throw outOfRange(
+      name,
+      value,
+      reason,
+      "a finite number of milliseconds that is not negative",
+    );
   }
   return milliseconds;
 }
 
 /** Like `toDuration`, for an option whose absence means that there is no limit. */
-export function toLimit(name: string, value: unknown, reason: string): number | undefined {
-  return typeof value === "number" && value > DURATION_MAX_MS ? undefined : toDuration(name, value, reason);
+export function toLimit(
+  name: string,
+  value: unknown,
+  reason: string,
+): number | undefined {
+  return typeof value === "number" && value > DURATION_MAX_MS
+    ? undefined
+    : toDuration(name, value, reason);
 }
 
 export function checkCallback(name: string, value: unknown): void {
@@ -200,7 +293,10 @@ function checkNames(options: object): void {
     const meant = MISTAKES.get(name);
     if (meant && !(meant in options)) {
       MISTAKES.delete(name);
-      process.emitWarning(`${name}: a lock has no such option, so it is ignored; use ${meant}`, { code: "TICKETLOCK_UNKNOWN_OPTION" });
+      process.emitWarning(
+        `${name}: a lock has no such option, so it is ignored; use ${meant}`,
+        { code: "TICKETLOCK_UNKNOWN_OPTION" },
+      );
     }
   }
 }
@@ -210,7 +306,11 @@ function toOnce(value: unknown): string | undefined {
     return undefined;
   } else if (typeof value !== "string" || value === "") {
     // The text of a `Date` depends on the time zone of the host.
-    throw wrongType("once", value, 'the id of the job as a string that is not empty, such as "2026-12-24"');
+    throw wrongType(
+      "once",
+      value,
+      'the id of the job as a string that is not empty, such as "2026-12-24"',
+    );
   }
   return value;
 }
@@ -219,18 +319,34 @@ function toSequence(value: unknown): number | undefined {
   if (value === undefined || value === null) {
     return undefined;
   }
-  const number = toNumber("sequence", value, "a whole number, such as the number of the build");
+  const number = toNumber(
+    "sequence",
+    value,
+    "a whole number, such as the number of the build",
+  );
   if (!Number.isSafeInteger(number) || number < 0) {
-    throw outOfRange("sequence", value, "INVALID_JOB", "a whole number from 0 to 2^53 - 1");
+    throw outOfRange(
+      "sequence",
+      value,
+      "INVALID_JOB",
+      "a whole number from 0 to 2^53 - 1",
+    );
   }
   return number;
 }
 
 function toCount(name: string, value: unknown): number | undefined {
-  return value === undefined || value === null ? undefined : toInteger(name, value, 2 ** 32 - 1, "INVALID_PERMITS");
+  return value === undefined || value === null
+    ? undefined
+    : toInteger(name, value, 2 ** 32 - 1, "INVALID_PERMITS");
 }
 
-function toInteger(name: string, value: unknown, max: number, reason: string): number {
+function toInteger(
+  name: string,
+  value: unknown,
+  max: number,
+  reason: string,
+): number {
   const number = toNumber(name, value, "a whole number");
   if (!Number.isInteger(number) || number < 1 || number > max) {
     throw outOfRange(name, value, reason, "a positive whole number");
@@ -240,26 +356,53 @@ function toInteger(name: string, value: unknown, max: number, reason: string): n
 
 /** Numbers often come from variables or JSON as text. */
 function toNumber(name: string, value: unknown, expected: string): number {
-  const isNumericText = typeof value === "string" && value.trim() !== "" && !Number.isNaN(Number(value));
-  if (typeof value !== "number" && typeof value !== "bigint" && !isNumericText) {
+  const isNumericText =
+    typeof value === "string" &&
+    value.trim() !== "" &&
+    !Number.isNaN(Number(value));
+  if (
+    typeof value !== "number" &&
+    typeof value !== "bigint" &&
+    !isNumericText
+  ) {
     throw wrongType(name, value, expected);
   }
   return Number(value);
 }
 
-function toEntries(metadata: object | undefined): { key: string; value: string }[] | undefined {
+function toEntries(
+  metadata: object | undefined,
+): { key: string; value: string }[] | undefined {
   if (!metadata) {
     return undefined;
   } else if (Symbol.iterator in toObject("metadata", metadata)) {
-    throw wrongType("metadata", metadata, "a plain object, such as the result of Object.fromEntries");
+    throw wrongType(
+      "metadata",
+      metadata,
+      "a plain object, such as the result of Object.fromEntries",
+    );
   }
-  return Object.entries(metadata).map(([key, value]) => ({ key, value: toText(`metadata.${key}`, value ?? "") }));
+  return Object.entries(metadata).map(([key, value]) => ({
+    key,
+    value: toText(`metadata.${key}`, value ?? ""),
+  }));
 }
 
 function wrongType(name: string, value: unknown, expected: string): TypeError {
-  return new TypeError(`${name}: expected ${expected}, but got ${inspect(value, { depth: -1, maxStringLength: 40 })}`);
+  return new TypeError(
+    `${name}: expected ${expected}, but got ${inspect(value, { depth: -1, maxStringLength: 40 })}`,
+  );
 }
 
-function outOfRange(name: string, value: unknown, reason: string, expected: string): TicketlockError {
-  return new TicketlockError(reason, `${name}: ${value} is out of range; expected ${expected}`, { metadata: { field: name } });
+function outOfRange(
+  name: string,
+  value: unknown,
+  reason: string,
+  expected: string,
+): TicketlockError {
+  return new TicketlockError(
+    reason,
+    `${name}: ${value} is out of range; expected ${expected}`,
+    { metadata: { field: name } },
+  );
 }

@@ -3,7 +3,14 @@
 import type { SessionCall } from "./api.js";
 import { CLOCK_MS } from "./clock.js";
 import type { TicketlockError } from "./errors.js";
-import type { Attachment, Call, Ticket, Probe, Renewal, Unlock } from "./ticket.js";
+import type {
+  Attachment,
+  Call,
+  Ticket,
+  Probe,
+  Renewal,
+  Unlock,
+} from "./ticket.js";
 import { dependsOnArrival } from "./ticket.js";
 
 /** Bound: calls without a response. New requests only get half of them, so that they cannot delay renewals for long. */
@@ -35,7 +42,12 @@ export class Outbox {
   retryAt = Infinity;
   private retries: { at: number; action: () => void }[] = [];
   /** The number of attached tickets in each state. */
-  private readonly counts: Record<Attachment, number> = { none: 0, unanswered: 0, queued: 0, granted: 0 };
+  private readonly counts: Record<Attachment, number> = {
+    none: 0,
+    unanswered: 0,
+    queued: 0,
+    granted: 0,
+  };
   private lastId = 0;
   private messageBytes = MESSAGE_BYTES;
   /** The largest message on this stream, and the id of its call if it had only one. */
@@ -54,7 +66,10 @@ export class Outbox {
 
   /** True if the server would accept another `lock` call after `others`. */
   hasRoom(others = 0): boolean {
-    return this.attached.size + others < this.limits.locksMax && this.counts.queued < this.limits.waitersMax;
+    return (
+      this.attached.size + others < this.limits.locksMax &&
+      this.counts.queued < this.limits.waitersMax
+    );
   }
 
   /** Schedules the `lock` call of a ticket. */
@@ -84,7 +99,9 @@ export class Outbox {
     if (now >= this.retryAt) {
       const { retries } = this;
       [this.retries, this.retryAt] = [[], Infinity];
-      retries.forEach(({ at, action }) => (at <= now ? action() : this.retry(at, action)));
+      retries.forEach(({ at, action }) =>
+        at <= now ? action() : this.retry(at, action),
+      );
       // Bound: this visits all retries, and thousands of them can be due shortly after each other.
       this.retryAt = Math.max(this.retryAt, now + CLOCK_MS);
     }
@@ -112,11 +129,18 @@ export class Outbox {
     this.batch = [];
     this.batchBytes = 0;
     // Order: the response to a `lock` call tells why a lock has ended, and that to a renewal does not.
-    if (this.takeUnlocks() && this.takeLocks(this.resumes, IN_FLIGHT_MAX, now) && this.takeRenewals(now)) {
+    if (
+      this.takeUnlocks() &&
+      this.takeLocks(this.resumes, IN_FLIGHT_MAX, now) &&
+      this.takeRenewals(now)
+    ) {
       this.takeLocks(this.requests, IN_FLIGHT_MAX / 2, now);
     }
     if (this.batchBytes > this.largest.bytes) {
-      this.largest = { bytes: this.batchBytes, id: this.batch.length === 1 ? this.lastId : 0 };
+      this.largest = {
+        bytes: this.batchBytes,
+        id: this.batch.length === 1 ? this.lastId : 0,
+      };
     }
     return this.batch;
   }
@@ -154,7 +178,11 @@ export class Outbox {
   /** Returns true if the message has room for a call of this size, and counts it. A call that is too large goes alone. */
   private reserve(bytes: number, inFlightMax = IN_FLIGHT_MAX): boolean {
     const { length } = this.batch;
-    if (this.inFlight >= inFlightMax || length >= this.limits.callsMax || (length > 0 && this.batchBytes + bytes > this.messageBytes)) {
+    if (
+      this.inFlight >= inFlightMax ||
+      length >= this.limits.callsMax ||
+      (length > 0 && this.batchBytes + bytes > this.messageBytes)
+    ) {
       return false;
     }
     this.batchBytes += bytes;
@@ -170,11 +198,19 @@ export class Outbox {
     for (const call of this.unlocks) {
       const { ticket, outcome } = call;
       if (ticket.phase === "unlocking") {
-        if (!this.reserve(ticket.request.bytes + 3 * (outcome?.note?.length ?? 0))) {
+        if (
+          !this.reserve(ticket.request.bytes + 3 * (outcome?.note?.length ?? 0))
+        ) {
           return false;
         }
         const abandoned = call.isAbandoned || undefined;
-        const unlock = { key: ticket.request.key, fencingToken: ticket.token, requestId: ticket.requestId, outcome, abandoned };
+        const unlock = {
+          key: ticket.request.key,
+          fencingToken: ticket.token,
+          requestId: ticket.requestId,
+          outcome,
+          abandoned,
+        };
         this.batch.push({ id: this.register(call), unlock });
       }
       this.unlocks.delete(call);
@@ -190,7 +226,14 @@ export class Outbox {
           return false;
         }
         call.sentAt = now;
-        this.batch.push({ id: this.register(call), renew: { key: ticket.request.key, fencingToken: ticket.token, ttl: call.ttlMs } });
+        this.batch.push({
+          id: this.register(call),
+          renew: {
+            key: ticket.request.key,
+            fencingToken: ticket.token,
+            ttl: call.ttlMs,
+          },
+        });
       } else {
         ticket.isRenewing = false;
       }
@@ -198,14 +241,21 @@ export class Outbox {
     }
     for (const call of this.probes) {
       if (this.reserve(call.ticket.request.bytes)) {
-        this.batch.push({ id: this.register(call), get: { key: call.ticket.request.key, waitersLimit: 1 } });
+        this.batch.push({
+          id: this.register(call),
+          get: { key: call.ticket.request.key, waitersLimit: 1 },
+        });
       }
       this.probes.delete(call);
     }
     return true;
   }
 
-  private takeLocks(tickets: Set<Ticket>, inFlightMax: number, now: number): boolean {
+  private takeLocks(
+    tickets: Set<Ticket>,
+    inFlightMax: number,
+    now: number,
+  ): boolean {
     const { counts } = this;
     for (const ticket of tickets) {
       if (ticket.attempts === 0 && !this.hasRoom()) {
@@ -213,7 +263,9 @@ export class Outbox {
         continue;
       }
       // The server counts a request as a waiter until it has answered it.
-      const mustWait = counts.unanswered > 0 && counts.unanswered + counts.queued >= this.limits.waitersMax;
+      const mustWait =
+        counts.unanswered > 0 &&
+        counts.unanswered + counts.queued >= this.limits.waitersMax;
       if (mustWait || !this.reserve(ticket.request.bytes, inFlightMax)) {
         return false;
       }
@@ -221,9 +273,16 @@ export class Outbox {
       const { message, waitEnd } = ticket.request;
       message.requestId = ticket.requestId;
       // A held lock must not wait for another grant.
-      const mustExist = ticket.phase === "held" || (ticket.wasInQueue && dependsOnArrival(ticket.request));
+      const mustExist =
+        ticket.phase === "held" ||
+        (ticket.wasInQueue && dependsOnArrival(ticket.request));
       message.attach = mustExist ? ONLY : undefined;
-      message.waitTimeout = waitEnd === Infinity ? undefined : waitEnd === -Infinity ? 0 : Math.max(1, waitEnd - now);
+      message.waitTimeout =
+        waitEnd === Infinity
+          ? undefined
+          : waitEnd === -Infinity
+            ? 0
+            : Math.max(1, waitEnd - now);
       ticket.callId = ++this.lastId;
       ticket.sentAt = now;
       ticket.attempts += 1;

@@ -27,7 +27,14 @@ export class Partition {
   connection(): Connection {
     let connection = this.connections.find(({ session }) => session.hasRoom);
     if (!connection) {
-      connection = new Connection(new Session(this.owner, this.timeoutMs, this.connections[0]?.session.limits), this.servers);
+      connection = new Connection(
+        new Session(
+          this.owner,
+          this.timeoutMs,
+          this.connections[0]?.session.limits,
+        ),
+        this.servers,
+      );
       this.connections.push(connection);
     }
     return connection;
@@ -60,7 +67,9 @@ export class Partitions {
   }
 
   find(key: string): Partition {
-    return this.byPrefix.size === 0 ? this.first : (this.byPrefix.get(this.longestPrefix(key)) ?? this.first);
+    return this.byPrefix.size === 0
+      ? this.first
+      : (this.byPrefix.get(this.longestPrefix(key)) ?? this.first);
   }
 
   /** Remembers the partition that a `WRONG_PARTITION` names. Throws that error if the client cannot or must not go there. */
@@ -69,8 +78,13 @@ export class Partitions {
     let partition: Partition;
     try {
       const urls = endpoints.split(",");
-      if (from.servers.endpoints.some(isEncrypted) && !urls.every(isEncrypted)) {
-        throw new TypeError("the client does not go from https to http; let the servers of that partition advertise https");
+      if (
+        from.servers.endpoints.some(isEncrypted) &&
+        !urls.every(isEncrypted)
+      ) {
+        throw new TypeError(
+          "the client does not go from https to http; let the servers of that partition advertise https",
+        );
       }
       partition = this.at(urls);
     } catch (cause) {
@@ -95,7 +109,9 @@ export class Partitions {
   private at(urls: string[]): Partition {
     const servers = new Servers(urls, this.identity);
     const name = [...servers.endpoints].sort().join();
-    const partition = this.byEndpoints.get(name) ?? new Partition(servers, this.owner, this.timeoutMs);
+    const partition =
+      this.byEndpoints.get(name) ??
+      new Partition(servers, this.owner, this.timeoutMs);
     this.byEndpoints.set(name, partition);
     return partition;
   }

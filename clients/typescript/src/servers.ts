@@ -50,14 +50,20 @@ export class Servers {
   /** Returns the headers for a call, with the current token. */
   headers(): OutgoingHttpHeaders {
     const token = this.identity.token();
-    return { ...(token && { authorization: `Bearer ${token}` }), ...this.identity.metadata.toHttp2Headers() };
+    return {
+      ...(token && { authorization: `Bearer ${token}` }),
+      ...this.identity.metadata.toHttp2Headers(),
+    };
   }
 
   /** Makes the next connection go elsewhere, and looks for the active server. */
   failOver({ endpoint, address }: Transport, error: TicketlockError): void {
     this.addresses.demote(address);
     if (endpoint.href === this.current) {
-      this.current = this.endpoints[(this.endpoints.indexOf(this.current) + 1) % this.endpoints.length]!;
+      this.current =
+        this.endpoints[
+          (this.endpoints.indexOf(this.current) + 1) % this.endpoints.length
+        ]!;
     }
     this.advertise(error.metadata.active_server);
   }
@@ -82,7 +88,9 @@ export class Servers {
     }
     const transport = this.connect(endpoint);
     this.probes.set(endpoint, transport);
-    const info = await transport.call(GET_SERVER_INFO, this.headers(), {}).catch(() => undefined);
+    const info = await transport
+      .call(GET_SERVER_INFO, this.headers(), {})
+      .catch(() => undefined);
     transport.close();
     if (info?.active) {
       this.current = endpoint;
@@ -102,7 +110,9 @@ export class Servers {
       // Reports invalid files at once.
       this.identity.tls();
     } else if (this.identity.token() && !protectsToken(endpoint)) {
-      throw new TypeError(`endpoint "${url}": the token would be sent without encryption; use https`);
+      throw new TypeError(
+        `endpoint "${url}": the token would be sent without encryption; use https`,
+      );
     }
     return endpoint.href;
   }

@@ -3,10 +3,24 @@
 // Calls go in with `lock`, `cancel`, `unlock`, `extend` and `detach`. Events go in with `onStreamOpened`, `onMessage`, `onStreamLost` and
 // `tick`. After each of them, take `nextMessage` until it has none, deliver the `notifications`, and call `tick` by `nextDeadline`.
 
-import type { Outcome, RenewResult, SessionEvent, SessionRequest, SessionResponse } from "./api.js";
+import type {
+  Outcome,
+  RenewResult,
+  SessionEvent,
+  SessionRequest,
+  SessionResponse,
+} from "./api.js";
 import { STEP_MS } from "./clock.js";
 import type { Notification, Renewal, Ticket } from "./ticket.js";
-import { fromStatus, invalidTtl, isTemporary, LockLost, notAcquired, TicketlockError, Unavailable } from "./errors.js";
+import {
+  fromStatus,
+  invalidTtl,
+  isTemporary,
+  LockLost,
+  notAcquired,
+  TicketlockError,
+  Unavailable,
+} from "./errors.js";
 import { Leases, renewal } from "./leases.js";
 import { Outbox, pauseMs, type Limits } from "./outbox.js";
 import { Unlocks } from "./unlocks.js";
@@ -18,7 +32,11 @@ const EXTRA_MS = 3_000;
 /** The time for which the server keeps a grant while this program is too busy to acknowledge it. The lease limits it, too. */
 const ACK_PATIENCE_MS = 15_000;
 /** Applies until a server has sent its own limits. */
-const DEFAULT_LIMITS = { locksMax: 10_000, waitersMax: 10_000, callsMax: 1_000 };
+const DEFAULT_LIMITS = {
+  locksMax: 10_000,
+  waitersMax: 10_000,
+  callsMax: 1_000,
+};
 
 export class Session {
   notifications: [Ticket, Notification][] = [];
@@ -51,9 +69,13 @@ export class Session {
     private readonly timeoutMs: number,
     limits: Limits = DEFAULT_LIMITS,
   ) {
-    this.outbox = new Outbox(limits, (ticket) => this.end(ticket, { kind: "full" }));
+    this.outbox = new Outbox(limits, (ticket) =>
+      this.end(ticket, { kind: "full" }),
+    );
     this.leases = new Leases(this.outbox);
-    this.unlocks = new Unlocks(this.outbox, (ticket, error) => this.end(ticket, { kind: "unlocked", error }));
+    this.unlocks = new Unlocks(this.outbox, (ticket, error) =>
+      this.end(ticket, { kind: "unlocked", error }),
+    );
   }
 
   get limits(): Limits {
@@ -61,7 +83,9 @@ export class Session {
   }
 
   get hasRoom(): boolean {
-    return this.outbox.hasRoom(this.outbox.requests.size + this.outbox.resumes.size);
+    return this.outbox.hasRoom(
+      this.outbox.requests.size + this.outbox.resumes.size,
+    );
   }
 
   get isEmpty(): boolean {
@@ -70,7 +94,11 @@ export class Session {
 
   /** True if a server that works would send something now. */
   get isAwaiting(): boolean {
-    return !this.isWelcomed || this.outbox.inFlight > 0 || this.leases.heartbeat !== undefined;
+    return (
+      !this.isWelcomed ||
+      this.outbox.inFlight > 0 ||
+      this.leases.heartbeat !== undefined
+    );
   }
 
   lock(ticket: Ticket): void {
@@ -122,7 +150,10 @@ export class Session {
     this.lastSent = this.lastReceived = 0;
   }
 
-  onMessage({ number = 0, welcome, events, heartbeat }: SessionResponse, now: number): void {
+  onMessage(
+    { number = 0, welcome, events, heartbeat }: SessionResponse,
+    now: number,
+  ): void {
     this.lastReceived = number;
     if (welcome) {
       this.onWelcome(welcome, now);
@@ -144,7 +175,10 @@ export class Session {
 
   /** Call this also if a stream could not be opened. Requests fail if no server can be expected in time; held locks keep their leases. */
   onStreamLost(error: TicketlockError, now: number): void {
-    const id = error.reason === "MESSAGE_TOO_LARGE" ? this.outbox.onMessageTooLarge() : 0;
+    const id =
+      error.reason === "MESSAGE_TOO_LARGE"
+        ? this.outbox.onMessageTooLarge()
+        : 0;
     const tooLarge = this.outbox.attached.get(id);
     if (tooLarge) {
       this.onLockError(tooLarge, error, now);
@@ -158,7 +192,10 @@ export class Session {
     for (const ticket of this.tickets) {
       // A grant that is not acknowledged can be withdrawn. The next stream tells.
       ticket.phase = ticket.phase === "granted" ? "waiting" : ticket.phase;
-      if (ticket.phase === "waiting" && (isRefused || this.hasFailedTooLong(ticket, now))) {
+      if (
+        ticket.phase === "waiting" &&
+        (isRefused || this.hasFailedTooLong(ticket, now))
+      ) {
         this.giveUp(ticket, error);
       }
     }
@@ -174,9 +211,13 @@ export class Session {
     this.tickedAt = now;
     this.outbox.runRetries(now);
     if (now >= this.leases.checkAt) {
-      this.leases.check(this.tickets, now).forEach((ticket) => this.expire(ticket));
+      this.leases
+        .check(this.tickets, now)
+        .forEach((ticket) => this.expire(ticket));
     }
-    this.unlocks.reportOverdue(this.runMs, (ticket, error) => this.notify(ticket, { kind: "overdue", error }));
+    this.unlocks.reportOverdue(this.runMs, (ticket, error) =>
+      this.notify(ticket, { kind: "overdue", error }),
+    );
     if (now >= this.quietEnd) {
       this.isMessageDue = true;
       this.quietEnd = Infinity;
@@ -190,7 +231,14 @@ export class Session {
   /** Returns a message with all that is pending, as far as it fits. The caller must send it at once. */
   nextMessage(now: number): SessionRequest | undefined {
     if (this.isOpen && this.lastSent === 0) {
-      return { number: ++this.lastSent, hello: { owner: this.owner, attach: this.streams, ackPatience: ACK_PATIENCE_MS } };
+      return {
+        number: ++this.lastSent,
+        hello: {
+          owner: this.owner,
+          attach: this.streams,
+          ackPatience: ACK_PATIENCE_MS,
+        },
+      };
     } else if (!this.isWelcomed) {
       return undefined;
     }
@@ -213,19 +261,42 @@ export class Session {
   }
 
   nextDeadline(now: number): number {
-    const step = this.unlocks.pending.size > 0 || (this.isAwaiting && !this.isEmpty) ? now + STEP_MS : Infinity;
-    return Math.min(step, this.outbox.retryAt, this.leases.checkAt, this.quietEnd);
+    const step =
+      this.unlocks.pending.size > 0 || (this.isAwaiting && !this.isEmpty)
+        ? now + STEP_MS
+        : Infinity;
+    return Math.min(
+      step,
+      this.outbox.retryAt,
+      this.leases.checkAt,
+      this.quietEnd,
+    );
   }
 
   private onWelcome(
-    { storeId, heartbeat = 10_000, locksMax = 1, waitersMax = 1, callsMax = 1 }: NonNullable<SessionResponse["welcome"]>,
+    {
+      storeId,
+      heartbeat = 10_000,
+      locksMax = 1,
+      waitersMax = 1,
+      callsMax = 1,
+    }: NonNullable<SessionResponse["welcome"]>,
     now: number,
   ): void {
     const store = storeId?.toString("hex") ?? "";
     for (const ticket of store === this.storeId ? [] : this.tickets) {
-      if (ticket.phase === "held" || (ticket.phase === "unlocking" && ticket.token)) {
-        const error = new LockLost("STORE_CHANGED", `the server does not know the lock ${ticket.request.key} any more`);
-        this.end(ticket, { kind: ticket.phase === "held" ? "lost" : "unlocked", error });
+      if (
+        ticket.phase === "held" ||
+        (ticket.phase === "unlocking" && ticket.token)
+      ) {
+        const error = new LockLost(
+          "STORE_CHANGED",
+          `the server does not know the lock ${ticket.request.key} any more`,
+        );
+        this.end(ticket, {
+          kind: ticket.phase === "held" ? "lost" : "unlocked",
+          error,
+        });
       }
     }
     this.storeId = store;
@@ -238,11 +309,22 @@ export class Session {
 
   private onLockEvent(
     ticket: Ticket,
-    { queued, waitDetails, granted, contended, revokeRequested, lost, refused, unlocked, error }: SessionEvent,
+    {
+      queued,
+      waitDetails,
+      granted,
+      contended,
+      revokeRequested,
+      lost,
+      refused,
+      unlocked,
+      error,
+    }: SessionEvent,
     now: number,
   ): void {
     const { key } = ticket.request;
-    const isImmediate = ticket.attachment === "unanswered" && ticket.attempts === 1;
+    const isImmediate =
+      ticket.attachment === "unanswered" && ticket.attempts === 1;
     if (error) {
       return this.onLockError(ticket, fromStatus(error), now);
     } else if (queued || granted) {
@@ -261,18 +343,42 @@ export class Session {
       this.onGranted(ticket, granted, isImmediate, now);
     } else if (queued) {
       ticket.phase = "waiting";
-      this.notify(ticket, { kind: "queued", ahead: queued.position ?? 0, details: waitDetails });
+      this.notify(ticket, {
+        kind: "queued",
+        ahead: queued.position ?? 0,
+        details: waitDetails,
+      });
     } else if (contended) {
-      this.notify(ticket, { kind: "contended", waiters: contended.waiters ?? 0 });
+      this.notify(ticket, {
+        kind: "contended",
+        waiters: contended.waiters ?? 0,
+      });
     } else if (revokeRequested) {
       const { by = "", reason = "", timeLeft = 0 } = revokeRequested;
-      this.notify(ticket, { kind: "releaseRequested", request: { by, message: reason, withinMs: timeLeft } });
+      this.notify(ticket, {
+        kind: "releaseRequested",
+        request: { by, message: reason, withinMs: timeLeft },
+      });
     } else if (lost) {
-      this.lose(ticket, lost.reason ?? "UNSPECIFIED", lost.by ? `${lost.by}: ${lost.message ?? ""}` : `the lock ${key} was lost`);
+      this.lose(
+        ticket,
+        lost.reason ?? "UNSPECIFIED",
+        lost.by
+          ? `${lost.by}: ${lost.message ?? ""}`
+          : `the lock ${key} was lost`,
+      );
     } else if (unlocked) {
-      this.lose(ticket, "UNLOCKED", `another program has released the lock ${key}`);
+      this.lose(
+        ticket,
+        "UNLOCKED",
+        `another program has released the lock ${key}`,
+      );
     } else if (refused && ticket.phase === "held") {
-      this.lose(ticket, "EXPIRED", `the lock ${key} has ended while the connection was lost`);
+      this.lose(
+        ticket,
+        "EXPIRED",
+        `the lock ${key} has ended while the connection was lost`,
+      );
     } else if (refused) {
       this.end(ticket, { kind: "failed", error: notAcquired(key, refused) });
     }
@@ -280,7 +386,12 @@ export class Session {
 
   private onGranted(
     ticket: Ticket,
-    { fencingToken = 0, ttl = 0, slot, member }: NonNullable<SessionEvent["granted"]>,
+    {
+      fencingToken = 0,
+      ttl = 0,
+      slot,
+      member,
+    }: NonNullable<SessionEvent["granted"]>,
     isImmediate: boolean,
     now: number,
   ): void {
@@ -293,7 +404,10 @@ export class Session {
       ticket.heldUntil = 0;
     }
     // If the program has read the grant late, too little of the lease may be left.
-    if (ticket.phase === "granted" && (!isImmediate || now > ticket.sentAt + ttl / 2)) {
+    if (
+      ticket.phase === "granted" &&
+      (!isImmediate || now > ticket.sentAt + ttl / 2)
+    ) {
       this.leases.renew(ticket);
     } else if (ticket.phase === "granted" || ticket.request.autoRenew) {
       this.confirm(ticket, ticket.sentAt, ttl, now);
@@ -301,7 +415,12 @@ export class Session {
   }
 
   /** Records a lease. The caller gets a new lock as soon as it is certainly held. */
-  private confirm(ticket: Ticket, sentAt: number, leaseMs: number, now: number): void {
+  private confirm(
+    ticket: Ticket,
+    sentAt: number,
+    leaseMs: number,
+    now: number,
+  ): void {
     this.leases.extend(ticket, sentAt, leaseMs, now);
     if (ticket.attachment === "granted") {
       ticket.confirmedAfter = Math.min(ticket.confirmedAfter, this.lastSent);
@@ -314,9 +433,19 @@ export class Session {
     }
   }
 
-  private onLockError(ticket: Ticket, error: TicketlockError, now: number): void {
-    if (error.reason === "INVALID_MODE" && ticket.request.message.mode === "EXCLUSIVE_JOB") {
-      error = new TicketlockError("UNIMPLEMENTED", "the server is too old for once and sequence: update it");
+  private onLockError(
+    ticket: Ticket,
+    error: TicketlockError,
+    now: number,
+  ): void {
+    if (
+      error.reason === "INVALID_MODE" &&
+      ticket.request.message.mode === "EXCLUSIVE_JOB"
+    ) {
+      error = new TicketlockError(
+        "UNIMPLEMENTED",
+        "the server is too old for once and sequence: update it",
+      );
     }
     const isRefusal = !(error instanceof Unavailable);
     // A refused call has changed nothing.
@@ -329,7 +458,11 @@ export class Session {
     if (ticket.phase === "held") {
       // Until the stream has the lock again, `renew` calls keep it.
       this.leases.checkAt = now;
-    } else if (isRefusal ? !isTemporary(error) || at >= ticket.request.waitEnd : this.hasFailedTooLong(ticket, now)) {
+    } else if (
+      isRefusal
+        ? !isTemporary(error) || at >= ticket.request.waitEnd
+        : this.hasFailedTooLong(ticket, now)
+    ) {
       return this.giveUp(ticket, error);
     } else {
       ticket.phase = "waiting";
@@ -347,24 +480,40 @@ export class Session {
     });
   }
 
-  private onResponse(id: number, { renew, unlock }: SessionEvent, error: TicketlockError | undefined, now: number): void {
+  private onResponse(
+    id: number,
+    { renew, unlock }: SessionEvent,
+    error: TicketlockError | undefined,
+    now: number,
+  ): void {
     const call = this.outbox.calls.get(id);
     this.outbox.calls.delete(id);
     if (call?.kind === "probe") {
       // The client may lack the permission. Further attempts would only fill the log of the server.
       this.mayProbe &&= !error || isTemporary(error);
     } else if (call?.kind === "unlock" && call.ticket.phase === "unlocking") {
-      return error ? this.unlocks.onError(call, error, now) : this.unlocks.onResponse(call, unlock ?? {});
+      return error
+        ? this.unlocks.onError(call, error, now)
+        : this.unlocks.onResponse(call, unlock ?? {});
     } else if (call?.kind === "renew") {
       this.onRenewed(call, renew ?? {}, error, now);
     }
   }
 
-  private onRenewed(call: Renewal, { status, ttl = 0 }: RenewResult, error: TicketlockError | undefined, now: number): void {
+  private onRenewed(
+    call: Renewal,
+    { status, ttl = 0 }: RenewResult,
+    error: TicketlockError | undefined,
+    now: number,
+  ): void {
     const { ticket } = call;
     const isActive = ticket.phase === "held" || ticket.phase === "granted";
     // A holder tries until its lease ends, whatever the error.
-    if (isActive && error && (isTemporary(error) || (ticket.phase === "held" && !call.isExtension))) {
+    if (
+      isActive &&
+      error &&
+      (isTemporary(error) || (ticket.phase === "held" && !call.isExtension))
+    ) {
       this.lastError = error;
       return this.outbox.repeat(call, error, now);
     }
@@ -378,10 +527,18 @@ export class Session {
       this.confirm(ticket, call.sentAt, ttl, now);
     } else if (!error && status !== "INVALID_TTL") {
       // If there was another reason, an event has reported it before.
-      return this.lose(ticket, ticket.phase === "held" ? ticket.expiryReason : "NOT_ACKED", `the lock ${ticket.request.key} has ended`);
+      return this.lose(
+        ticket,
+        ticket.phase === "held" ? ticket.expiryReason : "NOT_ACKED",
+        `the lock ${ticket.request.key} has ended`,
+      );
     }
     if (call.isExtension) {
-      this.notify(ticket, { kind: "extended", renewal: call, error: status === "INVALID_TTL" ? invalidTtl(call.ttlMs) : error });
+      this.notify(ticket, {
+        kind: "extended",
+        renewal: call,
+        error: status === "INVALID_TTL" ? invalidTtl(call.ttlMs) : error,
+      });
     }
   }
 
@@ -389,14 +546,23 @@ export class Session {
     const problem = ticket.request.autoRenew
       ? `could not be renewed: ${this.lastError ?? "this program or the server was too busy"}`
       : "was not extended in time";
-    this.notify(ticket, { kind: "lost", error: new LockLost(ticket.expiryReason, `the lock ${ticket.request.key} ${problem}`) });
+    this.notify(ticket, {
+      kind: "lost",
+      error: new LockLost(
+        ticket.expiryReason,
+        `the lock ${ticket.request.key} ${problem}`,
+      ),
+    });
     this.unlocks.abandon(ticket);
   }
 
   /** Call this after a failure. The time that a request spends in the outbox does not count while the server answers others. */
   private hasFailedTooLong(ticket: Ticket, now: number): boolean {
-    const wasAnswered = ticket.attachment === "queued" || ticket.attachment === "granted";
-    const since = ticket.failingSince ?? (wasAnswered ? this.runMs : Math.max(ticket.createdAt, this.answeredAt));
+    const wasAnswered =
+      ticket.attachment === "queued" || ticket.attachment === "granted";
+    const since =
+      ticket.failingSince ??
+      (wasAnswered ? this.runMs : Math.max(ticket.createdAt, this.answeredAt));
     ticket.failingSince = ticket.attempts > 0 ? since : undefined;
     const limitMs = Math.min(
       this.timeoutMs,
@@ -412,7 +578,10 @@ export class Session {
   }
 
   private lose(ticket: Ticket, reason: string, text: string): void {
-    this.end(ticket, { kind: ticket.phase === "held" ? "lost" : "failed", error: new LockLost(reason, text) });
+    this.end(ticket, {
+      kind: ticket.phase === "held" ? "lost" : "failed",
+      error: new LockLost(reason, text),
+    });
   }
 
   private end(ticket: Ticket, notification?: Notification): void {

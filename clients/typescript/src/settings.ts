@@ -34,8 +34,15 @@ export function listEndpoints(endpoints?: string | string[] | null): string[] {
       'endpoints: expected a string such as "http://HOST:PORT", or an array of them; the options are the second argument',
     );
   }
-  const split = (urls: string | string[]) => (typeof urls === "string" ? urls.split(",") : urls).map((url) => url.trim()).filter(Boolean);
-  return [endpoints, variable("TICKETLOCK_ENDPOINT")].map(split).find((urls) => urls.length > 0) ?? ["http://127.0.0.1:8476"];
+  const split = (urls: string | string[]) =>
+    (typeof urls === "string" ? urls.split(",") : urls)
+      .map((url) => url.trim())
+      .filter(Boolean);
+  return (
+    [endpoints, variable("TICKETLOCK_ENDPOINT")]
+      .map(split)
+      .find((urls) => urls.length > 0) ?? ["http://127.0.0.1:8476"]
+  );
 }
 
 export function isLoopback({ hostname }: URL): boolean {
@@ -61,22 +68,34 @@ export function checkCredentials(options: Credentials): void {
 export function parseEndpoint(url: string): URL {
   const text = url.includes("://") ? url : `http://${url}`;
   if (!URL.canParse(text) || !/^https?:\/\/[^/]+:\d+(\/|$)/.test(text)) {
-    throw new TypeError(`endpoint "${url}": expected http://HOST:PORT or https://HOST:PORT`);
+    throw new TypeError(
+      `endpoint "${url}": expected http://HOST:PORT or https://HOST:PORT`,
+    );
   }
   return new URL(text);
 }
 
 /** Returns a function for the current token, which is empty if there is none. Unlike a field, it shows nothing when it is logged. */
-export function tokenSource(options: Credentials, endpoints: URL[]): () => string {
-  let token = cleanToken(options.token ?? (options.tokenFile ? "" : variable("TICKETLOCK_TOKEN")), "token (TICKETLOCK_TOKEN)");
-  const file = options.tokenFile ?? (options.token === undefined ? variable("TICKETLOCK_TOKEN_FILE") : "");
+export function tokenSource(
+  options: Credentials,
+  endpoints: URL[],
+): () => string {
+  let token = cleanToken(
+    options.token ?? (options.tokenFile ? "" : variable("TICKETLOCK_TOKEN")),
+    "token (TICKETLOCK_TOKEN)",
+  );
+  const file =
+    options.tokenFile ??
+    (options.token === undefined ? variable("TICKETLOCK_TOKEN_FILE") : "");
   if (token || !file) {
     return () => token;
   }
   const path = resolve(file);
   try {
     if (!endpoints.every(protectsToken)) {
-      throw new TypeError("tokenFile (TICKETLOCK_TOKEN_FILE): the token would be sent without encryption; use https");
+      throw new TypeError(
+        "tokenFile (TICKETLOCK_TOKEN_FILE): the token would be sent without encryption; use https",
+      );
     }
     token = readToken(path);
   } catch (error) {
@@ -96,7 +115,8 @@ export function tokenSource(options: Credentials, endpoints: URL[]): () => strin
 /** Returns a function for the TLS settings. It reads the files when it is first called, and again whenever one has changed. */
 export function tlsSource(options: Credentials): () => tls.SecureContext {
   const [ca, cert, key] = [
-    (options.ca ?? variable("TICKETLOCK_CA")) || variable("GRPC_DEFAULT_SSL_ROOTS_FILE_PATH"),
+    (options.ca ?? variable("TICKETLOCK_CA")) ||
+      variable("GRPC_DEFAULT_SSL_ROOTS_FILE_PATH"),
     options.cert ?? variable("TICKETLOCK_CERT"),
     options.certKey ?? variable("TICKETLOCK_CERT_KEY"),
   ].map((file) => file && resolve(file)) as [string, string, string];
@@ -104,7 +124,10 @@ export function tlsSource(options: Credentials): () => tls.SecureContext {
   let context: tls.SecureContext | undefined;
   let [versions, hasCertificate] = ["", false];
   const load = (): tls.SecureContext => {
-    const common = { ca: ca ? readAuthorities(ca) : defaultAuthorities(), ciphers: process.env.GRPC_SSL_CIPHER_SUITES };
+    const common = {
+      ca: ca ? readAuthorities(ca) : defaultAuthorities(),
+      ciphers: process.env.GRPC_SSL_CIPHER_SUITES,
+    };
     try {
       const loaded = withCertificate(common, [cert, key]);
       hasCertificate = true;
@@ -118,7 +141,9 @@ export function tlsSource(options: Credentials): () => tls.SecureContext {
     }
   };
   return () => {
-    const current = [...(ca ? [ca] : systemFiles()), cert, key].map(versionOf).join();
+    const current = [...(ca ? [ca] : systemFiles()), cert, key]
+      .map(versionOf)
+      .join();
     if (!context || current !== versions) {
       try {
         [context, versions] = [load(), current];
@@ -150,13 +175,20 @@ function ignoreIfInherited(error: unknown, argument: string | undefined): void {
   process.emitWarning(`a variable is ignored: ${(error as Error).message}`);
 }
 
-function withCertificate(common: tls.SecureContextOptions, files: string[]): tls.SecureContext {
+function withCertificate(
+  common: tls.SecureContextOptions,
+  files: string[],
+): tls.SecureContext {
   const setting = "cert and certKey (TICKETLOCK_CERT, TICKETLOCK_CERT_KEY)";
-  const [cert, key] = files.some(Boolean) ? files.map((file) => read(file, setting)) : [];
+  const [cert, key] = files.some(Boolean)
+    ? files.map((file) => read(file, setting))
+    : [];
   try {
     return tls.createSecureContext({ ...common, cert, key });
   } catch {
-    throw new TypeError(`${setting}: invalid content; expected PEM files of a certificate and its unencrypted key`);
+    throw new TypeError(
+      `${setting}: invalid content; expected PEM files of a certificate and its unencrypted key`,
+    );
   }
 }
 
@@ -166,35 +198,56 @@ function readAuthorities(file: string): Buffer {
     // Node.js would ignore an invalid file.
     new X509Certificate(content);
   } catch {
-    throw new TypeError("ca (TICKETLOCK_CA): invalid content; expected a PEM file with certificates");
+    throw new TypeError(
+      "ca (TICKETLOCK_CA): invalid content; expected a PEM file with certificates",
+    );
   }
   return content;
 }
 
 function defaultAuthorities(): string[] {
   // Node.js has this since 22.15. It also reads the stores of Windows and macOS.
-  const system = (tls as { getCACertificates?: (type: string) => string[] }).getCACertificates?.("system") ?? [];
-  return [...tls.rootCertificates, ...system, ...systemFiles().map((file) => readFileSync(file, "utf8"))];
+  const system =
+    (
+      tls as { getCACertificates?: (type: string) => string[] }
+    ).getCACertificates?.("system") ?? [];
+  return [
+    ...tls.rootCertificates,
+    ...system,
+    ...systemFiles().map((file) => readFileSync(file, "utf8")),
+  ];
 }
 
 function systemFiles(): string[] {
-  return [variable("SSL_CERT_FILE") || (SYSTEM_FILES.find(existsSync) ?? ""), variable("NODE_EXTRA_CA_CERTS")].filter(existsSync);
+  return [
+    variable("SSL_CERT_FILE") || (SYSTEM_FILES.find(existsSync) ?? ""),
+    variable("NODE_EXTRA_CA_CERTS"),
+  ].filter(existsSync);
 }
 
 function readToken(file: string): string {
   const setting = "tokenFile (TICKETLOCK_TOKEN_FILE)";
   const token = cleanToken(read(file, setting).toString("latin1"), setting);
   if (!token) {
-    throw new TypeError(`${setting}: the file is empty; write the output of \`ticketlock new-token\` to it`);
+    throw new TypeError(
+      `${setting}: the file is empty; write the output of \`ticketlock new-token\` to it`,
+    );
   }
   return token;
 }
 
 /** Removes what editors and shells add. Tokens are ASCII, so UTF-16 only adds a byte order mark and zeros. */
 function cleanToken(text: string, setting: string): string {
-  const token = text.replaceAll("\0", "").replace(/^[\ufeff\ufffd\xef\xbb\xbf\xfe\xff\s"']*(bearer\s[\s"']*)?|[\s"']+$/gi, "");
+  const token = text
+    .replaceAll("\0", "")
+    .replace(
+      /^[\ufeff\ufffd\xef\xbb\xbf\xfe\xff\s"']*(bearer\s[\s"']*)?|[\s"']+$/gi,
+      "",
+    );
   if (/[^ -~]/.test(token)) {
-    throw new TypeError(`${setting}: the token has several lines or invalid characters; use the output of \`ticketlock new-token\``);
+    throw new TypeError(
+      `${setting}: the token has several lines or invalid characters; use the output of \`ticketlock new-token\``,
+    );
   }
   return token;
 }
@@ -204,7 +257,10 @@ function read(file: string, setting: string): Buffer {
     return readFileSync(file);
   } catch (error) {
     const { code } = error as NodeJS.ErrnoException;
-    throw Object.assign(new Error(`${setting}: ${code}; expected the path of a readable file`), { code });
+    throw Object.assign(
+      new Error(`${setting}: ${code}; expected the path of a readable file`),
+      { code },
+    );
   }
 }
 

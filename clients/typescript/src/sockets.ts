@@ -3,7 +3,14 @@
 import { lookup, type LookupAddress } from "node:dns";
 import { once } from "node:events";
 import { request } from "node:http";
-import { BlockList, connect, isIP, isIPv4, type LookupFunction, type Socket } from "node:net";
+import {
+  BlockList,
+  connect,
+  isIP,
+  isIPv4,
+  type LookupFunction,
+  type Socket,
+} from "node:net";
 import * as tls from "node:tls";
 
 import { afterRunning } from "./clock.js";
@@ -30,7 +37,8 @@ export class Addresses {
     const cancel = afterRunning(ATTEMPT_MS, () => answer(null));
     lookup(host, { ...options, all: true }, (error, found) => {
       if (!error) {
-        const rank = ({ address }: LookupAddress): number => this.known.get(host)?.findIndex((it) => it.address === address) ?? 0;
+        const rank = ({ address }: LookupAddress): number =>
+          this.known.get(host)?.findIndex((it) => it.address === address) ?? 0;
         this.known.set(
           host,
           found.sort((one, other) => rank(one) - rank(other)),
@@ -42,7 +50,12 @@ export class Addresses {
 
   /** A server that hangs still accepts connections, so only its silence tells that another address is better. */
   demote(failed: string | undefined): void {
-    this.known.forEach((addresses) => addresses.sort((one, other) => Number(one.address === failed) - Number(other.address === failed)));
+    this.known.forEach((addresses) =>
+      addresses.sort(
+        (one, other) =>
+          Number(one.address === failed) - Number(other.address === failed),
+      ),
+    );
   }
 }
 
@@ -54,8 +67,16 @@ export async function openSocket(
   onSocket: (socket: Socket) => void,
 ): Promise<Socket> {
   const proxy = proxyFor(endpoint);
-  const options = { lookup: addresses.lookup, autoSelectFamily: true, autoSelectFamilyAttemptTimeout: ATTEMPT_MS, noDelay: true };
-  const socket = connect({ ...hostAndPort(proxy ?? endpoint), ...options }).unref();
+  const options = {
+    lookup: addresses.lookup,
+    autoSelectFamily: true,
+    autoSelectFamilyAttemptTimeout: ATTEMPT_MS,
+    noDelay: true,
+  };
+  const socket = connect({
+    ...hostAndPort(proxy ?? endpoint),
+    ...options,
+  }).unref();
   onSocket(socket);
   await once(socket, "connect");
   if (proxy) {
@@ -65,22 +86,48 @@ export async function openSocket(
     return socket;
   }
   const { host } = hostAndPort(endpoint);
-  const secure = tls.connect({ socket, host, servername: isIP(host) ? undefined : host, secureContext: context(), ALPNProtocols: ["h2"] });
+  const secure = tls.connect({
+    socket,
+    host,
+    servername: isIP(host) ? undefined : host,
+    secureContext: context(),
+    ALPNProtocols: ["h2"],
+  });
   onSocket(secure.unref());
   await once(secure, "secureConnect");
   return secure;
 }
 
-function hostAndPort({ hostname, port, protocol }: URL): { host: string; port: number } {
-  return { host: hostname.replace(/^\[|\]$/g, ""), port: Number(port || (protocol === "https:" ? 443 : 80)) };
+function hostAndPort({ hostname, port, protocol }: URL): {
+  host: string;
+  port: number;
+} {
+  return {
+    host: hostname.replace(/^\[|\]$/g, ""),
+    port: Number(port || (protocol === "https:" ? 443 : 80)),
+  };
 }
 
-async function openTunnel(socket: Socket, { username, password }: URL, endpoint: URL): Promise<void> {
+async function openTunnel(
+  socket: Socket,
+  { username, password }: URL,
+  endpoint: URL,
+): Promise<void> {
   const path = `${endpoint.hostname}:${hostAndPort(endpoint).port}`;
-  const user = Buffer.from(decodeURIComponent(password ? `${username}:${password}` : username)).toString("base64");
-  const headers = { host: path, ...(user && { "proxy-authorization": `Basic ${user}` }) };
+  const user = Buffer.from(
+    decodeURIComponent(password ? `${username}:${password}` : username),
+  ).toString("base64");
+  const headers = {
+    host: path,
+    ...(user && { "proxy-authorization": `Basic ${user}` }),
+  };
   const [{ statusCode }, , head] = await once(
-    request({ method: "CONNECT", path, headers, createConnection: () => socket }).end(),
+    request({
+      method: "CONNECT",
+      path,
+      headers,
+      createConnection: () => socket,
+    }).end(),
     "connect",
   );
   if (statusCode !== 200) {
@@ -92,11 +139,20 @@ async function openTunnel(socket: Socket, { username, password }: URL, endpoint:
 
 /** Reads the same variables as the libraries of gRPC. */
 function proxyFor(endpoint: URL): URL | undefined {
-  const proxy = variable("grpc_proxy") || variable("https_proxy") || variable("http_proxy");
-  const exceptions = (variable("no_grpc_proxy") || variable("no_proxy")).split(",").map((it) => it.trim());
+  const proxy =
+    variable("grpc_proxy") || variable("https_proxy") || variable("http_proxy");
+  const exceptions = (variable("no_grpc_proxy") || variable("no_proxy"))
+    .split(",")
+    .map((it) => it.trim());
   const { host } = hostAndPort(endpoint);
-  const isDirect = isLoopback(endpoint) || exceptions.some((it) => it && (it === "*" || host.endsWith(it) || isInSubnet(host, it)));
-  return !isDirect && /^http:\/\//i.test(proxy) && URL.canParse(proxy) ? new URL(proxy) : undefined;
+  const isDirect =
+    isLoopback(endpoint) ||
+    exceptions.some(
+      (it) => it && (it === "*" || host.endsWith(it) || isInSubnet(host, it)),
+    );
+  return !isDirect && /^http:\/\//i.test(proxy) && URL.canParse(proxy)
+    ? new URL(proxy)
+    : undefined;
 }
 
 function isInSubnet(host: string, subnet: string): boolean {

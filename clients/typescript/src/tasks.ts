@@ -27,7 +27,10 @@ export function currentScope(): Scope | undefined {
 /** Returns the enclosing scope that still has this key. */
 export function findScope(client: object, key: string): Scope | undefined {
   let scope = currentScope();
-  while (scope && !(scope.client === client && scope.lock.key === key && scope.users > 0)) {
+  while (
+    scope &&
+    !(scope.client === client && scope.lock.key === key && scope.users > 0)
+  ) {
     scope = scope.outer;
   }
   return scope;

@@ -1,14 +1,31 @@
 // gRPC calls on one HTTP/2 connection. It knows nothing of locks, and repeats nothing.
 
-import { connect, type ClientHttp2Session, type ClientHttp2Stream, type IncomingHttpHeaders, type OutgoingHttpHeaders } from "node:http2";
+import {
+  connect,
+  type ClientHttp2Session,
+  type ClientHttp2Stream,
+  type IncomingHttpHeaders,
+  type OutgoingHttpHeaders,
+} from "node:http2";
 import type { Socket } from "node:net";
 import { unescape } from "node:querystring";
 import { setImmediate } from "node:timers";
 import type { SecureContext } from "node:tls";
 
-import { ERROR_INFO, RETRY_INFO, STATUS, type Method, type SessionEvent } from "./api.js";
+import {
+  ERROR_INFO,
+  RETRY_INFO,
+  STATUS,
+  type Method,
+  type SessionEvent,
+} from "./api.js";
 import { afterRunning } from "./clock.js";
-import { fromStatus, noResponse, Unavailable, type TicketlockError } from "./errors.js";
+import {
+  fromStatus,
+  noResponse,
+  Unavailable,
+  type TicketlockError,
+} from "./errors.js";
 import { openSocket, type Addresses } from "./sockets.js";
 import { Writer } from "./wire.js";
 
@@ -41,22 +58,40 @@ export class Transport {
     context: () => SecureContext,
   ) {
     const fail = (error: Error): void => {
-      const problems = ((error as AggregateError).errors ?? [error]).map((it: Error) => it.message.trim());
-      this.close(new Unavailable("UNAVAILABLE", `${endpoint.host}: ${problems.join("; ")}`));
+      const problems = ((error as AggregateError).errors ?? [error]).map(
+        (it: Error) => it.message.trim(),
+      );
+      this.close(
+        new Unavailable(
+          "UNAVAILABLE",
+          `${endpoint.host}: ${problems.join("; ")}`,
+        ),
+      );
     };
     const onSocket = (socket: Socket): void => {
-      this.sockets.push(socket.on("error", fail).on("connect", () => (this.address = socket.remoteAddress)));
+      this.sockets.push(
+        socket
+          .on("error", fail)
+          .on("connect", () => (this.address = socket.remoteAddress)),
+      );
     };
     const start = (socket: Socket): void => {
       if (this.error) {
         return void socket.destroy();
       }
       const settings = { enablePush: false, initialWindowSize: WINDOW_BYTES };
-      const http2 = (this.http2 = connect(endpoint.origin, { createConnection: () => socket, settings }));
-      http2.on("error", fail).on("close", () => fail(new Error("the connection was closed")));
+      const http2 = (this.http2 = connect(endpoint.origin, {
+        createConnection: () => socket,
+        settings,
+      }));
+      http2
+        .on("error", fail)
+        .on("close", () => fail(new Error("the connection was closed")));
       http2.setLocalWindowSize(WINDOW_BYTES);
     };
-    this.opened = openSocket(endpoint, addresses, context, onSocket).then(start).catch(fail);
+    this.opened = openSocket(endpoint, addresses, context, onSocket)
+      .then(start)
+      .catch(fail);
   }
 
   /** False after a failure, and after the peer has asked for a new connection. Open calls continue in the second case. */
@@ -72,7 +107,8 @@ export class Transport {
     onOpen: (send: (request: Request, isLast?: boolean) => void) => void,
   ): void {
     this.listeners.add(listener);
-    const end = (error?: TicketlockError): void => void (this.listeners.delete(listener) && listener.onEnd(error));
+    const end = (error?: TicketlockError): void =>
+      void (this.listeners.delete(listener) && listener.onEnd(error));
     void this.opened.then(() => {
       if (this.error) {
         return end(this.error);
@@ -80,11 +116,23 @@ export class Transport {
       let stream: ClientHttp2Stream;
       try {
         const path = `/ticketlock.v1.LockService/${method.name}`;
-        stream = this.http2!.request({ ...headers, ":method": "POST", ":path": path, "content-type": "application/grpc", te: "trailers" });
+        stream = this.http2!.request({
+          ...headers,
+          ":method": "POST",
+          ":path": path,
+          "content-type": "application/grpc",
+          te: "trailers",
+        });
       } catch (error) {
         return end(new Unavailable("UNAVAILABLE", (error as Error).message));
       }
-      this.read(stream, method, (response) => this.listeners.has(listener) && listener.onMessage(response), end);
+      this.read(
+        stream,
+        method,
+        (response) =>
+          this.listeners.has(listener) && listener.onMessage(response),
+        end,
+      );
       const writer = new Writer();
       onOpen((request, isLast) => {
         writer.position = PREFIX_BYTES;
@@ -97,15 +145,26 @@ export class Transport {
   }
 
   /** Makes a call with one response. If the server is silent, the whole connection is closed. */
-  call<Request, Response>(method: Method<Request, Response>, headers: OutgoingHttpHeaders, request: Request): Promise<Response> {
+  call<Request, Response>(
+    method: Method<Request, Response>,
+    headers: OutgoingHttpHeaders,
+    request: Request,
+  ): Promise<Response> {
     return new Promise((resolve, reject) => {
       const cancel = afterRunning(SILENCE_MS, () => this.close(noResponse()));
       let response: Response | undefined;
       const onEnd = (error?: TicketlockError): void => {
         cancel();
-        return response && !error ? resolve(response) : reject(error ?? endedEarly());
+        return response && !error
+          ? resolve(response)
+          : reject(error ?? endedEarly());
       };
-      this.open(method, headers, { onMessage: (it) => (response = it), onEnd }, (send) => send(request, true));
+      this.open(
+        method,
+        headers,
+        { onMessage: (it) => (response = it), onEnd },
+        (send) => send(request, true),
+      );
     });
   }
 
@@ -116,7 +175,12 @@ export class Transport {
   }
 
   /** Ends all calls with this error. */
-  close(error: TicketlockError = new Unavailable("UNAVAILABLE", "the connection was closed")): void {
+  close(
+    error: TicketlockError = new Unavailable(
+      "UNAVAILABLE",
+      "the connection was closed",
+    ),
+  ): void {
     this.error ??= error;
     this.http2?.destroy();
     this.sockets.splice(0).forEach((socket) => socket.destroy());
@@ -135,13 +199,23 @@ export class Transport {
     let trailers: IncomingHttpHeaders | undefined;
     const finish = (): void => {
       const isCut = !trailers && (!stream.session || stream.session.destroyed);
-      return isCut ? this.close() : end(trailers ? readStatus(trailers) : endedEarly());
+      return isCut
+        ? this.close()
+        : end(trailers ? readStatus(trailers) : endedEarly());
     };
     stream.on("response", (headers) => {
       if (headers["grpc-status"] !== undefined) {
         end(readStatus(headers));
-      } else if (headers[":status"] !== 200 || !headers["content-type"]?.startsWith("application/grpc")) {
-        end(new Unavailable("UNAVAILABLE", `${this.endpoint.host} has answered with HTTP status ${headers[":status"]} instead of gRPC`));
+      } else if (
+        headers[":status"] !== 200 ||
+        !headers["content-type"]?.startsWith("application/grpc")
+      ) {
+        end(
+          new Unavailable(
+            "UNAVAILABLE",
+            `${this.endpoint.host} has answered with HTTP status ${headers[":status"]} instead of gRPC`,
+          ),
+        );
       }
     });
     stream.on("data", (chunk: Buffer) => {
@@ -156,9 +230,16 @@ export class Transport {
           } else if (next > data.length) {
             break;
           }
-          response = method.response.decode(data.subarray(start + PREFIX_BYTES, next));
+          response = method.response.decode(
+            data.subarray(start + PREFIX_BYTES, next),
+          );
         } catch (error) {
-          return this.close(new Unavailable("INTERNAL", `${this.endpoint.host}: invalid response: ${(error as Error).message}`));
+          return this.close(
+            new Unavailable(
+              "INTERNAL",
+              `${this.endpoint.host}: invalid response: ${(error as Error).message}`,
+            ),
+          );
         }
         start = next;
         onMessage(response);
@@ -168,7 +249,9 @@ export class Transport {
     // Order: the trailers can be reported before the last data. An error is followed by `close`, and that of the connection says more.
     stream.on("trailers", (headers) => (trailers = headers));
     stream.on("error", () => undefined);
-    stream.on("end", () => (trailers ? finish() : setImmediate(finish))).on("close", () => setImmediate(finish));
+    stream
+      .on("end", () => (trailers ? finish() : setImmediate(finish)))
+      .on("close", () => setImmediate(finish));
   }
 }
 
@@ -176,7 +259,9 @@ export function endedEarly(): Unavailable {
   return new Unavailable("UNKNOWN", "the stream has ended without a result");
 }
 
-function readStatus(trailers: IncomingHttpHeaders): TicketlockError | undefined {
+function readStatus(
+  trailers: IncomingHttpHeaders,
+): TicketlockError | undefined {
   const header = (name: string): string => trailers[name]?.toString() ?? "";
   if (header("grpc-status") === "0") {
     return undefined;
@@ -187,8 +272,9 @@ function readStatus(trailers: IncomingHttpHeaders): TicketlockError | undefined 
     message: unescape(header("grpc-message")),
   };
   try {
-    for (const { typeUrl = "", value = Buffer.of() } of STATUS.decode(Buffer.from(header("grpc-status-details-bin"), "base64")).details ??
-      []) {
+    for (const { typeUrl = "", value = Buffer.of() } of STATUS.decode(
+      Buffer.from(header("grpc-status-details-bin"), "base64"),
+    ).details ?? []) {
       if (typeUrl.endsWith("/google.rpc.ErrorInfo")) {
         const { reason, domain, metadata } = ERROR_INFO.decode(value);
         // Version 0.1 only has the reason here.

@@ -1,7 +1,12 @@
 // The part of a session that repeats unlocks and cancellations until a server responds, and decides what the response means.
 
 import { isJob, type Outcome, type UnlockResponse } from "./api.js";
-import { isTemporary, LockLost, Unavailable, type TicketlockError } from "./errors.js";
+import {
+  isTemporary,
+  LockLost,
+  Unavailable,
+  type TicketlockError,
+} from "./errors.js";
 import type { Outbox } from "./outbox.js";
 import type { Ticket, Unlock } from "./ticket.js";
 
@@ -12,7 +17,10 @@ export class Unlocks {
 
   constructor(
     private readonly outbox: Outbox,
-    private readonly onFinished: (ticket: Ticket, error?: TicketlockError) => void,
+    private readonly onFinished: (
+      ticket: Ticket,
+      error?: TicketlockError,
+    ) => void,
   ) {}
 
   start(ticket: Ticket, outcome: Outcome | undefined, wasHeld: boolean): void {
@@ -22,7 +30,11 @@ export class Unlocks {
   /** Ends a lock whose lease is over, because a server that restarts would start it again. The holder keeps the rest of the server's lease. */
   abandon(ticket: Ticket): void {
     // Servers up to version 0.2 ignore `abandoned`, and would skip the lock delay. They refuse this outcome.
-    const call = this.create(ticket, ticket.request.message.lockDelay ? { status: "LOST" } : undefined, false);
+    const call = this.create(
+      ticket,
+      ticket.request.message.lockDelay ? { status: "LOST" } : undefined,
+      false,
+    );
     call.isAbandoned = true;
     this.outbox.retry(ticket.leaseEnd, () => this.outbox.addCall(call));
   }
@@ -43,14 +55,27 @@ export class Unlocks {
     this.pending.forEach(({ ticket }) => this.onFinished(ticket, error));
   }
 
-  onResponse({ ticket, outcome, wasHeld, isRepeated, error }: Unlock, { result, endedBy }: UnlockResponse): void {
+  onResponse(
+    { ticket, outcome, wasHeld, isRepeated, error }: Unlock,
+    { result, endedBy }: UnlockResponse,
+  ): void {
     // Without a reason, the lock has ended by an unlock. That can only have been one of this client if a response was lost.
     const wasUnlocked = result === "ALREADY_RELEASED" && wasHeld && !endedBy;
     if (ticket.token && result !== "RELEASED" && !(wasUnlocked && isRepeated)) {
       error = wasUnlocked
-        ? new LockLost("UNLOCKED", `another program has released the lock ${ticket.request.key}`)
-        : new LockLost(endedBy ?? "EXPIRED", `the lock ${ticket.request.key} was lost`);
-    } else if (result !== "RELEASED" && outcome?.status === "SUCCESS" && isJob(ticket.request.message)) {
+        ? new LockLost(
+            "UNLOCKED",
+            `another program has released the lock ${ticket.request.key}`,
+          )
+        : new LockLost(
+            endedBy ?? "EXPIRED",
+            `the lock ${ticket.request.key} was lost`,
+          );
+    } else if (
+      result !== "RELEASED" &&
+      outcome?.status === "SUCCESS" &&
+      isJob(ticket.request.message)
+    ) {
       // A server that has forgotten a loss gives the same answer.
       const text = `the lock ${ticket.request.key} has ended, but no server has confirmed the success of its job`;
       error = new Unavailable("UNAVAILABLE", text);
@@ -72,7 +97,11 @@ export class Unlocks {
     }
   }
 
-  private create(ticket: Ticket, outcome: Outcome | undefined, wasHeld: boolean): Unlock {
+  private create(
+    ticket: Ticket,
+    outcome: Outcome | undefined,
+    wasHeld: boolean,
+  ): Unlock {
     this.outbox.remove(ticket);
     ticket.phase = "unlocking";
     ticket.unlock = {

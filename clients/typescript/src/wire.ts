@@ -19,7 +19,11 @@ export class Reader {
 
   /** All integers of the API are less than 2^53. */
   integer(): number {
-    for (let value = 0, factor = 1; this.position < this.bytes.length; factor *= 128) {
+    for (
+      let value = 0, factor = 1;
+      this.position < this.bytes.length;
+      factor *= 128
+    ) {
       const byte = this.bytes[this.position++]!;
       value += (byte & 127) * factor;
       if (byte < 128) {
@@ -47,7 +51,8 @@ export class Reader {
     if (wireType === 0) {
       this.integer();
     } else {
-      this.position = wireType === 2 ? this.end() : this.position + (wireType === 1 ? 8 : 4);
+      this.position =
+        wireType === 2 ? this.end() : this.position + (wireType === 1 ? 8 : 4);
     }
   }
 }
@@ -121,10 +126,15 @@ export const text: Codec<string> = {
     writer.reserve(3 * value.length);
     // For the usual short ASCII text, this loop is faster than a call of native code.
     let length = 0;
-    for (let code; length < value.length && (code = value.charCodeAt(length)) < 128; length++) {
+    for (
+      let code;
+      length < value.length && (code = value.charCodeAt(length)) < 128;
+      length++
+    ) {
       writer.bytes[start + length] = code;
     }
-    writer.position += length < value.length ? writer.bytes.write(value, start) : length;
+    writer.position +=
+      length < value.length ? writer.bytes.write(value, start) : length;
     writer.finish(start);
   },
 };
@@ -147,7 +157,9 @@ export const integers = converted(
 export const flag = converted(integer, Boolean, Number);
 
 /** The names have the numbers 1, 2 and so on. Other numbers are read as `UNSPECIFIED`. */
-export function enumeration<Name extends string>(...names: Name[]): Codec<Name | "UNSPECIFIED"> {
+export function enumeration<Name extends string>(
+  ...names: Name[]
+): Codec<Name | "UNSPECIFIED"> {
   return converted<number, Name | "UNSPECIFIED">(
     integer,
     (number) => names[number - 1] ?? "UNSPECIFIED",
@@ -162,12 +174,17 @@ export function repeated<T>(codec: Codec<T>): Codec<T[]> {
       values.push(codec.read(reader));
       return values;
     },
-    write: (writer, tag, values) => values.forEach((value) => codec.write(writer, tag, value)),
+    write: (writer, tag, values) =>
+      values.forEach((value) => codec.write(writer, tag, value)),
   };
 }
 
 /** Gives the values of a type another form. */
-export function converted<Wire, T>(codec: Codec<Wire>, fromWire: (value: Wire) => T, toWire: (value: T) => Wire): Codec<T> {
+export function converted<Wire, T>(
+  codec: Codec<Wire>,
+  fromWire: (value: Wire) => T,
+  toWire: (value: T) => Wire,
+): Codec<T> {
   return {
     wireType: codec.wireType,
     read: (reader) => fromWire(codec.read(reader)),
@@ -182,11 +199,17 @@ export interface Message<T> extends Codec<T> {
 }
 
 /** Describes a message by the name, number and type of each field. Unknown fields are skipped, and absent ones are undefined. */
-export function message<Fields extends Record<string, [number, Codec<unknown>]>>(
+export function message<
+  Fields extends Record<string, [number, Codec<unknown>]>,
+>(
   description: Fields,
 ): Message<{ [Name in keyof Fields]?: ValueOf<Fields[Name][1]> }> {
   type Values = Record<string, unknown>;
-  const fields = Object.entries(description).map(([name, [number, codec]]) => ({ name, codec, tag: number * 8 + codec.wireType }));
+  const fields = Object.entries(description).map(([name, [number, codec]]) => ({
+    name,
+    codec,
+    tag: number * 8 + codec.wireType,
+  }));
   const byTag: (typeof fields)[number][] = [];
   fields.forEach((field) => (byTag[field.tag] = field));
   const readUntil = (reader: Reader, end: number): Values => {

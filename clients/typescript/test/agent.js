@@ -6,25 +6,34 @@ import { inspect } from "node:util";
 
 import { Client, LockLost, NotAcquired } from "../dist/index.js";
 
-const client = new Client(undefined, { timeoutMs: Number(process.env.AGENT_TIMEOUT_MS ?? 30_000) });
+const client = new Client(undefined, {
+  timeoutMs: Number(process.env.AGENT_TIMEOUT_MS ?? 30_000),
+});
 const locks = new Map();
 const requests = new Map();
 const ending = new AbortController();
 setMaxListeners(0, ending.signal);
 
-const camelCase = (name) => name.replace(/_(.)/g, (_, letter) => letter.toUpperCase());
+const camelCase = (name) =>
+  name.replace(/_(.)/g, (_, letter) => letter.toUpperCase());
 
 function parseOption(name, [option, value]) {
   switch (option) {
     case "notify":
       return {
         onContended: (waiters) => console.log(`${name} contended ${waiters}`),
-        onReleaseRequested: ({ message, withinMs }) => console.log(`${name} asked ${message} ${Math.round(withinMs / 60_000)}`),
+        onReleaseRequested: ({ message, withinMs }) =>
+          console.log(
+            `${name} asked ${message} ${Math.round(withinMs / 60_000)}`,
+          ),
       };
     case "manual":
       return { autoRenew: false };
     case "permits":
-      return { permits: Number(value.split("/")[0]), capacity: Number(value.split("/")[1]) || undefined };
+      return {
+        permits: Number(value.split("/")[0]),
+        capacity: Number(value.split("/")[1]) || undefined,
+      };
     case "once":
       return { once: value };
     case "sequence":
@@ -37,7 +46,9 @@ function parseOption(name, [option, value]) {
     case "label":
       return { metadata: { label: value } };
     default:
-      return value ? { [`${camelCase(option)}Ms`]: Number(value) } : { [option]: true };
+      return value
+        ? { [`${camelCase(option)}Ms`]: Number(value) }
+        : { [option]: true };
   }
 }
 
@@ -47,7 +58,14 @@ function lockForReentry(key, options) {
   const inner = { shared, permits, capacity, reentrant: true };
   return new Promise((resolve, reject) => {
     const work = (lock) => {
-      resolve({ lock, innerToken: client.withLock(key, inner, (entered) => entered.fencingToken) });
+      resolve({
+        lock,
+        innerToken: client.withLock(
+          key,
+          inner,
+          (entered) => entered.fencingToken,
+        ),
+      });
       return new Promise(() => undefined);
     };
     client.withLock(key, options, work).catch(reject);
@@ -55,19 +73,37 @@ function lockForReentry(key, options) {
 }
 
 async function acquire(key, wait, options, reenters) {
-  const waiting = wait === "-" ? options : { ...options, waitTimeoutMs: Number(wait) };
+  const waiting =
+    wait === "-" ? options : { ...options, waitTimeoutMs: Number(wait) };
   if (reenters) {
     return lockForReentry(key, waiting);
   }
-  return { lock: wait === "0" ? await client.tryLock(key, options) : await client.lock(key, waiting) };
+  return {
+    lock:
+      wait === "0"
+        ? await client.tryLock(key, options)
+        : await client.lock(key, waiting),
+  };
 }
 
 const actions = {
   async lock(name, key, ttl, wait, ...extras) {
     const { signal } = requests.get(name);
-    const options = { ttlMs: Number(ttl), signal, onQueued: (ahead) => console.log(`${name} queued ${ahead}`) };
-    Object.assign(options, ...extras.map((extra) => parseOption(name, extra.split("="))));
-    const { lock, innerToken } = await acquire(key, wait, options, extras.includes("reenter"));
+    const options = {
+      ttlMs: Number(ttl),
+      signal,
+      onQueued: (ahead) => console.log(`${name} queued ${ahead}`),
+    };
+    Object.assign(
+      options,
+      ...extras.map((extra) => parseOption(name, extra.split("="))),
+    );
+    const { lock, innerToken } = await acquire(
+      key,
+      wait,
+      options,
+      extras.includes("reenter"),
+    );
     if (!lock) {
       return console.log(`${name} refused HELD`);
     }
@@ -75,7 +111,11 @@ const actions = {
     if (extras.includes("detach")) {
       return actions.detach(name);
     }
-    lock.signal.addEventListener("abort", () => console.log(`${name} lost ${lock.signal.reason.reason}`), { signal: ending.signal });
+    lock.signal.addEventListener(
+      "abort",
+      () => console.log(`${name} lost ${lock.signal.reason.reason}`),
+      { signal: ending.signal },
+    );
     console.log(`${name} granted ${lock.fencingToken}`);
     if (innerToken) {
       console.log(`${name} reentered ${await innerToken}`);
@@ -85,28 +125,48 @@ const actions = {
     await locks.get(name).unlock({ success: outcome === "success" });
     console.log(`${name} unlocked`);
   },
-  lease: async (name) => console.log(`${name} lease ${Math.floor(locks.get(name).validForMs)}`),
-  member: async (name) => console.log(`${name} member ${locks.get(name).member}`),
+  lease: async (name) =>
+    console.log(`${name} lease ${Math.floor(locks.get(name).validForMs)}`),
+  member: async (name) =>
+    console.log(`${name} member ${locks.get(name).member}`),
   async unlock(name, note) {
     await locks.get(name).unlock({ note });
     console.log(`${name} unlocked`);
   },
-  release: async (name) => console.log(`${name} released ${await locks.get(name).release()}`),
+  release: async (name) =>
+    console.log(`${name} released ${await locks.get(name).release()}`),
   async extend(name, ttl) {
     await locks.get(name).extend(Number(ttl));
-    console.log(`${name} valid ${Math.floor(locks.get(name).validForMs / 1000)}`);
+    console.log(
+      `${name} valid ${Math.floor(locks.get(name).validForMs / 1000)}`,
+    );
   },
-  detach: async (name) => console.log(`${name} detached ${locks.get(name).detach()}`),
-  renew: async (name, key, token, ttl) => console.log(`${name} valid ${Math.floor((await client.renew(key, Number(token), Number(ttl))) / 1000)}`),
-  unlock_token: async (name, key, token) => console.log(`${name} released ${await client.unlockToken(key, Number(token))}`),
+  detach: async (name) =>
+    console.log(`${name} detached ${locks.get(name).detach()}`),
+  renew: async (name, key, token, ttl) =>
+    console.log(
+      `${name} valid ${Math.floor((await client.renew(key, Number(token), Number(ttl))) / 1000)}`,
+    ),
+  unlock_token: async (name, key, token) =>
+    console.log(
+      `${name} released ${await client.unlockToken(key, Number(token))}`,
+    ),
   async get(name, key) {
     const { holders, waiters } = await client.get(key);
-    console.log(`${name} state ${[holders, waiters].map((tickets) => tickets.map((it) => it.metadata.label ?? "?")).join("/")}`);
+    console.log(
+      `${name} state ${[holders, waiters].map((tickets) => tickets.map((it) => it.metadata.label ?? "?")).join("/")}`,
+    );
   },
   slot: async (name) => console.log(`${name} slot ${locks.get(name).slot}`),
   async probe(name, endpoints, ...settings) {
-    const entries = settings.map((it) => it.split("=")).map(([setting, value]) => [camelCase(setting), Buffer.from(value, "hex").toString()]);
-    const log = (value) => console.error(inspect(value, { depth: null, showHidden: true }));
+    const entries = settings
+      .map((it) => it.split("="))
+      .map(([setting, value]) => [
+        camelCase(setting),
+        Buffer.from(value, "hex").toString(),
+      ]);
+    const log = (value) =>
+      console.error(inspect(value, { depth: null, showHidden: true }));
     try {
       const other = new Client(endpoints, Object.fromEntries(entries));
       log([JSON.stringify(other), other, await other.lock(name)]);
@@ -136,9 +196,13 @@ function onError(name, error) {
   if (error.name === "AbortError") {
     console.log(`${name} cancelled`);
   } else if (error instanceof NotAcquired || error instanceof LockLost) {
-    console.log(`${name} ${error instanceof LockLost ? "lost" : "refused"} ${error.reason}`);
+    console.log(
+      `${name} ${error instanceof LockLost ? "lost" : "refused"} ${error.reason}`,
+    );
   } else {
-    console.log(`${name} failed ${error} retry_after=${error.retryAfterMs ?? 0} field=${error.metadata?.field ?? ""}`);
+    console.log(
+      `${name} failed ${error} retry_after=${error.retryAfterMs ?? 0} field=${error.metadata?.field ?? ""}`,
+    );
   }
 }
 

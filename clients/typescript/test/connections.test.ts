@@ -8,26 +8,65 @@ import { connect as connectSocket, type AddressInfo } from "node:net";
 import { join } from "node:path";
 import { test } from "node:test";
 
-import { BINARY, connect, folder, run, script, serve, start, startEtcd } from "./servers.js";
+import {
+  BINARY,
+  connect,
+  folder,
+  run,
+  script,
+  serve,
+  start,
+  startEtcd,
+} from "./servers.js";
 
 /** Creates a certificate that serves as authority, and for both sides. */
-async function certify(): Promise<{ cert: string; certKey: string; flags: string[] }> {
+async function certify(): Promise<{
+  cert: string;
+  certKey: string;
+  flags: string[];
+}> {
   const path = folder();
   const [cert, certKey] = [join(path, "cert"), join(path, "key")];
-  const command = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -subj /CN=test -addext subjectAltName=IP:127.0.0.1";
-  await run("openssl", [...command.split(" "), "-addext", "basicConstraints=critical,CA:FALSE", "-out", cert, "-keyout", certKey]);
+  const command =
+    "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -subj /CN=test -addext subjectAltName=IP:127.0.0.1";
+  await run("openssl", [
+    ...command.split(" "),
+    "-addext",
+    "basicConstraints=critical,CA:FALSE",
+    "-out",
+    cert,
+    "-keyout",
+    certKey,
+  ]);
   return { cert, certKey, flags: ["--tls-cert", cert, "--tls-key", certKey] };
 }
 
 test("renewed certificates and authorities are read again", async (t) => {
-  const [first, second, store] = [await certify(), await certify(), `file:${folder()}`];
-  const server = await serve(t, [...first.flags, "--tls-client-ca", first.cert], store);
-  const lock = await connect(t, server.url, { ca: first.cert, cert: first.cert, certKey: first.certKey }).lock("k");
+  const [first, second, store] = [
+    await certify(),
+    await certify(),
+    `file:${folder()}`,
+  ];
+  const server = await serve(
+    t,
+    [...first.flags, "--tls-client-ca", first.cert],
+    store,
+  );
+  const lock = await connect(t, server.url, {
+    ca: first.cert,
+    cert: first.cert,
+    certKey: first.certKey,
+  }).lock("k");
   server.process.kill();
   await once(server.process, "exit");
   copyFileSync(second.cert, first.cert);
   copyFileSync(second.certKey, first.certKey);
-  await serve(t, [...second.flags, "--tls-client-ca", second.cert], store, new URL(server.url).host);
+  await serve(
+    t,
+    [...second.flags, "--tls-client-ca", second.cert],
+    store,
+    new URL(server.url).host,
+  );
   assert(await lock.release());
 });
 
@@ -38,15 +77,20 @@ test("an open session takes over a new token", async (t) => {
     access,
     '[[rule]]\nidentity = "ann"\nprefix = "ann/"\nallow = ["acquire"]\n[[rule]]\nidentity = "bob"\nallow = ["acquire"]\n',
   );
-  const newToken = async (name: string): Promise<string> => (await run(BINARY, ["new-token", name, "--access", access])).stdout;
+  const newToken = async (name: string): Promise<string> =>
+    (await run(BINARY, ["new-token", name, "--access", access])).stdout;
   const [ann, bob] = [await newToken("ann"), await newToken("bob")];
   writeFileSync(tokenFile, ann);
-  const client = connect(t, (await serve(t, ["--access", access])).url, { tokenFile });
+  const client = connect(t, (await serve(t, ["--access", access])).url, {
+    tokenFile,
+  });
   await assert.rejects(client.lock("k"), { reason: "PERMISSION_DENIED" });
   writeFileSync(tokenFile, bob);
   assert(await (await client.lock("k")).release());
   client.metadata.set("Authorization", `Bearer ${ann.trim()}`);
-  await assert.rejects(client.unlockToken("k", 1), { reason: "PERMISSION_DENIED" });
+  await assert.rejects(client.unlockToken("k", 1), {
+    reason: "PERMISSION_DENIED",
+  });
 });
 
 test("if the server at one address of a name hangs, the client tries the next", async (t) => {
@@ -68,9 +112,13 @@ test("if the server at one address of a name hangs, the client tries the next", 
   // The resolver chooses the order, so each server hangs once.
   for (const server of [first, second]) {
     server.process.kill("SIGSTOP");
-    const body = 'await client.get("k"); console.log(await (await new Client(url).lock("k")).release());';
+    const body =
+      'await client.get("k"); console.log(await (await new Client(url).lock("k")).release());';
     const url = `http://locks.test:${port}`;
-    await start(t, [...withHosts, ...script(url, `const url = "${url}"; ${body}`)]).expect(/true/);
+    await start(t, [
+      ...withHosts,
+      ...script(url, `const url = "${url}"; ${body}`),
+    ]).expect(/true/);
     server.process.kill("SIGCONT");
   }
 });
@@ -80,7 +128,9 @@ test("an HTTP proxy gets its password, and is not used for the exceptions", asyn
   const requests: unknown[] = [];
   const proxy = createServer().on("connect", ({ url, headers }, socket) => {
     requests.push([url, headers["proxy-authorization"]]);
-    const target = connectSocket(Number(port), "127.0.0.1").on("error", () => socket.destroy());
+    const target = connectSocket(Number(port), "127.0.0.1").on("error", () =>
+      socket.destroy(),
+    );
     socket.on("error", () => target.destroy()).write("HTTP/1.1 200 OK\r\n\r\n");
     socket.pipe(target).pipe(socket);
   });
@@ -92,7 +142,10 @@ test("an HTTP proxy gets its password, and is not used for the exceptions", asyn
   ];
   // Linux connects the second address to this machine, but it does not count as loopback.
   for (const url of ["http://locks.test:1", `http://0.0.0.0:${port}`]) {
-    await start(t, [...variables, ...script(url, 'console.log(await client.withLock("k", () => "done"));')]).expect(/done/);
+    await start(t, [
+      ...variables,
+      ...script(url, 'console.log(await client.withLock("k", () => "done"));'),
+    ]).expect(/done/);
   }
   assert.deepEqual(requests, [["locks.test:1", `Basic ${btoa("ann:p@ss")}`]]);
 });
@@ -102,19 +155,47 @@ test("a client follows a prefix to its partition, unless that exposes its creden
   const first = await serve(t, [], `${store}?partition=default`);
   const secure = await serve(t, flags, `${store}?partition=secure`);
   await serve(t, [], `${store}?partition=orders`);
-  await serve(t, ["--advertise", "http://locks.test:1"], `${store}?partition=remote`);
-  const client = connect(t, first.url, { followPartitions: true, token: "secret" });
-  const move = (prefix: string, partition: string): Promise<unknown> => run(BINARY, ["move", prefix, partition, "--store", store]);
+  await serve(
+    t,
+    ["--advertise", "http://locks.test:1"],
+    `${store}?partition=remote`,
+  );
+  const client = connect(t, first.url, {
+    followPartitions: true,
+    token: "secret",
+  });
+  const move = (prefix: string, partition: string): Promise<unknown> =>
+    run(BINARY, ["move", prefix, partition, "--store", store]);
   await Promise.all([move("orders/", "orders"), move("remote/", "remote")]);
   const token = (await client.lock("orders/1")).detach();
-  assert.deepEqual([(await client.get("orders/1")).holders.length, await client.unlockToken("orders/1", token)], [1, true]);
-  await assert.rejects(connect(t, first.url).lock("orders/1"), { reason: "WRONG_PARTITION" });
-  await assert.rejects(client.lock("remote/1"), { reason: "WRONG_PARTITION", message: /the token would be sent without encryption/ });
-  const encrypted = connect(t, secure.url, { followPartitions: true, ca: cert });
-  await assert.rejects(encrypted.lock("orders/1"), { reason: "WRONG_PARTITION", message: /does not go from https to http/ });
+  assert.deepEqual(
+    [
+      (await client.get("orders/1")).holders.length,
+      await client.unlockToken("orders/1", token),
+    ],
+    [1, true],
+  );
+  await assert.rejects(connect(t, first.url).lock("orders/1"), {
+    reason: "WRONG_PARTITION",
+  });
+  await assert.rejects(client.lock("remote/1"), {
+    reason: "WRONG_PARTITION",
+    message: /the token would be sent without encryption/,
+  });
+  const encrypted = connect(t, secure.url, {
+    followPartitions: true,
+    ca: cert,
+  });
+  await assert.rejects(encrypted.lock("orders/1"), {
+    reason: "WRONG_PARTITION",
+    message: /does not go from https to http/,
+  });
   await move("orders/", "default");
   assert(await (await client.lock("orders/1")).release());
   await move("orders/", "orders");
   await client.withLock("orders/1", () => first.process.kill("SIGKILL"));
-  assert(await (await client.lock("orders/1")).release(), "the client remembers the partition");
+  assert(
+    await (await client.lock("orders/1")).release(),
+    "the client remembers the partition",
+  );
 });

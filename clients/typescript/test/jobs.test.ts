@@ -6,7 +6,11 @@ import { once } from "node:events";
 import { readFileSync } from "node:fs";
 import { test } from "node:test";
 
-import { AlreadyDone, Unavailable, type WithLockOptions } from "../dist/index.js";
+import {
+  AlreadyDone,
+  Unavailable,
+  type WithLockOptions,
+} from "../dist/index.js";
 import { BINARY, connect, lossOf, run, serve } from "./servers.js";
 
 const JOB = { once: "monday" };
@@ -23,10 +27,19 @@ test("a job runs until it has succeeded", async (t) => {
   let waiter: Promise<void> | undefined;
   await client.withLock("k", JOB, async () => {
     assert.equal(await client.tryLock("k", JOB), null);
-    await new Promise((onQueued) => (waiter = assert.rejects(client.lock("k", { ...JOB, onQueued }), AlreadyDone)));
+    await new Promise(
+      (onQueued) =>
+        (waiter = assert.rejects(
+          client.lock("k", { ...JOB, onQueued }),
+          AlreadyDone,
+        )),
+    );
   });
   await waiter;
-  await assert.rejects(client.tryLock("k", JOB), { name: "AlreadyDone", reason: "ALREADY_DONE" });
+  await assert.rejects(client.tryLock("k", JOB), {
+    name: "AlreadyDone",
+    reason: "ALREADY_DONE",
+  });
 });
 
 test("a lower number is refused", async (t) => {
@@ -34,8 +47,12 @@ test("a lower number is refused", async (t) => {
   for (const sequence of [0, Number.MAX_SAFE_INTEGER]) {
     await (await client.lock("k", { sequence })).unlock({ success: true });
   }
-  await assert.rejects(client.lock("k", { sequence: 0 }), { reason: "REPLACED" });
-  await assert.rejects(client.tryLock("k", { sequence: 0 }), { reason: "REPLACED" });
+  await assert.rejects(client.lock("k", { sequence: 0 }), {
+    reason: "REPLACED",
+  });
+  await assert.rejects(client.tryLock("k", { sequence: 0 }), {
+    reason: "REPLACED",
+  });
 });
 
 test("a request with a number queues again after its grant was withdrawn", async (t) => {
@@ -44,32 +61,72 @@ test("a request with a number queues again after its grant was withdrawn", async
   const token = (await client.lock("k")).detach();
   const onQueued = (): void => {
     // The event loop is blocked until the server has withdrawn the grant, and has given the lock to the command.
-    execFileSync(BINARY, ["force-unlock", "k", "--token", String(token), "--reason", "test", "--endpoint", url], { stdio: "ignore" });
-    execFileSync(BINARY, ["lock", "k", "--endpoint", url, "--", "true"], { stdio: "ignore" });
+    execFileSync(
+      BINARY,
+      [
+        "force-unlock",
+        "k",
+        "--token",
+        String(token),
+        "--reason",
+        "test",
+        "--endpoint",
+        url,
+      ],
+      { stdio: "ignore" },
+    );
+    execFileSync(BINARY, ["lock", "k", "--endpoint", url, "--", "true"], {
+      stdio: "ignore",
+    });
   };
-  assert((await client.lock("k", { sequence: 0, ttlMs: 1_000, onQueued })).fencingToken > token + 2);
+  assert(
+    (await client.lock("k", { sequence: 0, ttlMs: 1_000, onQueued }))
+      .fencingToken >
+      token + 2,
+  );
 });
 
 test("invalid options are named", async (t) => {
   const client = connect(t, (await serve(t)).url);
   const cases = [
     ...["", true, 1, new Date(), "x".repeat(129)].map((once) => ({ once })),
-    ...["", false, 1.5, -1, 2 ** 53, new Date()].map((sequence) => ({ sequence })),
-    ...[JOB, { sequence: 0 }].flatMap((job) => [{ shared: true }, { capacity: 2 }, { reentrant: true }].map((it) => ({ ...job, ...it }))),
+    ...["", false, 1.5, -1, 2 ** 53, new Date()].map((sequence) => ({
+      sequence,
+    })),
+    ...[JOB, { sequence: 0 }].flatMap((job) =>
+      [{ shared: true }, { capacity: 2 }, { reentrant: true }].map((it) => ({
+        ...job,
+        ...it,
+      })),
+    ),
     { recordRun: "false" },
     { recordRun: true, reentrant: true },
   ];
   for (const options of cases) {
-    const result = client.withLock("k", options as WithLockOptions, () => undefined);
+    const result = client.withLock(
+      "k",
+      options as WithLockOptions,
+      () => undefined,
+    );
     await assert.rejects(result, new RegExp(`: ${Object.keys(options)[0]}: `));
   }
 });
 
 test("only the job itself reports its success", async (t) => {
   const client = connect(t, (await serve(t)).url);
-  const [outerHasEnded, reentrant] = [new AbortController(), { reentrant: true }];
+  const [outerHasEnded, reentrant] = [
+    new AbortController(),
+    { reentrant: true },
+  ];
   let inner: Promise<unknown> | undefined;
-  const outer = client.withLock("k", JOB, () => void (inner = client.withLock("k", reentrant, () => once(outerHasEnded.signal, "abort"))));
+  const outer = client.withLock(
+    "k",
+    JOB,
+    () =>
+      void (inner = client.withLock("k", reentrant, () =>
+        once(outerHasEnded.signal, "abort"),
+      )),
+  );
   await assert.rejects(outer, /still re-entered/);
   outerHasEnded.abort();
   await inner;
@@ -77,33 +134,54 @@ test("only the job itself reports its success", async (t) => {
     client.withLock("k", JOB, (lock) => lock.unlock()),
     /without an outcome/,
   );
-  await client.withLock("k", JOB, () => client.withLock("k", reentrant, () => undefined));
+  await client.withLock("k", JOB, () =>
+    client.withLock("k", reentrant, () => undefined),
+  );
   await assert.rejects(client.lock("k", JOB), AlreadyDone);
 });
 
 test("an unconfirmed success is an error", async (t) => {
   const server = await serve(t);
-  const [client, closed] = [connect(t, server.url, { timeoutMs: 500 }), connect(t, server.url)];
-  const [lost, released] = [await closed.lock("lost", JOB), await closed.lock("closed", JOB)];
+  const [client, closed] = [
+    connect(t, server.url, { timeoutMs: 500 }),
+    connect(t, server.url),
+  ];
+  const [lost, released] = [
+    await closed.lock("lost", JOB),
+    await closed.lock("closed", JOB),
+  ];
   await closed.unlockToken("lost", lost.fencingToken, { success: false });
   await lossOf(lost);
   await assert.rejects(lost.release({ success: true }), { reason: "UNLOCKED" });
   await closed.close();
-  await assert.rejects(released.unlock({ success: true }), { reason: "CLOSED" });
+  await assert.rejects(released.unlock({ success: true }), {
+    reason: "CLOSED",
+  });
   const result = client.withLock("k", { recordRun: true }, () => {
     server.process.kill("SIGKILL");
     return once(server.process, "exit");
   });
-  await assert.rejects(result, (error) => error instanceof Unavailable && /no server has confirmed/.test(error.message));
+  await assert.rejects(
+    result,
+    (error) =>
+      error instanceof Unavailable &&
+      /no server has confirmed/.test(error.message),
+  );
 });
 
 test("the example of the README runs once", async (t) => {
-  const [, example] = /## Jobs.*?```js\n(.*?)```/s.exec(readFileSync(new URL("../README.md", import.meta.url), "utf8"))!;
+  const [, example] = /## Jobs.*?```js\n(.*?)```/s.exec(
+    readFileSync(new URL("../README.md", import.meta.url), "utf8"),
+  )!;
   const program = example!
     .replace("ticketlock", new URL("../dist/index.js", import.meta.url).href)
     .replace("http://127.0.0.1:8476", (await serve(t)).url)
     .replace("new Date()", "new Date(0)");
   for (const expected of [/token \d+/, /already done/]) {
-    assert.match((await run(process.execPath, ["--input-type=module", "--eval", program])).stdout, expected);
+    assert.match(
+      (await run(process.execPath, ["--input-type=module", "--eval", program]))
+        .stdout,
+      expected,
+    );
   }
 });

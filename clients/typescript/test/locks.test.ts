@@ -10,32 +10,64 @@ import { Client, LockLost, type LockOptions } from "../dist/index.js";
 import { connect, lossOf, script, serve, start } from "./servers.js";
 
 test("thousands of requests at once exceed the limits of a session without a failure", async (t) => {
-  const { url } = await serve(t, ["--locks-per-connection-max=700", "--waiters-per-connection-max=100", "--request-bytes-max=2048"]);
+  const { url } = await serve(t, [
+    "--locks-per-connection-max=700",
+    "--waiters-per-connection-max=100",
+    "--request-bytes-max=2048",
+  ]);
   const client = connect(t, url);
-  const locks = await Promise.all(Array.from({ length: 3_000 }, (_, number) => client.lock(`key/${number}`)));
-  const infos = await Promise.all(locks.slice(0, 500).map(({ key }) => client.get(key)));
+  const locks = await Promise.all(
+    Array.from({ length: 3_000 }, (_, number) => client.lock(`key/${number}`)),
+  );
+  const infos = await Promise.all(
+    locks.slice(0, 500).map(({ key }) => client.get(key)),
+  );
   assert(infos.every(({ holders }) => holders.length === 1));
   let queued = 0;
-  const onQueued = (): void => void (++queued === 250 && locks.forEach((lock) => void lock.unlock()));
-  const next = await Promise.all(locks.slice(0, 250).map(({ key }) => client.lock(key, { onQueued })));
-  assert.deepEqual(await Promise.all(next.map((lock) => lock.release())), Array(250).fill(true));
+  const onQueued = (): void =>
+    void (++queued === 250 && locks.forEach((lock) => void lock.unlock()));
+  const next = await Promise.all(
+    locks.slice(0, 250).map(({ key }) => client.lock(key, { onQueued })),
+  );
+  assert.deepEqual(
+    await Promise.all(next.map((lock) => lock.release())),
+    Array(250).fill(true),
+  );
 });
 
 test("a request that is too large fails alone", async (t) => {
   const client = connect(t, (await serve(t)).url);
-  const [held, large, small] = [await client.lock("held"), client.lock("k".repeat(100_000)), client.lock("small")];
+  const [held, large, small] = [
+    await client.lock("held"),
+    client.lock("k".repeat(100_000)),
+    client.lock("small"),
+  ];
   await assert.rejects(large, { reason: "MESSAGE_TOO_LARGE" });
-  assert.deepEqual([await (await small).release(), await held.release()], [true, true]);
+  assert.deepEqual(
+    [await (await small).release(), await held.release()],
+    [true, true],
+  );
 });
 
 test("renewals keep neither a detached lock nor a manual one", async (t) => {
   const { url } = await serve(t);
   const [client, other] = [connect(t, url), connect(t, url)];
-  const kept = await Promise.all(["a", "b", "c"].map((key) => client.lock(key, { ttlMs: 3_000 })));
+  const kept = await Promise.all(
+    ["a", "b", "c"].map((key) => client.lock(key, { ttlMs: 3_000 })),
+  );
   (await client.lock("detached", { ttlMs: 4_000 })).detach();
-  const manual = await client.lock("manual", { ttlMs: 4_000, autoRenew: false });
+  const manual = await client.lock("manual", {
+    ttlMs: 4_000,
+    autoRenew: false,
+  });
   await Promise.all([other.lock("detached"), other.lock("manual")]);
-  assert.deepEqual([await lossOf(manual), await Promise.all(kept.map((lock) => lock.release()))], ["EXPIRED", [true, true, true]]);
+  assert.deepEqual(
+    [
+      await lossOf(manual),
+      await Promise.all(kept.map((lock) => lock.release())),
+    ],
+    ["EXPIRED", [true, true, true]],
+  );
 });
 
 test("a program that is blocked for longer than all timeouts keeps its requests and its turn", async (t) => {
@@ -54,7 +86,10 @@ test("a program that is blocked for longer than all timeouts keeps its requests 
   const later = await client.lock("k", { onQueued: () => void held.unlock() });
   await later.unlock();
   const [, token] = await busy.expect(/granted (\d+) true/);
-  assert(Number(token) < later.fencingToken, "the busy program has lost its turn");
+  assert(
+    Number(token) < later.fencingToken,
+    "the busy program has lost its turn",
+  );
 });
 
 test("a program keeps its locks if each turn of its event loop takes a quarter of the lease", async (t) => {
@@ -65,31 +100,63 @@ test("a program keeps its locks if each turn of its event loop takes a quarter o
       Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 1_500);
     }
     console.log("released", await lock.release());`;
-  assert.equal((await start(t, script((await serve(t)).url, body)).expect(/released (\w+)/))[1], "true");
+  assert.equal(
+    (
+      await start(t, script((await serve(t)).url, body)).expect(
+        /released (\w+)/,
+      )
+    )[1],
+    "true",
+  );
 });
 
 test("a program that has missed its grant queues again", async (t) => {
   const { url } = await serve(t);
-  const holder = start(t, script(url, 'await client.lock("k", { ttlMs: 1_000 }); console.log("held"); setInterval(() => {}, 1_000);'));
+  const holder = start(
+    t,
+    script(
+      url,
+      'await client.lock("k", { ttlMs: 1_000 }); console.log("held"); setInterval(() => {}, 1_000);',
+    ),
+  );
   await holder.expect(/held/);
   // The next process only gets the lock when the server has withdrawn the grant of this one.
-  const [command, ...parameters] = script(url, 'await client.withLock("k", () => {});');
+  const [command, ...parameters] = script(
+    url,
+    'await client.withLock("k", () => {});',
+  );
   const onQueued = (): void => {
     holder.process.kill("SIGKILL");
     execFileSync(command!, parameters);
   };
-  assert(await (await connect(t, url).lock("k", { ttlMs: 2_000, onQueued })).release());
+  assert(
+    await (
+      await connect(t, url).lock("k", { ttlMs: 2_000, onQueued })
+    ).release(),
+  );
 });
 
 test("close tells a holder before the next one starts, and a later unlock does nothing", async (t) => {
   const { url } = await serve(t);
   const [client, other] = [connect(t, url), connect(t, url)];
-  const [lock, unwatched] = [await client.lock("k", { lockDelayMs: 60_000 }), await client.lock("unwatched")];
+  const [lock, unwatched] = [
+    await client.lock("k", { lockDelayMs: 60_000 }),
+    await client.lock("unwatched"),
+  ];
   const events: string[] = [];
-  lock.signal.addEventListener("abort", () => events.push(lock.signal.reason.reason));
-  await other.lock("k", { waitTimeoutMs: 30_000, onQueued: () => void client.close() }).then(() => events.push("next"));
+  lock.signal.addEventListener("abort", () =>
+    events.push(lock.signal.reason.reason),
+  );
+  await other
+    .lock("k", { waitTimeoutMs: 30_000, onQueued: () => void client.close() })
+    .then(() => events.push("next"));
   assert.deepEqual(
-    [events, await lossOf(unwatched), await lock.unlock(), await lock.release()],
+    [
+      events,
+      await lossOf(unwatched),
+      await lock.unlock(),
+      await lock.release(),
+    ],
     [["CLOSED", "next"], "CLOSED", undefined, false],
   );
 });
@@ -97,21 +164,31 @@ test("close tells a holder before the next one starts, and a later unlock does n
 test("release returns false if another program has just freed the lock", async (t) => {
   const { url } = await serve(t);
   const lock = await connect(t, url).lock("k");
-  const [command, ...parameters] = script(url, `await client.unlockToken("k", ${lock.fencingToken}); await client.lock("k");`);
+  const [command, ...parameters] = script(
+    url,
+    `await client.unlockToken("k", ${lock.fencingToken}); await client.lock("k");`,
+  );
   // This blocks the event loop, so the client does not read the event before it sends its unlock.
   execFileSync(command!, parameters);
-  assert.deepEqual([await lock.release(), await lossOf(lock)], [false, "UNLOCKED"]);
+  assert.deepEqual(
+    [await lock.release(), await lossOf(lock)],
+    [false, "UNLOCKED"],
+  );
 });
 
 test("withLock returns the result or the error of its work, and reports a loss", async (t) => {
   const client = connect(t, (await serve(t)).url);
   assert.equal(await client.withLock("k", (lock) => lock.isHeld), true);
   await assert.rejects(
-    client.withLock("k", { waitTimeoutMs: 0 }, () => Promise.reject(new RangeError())),
+    client.withLock("k", { waitTimeoutMs: 0 }, () =>
+      Promise.reject(new RangeError()),
+    ),
     RangeError,
   );
   await assert.rejects(
-    client.withLock("k", { waitTimeoutMs: 0 }, (lock) => client.unlockToken("k", lock.fencingToken)),
+    client.withLock("k", { waitTimeoutMs: 0 }, (lock) =>
+      client.unlockToken("k", lock.fencingToken),
+    ),
     LockLost,
   );
 });
@@ -119,7 +196,8 @@ test("withLock returns the result or the error of its work, and reports a loss",
 test("withLock reports that close has released the lock during the work, also in a re-entry", async (t) => {
   const client = connect(t, (await serve(t)).url);
   const loss = { name: "LockLost", reason: "CLOSED" };
-  const enter = (): Promise<void> => client.withLock("k", { reentrant: true }, () => client.close());
+  const enter = (): Promise<void> =>
+    client.withLock("k", { reentrant: true }, () => client.close());
   let inner = Promise.resolve();
   await assert.rejects(
     client.withLock("k", () => (inner = enter()).catch(() => undefined)),
@@ -132,29 +210,61 @@ test("only the task that holds a lock enters it again, and the last callback rel
   const client = connect(t, (await serve(t)).url);
   const options = { reentrant: true, waitTimeoutMs: 0 };
   let [enter, leave] = [(): void => {}, (): void => {}];
-  const stranger = new Promise<void>((resolve) => (enter = resolve)).then(() => client.withLock("k", options, () => {}));
-  const { inner, token } = await client.withLock("k", options, async (outer) => {
-    enter();
-    await assert.rejects(stranger, { reason: "WOULD_WAIT" });
-    const inner = client.withLock("k", options, (lock) => new Promise((resolve) => (leave = () => resolve(lock.fencingToken))));
-    return { inner, token: outer.fencingToken };
-  });
+  const stranger = new Promise<void>((resolve) => (enter = resolve)).then(() =>
+    client.withLock("k", options, () => {}),
+  );
+  const { inner, token } = await client.withLock(
+    "k",
+    options,
+    async (outer) => {
+      enter();
+      await assert.rejects(stranger, { reason: "WOULD_WAIT" });
+      const inner = client.withLock(
+        "k",
+        options,
+        (lock) =>
+          new Promise((resolve) => (leave = () => resolve(lock.fencingToken))),
+      );
+      return { inner, token: outer.fencingToken };
+    },
+  );
   assert.equal(await client.tryLock("k"), null);
-  await assert.rejects(client.lock("k", { waitTimeoutMs: null as never }), { reason: "WOULD_WAIT" });
+  await assert.rejects(client.lock("k", { waitTimeoutMs: null as never }), {
+    reason: "WOULD_WAIT",
+  });
   leave();
   assert.equal(await inner, token);
-  const upgrade = client.withLock("k", { ...options, shared: true }, () => client.withLock("k", options, () => {}));
-  await assert.rejects(upgrade, /reentrant: this task holds k in the mode SHARED/);
+  const upgrade = client.withLock("k", { ...options, shared: true }, () =>
+    client.withLock("k", options, () => {}),
+  );
+  await assert.rejects(
+    upgrade,
+    /reentrant: this task holds k in the mode SHARED/,
+  );
 });
 
 test("a re-entry needs the permits and the capacity of its lock", async (t) => {
   const client = connect(t, (await serve(t)).url);
   const options = { reentrant: true, permits: 1, capacity: 3 };
   await client.withLock("k", options, async (outer) => {
-    const enter = (changes: LockOptions): Promise<boolean> => client.withLock("k", { ...options, ...changes }, (lock) => lock === outer);
-    await assert.rejects(enter({ permits: 2 }), /other values of permits or capacity/);
-    await assert.rejects(enter({ capacity: 4 }), /other values of permits or capacity/);
-    assert.deepEqual([await enter({}), await enter({ permits: undefined })], [true, true]);
+    const enter = (changes: LockOptions): Promise<boolean> =>
+      client.withLock(
+        "k",
+        { ...options, ...changes },
+        (lock) => lock === outer,
+      );
+    await assert.rejects(
+      enter({ permits: 2 }),
+      /other values of permits or capacity/,
+    );
+    await assert.rejects(
+      enter({ capacity: 4 }),
+      /other values of permits or capacity/,
+    );
+    assert.deepEqual(
+      [await enter({}), await enter({ permits: undefined })],
+      [true, true],
+    );
   });
 });
 
@@ -180,16 +290,32 @@ test("a task that waits for its own lock gets a warning", async (t) => {
     client.withLock("k", () => client.lock("k", { waitTimeoutMs: 1 })),
     { reason: "WAIT_TIMEOUT" },
   );
-  assert.match((await warned)[0].message, /waits for the lock k, which it holds itself/);
+  assert.match(
+    (await warned)[0].message,
+    /waits for the lock k, which it holds itself/,
+  );
 });
 
 test("each odd value has an error that names its option", async (t) => {
   const client = connect(t, (await serve(t)).url);
   const numbers = [NaN, -1, "soon", {}, true];
   const odd = {
-    ...Object.fromEntries(["waitTimeoutMs", "minHoldMs", "maxHoldMs", "lockDelayMs"].map((name) => [name, numbers])),
     ...Object.fromEntries(
-      ["shared", "newest", "autoRenew", "onQueued", "onWaitDetails", "onContended", "onReleaseRequested"].map((name) => [name, ["false"]]),
+      ["waitTimeoutMs", "minHoldMs", "maxHoldMs", "lockDelayMs"].map((name) => [
+        name,
+        numbers,
+      ]),
+    ),
+    ...Object.fromEntries(
+      [
+        "shared",
+        "newest",
+        "autoRenew",
+        "onQueued",
+        "onWaitDetails",
+        "onContended",
+        "onReleaseRequested",
+      ].map((name) => [name, ["false"]]),
     ),
     ttlMs: [...numbers, Infinity],
     permits: [...numbers, 1.5],
@@ -200,17 +326,47 @@ test("each odd value has an error that names its option", async (t) => {
   };
   for (const [name, values] of Object.entries(odd)) {
     for (const value of values) {
-      await assert.rejects(client.lock("k", { [name]: value }), new RegExp(`: ${name}[:.]`));
+      await assert.rejects(
+        client.lock("k", { [name]: value }),
+        new RegExp(`: ${name}[:.]`),
+      );
     }
   }
-  await assert.rejects(client.lock(undefined as never), /key: expected a string/);
-  await assert.rejects(client.withLock("k", {} as never), /work: expected a function/);
+  await assert.rejects(
+    client.lock(undefined as never),
+    /key: expected a string/,
+  );
+  await assert.rejects(
+    client.withLock("k", {} as never),
+    /work: expected a function/,
+  );
   await assert.rejects(client.renew("k", 1.5), /fencingToken: 1.5/);
-  for (const name of ["owner", "timeoutMs", "token", "tokenFile", "ca", "cert", "certKey", "followPartitions"]) {
-    assert.throws(() => new Client(null, { [name]: {} }), new RegExp(`: ${name}: expected`));
+  for (const name of [
+    "owner",
+    "timeoutMs",
+    "token",
+    "tokenFile",
+    "ca",
+    "cert",
+    "certKey",
+    "followPartitions",
+  ]) {
+    assert.throws(
+      () => new Client(null, { [name]: {} }),
+      new RegExp(`: ${name}: expected`),
+    );
   }
-  assert.throws(() => new Client({ owner: "ann" } as never), /endpoints: expected/);
-  const lenient = { waitTimeoutMs: Infinity, maxHoldMs: Infinity, ttlMs: "60000", metadata: { pid: 1 }, minHoldMs: null };
+  assert.throws(
+    () => new Client({ owner: "ann" } as never),
+    /endpoints: expected/,
+  );
+  const lenient = {
+    waitTimeoutMs: Infinity,
+    maxHoldMs: Infinity,
+    ttlMs: "60000",
+    metadata: { pid: 1 },
+    minHoldMs: null,
+  };
   assert((await client.lock("k", lenient as never)).validForMs > 30_000);
 });
 

@@ -11,7 +11,15 @@ import { BINARY, connect, folder, run, serve } from "./servers.js";
 const MEMBER = { permits: 1 };
 
 async function operate(url: string, command: string): Promise<string> {
-  return (await run(BINARY, [...command.split(" "), "--endpoint", url, "--owner", "ann"])).stdout;
+  return (
+    await run(BINARY, [
+      ...command.split(" "),
+      "--endpoint",
+      url,
+      "--owner",
+      "ann",
+    ])
+  ).stdout;
 }
 
 test("a lock names its member", async (t) => {
@@ -23,7 +31,14 @@ test("a lock names its member", async (t) => {
   assert.equal((await client.tryLock("k", MEMBER))?.member, "a");
   await client.withLock("k", MEMBER, async (lock) => {
     assert.equal(lock.member, "b");
-    assert.equal(await client.withLock("k", { ...MEMBER, reentrant: true }, (inner) => inner.member), "b");
+    assert.equal(
+      await client.withLock(
+        "k",
+        { ...MEMBER, reentrant: true },
+        (inner) => inner.member,
+      ),
+      "b",
+    );
     assert.equal(await client.tryLock("k", MEMBER), null);
   });
 });
@@ -35,7 +50,9 @@ test("members survive a restart", async (t) => {
   await operate(server.url, "pool set k --members a");
   const held = await client.lock("k", MEMBER);
   let waiter!: Promise<Lock>;
-  await new Promise((onQueued) => (waiter = client.lock("k", { ...MEMBER, onQueued })));
+  await new Promise(
+    (onQueued) => (waiter = client.lock("k", { ...MEMBER, onQueued })),
+  );
   server.process.kill("SIGKILL");
   await once(server.process, "exit");
   await serve(t, [], store, new URL(server.url).host);
@@ -49,24 +66,45 @@ test("a refusal names the freeze", async (t) => {
   await operate(url, "freeze deploy/ --for 1h --reason release");
   assert.equal(await client.tryLock("deploy/web"), null);
   const message = /ann has frozen it until 2[\d:T-]+Z: release$/;
-  await assert.rejects(client.lock("deploy/web", { waitTimeoutMs: 0 }), { reason: "WOULD_WAIT", message });
-  await assert.rejects(client.lock("deploy/web", { waitTimeoutMs: 10 }), { reason: "WAIT_TIMEOUT", message });
+  await assert.rejects(client.lock("deploy/web", { waitTimeoutMs: 0 }), {
+    reason: "WOULD_WAIT",
+    message,
+  });
+  await assert.rejects(client.lock("deploy/web", { waitTimeoutMs: 10 }), {
+    reason: "WAIT_TIMEOUT",
+    message,
+  });
 });
 
 test("a waiter sees a freeze, a promotion and a thaw", async (t) => {
   const { url } = await serve(t);
-  const [client, emitter] = [connect(t, url, { owner: "job" }), new EventEmitter()];
+  const [client, emitter] = [
+    connect(t, url, { owner: "job" }),
+    new EventEmitter(),
+  ];
   const seen = on(emitter, "details");
   const next = async (): Promise<WaitDetails> => (await seen.next()).value[0];
   await operate(url, "freeze deploy/ --for 1h --reason release");
-  const waiter = client.lock("deploy/web", { onWaitDetails: (details) => emitter.emit("details", details) });
+  const waiter = client.lock("deploy/web", {
+    onWaitDetails: (details) => emitter.emit("details", details),
+  });
   const freeze = (await next()).freeze!;
-  assert.deepEqual(freeze, { prefix: "deploy/", isExact: false, by: "ann", reason: "release", until: freeze.until });
+  assert.deepEqual(freeze, {
+    prefix: "deploy/",
+    isExact: false,
+    by: "ann",
+    reason: "release",
+    until: freeze.until,
+  });
   assert(Math.abs(freeze.until.getTime() - Date.now() - 3_600_000) < 600_000);
 
   let hotfix!: Promise<Lock>;
-  await new Promise((onQueued) => (hotfix = client.lock("deploy/web", { onQueued })));
-  const ticket = Number(JSON.parse(await operate(url, "show deploy/web -o json")).waiters[1].ticket);
+  await new Promise(
+    (onQueued) => (hotfix = client.lock("deploy/web", { onQueued })),
+  );
+  const ticket = Number(
+    JSON.parse(await operate(url, "show deploy/web -o json")).waiters[1].ticket,
+  );
   await operate(url, `promote deploy/web --ticket ${ticket} --reason hotfix`);
   const promotion = { ticket, owner: "job", by: "ann", reason: "hotfix" };
   assert.deepEqual(await next(), { freeze, promotion });
@@ -79,7 +117,15 @@ test("a waiter sees a freeze, a promotion and a thaw", async (t) => {
 test("the example of the README gets a member", async (t) => {
   const { url } = await serve(t);
   await operate(url, "pool set staging --members a,b");
-  const [, example] = /## Pools.*?```js\n(.*?)```/s.exec(readFileSync(new URL("../README.md", import.meta.url), "utf8"))!;
-  const program = example!.replace("ticketlock", new URL("../dist/index.js", import.meta.url).href).replace("http://127.0.0.1:8476", url);
-  assert.match((await run(process.execPath, ["--input-type=module", "--eval", program])).stdout, /deploying to a/);
+  const [, example] = /## Pools.*?```js\n(.*?)```/s.exec(
+    readFileSync(new URL("../README.md", import.meta.url), "utf8"),
+  )!;
+  const program = example!
+    .replace("ticketlock", new URL("../dist/index.js", import.meta.url).href)
+    .replace("http://127.0.0.1:8476", url);
+  assert.match(
+    (await run(process.execPath, ["--input-type=module", "--eval", program]))
+      .stdout,
+    /deploying to a/,
+  );
 });

@@ -11,9 +11,16 @@ import { createInterface } from "node:readline";
 import type { TestContext } from "node:test";
 import { promisify } from "node:util";
 
-import { Client, type ClientOptions, type Lock, type LockLost } from "../dist/index.js";
+import {
+  Client,
+  type ClientOptions,
+  type Lock,
+  type LockLost,
+} from "../dist/index.js";
 
-export const BINARY = process.env.TICKETLOCK_BIN ?? assert.fail("TICKETLOCK_BIN must name the server; `make test` sets it");
+export const BINARY =
+  process.env.TICKETLOCK_BIN ??
+  assert.fail("TICKETLOCK_BIN must name the server; `make test` sets it");
 export const run = promisify(execFile);
 
 export interface Program {
@@ -23,10 +30,17 @@ export interface Program {
 }
 
 /** Starts a program that is killed at the end of the test. */
-export function start(test: TestContext, command: string[], output: "stdout" | "stderr" = "stdout"): Program {
+export function start(
+  test: TestContext,
+  command: string[],
+  output: "stdout" | "stderr" = "stdout",
+): Program {
   // It also ends if the test runner is killed.
   const child = spawn("setpriv", ["--pdeathsig", "KILL", ...command], {
-    stdio: output === "stdout" ? ["ignore", "pipe", "inherit"] : ["ignore", "ignore", "pipe"],
+    stdio:
+      output === "stdout"
+        ? ["ignore", "pipe", "inherit"]
+        : ["ignore", "ignore", "pipe"],
   });
   test.after(() => child.kill("SIGKILL"));
   const lines = createInterface(child[output]!)[Symbol.asyncIterator]();
@@ -50,23 +64,59 @@ export async function serve(
   store = "memory:",
   listen = "127.0.0.1:0",
 ): Promise<Program & { url: string }> {
-  const server = start(test, [BINARY, "serve", "--store", store, "--listen", listen, "--http", "127.0.0.1:0", "--log", "error", ...flags]);
+  const server = start(test, [
+    BINARY,
+    "serve",
+    "--store",
+    store,
+    "--listen",
+    listen,
+    "--http",
+    "127.0.0.1:0",
+    "--log",
+    "error",
+    ...flags,
+  ]);
   const [, address] = await server.expect(/listening grpc=(\S+)/);
-  return { ...server, url: `${flags.includes("--tls-cert") ? "https" : "http"}://${address}` };
+  return {
+    ...server,
+    url: `${flags.includes("--tls-cert") ? "https" : "http"}://${address}`,
+  };
 }
 
 /** Returns the URL of a store that can have partitions. */
 export async function startEtcd(test: TestContext): Promise<string> {
-  const [client, peer] = [`127.0.0.1:${await freePort()}`, `http://127.0.0.1:${await freePort()}`];
-  const urls = ["listen-client-urls", "advertise-client-urls"].map((name) => `--${name}=http://${client}`);
-  urls.push(`--listen-peer-urls=${peer}`, `--initial-advertise-peer-urls=${peer}`, `--initial-cluster=default=${peer}`);
-  const etcd = start(test, [join(dirname(BINARY), "../tools/servers/usr/bin/etcd"), `--data-dir=${folder()}`, ...urls], "stderr");
+  const [client, peer] = [
+    `127.0.0.1:${await freePort()}`,
+    `http://127.0.0.1:${await freePort()}`,
+  ];
+  const urls = ["listen-client-urls", "advertise-client-urls"].map(
+    (name) => `--${name}=http://${client}`,
+  );
+  urls.push(
+    `--listen-peer-urls=${peer}`,
+    `--initial-advertise-peer-urls=${peer}`,
+    `--initial-cluster=default=${peer}`,
+  );
+  const etcd = start(
+    test,
+    [
+      join(dirname(BINARY), "../tools/servers/usr/bin/etcd"),
+      `--data-dir=${folder()}`,
+      ...urls,
+    ],
+    "stderr",
+  );
   await etcd.expect(/ready to serve client requests/);
   return `etcd://${client}`;
 }
 
 /** Returns a client that is closed at the end of the test. */
-export function connect(test: TestContext, url: string, options?: ClientOptions): Client {
+export function connect(
+  test: TestContext,
+  url: string,
+  options?: ClientOptions,
+): Client {
   const client = new Client(url, options);
   test.after(() => void client.close());
   return client;

@@ -4,14 +4,25 @@ import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { test } from "node:test";
 
-import type { SessionCall, SessionEvent, SessionRequest, SessionResponse } from "../dist/api.js";
+import type {
+  SessionCall,
+  SessionEvent,
+  SessionRequest,
+  SessionResponse,
+} from "../dist/api.js";
 import { noResponse, TicketlockError } from "../dist/errors.js";
 import { toRequest, type LockOptions } from "../dist/options.js";
 import { IN_FLIGHT_MAX } from "../dist/outbox.js";
 import { Session } from "../dist/session.js";
 import { Ticket } from "../dist/ticket.js";
 
-const WELCOME = { storeId: Buffer.from("first"), heartbeat: 10_000, locksMax: 10_000, waitersMax: 10_000, callsMax: 1_000 };
+const WELCOME = {
+  storeId: Buffer.from("first"),
+  heartbeat: 10_000,
+  locksMax: 10_000,
+  waitersMax: 10_000,
+  callsMax: 1_000,
+};
 const GRANT = { granted: { fencingToken: 7, ttl: 9_000 } };
 const RENEWED = { renew: { status: "RENEWED", ttl: 9_000 } } as const;
 
@@ -35,7 +46,11 @@ class Driver {
   }
 
   request(key: string, options: LockOptions = {}): Ticket {
-    const ticket = new Ticket(toRequest(key, { ttlMs: 9_000, ...options }, this.now, true), randomBytes(16), { onNotification() {} });
+    const ticket = new Ticket(
+      toRequest(key, { ttlMs: 9_000, ...options }, this.now, true),
+      randomBytes(16),
+      { onNotification() {} },
+    );
     this.session.lock(ticket);
     return ticket;
   }
@@ -59,8 +74,17 @@ class Driver {
   /** Describes what the session sends now. */
   sent(): string[] {
     const describe = ({ lock, unlock, renew, get }: SessionCall): string =>
-      lock ? `lock ${lock.key}` : unlock ? `unlock ${unlock.key}` : renew ? `renew ${renew.key}` : `get ${get?.key}`;
-    return this.messages().flatMap(({ heartbeat, calls = [] }) => [...(heartbeat ? ["heartbeat"] : []), ...calls.map(describe)]);
+      lock
+        ? `lock ${lock.key}`
+        : unlock
+          ? `unlock ${unlock.key}`
+          : renew
+            ? `renew ${renew.key}`
+            : `get ${get?.key}`;
+    return this.messages().flatMap(({ heartbeat, calls = [] }) => [
+      ...(heartbeat ? ["heartbeat"] : []),
+      ...calls.map(describe),
+    ]);
   }
 
   /** Gives all pending calls the same response, and returns them. */
@@ -80,8 +104,15 @@ class Driver {
 
   /** Lets time pass for a program that can run. */
   wait(milliseconds: number): void {
-    for (const end = this.now + milliseconds; this.now < end; this.session.tick(this.now)) {
-      this.now = Math.min(end, Math.max(this.now + 1, this.session.nextDeadline(this.now)));
+    for (
+      const end = this.now + milliseconds;
+      this.now < end;
+      this.session.tick(this.now)
+    ) {
+      this.now = Math.min(
+        end,
+        Math.max(this.now + 1, this.session.nextDeadline(this.now)),
+      );
     }
   }
 
@@ -92,7 +123,10 @@ class Driver {
 
   told(): string[] {
     const all = this.session.notifications.splice(0);
-    return all.map(([{ request }, it]) => `${request.key} ${it.kind}${"error" in it && it.error ? ` ${it.error.reason}` : ""}`);
+    return all.map(
+      ([{ request }, it]) =>
+        `${request.key} ${it.kind}${"error" in it && it.error ? ` ${it.error.reason}` : ""}`,
+    );
   }
 }
 
@@ -106,7 +140,10 @@ test("calls share a message, and a lease counts from when it was sent", () => {
   );
   driver.now = 2_500;
   driver.push(first, GRANT);
-  assert.deepEqual([driver.told(), driver.sent(), first.heldUntil], [["a granted"], [], 2_000 + 8_820 - 10]);
+  assert.deepEqual(
+    [driver.told(), driver.sent(), first.heldUntil],
+    [["a granted"], [], 2_000 + 8_820 - 10],
+  );
 });
 
 test("a grant after a wait reaches the caller when its acknowledgement is confirmed", () => {
@@ -130,12 +167,21 @@ test("a grant that is read after its lease is renewed before the caller gets it"
 
 test("one heartbeat renews all locks, with the exceptions in its response", () => {
   const driver = new Driver();
-  const [full, shorter, missed] = [driver.hold("full"), driver.hold("shorter"), driver.hold("missed")];
+  const [full, shorter, missed] = [
+    driver.hold("full"),
+    driver.hold("shorter"),
+    driver.hold("missed"),
+  ];
   driver.wait(3_000);
   const late = driver.request("late");
   assert.deepEqual(driver.sent(), ["heartbeat", "lock late"]);
   driver.push(late, { granted: { fencingToken: 8, ttl: 9_000 } });
-  driver.receive({ heartbeat: { notRenewed: [missed.callId], shorter: [{ id: shorter.callId, leaseLeft: 7_000 }] } });
+  driver.receive({
+    heartbeat: {
+      notRenewed: [missed.callId],
+      shorter: [{ id: shorter.callId, leaseLeft: 7_000 }],
+    },
+  });
   assert.deepEqual(
     [full, shorter, missed].map((it) => it.heldUntil),
     [12_810, 10_850, 9_810],
@@ -146,7 +192,11 @@ test("one heartbeat renews all locks, with the exceptions in its response", () =
 test("no heartbeat keeps a lock that is detached, or not renewed automatically", () => {
   for (const autoRenew of [true, false]) {
     const driver = new Driver();
-    const [other] = [driver.hold("other", { autoRenew }), driver.hold("a"), driver.hold("b")];
+    const [other] = [
+      driver.hold("other", { autoRenew }),
+      driver.hold("a"),
+      driver.hold("b"),
+    ];
     if (autoRenew) {
       driver.session.detach(other);
     }
@@ -165,7 +215,9 @@ test("a quiet session with a manual lock shows that it is alive, also without th
   const driver = new Driver();
   driver.hold("a", { autoRenew: false, ttlMs: 60_000 });
   driver.wait(10_000);
-  assert(driver.answer({ error: { code: 7, reason: "PERMISSION_DENIED" } })[0]?.get);
+  assert(
+    driver.answer({ error: { code: 7, reason: "PERMISSION_DENIED" } })[0]?.get,
+  );
   driver.wait(10_000);
   assert.deepEqual(
     driver.messages().map((it) => [it.heartbeat, it.calls]),
@@ -175,11 +227,18 @@ test("a quiet session with a manual lock shows that it is alive, also without th
 
 test("a short lease and an extended one have renewals of their own", () => {
   const driver = new Driver();
-  const [extended] = [driver.hold("extended"), driver.hold("long", { ttlMs: 600_000 }), driver.hold("short", { ttlMs: 6_000 })];
+  const [extended] = [
+    driver.hold("extended"),
+    driver.hold("long", { ttlMs: 600_000 }),
+    driver.hold("short", { ttlMs: 6_000 }),
+  ];
   driver.session.extend(extended, 90_000);
   driver.answer({ renew: { status: "RENEWED", ttl: 90_000 } });
   driver.wait(2_000);
-  assert.deepEqual([driver.told(), driver.sent()], [["extended extended"], ["renew short"]]);
+  assert.deepEqual(
+    [driver.told(), driver.sent()],
+    [["extended extended"], ["renew short"]],
+  );
 });
 
 test("a lease ends in real time, and the server learns of it when its own lease is over", () => {
@@ -189,7 +248,10 @@ test("a lease ends in real time, and the server learns of it when its own lease 
   assert.deepEqual([driver.told(), driver.sent()], [["a lost EXPIRED"], []]);
   driver.wait(200);
   const [{ unlock } = {}] = driver.calls();
-  assert.deepEqual([unlock?.abandoned, unlock?.outcome?.status], [true, "LOST"]);
+  assert.deepEqual(
+    [unlock?.abandoned, unlock?.outcome?.status],
+    [true, "LOST"],
+  );
 });
 
 test("requests wait in the client while too many are unanswered, and renewals overtake them", () => {
@@ -211,7 +273,10 @@ test("only time in which the program could run counts against the server", () =>
   assert.deepEqual(driver.told(), []);
   driver.wait(5_000);
   driver.session.onStreamLost(noResponse(), driver.now);
-  assert.deepEqual([driver.told()[0], driver.session.isEmpty], ["a failed DEADLINE_EXCEEDED", true]);
+  assert.deepEqual(
+    [driver.told()[0], driver.session.isEmpty],
+    ["a failed DEADLINE_EXCEEDED", true],
+  );
 });
 
 test("a new stream repeats held locks first, and waiters in their order", () => {
@@ -271,7 +336,13 @@ test("another store ends held locks and their unlocks", () => {
   driver.session.unlock(driver.hold("unlocking"), undefined, driver.now);
   driver.request("waiting");
   driver.reconnect({ storeId: Buffer.from("second") });
-  assert.deepEqual([driver.told(), driver.sent()], [["held lost STORE_CHANGED", "unlocking unlocked STORE_CHANGED"], ["lock waiting"]]);
+  assert.deepEqual(
+    [driver.told(), driver.sent()],
+    [
+      ["held lost STORE_CHANGED", "unlocking unlocked STORE_CHANGED"],
+      ["lock waiting"],
+    ],
+  );
 });
 
 test("a lock that has already ended counts as released only if a response was lost", () => {
@@ -298,16 +369,24 @@ test("an unlock without a response is reported, and continues", () => {
   assert.deepEqual(driver.told(), []);
   driver.wait(30_400);
   driver.open();
-  assert.deepEqual([driver.told(), driver.sent()], [["a overdue UNAVAILABLE"], ["unlock a"]]);
+  assert.deepEqual(
+    [driver.told(), driver.sent()],
+    [["a overdue UNAVAILABLE"], ["unlock a"]],
+  );
 });
 
 test("a cancellation only reaches the server if the request has", () => {
   const driver = new Driver();
   const sent = driver.request("sent");
   driver.calls();
-  [sent, driver.request("unsent")].forEach((ticket) => driver.session.cancel(ticket));
+  [sent, driver.request("unsent")].forEach((ticket) =>
+    driver.session.cancel(ticket),
+  );
   driver.push(sent, GRANT);
-  assert.deepEqual([driver.told(), driver.sent()], [["unsent unlocked"], ["unlock sent"]]);
+  assert.deepEqual(
+    [driver.told(), driver.sent()],
+    [["unsent unlocked"], ["unlock sent"]],
+  );
 });
 
 test("a request that is refused for the moment is repeated with the rest of its wait", () => {
@@ -319,14 +398,22 @@ test("a request that is refused for the moment is repeated with the rest of its 
   assert.deepEqual(driver.sent(), []);
   driver.wait(251);
   assert.equal(driver.answer(busy)[0]?.lock?.waitTimeout, 250);
-  assert.deepEqual([driver.told()[0], driver.sent()], ["a failed SHARD_BUSY", []]);
+  assert.deepEqual(
+    [driver.told()[0], driver.sent()],
+    ["a failed SHARD_BUSY", []],
+  );
 });
 
 test("a session gives back the requests that exceed its limits", () => {
   const driver = new Driver({ locksMax: 3, waitersMax: 2 });
   ["a", "b", "c", "d"].forEach((key) => driver.request(key));
   assert.deepEqual(
-    [driver.answer(GRANT).length, driver.sent(), driver.told().at(-1), driver.session.hasRoom],
+    [
+      driver.answer(GRANT).length,
+      driver.sent(),
+      driver.told().at(-1),
+      driver.session.hasRoom,
+    ],
     [2, ["lock c"], "d full", false],
   );
 });
@@ -340,10 +427,16 @@ test("a message that is too large is split, and only a single call fails for it"
       driver.messages().map((it) => it.calls?.length),
       sizes,
     );
-    driver.session.onStreamLost(new TicketlockError("MESSAGE_TOO_LARGE", ""), driver.now);
+    driver.session.onStreamLost(
+      new TicketlockError("MESSAGE_TOO_LARGE", ""),
+      driver.now,
+    );
     driver.open();
   }
-  assert.deepEqual([driver.told(), driver.sent()], [["b failed MESSAGE_TOO_LARGE"], ["unlock b", "lock a"]]);
+  assert.deepEqual(
+    [driver.told(), driver.sent()],
+    [["b failed MESSAGE_TOO_LARGE"], ["unlock b", "lock a"]],
+  );
 });
 
 test("a server that does not know the mode of jobs is reported as too old", () => {
@@ -355,7 +448,11 @@ test("a server that does not know the mode of jobs is reported as too old", () =
 
 test("a repeated unlock does not confirm the success of a job", () => {
   const driver = new Driver();
-  driver.session.unlock(driver.hold("k", { once: "monday" }), { status: "SUCCESS" }, driver.now);
+  driver.session.unlock(
+    driver.hold("k", { once: "monday" }),
+    { status: "SUCCESS" },
+    driver.now,
+  );
   driver.calls();
   driver.reconnect();
   driver.answer({ unlock: { result: "ALREADY_RELEASED" } });

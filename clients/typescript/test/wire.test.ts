@@ -5,21 +5,48 @@ import { test } from "node:test";
 
 import { integer, integers, message, text, Writer } from "../dist/wire.js";
 
-const sample = message({ number: [1, integer], inner: [2, message({ name: [1, text] })], list: [4, integers] });
+const sample = message({
+  number: [1, integer],
+  inner: [2, message({ name: [1, text] })],
+  list: [4, integers],
+});
 
 test("values of each length are read as they were written", () => {
-  for (const length of [0, 125, 126, 127, 128, 1_020, 16_380, 16_383, 16_384, 2 ** 21]) {
+  for (const length of [
+    0,
+    125,
+    126,
+    127,
+    128,
+    1_020,
+    16_380,
+    16_383,
+    16_384,
+    2 ** 21,
+  ]) {
     const [writer, value] = [
       new Writer(),
-      { number: Number.MAX_SAFE_INTEGER - length, inner: { name: "x".repeat(length) + (length % 2 ? "ü" : "") } },
+      {
+        number: Number.MAX_SAFE_INTEGER - length,
+        inner: { name: "x".repeat(length) + (length % 2 ? "ü" : "") },
+      },
     ];
     sample.encode(writer, value);
-    assert.deepEqual(sample.decode(writer.bytes.subarray(0, writer.position)), value);
+    assert.deepEqual(
+      sample.decode(writer.bytes.subarray(0, writer.position)),
+      value,
+    );
   }
 });
 
 test("unknown fields of each type are skipped, and an incomplete message is an error", () => {
-  const bytes = Buffer.from("2801 310000000000000000 3a026869 4500000000 089601 2203018001".replaceAll(" ", ""), "hex");
+  const bytes = Buffer.from(
+    "2801 310000000000000000 3a026869 4500000000 089601 2203018001".replaceAll(
+      " ",
+      "",
+    ),
+    "hex",
+  );
   assert.deepEqual(sample.decode(bytes), { number: 150, list: [1, 128] });
   assert.throws(() => sample.decode(bytes.subarray(0, -1)), /incomplete/);
 });

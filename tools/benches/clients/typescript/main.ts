@@ -8,11 +8,15 @@ import { setTimeout as sleep } from "node:timers/promises";
 
 import { Redis } from "ioredis";
 
-import { Client, type Lock } from "../../../../clients/typescript/dist/index.js";
+import {
+  Client,
+  type Lock,
+} from "../../../../clients/typescript/dist/index.js";
 
 const WARM_UP_MS = 1_000;
 const POLL_MS = 1;
-const RELEASE = 'if redis.call("get", KEYS[1]) == ARGV[1] then return redis.call("del", KEYS[1]) else return 0 end';
+const RELEASE =
+  'if redis.call("get", KEYS[1]) == ARGV[1] then return redis.call("del", KEYS[1]) else return 0 end';
 
 type Result = Record<string, number>;
 /** Locks a key, and unlocks it. */
@@ -32,11 +36,19 @@ async function redis(address: string): Promise<Pair> {
     while (!(await client.set(key, value, "PX", 30_000, "NX"))) {
       await sleep(POLL_MS);
     }
-    await (hasDelex ? client.call("DELEX", key, "IFEQ", value) : client.evalsha(release, 1, key, value));
+    await (hasDelex
+      ? client.call("DELEX", key, "IFEQ", value)
+      : client.evalsha(release, 1, key, value));
   };
 }
 
-async function pairs(service: string, address: string, workers: string, keys: string, seconds: string): Promise<Result> {
+async function pairs(
+  service: string,
+  address: string,
+  workers: string,
+  keys: string,
+  seconds: string,
+): Promise<Result> {
   const pair = await (service === "redis" ? redis : ticketlock)(address);
   const start = performance.now() + WARM_UP_MS;
   const end = start + Number(seconds) * 1000;
@@ -53,33 +65,65 @@ async function pairs(service: string, address: string, workers: string, keys: st
     }
   });
   const median = Float64Array.from(durations).sort()[durations.length >> 1];
-  return { pairs_per_second: durations.length / Number(seconds), median_microseconds: median * 1000 };
+  return {
+    pairs_per_second: durations.length / Number(seconds),
+    median_microseconds: median * 1000,
+  };
 }
 
 async function burst(address: string, count: string): Promise<Result> {
   const [client, started] = [new Client(address), performance.now()];
-  const locks = await times(count, (number) => client.lock(`key/${number}`).catch(() => undefined));
-  return { failures: await countUnreleased(locks), seconds: (performance.now() - started) / 1000 };
+  const locks = await times(count, (number) =>
+    client.lock(`key/${number}`).catch(() => undefined),
+  );
+  return {
+    failures: await countUnreleased(locks),
+    seconds: (performance.now() - started) / 1000,
+  };
 }
 
-async function hold(address: string, count: string, ttl: string, seconds: string): Promise<Result> {
+async function hold(
+  address: string,
+  count: string,
+  ttl: string,
+  seconds: string,
+): Promise<Result> {
   const client = new Client(address);
-  const locks = await times(count, (number) => client.lock(`key/${number}`, { ttlMs: Number(ttl) * 1000 }));
+  const locks = await times(count, (number) =>
+    client.lock(`key/${number}`, { ttlMs: Number(ttl) * 1000 }),
+  );
   const before = process.cpuUsage();
   await sleep(Number(seconds) * 1000);
   const { user, system } = process.cpuUsage(before);
-  return { lost: await countUnreleased(locks), cpu_percent: (user + system) / 1e4 / Number(seconds) };
+  return {
+    lost: await countUnreleased(locks),
+    cpu_percent: (user + system) / 1e4 / Number(seconds),
+  };
 }
 
 async function countUnreleased(locks: (Lock | undefined)[]): Promise<number> {
-  const results = await Promise.all(locks.map((lock) => lock?.release().catch(() => false)));
+  const results = await Promise.all(
+    locks.map((lock) => lock?.release().catch(() => false)),
+  );
   return results.filter((isReleased) => !isReleased).length;
 }
 
-function times<T>(count: string, work: (number: number) => Promise<T>): Promise<T[]> {
-  return Promise.all(Array.from({ length: Number(count) }, (_, number) => work(number)));
+function times<T>(
+  count: string,
+  work: (number: number) => Promise<T>,
+): Promise<T[]> {
+  return Promise.all(
+    Array.from({ length: Number(count) }, (_, number) => work(number)),
+  );
 }
 
 const [task, ...parameters] = process.argv.slice(2);
-const tasks: Record<string, (...parameters: string[]) => Promise<Result>> = { pairs, burst, hold };
-process.stdout.write(`${JSON.stringify(await tasks[task](...parameters))}\n`, () => process.exit());
+const tasks: Record<string, (...parameters: string[]) => Promise<Result>> = {
+  pairs,
+  burst,
+  hold,
+};
+process.stdout.write(
+  `${JSON.stringify(await tasks[task](...parameters))}\n`,
+  () => process.exit(),
+);
