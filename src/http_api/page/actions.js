@@ -2,14 +2,28 @@
 
 import { clockTime, shownKey } from "./text.js";
 
-const STOP = "The holder is told so, and ticketlock lock then ends its command.";
+const STOP =
+  "The holder is told so, and ticketlock lock then ends its command.";
 
-const scopeFields = ({ key, is_exact }) => ({ key: undefined, prefix: key, is_exact });
-const scopeOperands = ({ key, is_exact }) => is_exact ? [`--key=${key}`] : key ? ["--", key] : ["--all"];
-export const scopeText = (prefix, isExact) => isExact ? shownKey(prefix) : prefix ? `all keys that start with ${shownKey(prefix)}` : "all keys";
-const otherPartitions = scope => scope?.other_partitions.length ? ` This does not apply to the keys of ${scope.other_partitions.join(", ")}.` : "";
-const memberNames = members => members.split(",").filter(it => it.trim());
-const isCapacity = members => /^\s*\d+\s*$/.test(members);
+const scopeFields = ({ key, is_exact }) => ({
+  key: undefined,
+  prefix: key,
+  is_exact,
+});
+const scopeOperands = ({ key, is_exact }) =>
+  is_exact ? [`--key=${key}`] : key ? ["--", key] : ["--all"];
+export const scopeText = (prefix, isExact) =>
+  isExact
+    ? shownKey(prefix)
+    : prefix
+      ? `all keys that start with ${shownKey(prefix)}`
+      : "all keys";
+const otherPartitions = (scope) =>
+  scope?.other_partitions.length
+    ? ` This does not apply to the keys of ${scope.other_partitions.join(", ")}.`
+    : "";
+const memberNames = (members) => members.split(",").filter((it) => it.trim());
+const isCapacity = (members) => /^\s*\d+\s*$/.test(members);
 
 /**
  * The functions get the subject of the action with the values of the dialog. `fields` returns the request without key and reason, `options`
@@ -17,91 +31,154 @@ const isCapacity = members => /^\s*\d+\s*$/.test(members);
  */
 export const ACTIONS = {
   revoke: {
-    label: "Revoke", permission: "revoke", path: "force-unlock", inputs: ["within"],
-    effect: ({ owner }) => `${owner} is asked to release the lock. After this time, the lock is taken away, even if its work is still running. ${STOP}`,
+    label: "Revoke",
+    permission: "revoke",
+    path: "force-unlock",
+    inputs: ["within"],
+    effect: ({ owner }) =>
+      `${owner} is asked to release the lock. After this time, the lock is taken away, even if its work is still running. ${STOP}`,
     fields: ({ fencing_token, time }) => ({ fencing_token, within: time }),
     options: ({ time }) => ["--within", time],
     result: ({ owner }) => owner && `${owner} was asked to finish.`,
   },
   "force-unlock": {
-    label: "Force unlock", permission: "revoke", path: "force-unlock",
-    effect: ({ owner }) => owner ? `The next client gets the lock, although the work of ${owner} may still be running. ${STOP}`
-      : "The next client gets the lock at once, although the last holder has asked for a delay.",
+    label: "Force unlock",
+    permission: "revoke",
+    path: "force-unlock",
+    effect: ({ owner }) =>
+      owner
+        ? `The next client gets the lock, although the work of ${owner} may still be running. ${STOP}`
+        : "The next client gets the lock at once, although the last holder has asked for a delay.",
     fields: ({ fencing_token }) => ({ fencing_token }),
     options: ({ fencing_token }) => ["--token", fencing_token],
-    result: ({ owner }, subject) => owner && (subject.owner ? `The lock was taken away from ${owner}.` : "The lock is not blocked any more."),
+    result: ({ owner }, subject) =>
+      owner &&
+      (subject.owner
+        ? `The lock was taken away from ${owner}.`
+        : "The lock is not blocked any more."),
   },
   cancel: {
-    label: "Cancel", permission: "cancel", path: "cancel-ticket",
-    effect: ({ owner }) => `The request of ${owner} leaves the queue, and fails with your reason.`,
+    label: "Cancel",
+    permission: "cancel",
+    path: "cancel-ticket",
+    effect: ({ owner }) =>
+      `The request of ${owner} leaves the queue, and fails with your reason.`,
     fields: ({ ticket }) => ({ ticket }),
     options: ({ ticket }) => ["--ticket", ticket],
     result: ({ owner }) => owner && `${owner} was removed from the queue.`,
   },
   promote: {
-    label: "Promote", permission: "promote", path: "promote",
-    effect: ({ owner }) => `This lets ${owner} through: the request moves to the front of the queue, and past a freeze. It still waits for the holders.`,
+    label: "Promote",
+    permission: "promote",
+    path: "promote",
+    effect: ({ owner }) =>
+      `This lets ${owner} through: the request moves to the front of the queue, and past a freeze. It still waits for the holders.`,
     fields: ({ ticket }) => ({ ticket }),
     options: ({ ticket }) => ["--ticket", ticket],
-    result: ({ promotion, is_held }) => promotion && `${promotion.owner} ${is_held ? "has the lock now" : "is next"}.`,
+    result: ({ promotion, is_held }) =>
+      promotion &&
+      `${promotion.owner} ${is_held ? "has the lock now" : "is next"}.`,
   },
   hold: {
-    label: "Hold", permission: "hold", path: "hold", inputs: ["until"],
-    effect: () => "You take this one lock by hand, and keep it until this time or until you release it. Clients that already hold it or wait for it come first.",
+    label: "Hold",
+    permission: "hold",
+    path: "hold",
+    inputs: ["until"],
+    effect: () =>
+      "You take this one lock by hand, and keep it until this time or until you release it. Clients that already hold it or wait for it come first.",
     fields: ({ time }) => ({ duration: time }),
     options: ({ time }) => ["--for", time],
-    result: ({ is_held, until }) => `${is_held ? "The lock is held" : "The request waits in the queue, and then holds the lock"} until ${clockTime(until)}.`,
+    result: ({ is_held, until }) =>
+      `${is_held ? "The lock is held" : "The request waits in the queue, and then holds the lock"} until ${clockTime(until)}.`,
   },
   extend: {
-    label: "Extend", permission: "hold", path: "extend-hold", inputs: ["until"],
-    effect: ({ owner }) => `The hold of ${owner} gets a new end and a new reason.`,
+    label: "Extend",
+    permission: "hold",
+    path: "extend-hold",
+    inputs: ["until"],
+    effect: ({ owner }) =>
+      `The hold of ${owner} gets a new end and a new reason.`,
     fields: ({ ticket, time }) => ({ ticket, duration: time }),
     options: ({ ticket, time }) => ["--ticket", ticket, "--for", time],
     result: ({ until }) => until && `The new end is ${clockTime(until)}.`,
   },
   release: {
-    label: "Release", permission: "hold", path: "release-hold",
+    label: "Release",
+    permission: "hold",
+    path: "release-hold",
     effect: ({ owner }) => `This ends the hold of ${owner}.`,
     fields: ({ ticket }) => ({ ticket }),
     options: ({ ticket }) => ["--ticket", ticket],
     result: ({ released }) => released && "The lock was released.",
   },
   freeze: {
-    label: "Freeze", permission: "freeze", path: "freeze", inputs: ["until"], keyInput: "Keys that start with",
-    effect: ({ key, is_exact }) => `This stops the grants for ${scopeText(key, is_exact)}. Holders finish their work, and waiting clients keep their places and see your reason.`,
-    fields: subject => ({ ...scopeFields(subject), duration: subject.time }),
+    label: "Freeze",
+    permission: "freeze",
+    path: "freeze",
+    inputs: ["until"],
+    keyInput: "Keys that start with",
+    effect: ({ key, is_exact }) =>
+      `This stops the grants for ${scopeText(key, is_exact)}. Holders finish their work, and waiting clients keep their places and see your reason.`,
+    fields: (subject) => ({ ...scopeFields(subject), duration: subject.time }),
     options: ({ time }) => ["--for", time],
     operands: scopeOperands,
-    result: ({ freeze, scope }) => `Frozen until ${clockTime(freeze.until)}: ${scopeText(freeze.prefix, freeze.is_exact)}.${otherPartitions(scope)}`,
+    result: ({ freeze, scope }) =>
+      `Frozen until ${clockTime(freeze.until)}: ${scopeText(freeze.prefix, freeze.is_exact)}.${otherPartitions(scope)}`,
   },
   thaw: {
-    label: "Thaw", permission: "freeze", path: "thaw",
-    effect: ({ key, is_exact }) => `This ends the freeze of ${scopeText(key, is_exact)}. Waiting clients get their locks.`,
+    label: "Thaw",
+    permission: "freeze",
+    path: "thaw",
+    effect: ({ key, is_exact }) =>
+      `This ends the freeze of ${scopeText(key, is_exact)}. Waiting clients get their locks.`,
     fields: scopeFields,
     operands: scopeOperands,
-    result: ({ thawed, remaining, scope }) => thawed && `The freeze has ended.${remaining.length ? " Other freezes still apply to some of its keys." : ""}${otherPartitions(scope)}`,
+    result: ({ thawed, remaining, scope }) =>
+      thawed &&
+      `The freeze has ended.${remaining.length ? " Other freezes still apply to some of its keys." : ""}${otherPartitions(scope)}`,
   },
   "pool set": {
-    label: "Set pool", permission: "pool", path: "set-pool", inputs: ["members"], keyInput: "Key",
-    effect: () => "Each job gets one of these members. They replace those that the key has now, but holders keep theirs.",
-    fields: ({ members }) => isCapacity(members) ? { capacity: members.trim() } : { members: memberNames(members) },
-    options: ({ members }) => [isCapacity(members) ? `--capacity=${members.trim()}` : `--members=${memberNames(members)}`],
-    result: ({ pool }) => `The pool has ${pool.capacity} ${pool.capacity === 1 ? "member" : "members"}.`,
+    label: "Set pool",
+    permission: "pool",
+    path: "set-pool",
+    inputs: ["members"],
+    keyInput: "Key",
+    effect: () =>
+      "Each job gets one of these members. They replace those that the key has now, but holders keep theirs.",
+    fields: ({ members }) =>
+      isCapacity(members)
+        ? { capacity: members.trim() }
+        : { members: memberNames(members) },
+    options: ({ members }) => [
+      isCapacity(members)
+        ? `--capacity=${members.trim()}`
+        : `--members=${memberNames(members)}`,
+    ],
+    result: ({ pool }) =>
+      `The pool has ${pool.capacity} ${pool.capacity === 1 ? "member" : "members"}.`,
   },
   "pool remove": {
-    label: "Remove pool", permission: "pool", path: "remove-pool",
-    effect: () => "The key loses its members, so requests that state no capacity fail. This is only possible while nobody uses the pool.",
+    label: "Remove pool",
+    permission: "pool",
+    path: "remove-pool",
+    effect: () =>
+      "The key loses its members, so requests that state no capacity fail. This is only possible while nobody uses the pool.",
     result: ({ removed }) => removed && "The pool was removed.",
   },
   "pool take-out": {
-    label: "Take out", permission: "pool", path: "set-member",
-    effect: ({ member }) => `No further job gets ${member}. Its present holder keeps it.`,
+    label: "Take out",
+    permission: "pool",
+    path: "set-member",
+    effect: ({ member }) =>
+      `No further job gets ${member}. Its present holder keeps it.`,
     fields: ({ member }) => ({ member, is_out: true }),
     operands: ({ key, member }) => ["--", key, member],
     result: ({ member }) => member && `${member.name} was taken out.`,
   },
   "pool put-back": {
-    label: "Put back", permission: "pool", path: "set-member",
+    label: "Put back",
+    permission: "pool",
+    path: "set-member",
     effect: ({ member }) => `Jobs can get ${member} again.`,
     fields: ({ member }) => ({ member, is_out: false }),
     operands: ({ key, member }) => ["--", key, member],

@@ -10,12 +10,29 @@ export const base = location.origin + location.pathname.replace(/\/+$/, "");
 /** Empty parameters are left out. An error has a message for people, and a `status` if the server itself has answered. */
 export async function call(path, query, body, token = state.token) {
   const headers = token ? { authorization: `Bearer ${token}` } : {};
-  const options = { headers, method: body ? "POST" : "GET", body: JSON.stringify(body), cache: "no-store", signal: AbortSignal.timeout(TIMEOUT_MS) };
-  const parameters = new URLSearchParams(Object.entries(query).filter(([, value]) => value));
-  const response = await fetch(`${base}/v1/${path}?${parameters}`, options).catch(() => null);
+  const options = {
+    headers,
+    method: body ? "POST" : "GET",
+    body: JSON.stringify(body),
+    cache: "no-store",
+    signal: AbortSignal.timeout(TIMEOUT_MS),
+  };
+  const parameters = new URLSearchParams(
+    Object.entries(query).filter(([, value]) => value),
+  );
+  const response = await fetch(
+    `${base}/v1/${path}?${parameters}`,
+    options,
+  ).catch(() => null);
   if (!response) throw new Error("The server does not answer.");
   const answer = await response.json().catch(() => null);
   if (response.ok && answer) return answer;
-  if (!answer?.detail) throw new Error(`A proxy has answered instead of the server: HTTP ${response.status}.`);
-  throw Object.assign(new Error(`The server says: ${visible(answer.detail)}.`), { status: response.status });
+  if (!answer?.detail)
+    throw new Error(
+      `A proxy has answered instead of the server: HTTP ${response.status}.`,
+    );
+  throw Object.assign(
+    new Error(`The server says: ${visible(answer.detail)}.`),
+    { status: response.status },
+  );
 }

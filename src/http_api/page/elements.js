@@ -3,7 +3,7 @@
 import { request } from "./state.js";
 import { visible } from "./text.js";
 
-export const $ = id => document.getElementById(id);
+export const $ = (id) => document.getElementById(id);
 /** The function that each button of the view calls. */
 export const clicks = new WeakMap();
 /** The column and the direction that the user has chosen, by the title of the table. */
@@ -13,31 +13,52 @@ const expanded = new Set();
 
 /** Creates an element. Attributes and children that are false, null or undefined are left out. */
 export function element(name, attributes, ...children) {
-  const created = ["svg", "path"].includes(name) ? document.createElementNS("http://www.w3.org/2000/svg", name) : document.createElement(name);
-  const isGiven = value => value != null && value !== false;
-  for (const [attribute, value] of Object.entries(attributes)) if (isGiven(value)) created.setAttribute(attribute, value);
-  created.append(...children.flat(Infinity).filter(isGiven).map(child => typeof child === "string" ? visible(child) : child));
+  const created = ["svg", "path"].includes(name)
+    ? document.createElementNS("http://www.w3.org/2000/svg", name)
+    : document.createElement(name);
+  const isGiven = (value) => value != null && value !== false;
+  for (const [attribute, value] of Object.entries(attributes))
+    if (isGiven(value)) created.setAttribute(attribute, value);
+  created.append(
+    ...children
+      .flat(Infinity)
+      .filter(isGiven)
+      .map((child) => (typeof child === "string" ? visible(child) : child)),
+  );
   return created;
 }
 
 /** Creates a button. It keeps the focus of the keyboard as long as the view has one with the same `id`. */
 export function button(id, label, click, attributes = {}) {
-  const created = element("button", { type: "button", "data-id": id, ...attributes }, label);
+  const created = element(
+    "button",
+    { type: "button", "data-id": id, ...attributes },
+    label,
+  );
   clicks.set(created, click);
   return created;
 }
 
-export const note = (text, kind = "") => element("span", { class: `note ${kind}` }, text);
+export const note = (text, kind = "") =>
+  element("span", { class: `note ${kind}` }, text);
 
 /** Changes the children of `shown` into `wanted`. Unchanged nodes stay, so selections and screen readers keep their places. */
 export function patch(shown, wanted) {
   wanted.forEach((next, index) => {
     const old = shown.childNodes[index];
     if (!old) return shown.append(next);
-    if (old.nodeName !== next.nodeName || old.dataset?.id !== next.dataset?.id || next.matches?.(".bar")) return old.replaceWith(next);
-    if (old.nodeType === Node.TEXT_NODE) return old.data === next.data || (old.data = next.data);
-    for (const name of old.getAttributeNames()) if (!next.hasAttribute(name)) old.removeAttribute(name);
-    for (const { name, value } of next.attributes) if (old.getAttribute(name) !== value) old.setAttribute(name, value);
+    if (
+      old.nodeName !== next.nodeName ||
+      old.dataset?.id !== next.dataset?.id ||
+      next.matches?.(".bar")
+    )
+      return old.replaceWith(next);
+    if (old.nodeType === Node.TEXT_NODE)
+      return old.data === next.data || (old.data = next.data);
+    for (const name of old.getAttributeNames())
+      if (!next.hasAttribute(name)) old.removeAttribute(name);
+    for (const { name, value } of next.attributes)
+      if (old.getAttribute(name) !== value) old.setAttribute(name, value);
     clicks.set(old, clicks.get(next));
     patch(old, [...next.childNodes]);
   });
@@ -46,42 +67,110 @@ export function patch(shown, wanted) {
 
 function sortedRows(title, columns, rows) {
   const { column, direction } = orders.get(title) ?? {};
-  const value = columns.find(it => it.title === column)?.value;
-  const compare = (a, b) => typeof a === "number" ? a - b : a.localeCompare(b, [], { numeric: true });
-  return value ? rows.toSorted((a, b) => compare(value(a), value(b)) * (direction === "ascending" ? 1 : -1)) : rows;
+  const value = columns.find((it) => it.title === column)?.value;
+  const compare = (a, b) =>
+    typeof a === "number" ? a - b : a.localeCompare(b, [], { numeric: true });
+  return value
+    ? rows.toSorted(
+        (a, b) =>
+          compare(value(a), value(b)) * (direction === "ascending" ? 1 : -1),
+      )
+    : rows;
 }
 
-function tableHead(title, { title: column, value, sort, direction, isWide, isNarrow }, first) {
-  const order = orders.get(title), current = direction ?? (order?.column === column && order.direction);
+function tableHead(
+  title,
+  { title: column, value, sort, direction, isWide, isNarrow },
+  first,
+) {
+  const order = orders.get(title),
+    current = direction ?? (order?.column === column && order.direction);
   const sortHere = () => {
-    const isDescending = current ? current === "ascending" : typeof value(first) === "number";
-    orders.set(title, { column, direction: isDescending ? "descending" : "ascending" });
+    const isDescending = current
+      ? current === "ascending"
+      : typeof value(first) === "number";
+    orders.set(title, {
+      column,
+      direction: isDescending ? "descending" : "ascending",
+    });
     request("render");
   };
-  const attributes = { scope: "col", role: "columnheader", class: isWide ? "wide" : isNarrow && "narrow", "aria-sort": current };
-  return element("th", attributes, sort || value ? button(`${title} ${column}`, column, sort || sortHere) : column);
+  const attributes = {
+    scope: "col",
+    role: "columnheader",
+    class: isWide ? "wide" : isNarrow && "narrow",
+    "aria-sort": current,
+  };
+  return element(
+    "th",
+    attributes,
+    sort || value
+      ? button(`${title} ${column}`, column, sort || sortHere)
+      : column,
+  );
 }
 
 /**
  * Returns a section with a table, or nothing if there are no rows. A column has a `title` and a `cell`. The page sorts by its `value`, or
  * the server does if it has `sort` and `direction`. The roles are explicit, because the layout for phones would remove them.
  */
-export function table(title, columns, rows, { rowsShown = Infinity, hasTitle = true, footer } = {}) {
+export function table(
+  title,
+  columns,
+  rows,
+  { rowsShown = Infinity, hasTitle = true, footer } = {},
+) {
   if (!rows.length) return null;
-  const cells = row => columns.map(({ title, value, cell = value }) => {
-    const content = element("div", {}, cell(row));
-    return element("td", { role: "cell", "data-title": title, class: !content.textContent && "empty" }, content);
-  });
-  const shown = sortedRows(title, columns, rows).slice(0, expanded.has(title) ? Infinity : rowsShown);
+  const cells = (row) =>
+    columns.map(({ title, value, cell = value }) => {
+      const content = element("div", {}, cell(row));
+      return element(
+        "td",
+        {
+          role: "cell",
+          "data-title": title,
+          class: !content.textContent && "empty",
+        },
+        content,
+      );
+    });
+  const shown = sortedRows(title, columns, rows).slice(
+    0,
+    expanded.has(title) ? Infinity : rowsShown,
+  );
   const toggle = () => {
     if (!expanded.delete(title)) expanded.add(title);
     request("render");
   };
-  const more = rows.length > rowsShown && button(`${title} more`, expanded.has(title) ? "Show fewer" : `Show all ${rows.length}`, toggle);
-  return element("section", { "data-id": title },
+  const more =
+    rows.length > rowsShown &&
+    button(
+      `${title} more`,
+      expanded.has(title) ? "Show fewer" : `Show all ${rows.length}`,
+      toggle,
+    );
+  return element(
+    "section",
+    { "data-id": title },
     hasTitle && element("h2", {}, title),
-    element("table", { role: "table", "aria-label": title },
-      element("thead", { role: "rowgroup" }, element("tr", { role: "row" }, columns.map(column => tableHead(title, column, rows[0])))),
-      element("tbody", { role: "rowgroup" }, shown.map(row => element("tr", { role: "row" }, cells(row))))),
-    (more || footer) && element("p", { class: "buttons muted" }, more, footer));
+    element(
+      "table",
+      { role: "table", "aria-label": title },
+      element(
+        "thead",
+        { role: "rowgroup" },
+        element(
+          "tr",
+          { role: "row" },
+          columns.map((column) => tableHead(title, column, rows[0])),
+        ),
+      ),
+      element(
+        "tbody",
+        { role: "rowgroup" },
+        shown.map((row) => element("tr", { role: "row" }, cells(row))),
+      ),
+    ),
+    (more || footer) && element("p", { class: "buttons muted" }, more, footer),
+  );
 }

@@ -5,21 +5,40 @@ import { $, element, patch } from "./elements.js";
 import { currentPlace, link, rootOf, state } from "./state.js";
 import { shownKey, visible } from "./text.js";
 
-const TABS = { "": "Overview", locks: "Locks", jobs: "Jobs", pools: "Pools", freezes: "Freezes" };
+const TABS = {
+  "": "Overview",
+  locks: "Locks",
+  jobs: "Jobs",
+  pools: "Pools",
+  freezes: "Freezes",
+};
 
 /** The metrics have a port of their own. If that is only open on the machine of the server, a link would lead to the wrong one. */
 function metricsLink(address) {
-  const url = new URL(`http://${address}/metrics`), isLoopback = host => /^(localhost|127\.[\d.]+|\[::1\])$/.test(host);
-  if (["0.0.0.0", "[::]"].includes(url.hostname)) url.hostname = location.hostname;
-  if (isLoopback(url.hostname) && !isLoopback(location.hostname)) return element("span", {}, `metrics on its ${address}`);
+  const url = new URL(`http://${address}/metrics`),
+    isLoopback = (host) => /^(localhost|127\.[\d.]+|\[::1\])$/.test(host);
+  if (["0.0.0.0", "[::]"].includes(url.hostname))
+    url.hostname = location.hostname;
+  if (isLoopback(url.hostname) && !isLoopback(location.hostname))
+    return element("span", {}, `metrics on its ${address}`);
   return element("a", { href: url }, "Metrics");
 }
 
-function serverFacts({ version, store, is_active, partition, metrics_address }) {
+function serverFacts({
+  version,
+  store,
+  is_active,
+  partition,
+  metrics_address,
+}) {
   return [
     element("span", {}, `Ticketlock ${version}`),
     element("span", {}, `${store} store`),
-    element("span", { class: !is_active && "bad" }, is_active ? "active" : "standby"),
+    element(
+      "span",
+      { class: !is_active && "bad" },
+      is_active ? "active" : "standby",
+    ),
     partition && element("span", {}, `partition ${partition}`),
     metrics_address && metricsLink(metrics_address),
     element("a", { href: `${base}/openapi.json` }, "API"),
@@ -27,16 +46,37 @@ function serverFacts({ version, store, is_active, partition, metrics_address }) 
 }
 
 export function renderHeader() {
-  const { server, token } = state, place = currentPlace(), prefix = rootOf(place.key || place.prefix);
-  const name = visible(server?.name || location.host), current = place.key ? "locks" : place.view;
+  const { server, token } = state,
+    place = currentPlace(),
+    prefix = rootOf(place.key || place.prefix);
+  const name = visible(server?.name || location.host),
+    current = place.key ? "locks" : place.view;
   Object.assign($("home"), { href: link({ prefix }), textContent: name });
   // Each name has its own colour, so that two servers are hard to confuse.
-  const hue = [...name].reduce((sum, letter) => (sum * 31 + letter.codePointAt(0)) % 360, 0);
-  document.documentElement.style.setProperty("--server", server?.name ? `oklch(62% .19 ${hue})` : "var(--line)");
-  document.title = `${place.key ? shownKey(place.key) : TABS[current] ?? ""} – ${name} – Ticketlock`;
+  const hue = [...name].reduce(
+    (sum, letter) => (sum * 31 + letter.codePointAt(0)) % 360,
+    0,
+  );
+  document.documentElement.style.setProperty(
+    "--server",
+    server?.name ? `oklch(62% .19 ${hue})` : "var(--line)",
+  );
+  document.title = `${place.key ? shownKey(place.key) : (TABS[current] ?? "")} – ${name} – Ticketlock`;
   patch($("facts"), server ? serverFacts(server) : []);
-  const tab = ([view, label]) => element("a", { href: link({ view, prefix }), "aria-current": view === current && "page" }, label);
+  const tab = ([view, label]) =>
+    element(
+      "a",
+      {
+        href: link({ view, prefix }),
+        "aria-current": view === current && "page",
+      },
+      label,
+    );
   patch($("tabs"), Object.entries(TABS).map(tab));
   $("account").hidden = !server?.has_access_file && !token;
-  $("account").textContent = !token ? "Sign in" : server?.identity ? `Sign out (${visible(server.identity)})` : "Sign out";
+  $("account").textContent = !token
+    ? "Sign in"
+    : server?.identity
+      ? `Sign out (${visible(server.identity)})`
+      : "Sign out";
 }

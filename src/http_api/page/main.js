@@ -20,8 +20,14 @@ const REFRESH_MS_MAX = 10000;
 const PAUSE_FACTOR = 100;
 const TYPING_MS = 250;
 
-const VIEWS = new Map([["locks", locksView], ["jobs", jobsView], ["pools", poolsView], ["freezes", freezesView]]);
-const viewOf = place => place.key ? keyView : VIEWS.get(place.view) ?? overviewView;
+const VIEWS = new Map([
+  ["locks", locksView],
+  ["jobs", jobsView],
+  ["pools", poolsView],
+  ["freezes", freezesView],
+]);
+const viewOf = (place) =>
+  place.key ? keyView : (VIEWS.get(place.view) ?? overviewView);
 
 /** The number of the latest request. Responses to earlier ones are ignored. */
 let requests = 0;
@@ -30,8 +36,17 @@ let timer = 0;
 /** Returns the place of the address. If the user may not see all of its keys, it is first changed to some that the user may see. */
 function allowedPlace() {
   const place = currentPlace();
-  if (place.key || may("inspect", place.prefix) || !prefixesOf("inspect").length) return place;
-  history.replaceState(history.state, "", link({ ...place, prefix: rootOf(place.prefix) }));
+  if (
+    place.key ||
+    may("inspect", place.prefix) ||
+    !prefixesOf("inspect").length
+  )
+    return place;
+  history.replaceState(
+    history.state,
+    "",
+    link({ ...place, prefix: rootOf(place.prefix) }),
+  );
   return currentPlace();
 }
 
@@ -43,29 +58,55 @@ async function load() {
     const server = await call("server", {});
     if (number !== requests) return;
     state.server = server;
-    const place = allowedPlace(), start = performance.now(), data = await viewOf(place).load(place);
+    const place = allowedPlace(),
+      start = performance.now(),
+      data = await viewOf(place).load(place);
     if (number !== requests) return;
-    if (viewOf(place) === locksView) pause = Math.min(REFRESH_MS_MAX, Math.max(pause, PAUSE_FACTOR * (performance.now() - start)));
+    if (viewOf(place) === locksView)
+      pause = Math.min(
+        REFRESH_MS_MAX,
+        Math.max(pause, PAUSE_FACTOR * (performance.now() - start)),
+      );
     Object.assign(state, { data, place, loadedAt: Date.now(), problem: "" });
   } catch (error) {
     if (number !== requests) return;
-    if (error.status === 401 && state.token) return signOut("Your token has expired or was removed. Sign in again.");
+    if (error.status === 401 && state.token)
+      return signOut("Your token has expired or was removed. Sign in again.");
     const isDenied = [401, 403].includes(error.status);
     // After 421, the keys belong to another partition, in which they can be held.
-    if (isDenied || error.status === 421 || link(currentPlace()) !== link(state.place)) state.data = null;
-    const kept = state.data ? ` This is the state of ${clockTime(state.loadedAt)}. The page keeps trying.` : "";
-    state.problem = isDenied && !state.token ? "Sign in to see these locks." : error.message + kept;
+    if (
+      isDenied ||
+      error.status === 421 ||
+      link(currentPlace()) !== link(state.place)
+    )
+      state.data = null;
+    const kept = state.data
+      ? ` This is the state of ${clockTime(state.loadedAt)}. The page keeps trying.`
+      : "";
+    state.problem =
+      isDenied && !state.token
+        ? "Sign in to see these locks."
+        : error.message + kept;
   }
   render();
   timer = setTimeout(() => state.isPaused || document.hidden || load(), pause);
 }
 
 function render() {
-  const { data, place } = state, view = $("view");
-  const focused = view.contains(document.activeElement) && document.activeElement.dataset.id;
-  patch(view, data ? viewOf(place).render(data, place).flat().filter(Boolean) : []);
+  const { data, place } = state,
+    view = $("view");
+  const focused =
+    view.contains(document.activeElement) && document.activeElement.dataset.id;
+  patch(
+    view,
+    data ? viewOf(place).render(data, place).flat().filter(Boolean) : [],
+  );
   if (focused && document.activeElement.dataset.id !== focused) {
-    ([...view.querySelectorAll("a, button")].find(it => it.dataset.id === focused) ?? view).focus({ preventScroll: true });
+    (
+      [...view.querySelectorAll("a, button")].find(
+        (it) => it.dataset.id === focused,
+      ) ?? view
+    ).focus({ preventScroll: true });
   }
   view.classList.toggle("stale", Boolean(state.problem) || state.isPaused);
   // Screen readers repeat an alert whenever it is set.
@@ -77,7 +118,8 @@ function render() {
 
 function navigate() {
   keepToken();
-  if (document.activeElement !== $("query")) $("query").value = currentPlace().search;
+  if (document.activeElement !== $("query"))
+    $("query").value = currentPlace().search;
   $("result").textContent = "";
   $("action").close();
   return load();
@@ -85,7 +127,12 @@ function navigate() {
 
 /** Each search is one entry of the history, however many letters it has. */
 function search() {
-  const place = currentPlace(), wanted = { view: "locks", prefix: rootOf(place.key || place.prefix), search: $("query").value };
+  const place = currentPlace(),
+    wanted = {
+      view: "locks",
+      prefix: rootOf(place.key || place.prefix),
+      search: $("query").value,
+    };
   history[place.search ? "replaceState" : "pushState"](null, "", link(wanted));
   navigate();
 }
@@ -95,14 +142,16 @@ $("query").addEventListener("input", () => {
   clearTimeout(typing);
   typing = setTimeout(search, TYPING_MS);
 });
-$("search").addEventListener("submit", event => {
+$("search").addEventListener("submit", (event) => {
   event.preventDefault();
   clearTimeout(typing);
   search();
 });
-$("view").addEventListener("click", event => clicks.get(event.target.closest("button"))?.());
+$("view").addEventListener("click", (event) =>
+  clicks.get(event.target.closest("button"))?.(),
+);
 $("pause").addEventListener("click", () => {
-  $("pause").setAttribute("aria-pressed", state.isPaused = !state.isPaused);
+  $("pause").setAttribute("aria-pressed", (state.isPaused = !state.isPaused));
   load();
 });
 addEventListener("hashchange", async () => {
@@ -110,13 +159,23 @@ addEventListener("hashchange", async () => {
   const before = state.place;
   await navigate();
   // A column that was clicked keeps the focus.
-  if (["view", "key", "prefix", "client", "offset"].every(name => before[name] === state.place[name])) return;
-  if (document.activeElement !== $("query")) $("view").focus({ preventScroll: true });
+  if (
+    ["view", "key", "prefix", "client", "offset"].every(
+      (name) => before[name] === state.place[name],
+    )
+  )
+    return;
+  if (document.activeElement !== $("query"))
+    $("view").focus({ preventScroll: true });
   scrollTo(0, 0);
 });
 addEventListener("ticketlock-load", load);
 addEventListener("ticketlock-render", render);
-document.addEventListener("visibilitychange", () => document.hidden || state.isPaused || load());
-for (const close of document.querySelectorAll("[data-close]")) close.addEventListener("click", () => close.closest("dialog").close());
+document.addEventListener(
+  "visibilitychange",
+  () => document.hidden || state.isPaused || load(),
+);
+for (const close of document.querySelectorAll("[data-close]"))
+  close.addEventListener("click", () => close.closest("dialog").close());
 restoreToken();
 navigate();

@@ -19,17 +19,22 @@ function withStorage(use) {
   }
 }
 
-const xor = bytes => bytes.map((byte, index) => byte ^ pad[index]);
+const xor = (bytes) => bytes.map((byte, index) => byte ^ pad[index]);
 
 export function restoreToken() {
-  const stored = withStorage(it => JSON.parse(it.getItem(STORAGE_KEY)));
+  const stored = withStorage((it) => JSON.parse(it.getItem(STORAGE_KEY)));
   // The history may be that of an earlier sign-in.
-  if (pad && stored?.id === history.state.id) state.token = String.fromCharCode(...xor(stored.bytes));
+  if (pad && stored?.id === history.state.id)
+    state.token = String.fromCharCode(...xor(stored.bytes));
 }
 
 /** Call this for each new entry of the history. */
 export function keepToken() {
-  if (state.token) history.replaceState({ pad, id: withStorage(it => JSON.parse(it.getItem(STORAGE_KEY)).id) }, "");
+  if (state.token)
+    history.replaceState(
+      { pad, id: withStorage((it) => JSON.parse(it.getItem(STORAGE_KEY)).id) },
+      "",
+    );
 }
 
 export function openSignIn() {
@@ -41,15 +46,24 @@ async function signIn(event) {
   event.preventDefault();
   const token = $("token").value.trim();
   try {
-    if (!/^[ -~]+$/.test(token)) throw new Error("This is not a token: it contains other characters than ASCII.");
-    Object.assign(state, { server: await call("server", {}, undefined, token), token, signedOut: "" });
+    if (!/^[ -~]+$/.test(token))
+      throw new Error(
+        "This is not a token: it contains other characters than ASCII.",
+      );
+    Object.assign(state, {
+      server: await call("server", {}, undefined, token),
+      token,
+      signedOut: "",
+    });
   } catch (error) {
     $("sign-in-problem").textContent = error.message;
     return;
   }
   pad = [...crypto.getRandomValues(new Uint8Array(token.length))];
-  const bytes = xor([...token].map(letter => letter.charCodeAt(0)));
-  withStorage(it => it.setItem(STORAGE_KEY, JSON.stringify({ id: Math.random(), bytes })));
+  const bytes = xor([...token].map((letter) => letter.charCodeAt(0)));
+  withStorage((it) =>
+    it.setItem(STORAGE_KEY, JSON.stringify({ id: Math.random(), bytes })),
+  );
   keepToken();
   $("sign-in").close();
   $("action-problem").textContent = "";
@@ -57,11 +71,20 @@ async function signIn(event) {
 }
 
 export function signOut(cause) {
-  withStorage(it => it.removeItem(STORAGE_KEY));
-  Object.assign(state, { token: "", signedOut: cause, data: null, server: state.server && { ...state.server, identity: "", permissions: [] } });
+  withStorage((it) => it.removeItem(STORAGE_KEY));
+  Object.assign(state, {
+    token: "",
+    signedOut: cause,
+    data: null,
+    server: state.server && { ...state.server, identity: "", permissions: [] },
+  });
   request("load");
 }
 
-$("account").addEventListener("click", () => state.token ? signOut("") : openSignIn());
+$("account").addEventListener("click", () =>
+  state.token ? signOut("") : openSignIn(),
+);
 $("sign-in").addEventListener("submit", signIn);
-$("sign-in").addEventListener("close", () => { $("token").value = ""; });
+$("sign-in").addEventListener("close", () => {
+  $("token").value = "";
+});

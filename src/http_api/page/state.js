@@ -7,28 +7,52 @@ export const state = {
   /** The latest response of `/v1/server`. */
   server: null,
   /** The data of the view, the place that it belongs to, and the time at which it arrived. */
-  data: null, place: {}, loadedAt: 0,
+  data: null,
+  place: {},
+  loadedAt: 0,
   problem: "",
   isPaused: false,
 };
 
 /** Asks the page to show its data again, or to load it first. */
-export const request = what => dispatchEvent(new Event(`ticketlock-${what}`));
+export const request = (what) => dispatchEvent(new Event(`ticketlock-${what}`));
 
-export const link = place => "#" + new URLSearchParams(Object.entries(place).filter(([, value]) => value));
+export const link = (place) =>
+  "#" + new URLSearchParams(Object.entries(place).filter(([, value]) => value));
 
 export function currentPlace() {
-  const empty = { view: "", key: "", prefix: "", search: "", client: "", order: "", reversed: "", offset: "" };
-  return { ...empty, ...Object.fromEntries(new URLSearchParams(location.hash.slice(1))) };
+  const empty = {
+    view: "",
+    key: "",
+    prefix: "",
+    search: "",
+    client: "",
+    order: "",
+    reversed: "",
+    offset: "",
+  };
+  return {
+    ...empty,
+    ...Object.fromEntries(new URLSearchParams(location.hash.slice(1))),
+  };
 }
 
 /** Returns the prefixes of the keys for which the user has a permission. */
-export const prefixesOf = permission => (state.server?.permissions ?? []).filter(it => it.permission === permission).map(it => it.prefix);
+export const prefixesOf = (permission) =>
+  (state.server?.permissions ?? [])
+    .filter((it) => it.permission === permission)
+    .map((it) => it.prefix);
 
-export const may = (permission, key) => prefixesOf(permission).some(prefix => key.startsWith(prefix));
+export const may = (permission, key) =>
+  prefixesOf(permission).some((prefix) => key.startsWith(prefix));
 
 /** Returns the shortest prefix of a key that the user may inspect, or else any prefix that the user may inspect. */
 export function rootOf(key) {
   const prefixes = prefixesOf("inspect");
-  return prefixes.find(it => key.startsWith(it)) ?? prefixes.find(it => it.startsWith(key)) ?? prefixes[0] ?? "";
+  return (
+    prefixes.find((it) => key.startsWith(it)) ??
+    prefixes.find((it) => it.startsWith(key)) ??
+    prefixes[0] ??
+    ""
+  );
 }

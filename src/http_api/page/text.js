@@ -1,40 +1,65 @@
 // Converts values of the API into texts for people and shells.
 
 /** Converts a duration such as "75.5s" into a number. A missing one is zero. */
-export const seconds = duration => parseFloat(duration ?? 0);
+export const seconds = (duration) => parseFloat(duration ?? 0);
 
 /** Converts seconds into a text such as "1m 15s". */
 export function age(length) {
   if (length < 0.9995) return `${Math.round(length * 1000)}ms`;
   const whole = Math.round(length);
-  const parts = [[whole / 86400, "d"], [whole / 3600 % 24, "h"], [whole / 60 % 60, "m"], [whole % 60, "s"]];
+  const parts = [
+    [whole / 86400, "d"],
+    [(whole / 3600) % 24, "h"],
+    [(whole / 60) % 60, "m"],
+    [whole % 60, "s"],
+  ];
   const first = parts.findIndex(([count]) => count >= 1);
-  return parts.slice(first, first + 2).filter(([count]) => count >= 1).map(([count, unit]) => Math.floor(count) + unit).join(" ");
+  return parts
+    .slice(first, first + 2)
+    .filter(([count]) => count >= 1)
+    .map(([count, unit]) => Math.floor(count) + unit)
+    .join(" ");
 }
 
 /** Returns the local time, with the date unless it is today. */
 export function clockTime(time) {
   const date = new Date(time);
-  if (date.toDateString() === new Date().toDateString()) return date.toLocaleTimeString();
-  return date.toLocaleString([], { weekday: "short", day: "numeric", month: "short", hour: "numeric", minute: "2-digit" });
+  if (date.toDateString() === new Date().toDateString())
+    return date.toLocaleTimeString();
+  return date.toLocaleString([], {
+    weekday: "short",
+    day: "numeric",
+    month: "short",
+    hour: "numeric",
+    minute: "2-digit",
+  });
 }
 
-export const count = number => Number(number).toLocaleString();
+export const count = (number) => Number(number).toLocaleString();
 
-export const counted = (number, noun) => `${count(number)} ${noun}${Number(number) === 1 ? "" : "s"}`;
+export const counted = (number, noun) =>
+  `${count(number)} ${noun}${Number(number) === 1 ? "" : "s"}`;
 
 /** Adds quotes and escapes to a key that could be taken for another one, as `ticketlock ls` does. */
 export function shownKey(key) {
-  const ambiguous = /^[ "]| $| {2}|[\p{DI}\u2010-\u2015\u2028\u2029]|[a-z][\u0370-\u052f]|[\u0370-\u052f][a-z]/iu;
+  const ambiguous =
+    /^[ "]| $| {2}|[\p{DI}\u2010-\u2015\u2028\u2029]|[a-z][\u0370-\u052f]|[\u0370-\u052f][a-z]/iu;
   if (key === key.normalize("NFKC") && !ambiguous.test(key)) return key;
-  return JSON.stringify(key).replace(/[^ -~]| (?= )/gu, letter => `\\u{${letter.codePointAt(0).toString(16)}}`);
+  return JSON.stringify(key).replace(
+    /[^ -~]| (?= )/gu,
+    (letter) => `\\u{${letter.codePointAt(0).toString(16)}}`,
+  );
 }
 
 /** Escapes the characters with which a client could hide or reorder the text around its own. */
-export const visible = text => text.replace(/[\p{Cc}\p{Bidi_Control}]/gu, letter => `\\u{${letter.codePointAt(0).toString(16)}}`);
+export const visible = (text) =>
+  text.replace(
+    /[\p{Cc}\p{Bidi_Control}]/gu,
+    (letter) => `\\u{${letter.codePointAt(0).toString(16)}}`,
+  );
 
 /** Only the server sets this address. */
-export const isManual = client => client.address === "by hand";
+export const isManual = (client) => client.address === "by hand";
 
 /** Describes a holder or waiter, for example "ann@web1 (./deploy.sh)". */
 export function describe(client) {
@@ -44,7 +69,8 @@ export function describe(client) {
 }
 
 export function modeText({ mode, permits }) {
-  if (mode === "LOCK_MODE_PERMITS") return permits === 1 ? "1 permit" : `${permits} permits`;
+  if (mode === "LOCK_MODE_PERMITS")
+    return permits === 1 ? "1 permit" : `${permits} permits`;
   return mode === "LOCK_MODE_SHARED" ? "shared" : "exclusive";
 }
 
@@ -63,24 +89,36 @@ const END_REASONS = {
 
 /** Describes the end of a hold or a wait. */
 export function endText({ lost, refused, outcome }) {
-  if (lost?.reason === "LOST_REASON_REVOKED") return `taken away by ${lost.by || "an operator"}: ${lost.message}`;
+  if (lost?.reason === "LOST_REASON_REVOKED")
+    return `taken away by ${lost.by || "an operator"}: ${lost.message}`;
   const reason = lost?.reason ?? refused?.reason ?? outcome?.status;
   if (!reason) return "granted";
-  const text = END_REASONS[reason] ?? reason.replace(/^[A-Z]+_[A-Z]+_/, "").toLowerCase().replaceAll("_", " ");
+  const text =
+    END_REASONS[reason] ??
+    reason
+      .replace(/^[A-Z]+_[A-Z]+_/, "")
+      .toLowerCase()
+      .replaceAll("_", " ");
   return outcome?.note ? `${text}: ${outcome.note}` : text;
 }
 
 /** True if a hold was lost, or if its holder has reported a failure. */
-export const isFailure = ({ lost, outcome }) => Boolean(lost) || outcome?.status === "OUTCOME_STATUS_FAILURE";
+export const isFailure = ({ lost, outcome }) =>
+  Boolean(lost) || outcome?.status === "OUTCOME_STATUS_FAILURE";
 
-export const freezeText = ({ by, reason, until }) => `by ${by || "an operator"} until ${clockTime(until)}: ${reason}`;
+export const freezeText = ({ by, reason, until }) =>
+  `by ${by || "an operator"} until ${clockTime(until)}: ${reason}`;
 
 /** Quotes an argument for POSIX shells and fish, as `ticketlock show` does. Invisible characters are written as their bytes. */
 export function quoted(text) {
   if (/^[\w@%+:,./-]+$/.test(text)) return text;
   const [, option, value] = /^(--\w+=)(.*)$/s.exec(text) ?? [];
   if (option) return option + quoted(value);
-  const bytes = letter => [...new TextEncoder().encode(letter)].map(byte => "\\" + byte.toString(8).padStart(3, "0")).join("");
-  const escaped = letter => `'\\`.includes(letter) ? `\\${letter}` : `"$(printf '${bytes(letter)}')"`;
-  return `'${text.replace(/['\\\p{Cc}\p{DI}\u2028\u2029]/gu, letter => `'${escaped(letter)}'`)}'`;
+  const bytes = (letter) =>
+    [...new TextEncoder().encode(letter)]
+      .map((byte) => "\\" + byte.toString(8).padStart(3, "0"))
+      .join("");
+  const escaped = (letter) =>
+    `'\\`.includes(letter) ? `\\${letter}` : `"$(printf '${bytes(letter)}')"`;
+  return `'${text.replace(/['\\\p{Cc}\p{DI}\u2028\u2029]/gu, (letter) => `'${escaped(letter)}'`)}'`;
 }

@@ -6,25 +6,47 @@ import { actionButton } from "../dialog.js";
 import { element, table } from "../elements.js";
 import { link } from "../state.js";
 import { clockTime } from "../text.js";
-import { heading, keyLink, nextOffset, pageLinks, scopeBanner, thawButton } from "./parts.js";
+import {
+  heading,
+  keyLink,
+  nextOffset,
+  pageLinks,
+  scopeBanner,
+  thawButton,
+} from "./parts.js";
 
-const frozenKeys = ({ prefix, is_exact }) => is_exact ? keyLink(prefix) : element("a", { class: "key", href: link({ view: "locks", prefix }) }, scopeText(prefix));
+const frozenKeys = ({ prefix, is_exact }) =>
+  is_exact
+    ? keyLink(prefix)
+    : element(
+        "a",
+        { class: "key", href: link({ view: "locks", prefix }) },
+        scopeText(prefix),
+      );
 
 const FREEZE_COLUMNS = [
   { title: "Keys", cell: frozenKeys, isWide: true },
-  { title: "Reason", cell: it => it.reason },
-  { title: "By", cell: it => it.by },
-  { title: "Until", cell: it => clockTime(it.until) },
+  { title: "Reason", cell: (it) => it.reason },
+  { title: "By", cell: (it) => it.by },
+  { title: "Until", cell: (it) => clockTime(it.until) },
   { title: "Actions", cell: thawButton, isNarrow: true },
 ];
 
 export const freezesView = {
   load: ({ prefix, offset }) => call("freezes", { prefix, offset }),
   render: ({ freezes, total, scope }, place) => [
-    heading("Freezes", place, actionButton("freeze", place.prefix, { asksKey: true })),
+    heading(
+      "Freezes",
+      place,
+      actionButton("freeze", place.prefix, { asksKey: true }),
+    ),
     scopeBanner(scope),
-    table("Freezes", FREEZE_COLUMNS, freezes, { hasTitle: false })
-      ?? element("p", {}, "Nothing is frozen. A freeze stops all grants for the keys with a prefix, such as deploy/."),
+    table("Freezes", FREEZE_COLUMNS, freezes, { hasTitle: false }) ??
+      element(
+        "p",
+        {},
+        "Nothing is frozen. A freeze stops all grants for the keys with a prefix, such as deploy/.",
+      ),
     pageLinks(place, nextOffset(place, freezes, total)),
   ],
 };

@@ -4,85 +4,230 @@ import { call } from "../api.js";
 import { actionButton } from "../dialog.js";
 import { element, note, table } from "../elements.js";
 import { state } from "../state.js";
-import { age, clockTime, count, endText, freezeText, isFailure, isManual, modeText, seconds, shownKey } from "../text.js";
+import {
+  age,
+  clockTime,
+  count,
+  endText,
+  freezeText,
+  isFailure,
+  isManual,
+  modeText,
+  seconds,
+  shownKey,
+} from "../text.js";
 import { chain, holderButtons } from "./chain.js";
-import { buttons, clientLink, heading, keyMode, startTime, thawButton, timeSince } from "./parts.js";
+import {
+  buttons,
+  clientLink,
+  heading,
+  keyMode,
+  startTime,
+  thawButton,
+  timeSince,
+} from "./parts.js";
 import { poolSection } from "./pools.js";
 
 /** Returns one paragraph that says who blocks the key, since when, and whether that is normal. */
-function verdict({ holder, holders_total, waiter, waiters_total, usual_hold, is_unusual, lock_delay_left, freeze }, why) {
-  const usual = usual_hold && age(seconds(usual_hold)), parts = [];
+function verdict(
+  {
+    holder,
+    holders_total,
+    waiter,
+    waiters_total,
+    usual_hold,
+    is_unusual,
+    lock_delay_left,
+    freeze,
+  },
+  why,
+) {
+  const usual = usual_hold && age(seconds(usual_hold)),
+    parts = [];
   if (holder && isManual(holder)) {
-    parts.push(`Held by ${holder.owner} until ${clockTime(holder.metadata.until)}: ${holder.metadata.reason}.`);
+    parts.push(
+      `Held by ${holder.owner} until ${clockTime(holder.metadata.until)}: ${holder.metadata.reason}.`,
+    );
   } else if (holder) {
-    const others = holders_total > 1 ? ` and ${count(holders_total - 1)} more` : "";
-    parts.push(`Held by ${holder.owner}${others} for ${age(seconds(holder.held))}, since ${startTime(holder.held)}.`);
+    const others =
+      holders_total > 1 ? ` and ${count(holders_total - 1)} more` : "";
+    parts.push(
+      `Held by ${holder.owner}${others} for ${age(seconds(holder.held))}, since ${startTime(holder.held)}.`,
+    );
     if (why?.cycle?.length) parts.push("It is stuck in a deadlock.");
-    else if (!usual) parts.push("Too few earlier holds are known to say whether that is normal.");
-    else parts.push(is_unusual ? `That is much longer than the usual ${usual}.` : `That is not unusual: it usually takes ${usual}.`);
+    else if (!usual)
+      parts.push(
+        "Too few earlier holds are known to say whether that is normal.",
+      );
+    else
+      parts.push(
+        is_unusual
+          ? `That is much longer than the usual ${usual}.`
+          : `That is not unusual: it usually takes ${usual}.`,
+      );
   } else {
-    parts.push(lock_delay_left ? `Not held, but blocked by the last holder for another ${age(seconds(lock_delay_left))}.` : freeze ? "Not held, but frozen." : "Free.");
+    parts.push(
+      lock_delay_left
+        ? `Not held, but blocked by the last holder for another ${age(seconds(lock_delay_left))}.`
+        : freeze
+          ? "Not held, but frozen."
+          : "Free.",
+    );
   }
-  if (waiter) parts.push(`${count(waiters_total)} waiting, the first for ${age(seconds(waiter.waited))}.`);
-  return element("p", { id: "verdict", class: `banner ${is_unusual || why?.cycle?.length ? "bad" : holder && isManual(holder) ? "manual" : ""}` }, parts.join(" "));
+  if (waiter)
+    parts.push(
+      `${count(waiters_total)} waiting, the first for ${age(seconds(waiter.waited))}.`,
+    );
+  return element(
+    "p",
+    {
+      id: "verdict",
+      class: `banner ${is_unusual || why?.cycle?.length ? "bad" : holder && isManual(holder) ? "manual" : ""}`,
+    },
+    parts.join(" "),
+  );
 }
 
 /** Returns the command line, host and process of a client, and its other metadata. */
 function processCell(client) {
-  if (isManual(client)) return [client.metadata.reason, note(`until ${clockTime(client.metadata.until)}`)];
+  if (isManual(client))
+    return [
+      client.metadata.reason,
+      note(`until ${clockTime(client.metadata.until)}`),
+    ];
   const { command, host, pid, ...others } = client.metadata;
-  const place = [host && ["host ", clientLink(host), ", "], [pid && `process ${pid}`, client.address].filter(Boolean).join(", ")];
-  const rest = Object.entries(others).sort().map(([name, value]) => note(`${name}=${value}`));
+  const place = [
+    host && ["host ", clientLink(host), ", "],
+    [pid && `process ${pid}`, client.address].filter(Boolean).join(", "),
+  ];
+  const rest = Object.entries(others)
+    .sort()
+    .map(([name, value]) => note(`${name}=${value}`));
   return [command && element("code", {}, command), note(place), rest];
 }
 
 function actionButtons(key, client) {
-  if (client.fencing_token || isManual(client)) return holderButtons(key, client);
-  return buttons(["promote", "cancel"].map(name => actionButton(name, key, client)));
+  if (client.fencing_token || isManual(client))
+    return holderButtons(key, client);
+  return buttons(
+    ["promote", "cancel"].map((name) => actionButton(name, key, client)),
+  );
 }
 
 function clientColumns(key, title, length, details) {
-  const connection = client => !client.connected && note(client.recovered ? "not heard from since a restart of the server" : "no open connection");
+  const connection = (client) =>
+    !client.connected &&
+    note(
+      client.recovered
+        ? "not heard from since a restart of the server"
+        : "no open connection",
+    );
   return [
-    { title: "Client", value: client => client.owner, cell: client => [clientLink(client.owner), connection(client)], isWide: true },
-    { title: "Purpose", value: client => client.metadata.command ?? "", cell: processCell, isWide: true },
-    { title: "Mode", value: modeText, cell: client => [modeText(client), details(client)] },
-    { title, value: client => seconds(length(client)), cell: client => timeSince(length(client)), isNarrow: true },
-    { title: "Actions", cell: client => actionButtons(key, client) },
+    {
+      title: "Client",
+      value: (client) => client.owner,
+      cell: (client) => [clientLink(client.owner), connection(client)],
+      isWide: true,
+    },
+    {
+      title: "Purpose",
+      value: (client) => client.metadata.command ?? "",
+      cell: processCell,
+      isWide: true,
+    },
+    {
+      title: "Mode",
+      value: modeText,
+      cell: (client) => [modeText(client), details(client)],
+    },
+    {
+      title,
+      value: (client) => seconds(length(client)),
+      cell: (client) => timeSince(length(client)),
+      isNarrow: true,
+    },
+    { title: "Actions", cell: (client) => actionButtons(key, client) },
   ];
 }
 
 /** Returns a table with one bar for each hold or wait. Manual holds do not set the scale, because they would hide all others. */
 function timeline(title, spans) {
-  const longest = Math.max(0.001, ...spans.filter(span => !span.is_manual).map(span => seconds(span.lasted)));
-  const isBad = span => span.isUnusual || span.refused || isFailure(span);
-  const bar = span => {
-    const created = element("span", { class: `bar ${span.is_manual ? "manual" : isBad(span) ? "bad" : ""}`, "aria-hidden": "true" });
-    created.style.width = `${Math.min(100, 100 * seconds(span.lasted) / longest)}%`;
+  const longest = Math.max(
+    0.001,
+    ...spans
+      .filter((span) => !span.is_manual)
+      .map((span) => seconds(span.lasted)),
+  );
+  const isBad = (span) => span.isUnusual || span.refused || isFailure(span);
+  const bar = (span) => {
+    const created = element("span", {
+      class: `bar ${span.is_manual ? "manual" : isBad(span) ? "bad" : ""}`,
+      "aria-hidden": "true",
+    });
+    created.style.width = `${Math.min(100, (100 * seconds(span.lasted)) / longest)}%`;
     return [age(seconds(span.lasted)), created];
   };
-  const end = span => span.time ? endText(span) : "still held";
-  return table(title, [
-    { title: "End", value: span => span.time ? Date.parse(span.time) : state.loadedAt, cell: span => span.time && clockTime(span.time), isNarrow: true },
-    { title: "Client", value: span => span.owner, isWide: true },
-    { title: "Duration", value: span => seconds(span.lasted), cell: bar, isWide: true },
-    { title: "Outcome", value: end, cell: span => element("span", { class: isBad(span) ? "bad" : null }, end(span)) },
-  ], spans, { rowsShown: 10 });
+  const end = (span) => (span.time ? endText(span) : "still held");
+  return table(
+    title,
+    [
+      {
+        title: "End",
+        value: (span) => (span.time ? Date.parse(span.time) : state.loadedAt),
+        cell: (span) => span.time && clockTime(span.time),
+        isNarrow: true,
+      },
+      { title: "Client", value: (span) => span.owner, isWide: true },
+      {
+        title: "Duration",
+        value: (span) => seconds(span.lasted),
+        cell: bar,
+        isWide: true,
+      },
+      {
+        title: "Outcome",
+        value: end,
+        cell: (span) =>
+          element("span", { class: isBad(span) ? "bad" : null }, end(span)),
+      },
+    ],
+    spans,
+    { rowsShown: 10 },
+  );
 }
 
 function notices({ lock, revokes }) {
   const asked = ({ fencing_token, by, left }) => {
-    const { owner } = lock.holders.find(it => it.fencing_token === fencing_token) ?? { owner: "A holder" };
-    return element("p", { class: "banner" }, `${owner} was asked by ${by || "an operator"} to finish, and loses the lock in ${age(seconds(left))}.`);
+    const { owner } = lock.holders.find(
+      (it) => it.fencing_token === fencing_token,
+    ) ?? { owner: "A holder" };
+    return element(
+      "p",
+      { class: "banner" },
+      `${owner} was asked by ${by || "an operator"} to finish, and loses the lock in ${age(seconds(left))}.`,
+    );
   };
-  const promoted = ({ owner, by, reason }) => element("p", { class: "banner" }, `${owner} was promoted by ${by || "an operator"}: ${reason}`);
-  const frozen = lock.freeze && element("p", { class: "banner frozen" }, `Frozen ${freezeText(lock.freeze)} `, thawButton(lock.freeze));
+  const promoted = ({ owner, by, reason }) =>
+    element(
+      "p",
+      { class: "banner" },
+      `${owner} was promoted by ${by || "an operator"}: ${reason}`,
+    );
+  const frozen =
+    lock.freeze &&
+    element(
+      "p",
+      { class: "banner frozen" },
+      `Frozen ${freezeText(lock.freeze)} `,
+      thawButton(lock.freeze),
+    );
   return [frozen, ...revokes.map(asked), ...lock.promotions.map(promoted)];
 }
 
 function keyButtons({ key, holders, lock_delay_token, freeze }) {
   return [
-    lock_delay_token !== "0" && actionButton("force-unlock", key, { fencing_token: lock_delay_token }),
+    lock_delay_token !== "0" &&
+      actionButton("force-unlock", key, { fencing_token: lock_delay_token }),
     !holders.some(isManual) && actionButton("hold", key),
     !freeze && actionButton("freeze", key, { is_exact: true }),
   ];
@@ -90,26 +235,65 @@ function keyButtons({ key, holders, lock_delay_token, freeze }) {
 
 export const keyView = {
   async load({ key }) {
-    const report = await call("report", { key }), { holders, has_pool } = report.lock;
-    const [why, { pool }] = await Promise.all([holders.length > 0 && call("why", { key }), has_pool && call("pool", { key })]);
+    const report = await call("report", { key }),
+      { holders, has_pool } = report.lock;
+    const [why, { pool }] = await Promise.all([
+      holders.length > 0 && call("why", { key }),
+      has_pool && call("pool", { key }),
+    ]);
     return { ...report, why, pool };
   },
   render(report) {
-    const { summary, lock, holds, waits, why, pool } = report, { key, holder } = summary;
-    const hidden = (total, shown) => total > shown.length && `and ${count(total - shown.length)} more`;
+    const { summary, lock, holds, waits, why, pool } = report,
+      { key, holder } = summary;
+    const hidden = (total, shown) =>
+      total > shown.length && `and ${count(total - shown.length)} more`;
     // A connected client renews its lease, so its end would only mislead.
-    const lease = it => [note(`fencing token ${it.fencing_token}`), !it.connected && note(`lease ends in ${age(seconds(it.lease_left))}`)];
-    const place = it => [note(`number ${count(Number(it.position) + 1)} in the queue`), note(`ticket ${it.ticket}`)];
-    const current = holder ? [{ owner: holder.owner, lasted: holder.held, is_manual: isManual(holder), isUnusual: summary.is_unusual }] : [];
+    const lease = (it) => [
+      note(`fencing token ${it.fencing_token}`),
+      !it.connected && note(`lease ends in ${age(seconds(it.lease_left))}`),
+    ];
+    const place = (it) => [
+      note(`number ${count(Number(it.position) + 1)} in the queue`),
+      note(`ticket ${it.ticket}`),
+    ];
+    const current = holder
+      ? [
+          {
+            owner: holder.owner,
+            lasted: holder.held,
+            is_manual: isManual(holder),
+            isUnusual: summary.is_unusual,
+          },
+        ]
+      : [];
     return [
       heading(shownKey(key), { view: "locks", key }, keyButtons(lock)),
       verdict(summary, why),
       notices(report),
       chain(why),
-      pool ? poolSection(pool, "Pool") : summary.capacity > 0 && element("p", {}, `${keyMode(summary)} in use`),
-      table("Holders", clientColumns(key, "Held for", it => it.held, lease), lock.holders, { footer: hidden(lock.holders_total, lock.holders) }),
-      table("Queue", clientColumns(key, "Waiting for", it => it.waited, place), lock.waiters, { rowsShown: 10, footer: hidden(lock.waiters_total, lock.waiters) }),
-      timeline("Recent holds", [...current, ...holds]) ?? element("p", { class: "muted" }, "No earlier holds of this key are known."),
+      pool
+        ? poolSection(pool, "Pool")
+        : summary.capacity > 0 &&
+          element("p", {}, `${keyMode(summary)} in use`),
+      table(
+        "Holders",
+        clientColumns(key, "Held for", (it) => it.held, lease),
+        lock.holders,
+        { footer: hidden(lock.holders_total, lock.holders) },
+      ),
+      table(
+        "Queue",
+        clientColumns(key, "Waiting for", (it) => it.waited, place),
+        lock.waiters,
+        { rowsShown: 10, footer: hidden(lock.waiters_total, lock.waiters) },
+      ),
+      timeline("Recent holds", [...current, ...holds]) ??
+        element(
+          "p",
+          { class: "muted" },
+          "No earlier holds of this key are known.",
+        ),
       timeline("Recent waits", waits),
     ];
   },

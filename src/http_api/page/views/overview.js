@@ -4,7 +4,18 @@ import { scopeText } from "../actions.js";
 import { call } from "../api.js";
 import { element, note, table } from "../elements.js";
 import { link, state } from "../state.js";
-import { age, clockTime, count, describe, endText, freezeText, isManual, quoted, seconds, shownKey } from "../text.js";
+import {
+  age,
+  clockTime,
+  count,
+  describe,
+  endText,
+  freezeText,
+  isManual,
+  quoted,
+  seconds,
+  shownKey,
+} from "../text.js";
 import { graphs } from "./graphs.js";
 import { heading, keyLink, scopeBanner, startTime } from "./parts.js";
 
@@ -12,72 +23,182 @@ const ROWS_SHOWN = 7;
 /** A shorter wait needs no attention. */
 const LONG_WAIT_SECONDS = 60;
 
-const waitingText = ({ waiters_total }) => waiters_total > 0 ? `; ${count(waiters_total)} waiting` : "";
+const waitingText = ({ waiters_total }) =>
+  waiters_total > 0 ? `; ${count(waiters_total)} waiting` : "";
 
 /** Returns all that needs attention, the most urgent first. Each key only appears for its first reason. */
 function findings(data) {
-  const found = [], seen = new Set();
+  const found = [],
+    seen = new Set();
   const add = (keys, finding) => {
-    if (!keys.some(key => seen.has(key))) found.push({ subject: keys.map(key => element("div", {}, keyLink(key))), ...finding });
-    keys.forEach(key => seen.add(key));
+    if (!keys.some((key) => seen.has(key)))
+      found.push({
+        subject: keys.map((key) => element("div", {}, keyLink(key))),
+        ...finding,
+      });
+    keys.forEach((key) => seen.add(key));
   };
-  const ended = (what, { event, time }) => add([event.key], { what, kind: "bad", text: `${describe(event)}: ${endText(event)}`, when: clockTime(time) });
-  const held = (what, kind, row, { held, waited }, text) => add([row.key], { what, kind, text: text + waitingText(row), when: `since ${startTime(held ?? waited)}` });
-  for (const { keys } of data.deadlocks) add(keys, { what: "Deadlock", kind: "bad", text: "The holders of these keys wait for each other.", when: "now" });
-  for (const row of data.unusual.filter(it => it.holder)) {
-    held("Unusual hold", "bad", row, row.holder, `${describe(row.holder)} for ${age(seconds(row.holder.held))}, usually ${age(seconds(row.usual_hold))}`);
+  const ended = (what, { event, time }) =>
+    add([event.key], {
+      what,
+      kind: "bad",
+      text: `${describe(event)}: ${endText(event)}`,
+      when: clockTime(time),
+    });
+  const held = (what, kind, row, { held, waited }, text) =>
+    add([row.key], {
+      what,
+      kind,
+      text: text + waitingText(row),
+      when: `since ${startTime(held ?? waited)}`,
+    });
+  for (const { keys } of data.deadlocks)
+    add(keys, {
+      what: "Deadlock",
+      kind: "bad",
+      text: "The holders of these keys wait for each other.",
+      when: "now",
+    });
+  for (const row of data.unusual.filter((it) => it.holder)) {
+    held(
+      "Unusual hold",
+      "bad",
+      row,
+      row.holder,
+      `${describe(row.holder)} for ${age(seconds(row.holder.held))}, usually ${age(seconds(row.usual_hold))}`,
+    );
   }
-  data.failed_jobs.forEach(run => ended("Failed job", run));
+  data.failed_jobs.forEach((run) => ended("Failed job", run));
   for (const freeze of data.freezes) {
-    const { prefix, is_exact } = freeze, folder = element("a", { class: "key", href: link({ view: "locks", prefix }) }, shownKey(prefix) || scopeText(prefix));
-    add([], { what: "Freeze", kind: "frozen", subject: is_exact ? keyLink(prefix) : folder, text: freezeText(freeze), when: "now" });
+    const { prefix, is_exact } = freeze,
+      folder = element(
+        "a",
+        { class: "key", href: link({ view: "locks", prefix }) },
+        shownKey(prefix) || scopeText(prefix),
+      );
+    add([], {
+      what: "Freeze",
+      kind: "frozen",
+      subject: is_exact ? keyLink(prefix) : folder,
+      text: freezeText(freeze),
+      when: "now",
+    });
   }
-  data.losses.forEach(loss => ended("Lost lock", loss));
+  data.losses.forEach((loss) => ended("Lost lock", loss));
   for (const row of data.manual) {
-    const client = [row.holder, row.waiter].find(it => it && isManual(it));
-    const text = client ? `${describe(client)}, until ${clockTime(client.metadata.until)}` : "A request by hand waits in the queue";
-    held("Held by hand", "manual", row, client ?? row.holder ?? row.waiter, text);
+    const client = [row.holder, row.waiter].find((it) => it && isManual(it));
+    const text = client
+      ? `${describe(client)}, until ${clockTime(client.metadata.until)}`
+      : "A request by hand waits in the queue";
+    held(
+      "Held by hand",
+      "manual",
+      row,
+      client ?? row.holder ?? row.waiter,
+      text,
+    );
   }
-  for (const row of data.longest_waits.filter(it => seconds(it.waiter?.waited) >= LONG_WAIT_SECONDS && !it.freeze)) {
-    held("Long wait", "", row, row.waiter, row.holder ? `held by ${describe(row.holder)}` : "not held");
+  for (const row of data.longest_waits.filter(
+    (it) => seconds(it.waiter?.waited) >= LONG_WAIT_SECONDS && !it.freeze,
+  )) {
+    held(
+      "Long wait",
+      "",
+      row,
+      row.waiter,
+      row.holder ? `held by ${describe(row.holder)}` : "not held",
+    );
   }
   return found;
 }
 
 const FINDING_COLUMNS = [
-  { title: "What", cell: row => element("span", { class: `badge ${row.kind}` }, row.what), isNarrow: true },
-  { title: "Key", cell: row => row.subject, isWide: true },
-  { title: "Details", cell: row => row.text },
-  { title: "When", cell: row => row.when, isNarrow: true },
+  {
+    title: "What",
+    cell: (row) => element("span", { class: `badge ${row.kind}` }, row.what),
+    isNarrow: true,
+  },
+  { title: "Key", cell: (row) => row.subject, isWide: true },
+  { title: "Details", cell: (row) => row.text },
+  { title: "When", cell: (row) => row.when, isNarrow: true },
 ];
 
-function totals({ holders_total, waiters_total, are_totals_exact }, { prefix }) {
+function totals(
+  { holders_total, waiters_total, are_totals_exact },
+  { prefix },
+) {
   const total = (number, label, order) => [
-    element("strong", {}, element("a", { href: link({ view: "locks", prefix, order }) }, `${count(number)}${are_totals_exact ? "" : "+"} ${label}`)),
+    element(
+      "strong",
+      {},
+      element(
+        "a",
+        { href: link({ view: "locks", prefix, order }) },
+        `${count(number)}${are_totals_exact ? "" : "+"} ${label}`,
+      ),
+    ),
     note(`see the ${order === "held" ? "longest holds" : "longest queues"}`),
   ];
-  return element("div", { class: "tile" }, element("h2", {}, "Now"), total(holders_total, "holding", "held"), total(waiters_total, "waiting", "waiters"));
+  return element(
+    "div",
+    { class: "tile" },
+    element("h2", {}, "Now"),
+    total(holders_total, "holding", "held"),
+    total(waiters_total, "waiting", "waiters"),
+  );
 }
 
 function firstSteps({ prefix }) {
   const token = state.server.has_access_file ? "TICKETLOCK_TOKEN=… " : "";
-  return element("section", { class: "tile welcome", "aria-label": "Take a lock" },
+  return element(
+    "section",
+    { class: "tile welcome", "aria-label": "Take a lock" },
     element("h2", {}, "Take a lock"),
-    element("p", {}, "Nobody holds or waits for a lock. Run this in two terminals, and the second one waits here for the first:"),
-    element("pre", { tabindex: 0 }, `${token}ticketlock lock ${quoted(`${prefix}demo`)} --endpoint ${quoted(location.origin)} -- sleep 60`));
+    element(
+      "p",
+      {},
+      "Nobody holds or waits for a lock. Run this in two terminals, and the second one waits here for the first:",
+    ),
+    element(
+      "pre",
+      { tabindex: 0 },
+      `${token}ticketlock lock ${quoted(`${prefix}demo`)} --endpoint ${quoted(location.origin)} -- sleep 60`,
+    ),
+  );
 }
 
 export const overviewView = {
   load: ({ prefix }) => call("overview", { prefix }),
   render(data, place) {
-    const found = findings(data), isUnused = !found.length && !data.keys.length && data.activity.every(it => it.grants === "0");
-    const partial = !data.are_lists_exact && "There are too many keys to compare all waits. A longer prefix makes this list exact.";
+    const found = findings(data),
+      isUnused =
+        !found.length &&
+        !data.keys.length &&
+        data.activity.every((it) => it.grants === "0");
+    const partial =
+      !data.are_lists_exact &&
+      "There are too many keys to compare all waits. A longer prefix makes this list exact.";
     return [
       heading("Overview", place),
       scopeBanner(data.scope),
-      element("div", { class: "tiles" }, totals(data, place), graphs(data.activity)),
-      isUnused ? firstSteps(place) : table("Needs attention", FINDING_COLUMNS, found, { rowsShown: ROWS_SHOWN, footer: partial })
-        ?? element("p", { class: "banner good" }, "Nothing needs attention: no deadlock, unusual hold, failed job, freeze or lost lock. ", partial),
+      element(
+        "div",
+        { class: "tiles" },
+        totals(data, place),
+        graphs(data.activity),
+      ),
+      isUnused
+        ? firstSteps(place)
+        : (table("Needs attention", FINDING_COLUMNS, found, {
+            rowsShown: ROWS_SHOWN,
+            footer: partial,
+          }) ??
+          element(
+            "p",
+            { class: "banner good" },
+            "Nothing needs attention: no deadlock, unusual hold, failed job, freeze or lost lock. ",
+            partial,
+          )),
     ];
   },
 };

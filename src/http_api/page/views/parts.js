@@ -8,53 +8,119 @@ import { age, clockTime, count, modeText, seconds, shownKey } from "../text.js";
 /** The server has no pages after this row. */
 const OFFSET_MAX = 10000;
 
-export const buttons = (...children) => element("div", { class: "buttons" }, children);
+export const buttons = (...children) =>
+  element("div", { class: "buttons" }, children);
 
-export const keyLink = (key, label = key) => element("a", { class: "key", href: link({ key }), "data-id": `key ${key}` }, shownKey(label));
+export const keyLink = (key, label = key) =>
+  element(
+    "a",
+    { class: "key", href: link({ key }), "data-id": `key ${key}` },
+    shownKey(label),
+  );
 
 /** Returns a link to all locks of an owner or a host. */
 export function clientLink(client) {
-  return element("a", { class: "client", href: link({ view: "locks", prefix: rootOf(state.place.key || state.place.prefix), client }) }, client);
+  return element(
+    "a",
+    {
+      class: "client",
+      href: link({
+        view: "locks",
+        prefix: rootOf(state.place.key || state.place.prefix),
+        client,
+      }),
+    },
+    client,
+  );
 }
 
 /** Returns the heading of a view. Each folder of its prefix or key links to the keys in it. */
 export function heading(title, { view, prefix, key }, ...controls) {
-  const path = key || prefix, root = rootOf(path), folders = path.match(/[^/]*\/|[^/]+$/g) ?? [];
-  const crumb = (label, prefix) => prefix === path && !key || !may("inspect", prefix) ? element("span", {}, label) : element("a", { href: link({ view, prefix }) }, label);
-  const crumbs = folders.slice(0, key ? -1 : Infinity).map((name, index) => crumb(shownKey(name), folders.slice(0, index + 1).join("")));
-  const others = prefixesOf("inspect").filter(it => it !== root && rootOf(it) === it).map(it => crumb(shownKey(it), it));
-  return element("div", { class: "heading" },
+  const path = key || prefix,
+    root = rootOf(path),
+    folders = path.match(/[^/]*\/|[^/]+$/g) ?? [];
+  const crumb = (label, prefix) =>
+    (prefix === path && !key) || !may("inspect", prefix)
+      ? element("span", {}, label)
+      : element("a", { href: link({ view, prefix }) }, label);
+  const crumbs = folders
+    .slice(0, key ? -1 : Infinity)
+    .map((name, index) =>
+      crumb(shownKey(name), folders.slice(0, index + 1).join("")),
+    );
+  const others = prefixesOf("inspect")
+    .filter((it) => it !== root && rootOf(it) === it)
+    .map((it) => crumb(shownKey(it), it));
+  return element(
+    "div",
+    { class: "heading" },
     element("h1", {}, title),
-    path && element("nav", { class: "crumbs", "aria-label": "Folders" }, crumb("all keys", ""), crumbs),
-    others.length > 0 && element("nav", { class: "crumbs others", "aria-label": "Your other keys" }, others),
-    buttons(controls));
+    path &&
+      element(
+        "nav",
+        { class: "crumbs", "aria-label": "Folders" },
+        crumb("all keys", ""),
+        crumbs,
+      ),
+    others.length > 0 &&
+      element(
+        "nav",
+        { class: "crumbs others", "aria-label": "Your other keys" },
+        others,
+      ),
+    buttons(controls),
+  );
 }
 
 /** Names the partition of the server, and the others whose keys are missing here. */
 export function scopeBanner(scope) {
   if (!scope) return null;
-  const others = scope.other_partitions.length > 0 && ` Further keys belong to ${scope.other_partitions.join(", ")}, and may be held there.`;
-  return element("p", { id: "scope", class: "banner" }, `These are the keys of the partition ${scope.partition}.`, others);
+  const others =
+    scope.other_partitions.length > 0 &&
+    ` Further keys belong to ${scope.other_partitions.join(", ")}, and may be held there.`;
+  return element(
+    "p",
+    { id: "scope", class: "banner" },
+    `These are the keys of the partition ${scope.partition}.`,
+    others,
+  );
 }
 
 /** Returns the links to other pages of a list. `next` is the offset of the next page, if there is one. */
 export function pageLinks(place, next) {
-  const page = (label, offset) => element("a", { href: link({ ...place, offset }), "data-id": label }, label);
-  return (place.offset || next) && element("p", { class: "buttons" }, place.offset && page("First page", ""),
-    next > OFFSET_MAX ? "A longer prefix shows the further rows." : next > 0 && page("Next page", next));
+  const page = (label, offset) =>
+    element("a", { href: link({ ...place, offset }), "data-id": label }, label);
+  return (
+    (place.offset || next) &&
+    element(
+      "p",
+      { class: "buttons" },
+      place.offset && page("First page", ""),
+      next > OFFSET_MAX
+        ? "A longer prefix shows the further rows."
+        : next > 0 && page("Next page", next),
+    )
+  );
 }
 
 /** Returns the offset of the page after one with these rows, or 0. */
-export const nextOffset = ({ offset }, rows, total) => Number(offset) + rows.length < total ? Number(offset) + rows.length : 0;
+export const nextOffset = ({ offset }, rows, total) =>
+  Number(offset) + rows.length < total ? Number(offset) + rows.length : 0;
 
 export function keyMode({ holder, waiter, capacity, permits_in_use }) {
-  if (capacity && (!holder || holder.mode === "LOCK_MODE_PERMITS")) return `${count(permits_in_use)} of ${count(capacity)} permits`;
-  return holder ?? waiter ? modeText(holder ?? waiter) : "";
+  if (capacity && (!holder || holder.mode === "LOCK_MODE_PERMITS"))
+    return `${count(permits_in_use)} of ${count(capacity)} permits`;
+  return (holder ?? waiter) ? modeText(holder ?? waiter) : "";
 }
 
-export const startTime = duration => clockTime(state.loadedAt - 1000 * seconds(duration));
+export const startTime = (duration) =>
+  clockTime(state.loadedAt - 1000 * seconds(duration));
 
 /** Returns the length of a hold or wait that has not ended, and its start. */
-export const timeSince = duration => [age(seconds(duration)), note(`since ${startTime(duration)}`)];
+export const timeSince = (duration) => [
+  age(seconds(duration)),
+  note(`since ${startTime(duration)}`),
+];
 
-export const thawButton = ({ prefix, is_exact }) => actionButton("thaw", prefix, { is_exact, title: prefix || "all keys" });
+export const thawButton = ({ prefix, is_exact }) =>
+  actionButton("thaw", prefix, { is_exact, title: prefix || "all keys" });

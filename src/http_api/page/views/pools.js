@@ -4,46 +4,134 @@ import { call } from "../api.js";
 import { actionButton } from "../dialog.js";
 import { element, note, table } from "../elements.js";
 import { age, count, freezeText, seconds } from "../text.js";
-import { buttons, clientLink, heading, keyLink, nextOffset, pageLinks, scopeBanner } from "./parts.js";
+import {
+  buttons,
+  clientLink,
+  heading,
+  keyLink,
+  nextOffset,
+  pageLinks,
+  scopeBanner,
+} from "./parts.js";
 
 function memberState({ holder, is_blocked, out, is_removed }) {
-  const [kind, text] = out ? ["bad", "out"] : holder ? ["", "in use"] : is_blocked ? ["", "blocked"] : ["good", "free"];
-  return [element("span", { class: `badge ${kind}` }, text), out && note(`by ${out.by || "an operator"}: ${out.message}`), is_removed && note("removed from the pool")];
+  const [kind, text] = out
+    ? ["bad", "out"]
+    : holder
+      ? ["", "in use"]
+      : is_blocked
+        ? ["", "blocked"]
+        : ["good", "free"];
+  return [
+    element("span", { class: `badge ${kind}` }, text),
+    out && note(`by ${out.by || "an operator"}: ${out.message}`),
+    is_removed && note("removed from the pool"),
+  ];
 }
 
 function memberColumns(key) {
-  const action = ({ name, out, is_removed }) => !is_removed && actionButton(out ? "pool put-back" : "pool take-out", key, { member: name });
+  const action = ({ name, out, is_removed }) =>
+    !is_removed &&
+    actionButton(out ? "pool put-back" : "pool take-out", key, {
+      member: name,
+    });
   return [
-    { title: "Member", cell: it => it.name },
+    { title: "Member", cell: (it) => it.name },
     { title: "State", cell: memberState },
-    { title: "Holder", cell: ({ holder }) => holder && [clientLink(holder.owner), note(holder.metadata.command ?? "")], isWide: true },
-    { title: "Held for", cell: ({ holder }) => holder && age(seconds(holder.held)), isNarrow: true },
+    {
+      title: "Holder",
+      cell: ({ holder }) =>
+        holder && [
+          clientLink(holder.owner),
+          note(holder.metadata.command ?? ""),
+        ],
+      isWide: true,
+    },
+    {
+      title: "Held for",
+      cell: ({ holder }) => holder && age(seconds(holder.held)),
+      isNarrow: true,
+    },
     { title: "Actions", cell: action, isNarrow: true },
   ];
 }
 
 /** Returns the section of one pool. `title` is that of its heading. */
 export function poolSection(pool, title) {
-  const { key, members, members_total, capacity, free_total, out_total, waiters, waiters_total, freeze } = pool;
+  const {
+    key,
+    members,
+    members_total,
+    capacity,
+    free_total,
+    out_total,
+    waiters,
+    waiters_total,
+    freeze,
+  } = pool;
   // A part of the names, if it was sent back, would remove the others. Without a comma, a single name could be taken for a number.
-  const names = members.length === members_total ? members.filter(it => !it.is_removed).map(it => it.name).join(", ").replace(/^\d+$/, "$&,") : "";
-  const more = (total, shown) => total > shown.length && ` and ${count(total - shown.length)} more`;
-  const queue = waiters.length > 0 && [" Waiting: ", waiters.flatMap((it, index) => [index > 0 && ", ", clientLink(it)]), more(waiters_total, waiters), "."];
-  const edit = actionButton("pool set", key, { title: key, members: pool.is_numbered ? String(capacity) : names });
-  return element("section", { "data-id": `pool ${key}` },
-    element("div", { class: "heading" }, element("h2", {}, title), buttons(edit, actionButton("pool remove", key, { title: key }))),
-    element("p", {}, `${count(free_total)} of ${count(capacity)} free${out_total ? `, ${count(out_total)} out` : ""}.`, queue,
-      freeze && element("span", { class: "frozen" }, ` Frozen ${freezeText(freeze)}`)),
-    table(`Members of ${key}`, memberColumns(key), members, { hasTitle: false, rowsShown: 20, footer: more(members_total, members) }));
+  const names =
+    members.length === members_total
+      ? members
+          .filter((it) => !it.is_removed)
+          .map((it) => it.name)
+          .join(", ")
+          .replace(/^\d+$/, "$&,")
+      : "";
+  const more = (total, shown) =>
+    total > shown.length && ` and ${count(total - shown.length)} more`;
+  const queue = waiters.length > 0 && [
+    " Waiting: ",
+    waiters.flatMap((it, index) => [index > 0 && ", ", clientLink(it)]),
+    more(waiters_total, waiters),
+    ".",
+  ];
+  const edit = actionButton("pool set", key, {
+    title: key,
+    members: pool.is_numbered ? String(capacity) : names,
+  });
+  return element(
+    "section",
+    { "data-id": `pool ${key}` },
+    element(
+      "div",
+      { class: "heading" },
+      element("h2", {}, title),
+      buttons(edit, actionButton("pool remove", key, { title: key })),
+    ),
+    element(
+      "p",
+      {},
+      `${count(free_total)} of ${count(capacity)} free${out_total ? `, ${count(out_total)} out` : ""}.`,
+      queue,
+      freeze &&
+        element("span", { class: "frozen" }, ` Frozen ${freezeText(freeze)}`),
+    ),
+    table(`Members of ${key}`, memberColumns(key), members, {
+      hasTitle: false,
+      rowsShown: 20,
+      footer: more(members_total, members),
+    }),
+  );
 }
 
 export const poolsView = {
   load: ({ prefix, offset }) => call("pools", { prefix, offset }),
   render: ({ pools, total, scope }, place) => [
-    heading("Pools", place, note("For a new pool:"), actionButton("pool set", place.prefix, { asksKey: true })),
+    heading(
+      "Pools",
+      place,
+      note("For a new pool:"),
+      actionButton("pool set", place.prefix, { asksKey: true }),
+    ),
     scopeBanner(scope),
-    pools.map(pool => poolSection(pool, keyLink(pool.key))),
-    !pools.length && element("p", {}, "There is no pool yet. A pool gives each job one of its members, such as a staging environment or a GPU."),
+    pools.map((pool) => poolSection(pool, keyLink(pool.key))),
+    !pools.length &&
+      element(
+        "p",
+        {},
+        "There is no pool yet. A pool gives each job one of its members, such as a staging environment or a GPU.",
+      ),
     pageLinks(place, nextOffset(place, pools, total)),
   ],
 };
