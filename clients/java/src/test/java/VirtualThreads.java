@@ -10,49 +10,57 @@ import java.util.concurrent.Future;
 import java.util.concurrent.TimeUnit;
 
 /**
- * Goal: no wait pins a virtual thread. All of them share one carrier, so the second request could not start while the first one waits.
- * This needs Java 21 or later, and a server in TICKETLOCK_ENDPOINT.
+ * Goal: no wait pins a virtual thread. All of them share one carrier, so the second request could
+ * not start while the first one waits. This needs Java 21 or later, and a server in
+ * TICKETLOCK_ENDPOINT.
  */
 final class VirtualThreads {
-    private static final int THREADS = 1_000;
+  private static final int THREADS = 1_000;
 
-    private VirtualThreads() {}
+  private VirtualThreads() {}
 
-    public static void main(String[] arguments) throws Exception {
-        System.setProperty("jdk.virtualThreadScheduler.parallelism", "1");
-        System.setProperty("jdk.virtualThreadScheduler.maxPoolSize", "1");
-        // The tests are compiled for Java 17.
-        ExecutorService threads = (ExecutorService) Executors.class.getMethod("newVirtualThreadPerTaskExecutor").invoke(null);
-        try (Client client = new Client()) {
-            Lock holder = client.lock("virtual");
-            List<Future<?>> results = new ArrayList<>();
-            List<CountDownLatch> queued = new ArrayList<>();
-            for (int index = 0; index < THREADS; index++) {
-                int number = index;
-                queued.add(new CountDownLatch(1));
-                CountDownLatch own = queued.get(number);
-                results.add(threads.submit(() -> work(client, number, new LockOptions().onQueued(ahead -> own.countDown()))));
-            }
-            for (CountDownLatch request : queued) {
-                if (!request.await(60, TimeUnit.SECONDS)) {
-                    throw new AssertionError("a virtual thread that waits keeps the only carrier");
-                }
-            }
-            holder.unlock();
-            for (Future<?> result : results) {
-                result.get(60, TimeUnit.SECONDS);
-            }
+  public static void main(String[] arguments) throws Exception {
+    System.setProperty("jdk.virtualThreadScheduler.parallelism", "1");
+    System.setProperty("jdk.virtualThreadScheduler.maxPoolSize", "1");
+    // The tests are compiled for Java 17.
+    ExecutorService threads =
+        (ExecutorService) Executors.class.getMethod("newVirtualThreadPerTaskExecutor").invoke(null);
+    try (Client client = new Client()) {
+      Lock holder = client.lock("virtual");
+      List<Future<?>> results = new ArrayList<>();
+      List<CountDownLatch> queued = new ArrayList<>();
+      for (int index = 0; index < THREADS; index++) {
+        int number = index;
+        queued.add(new CountDownLatch(1));
+        CountDownLatch own = queued.get(number);
+        results.add(
+            threads.submit(
+                () -> work(client, number, new LockOptions().onQueued(ahead -> own.countDown()))));
+      }
+      for (CountDownLatch request : queued) {
+        if (!request.await(60, TimeUnit.SECONDS)) {
+          throw new AssertionError("a virtual thread that waits keeps the only carrier");
         }
-        System.out.println(THREADS + " virtual threads have waited on one carrier with Java " + Runtime.version().feature());
+      }
+      holder.unlock();
+      for (Future<?> result : results) {
+        result.get(60, TimeUnit.SECONDS);
+      }
     }
+    System.out.println(
+        THREADS
+            + " virtual threads have waited on one carrier with Java "
+            + Runtime.version().feature());
+  }
 
-    private static Object work(Client client, int number, LockOptions options) throws InterruptedException {
-        if (number % 2 == 0) {
-            return client.withLock("virtual", options, lock -> client.get("other"));
-        }
-        java.util.concurrent.locks.Lock lock = client.reentrantLock("virtual", options);
-        lock.lock();
-        lock.unlock();
-        return lock;
+  private static Object work(Client client, int number, LockOptions options)
+      throws InterruptedException {
+    if (number % 2 == 0) {
+      return client.withLock("virtual", options, lock -> client.get("other"));
     }
+    java.util.concurrent.locks.Lock lock = client.reentrantLock("virtual", options);
+    lock.lock();
+    lock.unlock();
+    return lock;
+  }
 }

@@ -4,42 +4,55 @@ import java.nio.charset.StandardCharsets;
 import java.time.Duration;
 import java.util.Objects;
 
-/** Checks the arguments of the application. Each error names its option. The server checks the ranges that depend on its limits. */
+/**
+ * Checks the arguments of the application. Each error names its option. The server checks the
+ * ranges that depend on its limits.
+ */
 final class Arguments {
-    /** Programs write "no limit" as {@code ChronoUnit.FOREVER.getDuration()}, or as {@code Long.MAX_VALUE} of some unit. */
-    private static final Duration ENDLESS = Duration.ofDays(100 * 365);
-    private static final int ONCE_BYTES_MAX = 128;
-    private static final long SEQUENCE_MAX = (1L << 53) - 1;
+  /**
+   * Programs write "no limit" as {@code ChronoUnit.FOREVER.getDuration()}, or as {@code
+   * Long.MAX_VALUE} of some unit.
+   */
+  private static final Duration ENDLESS = Duration.ofDays(100 * 365);
 
-    private Arguments() {}
+  private static final int ONCE_BYTES_MAX = 128;
+  private static final long SEQUENCE_MAX = (1L << 53) - 1;
 
-    static <T> T required(String name, T value) {
-        return Objects.requireNonNull(value, () -> name + ": expected a value, not null");
+  private Arguments() {}
+
+  static <T> T required(String name, T value) {
+    return Objects.requireNonNull(value, () -> name + ": expected a value, not null");
+  }
+
+  static com.google.protobuf.Duration duration(String name, Duration value) {
+    return Messages.toProto(required(name, value));
+  }
+
+  static String once(String id) {
+    int bytes = required("once", id).getBytes(StandardCharsets.UTF_8).length;
+    // An unpaired surrogate would be sent as "?", so different ids could become equal.
+    boolean isText =
+        StandardCharsets.UTF_8.newEncoder().canEncode(id)
+            && id.chars().noneMatch(Character::isISOControl);
+    if (bytes == 0 || bytes > ONCE_BYTES_MAX || !isText) {
+      throw new IllegalArgumentException(
+          "once: expected an id of 1 to 128 bytes of UTF-8 without control characters, such as a"
+              + " date, not \""
+              + id
+              + "\"");
     }
+    return id;
+  }
 
-    static com.google.protobuf.Duration duration(String name, Duration value) {
-        return Messages.toProto(required(name, value));
+  static long sequence(long number) {
+    if (number < 0 || number > SEQUENCE_MAX) {
+      throw new IllegalArgumentException(
+          "sequence: expected a number from 0 to 2^53 - 1, not " + number);
     }
+    return number;
+  }
 
-    static String once(String id) {
-        int bytes = required("once", id).getBytes(StandardCharsets.UTF_8).length;
-        // An unpaired surrogate would be sent as "?", so different ids could become equal.
-        boolean isText = StandardCharsets.UTF_8.newEncoder().canEncode(id) && id.chars().noneMatch(Character::isISOControl);
-        if (bytes == 0 || bytes > ONCE_BYTES_MAX || !isText) {
-            throw new IllegalArgumentException(
-                    "once: expected an id of 1 to 128 bytes of UTF-8 without control characters, such as a date, not \"" + id + "\"");
-        }
-        return id;
-    }
-
-    static long sequence(long number) {
-        if (number < 0 || number > SEQUENCE_MAX) {
-            throw new IllegalArgumentException("sequence: expected a number from 0 to 2^53 - 1, not " + number);
-        }
-        return number;
-    }
-
-    static boolean isEndless(Duration value) {
-        return value.compareTo(ENDLESS) >= 0;
-    }
+  static boolean isEndless(Duration value) {
+    return value.compareTo(ENDLESS) >= 0;
+  }
 }

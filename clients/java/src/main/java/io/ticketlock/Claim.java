@@ -6,167 +6,197 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
 
-/** One call of {@link Client#lock}, and the state behind its {@link Lock}. Only the loop may change it. */
+/**
+ * One call of {@link Client#lock}, and the state behind its {@link Lock}. Only the loop may change
+ * it.
+ */
 final class Claim {
-    final Sessions sessions;
-    final LockOptions options;
-    final CompletableFuture<Lock> answer = new CompletableFuture<>();
-    /** A claim stops when its unlock begins, and ends with the result. */
-    volatile boolean isStopped;
-    /** Why the lock has ended, unless the application has asked for that. */
-    volatile LockLostException reason;
-    /** The outcome that the server has confirmed, or null. */
-    volatile Outcome confirmedOutcome;
-    private final Hold.Place place;
-    /** Those who wait for the unlock. Only the first one can have released the lock. */
-    private final List<CompletableFuture<Boolean>> unlocking = new ArrayList<>(1);
-    private CompletableFuture<Boolean> firstUnlock;
-    /** The outcome of the first unlock, or null. Later ones are not sent. */
-    private Outcome firstOutcome;
-    private Hold hold;
-    private boolean hasEnded;
-    /** What an unlock throws. It differs from the reason after the client was closed. */
-    private LockLostException loss;
+  final Sessions sessions;
+  final LockOptions options;
+  final CompletableFuture<Lock> answer = new CompletableFuture<>();
 
-    /** Keeps a copy of the options. The request belongs to the current thread. */
-    Claim(Sessions sessions, String key, LockOptions options) {
-        this.sessions = sessions;
-        this.options = Arguments.required("options", options).copy().checked();
-        place = new Hold.Place(Thread.currentThread(), Arguments.required("key", key));
+  /** A claim stops when its unlock begins, and ends with the result. */
+  volatile boolean isStopped;
+
+  /** Why the lock has ended, unless the application has asked for that. */
+  volatile LockLostException reason;
+
+  /** The outcome that the server has confirmed, or null. */
+  volatile Outcome confirmedOutcome;
+
+  private final Hold.Place place;
+
+  /** Those who wait for the unlock. Only the first one can have released the lock. */
+  private final List<CompletableFuture<Boolean>> unlocking = new ArrayList<>(1);
+
+  private CompletableFuture<Boolean> firstUnlock;
+
+  /** The outcome of the first unlock, or null. Later ones are not sent. */
+  private Outcome firstOutcome;
+
+  private Hold hold;
+  private boolean hasEnded;
+
+  /** What an unlock throws. It differs from the reason after the client was closed. */
+  private LockLostException loss;
+
+  /** Keeps a copy of the options. The request belongs to the current thread. */
+  Claim(Sessions sessions, String key, LockOptions options) {
+    this.sessions = sessions;
+    this.options = Arguments.required("options", options).copy().checked();
+    place = new Hold.Place(Thread.currentThread(), Arguments.required("key", key));
+  }
+
+  void acquire() {
+    Hold own = options.isReentrant ? sessions.own.get(place) : null;
+    if (sessions.isClosing) {
+      end(null, Sessions.closedError());
+    } else if (own == null) {
+      hold = new Hold(sessions, place, this);
+      hold.send();
+    } else if (own.isJob()) {
+      // Only the outcome of the last entry would reach the server.
+      String problem =
+          " is held with once, sequence or recordRun, so it cannot be re-entered; pass on the"
+              + " existing lock";
+      end(null, new TicketlockException("MODE_MISMATCH", "reentrant: " + place.key() + problem));
+    } else if (!own.hasModeOf(options.terms)) {
+      String problem =
+          place.key()
+              + " is already held with other values of shared, poolMember or permits; use the same"
+              + " ones";
+      end(null, new TicketlockException("MODE_MISMATCH", "reentrant: " + problem));
+    } else if (own.ticket.deadline <= Clock.now()) {
+      end(null, own.ticket.loss("EXPIRED", "has ended"));
+    } else {
+      hold = own;
+      own.claims.add(this);
+      onGranted(own.ticket);
     }
+  }
 
-    void acquire() {
-        Hold own = options.isReentrant ? sessions.own.get(place) : null;
-        if (sessions.isClosing) {
-            end(null, Sessions.closedError());
-        } else if (own == null) {
-            hold = new Hold(sessions, place, this);
-            hold.send();
-        } else if (own.isJob()) {
-            // Only the outcome of the last entry would reach the server.
-            String problem = " is held with once, sequence or recordRun, so it cannot be re-entered; pass on the existing lock";
-            end(null, new TicketlockException("MODE_MISMATCH", "reentrant: " + place.key() + problem));
-        } else if (!own.hasModeOf(options.terms)) {
-            String problem = place.key() + " is already held with other values of shared, poolMember or permits; use the same ones";
-            end(null, new TicketlockException("MODE_MISMATCH", "reentrant: " + problem));
-        } else if (own.ticket.deadline <= Clock.now()) {
-            end(null, own.ticket.loss("EXPIRED", "has ended"));
-        } else {
-            hold = own;
-            own.claims.add(this);
-            onGranted(own.ticket);
-        }
+  /**
+   * Releases the lock, or leaves the queue. The result is false if the claim had stopped before.
+   */
+  void unlock(Outcome outcome, CompletableFuture<Boolean> result) {
+    firstUnlock = isStopped ? firstUnlock : result;
+    firstOutcome = isStopped ? firstOutcome : outcome;
+    isStopped = true;
+    unlocking.add(result);
+    if (hasEnded) {
+      onUnlockResult(loss);
+    } else if (hold.claims.size() == 1) {
+      hold.release(outcome);
+    } else {
+      hold.claims.remove(this);
+      end(null, null);
     }
+  }
 
-    /** Releases the lock, or leaves the queue. The result is false if the claim had stopped before. */
-    void unlock(Outcome outcome, CompletableFuture<Boolean> result) {
-        firstUnlock = isStopped ? firstUnlock : result;
-        firstOutcome = isStopped ? firstOutcome : outcome;
-        isStopped = true;
-        unlocking.add(result);
-        if (hasEnded) {
-            onUnlockResult(loss);
-        } else if (hold.claims.size() == 1) {
-            hold.release(outcome);
-        } else {
-            hold.claims.remove(this);
-            end(null, null);
-        }
-    }
-
-    void extend(Duration ttl, CompletableFuture<Void> result) {
-        if (checkHeld(result)) {
-            hold.connection.session.extend(hold.ticket, ttl, (response, error) -> {
-                if (checkHeld(result) && error == null) {
-                    result.complete(null);
-                } else if (error != null) {
-                    result.completeExceptionally(error);
-                }
-            });
-        }
-    }
-
-    void detach(CompletableFuture<Void> result) {
-        if (!checkHeld(result)) {
-            return;
-        }
-        if (hold.claims.size() > 1) {
-            result.completeExceptionally(
-                    new IllegalStateException("the lock " + place.key() + " has been re-entered; unlock the other entries before detach"));
-        } else {
-            hold.detach();
-            result.complete(null);
-        }
-    }
-
-    void onQueued(WaitStatus status) {
-        if (options.onQueued != null) {
-            callWhileWaiting(() -> options.onQueued.accept(status.ahead()));
-        }
-        if (options.onWait != null) {
-            callWhileWaiting(() -> options.onWait.accept(status));
-        }
-    }
-
-    void onGranted(Ticket ticket) {
-        answer.complete(new Lock(this, ticket));
-    }
-
-    void onContended(long waiters) {
-        if (options.onContended != null && !isStopped) {
-            sessions.callbacks.run(() -> options.onContended.accept(waiters));
-        }
-    }
-
-    void onReleaseRequested(ReleaseRequest request) {
-        if (options.onReleaseRequested != null && !isStopped) {
-            sessions.callbacks.run(() -> options.onReleaseRequested.accept(request));
-        }
-    }
-
-    void onUnlockResult(RuntimeException error) {
-        for (CompletableFuture<Boolean> result : unlocking) {
-            if (error == null) {
-                result.complete(result == firstUnlock);
-            } else {
-                result.completeExceptionally(error);
+  void extend(Duration ttl, CompletableFuture<Void> result) {
+    if (checkHeld(result)) {
+      hold.connection.session.extend(
+          hold.ticket,
+          ttl,
+          (response, error) -> {
+            if (checkHeld(result) && error == null) {
+              result.complete(null);
+            } else if (error != null) {
+              result.completeExceptionally(error);
             }
-        }
-        unlocking.clear();
+          });
     }
+  }
 
-    /** {@code cause} goes to the callback, and {@code error} to a caller that waits for the grant or for the unlock. Both can be null. */
-    void end(LockLostException cause, RuntimeException error) {
-        reason = cause;
-        confirmedOutcome = cause == null && error == null ? firstOutcome : null;
-        isStopped = true;
-        hasEnded = true;
-        loss = cause == error ? cause : null;
-        if (cause != null && options.onLost != null) {
-            sessions.callbacks.run(() -> options.onLost.accept(cause));
-        }
-        if (error != null) {
-            answer.completeExceptionally(error);
-        }
-        onUnlockResult(error);
+  void detach(CompletableFuture<Void> result) {
+    if (!checkHeld(result)) {
+      return;
     }
+    if (hold.claims.size() > 1) {
+      result.completeExceptionally(
+          new IllegalStateException(
+              "the lock "
+                  + place.key()
+                  + " has been re-entered; unlock the other entries before detach"));
+    } else {
+      hold.detach();
+      result.complete(null);
+    }
+  }
 
-    /** After the wait, the position would only be confusing. */
-    private void callWhileWaiting(Runnable callback) {
-        sessions.callbacks.run(() -> {
-            if (!answer.isDone() && !isStopped) {
-                callback.run();
-            }
+  void onQueued(WaitStatus status) {
+    if (options.onQueued != null) {
+      callWhileWaiting(() -> options.onQueued.accept(status.ahead()));
+    }
+    if (options.onWait != null) {
+      callWhileWaiting(() -> options.onWait.accept(status));
+    }
+  }
+
+  void onGranted(Ticket ticket) {
+    answer.complete(new Lock(this, ticket));
+  }
+
+  void onContended(long waiters) {
+    if (options.onContended != null && !isStopped) {
+      sessions.callbacks.run(() -> options.onContended.accept(waiters));
+    }
+  }
+
+  void onReleaseRequested(ReleaseRequest request) {
+    if (options.onReleaseRequested != null && !isStopped) {
+      sessions.callbacks.run(() -> options.onReleaseRequested.accept(request));
+    }
+  }
+
+  void onUnlockResult(RuntimeException error) {
+    for (CompletableFuture<Boolean> result : unlocking) {
+      if (error == null) {
+        result.complete(result == firstUnlock);
+      } else {
+        result.completeExceptionally(error);
+      }
+    }
+    unlocking.clear();
+  }
+
+  /**
+   * {@code cause} goes to the callback, and {@code error} to a caller that waits for the grant or
+   * for the unlock. Both can be null.
+   */
+  void end(LockLostException cause, RuntimeException error) {
+    reason = cause;
+    confirmedOutcome = cause == null && error == null ? firstOutcome : null;
+    isStopped = true;
+    hasEnded = true;
+    loss = cause == error ? cause : null;
+    if (cause != null && options.onLost != null) {
+      sessions.callbacks.run(() -> options.onLost.accept(cause));
+    }
+    if (error != null) {
+      answer.completeExceptionally(error);
+    }
+    onUnlockResult(error);
+  }
+
+  /** After the wait, the position would only be confusing. */
+  private void callWhileWaiting(Runnable callback) {
+    sessions.callbacks.run(
+        () -> {
+          if (!answer.isDone() && !isStopped) {
+            callback.run();
+          }
         });
-    }
+  }
 
-    /** Fails the result unless the lock is held. */
-    private boolean checkHeld(CompletableFuture<?> result) {
-        if (sessions.isClosing) {
-            result.completeExceptionally(Sessions.closedError());
-        } else if (isStopped || hold.ticket.deadline <= Clock.now()) {
-            result.completeExceptionally(reason == null ? hold.ticket.loss("EXPIRED", "has ended") : reason);
-        }
-        return !result.isDone();
+  /** Fails the result unless the lock is held. */
+  private boolean checkHeld(CompletableFuture<?> result) {
+    if (sessions.isClosing) {
+      result.completeExceptionally(Sessions.closedError());
+    } else if (isStopped || hold.ticket.deadline <= Clock.now()) {
+      result.completeExceptionally(
+          reason == null ? hold.ticket.loss("EXPIRED", "has ended") : reason);
     }
+    return !result.isDone();
+  }
 }

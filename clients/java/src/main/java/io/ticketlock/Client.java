@@ -20,8 +20,8 @@ import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ExecutionException;
 
 /**
- * Connects to the active one of several servers. Threads should share a client, because it sends their requests together. A wait does
- * not pin a virtual thread.
+ * Connects to the active one of several servers. Threads should share a client, because it sends
+ * their requests together. A wait does not pin a virtual thread.
  *
  * <pre>{@code
  * try (var client = new Client(); var lock = client.lock("reports/daily")) {
@@ -30,180 +30,222 @@ import java.util.concurrent.ExecutionException;
  * }</pre>
  */
 public final class Client implements AutoCloseable {
-    /** Work with a result, for {@link Client#withLock}. {@code E} is the checked exception that it throws, if any. */
-    @FunctionalInterface
-    public interface Work<T, E extends Exception> {
-        /** Runs while the lock is held. */
-        T run(Lock lock) throws E;
+  /**
+   * Work with a result, for {@link Client#withLock}. {@code E} is the checked exception that it
+   * throws, if any.
+   */
+  @FunctionalInterface
+  public interface Work<T, E extends Exception> {
+    /** Runs while the lock is held. */
+    T run(Lock lock) throws E;
+  }
+
+  /** Work without a result, for {@link Client#runWithLock}. */
+  @FunctionalInterface
+  public interface Task<E extends Exception> {
+    /** Runs while the lock is held. */
+    void run(Lock lock) throws E;
+  }
+
+  final Sessions sessions;
+
+  /** The state that all objects from {@link #reentrantLock} share. */
+  private final Map<Hold.Place, Deque<Lock>> entries = new ConcurrentHashMap<>();
+
+  /**
+   * Connects to the servers in the variable TICKETLOCK_ENDPOINT, by default to {@code
+   * http://127.0.0.1:8476}.
+   */
+  public Client() {
+    this("");
+  }
+
+  /** Connects to one or more servers, such as {@code http://a:8476,http://b:8476}. */
+  public Client(String endpoints) {
+    this(endpoints, new ClientOptions());
+  }
+
+  /**
+   * Connects with options, for example for TLS. If {@code endpoints} is empty, the default applies.
+   */
+  public Client(String endpoints, ClientOptions options) {
+    sessions =
+        new Sessions(
+            new Settings(
+                Arguments.required("endpoints", endpoints),
+                Arguments.required("options", options)));
+  }
+
+  /** Waits for a lock. If the thread is interrupted, the request leaves the queue. */
+  public Lock lock(String key) throws InterruptedException {
+    return lock(key, new LockOptions());
+  }
+
+  /**
+   * Waits for a lock, with options. Throws {@link NotAcquiredException} if the request ends without
+   * a lock.
+   */
+  public Lock lock(String key, LockOptions options) throws InterruptedException {
+    if (Thread.interrupted()) {
+      throw new InterruptedException();
     }
-
-    /** Work without a result, for {@link Client#runWithLock}. */
-    @FunctionalInterface
-    public interface Task<E extends Exception> {
-        /** Runs while the lock is held. */
-        void run(Lock lock) throws E;
+    Claim claim = request(key, options);
+    try {
+      return claim.answer.get();
+    } catch (InterruptedException error) {
+      sessions.loop.post(() -> claim.unlock(null, new CompletableFuture<>()));
+      throw error;
+    } catch (ExecutionException error) {
+      throw Sessions.forCaller(error.getCause());
     }
+  }
 
-    final Sessions sessions;
-    /** The state that all objects from {@link #reentrantLock} share. */
-    private final Map<Hold.Place, Deque<Lock>> entries = new ConcurrentHashMap<>();
+  /** Returns the lock if it is free, and {@code null} otherwise. */
+  public Lock tryLock(String key) throws InterruptedException {
+    return tryLock(key, new LockOptions());
+  }
 
-    /** Connects to the servers in the variable TICKETLOCK_ENDPOINT, by default to {@code http://127.0.0.1:8476}. */
-    public Client() {
-        this("");
+  /**
+   * Returns the lock if it is free, and {@code null} if it is taken or frozen. Throws {@link
+   * NotAcquiredException} if a job must not run: with the reason {@code ALREADY_DONE} for {@link
+   * LockOptions#once}, and {@code REPLACED} for {@link LockOptions#sequence}.
+   */
+  public Lock tryLock(String key, LockOptions options) throws InterruptedException {
+    try {
+      return lock(key, Arguments.required("options", options).copy().waitTimeout(Duration.ZERO));
+    } catch (NotAcquiredException error) {
+      if (error.reason().equals("ALREADY_DONE")
+          || error.reason().equals("REPLACED") && options.terms.hasSequence()) {
+        throw error;
+      }
+      return null;
     }
+  }
 
-    /** Connects to one or more servers, such as {@code http://a:8476,http://b:8476}. */
-    public Client(String endpoints) {
-        this(endpoints, new ClientOptions());
+  /** Like {@link #withLock(String, LockOptions, Work)}, with the default options. */
+  public <T, E extends Exception> T withLock(String key, Work<T, E> work)
+      throws E, InterruptedException {
+    return withLock(key, new LockOptions(), work);
+  }
+
+  /**
+   * Waits for a lock, runs the work in this thread, releases the lock, and returns the result of
+   * the work. The next holder learns whether the work has thrown. If the lock was lost or the
+   * client was closed meanwhile, this throws {@link LockLostException}, or adds it as a suppressed
+   * exception to that of the work. With {@link LockOptions#once}, {@link LockOptions#sequence} or
+   * {@link LockOptions#recordRun}, it also throws if the server has not confirmed the success.
+   */
+  public <T, E extends Exception> T withLock(String key, LockOptions options, Work<T, E> work)
+      throws E, InterruptedException {
+    Arguments.required("work", work);
+    Lock lock = lock(key, options);
+    T result;
+    try {
+      result = work.run(lock);
+    } catch (Throwable error) {
+      try {
+        lock.endWork(Messages.FAILURE);
+      } catch (TicketlockException loss) {
+        error.addSuppressed(loss);
+      }
+      throw error;
     }
+    lock.endWork(Messages.SUCCESS);
+    return result;
+  }
 
-    /** Connects with options, for example for TLS. If {@code endpoints} is empty, the default applies. */
-    public Client(String endpoints, ClientOptions options) {
-        sessions = new Sessions(new Settings(Arguments.required("endpoints", endpoints), Arguments.required("options", options)));
-    }
+  /** Like {@link #runWithLock(String, LockOptions, Task)}, with the default options. */
+  public <E extends Exception> void runWithLock(String key, Task<E> task)
+      throws E, InterruptedException {
+    runWithLock(key, new LockOptions(), task);
+  }
 
-    /** Waits for a lock. If the thread is interrupted, the request leaves the queue. */
-    public Lock lock(String key) throws InterruptedException {
-        return lock(key, new LockOptions());
-    }
-
-    /** Waits for a lock, with options. Throws {@link NotAcquiredException} if the request ends without a lock. */
-    public Lock lock(String key, LockOptions options) throws InterruptedException {
-        if (Thread.interrupted()) {
-            throw new InterruptedException();
-        }
-        Claim claim = request(key, options);
-        try {
-            return claim.answer.get();
-        } catch (InterruptedException error) {
-            sessions.loop.post(() -> claim.unlock(null, new CompletableFuture<>()));
-            throw error;
-        } catch (ExecutionException error) {
-            throw Sessions.forCaller(error.getCause());
-        }
-    }
-
-    /** Returns the lock if it is free, and {@code null} otherwise. */
-    public Lock tryLock(String key) throws InterruptedException {
-        return tryLock(key, new LockOptions());
-    }
-
-    /**
-     * Returns the lock if it is free, and {@code null} if it is taken or frozen. Throws {@link NotAcquiredException} if a job must not
-     * run: with the reason {@code ALREADY_DONE} for {@link LockOptions#once}, and {@code REPLACED} for {@link LockOptions#sequence}.
-     */
-    public Lock tryLock(String key, LockOptions options) throws InterruptedException {
-        try {
-            return lock(key, Arguments.required("options", options).copy().waitTimeout(Duration.ZERO));
-        } catch (NotAcquiredException error) {
-            if (error.reason().equals("ALREADY_DONE") || error.reason().equals("REPLACED") && options.terms.hasSequence()) {
-                throw error;
-            }
-            return null;
-        }
-    }
-
-    /** Like {@link #withLock(String, LockOptions, Work)}, with the default options. */
-    public <T, E extends Exception> T withLock(String key, Work<T, E> work) throws E, InterruptedException {
-        return withLock(key, new LockOptions(), work);
-    }
-
-    /**
-     * Waits for a lock, runs the work in this thread, releases the lock, and returns the result of the work. The next holder learns
-     * whether the work has thrown. If the lock was lost or the client was closed meanwhile, this throws {@link LockLostException}, or adds
-     * it as a suppressed exception to that of the work. With {@link LockOptions#once}, {@link LockOptions#sequence} or
-     * {@link LockOptions#recordRun}, it also throws if the server has not confirmed the success.
-     */
-    public <T, E extends Exception> T withLock(String key, LockOptions options, Work<T, E> work) throws E, InterruptedException {
-        Arguments.required("work", work);
-        Lock lock = lock(key, options);
-        T result;
-        try {
-            result = work.run(lock);
-        } catch (Throwable error) {
-            try {
-                lock.endWork(Messages.FAILURE);
-            } catch (TicketlockException loss) {
-                error.addSuppressed(loss);
-            }
-            throw error;
-        }
-        lock.endWork(Messages.SUCCESS);
-        return result;
-    }
-
-    /** Like {@link #runWithLock(String, LockOptions, Task)}, with the default options. */
-    public <E extends Exception> void runWithLock(String key, Task<E> task) throws E, InterruptedException {
-        runWithLock(key, new LockOptions(), task);
-    }
-
-    /** Like {@link #withLock(String, LockOptions, Work)}, for work without a result. */
-    public <E extends Exception> void runWithLock(String key, LockOptions options, Task<E> task) throws E, InterruptedException {
-        Arguments.required("task", task);
-        withLock(key, options, lock -> {
-            task.run(lock);
-            return null;
+  /** Like {@link #withLock(String, LockOptions, Work)}, for work without a result. */
+  public <E extends Exception> void runWithLock(String key, LockOptions options, Task<E> task)
+      throws E, InterruptedException {
+    Arguments.required("task", task);
+    withLock(
+        key,
+        options,
+        lock -> {
+          task.run(lock);
+          return null;
         });
-    }
+  }
 
-    /** Returns the key as a {@link java.util.concurrent.locks.Lock}. This does not lock it yet. */
-    public ReentrantKeyLock reentrantLock(String key) {
-        return reentrantLock(key, new LockOptions());
-    }
+  /** Returns the key as a {@link java.util.concurrent.locks.Lock}. This does not lock it yet. */
+  public ReentrantKeyLock reentrantLock(String key) {
+    return reentrantLock(key, new LockOptions());
+  }
 
-    /** Returns the key as a {@link java.util.concurrent.locks.Lock}, whose requests have these options. */
-    public ReentrantKeyLock reentrantLock(String key, LockOptions options) {
-        return new ReentrantKeyLock(this, key, options, entries);
-    }
+  /**
+   * Returns the key as a {@link java.util.concurrent.locks.Lock}, whose requests have these
+   * options.
+   */
+  public ReentrantKeyLock reentrantLock(String key, LockOptions options) {
+    return new ReentrantKeyLock(this, key, options, entries);
+  }
 
-    /** Returns who holds the key, and its first 100 waiters in the order of the queue. */
-    public LockInfo get(String key) {
-        return ((GetLockResponse) call(key, GetLockRequest.newBuilder().setKey(Arguments.required("key", key)).build())).getLock();
-    }
+  /** Returns who holds the key, and its first 100 waiters in the order of the queue. */
+  public LockInfo get(String key) {
+    return ((GetLockResponse)
+            call(key, GetLockRequest.newBuilder().setKey(Arguments.required("key", key)).build()))
+        .getLock();
+  }
 
-    /** Extends the lease of a detached lock. Returns the time for which it is certainly held, or zero if it has ended. */
-    public Duration renew(String key, long fencingToken, Duration ttl) {
-        RenewItem item = Messages.renewItem(Arguments.required("key", key), fencingToken, ttl);
-        double sent = Clock.now();
-        RenewResult result = ((RenewResponse) call(key, RenewRequest.newBuilder().addItems(item).build())).getResults(0);
-        if (result.getStatus() == RenewStatus.RENEW_STATUS_INVALID_TTL) {
-            throw TicketlockException.invalidTtl(item);
-        }
-        return Clock.duration(Math.max(0, sent + Messages.seconds(result.getTtl()) * Leases.CERTAIN_PART - Clock.now()));
+  /**
+   * Extends the lease of a detached lock. Returns the time for which it is certainly held, or zero
+   * if it has ended.
+   */
+  public Duration renew(String key, long fencingToken, Duration ttl) {
+    RenewItem item = Messages.renewItem(Arguments.required("key", key), fencingToken, ttl);
+    double sent = Clock.now();
+    RenewResult result =
+        ((RenewResponse) call(key, RenewRequest.newBuilder().addItems(item).build())).getResults(0);
+    if (result.getStatus() == RenewStatus.RENEW_STATUS_INVALID_TTL) {
+      throw TicketlockException.invalidTtl(item);
     }
+    return Clock.duration(
+        Math.max(0, sent + Messages.seconds(result.getTtl()) * Leases.CERTAIN_PART - Clock.now()));
+  }
 
-    /** Releases a detached lock. Returns false if it had already ended. */
-    public boolean unlockToken(String key, long fencingToken) {
-        UnlockRequest request = UnlockRequest.newBuilder().setKey(Arguments.required("key", key)).setFencingToken(fencingToken).build();
-        return ((UnlockResponse) call(key, request)).getResult() == UnlockResult.UNLOCK_RESULT_RELEASED;
-    }
+  /** Releases a detached lock. Returns false if it had already ended. */
+  public boolean unlockToken(String key, long fencingToken) {
+    UnlockRequest request =
+        UnlockRequest.newBuilder()
+            .setKey(Arguments.required("key", key))
+            .setFencingToken(fencingToken)
+            .build();
+    return ((UnlockResponse) call(key, request)).getResult() == UnlockResult.UNLOCK_RESULT_RELEASED;
+  }
 
-    /**
-     * Releases all locks, cancels all requests, and closes the connections. Before that, each holder's {@link LockOptions#onLost} is
-     * called with the reason {@code CLOSED}. Waits at most 5 s, of which these callbacks can use 1 s.
-     */
-    @Override
-    public void close() {
-        sessions.<Void>ask(result -> {
-            sessions.close();
-            result.complete(null);
+  /**
+   * Releases all locks, cancels all requests, and closes the connections. Before that, each
+   * holder's {@link LockOptions#onLost} is called with the reason {@code CLOSED}. Waits at most 5
+   * s, of which these callbacks can use 1 s.
+   */
+  @Override
+  public void close() {
+    sessions.<Void>ask(
+        result -> {
+          sessions.close();
+          result.complete(null);
         });
-        sessions.callbacks.runPendingIfInCallback();
-        sessions.closed.join();
-    }
+    sessions.callbacks.runPendingIfInCallback();
+    sessions.closed.join();
+  }
 
-    Lock lockUninterruptibly(String key, LockOptions options) {
-        return Sessions.join(request(key, options).answer);
-    }
+  Lock lockUninterruptibly(String key, LockOptions options) {
+    return Sessions.join(request(key, options).answer);
+  }
 
-    private Claim request(String key, LockOptions options) {
-        Claim claim = new Claim(sessions, key, options);
-        sessions.loop.post(claim::acquire);
-        return claim;
-    }
+  private Claim request(String key, LockOptions options) {
+    Claim claim = new Claim(sessions, key, options);
+    sessions.loop.post(claim::acquire);
+    return claim;
+  }
 
-    private Message call(String key, Message request) {
-        return sessions.ask(result -> sessions.call(key, request, result, 0));
-    }
+  private Message call(String key, Message request) {
+    return sessions.ask(result -> sessions.call(key, request, result, 0));
+  }
 }

@@ -12,95 +12,115 @@ import java.time.Duration;
 
 /** The options of a {@link Client}. */
 public final class ClientOptions {
-    /** A program can inherit variables that are meant for the command. If it cannot use them, it logs this instead of failing. */
-    static final String IGNORED = "a variable is ignored: ";
+  /**
+   * A program can inherit variables that are meant for the command. If it cannot use them, it logs
+   * this instead of failing.
+   */
+  static final String IGNORED = "a variable is ignored: ";
 
-    String owner = hostName() + "/" + ProcessHandle.current().pid();
-    String token = variable("TICKETLOCK_TOKEN");
-    String tokenFile = variable("TICKETLOCK_TOKEN_FILE");
-    String ca = variable("TICKETLOCK_CA");
-    String cert = variable("TICKETLOCK_CERT");
-    String certKey = variable("TICKETLOCK_CERT_KEY");
-    boolean isTokenFileInherited = true;
-    boolean isCertInherited = true;
-    Duration timeout = Duration.ofSeconds(30);
-    boolean followsPartitions;
+  String owner = hostName() + "/" + ProcessHandle.current().pid();
+  String token = variable("TICKETLOCK_TOKEN");
+  String tokenFile = variable("TICKETLOCK_TOKEN_FILE");
+  String ca = variable("TICKETLOCK_CA");
+  String cert = variable("TICKETLOCK_CERT");
+  String certKey = variable("TICKETLOCK_CERT_KEY");
+  boolean isTokenFileInherited = true;
+  boolean isCertInherited = true;
+  Duration timeout = Duration.ofSeconds(30);
+  boolean followsPartitions;
 
-    /** The name that other users see. Default: host and process id. */
-    public ClientOptions owner(String owner) {
-        this.owner = required("owner", owner);
-        return this;
+  /** The name that other users see. Default: host and process id. */
+  public ClientOptions owner(String owner) {
+    this.owner = required("owner", owner);
+    return this;
+  }
+
+  /**
+   * The token of this client, if the server requires one. Default: the variable TICKETLOCK_TOKEN.
+   */
+  public ClientOptions token(String token) {
+    this.token = required("token", token);
+    tokenFile = isTokenFileInherited ? "" : tokenFile;
+    return this;
+  }
+
+  /**
+   * File with the token, which can be replaced while the client runs. Default: the variable
+   * TICKETLOCK_TOKEN_FILE.
+   */
+  public ClientOptions tokenFile(Path file) {
+    tokenFile = required("tokenFile", file).toString();
+    token = "";
+    isTokenFileInherited = false;
+    return this;
+  }
+
+  /**
+   * PEM files for servers that require a certificate. Default: the variables TICKETLOCK_CERT and
+   * TICKETLOCK_CERT_KEY.
+   */
+  public ClientOptions certificate(Path cert, Path key) {
+    this.cert = required("certificate", cert).toString();
+    certKey = required("the key of the certificate", key).toString();
+    isCertInherited = false;
+    return this;
+  }
+
+  /**
+   * PEM file with the authorities to trust. Default: the variable TICKETLOCK_CA, or those of the
+   * system and of Java.
+   */
+  public ClientOptions ca(Path ca) {
+    this.ca = required("ca", ca).toString();
+    return this;
+  }
+
+  /**
+   * The time without any server after which a waiting request fails with {@link
+   * UnavailableException}. A new request fails after at most 5 s. Only the time in which the
+   * program can run counts. Default: 30 s.
+   */
+  public ClientOptions timeout(Duration timeout) {
+    if (required("timeout", timeout).isNegative()) {
+      throw new IllegalArgumentException("timeout: expected zero or more, not " + timeout);
     }
+    this.timeout = timeout;
+    return this;
+  }
 
-    /** The token of this client, if the server requires one. Default: the variable TICKETLOCK_TOKEN. */
-    public ClientOptions token(String token) {
-        this.token = required("token", token);
-        tokenFile = isTokenFileInherited ? "" : tokenFile;
-        return this;
-    }
+  /**
+   * If true, the client goes to the servers that a {@code WRONG_PARTITION} error names, and
+   * remembers them. It never goes from TLS to a plain address, and only sends its token over TLS or
+   * to loopback addresses. Default: false.
+   */
+  public ClientOptions followPartitions(boolean follow) {
+    followsPartitions = follow;
+    return this;
+  }
 
-    /** File with the token, which can be replaced while the client runs. Default: the variable TICKETLOCK_TOKEN_FILE. */
-    public ClientOptions tokenFile(Path file) {
-        tokenFile = required("tokenFile", file).toString();
-        token = "";
-        isTokenFileInherited = false;
-        return this;
-    }
+  /** Returns the value of a variable, which is empty if it is missing. */
+  static String variable(String name) {
+    return System.getenv().getOrDefault(name, "").strip();
+  }
 
-    /** PEM files for servers that require a certificate. Default: the variables TICKETLOCK_CERT and TICKETLOCK_CERT_KEY. */
-    public ClientOptions certificate(Path cert, Path key) {
-        this.cert = required("certificate", cert).toString();
-        certKey = required("the key of the certificate", key).toString();
-        isCertInherited = false;
-        return this;
+  /**
+   * The error does not contain the path, because people also put the secret itself where its path
+   * belongs.
+   */
+  static byte[] read(String file, String setting) {
+    try (InputStream input = new FileInputStream(file)) {
+      return input.readAllBytes();
+    } catch (IOException error) {
+      throw new IllegalArgumentException(
+          setting + ": the file is missing or cannot be read; check its path and permissions");
     }
+  }
 
-    /** PEM file with the authorities to trust. Default: the variable TICKETLOCK_CA, or those of the system and of Java. */
-    public ClientOptions ca(Path ca) {
-        this.ca = required("ca", ca).toString();
-        return this;
+  private static String hostName() {
+    try {
+      return InetAddress.getLocalHost().getHostName();
+    } catch (UnknownHostException error) {
+      return "unknown";
     }
-
-    /**
-     * The time without any server after which a waiting request fails with {@link UnavailableException}. A new request
-     * fails after at most 5 s. Only the time in which the program can run counts. Default: 30 s.
-     */
-    public ClientOptions timeout(Duration timeout) {
-        if (required("timeout", timeout).isNegative()) {
-            throw new IllegalArgumentException("timeout: expected zero or more, not " + timeout);
-        }
-        this.timeout = timeout;
-        return this;
-    }
-
-    /**
-     * If true, the client goes to the servers that a {@code WRONG_PARTITION} error names, and remembers them. It never goes from TLS to a
-     * plain address, and only sends its token over TLS or to loopback addresses. Default: false.
-     */
-    public ClientOptions followPartitions(boolean follow) {
-        followsPartitions = follow;
-        return this;
-    }
-
-    /** Returns the value of a variable, which is empty if it is missing. */
-    static String variable(String name) {
-        return System.getenv().getOrDefault(name, "").strip();
-    }
-
-    /** The error does not contain the path, because people also put the secret itself where its path belongs. */
-    static byte[] read(String file, String setting) {
-        try (InputStream input = new FileInputStream(file)) {
-            return input.readAllBytes();
-        } catch (IOException error) {
-            throw new IllegalArgumentException(setting + ": the file is missing or cannot be read; check its path and permissions");
-        }
-    }
-
-    private static String hostName() {
-        try {
-            return InetAddress.getLocalHost().getHostName();
-        } catch (UnknownHostException error) {
-            return "unknown";
-        }
-    }
+  }
 }

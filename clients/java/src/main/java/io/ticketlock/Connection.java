@@ -11,183 +11,222 @@ import java.util.Map;
 import java.util.Queue;
 import java.util.Set;
 
-/** Runs a session on a stream, and replaces the stream if it fails or stays silent. It knows nothing about the rules of locks. */
+/**
+ * Runs a session on a stream, and replaces the stream if it fails or stays silent. It knows nothing
+ * about the rules of locks.
+ */
 final class Connection implements Transport.Listener {
-    /** The run time that a server has for a connection, and for its next response. */
-    private static final double SILENCE_SECONDS = 2;
-    /** The minimum time for each address of a name. A silent one must leave time for the next. */
-    private static final double ADDRESS_SECONDS = 0.4;
-    /** The minimum time between two reads of the token file. */
-    private static final double TOKEN_SECONDS = 1;
-    /** The reasons with which a proxy ends a stream. If that has worked before, the address is probably still the right one. */
-    private static final Set<String> RESETS = Set.of("CANCELLED", "INTERNAL", "UNKNOWN");
+  /** The run time that a server has for a connection, and for its next response. */
+  private static final double SILENCE_SECONDS = 2;
 
-    final Session session;
-    final Servers servers;
-    private final Loop loop;
-    private final Settings settings;
-    /** The addresses that this attempt to connect has not tried yet. It is null between two attempts, and identifies each of them. */
-    private Queue<InetSocketAddress> attempt;
-    private Transport transport;
-    private double retryAt;
-    private double tokenCheckAt;
-    /** The run time since which the server has owed a response. */
-    private double silentSince = Clock.NEVER;
+  /** The minimum time for each address of a name. A silent one must leave time for the next. */
+  private static final double ADDRESS_SECONDS = 0.4;
 
-    Connection(Loop loop, Settings settings, List<URI> endpoints, Session session) {
-        this.loop = loop;
-        this.settings = settings;
-        this.session = session;
-        servers = new Servers(settings, endpoints);
+  /** The minimum time between two reads of the token file. */
+  private static final double TOKEN_SECONDS = 1;
+
+  /**
+   * The reasons with which a proxy ends a stream. If that has worked before, the address is
+   * probably still the right one.
+   */
+  private static final Set<String> RESETS = Set.of("CANCELLED", "INTERNAL", "UNKNOWN");
+
+  final Session session;
+  final Servers servers;
+  private final Loop loop;
+  private final Settings settings;
+
+  /**
+   * The addresses that this attempt to connect has not tried yet. It is null between two attempts,
+   * and identifies each of them.
+   */
+  private Queue<InetSocketAddress> attempt;
+
+  private Transport transport;
+  private double retryAt;
+  private double tokenCheckAt;
+
+  /** The run time since which the server has owed a response. */
+  private double silentSince = Clock.NEVER;
+
+  Connection(Loop loop, Settings settings, List<URI> endpoints, Session session) {
+    this.loop = loop;
+    this.settings = settings;
+    this.session = session;
+    servers = new Servers(settings, endpoints);
+  }
+
+  /**
+   * Does all that the session asks for, and connects if it has work. Returns the time of the next
+   * step.
+   */
+  double step() {
+    double now = Clock.now();
+    session.tick(now);
+    if (session.runTime - silentSince > SILENCE_SECONDS) {
+      fail(unavailable("DEADLINE_EXCEEDED", "the server does not respond"), false);
     }
+    if (session.isWelcomed && now >= tokenCheckAt) {
+      tokenCheckAt = now + TOKEN_SECONDS;
+      if (!transport.hasToken(settings.token())) {
+        fail(unavailable("UNAVAILABLE", "the token has changed"), true);
+      }
+    }
+    if (transport != null) {
+      send(now);
+    }
+    runNotifications();
+    if (attempt == null && session.hasWork() && now >= retryAt) {
+      connect(now);
+    }
+    silentSince =
+        attempt != null && session.expectsResponse()
+            ? Math.min(silentSince, session.runTime)
+            : Clock.NEVER;
+    return session.nextDeadline(now);
+  }
 
-    /** Does all that the session asks for, and connects if it has work. Returns the time of the next step. */
-    double step() {
-        double now = Clock.now();
-        session.tick(now);
-        if (session.runTime - silentSince > SILENCE_SECONDS) {
-            fail(unavailable("DEADLINE_EXCEEDED", "the server does not respond"), false);
-        }
-        if (session.isWelcomed && now >= tokenCheckAt) {
-            tokenCheckAt = now + TOKEN_SECONDS;
-            if (!transport.hasToken(settings.token())) {
-                fail(unavailable("UNAVAILABLE", "the token has changed"), true);
+  void close(TicketlockException error) {
+    disconnect();
+    session.close(error);
+    runNotifications();
+  }
+
+  @Override
+  public void onConnected() {
+    silentSince = Clock.NEVER;
+  }
+
+  @Override
+  public void onMessage(SessionResponse message) {
+    silentSince = Clock.NEVER;
+    session.onMessage(message, Clock.now());
+    if (session.failure != null) {
+      fail(session.failure, false);
+    }
+    runNotifications();
+  }
+
+  @Override
+  public void onEnded(TicketlockException error, boolean isUnreachable) {
+    if (isUnreachable && !attempt.isEmpty()) {
+      transport.close();
+      open();
+    } else {
+      fail(error, session.isWelcomed && RESETS.contains(error.reason()));
+    }
+  }
+
+  private void send(double now) {
+    for (SessionRequest message = session.nextMessage(now);
+        message != null;
+        message = session.nextMessage(now)) {
+      transport.send(message);
+    }
+    while (session.isWelcomed && session.outbox.hasUnary()) {
+      Map.Entry<Long, Call> next = session.outbox.nextUnary();
+      transport.call(
+          next.getValue().body,
+          (response, error) -> {
+            silentSince = Clock.NEVER;
+            session.onUnaryResult(next.getKey(), response, error, Clock.now());
+            // The session of a server that has become a standby stays open until it has a call.
+            if (error != null && error.reason().equals("NOT_ACTIVE")) {
+              fail(error, false);
             }
-        }
-        if (transport != null) {
-            send(now);
-        }
-        runNotifications();
-        if (attempt == null && session.hasWork() && now >= retryAt) {
-            connect(now);
-        }
-        silentSince = attempt != null && session.expectsResponse() ? Math.min(silentSince, session.runTime) : Clock.NEVER;
-        return session.nextDeadline(now);
+          });
     }
+  }
 
-    void close(TicketlockException error) {
-        disconnect();
-        session.close(error);
-        runNotifications();
-    }
-
-    @Override
-    public void onConnected() {
-        silentSince = Clock.NEVER;
-    }
-
-    @Override
-    public void onMessage(SessionResponse message) {
-        silentSince = Clock.NEVER;
-        session.onMessage(message, Clock.now());
-        if (session.failure != null) {
-            fail(session.failure, false);
-        }
-        runNotifications();
-    }
-
-    @Override
-    public void onEnded(TicketlockException error, boolean isUnreachable) {
-        if (isUnreachable && !attempt.isEmpty()) {
-            transport.close();
-            open();
-        } else {
-            fail(error, session.isWelcomed && RESETS.contains(error.reason()));
-        }
-    }
-
-    private void send(double now) {
-        for (SessionRequest message = session.nextMessage(now); message != null; message = session.nextMessage(now)) {
-            transport.send(message);
-        }
-        while (session.isWelcomed && session.outbox.hasUnary()) {
-            Map.Entry<Long, Call> next = session.outbox.nextUnary();
-            transport.call(next.getValue().body, (response, error) -> {
-                silentSince = Clock.NEVER;
-                session.onUnaryResult(next.getKey(), response, error, Clock.now());
-                // The session of a server that has become a standby stays open until it has a call.
-                if (error != null && error.reason().equals("NOT_ACTIVE")) {
-                    fail(error, false);
-                }
-            });
-        }
-    }
-
-    /** Looks up the addresses in another thread, because that blocks. The JVM caches the result, so a slow lookup helps its retry. */
-    private void connect(double now) {
-        Queue<InetSocketAddress> started = new ArrayDeque<>();
-        URI endpoint = servers.current();
-        attempt = started;
-        retryAt = now + Requests.RETRY_SECONDS;
-        Loop.daemon(() -> {
-            Runnable next;
-            try {
+  /**
+   * Looks up the addresses in another thread, because that blocks. The JVM caches the result, so a
+   * slow lookup helps its retry.
+   */
+  private void connect(double now) {
+    Queue<InetSocketAddress> started = new ArrayDeque<>();
+    URI endpoint = servers.current();
+    attempt = started;
+    retryAt = now + Requests.RETRY_SECONDS;
+    Loop.daemon(
+            () -> {
+              Runnable next;
+              try {
                 List<InetSocketAddress> addresses = Servers.resolve(endpoint);
-                next = () -> {
-                    started.addAll(servers.inOrder(addresses));
-                    open();
-                };
-            } catch (UnknownHostException error) {
+                next =
+                    () -> {
+                      started.addAll(servers.inOrder(addresses));
+                      open();
+                    };
+              } catch (UnknownHostException error) {
                 next = () -> fail(unavailable("UNAVAILABLE", error.getMessage()), false);
-            }
-            postIfCurrent(started, next);
-        }, "ticketlock-lookup").start();
-    }
+              }
+              postIfCurrent(started, next);
+            },
+            "ticketlock-lookup")
+        .start();
+  }
 
-    private void postIfCurrent(Queue<InetSocketAddress> started, Runnable task) {
-        loop.post(() -> {
-            if (attempt == started) {
-                task.run();
-            }
+  private void postIfCurrent(Queue<InetSocketAddress> started, Runnable task) {
+    loop.post(
+        () -> {
+          if (attempt == started) {
+            task.run();
+          }
         });
-    }
+  }
 
-    /** Connects to the next address of the attempt. */
-    private void open() {
-        URI endpoint = servers.current();
-        InetSocketAddress address = attempt.remove();
-        // The last address has no timeout of its own, because that would also count the time in which the client cannot run.
-        double connectSeconds = attempt.isEmpty() ? 0 : Math.max(ADDRESS_SECONDS, SILENCE_SECONDS / (attempt.size() + 1));
-        servers.onTried(address);
-        try {
-            transport = new Transport(loop, endpoint, address, settings, connectSeconds);
-        } catch (IllegalArgumentException error) {
-            fail(unavailable("UNAVAILABLE", error.getMessage()), false);
-            return;
-        }
-        silentSince = Clock.NEVER;
-        transport.openSession(this);
-        session.onStreamOpened();
+  /** Connects to the next address of the attempt. */
+  private void open() {
+    URI endpoint = servers.current();
+    InetSocketAddress address = attempt.remove();
+    // The last address has no timeout of its own, because that would also count the time in which
+    // the client cannot run.
+    double connectSeconds =
+        attempt.isEmpty() ? 0 : Math.max(ADDRESS_SECONDS, SILENCE_SECONDS / (attempt.size() + 1));
+    servers.onTried(address);
+    try {
+      transport = new Transport(loop, endpoint, address, settings, connectSeconds);
+    } catch (IllegalArgumentException error) {
+      fail(unavailable("UNAVAILABLE", error.getMessage()), false);
+      return;
     }
+    silentSince = Clock.NEVER;
+    transport.openSession(this);
+    session.onStreamOpened();
+  }
 
-    private void fail(TicketlockException error, boolean keepsServer) {
-        disconnect();
-        if (keepsServer) {
-            servers.keep();
-        } else {
-            servers.failOver(error, Clock.now());
-        }
-        session.onStreamLost(error, Clock.now());
-        runNotifications();
+  private void fail(TicketlockException error, boolean keepsServer) {
+    disconnect();
+    if (keepsServer) {
+      servers.keep();
+    } else {
+      servers.failOver(error, Clock.now());
     }
+    session.onStreamLost(error, Clock.now());
+    runNotifications();
+  }
 
-    private void disconnect() {
-        if (transport != null) {
-            transport.close();
-        }
-        transport = null;
-        attempt = null;
-        silentSince = Clock.NEVER;
+  private void disconnect() {
+    if (transport != null) {
+      transport.close();
     }
+    transport = null;
+    attempt = null;
+    silentSince = Clock.NEVER;
+  }
 
-    /** Order: this follows each change of the session, so that the tasks of the application never see a lock that is out of date. */
-    private void runNotifications() {
-        while (!session.notifications.isEmpty()) {
-            session.notifications.remove().run();
-        }
+  /**
+   * Order: this follows each change of the session, so that the tasks of the application never see
+   * a lock that is out of date.
+   */
+  private void runNotifications() {
+    while (!session.notifications.isEmpty()) {
+      session.notifications.remove().run();
     }
+  }
 
-    private UnavailableException unavailable(String reason, String problem) {
-        return new UnavailableException(reason, servers.current().getHost() + ":" + servers.current().getPort() + ": " + problem);
-    }
+  private UnavailableException unavailable(String reason, String problem) {
+    return new UnavailableException(
+        reason, servers.current().getHost() + ":" + servers.current().getPort() + ": " + problem);
+  }
 }

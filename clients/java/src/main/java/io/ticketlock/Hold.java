@@ -7,142 +7,168 @@ import io.ticketlock.v1.Outcome;
 import java.util.ArrayList;
 import java.util.List;
 
-/** A ticket, and the claims that share it: the first request of a thread, and its re-entries. Only the loop may use the methods. */
+/**
+ * A ticket, and the claims that share it: the first request of a thread, and its re-entries. Only
+ * the loop may use the methods.
+ */
 final class Hold implements Ticket.Observer {
-    record Place(Thread thread, String key) {}
+  record Place(Thread thread, String key) {}
 
-    final List<Claim> claims = new ArrayList<>(1);
-    /** Both are replaced if the request moves to another session. */
-    Ticket ticket;
-    Connection connection;
-    private final Sessions sessions;
-    private final Place place;
-    private final LockOptions options;
-    private final double waitEnd;
-    /** The number of partitions that have referred to another one. */
-    private int hops;
-    private boolean hasQueued;
+  final List<Claim> claims = new ArrayList<>(1);
 
-    Hold(Sessions sessions, Place place, Claim claim) {
-        this.sessions = sessions;
-        this.place = place;
-        options = claim.options;
-        waitEnd = options.terms.hasWaitTimeout() ? Clock.now() + Messages.seconds(options.terms.getWaitTimeout()) : Clock.NEVER;
-        claims.add(claim);
-        sessions.holds.add(this);
+  /** Both are replaced if the request moves to another session. */
+  Ticket ticket;
+
+  Connection connection;
+  private final Sessions sessions;
+  private final Place place;
+  private final LockOptions options;
+  private final double waitEnd;
+
+  /** The number of partitions that have referred to another one. */
+  private int hops;
+
+  private boolean hasQueued;
+
+  Hold(Sessions sessions, Place place, Claim claim) {
+    this.sessions = sessions;
+    this.place = place;
+    options = claim.options;
+    waitEnd =
+        options.terms.hasWaitTimeout()
+            ? Clock.now() + Messages.seconds(options.terms.getWaitTimeout())
+            : Clock.NEVER;
+    claims.add(claim);
+    sessions.holds.add(this);
+  }
+
+  void send() {
+    if (!claims.isEmpty()) {
+      ticket = new Ticket(this, place.key(), options.terms, options.autoRenew, waitEnd);
+      connection = sessions.connection(place.key(), true);
+      connection.session.lock(ticket);
     }
+  }
 
-    void send() {
-        if (!claims.isEmpty()) {
-            ticket = new Ticket(this, place.key(), options.terms, options.autoRenew, waitEnd);
-            connection = sessions.connection(place.key(), true);
-            connection.session.lock(ticket);
-        }
-    }
+  boolean isJob() {
+    return Messages.isJob(options.terms);
+  }
 
-    boolean isJob() {
-        return Messages.isJob(options.terms);
-    }
+  boolean hasModeOf(LockRequest other) {
+    LockRequest terms = options.terms;
+    return terms.getMode() == other.getMode()
+        && terms.getPermits() == other.getPermits()
+        && terms.getCapacity() == other.getCapacity();
+  }
 
-    boolean hasModeOf(LockRequest other) {
-        LockRequest terms = options.terms;
-        return terms.getMode() == other.getMode() && terms.getPermits() == other.getPermits() && terms.getCapacity() == other.getCapacity();
+  /** Releases the lock, or leaves the queue. */
+  void release(Outcome outcome) {
+    forget();
+    if (ticket.phase == Phase.ENDED) {
+      // The request is on its way to another session.
+      end(null, null);
+    } else {
+      connection.session.unlock(ticket, outcome, Clock.now());
     }
+  }
 
-    /** Releases the lock, or leaves the queue. */
-    void release(Outcome outcome) {
-        forget();
-        if (ticket.phase == Phase.ENDED) {
-            // The request is on its way to another session.
-            end(null, null);
-        } else {
-            connection.session.unlock(ticket, outcome, Clock.now());
-        }
-    }
+  void detach() {
+    connection.session.detach(ticket);
+    end(null, null);
+  }
 
-    void detach() {
-        connection.session.detach(ticket);
-        end(null, null);
+  /** Ends the claims, but keeps the lock. Returns true if a callback will be told. */
+  boolean announceClose() {
+    boolean isHeld = ticket.phase == Phase.HELD;
+    boolean isTold = isHeld && claims.stream().anyMatch(claim -> claim.options.onLost != null);
+    for (Claim claim : claims) {
+      if (isHeld) {
+        claim.end(
+            new LockLostException(
+                "CLOSED", "the client was closed while it held the lock " + place.key()),
+            null);
+      } else {
+        claim.end(null, Sessions.closedError());
+      }
     }
+    claims.clear();
+    return isTold;
+  }
 
-    /** Ends the claims, but keeps the lock. Returns true if a callback will be told. */
-    boolean announceClose() {
-        boolean isHeld = ticket.phase == Phase.HELD;
-        boolean isTold = isHeld && claims.stream().anyMatch(claim -> claim.options.onLost != null);
-        for (Claim claim : claims) {
-            if (isHeld) {
-                claim.end(new LockLostException("CLOSED", "the client was closed while it held the lock " + place.key()), null);
-            } else {
-                claim.end(null, Sessions.closedError());
-            }
-        }
-        claims.clear();
-        return isTold;
+  @Override
+  public void onQueued(WaitStatus status) {
+    if (!hasQueued
+        && sessions.own.containsKey(place)
+        && options.terms.getMode() != LockMode.LOCK_MODE_PERMITS) {
+      Settings.LOG.log(
+          System.Logger.Level.WARNING,
+          "the thread "
+              + place.thread().getName()
+              + " waits for "
+              + place.key()
+              + ", which it holds itself; use reentrant()");
     }
+    hasQueued = true;
+    claims.forEach(claim -> claim.onQueued(status));
+  }
 
-    @Override
-    public void onQueued(WaitStatus status) {
-        if (!hasQueued && sessions.own.containsKey(place) && options.terms.getMode() != LockMode.LOCK_MODE_PERMITS) {
-            Settings.LOG.log(System.Logger.Level.WARNING,
-                    "the thread " + place.thread().getName() + " waits for " + place.key() + ", which it holds itself; use reentrant()");
-        }
-        hasQueued = true;
-        claims.forEach(claim -> claim.onQueued(status));
+  @Override
+  public void onAnswer(TicketlockException error) {
+    if (error == null) {
+      if (!claims.isEmpty()) {
+        sessions.own.putIfAbsent(place, this);
+        claims.get(0).onGranted(ticket);
+      }
+    } else if (ticket.phase == Phase.ENDED
+        && sessions.partitions.follow(place.key(), error, connection.servers.current(), hops)) {
+      sessions.loop.postLater(Partitions.pause(hops++), this::send);
+    } else {
+      end(null, error);
     }
+  }
 
-    @Override
-    public void onAnswer(TicketlockException error) {
-        if (error == null) {
-            if (!claims.isEmpty()) {
-                sessions.own.putIfAbsent(place, this);
-                claims.get(0).onGranted(ticket);
-            }
-        } else if (ticket.phase == Phase.ENDED && sessions.partitions.follow(place.key(), error, connection.servers.current(), hops)) {
-            sessions.loop.postLater(Partitions.pause(hops++), this::send);
-        } else {
-            end(null, error);
-        }
-    }
+  @Override
+  public void onOverflow() {
+    sessions.loop.post(this::send);
+  }
 
-    @Override
-    public void onOverflow() {
-        sessions.loop.post(this::send);
-    }
+  @Override
+  public void onContended(long waiters) {
+    claims.forEach(claim -> claim.onContended(waiters));
+  }
 
-    @Override
-    public void onContended(long waiters) {
-        claims.forEach(claim -> claim.onContended(waiters));
-    }
+  @Override
+  public void onReleaseRequested(ReleaseRequest request) {
+    claims.forEach(claim -> claim.onReleaseRequested(request));
+  }
 
-    @Override
-    public void onReleaseRequested(ReleaseRequest request) {
-        claims.forEach(claim -> claim.onReleaseRequested(request));
-    }
+  @Override
+  public void onLost(LockLostException error) {
+    end(error, error);
+  }
 
-    @Override
-    public void onLost(LockLostException error) {
-        end(error, error);
-    }
+  @Override
+  public void onUnlockOverdue() {
+    String text =
+        "no server has confirmed the release of "
+            + place.key()
+            + "; the client tries until it is closed";
+    claims.forEach(claim -> claim.onUnlockResult(new UnavailableException("UNAVAILABLE", text)));
+  }
 
-    @Override
-    public void onUnlockOverdue() {
-        String text = "no server has confirmed the release of " + place.key() + "; the client tries until it is closed";
-        claims.forEach(claim -> claim.onUnlockResult(new UnavailableException("UNAVAILABLE", text)));
-    }
+  @Override
+  public void onUnlocked(TicketlockException error) {
+    end(error instanceof LockLostException loss ? loss : null, error);
+  }
 
-    @Override
-    public void onUnlocked(TicketlockException error) {
-        end(error instanceof LockLostException loss ? loss : null, error);
-    }
+  private void end(LockLostException reason, TicketlockException error) {
+    forget();
+    claims.forEach(claim -> claim.end(reason, error));
+    claims.clear();
+  }
 
-    private void end(LockLostException reason, TicketlockException error) {
-        forget();
-        claims.forEach(claim -> claim.end(reason, error));
-        claims.clear();
-    }
-
-    private void forget() {
-        sessions.holds.remove(this);
-        sessions.own.remove(place, this);
-    }
+  private void forget() {
+    sessions.holds.remove(this);
+    sessions.own.remove(place, this);
+  }
 }

@@ -5,140 +5,155 @@ import java.time.Duration;
 import java.util.Optional;
 import java.util.OptionalInt;
 
-/** A lock that this client holds. It is renewed until it is released or lost. Any thread can use it. */
+/**
+ * A lock that this client holds. It is renewed until it is released or lost. Any thread can use it.
+ */
 public final class Lock implements AutoCloseable {
-    private final Claim claim;
-    private final Ticket ticket;
-    private final long fencingToken;
-    private final OptionalInt slot;
-    private final Optional<String> member;
+  private final Claim claim;
+  private final Ticket ticket;
+  private final long fencingToken;
+  private final OptionalInt slot;
+  private final Optional<String> member;
 
-    Lock(Claim claim, Ticket ticket) {
-        this.claim = claim;
-        this.ticket = ticket;
-        fencingToken = ticket.token;
-        slot = ticket.slot;
-        member = ticket.member;
-    }
+  Lock(Claim claim, Ticket ticket) {
+    this.claim = claim;
+    this.ticket = ticket;
+    fencingToken = ticket.token;
+    slot = ticket.slot;
+    member = ticket.member;
+  }
 
-    /** The name of the lock. */
-    public String key() {
-        return ticket.key;
-    }
+  /** The name of the lock. */
+  public String key() {
+    return ticket.key;
+  }
 
-    /**
-     * Higher than all earlier tokens of this key. Resources should refuse writes with a smaller token than the highest
-     * one that they have seen.
-     */
-    public long fencingToken() {
-        return fencingToken;
-    }
+  /**
+   * Higher than all earlier tokens of this key. Resources should refuse writes with a smaller token
+   * than the highest one that they have seen.
+   */
+  public long fencingToken() {
+    return fencingToken;
+  }
 
-    /** With permits: a number from 0 to capacity - 1 that no other holder has. */
-    public OptionalInt slot() {
-        return slot;
-    }
+  /** With permits: a number from 0 to capacity - 1 that no other holder has. */
+  public OptionalInt slot() {
+    return slot;
+  }
 
-    /** With permits of a key that has a pool: the name of a member that no other holder has. */
-    public Optional<String> member() {
-        return member;
-    }
+  /** With permits of a key that has a pool: the name of a member that no other holder has. */
+  public Optional<String> member() {
+    return member;
+  }
 
-    /** True if the lock is certainly held at this moment. */
-    public boolean isHeld() {
-        return validSeconds() > 0;
-    }
+  /** True if the lock is certainly held at this moment. */
+  public boolean isHeld() {
+    return validSeconds() > 0;
+  }
 
-    /** The time for which the lock is certainly held without another renewal. */
-    public Duration validFor() {
-        return Clock.duration(validSeconds());
-    }
+  /** The time for which the lock is certainly held without another renewal. */
+  public Duration validFor() {
+    return Clock.duration(validSeconds());
+  }
 
-    /** Starts a new lease now. The lock never ends earlier for it. Throws {@link LockLostException} if it has ended. */
-    public void extend(Duration ttl) {
-        claim.sessions.<Void>ask(result -> claim.extend(ttl, result));
-    }
+  /**
+   * Starts a new lease now. The lock never ends earlier for it. Throws {@link LockLostException} if
+   * it has ended.
+   */
+  public void extend(Duration ttl) {
+    claim.sessions.<Void>ask(result -> claim.extend(ttl, result));
+  }
 
-    /**
-     * Leaves the lock to its lease. Returns the fencing token, with which any client can call {@link Client#renew} and
-     * {@link Client#unlockToken}.
-     */
-    public long detach() {
-        claim.sessions.ask(claim::detach);
-        return fencingToken;
-    }
+  /**
+   * Leaves the lock to its lease. Returns the fencing token, with which any client can call {@link
+   * Client#renew} and {@link Client#unlockToken}.
+   */
+  public long detach() {
+    claim.sessions.ask(claim::detach);
+    return fencingToken;
+  }
 
-    /**
-     * Releases the lock after successful work. Throws {@link LockLostException} if it was lost before. After
-     * {@link UnavailableException}, the release continues in the background.
-     *
-     * <p>For a job, which is a lock with {@link LockOptions#once}, {@link LockOptions#sequence} or {@link LockOptions#recordRun}, this
-     * reports no outcome, because it may be called in a {@code finally} block. Use {@link #unlock(boolean, String)} for a success.
-     */
-    public void unlock() {
-        finish(defaultOutcome());
-    }
+  /**
+   * Releases the lock after successful work. Throws {@link LockLostException} if it was lost
+   * before. After {@link UnavailableException}, the release continues in the background.
+   *
+   * <p>For a job, which is a lock with {@link LockOptions#once}, {@link LockOptions#sequence} or
+   * {@link LockOptions#recordRun}, this reports no outcome, because it may be called in a {@code
+   * finally} block. Use {@link #unlock(boolean, String)} for a success.
+   */
+  public void unlock() {
+    finish(defaultOutcome());
+  }
 
-    /**
-     * Releases the lock, and tells the next holder whether the work was successful. For the success of a job, this throws unless the
-     * server has confirmed it. A later {@link #close()} does not change the outcome.
-     */
-    public void unlock(boolean success, String note) {
-        finish(Messages.outcome(success, Arguments.required("note", note)));
-    }
+  /**
+   * Releases the lock, and tells the next holder whether the work was successful. For the success
+   * of a job, this throws unless the server has confirmed it. A later {@link #close()} does not
+   * change the outcome.
+   */
+  public void unlock(boolean success, String note) {
+    finish(Messages.outcome(success, Arguments.required("note", note)));
+  }
 
-    /** Like {@link #unlock()}, but returns false if there was nothing to release, because the lock was released or lost before. */
-    public boolean release() {
-        try {
-            return finish(defaultOutcome());
-        } catch (LockLostException error) {
-            return false;
-        }
+  /**
+   * Like {@link #unlock()}, but returns false if there was nothing to release, because the lock was
+   * released or lost before.
+   */
+  public boolean release() {
+    try {
+      return finish(defaultOutcome());
+    } catch (LockLostException error) {
+      return false;
     }
+  }
 
-    /**
-     * Releases the lock. Throws {@link LockLostException} if it was lost before. If no server responds, the release
-     * continues in the background. This reports no outcome, so a job does not count as done: call {@link #unlock(boolean, String)} first.
-     */
-    @Override
-    public void close() {
-        close(null);
-    }
+  /**
+   * Releases the lock. Throws {@link LockLostException} if it was lost before. If no server
+   * responds, the release continues in the background. This reports no outcome, so a job does not
+   * count as done: call {@link #unlock(boolean, String)} first.
+   */
+  @Override
+  public void close() {
+    close(null);
+  }
 
-    /** Ends work that relied on the lock until now. Unlike {@link #close()}, this also reports that the client has released it. */
-    void endWork(Outcome outcome) {
-        close(outcome);
-        if (claim.reason != null) {
-            throw claim.reason.copy();
-        }
+  /**
+   * Ends work that relied on the lock until now. Unlike {@link #close()}, this also reports that
+   * the client has released it.
+   */
+  void endWork(Outcome outcome) {
+    close(outcome);
+    if (claim.reason != null) {
+      throw claim.reason.copy();
     }
+  }
 
-    private void close(Outcome outcome) {
-        try {
-            finish(outcome);
-        } catch (UnavailableException error) {
-            if (Messages.isJobSuccess(ticket.terms, outcome)) {
-                throw error;
-            }
-            Settings.LOG.log(System.Logger.Level.WARNING, error.getMessage());
-        }
+  private void close(Outcome outcome) {
+    try {
+      finish(outcome);
+    } catch (UnavailableException error) {
+      if (Messages.isJobSuccess(ticket.terms, outcome)) {
+        throw error;
+      }
+      Settings.LOG.log(System.Logger.Level.WARNING, error.getMessage());
     }
+  }
 
-    /** Returns true if this call has released the lock. */
-    private boolean finish(Outcome outcome) {
-        boolean isFirst = claim.sessions.<Boolean>ask(result -> claim.unlock(outcome, result));
-        if (Messages.isJobSuccess(ticket.terms, outcome) && !Messages.isJobSuccess(ticket.terms, claim.confirmedOutcome)) {
-            String problem = "has ended without a confirmed success; the job may run again";
-            throw claim.reason == null ? ticket.loss("UNLOCKED", problem) : claim.reason.copy();
-        }
-        return isFirst;
+  /** Returns true if this call has released the lock. */
+  private boolean finish(Outcome outcome) {
+    boolean isFirst = claim.sessions.<Boolean>ask(result -> claim.unlock(outcome, result));
+    if (Messages.isJobSuccess(ticket.terms, outcome)
+        && !Messages.isJobSuccess(ticket.terms, claim.confirmedOutcome)) {
+      String problem = "has ended without a confirmed success; the job may run again";
+      throw claim.reason == null ? ticket.loss("UNLOCKED", problem) : claim.reason.copy();
     }
+    return isFirst;
+  }
 
-    private Outcome defaultOutcome() {
-        return Messages.isJob(ticket.terms) ? null : Messages.SUCCESS;
-    }
+  private Outcome defaultOutcome() {
+    return Messages.isJob(ticket.terms) ? null : Messages.SUCCESS;
+  }
 
-    private double validSeconds() {
-        return claim.isStopped ? 0 : Math.max(0, ticket.deadline - Clock.now());
-    }
+  private double validSeconds() {
+    return claim.isStopped ? 0 : Math.max(0, ticket.deadline - Clock.now());
+  }
 }

@@ -12,89 +12,99 @@ import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.DoubleSupplier;
 
 /**
- * The thread that makes all changes to the locks and connections of a client. It runs the tasks that have arrived, and then one step, so
- * that their calls share a message.
+ * The thread that makes all changes to the locks and connections of a client. It runs the tasks
+ * that have arrived, and then one step, so that their calls share a message.
  *
- * <p>The same thread does the I/O of gRPC. So if loading classes, a TLS handshake or a busy machine delays the I/O, it also delays the
- * ticks of the sessions, and that time does not count against the server.
+ * <p>The same thread does the I/O of gRPC. So if loading classes, a TLS handshake or a busy machine
+ * delays the I/O, it also delays the ticks of the sessions, and that time does not count against
+ * the server.
  */
 final class Loop {
-    /** After this many tasks, the I/O gets its turn. */
-    private static final int TASKS_MAX = 1_024;
+  /** After this many tasks, the I/O gets its turn. */
+  private static final int TASKS_MAX = 1_024;
 
-    final EventLoop events = new NioEventLoopGroup(1, new DefaultThreadFactory("ticketlock", true)).next();
-    private final Queue<Runnable> tasks = new ConcurrentLinkedQueue<>();
-    /** True while a turn is scheduled or running. */
-    private final AtomicBoolean isBusy = new AtomicBoolean();
-    /** Returns the time of the next step. */
-    private final DoubleSupplier step;
-    private Future<?> timer;
-    private double timerAt = Clock.NEVER;
+  final EventLoop events =
+      new NioEventLoopGroup(1, new DefaultThreadFactory("ticketlock", true)).next();
+  private final Queue<Runnable> tasks = new ConcurrentLinkedQueue<>();
 
-    Loop(DoubleSupplier step) {
-        this.step = step;
+  /** True while a turn is scheduled or running. */
+  private final AtomicBoolean isBusy = new AtomicBoolean();
+
+  /** Returns the time of the next step. */
+  private final DoubleSupplier step;
+
+  private Future<?> timer;
+  private double timerAt = Clock.NEVER;
+
+  Loop(DoubleSupplier step) {
+    this.step = step;
+  }
+
+  static Thread daemon(Runnable task, String name) {
+    Thread thread = new Thread(task, name);
+    thread.setDaemon(true);
+    return thread;
+  }
+
+  /** Any thread may call this. Tasks run one after another, also after {@link #stop}. */
+  void post(Runnable task) {
+    tasks.add(task);
+    wake();
+  }
+
+  Future<?> postLater(double seconds, Runnable task) {
+    return events.schedule(
+        () -> post(task), (long) Math.ceil(seconds * 1e3), TimeUnit.MILLISECONDS);
+  }
+
+  /**
+   * The end of Netty's thread keeps the JVM alive for a second. With this delay, a program that
+   * ends now does not notice that.
+   */
+  void stop() {
+    postLater(1, () -> events.parent().shutdownGracefully(0, 1, TimeUnit.SECONDS));
+  }
+
+  private void wake() {
+    while (!isBusy.get() && !tasks.isEmpty() && isBusy.compareAndSet(false, true)) {
+      try {
+        events.execute(this::turn);
+        return;
+      } catch (RejectedExecutionException stopped) {
+        runTasks();
+        isBusy.set(false);
+      }
     }
+  }
 
-    static Thread daemon(Runnable task, String name) {
-        Thread thread = new Thread(task, name);
-        thread.setDaemon(true);
-        return thread;
+  private void turn() {
+    try {
+      runTasks();
+      setTimer(step.getAsDouble());
+    } catch (RuntimeException | Error error) {
+      // For example, the JVM cannot start another thread at the moment. Netty logs it, and the
+      // renewals must go on.
+      setTimer(Clock.now() + Requests.RETRY_SECONDS);
+      throw error;
+    } finally {
+      isBusy.set(false);
+      wake();
     }
+  }
 
-    /** Any thread may call this. Tasks run one after another, also after {@link #stop}. */
-    void post(Runnable task) {
-        tasks.add(task);
-        wake();
+  private void runTasks() {
+    for (int count = 0; count < TASKS_MAX && !tasks.isEmpty(); count++) {
+      tasks.remove().run();
     }
+  }
 
-    Future<?> postLater(double seconds, Runnable task) {
-        return events.schedule(() -> post(task), (long) Math.ceil(seconds * 1e3), TimeUnit.MILLISECONDS);
+  private void setTimer(double deadline) {
+    if (deadline < timerAt) {
+      if (timer != null) {
+        timer.cancel(false);
+      }
+      timerAt = deadline;
+      timer = postLater(deadline - Clock.now(), () -> timerAt = Clock.NEVER);
     }
-
-    /** The end of Netty's thread keeps the JVM alive for a second. With this delay, a program that ends now does not notice that. */
-    void stop() {
-        postLater(1, () -> events.parent().shutdownGracefully(0, 1, TimeUnit.SECONDS));
-    }
-
-    private void wake() {
-        while (!isBusy.get() && !tasks.isEmpty() && isBusy.compareAndSet(false, true)) {
-            try {
-                events.execute(this::turn);
-                return;
-            } catch (RejectedExecutionException stopped) {
-                runTasks();
-                isBusy.set(false);
-            }
-        }
-    }
-
-    private void turn() {
-        try {
-            runTasks();
-            setTimer(step.getAsDouble());
-        } catch (RuntimeException | Error error) {
-            // For example, the JVM cannot start another thread at the moment. Netty logs it, and the renewals must go on.
-            setTimer(Clock.now() + Requests.RETRY_SECONDS);
-            throw error;
-        } finally {
-            isBusy.set(false);
-            wake();
-        }
-    }
-
-    private void runTasks() {
-        for (int count = 0; count < TASKS_MAX && !tasks.isEmpty(); count++) {
-            tasks.remove().run();
-        }
-    }
-
-    private void setTimer(double deadline) {
-        if (deadline < timerAt) {
-            if (timer != null) {
-                timer.cancel(false);
-            }
-            timerAt = deadline;
-            timer = postLater(deadline - Clock.now(), () -> timerAt = Clock.NEVER);
-        }
-    }
+  }
 }

@@ -8,46 +8,52 @@ import java.time.Duration;
 
 /** Converts values to and from the messages of the API. */
 final class Messages {
-    static final Outcome SUCCESS = outcome(true, "");
-    static final Outcome FAILURE = outcome(false, "");
+  static final Outcome SUCCESS = outcome(true, "");
+  static final Outcome FAILURE = outcome(false, "");
 
-    private Messages() {}
+  private Messages() {}
 
-    static com.google.protobuf.Duration toProto(Duration duration) {
-        return com.google.protobuf.Duration.newBuilder().setSeconds(duration.getSeconds()).setNanos(duration.getNano()).build();
-    }
+  static com.google.protobuf.Duration toProto(Duration duration) {
+    return com.google.protobuf.Duration.newBuilder()
+        .setSeconds(duration.getSeconds())
+        .setNanos(duration.getNano())
+        .build();
+  }
 
-    static Duration fromProto(com.google.protobuf.Duration duration) {
-        return Duration.ofSeconds(duration.getSeconds(), duration.getNanos());
-    }
+  static Duration fromProto(com.google.protobuf.Duration duration) {
+    return Duration.ofSeconds(duration.getSeconds(), duration.getNanos());
+  }
 
-    static double seconds(com.google.protobuf.Duration duration) {
-        return duration.getSeconds() + duration.getNanos() / 1e9;
-    }
+  static double seconds(com.google.protobuf.Duration duration) {
+    return duration.getSeconds() + duration.getNanos() / 1e9;
+  }
 
-    static Outcome outcome(boolean success, String note) {
-        OutcomeStatus status = success ? OutcomeStatus.OUTCOME_STATUS_SUCCESS : OutcomeStatus.OUTCOME_STATUS_FAILURE;
-        return Outcome.newBuilder().setStatus(status).setNote(note).build();
-    }
+  static Outcome outcome(boolean success, String note) {
+    OutcomeStatus status =
+        success ? OutcomeStatus.OUTCOME_STATUS_SUCCESS : OutcomeStatus.OUTCOME_STATUS_FAILURE;
+    return Outcome.newBuilder().setStatus(status).setNote(note).build();
+  }
 
-    /** True if earlier runs decide whether the request is granted. */
-    static boolean dependsOnRuns(LockRequest terms) {
-        return terms.hasOnce() || terms.hasSequence();
-    }
+  /** True if earlier runs decide whether the request is granted. */
+  static boolean dependsOnRuns(LockRequest terms) {
+    return terms.hasOnce() || terms.hasSequence();
+  }
 
-    /** True if the server records the outcome of the lock. */
-    static boolean isJob(LockRequest terms) {
-        return terms.getRecordRun() || dependsOnRuns(terms);
-    }
+  /** True if the server records the outcome of the lock. */
+  static boolean isJob(LockRequest terms) {
+    return terms.getRecordRun() || dependsOnRuns(terms);
+  }
 
-    /** True if an unlock with this outcome, which can be null, marks a job as successful. */
-    static boolean isJobSuccess(LockRequest terms, Outcome outcome) {
-        return isJob(terms) && outcome != null && outcome.getStatus() == OutcomeStatus.OUTCOME_STATUS_SUCCESS;
-    }
+  /** True if an unlock with this outcome, which can be null, marks a job as successful. */
+  static boolean isJobSuccess(LockRequest terms, Outcome outcome) {
+    return isJob(terms)
+        && outcome != null
+        && outcome.getStatus() == OutcomeStatus.OUTCOME_STATUS_SUCCESS;
+  }
 
-    /** Without {@code ttl}, the lease keeps its length. */
-    static RenewItem renewItem(String key, long fencingToken, Duration ttl) {
-        RenewItem.Builder item = RenewItem.newBuilder().setKey(key).setFencingToken(fencingToken);
-        return (ttl == null ? item : item.setTtl(toProto(ttl))).build();
-    }
+  /** Without {@code ttl}, the lease keeps its length. */
+  static RenewItem renewItem(String key, long fencingToken, Duration ttl) {
+    RenewItem.Builder item = RenewItem.newBuilder().setKey(key).setFencingToken(fencingToken);
+    return (ttl == null ? item : item.setTtl(toProto(ttl))).build();
+  }
 }

@@ -2,7 +2,7 @@ package io.ticketlock;
 
 /** The request has ended without a lock, for example because somebody else holds it. */
 public final class NotAcquiredException extends TicketlockException {
-    NotAcquiredException(String reason, String message) {
-        super(reason, message);
-    }
+  NotAcquiredException(String reason, String message) {
+    super(reason, message);
+  }
 }

@@ -11,133 +11,159 @@ import java.util.PriorityQueue;
 import java.util.Queue;
 import java.util.TreeMap;
 
-/** The part of a {@link Session} that keeps calls until they are answered, and limits how many of them are in flight. */
+/**
+ * The part of a {@link Session} that keeps calls until they are answered, and limits how many of
+ * them are in flight.
+ */
 final class Outbox {
-    /** Further calls wait in the client, so that a renewal is never far behind in the queue of the server. */
-    private static final int IN_FLIGHT_MAX = 1_000;
-    /** Proxies allow about 100 streams on a connection. */
-    private static final int UNARY_MAX = 64;
-    /** The id of a call, and the tags and lengths around it. */
-    private static final int CALL_BYTES = 16;
+  /**
+   * Further calls wait in the client, so that a renewal is never far behind in the queue of the
+   * server.
+   */
+  private static final int IN_FLIGHT_MAX = 1_000;
 
-    /** Gets each call just before it is sent, and can change it. Returns false to drop it. */
-    interface Admission {
-        boolean admit(Call call, long id, double now);
+  /** Proxies allow about 100 streams on a connection. */
+  private static final int UNARY_MAX = 64;
+
+  /** The id of a call, and the tags and lengths around it. */
+  private static final int CALL_BYTES = 16;
+
+  /** Gets each call just before it is sent, and can change it. Returns false to drop it. */
+  interface Admission {
+    boolean admit(Call call, long id, double now);
+  }
+
+  private record Delayed(double at, long number, Call call) {}
+
+  /** The maximum number of calls in a message, from the welcome. */
+  int callsMax = 1;
+
+  private final Map<Long, Call> inFlight = new HashMap<>();
+
+  /** Calls for existing locks overtake the requests for new ones. */
+  private final Queue<Call> urgent = new ArrayDeque<>();
+
+  private final Queue<Call> requests = new ArrayDeque<>();
+  private final Queue<Call> unary = new ArrayDeque<>();
+  private final Queue<Delayed> delayed =
+      new PriorityQueue<>(
+          Comparator.comparingDouble(Delayed::at).thenComparingLong(Delayed::number));
+  private int unaryInFlight;
+  private long lastId;
+
+  /** At first, half of the server's default limit for a message. */
+  private int batchBytes = 32 * 1024;
+
+  /** The size of the largest message on this stream, and its call if it had only one. */
+  private int largestBytes;
+
+  private Call largestCall;
+
+  boolean isEmpty() {
+    return inFlight.isEmpty()
+        && urgent.isEmpty()
+        && requests.isEmpty()
+        && unary.isEmpty()
+        && delayed.isEmpty();
+  }
+
+  boolean hasInFlight() {
+    return !inFlight.isEmpty();
+  }
+
+  boolean hasBatch() {
+    return !(urgent.isEmpty() && requests.isEmpty()) && inFlight.size() < IN_FLIGHT_MAX;
+  }
+
+  boolean hasUnary() {
+    return !unary.isEmpty() && unaryInFlight < UNARY_MAX;
+  }
+
+  double nextRetry() {
+    return delayed.isEmpty() ? Clock.NEVER : delayed.peek().at();
+  }
+
+  void add(Call call) {
+    boolean isNewRequest = call.kind == Call.Kind.LOCK && !call.ticket.mayExist;
+    (call.kind == Call.Kind.UNARY ? unary : isNewRequest ? requests : urgent).add(call);
+  }
+
+  void addLater(Call call, double at) {
+    delayed.add(new Delayed(at, ++lastId, call));
+  }
+
+  Call takeRetry() {
+    return delayed.remove().call();
+  }
+
+  void fill(SessionRequest.Builder message, double now, Admission admission) {
+    int room = Math.min(callsMax, IN_FLIGHT_MAX - inFlight.size());
+    int bytes = 0;
+    Call last = null;
+    while (message.getCallsCount() < room && !(urgent.isEmpty() && requests.isEmpty())) {
+      Queue<Call> queue = urgent.isEmpty() ? requests : urgent;
+      int callBytes = queue.peek().body.getSerializedSize() + CALL_BYTES;
+      if (last != null && bytes + callBytes > batchBytes) {
+        break;
+      }
+      Call call = queue.remove();
+      if (admission.admit(call, ++lastId, now)) {
+        message.addCalls(call.toProto(lastId));
+        inFlight.put(lastId, call);
+        call.sent = now;
+        call.attempts++;
+        bytes += callBytes;
+        last = call;
+      }
     }
-
-    private record Delayed(double at, long number, Call call) {}
-
-    /** The maximum number of calls in a message, from the welcome. */
-    int callsMax = 1;
-    private final Map<Long, Call> inFlight = new HashMap<>();
-    /** Calls for existing locks overtake the requests for new ones. */
-    private final Queue<Call> urgent = new ArrayDeque<>();
-    private final Queue<Call> requests = new ArrayDeque<>();
-    private final Queue<Call> unary = new ArrayDeque<>();
-    private final Queue<Delayed> delayed = new PriorityQueue<>(Comparator.comparingDouble(Delayed::at).thenComparingLong(Delayed::number));
-    private int unaryInFlight;
-    private long lastId;
-    /** At first, half of the server's default limit for a message. */
-    private int batchBytes = 32 * 1024;
-    /** The size of the largest message on this stream, and its call if it had only one. */
-    private int largestBytes;
-    private Call largestCall;
-
-    boolean isEmpty() {
-        return inFlight.isEmpty() && urgent.isEmpty() && requests.isEmpty() && unary.isEmpty() && delayed.isEmpty();
+    if (bytes > largestBytes) {
+      largestBytes = bytes;
+      largestCall = message.getCallsCount() == 1 ? last : null;
     }
+  }
 
-    boolean hasInFlight() {
-        return !inFlight.isEmpty();
-    }
+  /** Returns the id and the call. */
+  Map.Entry<Long, Call> nextUnary() {
+    Call call = unary.remove();
+    inFlight.put(++lastId, call);
+    unaryInFlight++;
+    return Map.entry(lastId, call);
+  }
 
-    boolean hasBatch() {
-        return !(urgent.isEmpty() && requests.isEmpty()) && inFlight.size() < IN_FLIGHT_MAX;
+  /** Returns the call with this id, or null if it has already had a response. */
+  Call takeAnswered(long id) {
+    Call call = inFlight.remove(id);
+    if (call != null && call.kind == Call.Kind.UNARY) {
+      unaryInFlight--;
     }
+    return call;
+  }
 
-    boolean hasUnary() {
-        return !unary.isEmpty() && unaryInFlight < UNARY_MAX;
+  /**
+   * The server has refused a message for its size. Returns the call that is too large by itself, or
+   * makes batches smaller.
+   */
+  Call onTooLarge() {
+    if (largestCall == null) {
+      batchBytes = largestBytes / 2;
     }
+    return largestCall;
+  }
 
-    double nextRetry() {
-        return delayed.isEmpty() ? Clock.NEVER : delayed.peek().at();
+  /**
+   * Removes the calls of a stream that has ended, and returns them in their order. Delayed calls
+   * stay.
+   */
+  List<Call> takeAll() {
+    List<Call> calls = new ArrayList<>(new TreeMap<>(inFlight).values());
+    inFlight.clear();
+    for (Queue<Call> queue : List.of(urgent, requests, unary)) {
+      calls.addAll(queue);
+      queue.clear();
     }
-
-    void add(Call call) {
-        boolean isNewRequest = call.kind == Call.Kind.LOCK && !call.ticket.mayExist;
-        (call.kind == Call.Kind.UNARY ? unary : isNewRequest ? requests : urgent).add(call);
-    }
-
-    void addLater(Call call, double at) {
-        delayed.add(new Delayed(at, ++lastId, call));
-    }
-
-    Call takeRetry() {
-        return delayed.remove().call();
-    }
-
-    void fill(SessionRequest.Builder message, double now, Admission admission) {
-        int room = Math.min(callsMax, IN_FLIGHT_MAX - inFlight.size());
-        int bytes = 0;
-        Call last = null;
-        while (message.getCallsCount() < room && !(urgent.isEmpty() && requests.isEmpty())) {
-            Queue<Call> queue = urgent.isEmpty() ? requests : urgent;
-            int callBytes = queue.peek().body.getSerializedSize() + CALL_BYTES;
-            if (last != null && bytes + callBytes > batchBytes) {
-                break;
-            }
-            Call call = queue.remove();
-            if (admission.admit(call, ++lastId, now)) {
-                message.addCalls(call.toProto(lastId));
-                inFlight.put(lastId, call);
-                call.sent = now;
-                call.attempts++;
-                bytes += callBytes;
-                last = call;
-            }
-        }
-        if (bytes > largestBytes) {
-            largestBytes = bytes;
-            largestCall = message.getCallsCount() == 1 ? last : null;
-        }
-    }
-
-    /** Returns the id and the call. */
-    Map.Entry<Long, Call> nextUnary() {
-        Call call = unary.remove();
-        inFlight.put(++lastId, call);
-        unaryInFlight++;
-        return Map.entry(lastId, call);
-    }
-
-    /** Returns the call with this id, or null if it has already had a response. */
-    Call takeAnswered(long id) {
-        Call call = inFlight.remove(id);
-        if (call != null && call.kind == Call.Kind.UNARY) {
-            unaryInFlight--;
-        }
-        return call;
-    }
-
-    /** The server has refused a message for its size. Returns the call that is too large by itself, or makes batches smaller. */
-    Call onTooLarge() {
-        if (largestCall == null) {
-            batchBytes = largestBytes / 2;
-        }
-        return largestCall;
-    }
-
-    /** Removes the calls of a stream that has ended, and returns them in their order. Delayed calls stay. */
-    List<Call> takeAll() {
-        List<Call> calls = new ArrayList<>(new TreeMap<>(inFlight).values());
-        inFlight.clear();
-        for (Queue<Call> queue : List.of(urgent, requests, unary)) {
-            calls.addAll(queue);
-            queue.clear();
-        }
-        unaryInFlight = 0;
-        largestBytes = 0;
-        largestCall = null;
-        return calls;
-    }
+    unaryInFlight = 0;
+    largestBytes = 0;
+    largestCall = null;
+    return calls;
+  }
 }

@@ -8,69 +8,81 @@ import java.util.Map;
 
 /** Remembers which servers own which keys, from their {@code WRONG_PARTITION} errors. */
 final class Partitions {
-    private static final int HOPS_MAX = 8;
-    private static final double HOP_SECONDS = 0.2;
-    /** A store has at most 1,000 prefixes. Older servers do not name the prefix, and then each key needs an entry. */
-    private static final int ROUTES_MAX = 4_096;
+  private static final int HOPS_MAX = 8;
+  private static final double HOP_SECONDS = 0.2;
 
-    private final Settings settings;
-    /** By prefix, the oldest first. */
-    private final Map<String, List<URI>> routes = new LinkedHashMap<>();
+  /**
+   * A store has at most 1,000 prefixes. Older servers do not name the prefix, and then each key
+   * needs an entry.
+   */
+  private static final int ROUTES_MAX = 4_096;
 
-    Partitions(Settings settings) {
-        this.settings = settings;
-    }
+  private final Settings settings;
 
-    /** Two partitions can refer to each other until both have read a new assignment, so all hops but the first have a pause. */
-    static double pause(int hops) {
-        return hops == 0 ? 0 : HOP_SECONDS;
-    }
+  /** By prefix, the oldest first. */
+  private final Map<String, List<URI>> routes = new LinkedHashMap<>();
 
-    List<URI> endpoints(String key) {
-        for (int length = key.length(); length >= 0 && !routes.isEmpty(); length--) {
-            List<URI> endpoints = routes.get(key.substring(0, length));
-            if (endpoints != null) {
-                return endpoints;
-            }
-        }
-        return settings.endpoints;
-    }
+  Partitions(Settings settings) {
+    this.settings = settings;
+  }
 
-    /** Learns from the error of the server {@code source}. Returns false if the error is final. */
-    boolean follow(String key, TicketlockException error, URI source, int hops) {
-        if (!settings.followsPartitions || !error.reason().equals("WRONG_PARTITION") || hops >= HOPS_MAX) {
-            return false;
-        }
-        List<URI> endpoints = allowed(error.metadata().getOrDefault("endpoints", ""), source);
-        if (endpoints.isEmpty()) {
-            return false;
-        }
-        String named = error.metadata().getOrDefault("prefix", key);
-        String prefix = key.startsWith(named) ? named : key;
-        // Longer prefixes are out of date, and would lead to the wrong server again.
-        for (int length = prefix.length(); length <= key.length(); length++) {
-            routes.remove(key.substring(0, length));
-        }
-        if (routes.size() >= ROUTES_MAX) {
-            routes.remove(routes.keySet().iterator().next());
-        }
-        routes.put(prefix, endpoints);
-        return true;
-    }
+  /**
+   * Two partitions can refer to each other until both have read a new assignment, so all hops but
+   * the first have a pause.
+   */
+  static double pause(int hops) {
+    return hops == 0 ? 0 : HOP_SECONDS;
+  }
 
-    private List<URI> allowed(String urls, URI source) {
-        List<URI> endpoints = new ArrayList<>();
-        for (String url : urls.isEmpty() ? new String[0] : urls.split(",")) {
-            try {
-                URI endpoint = settings.parseReferral(url);
-                if (Settings.isEncrypted(source) && !Settings.isEncrypted(endpoint)) {
-                    throw new IllegalArgumentException("endpoint \"" + url + "\": the client does not leave TLS; use https");
-                }
-                endpoints.add(endpoint);
-            } catch (IllegalArgumentException problem) {
-                Settings.LOG.log(System.Logger.Level.WARNING, "a partition is not followed to " + problem.getMessage());
-            }
-        }
+  List<URI> endpoints(String key) {
+    for (int length = key.length(); length >= 0 && !routes.isEmpty(); length--) {
+      List<URI> endpoints = routes.get(key.substring(0, length));
+      if (endpoints != null) {
         return endpoints;
+      }
     }
+    return settings.endpoints;
+  }
+
+  /** Learns from the error of the server {@code source}. Returns false if the error is final. */
+  boolean follow(String key, TicketlockException error, URI source, int hops) {
+    if (!settings.followsPartitions
+        || !error.reason().equals("WRONG_PARTITION")
+        || hops >= HOPS_MAX) {
+      return false;
+    }
+    List<URI> endpoints = allowed(error.metadata().getOrDefault("endpoints", ""), source);
+    if (endpoints.isEmpty()) {
+      return false;
+    }
+    String named = error.metadata().getOrDefault("prefix", key);
+    String prefix = key.startsWith(named) ? named : key;
+    // Longer prefixes are out of date, and would lead to the wrong server again.
+    for (int length = prefix.length(); length <= key.length(); length++) {
+      routes.remove(key.substring(0, length));
+    }
+    if (routes.size() >= ROUTES_MAX) {
+      routes.remove(routes.keySet().iterator().next());
+    }
+    routes.put(prefix, endpoints);
+    return true;
+  }
+
+  private List<URI> allowed(String urls, URI source) {
+    List<URI> endpoints = new ArrayList<>();
+    for (String url : urls.isEmpty() ? new String[0] : urls.split(",")) {
+      try {
+        URI endpoint = settings.parseReferral(url);
+        if (Settings.isEncrypted(source) && !Settings.isEncrypted(endpoint)) {
+          throw new IllegalArgumentException(
+              "endpoint \"" + url + "\": the client does not leave TLS; use https");
+        }
+        endpoints.add(endpoint);
+      } catch (IllegalArgumentException problem) {
+        Settings.LOG.log(
+            System.Logger.Level.WARNING, "a partition is not followed to " + problem.getMessage());
+      }
+    }
+    return endpoints;
+  }
 }

@@ -9,109 +9,127 @@ import java.util.concurrent.TimeUnit;
 import java.util.concurrent.locks.Condition;
 
 /**
- * A key as a {@link java.util.concurrent.locks.Lock}, from {@link Client#reentrantLock}. The thread that locks it owns it, can lock it
- * again, and has to unlock it as often. All objects of a client for the same key stand for the same lock. Threads and processes get it
- * in the order of their requests.
+ * A key as a {@link java.util.concurrent.locks.Lock}, from {@link Client#reentrantLock}. The thread
+ * that locks it owns it, can lock it again, and has to unlock it as often. All objects of a client
+ * for the same key stand for the same lock. Threads and processes get it in the order of their
+ * requests.
  *
- * <p>Unlike a lock in memory, it can be lost. Then {@link #isHeldByCurrentThread} is false, and {@link #unlock} throws. Each method that
- * locks can throw {@link TicketlockException}, for example if no server responds.
+ * <p>Unlike a lock in memory, it can be lost. Then {@link #isHeldByCurrentThread} is false, and
+ * {@link #unlock} throws. Each method that locks can throw {@link TicketlockException}, for example
+ * if no server responds.
  */
 public final class ReentrantKeyLock implements java.util.concurrent.locks.Lock {
-    private final Client client;
-    private final String key;
-    private final LockOptions options;
-    /** The entries of each thread of the client, the latest one first. Only that thread uses its queue. */
-    private final Map<Hold.Place, Deque<Lock>> entries;
+  private final Client client;
+  private final String key;
+  private final LockOptions options;
 
-    ReentrantKeyLock(Client client, String key, LockOptions options, Map<Hold.Place, Deque<Lock>> entries) {
-        this.client = client;
-        this.key = Arguments.required("key", key);
-        this.options = Arguments.required("options", options).copy().reentrant().checked();
-        this.entries = entries;
-    }
+  /**
+   * The entries of each thread of the client, the latest one first. Only that thread uses its
+   * queue.
+   */
+  private final Map<Hold.Place, Deque<Lock>> entries;
 
-    /** Waits for the lock. After an interrupt, the thread keeps its place in the queue, and its interrupt status. */
-    @Override
-    public void lock() {
-        enter(client.lockUninterruptibly(key, options));
-    }
+  ReentrantKeyLock(
+      Client client, String key, LockOptions options, Map<Hold.Place, Deque<Lock>> entries) {
+    this.client = client;
+    this.key = Arguments.required("key", key);
+    this.options = Arguments.required("options", options).copy().reentrant().checked();
+    this.entries = entries;
+  }
 
-    @Override
-    public void lockInterruptibly() throws InterruptedException {
-        enter(client.lock(key, options));
-    }
+  /**
+   * Waits for the lock. After an interrupt, the thread keeps its place in the queue, and its
+   * interrupt status.
+   */
+  @Override
+  public void lock() {
+    enter(client.lockUninterruptibly(key, options));
+  }
 
-    /** Returns false if the key is taken or frozen, or if others wait for it. */
-    @Override
-    public boolean tryLock() {
-        try {
-            enter(client.lockUninterruptibly(key, options.copy().waitTimeout(Duration.ZERO)));
-            return true;
-        } catch (NotAcquiredException refused) {
-            return false;
-        }
-    }
+  @Override
+  public void lockInterruptibly() throws InterruptedException {
+    enter(client.lock(key, options));
+  }
 
-    @Override
-    public boolean tryLock(long time, TimeUnit unit) throws InterruptedException {
-        Duration timeout = Duration.ofNanos(Math.max(0, Arguments.required("unit", unit).toNanos(time)));
-        try {
-            enter(client.lock(key, options.copy().waitTimeout(timeout)));
-            return true;
-        } catch (NotAcquiredException refused) {
-            return false;
-        }
+  /** Returns false if the key is taken or frozen, or if others wait for it. */
+  @Override
+  public boolean tryLock() {
+    try {
+      enter(client.lockUninterruptibly(key, options.copy().waitTimeout(Duration.ZERO)));
+      return true;
+    } catch (NotAcquiredException refused) {
+      return false;
     }
+  }
 
-    /**
-     * Ends the latest entry of this thread, and releases the lock with the last one. Throws {@link IllegalMonitorStateException} if the
-     * thread has none, and {@link LockLostException} if the lock was lost or the client was closed meanwhile.
-     */
-    @Override
-    public void unlock() {
-        Deque<Lock> own = ownEntries();
-        Lock latest = own.pop();
-        if (own.isEmpty()) {
-            entries.remove(place());
-        }
-        latest.endWork(null);
+  @Override
+  public boolean tryLock(long time, TimeUnit unit) throws InterruptedException {
+    Duration timeout =
+        Duration.ofNanos(Math.max(0, Arguments.required("unit", unit).toNanos(time)));
+    try {
+      enter(client.lock(key, options.copy().waitTimeout(timeout)));
+      return true;
+    } catch (NotAcquiredException refused) {
+      return false;
     }
+  }
 
-    /** Always throws {@link UnsupportedOperationException}, because the server has no conditions. */
-    @Override
-    public Condition newCondition() {
-        throw new UnsupportedOperationException("a lock of Ticketlock has no conditions");
+  /**
+   * Ends the latest entry of this thread, and releases the lock with the last one. Throws {@link
+   * IllegalMonitorStateException} if the thread has none, and {@link LockLostException} if the lock
+   * was lost or the client was closed meanwhile.
+   */
+  @Override
+  public void unlock() {
+    Deque<Lock> own = ownEntries();
+    Lock latest = own.pop();
+    if (own.isEmpty()) {
+      entries.remove(place());
     }
+    latest.endWork(null);
+  }
 
-    /** True if this thread has entered the lock, and certainly holds it at this moment. */
-    public boolean isHeldByCurrentThread() {
-        Deque<Lock> own = entries.get(place());
-        return own != null && own.peek().isHeld();
-    }
+  /** Always throws {@link UnsupportedOperationException}, because the server has no conditions. */
+  @Override
+  public Condition newCondition() {
+    throw new UnsupportedOperationException("a lock of Ticketlock has no conditions");
+  }
 
-    /** See {@link Lock#fencingToken}. Throws {@link IllegalMonitorStateException} if this thread has not entered the lock. */
-    public long fencingToken() {
-        return ownEntries().peek().fencingToken();
-    }
+  /** True if this thread has entered the lock, and certainly holds it at this moment. */
+  public boolean isHeldByCurrentThread() {
+    Deque<Lock> own = entries.get(place());
+    return own != null && own.peek().isHeld();
+  }
 
-    /** See {@link Lock#member}. Throws {@link IllegalMonitorStateException} if this thread has not entered the lock. */
-    public Optional<String> member() {
-        return ownEntries().peek().member();
-    }
+  /**
+   * See {@link Lock#fencingToken}. Throws {@link IllegalMonitorStateException} if this thread has
+   * not entered the lock.
+   */
+  public long fencingToken() {
+    return ownEntries().peek().fencingToken();
+  }
 
-    private void enter(Lock lock) {
-        entries.computeIfAbsent(place(), absent -> new ArrayDeque<>(2)).push(lock);
-    }
+  /**
+   * See {@link Lock#member}. Throws {@link IllegalMonitorStateException} if this thread has not
+   * entered the lock.
+   */
+  public Optional<String> member() {
+    return ownEntries().peek().member();
+  }
 
-    private Deque<Lock> ownEntries() {
-        Deque<Lock> own = entries.get(place());
-        if (own == null) {
-            throw new IllegalMonitorStateException("this thread has not locked " + key);
-        }
-        return own;
-    }
+  private void enter(Lock lock) {
+    entries.computeIfAbsent(place(), absent -> new ArrayDeque<>(2)).push(lock);
+  }
 
-    private Hold.Place place() {
-        return new Hold.Place(Thread.currentThread(), key);
+  private Deque<Lock> ownEntries() {
+    Deque<Lock> own = entries.get(place());
+    if (own == null) {
+      throw new IllegalMonitorStateException("this thread has not locked " + key);
     }
+    return own;
+  }
+
+  private Hold.Place place() {
+    return new Hold.Place(Thread.currentThread(), key);
+  }
 }

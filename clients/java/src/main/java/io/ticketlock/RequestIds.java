@@ -3,20 +3,23 @@ package io.ticketlock;
 import com.google.protobuf.ByteString;
 import java.security.SecureRandom;
 
-/** Creates the secret ids of requests. It reads many at once, because each read takes a lock of the whole process. */
+/**
+ * Creates the secret ids of requests. It reads many at once, because each read takes a lock of the
+ * whole process.
+ */
 final class RequestIds {
-    private static final int ID_BYTES = 16;
+  private static final int ID_BYTES = 16;
 
-    private final SecureRandom random = new SecureRandom();
-    private final byte[] buffer = new byte[64 * ID_BYTES];
-    private int used = buffer.length;
+  private final SecureRandom random = new SecureRandom();
+  private final byte[] buffer = new byte[64 * ID_BYTES];
+  private int used = buffer.length;
 
-    ByteString next() {
-        if (used == buffer.length) {
-            random.nextBytes(buffer);
-            used = 0;
-        }
-        used += ID_BYTES;
-        return ByteString.copyFrom(buffer, used - ID_BYTES, ID_BYTES);
+  ByteString next() {
+    if (used == buffer.length) {
+      random.nextBytes(buffer);
+      used = 0;
     }
+    used += ID_BYTES;
+    return ByteString.copyFrom(buffer, used - ID_BYTES, ID_BYTES);
+  }
 }

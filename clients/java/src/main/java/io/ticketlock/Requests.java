@@ -19,253 +19,294 @@ import java.util.Map;
 import java.util.Queue;
 import java.util.Set;
 
-/** The part of a {@link Session} that starts and ends tickets and calls, and decides when they have waited long enough for a server. */
+/**
+ * The part of a {@link Session} that starts and ends tickets and calls, and decides when they have
+ * waited long enough for a server.
+ */
 abstract class Requests {
-    static final double RETRY_SECONDS = 0.2;
-    static final String NO_RESPONSE = "no server has responded in time";
-    /** The maximum time until the first server responds to a request. */
-    private static final double CONNECT_SECONDS = 5;
-    /** Without a server, a request with a wait timeout fails this long after its timeout. This is enough to try a second server. */
-    private static final double EXTRA_SECONDS = 3;
+  static final double RETRY_SECONDS = 0.2;
+  static final String NO_RESPONSE = "no server has responded in time";
 
-    /** The layer above runs these when the machine has finished a step. */
-    final Queue<Runnable> notifications = new ArrayDeque<>();
-    /** In the order of their requests. */
-    final Set<Ticket> tickets = new LinkedHashSet<>();
-    /** The tickets that belong to the stream, by the ids of their lock calls. */
-    final Map<Long, Ticket> attached = new HashMap<>();
-    final Outbox outbox = new Outbox();
-    final Leases leases = new Leases();
-    /** The time in which the client could run, as far as it was waiting for a server. */
-    double runTime;
-    boolean isWelcomed;
-    /** From the welcome. */
-    int ticketsMax = Integer.MAX_VALUE;
-    /** Why renewals fail, for the message of a loss. */
-    String problem = NO_RESPONSE;
-    private final RequestIds ids = new RequestIds();
-    private final double timeout;
+  /** The maximum time until the first server responds to a request. */
+  private static final double CONNECT_SECONDS = 5;
 
-    Requests(double timeout) {
-        this.timeout = timeout;
+  /**
+   * Without a server, a request with a wait timeout fails this long after its timeout. This is
+   * enough to try a second server.
+   */
+  private static final double EXTRA_SECONDS = 3;
+
+  /** The layer above runs these when the machine has finished a step. */
+  final Queue<Runnable> notifications = new ArrayDeque<>();
+
+  /** In the order of their requests. */
+  final Set<Ticket> tickets = new LinkedHashSet<>();
+
+  /** The tickets that belong to the stream, by the ids of their lock calls. */
+  final Map<Long, Ticket> attached = new HashMap<>();
+
+  final Outbox outbox = new Outbox();
+  final Leases leases = new Leases();
+
+  /** The time in which the client could run, as far as it was waiting for a server. */
+  double runTime;
+
+  boolean isWelcomed;
+
+  /** From the welcome. */
+  int ticketsMax = Integer.MAX_VALUE;
+
+  /** Why renewals fail, for the message of a loss. */
+  String problem = NO_RESPONSE;
+
+  private final RequestIds ids = new RequestIds();
+  private final double timeout;
+
+  Requests(double timeout) {
+    this.timeout = timeout;
+  }
+
+  /** Starts a request that no server knows. */
+  void lock(Ticket ticket) {
+    tickets.add(ticket);
+    ticket.requestId = ids.next();
+    ticket.mayExist = false;
+    ticket.unservedSince = isWelcomed ? Clock.NEVER : runTime;
+    if (isWelcomed) {
+      outbox.add(Call.lock(ticket));
     }
+  }
 
-    /** Starts a request that no server knows. */
-    void lock(Ticket ticket) {
-        tickets.add(ticket);
-        ticket.requestId = ids.next();
-        ticket.mayExist = false;
-        ticket.unservedSince = isWelcomed ? Clock.NEVER : runTime;
-        if (isWelcomed) {
-            outbox.add(Call.lock(ticket));
-        }
+  /**
+   * Releases a lock, or cancels a request. From now on, only the response tells whether the lock
+   * was lost. The outcome can be null.
+   */
+  void unlock(Ticket ticket, Outcome outcome, double now) {
+    if (ticket.isWanted() && !ticket.mayExist) {
+      endUnlock(ticket, null);
+    } else if (ticket.isWanted()) {
+      UnlockRequest.Builder request = ticket.unlockRequest();
+      Call call =
+          new Call(
+              Kind.UNLOCK,
+              (outcome == null ? request : request.setOutcome(outcome)).build(),
+              ticket,
+              null);
+      call.started = now;
+      ticket.phase = Phase.UNLOCKING;
+      leases.remove(ticket);
+      add(call);
     }
+  }
 
-    /** Releases a lock, or cancels a request. From now on, only the response tells whether the lock was lost. The outcome can be null. */
-    void unlock(Ticket ticket, Outcome outcome, double now) {
-        if (ticket.isWanted() && !ticket.mayExist) {
-            endUnlock(ticket, null);
-        } else if (ticket.isWanted()) {
-            UnlockRequest.Builder request = ticket.unlockRequest();
-            Call call = new Call(Kind.UNLOCK, (outcome == null ? request : request.setOutcome(outcome)).build(), ticket, null);
-            call.started = now;
-            ticket.phase = Phase.UNLOCKING;
-            leases.remove(ticket);
-            add(call);
-        }
-    }
+  /**
+   * Without {@code ttl}, the lease keeps its length. {@code done} gets no error if the lock ends
+   * before the response.
+   */
+  void extend(Ticket ticket, Duration ttl, Call.Done done) {
+    ticket.hasNewTtl |= ttl != null;
+    add(new Call(Kind.RENEW, Messages.renewItem(ticket.key, ticket.token, ttl), ticket, done));
+  }
 
-    /** Without {@code ttl}, the lease keeps its length. {@code done} gets no error if the lock ends before the response. */
-    void extend(Ticket ticket, Duration ttl, Call.Done done) {
-        ticket.hasNewTtl |= ttl != null;
-        add(new Call(Kind.RENEW, Messages.renewItem(ticket.key, ticket.token, ttl), ticket, done));
+  void detach(Ticket ticket) {
+    if (ticket.callId == 0) {
+      remove(ticket);
+    } else {
+      ticket.phase = Phase.DETACHED;
+      leases.exclude(ticket);
     }
+  }
 
-    void detach(Ticket ticket) {
-        if (ticket.callId == 0) {
-            remove(ticket);
-        } else {
-            ticket.phase = Phase.DETACHED;
-            leases.exclude(ticket);
-        }
-    }
+  /** Repeats a unary call until a server answers. */
+  void call(Message request, Call.Done done) {
+    add(new Call(Kind.UNARY, request, null, done));
+  }
 
-    /** Repeats a unary call until a server answers. */
-    void call(Message request, Call.Done done) {
-        add(new Call(Kind.UNARY, request, null, done));
+  /** Fails the calls that are left. */
+  void close(TicketlockException error) {
+    while (outbox.nextRetry() < Clock.NEVER) {
+      answer(outbox.takeRetry(), null, error);
     }
+    outbox.takeAll().forEach(call -> answer(call, null, error));
+    for (Ticket ticket : List.copyOf(tickets)) {
+      if (ticket.phase == Phase.UNLOCKING) {
+        endUnlock(ticket, error);
+      }
+    }
+  }
 
-    /** Fails the calls that are left. */
-    void close(TicketlockException error) {
-        while (outbox.nextRetry() < Clock.NEVER) {
-            answer(outbox.takeRetry(), null, error);
-        }
-        outbox.takeAll().forEach(call -> answer(call, null, error));
-        for (Ticket ticket : List.copyOf(tickets)) {
-            if (ticket.phase == Phase.UNLOCKING) {
-                endUnlock(ticket, error);
-            }
-        }
-    }
+  private void add(Call call) {
+    call.unservedSince = isWelcomed ? Clock.NEVER : runTime;
+    outbox.add(call);
+  }
 
-    private void add(Call call) {
-        call.unservedSince = isWelcomed ? Clock.NEVER : runTime;
-        outbox.add(call);
+  /** See {@link Outbox.Admission}. */
+  boolean admit(Call call, long id, double now) {
+    if (isDropped(call)) {
+      return false;
     }
+    if (call.kind != Kind.LOCK) {
+      return true;
+    }
+    Ticket ticket = call.ticket;
+    if (!ticket.mayExist && attached.size() >= ticketsMax) {
+      remove(ticket);
+      notifications.add(ticket.observer::onOverflow);
+      return false;
+    }
+    if (ticket.phase == Phase.HELD || (ticket.wasInQueue && ticket.dependsOnArrival())) {
+      call.body =
+          ((LockRequest) call.body)
+              .toBuilder()
+                  .setAttach(Attach.newBuilder().setMode(AttachMode.ATTACH_MODE_ONLY))
+                  .build();
+    }
+    if (ticket.phase != Phase.HELD && Messages.seconds(ticket.terms.getWaitTimeout()) > 0) {
+      // With a timeout of 0, the reason of a refusal would be another one.
+      Duration left = Clock.duration(Math.max(0.001, ticket.waitEnd - now));
+      call.body =
+          ((LockRequest) call.body).toBuilder().setWaitTimeout(Messages.toProto(left)).build();
+    }
+    // The outbox counts this attempt. So the number is 1 if, and only if, no server can know the
+    // request yet.
+    call.attempts = ticket.mayExist ? 1 : 0;
+    attached.put(id, ticket);
+    ticket.callId = id;
+    ticket.mayExist = true;
+    return true;
+  }
 
-    /** See {@link Outbox.Admission}. */
-    boolean admit(Call call, long id, double now) {
-        if (isDropped(call)) {
-            return false;
-        }
-        if (call.kind != Kind.LOCK) {
-            return true;
-        }
-        Ticket ticket = call.ticket;
-        if (!ticket.mayExist && attached.size() >= ticketsMax) {
-            remove(ticket);
-            notifications.add(ticket.observer::onOverflow);
-            return false;
-        }
-        if (ticket.phase == Phase.HELD || (ticket.wasInQueue && ticket.dependsOnArrival())) {
-            call.body = ((LockRequest) call.body).toBuilder().setAttach(Attach.newBuilder().setMode(AttachMode.ATTACH_MODE_ONLY)).build();
-        }
-        if (ticket.phase != Phase.HELD && Messages.seconds(ticket.terms.getWaitTimeout()) > 0) {
-            // With a timeout of 0, the reason of a refusal would be another one.
-            Duration left = Clock.duration(Math.max(0.001, ticket.waitEnd - now));
-            call.body = ((LockRequest) call.body).toBuilder().setWaitTimeout(Messages.toProto(left)).build();
-        }
-        // The outbox counts this attempt. So the number is 1 if, and only if, no server can know the request yet.
-        call.attempts = ticket.mayExist ? 1 : 0;
-        attached.put(id, ticket);
-        ticket.callId = id;
-        ticket.mayExist = true;
-        return true;
-    }
+  void renew(Ticket ticket) {
+    RenewItem item = Messages.renewItem(ticket.key, ticket.token, null);
+    ticket.isRenewing = true;
+    outbox.add(new Call(Kind.RENEW, item, ticket, null));
+  }
 
-    void renew(Ticket ticket) {
-        RenewItem item = Messages.renewItem(ticket.key, ticket.token, null);
-        ticket.isRenewing = true;
-        outbox.add(new Call(Kind.RENEW, item, ticket, null));
+  /** Ends a call if its ticket has no more use for it. */
+  boolean isDropped(Call call) {
+    boolean isObsolete = call.isObsolete();
+    if (isObsolete) {
+      answer(call, null, null);
     }
+    return isObsolete;
+  }
 
-    /** Ends a call if its ticket has no more use for it. */
-    boolean isDropped(Call call) {
-        boolean isObsolete = call.isObsolete();
-        if (isObsolete) {
-            answer(call, null, null);
-        }
-        return isObsolete;
+  /**
+   * Handles a failed attempt. After the timeout, the caller gets the error, and only an unlock
+   * continues.
+   */
+  boolean keepsTrying(Call call, TicketlockException error) {
+    if (isDropped(call)) {
+      return false;
     }
+    if (call.unservedSince == Clock.NEVER) {
+      call.unservedSince = runTime;
+    } else if (runTime - call.unservedSince >= timeout) {
+      if (call.done != null) {
+        answer(call, null, error);
+        return false;
+      }
+      call.unservedSince = runTime;
+      notifications.add(call.ticket.observer::onUnlockOverdue);
+    }
+    return true;
+  }
 
-    /** Handles a failed attempt. After the timeout, the caller gets the error, and only an unlock continues. */
-    boolean keepsTrying(Call call, TicketlockException error) {
-        if (isDropped(call)) {
-            return false;
-        }
-        if (call.unservedSince == Clock.NEVER) {
-            call.unservedSince = runTime;
-        } else if (runTime - call.unservedSince >= timeout) {
-            if (call.done != null) {
-                answer(call, null, error);
-                return false;
-            }
-            call.unservedSince = runTime;
-            notifications.add(call.ticket.observer::onUnlockOverdue);
-        }
-        return true;
+  /** Handles an error after which a repetition would not help. */
+  void failCall(Call call, TicketlockException error) {
+    if (call.done != null || call.isObsolete()) {
+      answer(call, null, error);
+    } else if (call.ticket.phase == Phase.UNLOCKING && ((UnlockRequest) call.body).hasOutcome()) {
+      // The lock must not stay held because of a note that is too long.
+      call.body = ((UnlockRequest) call.body).toBuilder().clearOutcome().build();
+      call.refusal = error;
+      outbox.add(call);
+    } else {
+      detach(call.ticket);
+      notifications.add(() -> call.ticket.observer.onUnlocked(error));
     }
+  }
 
-    /** Handles an error after which a repetition would not help. */
-    void failCall(Call call, TicketlockException error) {
-        if (call.done != null || call.isObsolete()) {
-            answer(call, null, error);
-        } else if (call.ticket.phase == Phase.UNLOCKING && ((UnlockRequest) call.body).hasOutcome()) {
-            // The lock must not stay held because of a note that is too long.
-            call.body = ((UnlockRequest) call.body).toBuilder().clearOutcome().build();
-            call.refusal = error;
-            outbox.add(call);
-        } else {
-            detach(call.ticket);
-            notifications.add(() -> call.ticket.observer.onUnlocked(error));
-        }
+  boolean isOutOfPatience(Ticket ticket, double now) {
+    if (ticket.unservedSince == Clock.NEVER) {
+      ticket.unservedSince = runTime;
+      return false;
     }
+    double unserved = runTime - ticket.unservedSince;
+    boolean isOver = now >= ticket.waitEnd + EXTRA_SECONDS && unserved >= EXTRA_SECONDS;
+    return isOver || unserved >= (ticket.wasServed ? timeout : Math.min(timeout, CONNECT_SECONDS));
+  }
 
-    boolean isOutOfPatience(Ticket ticket, double now) {
-        if (ticket.unservedSince == Clock.NEVER) {
-            ticket.unservedSince = runTime;
-            return false;
-        }
-        double unserved = runTime - ticket.unservedSince;
-        boolean isOver = now >= ticket.waitEnd + EXTRA_SECONDS && unserved >= EXTRA_SECONDS;
-        return isOver || unserved >= (ticket.wasServed ? timeout : Math.min(timeout, CONNECT_SECONDS));
+  void failRequest(Ticket ticket, TicketlockException error, double now) {
+    notifications.add(() -> ticket.observer.onAnswer(error));
+    if (ticket.mayExist) {
+      unlock(ticket, null, now);
+    } else {
+      remove(ticket);
     }
+  }
 
-    void failRequest(Ticket ticket, TicketlockException error, double now) {
-        notifications.add(() -> ticket.observer.onAnswer(error));
-        if (ticket.mayExist) {
-            unlock(ticket, null, now);
-        } else {
-            remove(ticket);
-        }
+  /** Handles the end of a lock on the server. */
+  void lose(Ticket ticket, LockLostException error) {
+    if (ticket.phase == Phase.HELD) {
+      remove(ticket);
+      notifications.add(() -> ticket.observer.onLost(error));
+    } else if (ticket.phase == Phase.UNLOCKING) {
+      endUnlock(ticket, error);
+    } else if (!ticket.isWanted()) {
+      remove(ticket);
+    } else if (!error.reason().equals("NOT_ACKED")) {
+      endRequest(ticket, error);
+    } else if (ticket.dependsOnArrival()) {
+      endRequest(
+          ticket,
+          new NotAcquiredException(
+              "NOT_ACKED", "the program was paused when " + ticket.key + " was granted"));
+    } else {
+      ticket.forgetGrant();
+      ticket.deadline = 0;
+      lock(ticket);
     }
+  }
 
-    /** Handles the end of a lock on the server. */
-    void lose(Ticket ticket, LockLostException error) {
-        if (ticket.phase == Phase.HELD) {
-            remove(ticket);
-            notifications.add(() -> ticket.observer.onLost(error));
-        } else if (ticket.phase == Phase.UNLOCKING) {
-            endUnlock(ticket, error);
-        } else if (!ticket.isWanted()) {
-            remove(ticket);
-        } else if (!error.reason().equals("NOT_ACKED")) {
-            endRequest(ticket, error);
-        } else if (ticket.dependsOnArrival()) {
-            endRequest(ticket, new NotAcquiredException("NOT_ACKED", "the program was paused when " + ticket.key + " was granted"));
-        } else {
-            ticket.forgetGrant();
-            ticket.deadline = 0;
-            lock(ticket);
-        }
+  /** Handles the end of a lease in the client. */
+  void giveUp(Ticket ticket) {
+    String cause =
+        ticket.autoRenew ? "could not be renewed: " + problem : "was not extended in time";
+    LockLostException error = ticket.loss(ticket.expiryReason, cause);
+    UnlockRequest.Builder request = ticket.unlockRequest().setAbandoned(true);
+    if (Messages.seconds(ticket.terms.getLockDelay()) > 0) {
+      // Servers up to version 0.2 ignore `abandoned`, and would skip the lock delay. They refuse
+      // this outcome.
+      request.setOutcome(Outcome.newBuilder().setStatus(OutcomeStatus.OUTCOME_STATUS_LOST));
     }
+    ticket.phase = Phase.GIVEN_UP;
+    leases.exclude(ticket);
+    outbox.addLater(new Call(Kind.UNLOCK, request.build(), ticket, null), ticket.leaseEnd);
+    notifications.add(() -> ticket.observer.onLost(error));
+  }
 
-    /** Handles the end of a lease in the client. */
-    void giveUp(Ticket ticket) {
-        String cause = ticket.autoRenew ? "could not be renewed: " + problem : "was not extended in time";
-        LockLostException error = ticket.loss(ticket.expiryReason, cause);
-        UnlockRequest.Builder request = ticket.unlockRequest().setAbandoned(true);
-        if (Messages.seconds(ticket.terms.getLockDelay()) > 0) {
-            // Servers up to version 0.2 ignore `abandoned`, and would skip the lock delay. They refuse this outcome.
-            request.setOutcome(Outcome.newBuilder().setStatus(OutcomeStatus.OUTCOME_STATUS_LOST));
-        }
-        ticket.phase = Phase.GIVEN_UP;
-        leases.exclude(ticket);
-        outbox.addLater(new Call(Kind.UNLOCK, request.build(), ticket, null), ticket.leaseEnd);
-        notifications.add(() -> ticket.observer.onLost(error));
+  void answer(Call call, Message response, TicketlockException error) {
+    if (call.done != null) {
+      notifications.add(() -> call.done.accept(response, error));
     }
+  }
 
-    void answer(Call call, Message response, TicketlockException error) {
-        if (call.done != null) {
-            notifications.add(() -> call.done.accept(response, error));
-        }
-    }
+  void endRequest(Ticket ticket, TicketlockException error) {
+    remove(ticket);
+    notifications.add(() -> ticket.observer.onAnswer(error));
+  }
 
-    void endRequest(Ticket ticket, TicketlockException error) {
-        remove(ticket);
-        notifications.add(() -> ticket.observer.onAnswer(error));
-    }
+  void endUnlock(Ticket ticket, TicketlockException error) {
+    remove(ticket);
+    notifications.add(() -> ticket.observer.onUnlocked(error));
+  }
 
-    void endUnlock(Ticket ticket, TicketlockException error) {
-        remove(ticket);
-        notifications.add(() -> ticket.observer.onUnlocked(error));
-    }
-
-    void remove(Ticket ticket) {
-        attached.remove(ticket.callId);
-        ticket.leaveStream();
-        ticket.phase = Phase.ENDED;
-        tickets.remove(ticket);
-        leases.remove(ticket);
-    }
+  void remove(Ticket ticket) {
+    attached.remove(ticket.callId);
+    ticket.leaveStream();
+    ticket.phase = Phase.ENDED;
+    tickets.remove(ticket);
+    leases.remove(ticket);
+  }
 }

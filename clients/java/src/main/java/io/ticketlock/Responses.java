@@ -13,223 +13,243 @@ import java.util.Optional;
 import java.util.OptionalInt;
 import java.util.concurrent.ThreadLocalRandom;
 
-/** The part of a {@link Session} that knows what each event of the server means for a ticket or a call. */
+/**
+ * The part of a {@link Session} that knows what each event of the server means for a ticket or a
+ * call.
+ */
 abstract class Responses extends Requests {
-    /** Set if the stream must be replaced. */
-    TicketlockException failure;
+  /** Set if the stream must be replaced. */
+  TicketlockException failure;
 
-    Responses(double timeout) {
-        super(timeout);
+  Responses(double timeout) {
+    super(timeout);
+  }
+
+  void onEvent(SessionEvent event, double now) {
+    if (event.getEventCase() == SessionEvent.EventCase.EVENT_NOT_SET) {
+      return;
     }
-
-    void onEvent(SessionEvent event, double now) {
-        if (event.getEventCase() == SessionEvent.EventCase.EVENT_NOT_SET) {
-            return;
-        }
-        Call call = outbox.takeAnswered(event.getId());
-        Ticket ticket = attached.get(event.getId());
-        if (ticket != null) {
-            onLockEvent(ticket, call, event, now);
-        } else if (call != null && call.kind != Kind.PROBE) {
-            onResponse(call, event, now);
-        }
+    Call call = outbox.takeAnswered(event.getId());
+    Ticket ticket = attached.get(event.getId());
+    if (ticket != null) {
+      onLockEvent(ticket, call, event, now);
+    } else if (call != null && call.kind != Kind.PROBE) {
+      onResponse(call, event, now);
     }
+  }
 
-    void onUnaryResult(long id, Message response, TicketlockException error, double now) {
-        Call call = outbox.takeAnswered(id);
-        if (error == null) {
-            answer(call, response, null);
-        } else {
-            onCallError(call, error, now);
-        }
+  void onUnaryResult(long id, Message response, TicketlockException error, double now) {
+    Call call = outbox.takeAnswered(id);
+    if (error == null) {
+      answer(call, response, null);
+    } else {
+      onCallError(call, error, now);
     }
+  }
 
-    /** {@code call} is only set for the first event on a stream. */
-    private void onLockEvent(Ticket ticket, Call call, SessionEvent event, double now) {
-        switch (event.getEventCase()) {
-            case UNLOCKED, LOST, REFUSED, ERROR -> {
-                attached.remove(ticket.callId);
-                ticket.leaveStream();
-                if (ticket.phase != Phase.UNLOCKING) {
-                    onLastEvent(ticket, call, event, now);
-                }
-            }
-            default -> {
-                if (ticket.isWanted()) {
-                    onProgress(ticket, call, event, now);
-                }
-            }
+  /** {@code call} is only set for the first event on a stream. */
+  private void onLockEvent(Ticket ticket, Call call, SessionEvent event, double now) {
+    switch (event.getEventCase()) {
+      case UNLOCKED, LOST, REFUSED, ERROR -> {
+        attached.remove(ticket.callId);
+        ticket.leaveStream();
+        if (ticket.phase != Phase.UNLOCKING) {
+          onLastEvent(ticket, call, event, now);
         }
+      }
+      default -> {
+        if (ticket.isWanted()) {
+          onProgress(ticket, call, event, now);
+        }
+      }
     }
+  }
 
-    private void onProgress(Ticket ticket, Call call, SessionEvent event, double now) {
-        markServed(ticket);
-        ticket.wasInQueue = true;
-        switch (event.getEventCase()) {
-            case GRANTED -> onGranted(ticket, call, event, now);
-            case QUEUED -> notifications.add(() -> ticket.observer.onQueued(new WaitStatus(event.getQueued(), event.getWaitDetails())));
-            case CONTENDED -> notifications.add(() -> ticket.observer.onContended(event.getContended().getWaiters()));
-            case REVOKE_REQUESTED -> {
-                RevokeRequested asked = event.getRevokeRequested();
-                ReleaseRequest request = new ReleaseRequest(asked.getBy(), asked.getReason(), Messages.fromProto(asked.getTimeLeft()));
-                notifications.add(() -> ticket.observer.onReleaseRequested(request));
-            }
-            default -> { }
-        }
+  private void onProgress(Ticket ticket, Call call, SessionEvent event, double now) {
+    markServed(ticket);
+    ticket.wasInQueue = true;
+    switch (event.getEventCase()) {
+      case GRANTED -> onGranted(ticket, call, event, now);
+      case QUEUED ->
+          notifications.add(
+              () ->
+                  ticket.observer.onQueued(
+                      new WaitStatus(event.getQueued(), event.getWaitDetails())));
+      case CONTENDED ->
+          notifications.add(() -> ticket.observer.onContended(event.getContended().getWaiters()));
+      case REVOKE_REQUESTED -> {
+        RevokeRequested asked = event.getRevokeRequested();
+        ReleaseRequest request =
+            new ReleaseRequest(
+                asked.getBy(), asked.getReason(), Messages.fromProto(asked.getTimeLeft()));
+        notifications.add(() -> ticket.observer.onReleaseRequested(request));
+      }
+      default -> {}
     }
+  }
 
-    private void onGranted(Ticket ticket, Call call, SessionEvent event, double now) {
-        Granted granted = event.getGranted();
-        double length = Messages.seconds(granted.getTtl());
-        ticket.grantedAsOf = event.getAsOf();
-        if (!ticket.hasNewTtl) {
-            ticket.lease = length;
-        }
-        if (ticket.phase == Phase.HELD) {
-            // A repeated request renews the lock.
-            if (call != null && ticket.autoRenew) {
-                leases.confirm(ticket, call.sent, length, now);
-                leases.planRound(ticket, now);
-            }
-            return;
-        }
-        ticket.phase = Phase.GRANTED;
-        ticket.token = granted.getFencingToken();
-        ticket.slot = granted.hasSlot() ? OptionalInt.of(granted.getSlot()) : OptionalInt.empty();
-        ticket.member = granted.getMember().isEmpty() ? Optional.empty() : Optional.of(granted.getMember());
-        // Only a grant that answers the first attempt needs no acknowledgement.
-        if (call != null && call.attempts == 1) {
-            leases.confirm(ticket, call.sent, length, now);
-        }
-        handOver(ticket, now);
+  private void onGranted(Ticket ticket, Call call, SessionEvent event, double now) {
+    Granted granted = event.getGranted();
+    double length = Messages.seconds(granted.getTtl());
+    ticket.grantedAsOf = event.getAsOf();
+    if (!ticket.hasNewTtl) {
+      ticket.lease = length;
     }
-
-    /** Gives a grant to the caller if its lease is certain. Otherwise, asks for a lease, which also acknowledges the grant. */
-    private void handOver(Ticket ticket, double now) {
-        if (ticket.deadline <= now) {
-            renew(ticket);
-            return;
-        }
-        ticket.phase = Phase.HELD;
-        leases.add(ticket);
+    if (ticket.phase == Phase.HELD) {
+      // A repeated request renews the lock.
+      if (call != null && ticket.autoRenew) {
+        leases.confirm(ticket, call.sent, length, now);
         leases.planRound(ticket, now);
-        notifications.add(() -> ticket.observer.onAnswer(null));
+      }
+      return;
     }
+    ticket.phase = Phase.GRANTED;
+    ticket.token = granted.getFencingToken();
+    ticket.slot = granted.hasSlot() ? OptionalInt.of(granted.getSlot()) : OptionalInt.empty();
+    ticket.member =
+        granted.getMember().isEmpty() ? Optional.empty() : Optional.of(granted.getMember());
+    // Only a grant that answers the first attempt needs no acknowledgement.
+    if (call != null && call.attempts == 1) {
+      leases.confirm(ticket, call.sent, length, now);
+    }
+    handOver(ticket, now);
+  }
 
-    private void onLastEvent(Ticket ticket, Call call, SessionEvent event, double now) {
-        if (event.hasError() && ticket.isWanted()) {
-            onLockError(ticket, call != null && call.attempts == 1, ticket.explain(error(event)), now);
-        } else if (event.hasLost()) {
-            lose(ticket, ticket.loss(event.getLost()));
-        } else if (event.hasUnlocked()) {
-            lose(ticket, ticket.unlockedByOther());
-        } else if (ticket.phase == Phase.WAITING) {
-            endRequest(ticket, ticket.refusal(event.getRefused()));
-        } else if (!event.hasError() || ticket.phase != Phase.GIVEN_UP) {
-            lose(ticket, ticket.loss("EXPIRED", "has ended while the connection was lost"));
-        }
+  /**
+   * Gives a grant to the caller if its lease is certain. Otherwise, asks for a lease, which also
+   * acknowledges the grant.
+   */
+  private void handOver(Ticket ticket, double now) {
+    if (ticket.deadline <= now) {
+      renew(ticket);
+      return;
     }
+    ticket.phase = Phase.HELD;
+    leases.add(ticket);
+    leases.planRound(ticket, now);
+    notifications.add(() -> ticket.observer.onAnswer(null));
+  }
 
-    private void onLockError(Ticket ticket, boolean wasNew, TicketlockException error, double now) {
-        boolean isUnavailable = error instanceof UnavailableException;
-        ticket.forgetGrant();
-        // A key only moves to another partition when it has no tickets.
-        if (wasNew && !isUnavailable || error.reason().equals("WRONG_PARTITION") && ticket.phase == Phase.WAITING) {
-            ticket.mayExist = false;
-        }
-        double pause = RETRY_SECONDS;
-        boolean isFinal = false;
-        if (ticket.phase == Phase.HELD) {
-            // The lease continues, whatever the error.
-            problem = error.getMessage();
-            leases.planRound(ticket, now);
-        } else if (isUnavailable) {
-            isFinal = isOutOfPatience(ticket, now);
-        } else {
-            // The random part keeps the clients from coming back together.
-            pause = error.retryAfter().map(Clock::seconds).orElse(Clock.NEVER) * ThreadLocalRandom.current().nextDouble(1, 1.5);
-            isFinal = now + pause >= ticket.waitEnd;
-            markServed(ticket);
-        }
-        if (isFinal) {
-            failRequest(ticket, error, now);
-        } else {
-            ticket.isDelayed = true;
-            outbox.addLater(Call.lock(ticket), now + pause);
-        }
+  private void onLastEvent(Ticket ticket, Call call, SessionEvent event, double now) {
+    if (event.hasError() && ticket.isWanted()) {
+      onLockError(ticket, call != null && call.attempts == 1, ticket.explain(error(event)), now);
+    } else if (event.hasLost()) {
+      lose(ticket, ticket.loss(event.getLost()));
+    } else if (event.hasUnlocked()) {
+      lose(ticket, ticket.unlockedByOther());
+    } else if (ticket.phase == Phase.WAITING) {
+      endRequest(ticket, ticket.refusal(event.getRefused()));
+    } else if (!event.hasError() || ticket.phase != Phase.GIVEN_UP) {
+      lose(ticket, ticket.loss("EXPIRED", "has ended while the connection was lost"));
     }
+  }
 
-    private void onResponse(Call call, SessionEvent event, double now) {
-        if (call.kind == Kind.RENEW && call.done == null) {
-            call.ticket.isRenewing = false;
-        }
-        if (isDropped(call)) {
-            return;
-        }
-        if (event.hasError()) {
-            onCallError(call, error(event), now);
-        } else if (event.hasUnlock()) {
-            endUnlock(call.ticket, call.refusal == null ? call.ticket.unlockResult(call, event.getUnlock()) : call.refusal);
-        } else if (event.hasRenew()) {
-            onRenewed(call.ticket, call, event.getRenew(), now);
-        }
+  private void onLockError(Ticket ticket, boolean wasNew, TicketlockException error, double now) {
+    boolean isUnavailable = error instanceof UnavailableException;
+    ticket.forgetGrant();
+    // A key only moves to another partition when it has no tickets.
+    if (wasNew && !isUnavailable
+        || error.reason().equals("WRONG_PARTITION") && ticket.phase == Phase.WAITING) {
+      ticket.mayExist = false;
     }
+    double pause = RETRY_SECONDS;
+    boolean isFinal = false;
+    if (ticket.phase == Phase.HELD) {
+      // The lease continues, whatever the error.
+      problem = error.getMessage();
+      leases.planRound(ticket, now);
+    } else if (isUnavailable) {
+      isFinal = isOutOfPatience(ticket, now);
+    } else {
+      // The random part keeps the clients from coming back together.
+      pause =
+          error.retryAfter().map(Clock::seconds).orElse(Clock.NEVER)
+              * ThreadLocalRandom.current().nextDouble(1, 1.5);
+      isFinal = now + pause >= ticket.waitEnd;
+      markServed(ticket);
+    }
+    if (isFinal) {
+      failRequest(ticket, error, now);
+    } else {
+      ticket.isDelayed = true;
+      outbox.addLater(Call.lock(ticket), now + pause);
+    }
+  }
 
-    private void onRenewed(Ticket ticket, Call call, RenewResult result, double now) {
-        RenewItem item = (RenewItem) call.body;
-        if (result.getStatus() == RenewStatus.RENEW_STATUS_INVALID_TTL) {
-            answer(call, null, TicketlockException.invalidTtl(item));
-            return;
-        }
-        if (result.getStatus() == RenewStatus.RENEW_STATUS_RENEWED) {
-            if (item.hasTtl()) {
-                ticket.ttl = Messages.seconds(item.getTtl());
-                ticket.lease = ticket.ttl;
-            }
-            leases.confirm(ticket, call.sent, Messages.seconds(result.getTtl()), now);
-            if (ticket.phase == Phase.GRANTED) {
-                handOver(ticket, now);
-            } else if (call.done != null) {
-                leases.planRound(ticket, now);
-            }
-        } else {
-            // If there is another reason, it has arrived before as an event.
-            lose(ticket, ticket.loss(ticket.expiryReason, "has ended"));
-        }
-        answer(call, null, null);
+  private void onResponse(Call call, SessionEvent event, double now) {
+    if (call.kind == Kind.RENEW && call.done == null) {
+      call.ticket.isRenewing = false;
     }
+    if (isDropped(call)) {
+      return;
+    }
+    if (event.hasError()) {
+      onCallError(call, error(event), now);
+    } else if (event.hasUnlock()) {
+      endUnlock(
+          call.ticket,
+          call.refusal == null ? call.ticket.unlockResult(call, event.getUnlock()) : call.refusal);
+    } else if (event.hasRenew()) {
+      onRenewed(call.ticket, call, event.getRenew(), now);
+    }
+  }
 
-    private void onCallError(Call call, TicketlockException error, double now) {
-        boolean isUnavailable = error instanceof UnavailableException;
-        if (call.kind == Kind.RENEW && call.done == null) {
-            problem = error.getMessage();
-            if (call.ticket.phase == Phase.HELD) {
-                leases.planRound(call.ticket, now);
-            } else if ((isUnavailable || error.retryAfter().isPresent()) && !isOutOfPatience(call.ticket, now)) {
-                outbox.addLater(call, now + RETRY_SECONDS);
-            } else {
-                failRequest(call.ticket, error, now);
-            }
-        } else if (!isUnavailable && (call.kind == Kind.UNARY || error.retryAfter().isEmpty())) {
-            failCall(call, error);
-        } else if (keepsTrying(call, error)) {
-            if (call.kind == Kind.UNLOCK) {
-                leases.exclude(call.ticket);
-            }
-            outbox.addLater(call, now + RETRY_SECONDS);
-        }
+  private void onRenewed(Ticket ticket, Call call, RenewResult result, double now) {
+    RenewItem item = (RenewItem) call.body;
+    if (result.getStatus() == RenewStatus.RENEW_STATUS_INVALID_TTL) {
+      answer(call, null, TicketlockException.invalidTtl(item));
+      return;
     }
+    if (result.getStatus() == RenewStatus.RENEW_STATUS_RENEWED) {
+      if (item.hasTtl()) {
+        ticket.ttl = Messages.seconds(item.getTtl());
+        ticket.lease = ticket.ttl;
+      }
+      leases.confirm(ticket, call.sent, Messages.seconds(result.getTtl()), now);
+      if (ticket.phase == Phase.GRANTED) {
+        handOver(ticket, now);
+      } else if (call.done != null) {
+        leases.planRound(ticket, now);
+      }
+    } else {
+      // If there is another reason, it has arrived before as an event.
+      lose(ticket, ticket.loss(ticket.expiryReason, "has ended"));
+    }
+    answer(call, null, null);
+  }
 
-    private static void markServed(Ticket ticket) {
-        ticket.wasServed = true;
-        ticket.unservedSince = Clock.NEVER;
+  private void onCallError(Call call, TicketlockException error, double now) {
+    boolean isUnavailable = error instanceof UnavailableException;
+    if (call.kind == Kind.RENEW && call.done == null) {
+      problem = error.getMessage();
+      if (call.ticket.phase == Phase.HELD) {
+        leases.planRound(call.ticket, now);
+      } else if ((isUnavailable || error.retryAfter().isPresent())
+          && !isOutOfPatience(call.ticket, now)) {
+        outbox.addLater(call, now + RETRY_SECONDS);
+      } else {
+        failRequest(call.ticket, error, now);
+      }
+    } else if (!isUnavailable && (call.kind == Kind.UNARY || error.retryAfter().isEmpty())) {
+      failCall(call, error);
+    } else if (keepsTrying(call, error)) {
+      if (call.kind == Kind.UNLOCK) {
+        leases.exclude(call.ticket);
+      }
+      outbox.addLater(call, now + RETRY_SECONDS);
     }
+  }
 
-    private TicketlockException error(SessionEvent event) {
-        TicketlockException error = TicketlockException.fromSession(event.getError());
-        if (error.reason().equals("NOT_ACTIVE")) {
-            failure = error;
-        }
-        return error;
+  private static void markServed(Ticket ticket) {
+    ticket.wasServed = true;
+    ticket.unservedSince = Clock.NEVER;
+  }
+
+  private TicketlockException error(SessionEvent event) {
+    TicketlockException error = TicketlockException.fromSession(event.getError());
+    if (error.reason().equals("NOT_ACTIVE")) {
+      failure = error;
     }
+    return error;
+  }
 }

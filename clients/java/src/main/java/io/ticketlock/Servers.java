@@ -12,78 +12,97 @@ import java.util.List;
 import java.util.stream.Stream;
 
 /**
- * Chooses the address for each attempt to connect to one or more servers with the same store, of which one is active. An address can be
- * a load balancer, so a new connection to the same address can reach another server.
+ * Chooses the address for each attempt to connect to one or more servers with the same store, of
+ * which one is active. An address can be a load balancer, so a new connection to the same address
+ * can reach another server.
  */
 final class Servers {
-    /** The address that a standby names may be unreachable from here. After a failure, it is ignored for this time. */
-    private static final double IGNORE_SECONDS = 5;
-    private static final int TRIED_MAX = 256;
+  /**
+   * The address that a standby names may be unreachable from here. After a failure, it is ignored
+   * for this time.
+   */
+  private static final double IGNORE_SECONDS = 5;
 
-    private final Settings settings;
-    private final List<URI> endpoints;
-    /** The IP addresses that have been tried, the latest one last. */
-    private final List<InetSocketAddress> tried = new ArrayList<>();
-    private int index;
-    /** The active server according to a standby. */
-    private URI advertised;
-    private URI ignored;
-    private double ignoredUntil;
+  private static final int TRIED_MAX = 256;
 
-    Servers(Settings settings, List<URI> endpoints) {
-        this.settings = settings;
-        this.endpoints = endpoints;
+  private final Settings settings;
+  private final List<URI> endpoints;
+
+  /** The IP addresses that have been tried, the latest one last. */
+  private final List<InetSocketAddress> tried = new ArrayList<>();
+
+  private int index;
+
+  /** The active server according to a standby. */
+  private URI advertised;
+
+  private URI ignored;
+  private double ignoredUntil;
+
+  Servers(Settings settings, List<URI> endpoints) {
+    this.settings = settings;
+    this.endpoints = endpoints;
+  }
+
+  /**
+   * Returns the addresses of a server. Behind an HTTP proxy, only that can resolve the name. This
+   * blocks.
+   */
+  static List<InetSocketAddress> resolve(URI endpoint) throws UnknownHostException {
+    ProxySelector proxies = ProxySelector.getDefault();
+    // gRPC asks for the proxy of https, also without TLS.
+    URI target = URI.create("https://" + endpoint.getHost() + ":" + endpoint.getPort());
+    if (proxies != null
+        && proxies.select(target).stream()
+            .limit(1)
+            .anyMatch(proxy -> proxy.type() != Proxy.Type.DIRECT)) {
+      return List.of(InetSocketAddress.createUnresolved(endpoint.getHost(), endpoint.getPort()));
     }
+    return Stream.of(InetAddress.getAllByName(endpoint.getHost()))
+        .map(ip -> new InetSocketAddress(ip, endpoint.getPort()))
+        .toList();
+  }
 
-    /** Returns the addresses of a server. Behind an HTTP proxy, only that can resolve the name. This blocks. */
-    static List<InetSocketAddress> resolve(URI endpoint) throws UnknownHostException {
-        ProxySelector proxies = ProxySelector.getDefault();
-        // gRPC asks for the proxy of https, also without TLS.
-        URI target = URI.create("https://" + endpoint.getHost() + ":" + endpoint.getPort());
-        if (proxies != null && proxies.select(target).stream().limit(1).anyMatch(proxy -> proxy.type() != Proxy.Type.DIRECT)) {
-            return List.of(InetSocketAddress.createUnresolved(endpoint.getHost(), endpoint.getPort()));
-        }
-        return Stream.of(InetAddress.getAllByName(endpoint.getHost())).map(ip -> new InetSocketAddress(ip, endpoint.getPort())).toList();
-    }
+  URI current() {
+    return advertised == null ? endpoints.get(index) : advertised;
+  }
 
-    URI current() {
-        return advertised == null ? endpoints.get(index) : advertised;
-    }
+  /**
+   * A server that hangs still accepts connections, so the addresses that have been tried come last.
+   */
+  List<InetSocketAddress> inOrder(List<InetSocketAddress> addresses) {
+    return addresses.stream().sorted(Comparator.comparingInt(tried::indexOf)).toList();
+  }
 
-    /** A server that hangs still accepts connections, so the addresses that have been tried come last. */
-    List<InetSocketAddress> inOrder(List<InetSocketAddress> addresses) {
-        return addresses.stream().sorted(Comparator.comparingInt(tried::indexOf)).toList();
+  void onTried(InetSocketAddress address) {
+    tried.remove(address);
+    tried.add(address);
+    if (tried.size() > TRIED_MAX) {
+      tried.remove(0);
     }
+  }
 
-    void onTried(InetSocketAddress address) {
-        tried.remove(address);
-        tried.add(address);
-        if (tried.size() > TRIED_MAX) {
-            tried.remove(0);
-        }
-    }
+  /** The next attempt goes to the same server. */
+  void keep() {
+    tried.remove(tried.size() - 1);
+  }
 
-    /** The next attempt goes to the same server. */
-    void keep() {
-        tried.remove(tried.size() - 1);
+  void failOver(TicketlockException error, double now) {
+    if (advertised != null) {
+      ignored = advertised;
+      ignoredUntil = now + IGNORE_SECONDS;
+      advertised = null;
+      return;
     }
-
-    void failOver(TicketlockException error, double now) {
-        if (advertised != null) {
-            ignored = advertised;
-            ignoredUntil = now + IGNORE_SECONDS;
-            advertised = null;
-            return;
-        }
-        index = (index + 1) % endpoints.size();
-        String named = error.metadata().getOrDefault("active_server", "");
-        if (error.reason().equals("NOT_ACTIVE") && !named.isEmpty()) {
-            try {
-                URI endpoint = settings.parseReferral(named);
-                advertised = endpoint.equals(ignored) && now < ignoredUntil ? null : endpoint;
-            } catch (IllegalArgumentException expected) {
-                // The configured addresses remain.
-            }
-        }
+    index = (index + 1) % endpoints.size();
+    String named = error.metadata().getOrDefault("active_server", "");
+    if (error.reason().equals("NOT_ACTIVE") && !named.isEmpty()) {
+      try {
+        URI endpoint = settings.parseReferral(named);
+        advertised = endpoint.equals(ignored) && now < ignoredUntil ? null : endpoint;
+      } catch (IllegalArgumentException expected) {
+        // The configured addresses remain.
+      }
     }
+  }
 }

@@ -14,136 +14,163 @@ import java.util.function.Consumer;
 
 /** The sessions and locks of a client. Only its loop may use them, except through {@link #ask}. */
 final class Sessions {
-    /** The maximum time for which closing waits for callbacks and releases. */
-    private static final double CLOSE_SECONDS = 5;
-    /** The part of this time that callbacks can use. */
-    private static final double CALLBACK_SECONDS = 1;
+  /** The maximum time for which closing waits for callbacks and releases. */
+  private static final double CLOSE_SECONDS = 5;
 
-    final Loop loop = new Loop(this::step);
-    final Callbacks callbacks = new Callbacks();
-    final Partitions partitions;
-    /** Locks that are held or requested. */
-    final Set<Hold> holds = new HashSet<>();
-    /** Locks that are held, by their thread and key. */
-    final Map<Hold.Place, Hold> own = new HashMap<>();
-    /** Completed at the end of closing. */
-    final CompletableFuture<Void> closed = new CompletableFuture<>();
-    /** True if new requests are refused. */
-    boolean isClosing;
-    private final Settings settings;
-    private final Map<List<URI>, List<Connection>> byEndpoints = new HashMap<>();
-    private final List<Connection> connections = new ArrayList<>();
-    private boolean isReleasing;
+  /** The part of this time that callbacks can use. */
+  private static final double CALLBACK_SECONDS = 1;
 
-    Sessions(Settings settings) {
-        this.settings = settings;
-        partitions = new Partitions(settings);
+  final Loop loop = new Loop(this::step);
+  final Callbacks callbacks = new Callbacks();
+  final Partitions partitions;
+
+  /** Locks that are held or requested. */
+  final Set<Hold> holds = new HashSet<>();
+
+  /** Locks that are held, by their thread and key. */
+  final Map<Hold.Place, Hold> own = new HashMap<>();
+
+  /** Completed at the end of closing. */
+  final CompletableFuture<Void> closed = new CompletableFuture<>();
+
+  /** True if new requests are refused. */
+  boolean isClosing;
+
+  private final Settings settings;
+  private final Map<List<URI>, List<Connection>> byEndpoints = new HashMap<>();
+  private final List<Connection> connections = new ArrayList<>();
+  private boolean isReleasing;
+
+  Sessions(Settings settings) {
+    this.settings = settings;
+    partitions = new Partitions(settings);
+  }
+
+  static IllegalStateException closedError() {
+    return new IllegalStateException("the client is closed");
+  }
+
+  /** Returns an error of the loop with the stack trace of the current thread. */
+  static RuntimeException forCaller(Throwable error) {
+    return error instanceof TicketlockException known
+        ? known.copy()
+        : new IllegalStateException(error.getMessage());
+  }
+
+  static <T> T join(CompletableFuture<T> result) {
+    try {
+      return result.join();
+    } catch (CompletionException error) {
+      throw forCaller(error.getCause());
     }
+  }
 
-    static IllegalStateException closedError() {
-        return new IllegalStateException("the client is closed");
+  /**
+   * Runs a task in the loop, and waits until it completes its result, also if the thread is
+   * interrupted.
+   */
+  <T> T ask(Consumer<CompletableFuture<T>> task) {
+    CompletableFuture<T> result = new CompletableFuture<>();
+    loop.post(() -> task.accept(result));
+    return join(result);
+  }
+
+  /**
+   * Returns the connection for a key. It opens another session if the others have reached the
+   * limits of the server.
+   */
+  Connection connection(String key, boolean needsRoom) {
+    List<URI> endpoints = partitions.endpoints(key);
+    List<Connection> existing = byEndpoints.computeIfAbsent(endpoints, absent -> new ArrayList<>());
+    for (Connection connection : existing) {
+      if (!needsRoom || connection.session.tickets.size() < connection.session.ticketsMax) {
+        return connection;
+      }
     }
-
-    /** Returns an error of the loop with the stack trace of the current thread. */
-    static RuntimeException forCaller(Throwable error) {
-        return error instanceof TicketlockException known ? known.copy() : new IllegalStateException(error.getMessage());
+    Connection added =
+        new Connection(loop, settings, endpoints, new Session(settings.owner, settings.timeout));
+    if (!existing.isEmpty()) {
+      added.session.ticketsMax = existing.get(0).session.ticketsMax;
     }
+    existing.add(added);
+    connections.add(added);
+    return added;
+  }
 
-    static <T> T join(CompletableFuture<T> result) {
-        try {
-            return result.join();
-        } catch (CompletionException error) {
-            throw forCaller(error.getCause());
-        }
+  /**
+   * Makes a unary call. {@code hops} is the number of partitions that have referred to another one.
+   */
+  void call(String key, Message request, CompletableFuture<Message> result, int hops) {
+    if (closed.isDone()) {
+      result.completeExceptionally(closedError());
+      return;
     }
-
-    /** Runs a task in the loop, and waits until it completes its result, also if the thread is interrupted. */
-    <T> T ask(Consumer<CompletableFuture<T>> task) {
-        CompletableFuture<T> result = new CompletableFuture<>();
-        loop.post(() -> task.accept(result));
-        return join(result);
-    }
-
-    /** Returns the connection for a key. It opens another session if the others have reached the limits of the server. */
-    Connection connection(String key, boolean needsRoom) {
-        List<URI> endpoints = partitions.endpoints(key);
-        List<Connection> existing = byEndpoints.computeIfAbsent(endpoints, absent -> new ArrayList<>());
-        for (Connection connection : existing) {
-            if (!needsRoom || connection.session.tickets.size() < connection.session.ticketsMax) {
-                return connection;
-            }
-        }
-        Connection added = new Connection(loop, settings, endpoints, new Session(settings.owner, settings.timeout));
-        if (!existing.isEmpty()) {
-            added.session.ticketsMax = existing.get(0).session.ticketsMax;
-        }
-        existing.add(added);
-        connections.add(added);
-        return added;
-    }
-
-    /** Makes a unary call. {@code hops} is the number of partitions that have referred to another one. */
-    void call(String key, Message request, CompletableFuture<Message> result, int hops) {
-        if (closed.isDone()) {
-            result.completeExceptionally(closedError());
-            return;
-        }
-        Connection connection = connection(key, false);
-        connection.session.call(request, (response, error) -> {
-            if (error == null) {
-                result.complete(response);
-            } else if (partitions.follow(key, error, connection.servers.current(), hops)) {
-                loop.postLater(Partitions.pause(hops), () -> call(key, request, result, hops + 1));
-            } else {
-                result.completeExceptionally(error);
-            }
+    Connection connection = connection(key, false);
+    connection.session.call(
+        request,
+        (response, error) -> {
+          if (error == null) {
+            result.complete(response);
+          } else if (partitions.follow(key, error, connection.servers.current(), hops)) {
+            loop.postLater(Partitions.pause(hops), () -> call(key, request, result, hops + 1));
+          } else {
+            result.completeExceptionally(error);
+          }
         });
-    }
+  }
 
-    /** Tells the holders. When their callbacks have returned, releases their locks, and closes the connections. */
-    void close() {
-        if (!isClosing) {
-            isClosing = true;
-            boolean hasTold = false;
-            for (Hold hold : List.copyOf(holds)) {
-                hasTold |= hold.announceClose();
-            }
-            loop.postLater(CLOSE_SECONDS, this::finish);
-            if (hasTold) {
-                callbacks.run(() -> loop.post(this::releaseAll));
-                loop.postLater(CALLBACK_SECONDS, this::releaseAll);
-            } else {
-                releaseAll();
-            }
-        }
+  /**
+   * Tells the holders. When their callbacks have returned, releases their locks, and closes the
+   * connections.
+   */
+  void close() {
+    if (!isClosing) {
+      isClosing = true;
+      boolean hasTold = false;
+      for (Hold hold : List.copyOf(holds)) {
+        hasTold |= hold.announceClose();
+      }
+      loop.postLater(CLOSE_SECONDS, this::finish);
+      if (hasTold) {
+        callbacks.run(() -> loop.post(this::releaseAll));
+        loop.postLater(CALLBACK_SECONDS, this::releaseAll);
+      } else {
+        releaseAll();
+      }
     }
+  }
 
-    private void releaseAll() {
-        isReleasing = true;
-        List.copyOf(holds).forEach(hold -> hold.release(null));
-    }
+  private void releaseAll() {
+    isReleasing = true;
+    List.copyOf(holds).forEach(hold -> hold.release(null));
+  }
 
-    private double step() {
-        double deadline = Clock.NEVER;
-        for (int index = 0; index < connections.size() && !closed.isDone(); index++) {
-            deadline = Math.min(deadline, connections.get(index).step());
-        }
-        if (isReleasing && connections.stream().noneMatch(connection -> connection.session.hasUnlocks())) {
-            finish();
-        }
-        return closed.isDone() ? Clock.NEVER : deadline;
+  private double step() {
+    double deadline = Clock.NEVER;
+    for (int index = 0; index < connections.size() && !closed.isDone(); index++) {
+      deadline = Math.min(deadline, connections.get(index).step());
     }
+    if (isReleasing
+        && connections.stream().noneMatch(connection -> connection.session.hasUnlocks())) {
+      finish();
+    }
+    return closed.isDone() ? Clock.NEVER : deadline;
+  }
 
-    private void finish() {
-        if (!closed.isDone()) {
-            releaseAll();
-            if (connections.stream().anyMatch(connection -> connection.session.hasUnlocks())) {
-                Settings.LOG.log(System.Logger.Level.WARNING, "no server has confirmed all releases; such locks end with their leases");
-            }
-            connections.forEach(connection -> connection.close(new UnavailableException("UNAVAILABLE", "the client is closed")));
-            callbacks.stop();
-            loop.stop();
-            closed.complete(null);
-        }
+  private void finish() {
+    if (!closed.isDone()) {
+      releaseAll();
+      if (connections.stream().anyMatch(connection -> connection.session.hasUnlocks())) {
+        Settings.LOG.log(
+            System.Logger.Level.WARNING,
+            "no server has confirmed all releases; such locks end with their leases");
+      }
+      connections.forEach(
+          connection ->
+              connection.close(new UnavailableException("UNAVAILABLE", "the client is closed")));
+      callbacks.stop();
+      loop.stop();
+      closed.complete(null);
     }
+  }
 }

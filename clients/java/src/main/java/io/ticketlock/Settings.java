@@ -9,61 +9,66 @@ import java.util.stream.Stream;
 
 /** The checked settings of a client. After the constructor, only its loop uses the methods. */
 final class Settings {
-    static final System.Logger LOG = System.getLogger("io.ticketlock");
+  static final System.Logger LOG = System.getLogger("io.ticketlock");
 
-    final List<URI> endpoints;
-    final String owner;
-    final double timeout;
-    final boolean followsPartitions;
-    private final Token token;
-    private final Tls tls;
+  final List<URI> endpoints;
+  final String owner;
+  final double timeout;
+  final boolean followsPartitions;
+  private final Token token;
+  private final Tls tls;
 
-    Settings(String endpoints, ClientOptions options) {
-        this.endpoints = Stream.of(endpoints, ClientOptions.variable("TICKETLOCK_ENDPOINT"))
-                .map(urls -> Stream.of(urls.split(",")).map(String::strip).filter(url -> !url.isEmpty()))
-                .map(urls -> urls.map(Settings::parse).distinct().toList())
-                .filter(urls -> !urls.isEmpty())
-                .findFirst()
-                .orElse(List.of(URI.create("http://127.0.0.1:8476")));
-        owner = options.owner;
-        timeout = Clock.seconds(options.timeout);
-        followsPartitions = options.followsPartitions;
-        tls = new Tls(options);
-        token = new Token(options, this.endpoints);
-        // The application learns here if it has named files that are unusable.
-        this.endpoints.stream().filter(Settings::isEncrypted).findFirst().ifPresent(this::credentials);
-    }
+  Settings(String endpoints, ClientOptions options) {
+    this.endpoints =
+        Stream.of(endpoints, ClientOptions.variable("TICKETLOCK_ENDPOINT"))
+            .map(
+                urls -> Stream.of(urls.split(",")).map(String::strip).filter(url -> !url.isEmpty()))
+            .map(urls -> urls.map(Settings::parse).distinct().toList())
+            .filter(urls -> !urls.isEmpty())
+            .findFirst()
+            .orElse(List.of(URI.create("http://127.0.0.1:8476")));
+    owner = options.owner;
+    timeout = Clock.seconds(options.timeout);
+    followsPartitions = options.followsPartitions;
+    tls = new Tls(options);
+    token = new Token(options, this.endpoints);
+    // The application learns here if it has named files that are unusable.
+    this.endpoints.stream().filter(Settings::isEncrypted).findFirst().ifPresent(this::credentials);
+  }
 
-    static boolean isEncrypted(URI endpoint) {
-        return "https".equals(endpoint.getScheme());
-    }
+  static boolean isEncrypted(URI endpoint) {
+    return "https".equals(endpoint.getScheme());
+  }
 
-    /** Parses an address that a server has named. Throws if the token must not be sent there. */
-    URI parseReferral(String url) {
-        URI endpoint = parse(url);
-        token.checkEncryption(endpoint);
+  /** Parses an address that a server has named. Throws if the token must not be sent there. */
+  URI parseReferral(String url) {
+    URI endpoint = parse(url);
+    token.checkEncryption(endpoint);
+    return endpoint;
+  }
+
+  /** Returns the token, which is empty if there is none. */
+  String token() {
+    return token.current();
+  }
+
+  ChannelCredentials credentials(URI endpoint) {
+    return isEncrypted(endpoint) ? tls.current() : InsecureChannelCredentials.create();
+  }
+
+  private static URI parse(String url) {
+    try {
+      URI endpoint = new URI(url.contains("://") ? url : "http://" + url);
+      boolean hasPort = endpoint.getPort() >= 0 && endpoint.getPort() <= 65_535;
+      if (endpoint.getHost() != null
+          && hasPort
+          && (isEncrypted(endpoint) || "http".equals(endpoint.getScheme()))) {
         return endpoint;
+      }
+    } catch (URISyntaxException ignored) {
+      // Reported like the other mistakes.
     }
-
-    /** Returns the token, which is empty if there is none. */
-    String token() {
-        return token.current();
-    }
-
-    ChannelCredentials credentials(URI endpoint) {
-        return isEncrypted(endpoint) ? tls.current() : InsecureChannelCredentials.create();
-    }
-
-    private static URI parse(String url) {
-        try {
-            URI endpoint = new URI(url.contains("://") ? url : "http://" + url);
-            boolean hasPort = endpoint.getPort() >= 0 && endpoint.getPort() <= 65_535;
-            if (endpoint.getHost() != null && hasPort && (isEncrypted(endpoint) || "http".equals(endpoint.getScheme()))) {
-                return endpoint;
-            }
-        } catch (URISyntaxException ignored) {
-            // Reported like the other mistakes.
-        }
-        throw new IllegalArgumentException("endpoint \"" + url + "\": expected http://HOST:PORT or https://HOST:PORT");
-    }
+    throw new IllegalArgumentException(
+        "endpoint \"" + url + "\": expected http://HOST:PORT or https://HOST:PORT");
+  }
 }

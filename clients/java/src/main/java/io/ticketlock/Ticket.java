@@ -13,177 +13,230 @@ import io.ticketlock.v1.UnlockResult;
 import java.util.Optional;
 import java.util.OptionalInt;
 
-/** A request for a lock, from the call until its {@link Session} has no more work with it. Times are in seconds. */
+/**
+ * A request for a lock, from the call until its {@link Session} has no more work with it. Times are
+ * in seconds.
+ */
 final class Ticket {
-    /** Receives the notifications about one ticket. An error is null after a success. */
-    interface Observer {
-        void onQueued(WaitStatus status);
+  /** Receives the notifications about one ticket. An error is null after a success. */
+  interface Observer {
+    void onQueued(WaitStatus status);
 
-        /** The lock is held, or the request has failed. */
-        void onAnswer(TicketlockException error);
+    /** The lock is held, or the request has failed. */
+    void onAnswer(TicketlockException error);
 
-        /** The session is full, and has dropped the request before it was sent. */
-        void onOverflow();
+    /** The session is full, and has dropped the request before it was sent. */
+    void onOverflow();
 
-        void onContended(long waiters);
+    void onContended(long waiters);
 
-        void onReleaseRequested(ReleaseRequest request);
+    void onReleaseRequested(ReleaseRequest request);
 
-        void onLost(LockLostException error);
+    void onLost(LockLostException error);
 
-        /** No server has confirmed the unlock within the timeout. The session continues to try. */
-        void onUnlockOverdue();
+    /** No server has confirmed the unlock within the timeout. The session continues to try. */
+    void onUnlockOverdue();
 
-        void onUnlocked(TicketlockException error);
+    void onUnlocked(TicketlockException error);
+  }
+
+  enum Phase {
+    WAITING,
+    /** The caller gets the lock when the server has answered the acknowledgement. */
+    GRANTED,
+    HELD,
+    UNLOCKING,
+    /**
+     * The lease has ended in the client. A server that restarts would start it again, so it still
+     * needs an unlock.
+     */
+    GIVEN_UP,
+    /** The client has no use for the lock, but it still belongs to the stream. */
+    DETACHED,
+    ENDED
+  }
+
+  final Observer observer;
+  final String key;
+
+  /** The request without its key and its id. */
+  final LockRequest terms;
+
+  final boolean autoRenew;
+  final double waitEnd;
+  Phase phase = Phase.WAITING;
+  ByteString requestId;
+
+  /** The length of the lease that the caller wants. */
+  double ttl;
+
+  /** The id of the lock call on the present stream, until its last event. Otherwise 0. */
+  long callId;
+
+  /** The request was sent, so a server may know it. */
+  boolean mayExist;
+
+  /** A server has answered the request at least once. */
+  boolean wasServed;
+
+  /** A server has reported a position or a grant. */
+  boolean wasInQueue;
+
+  /** The run time since which the request has had no server. */
+  double unservedSince = Clock.NEVER;
+
+  /** The request is sent again after a pause, and not earlier because of a new stream. */
+  boolean isDelayed;
+
+  long token;
+  OptionalInt slot = OptionalInt.empty();
+  Optional<String> member = Optional.empty();
+
+  /** The lock is certainly held until this time. The threads of the application read it. */
+  volatile double deadline;
+
+  /** The latest time at which the server ends the lease, unless it restarts. */
+  double leaseEnd;
+
+  /** The length of the lease after a renewal. */
+  double lease;
+
+  /**
+   * Only heartbeats with a higher number renew the lock. There is none until it is granted on the
+   * present stream.
+   */
+  long grantedAsOf = Long.MAX_VALUE;
+
+  /**
+   * Heartbeats only confirm the length in the grant, so a lock with another length needs renew
+   * calls.
+   */
+  boolean hasNewTtl;
+
+  /** An automatic renew call has no response yet. */
+  boolean isRenewing;
+
+  String expiryReason = "EXPIRED";
+
+  Ticket(Observer observer, String key, LockRequest terms, boolean autoRenew, double waitEnd) {
+    this.observer = observer;
+    this.key = key;
+    this.terms = terms;
+    this.autoRenew = autoRenew;
+    this.waitEnd = waitEnd;
+    ttl = terms.hasTtl() ? Messages.seconds(terms.getTtl()) : 30;
+  }
+
+  /** True if the caller waits for the lock, or has it. */
+  boolean isWanted() {
+    return phase == Phase.WAITING || phase == Phase.GRANTED || phase == Phase.HELD;
+  }
+
+  /**
+   * True if only its time of arrival says how new the request is. A second ticket could replace a
+   * request that is really newer.
+   */
+  boolean dependsOnArrival() {
+    return terms.getNewest() && !terms.hasSequence();
+  }
+
+  void leaveStream() {
+    callId = 0;
+    grantedAsOf = Long.MAX_VALUE;
+  }
+
+  /**
+   * A grant that the caller has not received is forgotten, because the repeated request gets it
+   * again.
+   */
+  void forgetGrant() {
+    if (phase == Phase.GRANTED) {
+      phase = Phase.WAITING;
+      token = 0;
+      // An acknowledgement that was not sent yet is dropped, and gets no response.
+      isRenewing = false;
     }
+  }
 
-    enum Phase {
-        WAITING,
-        /** The caller gets the lock when the server has answered the acknowledgement. */
-        GRANTED,
-        HELD,
-        UNLOCKING,
-        /** The lease has ended in the client. A server that restarts would start it again, so it still needs an unlock. */
-        GIVEN_UP,
-        /** The client has no use for the lock, but it still belongs to the stream. */
-        DETACHED,
-        ENDED
+  UnlockRequest.Builder unlockRequest() {
+    return UnlockRequest.newBuilder()
+        .setKey(key)
+        .setRequestId(requestId)
+        .setFencingToken(phase == Phase.HELD ? token : 0);
+  }
+
+  LockLostException loss(String reason, String problem) {
+    return new LockLostException(reason, "the lock " + key + " " + problem);
+  }
+
+  LockLostException loss(Lost lost) {
+    return loss(
+        name(lost.getReason()),
+        "was lost"
+            + (lost.getBy().isEmpty() ? "" : ": " + lost.getBy() + ": " + lost.getMessage()));
+  }
+
+  LockLostException unlockedByOther() {
+    return new LockLostException("UNLOCKED", "another program has released the lock " + key);
+  }
+
+  NotAcquiredException refusal(Refused refused) {
+    String text = "the lock " + key + " was not acquired";
+    if (refused.getReason() == RefusedReason.REFUSED_REASON_NOT_HELD) {
+      text += ", because the request has lost its place while the connection was lost";
+      return new NotAcquiredException("DISCONNECTED", text);
     }
-
-    final Observer observer;
-    final String key;
-    /** The request without its key and its id. */
-    final LockRequest terms;
-    final boolean autoRenew;
-    final double waitEnd;
-    Phase phase = Phase.WAITING;
-    ByteString requestId;
-    /** The length of the lease that the caller wants. */
-    double ttl;
-    /** The id of the lock call on the present stream, until its last event. Otherwise 0. */
-    long callId;
-    /** The request was sent, so a server may know it. */
-    boolean mayExist;
-    /** A server has answered the request at least once. */
-    boolean wasServed;
-    /** A server has reported a position or a grant. */
-    boolean wasInQueue;
-    /** The run time since which the request has had no server. */
-    double unservedSince = Clock.NEVER;
-    /** The request is sent again after a pause, and not earlier because of a new stream. */
-    boolean isDelayed;
-    long token;
-    OptionalInt slot = OptionalInt.empty();
-    Optional<String> member = Optional.empty();
-    /** The lock is certainly held until this time. The threads of the application read it. */
-    volatile double deadline;
-    /** The latest time at which the server ends the lease, unless it restarts. */
-    double leaseEnd;
-    /** The length of the lease after a renewal. */
-    double lease;
-    /** Only heartbeats with a higher number renew the lock. There is none until it is granted on the present stream. */
-    long grantedAsOf = Long.MAX_VALUE;
-    /** Heartbeats only confirm the length in the grant, so a lock with another length needs renew calls. */
-    boolean hasNewTtl;
-    /** An automatic renew call has no response yet. */
-    boolean isRenewing;
-    String expiryReason = "EXPIRED";
-
-    Ticket(Observer observer, String key, LockRequest terms, boolean autoRenew, double waitEnd) {
-        this.observer = observer;
-        this.key = key;
-        this.terms = terms;
-        this.autoRenew = autoRenew;
-        this.waitEnd = waitEnd;
-        ttl = terms.hasTtl() ? Messages.seconds(terms.getTtl()) : 30;
+    if (refused.getReason() == RefusedReason.REFUSED_REASON_ALREADY_DONE) {
+      text += ", because the job has already succeeded with this id";
+    } else if (refused.getObstacle().hasHolder()) {
+      text += ", because " + refused.getObstacle().getHolder().getOwner() + " holds it";
+    } else if (refused.getObstacle().hasOperator()) {
+      Operator operator = refused.getObstacle().getOperator();
+      text += ": " + operator.getBy() + ": " + operator.getMessage();
     }
+    return new NotAcquiredException(name(refused.getReason()), text);
+  }
 
-    /** True if the caller waits for the lock, or has it. */
-    boolean isWanted() {
-        return phase == Phase.WAITING || phase == Phase.GRANTED || phase == Phase.HELD;
-    }
+  /** Replaces the error with which an older server refuses the mode for jobs. */
+  TicketlockException explain(TicketlockException error) {
+    boolean isTooOld = error.reason().equals("INVALID_MODE") && Messages.dependsOnRuns(terms);
+    return isTooOld
+        ? new TicketlockException(
+            "UNIMPLEMENTED", "the server is too old for once and sequence: update it")
+        : error;
+  }
 
-    /** True if only its time of arrival says how new the request is. A second ticket could replace a request that is really newer. */
-    boolean dependsOnArrival() {
-        return terms.getNewest() && !terms.hasSequence();
+  /**
+   * Returns an error if the lock had ended before its unlock, or if the success of a job is not
+   * certain. Otherwise returns null.
+   */
+  TicketlockException unlockResult(Call call, UnlockResponse response) {
+    if (response.getResult() == UnlockResult.UNLOCK_RESULT_RELEASED
+        || ((UnlockRequest) call.body).getFencingToken() == 0) {
+      return null;
     }
+    if (response.getEndedBy() != LostReason.LOST_REASON_UNSPECIFIED) {
+      return loss(name(response.getEndedBy()), "was lost");
+    }
+    if (response.getResult() != UnlockResult.UNLOCK_RESULT_ALREADY_RELEASED
+        || call.started >= deadline) {
+      return loss(expiryReason, "was lost");
+    }
+    // The response to an earlier attempt may have been lost.
+    if (call.attempts > 1
+        && Messages.isJobSuccess(terms, ((UnlockRequest) call.body).getOutcome())) {
+      String text =
+          "the lock "
+              + key
+              + " has ended, but no server has confirmed the success; the job may run again";
+      return new UnavailableException("UNAVAILABLE", text);
+    }
+    return call.attempts > 1 ? null : unlockedByOther();
+  }
 
-    void leaveStream() {
-        callId = 0;
-        grantedAsOf = Long.MAX_VALUE;
-    }
-
-    /** A grant that the caller has not received is forgotten, because the repeated request gets it again. */
-    void forgetGrant() {
-        if (phase == Phase.GRANTED) {
-            phase = Phase.WAITING;
-            token = 0;
-            // An acknowledgement that was not sent yet is dropped, and gets no response.
-            isRenewing = false;
-        }
-    }
-
-    UnlockRequest.Builder unlockRequest() {
-        return UnlockRequest.newBuilder().setKey(key).setRequestId(requestId).setFencingToken(phase == Phase.HELD ? token : 0);
-    }
-
-    LockLostException loss(String reason, String problem) {
-        return new LockLostException(reason, "the lock " + key + " " + problem);
-    }
-
-    LockLostException loss(Lost lost) {
-        return loss(name(lost.getReason()), "was lost" + (lost.getBy().isEmpty() ? "" : ": " + lost.getBy() + ": " + lost.getMessage()));
-    }
-
-    LockLostException unlockedByOther() {
-        return new LockLostException("UNLOCKED", "another program has released the lock " + key);
-    }
-
-    NotAcquiredException refusal(Refused refused) {
-        String text = "the lock " + key + " was not acquired";
-        if (refused.getReason() == RefusedReason.REFUSED_REASON_NOT_HELD) {
-            text += ", because the request has lost its place while the connection was lost";
-            return new NotAcquiredException("DISCONNECTED", text);
-        }
-        if (refused.getReason() == RefusedReason.REFUSED_REASON_ALREADY_DONE) {
-            text += ", because the job has already succeeded with this id";
-        } else if (refused.getObstacle().hasHolder()) {
-            text += ", because " + refused.getObstacle().getHolder().getOwner() + " holds it";
-        } else if (refused.getObstacle().hasOperator()) {
-            Operator operator = refused.getObstacle().getOperator();
-            text += ": " + operator.getBy() + ": " + operator.getMessage();
-        }
-        return new NotAcquiredException(name(refused.getReason()), text);
-    }
-
-    /** Replaces the error with which an older server refuses the mode for jobs. */
-    TicketlockException explain(TicketlockException error) {
-        boolean isTooOld = error.reason().equals("INVALID_MODE") && Messages.dependsOnRuns(terms);
-        return isTooOld ? new TicketlockException("UNIMPLEMENTED", "the server is too old for once and sequence: update it") : error;
-    }
-
-    /** Returns an error if the lock had ended before its unlock, or if the success of a job is not certain. Otherwise returns null. */
-    TicketlockException unlockResult(Call call, UnlockResponse response) {
-        if (response.getResult() == UnlockResult.UNLOCK_RESULT_RELEASED || ((UnlockRequest) call.body).getFencingToken() == 0) {
-            return null;
-        }
-        if (response.getEndedBy() != LostReason.LOST_REASON_UNSPECIFIED) {
-            return loss(name(response.getEndedBy()), "was lost");
-        }
-        if (response.getResult() != UnlockResult.UNLOCK_RESULT_ALREADY_RELEASED || call.started >= deadline) {
-            return loss(expiryReason, "was lost");
-        }
-        // The response to an earlier attempt may have been lost.
-        if (call.attempts > 1 && Messages.isJobSuccess(terms, ((UnlockRequest) call.body).getOutcome())) {
-            String text = "the lock " + key + " has ended, but no server has confirmed the success; the job may run again";
-            return new UnavailableException("UNAVAILABLE", text);
-        }
-        return call.attempts > 1 ? null : unlockedByOther();
-    }
-
-    /** Returns the name of a reason without its prefix, such as {@code WAIT_TIMEOUT}. */
-    private static String name(Enum<?> reason) {
-        int prefix = reason.name().indexOf("_REASON_");
-        return prefix < 0 ? reason.name() : reason.name().substring(prefix + "_REASON_".length());
-    }
+  /** Returns the name of a reason without its prefix, such as {@code WAIT_TIMEOUT}. */
+  private static String name(Enum<?> reason) {
+    int prefix = reason.name().indexOf("_REASON_");
+    return prefix < 0 ? reason.name() : reason.name().substring(prefix + "_REASON_".length());
+  }
 }

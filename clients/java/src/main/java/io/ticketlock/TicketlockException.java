@@ -16,112 +16,146 @@ import java.util.function.BiFunction;
 
 /** A failed request. */
 public class TicketlockException extends RuntimeException {
-    private static final Metadata.Key<String> REASON = Metadata.Key.of("ticketlock-reason", Metadata.ASCII_STRING_MARSHALLER);
-    private static final Metadata.Key<byte[]> DETAILS = Metadata.Key.of("grpc-status-details-bin", Metadata.BINARY_BYTE_MARSHALLER);
+  private static final Metadata.Key<String> REASON =
+      Metadata.Key.of("ticketlock-reason", Metadata.ASCII_STRING_MARSHALLER);
+  private static final Metadata.Key<byte[]> DETAILS =
+      Metadata.Key.of("grpc-status-details-bin", Metadata.BINARY_BYTE_MARSHALLER);
 
-    private final String reason;
-    private final String text;
-    private Map<String, String> metadata = Map.of();
-    private Duration retryAfter;
+  private final String reason;
+  private final String text;
+  private Map<String, String> metadata = Map.of();
+  private Duration retryAfter;
 
-    TicketlockException(String reason, String text) {
-        super(reason + ": " + text);
-        this.reason = reason;
-        this.text = text;
-    }
+  TicketlockException(String reason, String text) {
+    super(reason + ": " + text);
+    this.reason = reason;
+    this.text = text;
+  }
 
-    /** The name of the error for programs, such as {@code WAIT_TIMEOUT}. docs/errors.md of the server lists them. */
-    public String reason() {
-        return reason;
-    }
+  /**
+   * The name of the error for programs, such as {@code WAIT_TIMEOUT}. docs/errors.md of the server
+   * lists them.
+   */
+  public String reason() {
+    return reason;
+  }
 
-    /** Additional values, such as {@code partition} and {@code endpoints} for {@code WRONG_PARTITION}. */
-    public Map<String, String> metadata() {
-        return metadata;
-    }
+  /**
+   * Additional values, such as {@code partition} and {@code endpoints} for {@code WRONG_PARTITION}.
+   */
+  public Map<String, String> metadata() {
+    return metadata;
+  }
 
-    /** The pause before a retry, if the server requests one. */
-    public Optional<Duration> retryAfter() {
-        return Optional.ofNullable(retryAfter);
-    }
+  /** The pause before a retry, if the server requests one. */
+  public Optional<Duration> retryAfter() {
+    return Optional.ofNullable(retryAfter);
+  }
 
-    /** Many calls can fail with the same error, but each needs its own stack trace and suppressed errors. */
-    TicketlockException copy() {
-        return copyAs(this instanceof LockLostException ? LockLostException::new
-                : this instanceof NotAcquiredException ? NotAcquiredException::new
-                : this instanceof UnavailableException ? UnavailableException::new : TicketlockException::new);
-    }
+  /**
+   * Many calls can fail with the same error, but each needs its own stack trace and suppressed
+   * errors.
+   */
+  TicketlockException copy() {
+    return copyAs(
+        this instanceof LockLostException
+            ? LockLostException::new
+            : this instanceof NotAcquiredException
+                ? NotAcquiredException::new
+                : this instanceof UnavailableException
+                    ? UnavailableException::new
+                    : TicketlockException::new);
+  }
 
-    TicketlockException asUnavailable() {
-        return copyAs(UnavailableException::new);
-    }
+  TicketlockException asUnavailable() {
+    return copyAs(UnavailableException::new);
+  }
 
-    private TicketlockException copyAs(BiFunction<String, String, TicketlockException> constructor) {
-        TicketlockException copy = constructor.apply(reason, text);
-        copy.metadata = metadata;
-        copy.retryAfter = retryAfter;
-        copy.initCause(getCause());
-        return copy;
-    }
+  private TicketlockException copyAs(BiFunction<String, String, TicketlockException> constructor) {
+    TicketlockException copy = constructor.apply(reason, text);
+    copy.metadata = metadata;
+    copy.retryAfter = retryAfter;
+    copy.initCause(getCause());
+    return copy;
+  }
 
-    static TicketlockException invalidTtl(RenewItem item) {
-        Duration ttl = Messages.fromProto(item.getTtl());
-        return new TicketlockException("INVALID_TTL", "ttl: " + ttl + " is out of range; by default, the server allows 100 ms to 24 h");
-    }
+  static TicketlockException invalidTtl(RenewItem item) {
+    Duration ttl = Messages.fromProto(item.getTtl());
+    return new TicketlockException(
+        "INVALID_TTL",
+        "ttl: " + ttl + " is out of range; by default, the server allows 100 ms to 24 h");
+  }
 
-    static TicketlockException fromSession(SessionError error) {
-        boolean isTransient = switch (Status.fromCodeValue(error.getCode()).getCode()) {
-            case UNAVAILABLE, DEADLINE_EXCEEDED, INTERNAL -> true;
-            default -> false;
+  static TicketlockException fromSession(SessionError error) {
+    boolean isTransient =
+        switch (Status.fromCodeValue(error.getCode()).getCode()) {
+          case UNAVAILABLE, DEADLINE_EXCEEDED, INTERNAL -> true;
+          default -> false;
         };
-        TicketlockException result = isTransient ? new UnavailableException(error.getReason(), error.getMessage())
-                : new TicketlockException(error.getReason(), error.getMessage());
-        result.metadata = Map.copyOf(error.getMetadataMap());
-        result.retryAfter = error.hasRetryAfter() ? Messages.fromProto(error.getRetryAfter()) : null;
-        return result;
-    }
+    TicketlockException result =
+        isTransient
+            ? new UnavailableException(error.getReason(), error.getMessage())
+            : new TicketlockException(error.getReason(), error.getMessage());
+    result.metadata = Map.copyOf(error.getMetadataMap());
+    result.retryAfter = error.hasRetryAfter() ? Messages.fromProto(error.getRetryAfter()) : null;
+    return result;
+  }
 
-    /** Converts the status of a call. One without a reason comes from a proxy or the network, whatever its code. */
-    static TicketlockException fromGrpc(Status status, Metadata trailers) {
-        String text = describe(status);
-        SessionError.Builder error = SessionError.newBuilder().setCode(status.getCode().value()).setMessage(text);
-        readDetails(trailers.get(DETAILS), error);
-        if (trailers.containsKey(REASON)) {
-            error.setReason(trailers.get(REASON));
-        }
-        TicketlockException result =
-                error.getReason().isEmpty() ? new UnavailableException(status.getCode().name(), text) : fromSession(error.build());
-        result.initCause(status.asRuntimeException(trailers));
-        return result;
+  /**
+   * Converts the status of a call. One without a reason comes from a proxy or the network, whatever
+   * its code.
+   */
+  static TicketlockException fromGrpc(Status status, Metadata trailers) {
+    String text = describe(status);
+    SessionError.Builder error =
+        SessionError.newBuilder().setCode(status.getCode().value()).setMessage(text);
+    readDetails(trailers.get(DETAILS), error);
+    if (trailers.containsKey(REASON)) {
+      error.setReason(trailers.get(REASON));
     }
+    TicketlockException result =
+        error.getReason().isEmpty()
+            ? new UnavailableException(status.getCode().name(), text)
+            : fromSession(error.build());
+    result.initCause(status.asRuntimeException(trailers));
+    return result;
+  }
 
-    /** For a failed connection, only the cause contains the address. After a failed handshake, only the last cause has the problem. */
-    private static String describe(Status status) {
-        Throwable cause = status.getCause();
-        if (cause == null || cause.getMessage() == null) {
-            return String.valueOf(status.getDescription());
-        }
-        Throwable last = cause;
-        while (last.getCause() != null && last.getCause().getMessage() != null) {
-            last = last.getCause();
-        }
-        return cause.getMessage().contains(last.getMessage()) ? cause.getMessage() : cause.getMessage() + ": " + last.getMessage();
+  /**
+   * For a failed connection, only the cause contains the address. After a failed handshake, only
+   * the last cause has the problem.
+   */
+  private static String describe(Status status) {
+    Throwable cause = status.getCause();
+    if (cause == null || cause.getMessage() == null) {
+      return String.valueOf(status.getDescription());
     }
+    Throwable last = cause;
+    while (last.getCause() != null && last.getCause().getMessage() != null) {
+      last = last.getCause();
+    }
+    return cause.getMessage().contains(last.getMessage())
+        ? cause.getMessage()
+        : cause.getMessage() + ": " + last.getMessage();
+  }
 
-    private static void readDetails(byte[] status, SessionError.Builder error) {
-        try {
-            for (Any detail : status == null ? List.<Any>of() : com.google.rpc.Status.parseFrom(status).getDetailsList()) {
-                if (detail.getTypeUrl().endsWith("/google.rpc.ErrorInfo")) {
-                    ErrorInfo info = ErrorInfo.parseFrom(detail.getValue());
-                    if (info.getDomain().equals("ticketlock")) {
-                        error.setReason(info.getReason()).putAllMetadata(info.getMetadataMap());
-                    }
-                } else if (detail.getTypeUrl().endsWith("/google.rpc.RetryInfo")) {
-                    error.setRetryAfter(RetryInfo.parseFrom(detail.getValue()).getRetryDelay());
-                }
-            }
-        } catch (InvalidProtocolBufferException ignored) {
-            // The code and the reason in the trailers still describe the error.
+  private static void readDetails(byte[] status, SessionError.Builder error) {
+    try {
+      for (Any detail :
+          status == null
+              ? List.<Any>of()
+              : com.google.rpc.Status.parseFrom(status).getDetailsList()) {
+        if (detail.getTypeUrl().endsWith("/google.rpc.ErrorInfo")) {
+          ErrorInfo info = ErrorInfo.parseFrom(detail.getValue());
+          if (info.getDomain().equals("ticketlock")) {
+            error.setReason(info.getReason()).putAllMetadata(info.getMetadataMap());
+          }
+        } else if (detail.getTypeUrl().endsWith("/google.rpc.RetryInfo")) {
+          error.setRetryAfter(RetryInfo.parseFrom(detail.getValue()).getRetryDelay());
         }
+      }
+    } catch (InvalidProtocolBufferException ignored) {
+      // The code and the reason in the trailers still describe the error.
     }
+  }
 }

@@ -22,130 +22,160 @@ import javax.net.ssl.TrustManager;
 import javax.net.ssl.TrustManagerFactory;
 import javax.net.ssl.X509TrustManager;
 
-/** The files for encrypted connections. Errors have no cause, because the text of a library could quote a key. */
+/**
+ * The files for encrypted connections. Errors have no cause, because the text of a library could
+ * quote a key.
+ */
 final class Tls {
-    private static final Pattern CERTIFICATE = Pattern.compile("-BEGIN [A-Z0-9 ]*CERTIFICATE-+([^-]+)");
+  private static final Pattern CERTIFICATE =
+      Pattern.compile("-BEGIN [A-Z0-9 ]*CERTIFICATE-+([^-]+)");
 
-    private final String ca;
-    private final String cert;
-    private final String certKey;
-    private final boolean isCertInherited;
-    /** The text from which {@link #trusted} was made. Parsing the authorities of a system takes long. */
-    private String authorities;
-    private TrustManager[] trusted;
-    private ChannelCredentials credentials;
-    private boolean hasCertificate;
-    /** The last warning, so that each attempt to connect does not repeat it. */
-    private String warning = "";
+  private final String ca;
+  private final String cert;
+  private final String certKey;
+  private final boolean isCertInherited;
 
-    Tls(ClientOptions options) {
-        ca = options.ca;
-        cert = options.cert;
-        certKey = options.certKey;
-        isCertInherited = options.isCertInherited;
+  /**
+   * The text from which {@link #trusted} was made. Parsing the authorities of a system takes long.
+   */
+  private String authorities;
+
+  private TrustManager[] trusted;
+  private ChannelCredentials credentials;
+  private boolean hasCertificate;
+
+  /** The last warning, so that each attempt to connect does not repeat it. */
+  private String warning = "";
+
+  Tls(ClientOptions options) {
+    ca = options.ca;
+    cert = options.cert;
+    certKey = options.certKey;
+    isCertInherited = options.isCertInherited;
+  }
+
+  /**
+   * Reads the files again. If they are unusable, for example in the middle of an update, the
+   * previous ones remain.
+   */
+  ChannelCredentials current() {
+    try {
+      credentials = load();
+    } catch (IllegalArgumentException error) {
+      if (credentials == null) {
+        throw error;
+      }
+      warn("the previous files remain in use: " + error.getMessage());
     }
+    return credentials;
+  }
 
-    /** Reads the files again. If they are unusable, for example in the middle of an update, the previous ones remain. */
-    ChannelCredentials current() {
-        try {
-            credentials = load();
-        } catch (IllegalArgumentException error) {
-            if (credentials == null) {
-                throw error;
-            }
-            warn("the previous files remain in use: " + error.getMessage());
-        }
-        return credentials;
+  private ChannelCredentials load() {
+    TlsChannelCredentials.Builder builder =
+        TlsChannelCredentials.newBuilder().trustManager(trusted());
+    ChannelCredentials anonymous = builder.build();
+    try {
+      return cert.isEmpty() && certKey.isEmpty() ? anonymous : withCertificate(builder);
+    } catch (IllegalArgumentException error) {
+      if (!isCertInherited || hasCertificate) {
+        throw error;
+      }
+      warn(ClientOptions.IGNORED + error.getMessage());
+      return anonymous;
     }
+  }
 
-    private ChannelCredentials load() {
-        TlsChannelCredentials.Builder builder = TlsChannelCredentials.newBuilder().trustManager(trusted());
-        ChannelCredentials anonymous = builder.build();
-        try {
-            return cert.isEmpty() && certKey.isEmpty() ? anonymous : withCertificate(builder);
-        } catch (IllegalArgumentException error) {
-            if (!isCertInherited || hasCertificate) {
-                throw error;
-            }
-            warn(ClientOptions.IGNORED + error.getMessage());
-            return anonymous;
-        }
+  private ChannelCredentials withCertificate(TlsChannelCredentials.Builder builder) {
+    String setting = "certificate (TICKETLOCK_CERT, TICKETLOCK_CERT_KEY)";
+    InputStream chain = new ByteArrayInputStream(ClientOptions.read(cert, setting));
+    InputStream key = new ByteArrayInputStream(ClientOptions.read(certKey, setting));
+    try {
+      ChannelCredentials loaded = builder.keyManager(chain, key).build();
+      // The library only parses the files here. This opens no connection.
+      NettyChannelBuilder.forTarget("localhost", loaded);
+      hasCertificate = true;
+      return loaded;
+    } catch (IOException | RuntimeException error) {
+      throw new IllegalArgumentException(
+          setting
+              + ": invalid content; expected PEM files of a certificate and its unencrypted key in"
+              + " PKCS #8");
     }
+  }
 
-    private ChannelCredentials withCertificate(TlsChannelCredentials.Builder builder) {
-        String setting = "certificate (TICKETLOCK_CERT, TICKETLOCK_CERT_KEY)";
-        InputStream chain = new ByteArrayInputStream(ClientOptions.read(cert, setting));
-        InputStream key = new ByteArrayInputStream(ClientOptions.read(certKey, setting));
-        try {
-            ChannelCredentials loaded = builder.keyManager(chain, key).build();
-            // The library only parses the files here. This opens no connection.
-            NettyChannelBuilder.forTarget("localhost", loaded);
-            hasCertificate = true;
-            return loaded;
-        } catch (IOException | RuntimeException error) {
-            throw new IllegalArgumentException(
-                    setting + ": invalid content; expected PEM files of a certificate and its unencrypted key in PKCS #8");
-        }
+  private TrustManager[] trusted() {
+    String setting =
+        ca.isEmpty() ? "authorities of the system (SSL_CERT_FILE)" : "ca (TICKETLOCK_CA)";
+    String file = ca.isEmpty() ? systemFile() : ca;
+    String text =
+        file.isEmpty()
+            ? ""
+            : new String(ClientOptions.read(file, setting), StandardCharsets.ISO_8859_1);
+    if (!text.equals(authorities)) {
+      trusted = parseAuthorities(text, setting);
+      authorities = text;
     }
+    return trusted;
+  }
 
-    private TrustManager[] trusted() {
-        String setting = ca.isEmpty() ? "authorities of the system (SSL_CERT_FILE)" : "ca (TICKETLOCK_CA)";
-        String file = ca.isEmpty() ? systemFile() : ca;
-        String text = file.isEmpty() ? "" : new String(ClientOptions.read(file, setting), StandardCharsets.ISO_8859_1);
-        if (!text.equals(authorities)) {
-            trusted = parseAuthorities(text, setting);
-            authorities = text;
-        }
-        return trusted;
+  private TrustManager[] parseAuthorities(String text, String setting) {
+    try {
+      List<Certificate> certificates = new ArrayList<>();
+      if (ca.isEmpty()) {
+        certificates.addAll(
+            List.of(((X509TrustManager) trustManagers(null)[0]).getAcceptedIssuers()));
+      }
+      Matcher found = CERTIFICATE.matcher(text);
+      while (found.find()) {
+        InputStream encoded =
+            new ByteArrayInputStream(Base64.getMimeDecoder().decode(found.group(1)));
+        certificates.add(CertificateFactory.getInstance("X.509").generateCertificate(encoded));
+      }
+      KeyStore store = KeyStore.getInstance(KeyStore.getDefaultType());
+      store.load(null, null);
+      for (Certificate authority : certificates) {
+        store.setCertificateEntry("authority" + store.size(), authority);
+      }
+      if (store.size() > 0) {
+        return trustManagers(store);
+      }
+    } catch (GeneralSecurityException | IOException | IllegalArgumentException ignored) {
+      // Reported like a file without certificates.
     }
+    throw new IllegalArgumentException(
+        setting + ": invalid content; expected a PEM file with certificates");
+  }
 
-    private TrustManager[] parseAuthorities(String text, String setting) {
-        try {
-            List<Certificate> certificates = new ArrayList<>();
-            if (ca.isEmpty()) {
-                certificates.addAll(List.of(((X509TrustManager) trustManagers(null)[0]).getAcceptedIssuers()));
-            }
-            Matcher found = CERTIFICATE.matcher(text);
-            while (found.find()) {
-                InputStream encoded = new ByteArrayInputStream(Base64.getMimeDecoder().decode(found.group(1)));
-                certificates.add(CertificateFactory.getInstance("X.509").generateCertificate(encoded));
-            }
-            KeyStore store = KeyStore.getInstance(KeyStore.getDefaultType());
-            store.load(null, null);
-            for (Certificate authority : certificates) {
-                store.setCertificateEntry("authority" + store.size(), authority);
-            }
-            if (store.size() > 0) {
-                return trustManagers(store);
-            }
-        } catch (GeneralSecurityException | IOException | IllegalArgumentException ignored) {
-            // Reported like a file without certificates.
-        }
-        throw new IllegalArgumentException(setting + ": invalid content; expected a PEM file with certificates");
+  private void warn(String text) {
+    if (!text.equals(warning)) {
+      warning = text;
+      Settings.LOG.log(System.Logger.Level.WARNING, text);
     }
+  }
 
-    private void warn(String text) {
-        if (!text.equals(warning)) {
-            warning = text;
-            Settings.LOG.log(System.Logger.Level.WARNING, text);
-        }
+  /**
+   * Finds the authorities of Debian and Alpine, Red Hat, SUSE, or macOS, unless the application has
+   * chosen its own.
+   */
+  private static String systemFile() {
+    if (System.getProperty("javax.net.ssl.trustStore") != null) {
+      return "";
     }
+    return Stream.of(
+            ClientOptions.variable("SSL_CERT_FILE"),
+            "/etc/ssl/certs/ca-certificates.crt",
+            "/etc/pki/tls/certs/ca-bundle.crt",
+            "/etc/ssl/ca-bundle.pem",
+            "/etc/ssl/cert.pem")
+        .filter(path -> new File(path).isFile())
+        .findFirst()
+        .orElse("");
+  }
 
-    /** Finds the authorities of Debian and Alpine, Red Hat, SUSE, or macOS, unless the application has chosen its own. */
-    private static String systemFile() {
-        if (System.getProperty("javax.net.ssl.trustStore") != null) {
-            return "";
-        }
-        return Stream.of(ClientOptions.variable("SSL_CERT_FILE"), "/etc/ssl/certs/ca-certificates.crt",
-                        "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/ca-bundle.pem", "/etc/ssl/cert.pem")
-                .filter(path -> new File(path).isFile())
-                .findFirst()
-                .orElse("");
-    }
-
-    private static TrustManager[] trustManagers(KeyStore store) throws GeneralSecurityException {
-        TrustManagerFactory factory = TrustManagerFactory.getInstance(TrustManagerFactory.getDefaultAlgorithm());
-        factory.init(store);
-        return factory.getTrustManagers();
-    }
+  private static TrustManager[] trustManagers(KeyStore store) throws GeneralSecurityException {
+    TrustManagerFactory factory =
+        TrustManagerFactory.getInstance(TrustManagerFactory.getDefaultAlgorithm());
+    factory.init(store);
+    return factory.getTrustManagers();
+  }
 }

@@ -7,66 +7,72 @@ import java.util.regex.Pattern;
 
 /** The token of a client. Errors never quote it. */
 final class Token {
-    /** What editors and shells add: byte order marks, spaces, quotes, and the name of the scheme. */
-    private static final Pattern WRAPPING =
-            Pattern.compile("(?i)^[\\ufeff\\ufffd\\xef\\xbb\\xbf\\xfe\\xff\\s\"']*(bearer\\s[\\s\"']*)?|[\\s\"']+$");
+  /** What editors and shells add: byte order marks, spaces, quotes, and the name of the scheme. */
+  private static final Pattern WRAPPING =
+      Pattern.compile(
+          "(?i)^[\\ufeff\\ufffd\\xef\\xbb\\xbf\\xfe\\xff\\s\"']*(bearer\\s[\\s\"']*)?|[\\s\"']+$");
 
-    private String file;
-    private String value;
+  private String file;
+  private String value;
 
-    Token(ClientOptions options, List<URI> endpoints) {
-        value = clean(options.token, "token (TICKETLOCK_TOKEN)");
-        file = value.isEmpty() ? options.tokenFile : "";
-        try {
-            value = read();
-            endpoints.forEach(this::checkEncryption);
-        } catch (IllegalArgumentException error) {
-            if (!options.isTokenFileInherited || file.isEmpty()) {
-                throw error;
-            }
-            Settings.LOG.log(System.Logger.Level.WARNING, ClientOptions.IGNORED + error.getMessage());
-            file = "";
-            value = "";
-        }
+  Token(ClientOptions options, List<URI> endpoints) {
+    value = clean(options.token, "token (TICKETLOCK_TOKEN)");
+    file = value.isEmpty() ? options.tokenFile : "";
+    try {
+      value = read();
+      endpoints.forEach(this::checkEncryption);
+    } catch (IllegalArgumentException error) {
+      if (!options.isTokenFileInherited || file.isEmpty()) {
+        throw error;
+      }
+      Settings.LOG.log(System.Logger.Level.WARNING, ClientOptions.IGNORED + error.getMessage());
+      file = "";
+      value = "";
     }
+  }
 
-    /** Throws if the token must not be sent to this address. */
-    void checkEncryption(URI endpoint) {
-        boolean isLocal = endpoint.getHost().matches("localhost|\\[::1]|127(\\.\\d+){3}");
-        if (!value.isEmpty() && !endpoint.getScheme().equals("https") && !isLocal) {
-            throw new IllegalArgumentException("endpoint \"" + endpoint + "\": the token would be sent without encryption; use https");
-        }
+  /** Throws if the token must not be sent to this address. */
+  void checkEncryption(URI endpoint) {
+    boolean isLocal = endpoint.getHost().matches("localhost|\\[::1]|127(\\.\\d+){3}");
+    if (!value.isEmpty() && !endpoint.getScheme().equals("https") && !isLocal) {
+      throw new IllegalArgumentException(
+          "endpoint \"" + endpoint + "\": the token would be sent without encryption; use https");
     }
+  }
 
-    /** Returns the token, which is empty if there is none. */
-    String current() {
-        try {
-            value = read();
-        } catch (IllegalArgumentException ignored) {
-            // The file is being replaced.
-        }
-        return value;
+  /** Returns the token, which is empty if there is none. */
+  String current() {
+    try {
+      value = read();
+    } catch (IllegalArgumentException ignored) {
+      // The file is being replaced.
     }
+    return value;
+  }
 
-    private String read() {
-        if (file.isEmpty()) {
-            return value;
-        }
-        String setting = "tokenFile (TICKETLOCK_TOKEN_FILE)";
-        String token = clean(new String(ClientOptions.read(file, setting), StandardCharsets.ISO_8859_1), setting);
-        if (token.isEmpty()) {
-            throw new IllegalArgumentException(setting + ": the file is empty; write the output of `ticketlock new-token` to it");
-        }
-        return token;
+  private String read() {
+    if (file.isEmpty()) {
+      return value;
     }
+    String setting = "tokenFile (TICKETLOCK_TOKEN_FILE)";
+    String token =
+        clean(new String(ClientOptions.read(file, setting), StandardCharsets.ISO_8859_1), setting);
+    if (token.isEmpty()) {
+      throw new IllegalArgumentException(
+          setting + ": the file is empty; write the output of `ticketlock new-token` to it");
+    }
+    return token;
+  }
 
-    private static String clean(String text, String setting) {
-        // Tokens are ASCII, so UTF-16 only adds a byte order mark and zeros.
-        String token = WRAPPING.matcher(text.replace("\0", "")).replaceAll("");
-        if (!token.matches("[ -~]*")) {
-            throw new IllegalArgumentException(
-                    setting + ": the token has several lines or invalid characters; use the output of `ticketlock new-token`");
-        }
-        return token;
+  private static String clean(String text, String setting) {
+    // Tokens are ASCII, so UTF-16 only adds a byte order mark and zeros.
+    String token = WRAPPING.matcher(text.replace("\0", "")).replaceAll("");
+    if (!token.matches("[ -~]*")) {
+      throw new IllegalArgumentException(
+          setting
+              + ": the token has several lines or invalid characters; use the output of `ticketlock"
+              + " new-token`");
     }
+    return token;
+  }
 }

@@ -22,135 +22,162 @@ import java.net.SocketException;
 import java.net.URI;
 import java.util.concurrent.TimeUnit;
 
-/** One connection of gRPC to one address, with the stream of a session and unary calls. After {@link #close}, it reports nothing. */
+/**
+ * One connection of gRPC to one address, with the stream of a session and unary calls. After {@link
+ * #close}, it reports nothing.
+ */
 final class Transport {
-    private static final Metadata.Key<String> AUTHORIZATION = Metadata.Key.of("authorization", Metadata.ASCII_STRING_MARSHALLER);
-    private static final Status ENDED_EARLY = Status.UNKNOWN.withDescription("the call has ended without a result");
-    /** A proxy can send a unary call to a server that hangs, while the session works. The call is repeated after this time. */
-    private static final long UNARY_SECONDS = 5;
-    /** With a fixed window, the library sends no pings to measure the connection. */
-    private static final int WINDOW_BYTES = 4 << 20;
+  private static final Metadata.Key<String> AUTHORIZATION =
+      Metadata.Key.of("authorization", Metadata.ASCII_STRING_MARSHALLER);
+  private static final Status ENDED_EARLY =
+      Status.UNKNOWN.withDescription("the call has ended without a result");
 
-    /** Its methods are called in the loop. */
-    interface Listener {
-        void onConnected();
+  /**
+   * A proxy can send a unary call to a server that hangs, while the session works. The call is
+   * repeated after this time.
+   */
+  private static final long UNARY_SECONDS = 5;
 
-        void onMessage(SessionResponse message);
+  /** With a fixed window, the library sends no pings to measure the connection. */
+  private static final int WINDOW_BYTES = 4 << 20;
 
-        void onEnded(TicketlockException error, boolean isUnreachable);
-    }
+  /** Its methods are called in the loop. */
+  interface Listener {
+    void onConnected();
 
-    private final Loop loop;
-    private final String token;
-    private final ManagedChannel channel;
-    private ClientCall<SessionRequest, SessionResponse> stream;
-    private boolean isClosed;
+    void onMessage(SessionResponse message);
 
-    /** An address that is not resolved is left to the HTTP proxy of the JVM. */
-    Transport(Loop loop, URI endpoint, InetSocketAddress address, Settings settings, double connectSeconds) {
-        this.loop = loop;
-        token = settings.token();
-        ChannelCredentials credentials = settings.credentials(endpoint);
-        NettyChannelBuilder builder = address.isUnresolved()
-                ? NettyChannelBuilder.forAddress(endpoint.getHost(), endpoint.getPort(), credentials)
-                : NettyChannelBuilder.forAddress(address, credentials).overrideAuthority(endpoint.getHost() + ":" + endpoint.getPort());
-        channel = builder.eventLoopGroup(loop.events)
-                .channelType(NioSocketChannel.class)
-                .withOption(ChannelOption.CONNECT_TIMEOUT_MILLIS, (int) (connectSeconds * 1e3))
-                .flowControlWindow(WINDOW_BYTES)
-                .directExecutor()
-                .disableRetry()
-                .build();
-    }
+    void onEnded(TicketlockException error, boolean isUnreachable);
+  }
 
-    void openSession(Listener listener) {
-        stream = channel.newCall(LockServiceGrpc.getSessionMethod(), CallOptions.DEFAULT);
-        stream.start(new ClientCall.Listener<>() {
-            private boolean isConnected;
+  private final Loop loop;
+  private final String token;
+  private final ManagedChannel channel;
+  private ClientCall<SessionRequest, SessionResponse> stream;
+  private boolean isClosed;
 
-            @Override
-            public void onReady() {
-                if (!isConnected) {
-                    isConnected = true;
-                    report(listener::onConnected);
-                }
+  /** An address that is not resolved is left to the HTTP proxy of the JVM. */
+  Transport(
+      Loop loop,
+      URI endpoint,
+      InetSocketAddress address,
+      Settings settings,
+      double connectSeconds) {
+    this.loop = loop;
+    token = settings.token();
+    ChannelCredentials credentials = settings.credentials(endpoint);
+    NettyChannelBuilder builder =
+        address.isUnresolved()
+            ? NettyChannelBuilder.forAddress(endpoint.getHost(), endpoint.getPort(), credentials)
+            : NettyChannelBuilder.forAddress(address, credentials)
+                .overrideAuthority(endpoint.getHost() + ":" + endpoint.getPort());
+    channel =
+        builder
+            .eventLoopGroup(loop.events)
+            .channelType(NioSocketChannel.class)
+            .withOption(ChannelOption.CONNECT_TIMEOUT_MILLIS, (int) (connectSeconds * 1e3))
+            .flowControlWindow(WINDOW_BYTES)
+            .directExecutor()
+            .disableRetry()
+            .build();
+  }
+
+  void openSession(Listener listener) {
+    stream = channel.newCall(LockServiceGrpc.getSessionMethod(), CallOptions.DEFAULT);
+    stream.start(
+        new ClientCall.Listener<>() {
+          private boolean isConnected;
+
+          @Override
+          public void onReady() {
+            if (!isConnected) {
+              isConnected = true;
+              report(listener::onConnected);
             }
+          }
 
-            @Override
-            public void onMessage(SessionResponse message) {
-                stream.request(1);
-                report(() -> listener.onMessage(message));
-            }
+          @Override
+          public void onMessage(SessionResponse message) {
+            stream.request(1);
+            report(() -> listener.onMessage(message));
+          }
 
-            @Override
-            public void onClose(Status status, Metadata trailers) {
-                boolean isUnreachable = !isConnected && status.getCause() instanceof SocketException;
-                report(() -> listener.onEnded(error(status, trailers), isUnreachable));
-            }
-        }, headers());
-        stream.request(1);
+          @Override
+          public void onClose(Status status, Metadata trailers) {
+            boolean isUnreachable = !isConnected && status.getCause() instanceof SocketException;
+            report(() -> listener.onEnded(error(status, trailers), isUnreachable));
+          }
+        },
+        headers());
+    stream.request(1);
+  }
+
+  void send(SessionRequest message) {
+    stream.sendMessage(message);
+  }
+
+  void call(Message request, Call.Done done) {
+    if (request instanceof GetLockRequest get) {
+      call(LockServiceGrpc.getGetLockMethod(), get, done);
+    } else if (request instanceof RenewRequest renew) {
+      call(LockServiceGrpc.getRenewMethod(), renew, done);
+    } else {
+      call(LockServiceGrpc.getUnlockMethod(), (UnlockRequest) request, done);
     }
+  }
 
-    void send(SessionRequest message) {
-        stream.sendMessage(message);
+  boolean hasToken(String current) {
+    return token.equals(current);
+  }
+
+  void close() {
+    isClosed = true;
+    channel.shutdownNow();
+  }
+
+  private <Q, R extends Message> void call(
+      MethodDescriptor<Q, R> method, Q request, Call.Done done) {
+    ClientCall<Q, R> call =
+        channel.newCall(
+            method, CallOptions.DEFAULT.withDeadlineAfter(UNARY_SECONDS, TimeUnit.SECONDS));
+    call.start(
+        new ClientCall.Listener<>() {
+          private R response;
+
+          @Override
+          public void onMessage(R message) {
+            response = message;
+          }
+
+          @Override
+          public void onClose(Status status, Metadata trailers) {
+            report(() -> done.accept(response, response == null ? error(status, trailers) : null));
+          }
+        },
+        headers());
+    call.request(1);
+    call.sendMessage(request);
+    call.halfClose();
+  }
+
+  private Metadata headers() {
+    Metadata headers = new Metadata();
+    if (!token.isEmpty()) {
+      headers.put(AUTHORIZATION, "Bearer " + token);
     }
+    return headers;
+  }
 
-    void call(Message request, Call.Done done) {
-        if (request instanceof GetLockRequest get) {
-            call(LockServiceGrpc.getGetLockMethod(), get, done);
-        } else if (request instanceof RenewRequest renew) {
-            call(LockServiceGrpc.getRenewMethod(), renew, done);
-        } else {
-            call(LockServiceGrpc.getUnlockMethod(), (UnlockRequest) request, done);
-        }
-    }
-
-    boolean hasToken(String current) {
-        return token.equals(current);
-    }
-
-    void close() {
-        isClosed = true;
-        channel.shutdownNow();
-    }
-
-    private <Q, R extends Message> void call(MethodDescriptor<Q, R> method, Q request, Call.Done done) {
-        ClientCall<Q, R> call = channel.newCall(method, CallOptions.DEFAULT.withDeadlineAfter(UNARY_SECONDS, TimeUnit.SECONDS));
-        call.start(new ClientCall.Listener<>() {
-            private R response;
-
-            @Override
-            public void onMessage(R message) {
-                response = message;
-            }
-
-            @Override
-            public void onClose(Status status, Metadata trailers) {
-                report(() -> done.accept(response, response == null ? error(status, trailers) : null));
-            }
-        }, headers());
-        call.request(1);
-        call.sendMessage(request);
-        call.halfClose();
-    }
-
-    private Metadata headers() {
-        Metadata headers = new Metadata();
-        if (!token.isEmpty()) {
-            headers.put(AUTHORIZATION, "Bearer " + token);
-        }
-        return headers;
-    }
-
-    private void report(Runnable event) {
-        loop.post(() -> {
-            if (!isClosed) {
-                event.run();
-            }
+  private void report(Runnable event) {
+    loop.post(
+        () -> {
+          if (!isClosed) {
+            event.run();
+          }
         });
-    }
+  }
 
-    private static TicketlockException error(Status status, Metadata trailers) {
-        return TicketlockException.fromGrpc(status.isOk() ? ENDED_EARLY : status, trailers);
-    }
+  private static TicketlockException error(Status status, Metadata trailers) {
+    return TicketlockException.fromGrpc(status.isOk() ? ENDED_EARLY : status, trailers);
+  }
 }

@@ -27,162 +27,195 @@ import java.util.concurrent.TimeUnit;
 import org.junit.jupiter.api.Test;
 
 /**
- * Goal: a client finds a server that works, with the credentials of today, and only sends them where they are safe.
- * tests/java/test_client_java.py provides the partitions, and the addresses of {@code locks.test}.
+ * Goal: a client finds a server that works, with the credentials of today, and only sends them
+ * where they are safe. tests/java/test_client_java.py provides the partitions, and the addresses of
+ * {@code locks.test}.
  */
 class ConnectionsIT extends WithServers {
-    @Test
-    void renewedCertificatesAndAuthoritiesAreUsed() throws Exception {
-        String flags = "--store file:store --tls-cert cert --tls-key key --tls-client-ca cert";
-        Path cert = folder.resolve("cert");
-        Path key = folder.resolve("key");
-        newCertificate();
-        Server server = serve(flags);
-        Client client = connect("https://" + server.address(), new ClientOptions().ca(cert).certificate(cert, key));
-        Lock lock = client.lock("k");
-        newCertificate();
-        server.kill();
-        server = serve(flags + " --listen " + server.address());
-        assertTrue(lock.release());
+  @Test
+  void renewedCertificatesAndAuthoritiesAreUsed() throws Exception {
+    String flags = "--store file:store --tls-cert cert --tls-key key --tls-client-ca cert";
+    Path cert = folder.resolve("cert");
+    Path key = folder.resolve("key");
+    newCertificate();
+    Server server = serve(flags);
+    Client client =
+        connect("https://" + server.address(), new ClientOptions().ca(cert).certificate(cert, key));
+    Lock lock = client.lock("k");
+    newCertificate();
+    server.kill();
+    server = serve(flags + " --listen " + server.address());
+    assertTrue(lock.release());
 
-        // An idle client only connects with its next request. Then the key is in the middle of an update.
-        server.kill();
-        serve(flags + " --listen " + server.address());
-        Files.writeString(key, Files.readString(key).substring(0, 50));
-        Future<String> warning = warning("previous files");
-        assertTrue(client.lock("k").release());
-        assertTrue(warning.isDone());
-    }
+    // An idle client only connects with its next request. Then the key is in the middle of an
+    // update.
+    server.kill();
+    serve(flags + " --listen " + server.address());
+    Files.writeString(key, Files.readString(key).substring(0, 50));
+    Future<String> warning = warning("previous files");
+    assertTrue(client.lock("k").release());
+    assertTrue(warning.isDone());
+  }
 
-    @Test
-    void anUnknownAuthorityIsNamedAsTheProblem() throws Exception {
-        newCertificate();
-        Path other = Files.move(folder.resolve("cert"), folder.resolve("other"));
-        newCertificate();
-        String endpoint = "https://" + serve("--tls-cert cert --tls-key key").address();
-        Client client = connect(endpoint, new ClientOptions().ca(other).timeout(Duration.ZERO));
-        String message = assertThrows(UnavailableException.class, () -> client.lock("k")).getMessage();
-        assertTrue(message.matches("(?i).*(signature|certification path|trust anchor).*"), message);
-    }
+  @Test
+  void anUnknownAuthorityIsNamedAsTheProblem() throws Exception {
+    newCertificate();
+    Path other = Files.move(folder.resolve("cert"), folder.resolve("other"));
+    newCertificate();
+    String endpoint = "https://" + serve("--tls-cert cert --tls-key key").address();
+    Client client = connect(endpoint, new ClientOptions().ca(other).timeout(Duration.ZERO));
+    String message = assertThrows(UnavailableException.class, () -> client.lock("k")).getMessage();
+    assertTrue(message.matches("(?i).*(signature|certification path|trust anchor).*"), message);
+  }
 
-    @Test
-    void aNewTokenIsUsedOnAnOpenConnection() throws Exception {
-        Files.writeString(folder.resolve("access"), "[[rule]]\nidentity = '*'\nallow = ['acquire', 'inspect']\n");
-        Path token = Files.writeString(folder.resolve("token"), run(PROGRAM, "new-token", "first", "--access", "access"));
-        String second = run(PROGRAM, "new-token", "second", "--access", "access");
-        Client client = connect(serve("--access access").address(), new ClientOptions().tokenFile(token));
-        Client.Work<String, RuntimeException> owner = lock -> client.get("k").getHolders(0).getOwner();
-        assertTrue(client.withLock("k", owner).startsWith("first"));
-        client.lock("pause");
-        Files.writeString(token, second);
-        // The client reads the file once a second.
-        inThread(() -> {
-            assertFails("WAIT_TIMEOUT", () -> client.lock("pause", new LockOptions().waitTimeout(Duration.ofSeconds(2))));
-            return null;
-        }).get();
-        assertTrue(client.withLock("k", owner).startsWith("second"));
-    }
+  @Test
+  void aNewTokenIsUsedOnAnOpenConnection() throws Exception {
+    Files.writeString(
+        folder.resolve("access"), "[[rule]]\nidentity = '*'\nallow = ['acquire', 'inspect']\n");
+    Path token =
+        Files.writeString(
+            folder.resolve("token"), run(PROGRAM, "new-token", "first", "--access", "access"));
+    String second = run(PROGRAM, "new-token", "second", "--access", "access");
+    Client client =
+        connect(serve("--access access").address(), new ClientOptions().tokenFile(token));
+    Client.Work<String, RuntimeException> owner = lock -> client.get("k").getHolders(0).getOwner();
+    assertTrue(client.withLock("k", owner).startsWith("first"));
+    client.lock("pause");
+    Files.writeString(token, second);
+    // The client reads the file once a second.
+    inThread(
+            () -> {
+              assertFails(
+                  "WAIT_TIMEOUT",
+                  () -> client.lock("pause", new LockOptions().waitTimeout(Duration.ofSeconds(2))));
+              return null;
+            })
+        .get();
+    assertTrue(client.withLock("k", owner).startsWith("second"));
+  }
 
-    @Test
-    void theNextAddressOfANameFollowsOneThatRefusesOrHangs() throws Exception {
-        InetAddress[] addresses = InetAddress.getAllByName("locks.test");
-        Server hanging = serve("--listen " + addresses[1].getHostAddress() + ":0");
-        String port = hanging.address().replaceFirst(".*:", ":");
-        serve("--listen " + addresses[2].getHostAddress() + port);
-        hang(hanging);
-        assertTrue(connect("locks.test" + port).lock("k").release());
-    }
+  @Test
+  void theNextAddressOfANameFollowsOneThatRefusesOrHangs() throws Exception {
+    InetAddress[] addresses = InetAddress.getAllByName("locks.test");
+    Server hanging = serve("--listen " + addresses[1].getHostAddress() + ":0");
+    String port = hanging.address().replaceFirst(".*:", ":");
+    serve("--listen " + addresses[2].getHostAddress() + port);
+    hang(hanging);
+    assertTrue(connect("locks.test" + port).lock("k").release());
+  }
 
-    @Test
-    void anIdleHolderNoticesAServerThatHangs() throws Exception {
-        Server first = serve("");
-        CompletableFuture<LockLostException> lost = new CompletableFuture<>();
-        Client client = connect(first.address() + "," + serve("").address());
-        client.lock("k", new LockOptions().ttl(Duration.ofHours(1)).onLost(lost::complete));
-        hang(first);
-        // This takes 5 s. The next regular heartbeat, or a ping of gRPC, would only show it after more than 10 s.
-        assertEquals("STORE_CHANGED", lost.get(10, TimeUnit.SECONDS).reason());
-    }
+  @Test
+  void anIdleHolderNoticesAServerThatHangs() throws Exception {
+    Server first = serve("");
+    CompletableFuture<LockLostException> lost = new CompletableFuture<>();
+    Client client = connect(first.address() + "," + serve("").address());
+    client.lock("k", new LockOptions().ttl(Duration.ofHours(1)).onLost(lost::complete));
+    hang(first);
+    // This takes 5 s. The next regular heartbeat, or a ping of gRPC, would only show it after more
+    // than 10 s.
+    assertEquals("STORE_CHANGED", lost.get(10, TimeUnit.SECONDS).reason());
+  }
 
-    @Test
-    void theProxyOfTheJvmResolvesTheName() throws Exception {
-        int port = URI.create("http://" + serve("").address()).getPort();
-        ServerSocket proxy = closedLater(new ServerSocket(0, 1, InetAddress.getByName("127.0.0.1")));
-        ProxySelector.setDefault(new ProxySelector() {
-            @Override
-            public List<Proxy> select(URI uri) {
-                boolean isHidden = "hidden.test".equals(uri.getHost());
-                return List.of(isHidden ? new Proxy(Proxy.Type.HTTP, proxy.getLocalSocketAddress()) : Proxy.NO_PROXY);
-            }
+  @Test
+  void theProxyOfTheJvmResolvesTheName() throws Exception {
+    int port = URI.create("http://" + serve("").address()).getPort();
+    ServerSocket proxy = closedLater(new ServerSocket(0, 1, InetAddress.getByName("127.0.0.1")));
+    ProxySelector.setDefault(
+        new ProxySelector() {
+          @Override
+          public List<Proxy> select(URI uri) {
+            boolean isHidden = "hidden.test".equals(uri.getHost());
+            return List.of(
+                isHidden
+                    ? new Proxy(Proxy.Type.HTTP, proxy.getLocalSocketAddress())
+                    : Proxy.NO_PROXY);
+          }
 
-            @Override
-            public void connectFailed(URI uri, SocketAddress address, IOException error) {}
+          @Override
+          public void connectFailed(URI uri, SocketAddress address, IOException error) {}
         });
-        CompletableFuture<String> request = new CompletableFuture<>();
-        inThread(() -> {
-            while (true) {
-                Socket client = proxy.accept();
-                inThread(() -> tunnel(client, port, request));
-            }
+    CompletableFuture<String> request = new CompletableFuture<>();
+    inThread(
+        () -> {
+          while (true) {
+            Socket client = proxy.accept();
+            inThread(() -> tunnel(client, port, request));
+          }
         });
-        assertTrue(connect("hidden.test:8476").lock("k").release());
-        assertTrue(request.get().startsWith("CONNECT hidden.test:8476 "));
-    }
+    assertTrue(connect("hidden.test:8476").lock("k").release());
+    assertTrue(request.get().startsWith("CONNECT hidden.test:8476 "));
+  }
 
-    @Test
-    void aClientFollowsAPrefixThereAndBack() throws Exception {
-        String store = System.getenv("PARTITIONS_STORE");
-        String start = System.getenv("PARTITION_DEFAULT");
-        ClientOptions following = new ClientOptions().followPartitions(true);
-        Client plain = connect(start);
-        Client orders = connect(System.getenv("PARTITION_ORDERS"));
-        Client client = connect(start, following);
-        run(PROGRAM, "move", "orders/", "orders", "--store", store);
-        assertFails("WRONG_PARTITION", () -> plain.lock("orders/1"));
-        assertEquals(1, client.<Integer, RuntimeException>withLock("orders/1", lock -> orders.get("orders/1").getHoldersCount()));
-        assertTrue(connect(start, following).unlockToken("orders/2", orders.lock("orders/2").detach()));
-        run(PROGRAM, "move", "orders/", "default", "--store", store);
-        assertEquals(1, client.<Integer, RuntimeException>withLock("orders/1", lock -> plain.get("orders/1").getHoldersCount()));
-    }
+  @Test
+  void aClientFollowsAPrefixThereAndBack() throws Exception {
+    String store = System.getenv("PARTITIONS_STORE");
+    String start = System.getenv("PARTITION_DEFAULT");
+    ClientOptions following = new ClientOptions().followPartitions(true);
+    Client plain = connect(start);
+    Client orders = connect(System.getenv("PARTITION_ORDERS"));
+    Client client = connect(start, following);
+    run(PROGRAM, "move", "orders/", "orders", "--store", store);
+    assertFails("WRONG_PARTITION", () -> plain.lock("orders/1"));
+    assertEquals(
+        1,
+        client.<Integer, RuntimeException>withLock(
+            "orders/1", lock -> orders.get("orders/1").getHoldersCount()));
+    assertTrue(connect(start, following).unlockToken("orders/2", orders.lock("orders/2").detach()));
+    run(PROGRAM, "move", "orders/", "default", "--store", store);
+    assertEquals(
+        1,
+        client.<Integer, RuntimeException>withLock(
+            "orders/1", lock -> plain.get("orders/1").getHoldersCount()));
+  }
 
-    @Test
-    void aPartitionIsOnlyFollowedToSafeAddresses() {
-        ClientOptions following = new ClientOptions().followPartitions(true);
-        assertTrue(follows(following, "http://a.test:1", "http://b.test:1"));
-        assertFalse(follows(following, "https://a.test:1", "http://127.0.0.1:1"));
-        following.token("secret");
-        assertFalse(follows(following, "http://127.0.0.1:1", "http://b.test:1"));
-        assertTrue(follows(following, "http://127.0.0.1:1", "http://b.test:1,https://c.test:1"));
-    }
+  @Test
+  void aPartitionIsOnlyFollowedToSafeAddresses() {
+    ClientOptions following = new ClientOptions().followPartitions(true);
+    assertTrue(follows(following, "http://a.test:1", "http://b.test:1"));
+    assertFalse(follows(following, "https://a.test:1", "http://127.0.0.1:1"));
+    following.token("secret");
+    assertFalse(follows(following, "http://127.0.0.1:1", "http://b.test:1"));
+    assertTrue(follows(following, "http://127.0.0.1:1", "http://b.test:1,https://c.test:1"));
+  }
 
-    /** Opens no connection. */
-    private static boolean follows(ClientOptions options, String source, String named) {
-        TicketlockException error = TicketlockException.fromSession(SessionError.newBuilder()
-                .setReason("WRONG_PARTITION").putAllMetadata(Map.of("endpoints", named)).build());
-        return new Partitions(new Settings("127.0.0.1:1", options)).follow("k", error, URI.create(source), 0);
-    }
+  /** Opens no connection. */
+  private static boolean follows(ClientOptions options, String source, String named) {
+    TicketlockException error =
+        TicketlockException.fromSession(
+            SessionError.newBuilder()
+                .setReason("WRONG_PARTITION")
+                .putAllMetadata(Map.of("endpoints", named))
+                .build());
+    return new Partitions(new Settings("127.0.0.1:1", options))
+        .follow("k", error, URI.create(source), 0);
+  }
 
-    private static long tunnel(Socket client, int port, CompletableFuture<String> request) throws IOException {
-        try (client; Socket server = new Socket("127.0.0.1", port)) {
-            InputStream input = client.getInputStream();
-            StringBuilder head = new StringBuilder();
-            while (head.indexOf("\r\n\r\n") < 0) {
-                head.append((char) input.readNBytes(1)[0]);
-            }
-            request.complete(head.toString());
-            client.getOutputStream().write("HTTP/1.1 200 OK\r\n\r\n".getBytes(StandardCharsets.US_ASCII));
-            inThread(() -> server.getInputStream().transferTo(client.getOutputStream()));
-            return input.transferTo(server.getOutputStream());
-        }
+  private static long tunnel(Socket client, int port, CompletableFuture<String> request)
+      throws IOException {
+    try (client;
+        Socket server = new Socket("127.0.0.1", port)) {
+      InputStream input = client.getInputStream();
+      StringBuilder head = new StringBuilder();
+      while (head.indexOf("\r\n\r\n") < 0) {
+        head.append((char) input.readNBytes(1)[0]);
+      }
+      request.complete(head.toString());
+      client.getOutputStream().write("HTTP/1.1 200 OK\r\n\r\n".getBytes(StandardCharsets.US_ASCII));
+      inThread(() -> server.getInputStream().transferTo(client.getOutputStream()));
+      return input.transferTo(server.getOutputStream());
     }
+  }
 
-    private void hang(Server server) throws Exception {
-        run("sh", "-c", "kill -STOP " + server.process().pid());
-    }
+  private void hang(Server server) throws Exception {
+    run("sh", "-c", "kill -STOP " + server.process().pid());
+  }
 
-    /** Replaces the one certificate that servers and clients use and trust. */
-    private void newCertificate() throws Exception {
-        run(("openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -keyout key -out cert -subj /CN=test"
-                + " -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=critical,CA:FALSE").split(" "));
-    }
+  /** Replaces the one certificate that servers and clients use and trust. */
+  private void newCertificate() throws Exception {
+    run(
+        ("openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -keyout key"
+                + " -out cert -subj /CN=test -addext subjectAltName=IP:127.0.0.1 -addext"
+                + " basicConstraints=critical,CA:FALSE")
+            .split(" "));
+  }
 }

@@ -15,94 +15,114 @@ import java.util.stream.Stream;
 
 /** Gives a state machine its time, and messages in the text format of protobuf. */
 abstract class ScriptedSession {
-    static final double START = 1_000;
-    static final UnavailableException BROKEN = new UnavailableException("UNAVAILABLE", "broken");
+  static final double START = 1_000;
+  static final UnavailableException BROKEN = new UnavailableException("UNAVAILABLE", "broken");
 
-    final Session session = new Session("owner", 30);
-    double now = START;
-    private final List<String> events = new ArrayList<>();
-    private long lastSent;
+  final Session session = new Session("owner", 30);
+  double now = START;
+  private final List<String> events = new ArrayList<>();
+  private long lastSent;
 
-    ScriptedSession() {
-        open("store", 10_000);
+  ScriptedSession() {
+    open("store", 10_000);
+  }
+
+  final void open(String store, int limit) {
+    session.onStreamOpened();
+    assertEquals(15, sent().get(0).getHello().getAckPatience().getSeconds());
+    receive(
+        "welcome { store_id: '%s' heartbeat { seconds: 10 } locks_max: %d waiters_max: %d"
+            + " calls_max: 300 }",
+        store, limit, limit);
+  }
+
+  final void receive(String format, Object... values) {
+    try {
+      session.onMessage(
+          TextFormat.parse(String.format(Locale.ROOT, format, values), SessionResponse.class), now);
+    } catch (TextFormat.ParseException error) {
+      throw new IllegalArgumentException(error);
     }
+  }
 
-    final void open(String store, int limit) {
-        session.onStreamOpened();
-        assertEquals(15, sent().get(0).getHello().getAckPatience().getSeconds());
-        receive("welcome { store_id: '%s' heartbeat { seconds: 10 } locks_max: %d waiters_max: %d calls_max: 300 }", store, limit, limit);
-    }
+  final void answer(SessionCall call, String event) {
+    receive("events { id: %d as_of: %d %s }", call.getId(), lastSent, event);
+  }
 
-    final void receive(String format, Object... values) {
-        try {
-            session.onMessage(TextFormat.parse(String.format(Locale.ROOT, format, values), SessionResponse.class), now);
-        } catch (TextFormat.ParseException error) {
-            throw new IllegalArgumentException(error);
-        }
-    }
+  final List<SessionRequest> sent() {
+    List<SessionRequest> messages =
+        Stream.generate(() -> session.nextMessage(now)).takeWhile(Objects::nonNull).toList();
+    messages.forEach(message -> lastSent = message.getNumber());
+    return messages;
+  }
 
-    final void answer(SessionCall call, String event) {
-        receive("events { id: %d as_of: %d %s }", call.getId(), lastSent, event);
-    }
+  final List<SessionCall> calls() {
+    return sent().stream().flatMap(message -> message.getCallsList().stream()).toList();
+  }
 
-    final List<SessionRequest> sent() {
-        List<SessionRequest> messages = Stream.generate(() -> session.nextMessage(now)).takeWhile(Objects::nonNull).toList();
-        messages.forEach(message -> lastSent = message.getNumber());
-        return messages;
-    }
+  final SessionCall onlyCall() {
+    List<SessionCall> calls = calls();
+    assertEquals(1, calls.size(), calls::toString);
+    return calls.get(0);
+  }
 
-    final List<SessionCall> calls() {
-        return sent().stream().flatMap(message -> message.getCallsList().stream()).toList();
+  /** Returns the new notifications, each with its key, its name and the reason of its error. */
+  final List<String> events() {
+    while (!session.notifications.isEmpty()) {
+      session.notifications.remove().run();
     }
+    List<String> taken = List.copyOf(events);
+    events.clear();
+    return taken;
+  }
 
-    final SessionCall onlyCall() {
-        List<SessionCall> calls = calls();
-        assertEquals(1, calls.size(), calls::toString);
-        return calls.get(0);
-    }
+  /** The client cannot run. */
+  final void pause(double seconds) {
+    now += seconds;
+    session.tick(now);
+  }
 
-    /** Returns the new notifications, each with its key, its name and the reason of its error. */
-    final List<String> events() {
-        while (!session.notifications.isEmpty()) {
-            session.notifications.remove().run();
-        }
-        List<String> taken = List.copyOf(events);
-        events.clear();
-        return taken;
+  final void runFor(double seconds) {
+    double end = now + seconds;
+    while (now < end) {
+      now = Math.max(now, Math.min(end, session.nextDeadline(now)));
+      session.tick(now);
     }
+  }
 
-    /** The client cannot run. */
-    final void pause(double seconds) {
-        now += seconds;
-        session.tick(now);
-    }
+  final Ticket request(String key, LockOptions options) {
+    Class<?>[] types = {Ticket.Observer.class};
+    Object observer =
+        Proxy.newProxyInstance(
+            getClass().getClassLoader(),
+            types,
+            (it, method, values) -> {
+              String reason =
+                  values != null && values[0] instanceof TicketlockException error
+                      ? " " + error.reason()
+                      : "";
+              events.add(
+                  key
+                      + " "
+                      + method.getName().substring("on".length()).toLowerCase(Locale.ROOT)
+                      + reason);
+              return null;
+            });
+    double waitEnd =
+        options.terms.hasWaitTimeout()
+            ? now + Messages.seconds(options.terms.getWaitTimeout())
+            : Clock.NEVER;
+    Ticket ticket =
+        new Ticket((Ticket.Observer) observer, key, options.terms, options.autoRenew, waitEnd);
+    session.lock(ticket);
+    return ticket;
+  }
 
-    final void runFor(double seconds) {
-        double end = now + seconds;
-        while (now < end) {
-            now = Math.max(now, Math.min(end, session.nextDeadline(now)));
-            session.tick(now);
-        }
-    }
-
-    final Ticket request(String key, LockOptions options) {
-        Class<?>[] types = {Ticket.Observer.class};
-        Object observer = Proxy.newProxyInstance(getClass().getClassLoader(), types, (it, method, values) -> {
-            String reason = values != null && values[0] instanceof TicketlockException error ? " " + error.reason() : "";
-            events.add(key + " " + method.getName().substring("on".length()).toLowerCase(Locale.ROOT) + reason);
-            return null;
-        });
-        double waitEnd = options.terms.hasWaitTimeout() ? now + Messages.seconds(options.terms.getWaitTimeout()) : Clock.NEVER;
-        Ticket ticket = new Ticket((Ticket.Observer) observer, key, options.terms, options.autoRenew, waitEnd);
-        session.lock(ticket);
-        return ticket;
-    }
-
-    /** Gets a lock with a lease of 30 s. */
-    final Ticket hold(String key, LockOptions options) {
-        Ticket ticket = request(key, options);
-        answer(onlyCall(), "granted { fencing_token: 7 ttl { seconds: 30 } }");
-        assertEquals(List.of(key + " answer"), events());
-        return ticket;
-    }
+  /** Gets a lock with a lease of 30 s. */
+  final Ticket hold(String key, LockOptions options) {
+    Ticket ticket = request(key, options);
+    answer(onlyCall(), "granted { fencing_token: 7 ttl { seconds: 30 } }");
+    assertEquals(List.of(key + " answer"), events());
+    return ticket;
+  }
 }

@@ -17,233 +17,251 @@ import java.util.Map;
 import java.util.stream.IntStream;
 import org.junit.jupiter.api.Test;
 
-/** Goal: the state machine keeps its rules for orders of events and times that a real server rarely produces. */
+/**
+ * Goal: the state machine keeps its rules for orders of events and times that a real server rarely
+ * produces.
+ */
 class SessionTest extends ScriptedSession {
-    private static final String GRANT = "granted { fencing_token: 7 ttl { seconds: 30 } }";
-    private static final String RENEWED = "renew { status: RENEW_STATUS_RENEWED ttl { seconds: 30 } }";
+  private static final String GRANT = "granted { fencing_token: 7 ttl { seconds: 30 } }";
+  private static final String RENEWED =
+      "renew { status: RENEW_STATUS_RENEWED ttl { seconds: 30 } }";
 
-    @Test
-    void aLeaseCountsFromItsRequest() {
-        Ticket ticket = request("k", new LockOptions());
-        SessionCall call = onlyCall();
-        pause(5);
-        answer(call, GRANT);
-        assertEquals(List.of("k answer"), events());
-        assertEquals(START + 29.4, ticket.deadline, 1e-6);
+  @Test
+  void aLeaseCountsFromItsRequest() {
+    Ticket ticket = request("k", new LockOptions());
+    SessionCall call = onlyCall();
+    pause(5);
+    answer(call, GRANT);
+    assertEquals(List.of("k answer"), events());
+    assertEquals(START + 29.4, ticket.deadline, 1e-6);
+  }
+
+  @Test
+  void aGrantAfterAWaitOrAfterItsLeaseIsAcknowledgedFirst() {
+    for (boolean hasWaited : List.of(true, false)) {
+      Ticket ticket = request("k", new LockOptions());
+      SessionCall call = onlyCall();
+      if (hasWaited) {
+        answer(call, "queued {}");
+      } else {
+        now += 40;
+      }
+      answer(call, GRANT);
+      assertFalse(events().contains("k answer"));
+      answer(onlyCall(), RENEWED);
+      assertEquals(List.of("k answer"), events());
+      assertEquals(now + 29.4, ticket.deadline, 1e-6);
     }
+  }
 
-    @Test
-    void aGrantAfterAWaitOrAfterItsLeaseIsAcknowledgedFirst() {
-        for (boolean hasWaited : List.of(true, false)) {
-            Ticket ticket = request("k", new LockOptions());
-            SessionCall call = onlyCall();
-            if (hasWaited) {
-                answer(call, "queued {}");
-            } else {
-                now += 40;
-            }
-            answer(call, GRANT);
-            assertFalse(events().contains("k answer"));
-            answer(onlyCall(), RENEWED);
-            assertEquals(List.of("k answer"), events());
-            assertEquals(now + 29.4, ticket.deadline, 1e-6);
-        }
-    }
-
-    @Test
-    void aWithdrawnGrantIsRequestedAgainUnlessOnlyTheNewestMayWait() {
-        for (LockOptions options : List.of(new LockOptions().newest(), new LockOptions().sequence(0), new LockOptions())) {
-            request("k", options);
-            SessionCall call = onlyCall();
-            answer(call, "queued {}");
-            answer(call, GRANT);
-            answer(call, "lost { reason: LOST_REASON_NOT_ACKED }");
-            if (options.terms.getNewest() && !options.terms.hasSequence()) {
-                assertEquals(List.of("k queued", "k answer NOT_ACKED"), events());
-                assertEquals(List.of(), calls());
-            } else {
-                assertEquals(List.of("k queued"), events());
-                assertNotEquals(call.getLock().getRequestId(), onlyCall().getLock().getRequestId());
-            }
-        }
-    }
-
-    @Test
-    void anOlderServerCannotIgnoreTheOptionsOfAJob() {
-        request("k", new LockOptions().once("monday"));
-        SessionCall call = onlyCall();
-        assertEquals("LOCK_MODE_EXCLUSIVE_JOB", call.getLock().getMode().name());
-        answer(call, "error { code: 3 reason: 'INVALID_MODE' }");
-        assertEquals(List.of("k answer UNIMPLEMENTED"), events());
-    }
-
-    @Test
-    void theSuccessOfAJobIsNotAssumedAfterALostResponse() {
-        session.unlock(hold("k", new LockOptions().recordRun()), Messages.SUCCESS, now);
-        onlyCall();
-        session.onStreamLost(BROKEN, now);
-        open("store", 10_000);
-        answer(onlyCall(), "unlock { result: UNLOCK_RESULT_ALREADY_RELEASED }");
-        assertEquals(List.of("k unlocked UNAVAILABLE"), events());
-    }
-
-    @Test
-    void aHeartbeatOnlyConfirmsWhatItHasRenewed() {
-        List<Ticket> held = List.of("renewed", "skipped", "short").stream().map(key -> hold(key, new LockOptions())).toList();
-        pause(10);
-        Ticket later = request("later", new LockOptions());
-        SessionRequest message = sent().get(0);
-        assertTrue(message.getHeartbeat());
-        answer(message.getCalls(0), "granted { fencing_token: 8 ttl { seconds: 20 } }");
-        receive("heartbeat { as_of: %d not_renewed: %d shorter { id: %d lease_left { seconds: 25 } } }",
-                message.getNumber(), held.get(1).callId, held.get(2).callId);
-        assertEquals(List.of(394L, 294L, 345L), held.stream().map(it -> Math.round((it.deadline - START) * 10)).toList());
-        assertEquals(START + 29.6, later.deadline, 1e-6);
-    }
-
-    @Test
-    void noHeartbeatKeepsALockThatMustEnd() {
-        hold("kept", new LockOptions());
-        Ticket manual = hold("manual", new LockOptions().autoRenew(false));
-        Ticket detached = hold("detached", new LockOptions());
-        session.detach(detached);
-        for (Ticket ending : List.of(manual, detached)) {
-            pause(10);
-            SessionRequest message = sent().get(0);
-            assertFalse(message.getHeartbeat());
-            assertEquals(List.of("kept"), message.getCallsList().stream().map(it -> it.getRenew().getKey()).toList());
-            answer(message.getCalls(0), RENEWED);
-            receive("events { id: %d lost { reason: LOST_REASON_EXPIRED } }", ending.callId);
-        }
-        pause(10);
-        assertTrue(sent().get(0).getHeartbeat());
-    }
-
-    @Test
-    void aLockIsRenewedByCallsAfterAnExtension() {
-        Ticket ticket = hold("k", new LockOptions());
-        session.extend(ticket, Duration.ofSeconds(60), (response, error) -> { });
-        answer(onlyCall(), RENEWED.replace("30", "60"));
-        pause(20);
-        assertEquals(7, onlyCall().getRenew().getFencingToken());
-    }
-
-    @Test
-    void aLockIsRenewedWhileTheNewStreamRefusesIt() {
-        hold("k", new LockOptions());
-        session.onStreamLost(BROKEN, now);
-        open("store", 10);
-        answer(onlyCall(), "error { code: 8 reason: 'TOO_MANY_LOCKS' }");
-        pause(10);
-        assertEquals(List.of(true, false), calls().stream().map(SessionCall::hasLock).toList());
-        assertEquals(List.of(), events());
-    }
-
-    @Test
-    void aQuietServerIsAskedAfterThreeSeconds() {
-        hold("renewed", new LockOptions());
-        assertEquals(now + 3, session.nextDeadline(now));
-        pause(3);
-        receive("heartbeat { as_of: %d }", sent().get(0).getNumber());
-        hold("manual", new LockOptions().autoRenew(false));
-        pause(3);
-        assertEquals(0, onlyCall().getUnlock().getFencingToken());
-        assertTrue(session.expectsResponse());
-    }
-
-    @Test
-    void anExpiredLockIsAbandonedAfterTheLeaseOfTheServer() {
-        hold("k", new LockOptions().lockDelay(Duration.ofSeconds(1)));
-        session.onStreamLost(BROKEN, now);
-        runFor(29.5);
-        open("store", 10);
-        assertEquals(List.of("k lost EXPIRED"), events());
+  @Test
+  void aWithdrawnGrantIsRequestedAgainUnlessOnlyTheNewestMayWait() {
+    for (LockOptions options :
+        List.of(new LockOptions().newest(), new LockOptions().sequence(0), new LockOptions())) {
+      request("k", options);
+      SessionCall call = onlyCall();
+      answer(call, "queued {}");
+      answer(call, GRANT);
+      answer(call, "lost { reason: LOST_REASON_NOT_ACKED }");
+      if (options.terms.getNewest() && !options.terms.hasSequence()) {
+        assertEquals(List.of("k queued", "k answer NOT_ACKED"), events());
         assertEquals(List.of(), calls());
-        runFor(0.6);
-        UnlockRequest unlock = onlyCall().getUnlock();
-        assertTrue(unlock.getAbandoned());
-        assertEquals(OutcomeStatus.OUTCOME_STATUS_LOST, unlock.getOutcome().getStatus());
+      } else {
+        assertEquals(List.of("k queued"), events());
+        assertNotEquals(call.getLock().getRequestId(), onlyCall().getLock().getRequestId());
+      }
     }
+  }
 
-    @Test
-    void callsWaitInTheClientAndUnlocksOvertakeThem() {
-        Ticket held = hold("held", new LockOptions());
-        LockOptions large = new LockOptions().metadata(Map.of("a", "b".repeat(200)));
-        List<Ticket> tickets = IntStream.range(0, 3_000).mapToObj(number -> request("" + number, large)).toList();
-        List<SessionRequest> messages = sent();
-        assertEquals(1_000, messages.stream().mapToInt(SessionRequest::getCallsCount).sum());
-        assertTrue(messages.stream().allMatch(message -> message.getSerializedSize() < 64 * 1024));
-        session.unlock(held, null, now);
-        session.unlock(tickets.get(1_000), null, now);
-        assertEquals(List.of("1000 unlocked"), events());
-        messages.get(0).getCallsList().subList(0, 2).forEach(call -> answer(call, "queued {}"));
-        assertEquals(List.of("held", "1001"), calls().stream().map(it -> it.getUnlock().getKey() + it.getLock().getKey()).toList());
+  @Test
+  void anOlderServerCannotIgnoreTheOptionsOfAJob() {
+    request("k", new LockOptions().once("monday"));
+    SessionCall call = onlyCall();
+    assertEquals("LOCK_MODE_EXCLUSIVE_JOB", call.getLock().getMode().name());
+    answer(call, "error { code: 3 reason: 'INVALID_MODE' }");
+    assertEquals(List.of("k answer UNIMPLEMENTED"), events());
+  }
+
+  @Test
+  void theSuccessOfAJobIsNotAssumedAfterALostResponse() {
+    session.unlock(hold("k", new LockOptions().recordRun()), Messages.SUCCESS, now);
+    onlyCall();
+    session.onStreamLost(BROKEN, now);
+    open("store", 10_000);
+    answer(onlyCall(), "unlock { result: UNLOCK_RESULT_ALREADY_RELEASED }");
+    assertEquals(List.of("k unlocked UNAVAILABLE"), events());
+  }
+
+  @Test
+  void aHeartbeatOnlyConfirmsWhatItHasRenewed() {
+    List<Ticket> held =
+        List.of("renewed", "skipped", "short").stream()
+            .map(key -> hold(key, new LockOptions()))
+            .toList();
+    pause(10);
+    Ticket later = request("later", new LockOptions());
+    SessionRequest message = sent().get(0);
+    assertTrue(message.getHeartbeat());
+    answer(message.getCalls(0), "granted { fencing_token: 8 ttl { seconds: 20 } }");
+    receive(
+        "heartbeat { as_of: %d not_renewed: %d shorter { id: %d lease_left { seconds: 25 } } }",
+        message.getNumber(), held.get(1).callId, held.get(2).callId);
+    assertEquals(
+        List.of(394L, 294L, 345L),
+        held.stream().map(it -> Math.round((it.deadline - START) * 10)).toList());
+    assertEquals(START + 29.6, later.deadline, 1e-6);
+  }
+
+  @Test
+  void noHeartbeatKeepsALockThatMustEnd() {
+    hold("kept", new LockOptions());
+    Ticket manual = hold("manual", new LockOptions().autoRenew(false));
+    Ticket detached = hold("detached", new LockOptions());
+    session.detach(detached);
+    for (Ticket ending : List.of(manual, detached)) {
+      pause(10);
+      SessionRequest message = sent().get(0);
+      assertFalse(message.getHeartbeat());
+      assertEquals(
+          List.of("kept"),
+          message.getCallsList().stream().map(it -> it.getRenew().getKey()).toList());
+      answer(message.getCalls(0), RENEWED);
+      receive("events { id: %d lost { reason: LOST_REASON_EXPIRED } }", ending.callId);
     }
+    pause(10);
+    assertTrue(sent().get(0).getHeartbeat());
+  }
 
-    @Test
-    void aFullSessionReturnsRequests() {
-        session.onStreamLost(BROKEN, now);
-        List.of("a", "b", "c").forEach(key -> request(key, new LockOptions()));
-        open("store", 2);
-        assertEquals(2, calls().size());
-        assertEquals(List.of("c overflow"), events());
+  @Test
+  void aLockIsRenewedByCallsAfterAnExtension() {
+    Ticket ticket = hold("k", new LockOptions());
+    session.extend(ticket, Duration.ofSeconds(60), (response, error) -> {});
+    answer(onlyCall(), RENEWED.replace("30", "60"));
+    pause(20);
+    assertEquals(7, onlyCall().getRenew().getFencingToken());
+  }
+
+  @Test
+  void aLockIsRenewedWhileTheNewStreamRefusesIt() {
+    hold("k", new LockOptions());
+    session.onStreamLost(BROKEN, now);
+    open("store", 10);
+    answer(onlyCall(), "error { code: 8 reason: 'TOO_MANY_LOCKS' }");
+    pause(10);
+    assertEquals(List.of(true, false), calls().stream().map(SessionCall::hasLock).toList());
+    assertEquals(List.of(), events());
+  }
+
+  @Test
+  void aQuietServerIsAskedAfterThreeSeconds() {
+    hold("renewed", new LockOptions());
+    assertEquals(now + 3, session.nextDeadline(now));
+    pause(3);
+    receive("heartbeat { as_of: %d }", sent().get(0).getNumber());
+    hold("manual", new LockOptions().autoRenew(false));
+    pause(3);
+    assertEquals(0, onlyCall().getUnlock().getFencingToken());
+    assertTrue(session.expectsResponse());
+  }
+
+  @Test
+  void anExpiredLockIsAbandonedAfterTheLeaseOfTheServer() {
+    hold("k", new LockOptions().lockDelay(Duration.ofSeconds(1)));
+    session.onStreamLost(BROKEN, now);
+    runFor(29.5);
+    open("store", 10);
+    assertEquals(List.of("k lost EXPIRED"), events());
+    assertEquals(List.of(), calls());
+    runFor(0.6);
+    UnlockRequest unlock = onlyCall().getUnlock();
+    assertTrue(unlock.getAbandoned());
+    assertEquals(OutcomeStatus.OUTCOME_STATUS_LOST, unlock.getOutcome().getStatus());
+  }
+
+  @Test
+  void callsWaitInTheClientAndUnlocksOvertakeThem() {
+    Ticket held = hold("held", new LockOptions());
+    LockOptions large = new LockOptions().metadata(Map.of("a", "b".repeat(200)));
+    List<Ticket> tickets =
+        IntStream.range(0, 3_000).mapToObj(number -> request("" + number, large)).toList();
+    List<SessionRequest> messages = sent();
+    assertEquals(1_000, messages.stream().mapToInt(SessionRequest::getCallsCount).sum());
+    assertTrue(messages.stream().allMatch(message -> message.getSerializedSize() < 64 * 1024));
+    session.unlock(held, null, now);
+    session.unlock(tickets.get(1_000), null, now);
+    assertEquals(List.of("1000 unlocked"), events());
+    messages.get(0).getCallsList().subList(0, 2).forEach(call -> answer(call, "queued {}"));
+    assertEquals(
+        List.of("held", "1001"),
+        calls().stream().map(it -> it.getUnlock().getKey() + it.getLock().getKey()).toList());
+  }
+
+  @Test
+  void aFullSessionReturnsRequests() {
+    session.onStreamLost(BROKEN, now);
+    List.of("a", "b", "c").forEach(key -> request(key, new LockOptions()));
+    open("store", 2);
+    assertEquals(2, calls().size());
+    assertEquals(List.of("c overflow"), events());
+  }
+
+  @Test
+  void onlyRunTimeCountsAgainstTheServer() {
+    session.onStreamLost(BROKEN, now);
+    request("k", new LockOptions().waitTimeout(Duration.ZERO));
+    for (int count = 0; count < 10; count++) {
+      pause(60);
+      session.onStreamLost(BROKEN, now);
     }
+    assertEquals(List.of(), events());
+    runFor(3);
+    session.onStreamLost(BROKEN, now);
+    assertEquals(List.of("k answer UNAVAILABLE"), events());
+    assertEquals(Clock.NEVER, session.nextDeadline(now));
+  }
 
-    @Test
-    void onlyRunTimeCountsAgainstTheServer() {
-        session.onStreamLost(BROKEN, now);
-        request("k", new LockOptions().waitTimeout(Duration.ZERO));
-        for (int count = 0; count < 10; count++) {
-            pause(60);
-            session.onStreamLost(BROKEN, now);
-        }
-        assertEquals(List.of(), events());
-        runFor(3);
-        session.onStreamLost(BROKEN, now);
-        assertEquals(List.of("k answer UNAVAILABLE"), events());
-        assertEquals(Clock.NEVER, session.nextDeadline(now));
-    }
+  @Test
+  void requestsContinueOnANewStreamOfTheSameStore() {
+    Ticket held = hold("held", new LockOptions());
+    Ticket waiting = request("waiting", new LockOptions().waitTimeout(Duration.ofSeconds(20)));
+    answer(onlyCall(), "queued {}");
+    session.onStreamLost(BROKEN, now);
+    pause(5);
+    open("store", 10);
+    List<LockRequest> again = calls().stream().map(SessionCall::getLock).toList();
+    assertEquals(
+        List.of(held.requestId, waiting.requestId),
+        again.stream().map(LockRequest::getRequestId).toList());
+    assertEquals(AttachMode.ATTACH_MODE_ONLY, again.get(0).getAttach().getMode());
+    assertEquals(15, Messages.seconds(again.get(1).getWaitTimeout()), 1e-3);
+    session.onStreamLost(BROKEN, now);
+    open("another", 10);
+    assertEquals(List.of("waiting queued", "held lost STORE_CHANGED"), events());
+    assertEquals("waiting", onlyCall().getLock().getKey());
+  }
 
-    @Test
-    void requestsContinueOnANewStreamOfTheSameStore() {
-        Ticket held = hold("held", new LockOptions());
-        Ticket waiting = request("waiting", new LockOptions().waitTimeout(Duration.ofSeconds(20)));
-        answer(onlyCall(), "queued {}");
+  @Test
+  void onlyARepeatedUnlockMayFindItsLockReleased() {
+    for (boolean isRepeated : List.of(false, true)) {
+      session.unlock(hold("k", new LockOptions()), Messages.SUCCESS, now);
+      SessionCall call = onlyCall();
+      if (isRepeated) {
         session.onStreamLost(BROKEN, now);
-        pause(5);
         open("store", 10);
-        List<LockRequest> again = calls().stream().map(SessionCall::getLock).toList();
-        assertEquals(List.of(held.requestId, waiting.requestId), again.stream().map(LockRequest::getRequestId).toList());
-        assertEquals(AttachMode.ATTACH_MODE_ONLY, again.get(0).getAttach().getMode());
-        assertEquals(15, Messages.seconds(again.get(1).getWaitTimeout()), 1e-3);
-        session.onStreamLost(BROKEN, now);
-        open("another", 10);
-        assertEquals(List.of("waiting queued", "held lost STORE_CHANGED"), events());
-        assertEquals("waiting", onlyCall().getLock().getKey());
+        call = onlyCall();
+      }
+      answer(call, "unlock { result: UNLOCK_RESULT_ALREADY_RELEASED }");
+      assertEquals(List.of(isRepeated ? "k unlocked" : "k unlocked UNLOCKED"), events());
     }
+  }
 
-    @Test
-    void onlyARepeatedUnlockMayFindItsLockReleased() {
-        for (boolean isRepeated : List.of(false, true)) {
-            session.unlock(hold("k", new LockOptions()), Messages.SUCCESS, now);
-            SessionCall call = onlyCall();
-            if (isRepeated) {
-                session.onStreamLost(BROKEN, now);
-                open("store", 10);
-                call = onlyCall();
-            }
-            answer(call, "unlock { result: UNLOCK_RESULT_ALREADY_RELEASED }");
-            assertEquals(List.of(isRepeated ? "k unlocked" : "k unlocked UNLOCKED"), events());
-        }
-    }
-
-    @Test
-    void anIdleSessionHasNoDeadline() {
-        Ticket ticket = hold("k", new LockOptions());
-        receive("events { id: %d lost { reason: LOST_REASON_REVOKED } }", ticket.callId);
-        runFor(60);
-        assertEquals(List.of("k lost REVOKED"), events());
-        assertEquals(List.of(), sent());
-        assertEquals(Clock.NEVER, session.nextDeadline(now));
-    }
+  @Test
+  void anIdleSessionHasNoDeadline() {
+    Ticket ticket = hold("k", new LockOptions());
+    receive("events { id: %d lost { reason: LOST_REASON_REVOKED } }", ticket.callId);
+    runFor(60);
+    assertEquals(List.of("k lost REVOKED"), events());
+    assertEquals(List.of(), sent());
+    assertEquals(Clock.NEVER, session.nextDeadline(now));
+  }
 }

@@ -25,103 +25,116 @@ import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.function.Executable;
 import org.junit.jupiter.api.io.TempDir;
 
-/** Starts servers from the program in TICKETLOCK_BIN, and clients. All of them end with the test. */
+/**
+ * Starts servers from the program in TICKETLOCK_BIN, and clients. All of them end with the test.
+ */
 abstract class WithServers {
-    static final String PROGRAM = Objects.requireNonNull(System.getenv("TICKETLOCK_BIN"), "TICKETLOCK_BIN must name the server");
-    private static final Logger LOG = Logger.getLogger("io.ticketlock");
+  static final String PROGRAM =
+      Objects.requireNonNull(
+          System.getenv("TICKETLOCK_BIN"), "TICKETLOCK_BIN must name the server");
+  private static final Logger LOG = Logger.getLogger("io.ticketlock");
 
-    record Server(Process process, String address) {
-        void kill() throws InterruptedException {
-            process.destroyForcibly().waitFor();
-        }
+  record Server(Process process, String address) {
+    void kill() throws InterruptedException {
+      process.destroyForcibly().waitFor();
     }
+  }
 
-    /** The working directory of all commands. */
-    @TempDir
-    Path folder;
-    private final Deque<AutoCloseable> resources = new ArrayDeque<>();
+  /** The working directory of all commands. */
+  @TempDir Path folder;
 
-    @AfterEach
-    final void closeResources() throws Exception {
-        while (!resources.isEmpty()) {
-            resources.pop().close();
-        }
+  private final Deque<AutoCloseable> resources = new ArrayDeque<>();
+
+  @AfterEach
+  final void closeResources() throws Exception {
+    while (!resources.isEmpty()) {
+      resources.pop().close();
     }
+  }
 
-    final <T extends AutoCloseable> T closedLater(T resource) {
-        resources.push(resource);
-        return resource;
-    }
+  final <T extends AutoCloseable> T closedLater(T resource) {
+    resources.push(resource);
+    return resource;
+  }
 
-    /** The flags are separated by spaces. */
-    final Server serve(String flags) throws IOException {
-        String store = flags.contains("--store") ? "" : " --store memory:";
-        String listen = flags.contains("--listen") ? "" : " --listen 127.0.0.1:0";
-        List<String> command = new ArrayList<>(List.of(PROGRAM));
-        command.addAll(List.of(("serve --http 127.0.0.1:0 --log error" + store + listen + " " + flags).split(" ")));
-        Process process = new ProcessBuilder(command).directory(folder.toFile()).redirectError(ProcessBuilder.Redirect.INHERIT).start();
-        resources.add(() -> process.destroyForcibly().waitFor());
-        Matcher listening = Pattern.compile("grpc=(\\S+)").matcher(String.valueOf(process.inputReader().readLine()));
-        assertTrue(listening.find(), flags);
-        return new Server(process, listening.group(1));
-    }
+  /** The flags are separated by spaces. */
+  final Server serve(String flags) throws IOException {
+    String store = flags.contains("--store") ? "" : " --store memory:";
+    String listen = flags.contains("--listen") ? "" : " --listen 127.0.0.1:0";
+    List<String> command = new ArrayList<>(List.of(PROGRAM));
+    command.addAll(
+        List.of(
+            ("serve --http 127.0.0.1:0 --log error" + store + listen + " " + flags).split(" ")));
+    Process process =
+        new ProcessBuilder(command)
+            .directory(folder.toFile())
+            .redirectError(ProcessBuilder.Redirect.INHERIT)
+            .start();
+    resources.add(() -> process.destroyForcibly().waitFor());
+    Matcher listening =
+        Pattern.compile("grpc=(\\S+)").matcher(String.valueOf(process.inputReader().readLine()));
+    assertTrue(listening.find(), flags);
+    return new Server(process, listening.group(1));
+  }
 
-    final Client connect(String endpoints) {
-        return connect(endpoints, new ClientOptions());
-    }
+  final Client connect(String endpoints) {
+    return connect(endpoints, new ClientOptions());
+  }
 
-    final Client connect(String endpoints, ClientOptions options) {
-        return closedLater(new Client(endpoints, options));
-    }
+  final Client connect(String endpoints, ClientOptions options) {
+    return closedLater(new Client(endpoints, options));
+  }
 
-    /** Runs a command that has to succeed, and returns its output. */
-    final String run(String... command) throws IOException, InterruptedException {
-        Process process = new ProcessBuilder(command).directory(folder.toFile()).start();
-        String output = new String(process.getInputStream().readAllBytes(), StandardCharsets.UTF_8);
-        String errors = new String(process.getErrorStream().readAllBytes(), StandardCharsets.UTF_8);
-        assertEquals(0, process.waitFor(), errors);
-        return output;
-    }
+  /** Runs a command that has to succeed, and returns its output. */
+  final String run(String... command) throws IOException, InterruptedException {
+    Process process = new ProcessBuilder(command).directory(folder.toFile()).start();
+    String output = new String(process.getInputStream().readAllBytes(), StandardCharsets.UTF_8);
+    String errors = new String(process.getErrorStream().readAllBytes(), StandardCharsets.UTF_8);
+    assertEquals(0, process.waitFor(), errors);
+    return output;
+  }
 
-    /** Completed by the first message in the log of the clients that contains the text. */
-    final Future<String> warning(String text) {
-        CompletableFuture<String> found = new CompletableFuture<>();
-        Handler handler = new Handler() {
-            @Override
-            public void publish(LogRecord entry) {
-                if (entry.getMessage().contains(text)) {
-                    found.complete(entry.getMessage());
-                }
+  /** Completed by the first message in the log of the clients that contains the text. */
+  final Future<String> warning(String text) {
+    CompletableFuture<String> found = new CompletableFuture<>();
+    Handler handler =
+        new Handler() {
+          @Override
+          public void publish(LogRecord entry) {
+            if (entry.getMessage().contains(text)) {
+              found.complete(entry.getMessage());
             }
+          }
 
-            @Override
-            public void flush() {}
+          @Override
+          public void flush() {}
 
-            @Override
-            public void close() {
-                LOG.removeHandler(this);
-            }
+          @Override
+          public void close() {
+            LOG.removeHandler(this);
+          }
         };
-        LOG.addHandler(handler);
-        closedLater(handler::close);
-        return found;
-    }
+    LOG.addHandler(handler);
+    closedLater(handler::close);
+    return found;
+  }
 
-    static <T> Future<T> inThread(Callable<T> work) {
-        FutureTask<T> result = new FutureTask<>(work);
-        Loop.daemon(result, "test").start();
-        return result;
-    }
+  static <T> Future<T> inThread(Callable<T> work) {
+    FutureTask<T> result = new FutureTask<>(work);
+    Loop.daemon(result, "test").start();
+    return result;
+  }
 
-    /** Returns when the request is in the queue. */
-    static Future<Lock> queue(Client client, String key) {
-        CompletableFuture<Long> queued = new CompletableFuture<>();
-        Future<Lock> lock = inThread(() -> client.lock(key, new LockOptions().onQueued(queued::complete)));
-        queued.join();
-        return lock;
-    }
+  /** Returns when the request is in the queue. */
+  static Future<Lock> queue(Client client, String key) {
+    CompletableFuture<Long> queued = new CompletableFuture<>();
+    Future<Lock> lock =
+        inThread(() -> client.lock(key, new LockOptions().onQueued(queued::complete)));
+    queued.join();
+    return lock;
+  }
 
-    static void assertFails(String reason, Executable call) {
-        assertEquals(reason, assertThrows(TicketlockException.class, call).reason());
-    }
+  static void assertFails(String reason, Executable call) {
+    assertEquals(reason, assertThrows(TicketlockException.class, call).reason());
+  }
 }

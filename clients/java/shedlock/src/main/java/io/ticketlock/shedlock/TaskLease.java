@@ -15,206 +15,234 @@ import net.javacrumbs.shedlock.core.ClockProvider;
 import net.javacrumbs.shedlock.core.LockConfiguration;
 
 /**
- * The lock of one run of a task. A task cannot learn of a loss, so the lock must not depend on this process: its lease covers all of
- * {@code lockAtMostFor} if possible, and it is detached, so that closing the client does not release it.
+ * The lock of one run of a task. A task cannot learn of a loss, so the lock must not depend on this
+ * process: its lease covers all of {@code lockAtMostFor} if possible, and it is detached, so that
+ * closing the client does not release it.
  *
- * <p>A thread of its own renews a lease that is shorter, and releases the lock. It also does that at the end of {@code lockAtMostFor},
- * because the lease can be longer after an extension or a restart of the server.
+ * <p>A thread of its own renews a lease that is shorter, and releases the lock. It also does that
+ * at the end of {@code lockAtMostFor}, because the lease can be longer after an extension or a
+ * restart of the server.
  */
 final class TaskLease {
-    static final Duration TTL_MIN = Duration.ofSeconds(1);
-    /** The default of the server's setting {@code ttl-max}. */
-    private static final Duration USUAL_TTL_MAX = Duration.ofDays(1);
-    private static final long RETRY_MS = 200;
-    /** After this time, the task returns, and its release continues in the background. */
-    private static final long RELEASE_WAIT_MS = 5_000;
-    private static final System.Logger LOG = System.getLogger("io.ticketlock");
+  static final Duration TTL_MIN = Duration.ofSeconds(1);
 
-    private enum Renewal { CONFIRMED, LOST, UNANSWERED }
+  /** The default of the server's setting {@code ttl-max}. */
+  private static final Duration USUAL_TTL_MAX = Duration.ofDays(1);
 
-    final String key;
-    private final Client client;
-    private final Duration ttlMax;
-    /** Completed when the thread ends, with true if the server did not have the lock any more. */
-    private final CompletableFuture<Boolean> wasLost = new CompletableFuture<>();
-    /** Both are set before the thread starts. */
-    private long token;
-    private LeasePlan plan;
+  private static final long RETRY_MS = 200;
 
-    TaskLease(Client client, String key, Duration ttlMax) {
-        this.client = client;
-        this.key = key;
-        this.ttlMax = ttlMax;
-    }
+  /** After this time, the task returns, and its release continues in the background. */
+  private static final long RELEASE_WAIT_MS = 5_000;
 
-    /** Returns false if the task must not run. Otherwise, {@link #endTask} must follow. */
-    boolean acquire(LockConfiguration configuration) throws InterruptedException {
-        Duration start = LeasePlan.now();
-        Duration atMost = timeUntil(configuration.getLockAtMostUntil());
-        LockOptions options = new LockOptions().autoRenew(false).minHold(timeUntil(configuration.getLockAtLeastUntil()));
-        Duration ttl = ttlFor(atMost);
-        while (true) {
-            try (Lock lock = client.tryLock(key, options.ttl(ttl))) {
-                if (lock == null) {
-                    return false;
-                }
-                token = lock.detach();
-                break;
-            } catch (LockLostException error) {
-                warn("is skipped: " + error.getMessage());
-                return false;
-            } catch (TicketlockException error) {
-                ttl = shorterOrThrow(ttl, error);
-            }
+  private static final System.Logger LOG = System.getLogger("io.ticketlock");
+
+  private enum Renewal {
+    CONFIRMED,
+    LOST,
+    UNANSWERED
+  }
+
+  final String key;
+  private final Client client;
+  private final Duration ttlMax;
+
+  /** Completed when the thread ends, with true if the server did not have the lock any more. */
+  private final CompletableFuture<Boolean> wasLost = new CompletableFuture<>();
+
+  /** Both are set before the thread starts. */
+  private long token;
+
+  private LeasePlan plan;
+
+  TaskLease(Client client, String key, Duration ttlMax) {
+    this.client = client;
+    this.key = key;
+    this.ttlMax = ttlMax;
+  }
+
+  /** Returns false if the task must not run. Otherwise, {@link #endTask} must follow. */
+  boolean acquire(LockConfiguration configuration) throws InterruptedException {
+    Duration start = LeasePlan.now();
+    Duration atMost = timeUntil(configuration.getLockAtMostUntil());
+    LockOptions options =
+        new LockOptions().autoRenew(false).minHold(timeUntil(configuration.getLockAtLeastUntil()));
+    Duration ttl = ttlFor(atMost);
+    while (true) {
+      try (Lock lock = client.tryLock(key, options.ttl(ttl))) {
+        if (lock == null) {
+          return false;
         }
-        plan = new LeasePlan(start, atMost);
-        plan.confirm(start, ttl);
-        Thread thread = new Thread(this::keep, "ticketlock-shedlock");
-        thread.setDaemon(true);
-        thread.start();
-        return true;
-    }
-
-    /**
-     * Returns true if the server has confirmed the extension. It waits for a server until the previous limit, because ShedLock's
-     * {@code KeepAliveLockProvider} never tries again after a failure.
-     */
-    boolean extend(Duration atMost, Duration atLeast) {
-        Duration start = LeasePlan.now();
-        // The lease includes the minimum, so that the minimum outlives this process.
-        Duration ttl = max(ttlFor(atMost), atLeast);
-        try {
-            while (plan.releaseAt().compareTo(LeasePlan.now()) > 0) {
-                Renewal renewal = renew(ttl);
-                if (renewal != Renewal.UNANSWERED) {
-                    return renewal == Renewal.CONFIRMED && plan.extend(start.plus(atMost), start.plus(atLeast));
-                }
-                Thread.sleep(RETRY_MS);
-            }
-        } catch (InterruptedException error) {
-            Thread.currentThread().interrupt();
-        } catch (TicketlockException | IllegalStateException error) {
-            warn("cannot extend its lock: " + error.getMessage());
-        }
+        token = lock.detach();
+        break;
+      } catch (LockLostException error) {
+        warn("is skipped: " + error.getMessage());
         return false;
+      } catch (TicketlockException error) {
+        ttl = shorterOrThrow(ttl, error);
+      }
     }
+    plan = new LeasePlan(start, atMost);
+    plan.confirm(start, ttl);
+    Thread thread = new Thread(this::keep, "ticketlock-shedlock");
+    thread.setDaemon(true);
+    thread.start();
+    return true;
+  }
 
-    /** Never throws, because that would hide the result of the task. A thread that is interrupted still waits for the release. */
-    void endTask() {
-        if (!plan.endTask()) {
-            return;
+  /**
+   * Returns true if the server has confirmed the extension. It waits for a server until the
+   * previous limit, because ShedLock's {@code KeepAliveLockProvider} never tries again after a
+   * failure.
+   */
+  boolean extend(Duration atMost, Duration atLeast) {
+    Duration start = LeasePlan.now();
+    // The lease includes the minimum, so that the minimum outlives this process.
+    Duration ttl = max(ttlFor(atMost), atLeast);
+    try {
+      while (plan.releaseAt().compareTo(LeasePlan.now()) > 0) {
+        Renewal renewal = renew(ttl);
+        if (renewal != Renewal.UNANSWERED) {
+          return renewal == Renewal.CONFIRMED
+              && plan.extend(start.plus(atMost), start.plus(atLeast));
         }
-        Boolean isLost = wasLost.copy().completeOnTimeout(null, RELEASE_WAIT_MS, TimeUnit.MILLISECONDS).join();
-        if (isLost == null) {
-            warn("has ended, but no server has confirmed the release; the provider tries until the client is closed");
-        } else if (isLost) {
-            warn("has ended, and its lock had ended before");
+        Thread.sleep(RETRY_MS);
+      }
+    } catch (InterruptedException error) {
+      Thread.currentThread().interrupt();
+    } catch (TicketlockException | IllegalStateException error) {
+      warn("cannot extend its lock: " + error.getMessage());
+    }
+    return false;
+  }
+
+  /**
+   * Never throws, because that would hide the result of the task. A thread that is interrupted
+   * still waits for the release.
+   */
+  void endTask() {
+    if (!plan.endTask()) {
+      return;
+    }
+    Boolean isLost =
+        wasLost.copy().completeOnTimeout(null, RELEASE_WAIT_MS, TimeUnit.MILLISECONDS).join();
+    if (isLost == null) {
+      warn(
+          "has ended, but no server has confirmed the release; the provider tries until the client"
+              + " is closed");
+    } else if (isLost) {
+      warn("has ended, and its lock had ended before");
+    }
+  }
+
+  private void keep() {
+    try {
+      wasLost.complete(!(renewUntilRelease() && release()));
+    } catch (TicketlockException | IllegalStateException | InterruptedException error) {
+      warn("leaves its lock to the lease: " + error.getMessage());
+    } finally {
+      wasLost.complete(false);
+    }
+  }
+
+  /** Returns false if the lock is lost before its release is due. */
+  private boolean renewUntilRelease() throws InterruptedException {
+    boolean hasWarned = false;
+    Step step = plan.awaitStep();
+    while (step == Step.RENEW) {
+      Renewal renewal = Renewal.UNANSWERED;
+      String problem = "no server has responded in time";
+      try {
+        renewal = renew(ttlFor(plan.releaseAt().minus(LeasePlan.now())));
+      } catch (TicketlockException error) {
+        // For example, a refused access token can be replaced before the lease ends.
+        problem = error.getMessage();
+      }
+      if (renewal == Renewal.LOST) {
+        warn("is not protected any more: its lock was lost");
+        return false;
+      }
+      if (renewal == Renewal.UNANSWERED) {
+        if (!hasWarned) {
+          warn("is only protected until its lease ends, unless a renewal succeeds: " + problem);
         }
+        Thread.sleep(RETRY_MS);
+      }
+      hasWarned = renewal == Renewal.UNANSWERED;
+      step = plan.awaitStep();
     }
+    if (step == Step.RELEASE_OVERDUE) {
+      warn("is not protected any more: lockAtMostFor is over");
+    }
+    return true;
+  }
 
-    private void keep() {
-        try {
-            wasLost.complete(!(renewUntilRelease() && release()));
-        } catch (TicketlockException | IllegalStateException | InterruptedException error) {
-            warn("leaves its lock to the lease: " + error.getMessage());
-        } finally {
-            wasLost.complete(false);
+  /**
+   * Returns false if the lock had ended. It outlasts an outage, because a server that restarts
+   * gives the lock a full new lease.
+   */
+  private boolean release() throws InterruptedException {
+    while (true) {
+      try {
+        return client.unlockToken(key, token);
+      } catch (TicketlockException error) {
+        if (!isTransient(error)) {
+          throw error;
         }
+        Thread.sleep(RETRY_MS);
+      }
     }
+  }
 
-    /** Returns false if the lock is lost before its release is due. */
-    private boolean renewUntilRelease() throws InterruptedException {
-        boolean hasWarned = false;
-        Step step = plan.awaitStep();
-        while (step == Step.RENEW) {
-            Renewal renewal = Renewal.UNANSWERED;
-            String problem = "no server has responded in time";
-            try {
-                renewal = renew(ttlFor(plan.releaseAt().minus(LeasePlan.now())));
-            } catch (TicketlockException error) {
-                // For example, a refused access token can be replaced before the lease ends.
-                problem = error.getMessage();
-            }
-            if (renewal == Renewal.LOST) {
-                warn("is not protected any more: its lock was lost");
-                return false;
-            }
-            if (renewal == Renewal.UNANSWERED) {
-                if (!hasWarned) {
-                    warn("is only protected until its lease ends, unless a renewal succeeds: " + problem);
-                }
-                Thread.sleep(RETRY_MS);
-            }
-            hasWarned = renewal == Renewal.UNANSWERED;
-            step = plan.awaitStep();
+  /** Asks for this lease, or for a shorter one if the server refuses it. */
+  private Renewal renew(Duration wanted) {
+    Duration ttl = wanted;
+    while (true) {
+      Duration sent = LeasePlan.now();
+      try {
+        if (client.renew(key, token, ttl).isZero()) {
+          // The result is also zero if the response took as long as the lease.
+          boolean wasQuick = LeasePlan.now().minus(sent).compareTo(ttl.dividedBy(2)) < 0;
+          return wasQuick ? Renewal.LOST : Renewal.UNANSWERED;
         }
-        if (step == Step.RELEASE_OVERDUE) {
-            warn("is not protected any more: lockAtMostFor is over");
+        plan.confirm(sent, ttl);
+        return Renewal.CONFIRMED;
+      } catch (TicketlockException error) {
+        if (isTransient(error)) {
+          return Renewal.UNANSWERED;
         }
-        return true;
+        ttl = shorterOrThrow(ttl, error);
+      }
     }
+  }
 
-    /** Returns false if the lock had ended. It outlasts an outage, because a server that restarts gives the lock a full new lease. */
-    private boolean release() throws InterruptedException {
-        while (true) {
-            try {
-                return client.unlockToken(key, token);
-            } catch (TicketlockException error) {
-                if (!isTransient(error)) {
-                    throw error;
-                }
-                Thread.sleep(RETRY_MS);
-            }
-        }
-    }
+  private Duration ttlFor(Duration timeLeft) {
+    return max(TTL_MIN, timeLeft.compareTo(ttlMax) < 0 ? timeLeft : ttlMax);
+  }
 
-    /** Asks for this lease, or for a shorter one if the server refuses it. */
-    private Renewal renew(Duration wanted) {
-        Duration ttl = wanted;
-        while (true) {
-            Duration sent = LeasePlan.now();
-            try {
-                if (client.renew(key, token, ttl).isZero()) {
-                    // The result is also zero if the response took as long as the lease.
-                    boolean wasQuick = LeasePlan.now().minus(sent).compareTo(ttl.dividedBy(2)) < 0;
-                    return wasQuick ? Renewal.LOST : Renewal.UNANSWERED;
-                }
-                plan.confirm(sent, ttl);
-                return Renewal.CONFIRMED;
-            } catch (TicketlockException error) {
-                if (isTransient(error)) {
-                    return Renewal.UNANSWERED;
-                }
-                ttl = shorterOrThrow(ttl, error);
-            }
-        }
-    }
+  private void warn(String problem) {
+    LOG.log(System.Logger.Level.WARNING, "the task " + key + " " + problem);
+  }
 
-    private Duration ttlFor(Duration timeLeft) {
-        return max(TTL_MIN, timeLeft.compareTo(ttlMax) < 0 ? timeLeft : ttlMax);
+  /**
+   * Returns the lease to try after a refusal. The error does not contain the server's limit, and an
+   * operator can change it.
+   */
+  private static Duration shorterOrThrow(Duration ttl, TicketlockException error) {
+    if (!error.reason().equals("INVALID_TTL") || ttl.compareTo(TTL_MIN) <= 0) {
+      throw error;
     }
+    return ttl.compareTo(USUAL_TTL_MAX) > 0 ? USUAL_TTL_MAX : max(TTL_MIN, ttl.dividedBy(2));
+  }
 
-    private void warn(String problem) {
-        LOG.log(System.Logger.Level.WARNING, "the task " + key + " " + problem);
-    }
+  private static boolean isTransient(TicketlockException error) {
+    return error instanceof UnavailableException || error.retryAfter().isPresent();
+  }
 
-    /** Returns the lease to try after a refusal. The error does not contain the server's limit, and an operator can change it. */
-    private static Duration shorterOrThrow(Duration ttl, TicketlockException error) {
-        if (!error.reason().equals("INVALID_TTL") || ttl.compareTo(TTL_MIN) <= 0) {
-            throw error;
-        }
-        return ttl.compareTo(USUAL_TTL_MAX) > 0 ? USUAL_TTL_MAX : max(TTL_MIN, ttl.dividedBy(2));
-    }
+  private static Duration timeUntil(Instant time) {
+    return max(Duration.ZERO, Duration.between(ClockProvider.now(), time));
+  }
 
-    private static boolean isTransient(TicketlockException error) {
-        return error instanceof UnavailableException || error.retryAfter().isPresent();
-    }
-
-    private static Duration timeUntil(Instant time) {
-        return max(Duration.ZERO, Duration.between(ClockProvider.now(), time));
-    }
-
-    private static Duration max(Duration first, Duration second) {
-        return first.compareTo(second) > 0 ? first : second;
-    }
+  private static Duration max(Duration first, Duration second) {
+    return first.compareTo(second) > 0 ? first : second;
+  }
 }

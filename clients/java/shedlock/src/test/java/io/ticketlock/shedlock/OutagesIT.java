@@ -27,154 +27,177 @@ import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 
-/** Goal: no other node gets the lock of a task that runs, whatever happens to the connection. Starts the server in TICKETLOCK_BIN. */
+/**
+ * Goal: no other node gets the lock of a task that runs, whatever happens to the connection. Starts
+ * the server in TICKETLOCK_BIN.
+ */
 class OutagesIT {
-    private static final String KEY = "task";
-    private static final Duration HOUR = Duration.ofHours(1);
-    private static final LockOptions PATIENT = new LockOptions().waitTimeout(Duration.ofSeconds(20));
+  private static final String KEY = "task";
+  private static final Duration HOUR = Duration.ofHours(1);
+  private static final LockOptions PATIENT = new LockOptions().waitTimeout(Duration.ofSeconds(20));
 
-    @TempDir
-    Path folder;
-    private final Deque<AutoCloseable> resources = new ArrayDeque<>();
-    private Process server;
-    private int port;
-    private Relay relay;
-    /** Connects directly, and not through the relay. */
-    private Client other;
+  @TempDir Path folder;
+  private final Deque<AutoCloseable> resources = new ArrayDeque<>();
+  private Process server;
+  private int port;
+  private Relay relay;
 
-    @AfterEach
-    void closeResources() throws Exception {
-        while (!resources.isEmpty()) {
-            resources.pop().close();
-        }
+  /** Connects directly, and not through the relay. */
+  private Client other;
+
+  @AfterEach
+  void closeResources() throws Exception {
+    while (!resources.isEmpty()) {
+      resources.pop().close();
     }
+  }
 
-    @Test
-    void theLockNeedsNoRenewalAndSurvivesARestart() throws Exception {
-        start("1day");
-        SimpleLock lock = lock(connect(new ClientOptions())).orElseThrow();
-        cutOff();
-        assertLeaseCoversTheHour();
-        server.destroyForcibly().waitFor();
-        serve("1day");
-        assertLeaseCoversTheHour();
-        relay.refuses = false;
-        lock.unlock();
-        assertNotNull(other.lock(KEY, PATIENT));
-    }
+  @Test
+  void theLockNeedsNoRenewalAndSurvivesARestart() throws Exception {
+    start("1day");
+    SimpleLock lock = lock(connect(new ClientOptions())).orElseThrow();
+    cutOff();
+    assertLeaseCoversTheHour();
+    server.destroyForcibly().waitFor();
+    serve("1day");
+    assertLeaseCoversTheHour();
+    relay.refuses = false;
+    lock.unlock();
+    assertNotNull(other.lock(KEY, PATIENT));
+  }
 
-    @Test
-    void aTaskEndsDuringAnOutageAndItsLockIsReleasedAfterwards() throws Exception {
-        start("1day");
-        SimpleLock lock = lock(connectWithoutRetries()).orElseThrow();
-        cutOff();
-        lock.unlock();
-        assertNull(other.tryLock(KEY));
-        relay.refuses = false;
-        assertNotNull(other.lock(KEY, PATIENT));
-    }
+  @Test
+  void aTaskEndsDuringAnOutageAndItsLockIsReleasedAfterwards() throws Exception {
+    start("1day");
+    SimpleLock lock = lock(connectWithoutRetries()).orElseThrow();
+    cutOff();
+    lock.unlock();
+    assertNull(other.tryLock(KEY));
+    relay.refuses = false;
+    assertNotNull(other.lock(KEY, PATIENT));
+  }
 
-    @Test
-    void anExtensionWaitsForTheServer() throws Exception {
-        start("1day");
-        SimpleLock lock = lock(connectWithoutRetries()).orElseThrow();
-        cutOff();
-        Future<Optional<SimpleLock>> extended = inThread(() -> lock.extend(HOUR.multipliedBy(3), Duration.ZERO));
-        relay.refusals.acquire(4);
-        relay.refuses = false;
-        assertTrue(extended.get().isPresent());
-        assertTrue(leaseLeft().toHours() >= 2);
-    }
+  @Test
+  void anExtensionWaitsForTheServer() throws Exception {
+    start("1day");
+    SimpleLock lock = lock(connectWithoutRetries()).orElseThrow();
+    cutOff();
+    Future<Optional<SimpleLock>> extended =
+        inThread(() -> lock.extend(HOUR.multipliedBy(3), Duration.ZERO));
+    relay.refusals.acquire(4);
+    relay.refuses = false;
+    assertTrue(extended.get().isPresent());
+    assertTrue(leaseLeft().toHours() >= 2);
+  }
 
-    @Test
-    void anExtensionWithoutAServerFailsAtThePreviousLimit() throws Exception {
-        start("1day");
-        SimpleLock first = lock(connectWithoutRetries()).orElseThrow();
-        SimpleLock lock = first.extend(Duration.ofSeconds(1), Duration.ZERO).orElseThrow();
-        cutOff();
-        assertTrue(lock.extend(HOUR, Duration.ZERO).isEmpty());
-        relay.refuses = false;
-        assertNotNull(other.lock(KEY, PATIENT));
-    }
+  @Test
+  void anExtensionWithoutAServerFailsAtThePreviousLimit() throws Exception {
+    start("1day");
+    SimpleLock first = lock(connectWithoutRetries()).orElseThrow();
+    SimpleLock lock = first.extend(Duration.ofSeconds(1), Duration.ZERO).orElseThrow();
+    cutOff();
+    assertTrue(lock.extend(HOUR, Duration.ZERO).isEmpty());
+    relay.refuses = false;
+    assertNotNull(other.lock(KEY, PATIENT));
+  }
 
-    @Test
-    void aTaskRunsAlthoughTheFirstResponseIsLost() throws Exception {
-        start("1day");
-        Client client = connect(new ClientOptions());
-        client.lock("opens the session").unlock();
-        relay.losesResponses = true;
-        Future<Optional<SimpleLock>> request = inThread(() -> lock(client));
-        while (other.get(KEY).getHoldersCount() == 0) {
-            Thread.yield();
-        }
-        relay.cut();
-        relay.losesResponses = false;
-        SimpleLock lock = request.get().orElseThrow();
-        assertLeaseCoversTheHour();
-        lock.unlock();
-        assertNotNull(other.tryLock(KEY));
+  @Test
+  void aTaskRunsAlthoughTheFirstResponseIsLost() throws Exception {
+    start("1day");
+    Client client = connect(new ClientOptions());
+    client.lock("opens the session").unlock();
+    relay.losesResponses = true;
+    Future<Optional<SimpleLock>> request = inThread(() -> lock(client));
+    while (other.get(KEY).getHoldersCount() == 0) {
+      Thread.yield();
     }
+    relay.cut();
+    relay.losesResponses = false;
+    SimpleLock lock = request.get().orElseThrow();
+    assertLeaseCoversTheHour();
+    lock.unlock();
+    assertNotNull(other.tryLock(KEY));
+  }
 
-    @Test
-    void aLimitAboveTheLongestLeaseIsKeptByRenewals() throws Exception {
-        start("4s");
-        SimpleLock first = lock(connect(new ClientOptions())).orElseThrow();
-        SimpleLock lock = first.extend(HOUR, Duration.ZERO).orElseThrow();
-        assertThrows(NotAcquiredException.class, () -> other.lock(KEY, new LockOptions().waitTimeout(Duration.ofSeconds(5))));
-        lock.unlock();
-        assertNotNull(other.tryLock(KEY));
-    }
+  @Test
+  void aLimitAboveTheLongestLeaseIsKeptByRenewals() throws Exception {
+    start("4s");
+    SimpleLock first = lock(connect(new ClientOptions())).orElseThrow();
+    SimpleLock lock = first.extend(HOUR, Duration.ZERO).orElseThrow();
+    assertThrows(
+        NotAcquiredException.class,
+        () -> other.lock(KEY, new LockOptions().waitTimeout(Duration.ofSeconds(5))));
+    lock.unlock();
+    assertNotNull(other.tryLock(KEY));
+  }
 
-    private void start(String ttlMax) throws IOException {
-        serve(ttlMax);
-        resources.push(() -> server.destroyForcibly().waitFor());
-        relay = new Relay(port);
-        resources.push(relay);
-        other = new Client("127.0.0.1:" + port);
-        resources.push(other);
-    }
+  private void start(String ttlMax) throws IOException {
+    serve(ttlMax);
+    resources.push(() -> server.destroyForcibly().waitFor());
+    relay = new Relay(port);
+    resources.push(relay);
+    other = new Client("127.0.0.1:" + port);
+    resources.push(other);
+  }
 
-    /** A second call uses the same port and store. */
-    private void serve(String ttlMax) throws IOException {
-        ProcessBuilder command = new ProcessBuilder(System.getenv("TICKETLOCK_BIN"), "serve", "--listen", "127.0.0.1:" + port,
-                "--http", "127.0.0.1:0", "--store", "file:" + folder, "--log", "error", "--ttl-default", "1s", "--ttl-max", ttlMax);
-        server = command.redirectError(ProcessBuilder.Redirect.INHERIT).start();
-        Matcher listening = Pattern.compile("grpc=\\S+:(\\d+)").matcher(String.valueOf(server.inputReader().readLine()));
-        assertTrue(listening.find());
-        port = Integer.parseInt(listening.group(1));
-    }
+  /** A second call uses the same port and store. */
+  private void serve(String ttlMax) throws IOException {
+    ProcessBuilder command =
+        new ProcessBuilder(
+            System.getenv("TICKETLOCK_BIN"),
+            "serve",
+            "--listen",
+            "127.0.0.1:" + port,
+            "--http",
+            "127.0.0.1:0",
+            "--store",
+            "file:" + folder,
+            "--log",
+            "error",
+            "--ttl-default",
+            "1s",
+            "--ttl-max",
+            ttlMax);
+    server = command.redirectError(ProcessBuilder.Redirect.INHERIT).start();
+    Matcher listening =
+        Pattern.compile("grpc=\\S+:(\\d+)")
+            .matcher(String.valueOf(server.inputReader().readLine()));
+    assertTrue(listening.find());
+    port = Integer.parseInt(listening.group(1));
+  }
 
-    private Client connect(ClientOptions options) {
-        Client client = new Client(relay.address(), options);
-        resources.push(client);
-        return client;
-    }
+  private Client connect(ClientOptions options) {
+    Client client = new Client(relay.address(), options);
+    resources.push(client);
+    return client;
+  }
 
-    /** For this client, even a short outage is longer than its timeout. */
-    private Client connectWithoutRetries() {
-        return connect(new ClientOptions().timeout(Duration.ZERO));
-    }
+  /** For this client, even a short outage is longer than its timeout. */
+  private Client connectWithoutRetries() {
+    return connect(new ClientOptions().timeout(Duration.ZERO));
+  }
 
-    private void cutOff() throws IOException {
-        relay.refuses = true;
-        relay.cut();
-    }
+  private void cutOff() throws IOException {
+    relay.refuses = true;
+    relay.cut();
+  }
 
-    private Duration leaseLeft() {
-        return Duration.ofSeconds(other.get(KEY).getHolders(0).getLeaseLeft().getSeconds());
-    }
+  private Duration leaseLeft() {
+    return Duration.ofSeconds(other.get(KEY).getHolders(0).getLeaseLeft().getSeconds());
+  }
 
-    private void assertLeaseCoversTheHour() {
-        assertTrue(leaseLeft().toMinutes() >= 58);
-    }
+  private void assertLeaseCoversTheHour() {
+    assertTrue(leaseLeft().toMinutes() >= 58);
+  }
 
-    private static Optional<SimpleLock> lock(Client client) {
-        return new TicketlockLockProvider(client).lock(new LockConfiguration(Instant.now(), KEY, HOUR, Duration.ZERO));
-    }
+  private static Optional<SimpleLock> lock(Client client) {
+    return new TicketlockLockProvider(client)
+        .lock(new LockConfiguration(Instant.now(), KEY, HOUR, Duration.ZERO));
+  }
 
-    private static <T> Future<T> inThread(Callable<T> work) {
-        FutureTask<T> result = new FutureTask<>(work);
-        new Thread(result).start();
-        return result;
-    }
+  private static <T> Future<T> inThread(Callable<T> work) {
+    FutureTask<T> result = new FutureTask<>(work);
+    new Thread(result).start();
+    return result;
+  }
 }

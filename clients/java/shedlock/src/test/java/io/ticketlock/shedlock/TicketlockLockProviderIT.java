@@ -25,155 +25,217 @@ import net.javacrumbs.shedlock.support.KeepAliveLockProvider;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
 
-/** Goal: with ShedLock itself, tasks keep both time limits, also after an extension. Needs a server in TICKETLOCK_ENDPOINT. */
+/**
+ * Goal: with ShedLock itself, tasks keep both time limits, also after an extension. Needs a server
+ * in TICKETLOCK_ENDPOINT.
+ */
 class TicketlockLockProviderIT {
-    private static final Duration HOUR = Duration.ofHours(1);
-    private static final LockOptions PATIENT = new LockOptions().waitTimeout(Duration.ofSeconds(60));
+  private static final Duration HOUR = Duration.ofHours(1);
+  private static final LockOptions PATIENT = new LockOptions().waitTimeout(Duration.ofSeconds(60));
 
-    private final Client client = new Client();
-    private final Client other = new Client();
-    private final TicketlockLockProvider provider = new TicketlockLockProvider(client);
+  private final Client client = new Client();
+  private final Client other = new Client();
+  private final TicketlockLockProvider provider = new TicketlockLockProvider(client);
 
-    @AfterEach
-    void closeClients() {
-        client.close();
-        other.close();
-    }
+  @AfterEach
+  void closeClients() {
+    client.close();
+    other.close();
+  }
 
-    @Test
-    void aTaskIsSkippedWhileItRunsElsewhere() throws Throwable {
-        LockingTaskExecutor elsewhere = new DefaultLockingTaskExecutor(new TicketlockLockProvider(other));
-        ScheduledExecutorService thread = Executors.newSingleThreadScheduledExecutor();
-        run("skipped", HOUR, Duration.ZERO, () -> {
-            LockAssert.assertLocked();
-            assertTrue(thread.submit(() -> new TicketlockLockProvider(other).lock(task("skipped", HOUR, Duration.ZERO))).get().isEmpty());
+  @Test
+  void aTaskIsSkippedWhileItRunsElsewhere() throws Throwable {
+    LockingTaskExecutor elsewhere =
+        new DefaultLockingTaskExecutor(new TicketlockLockProvider(other));
+    ScheduledExecutorService thread = Executors.newSingleThreadScheduledExecutor();
+    run(
+        "skipped",
+        HOUR,
+        Duration.ZERO,
+        () -> {
+          LockAssert.assertLocked();
+          assertTrue(
+              thread
+                  .submit(
+                      () ->
+                          new TicketlockLockProvider(other)
+                              .lock(task("skipped", HOUR, Duration.ZERO)))
+                  .get()
+                  .isEmpty());
         });
-        assertEquals(7, elsewhere.executeWithLock(() -> 7, task("skipped", HOUR, Duration.ZERO)).getResult());
-        thread.shutdown();
-    }
+    assertEquals(
+        7, elsewhere.executeWithLock(() -> 7, task("skipped", HOUR, Duration.ZERO)).getResult());
+    thread.shutdown();
+  }
 
-    @Test
-    void theMinimumOutlivesTheClient() throws Throwable {
-        run("minimum", HOUR, HOUR, () -> { });
-        run("extended minimum", HOUR, Duration.ZERO, () -> LockExtender.extendActiveLock(HOUR, HOUR));
-        client.close();
-        assertNull(other.tryLock("minimum"));
-        assertTrue(leaseLeft("extended minimum").toMinutes() > 10);
-    }
+  @Test
+  void theMinimumOutlivesTheClient() throws Throwable {
+    run("minimum", HOUR, HOUR, () -> {});
+    run("extended minimum", HOUR, Duration.ZERO, () -> LockExtender.extendActiveLock(HOUR, HOUR));
+    client.close();
+    assertNull(other.tryLock("minimum"));
+    assertTrue(leaseLeft("extended minimum").toMinutes() > 10);
+  }
 
-    @Test
-    void aShortMinimumEndsBeforeTheLease() throws Throwable {
-        run("short minimum", HOUR, Duration.ZERO, () -> LockExtender.extendActiveLock(HOUR, Duration.ofMillis(500)));
-        assertNotNull(other.lock("short minimum", new LockOptions().waitTimeout(Duration.ofSeconds(20))));
-    }
+  @Test
+  void aShortMinimumEndsBeforeTheLease() throws Throwable {
+    run(
+        "short minimum",
+        HOUR,
+        Duration.ZERO,
+        () -> LockExtender.extendActiveLock(HOUR, Duration.ofMillis(500)));
+    assertNotNull(
+        other.lock("short minimum", new LockOptions().waitTimeout(Duration.ofSeconds(20))));
+  }
 
-    @Test
-    void timesAboveTheLongestLeaseGetThatLease() throws Throwable {
-        Duration month = Duration.ofDays(30);
-        run("month", month, Duration.ZERO, () -> assertTrue(leaseLeft("month").toHours() >= 23));
-        run("month", HOUR, Duration.ZERO, () -> LockExtender.extendActiveLock(month, month));
-        assertTrue(leaseLeft("month").toHours() >= 23);
-    }
+  @Test
+  void timesAboveTheLongestLeaseGetThatLease() throws Throwable {
+    Duration month = Duration.ofDays(30);
+    run("month", month, Duration.ZERO, () -> assertTrue(leaseLeft("month").toHours() >= 23));
+    run("month", HOUR, Duration.ZERO, () -> LockExtender.extendActiveLock(month, month));
+    assertTrue(leaseLeft("month").toHours() >= 23);
+  }
 
-    @Test
-    void aTaskKeepsItsLockAndItsResultIfTheClientIsClosed() throws Throwable {
-        LockingTaskExecutor.TaskWithResult<Integer> work = () -> {
-            client.close();
-            assertNull(other.tryLock("closed"));
-            assertThrows(LockExtender.LockCanNotBeExtendedException.class, () -> LockExtender.extendActiveLock(HOUR, Duration.ZERO));
-            return 7;
+  @Test
+  void aTaskKeepsItsLockAndItsResultIfTheClientIsClosed() throws Throwable {
+    LockingTaskExecutor.TaskWithResult<Integer> work =
+        () -> {
+          client.close();
+          assertNull(other.tryLock("closed"));
+          assertThrows(
+              LockExtender.LockCanNotBeExtendedException.class,
+              () -> LockExtender.extendActiveLock(HOUR, Duration.ZERO));
+          return 7;
         };
-        assertEquals(7, new DefaultLockingTaskExecutor(provider).executeWithLock(work, task("closed", HOUR, Duration.ZERO)).getResult());
-        assertTrue(leaseLeft("closed").toMinutes() >= 58);
-    }
+    assertEquals(
+        7,
+        new DefaultLockingTaskExecutor(provider)
+            .executeWithLock(work, task("closed", HOUR, Duration.ZERO))
+            .getResult());
+    assertTrue(leaseLeft("closed").toMinutes() >= 58);
+  }
 
-    @Test
-    void anInterruptedTaskReleasesItsLockBeforeTheClientIsClosed() throws Throwable {
-        run("interrupted", HOUR, Duration.ZERO, () -> Thread.currentThread().interrupt());
-        assertTrue(Thread.interrupted());
-        client.close();
-        assertNotNull(other.tryLock("interrupted"));
-    }
+  @Test
+  void anInterruptedTaskReleasesItsLockBeforeTheClientIsClosed() throws Throwable {
+    run("interrupted", HOUR, Duration.ZERO, () -> Thread.currentThread().interrupt());
+    assertTrue(Thread.interrupted());
+    client.close();
+    assertNotNull(other.tryLock("interrupted"));
+  }
 
-    @Test
-    void aShortTtlIsRenewedAndFreesTheLockOfANodeThatIsGone() throws InterruptedException {
-        assertThrows(IllegalArgumentException.class, () -> new TicketlockLockProvider(client, Duration.ZERO));
-        new TicketlockLockProvider(client, Duration.ofSeconds(3)).lock(task("short ttl", HOUR, Duration.ZERO)).orElseThrow();
-        assertThrows(NotAcquiredException.class, () -> other.lock("short ttl", new LockOptions().waitTimeout(Duration.ofSeconds(4))));
-        client.close();
-        assertNotNull(other.lock("short ttl", PATIENT));
-    }
+  @Test
+  void aShortTtlIsRenewedAndFreesTheLockOfANodeThatIsGone() throws InterruptedException {
+    assertThrows(
+        IllegalArgumentException.class, () -> new TicketlockLockProvider(client, Duration.ZERO));
+    new TicketlockLockProvider(client, Duration.ofSeconds(3))
+        .lock(task("short ttl", HOUR, Duration.ZERO))
+        .orElseThrow();
+    assertThrows(
+        NotAcquiredException.class,
+        () -> other.lock("short ttl", new LockOptions().waitTimeout(Duration.ofSeconds(4))));
+    client.close();
+    assertNotNull(other.lock("short ttl", PATIENT));
+  }
 
-    @Test
-    void theMinimumOfAnExtensionOutlivesAShortTtl() {
-        TicketlockLockProvider quick = new TicketlockLockProvider(client, Duration.ofSeconds(30));
-        SimpleLock first = quick.lock(task("long minimum", HOUR, Duration.ZERO)).orElseThrow();
-        first.extend(HOUR, HOUR).orElseThrow().unlock();
-        client.close();
-        assertTrue(leaseLeft("long minimum").toMinutes() >= 58);
-    }
+  @Test
+  void theMinimumOfAnExtensionOutlivesAShortTtl() {
+    TicketlockLockProvider quick = new TicketlockLockProvider(client, Duration.ofSeconds(30));
+    SimpleLock first = quick.lock(task("long minimum", HOUR, Duration.ZERO)).orElseThrow();
+    first.extend(HOUR, HOUR).orElseThrow().unlock();
+    client.close();
+    assertTrue(leaseLeft("long minimum").toMinutes() >= 58);
+  }
 
-    @Test
-    void anExtensionOutlivesTheFirstLimit() throws Throwable {
-        // The limit counts from the configuration, so the connection has to be there before.
-        client.get("extended");
-        run("extended", Duration.ofSeconds(4), Duration.ZERO, () -> {
-            LockExtender.extendActiveLock(HOUR, Duration.ZERO);
-            assertThrows(TicketlockException.class, () -> other.lock("extended", new LockOptions().waitTimeout(Duration.ofSeconds(5))));
+  @Test
+  void anExtensionOutlivesTheFirstLimit() throws Throwable {
+    // The limit counts from the configuration, so the connection has to be there before.
+    client.get("extended");
+    run(
+        "extended",
+        Duration.ofSeconds(4),
+        Duration.ZERO,
+        () -> {
+          LockExtender.extendActiveLock(HOUR, Duration.ZERO);
+          assertThrows(
+              TicketlockException.class,
+              () -> other.lock("extended", new LockOptions().waitTimeout(Duration.ofSeconds(5))));
         });
-        assertNotNull(other.tryLock("extended"));
-    }
+    assertNotNull(other.tryLock("extended"));
+  }
 
-    @Test
-    void aTaskThatHangsLosesItsLockAndCannotExtendIt() {
-        assertThrows(LockExtender.LockCanNotBeExtendedException.class, () -> run("hanging", Duration.ofSeconds(1), Duration.ZERO, () -> {
-            other.lock("hanging", PATIENT);
-            LockExtender.extendActiveLock(HOUR, Duration.ZERO);
-        }));
-        assertEquals(1, other.get("hanging").getHoldersCount());
-    }
+  @Test
+  void aTaskThatHangsLosesItsLockAndCannotExtendIt() {
+    assertThrows(
+        LockExtender.LockCanNotBeExtendedException.class,
+        () ->
+            run(
+                "hanging",
+                Duration.ofSeconds(1),
+                Duration.ZERO,
+                () -> {
+                  other.lock("hanging", PATIENT);
+                  LockExtender.extendActiveLock(HOUR, Duration.ZERO);
+                }));
+    assertEquals(1, other.get("hanging").getHoldersCount());
+  }
 
-    @Test
-    void aLossDoesNotHideTheErrorOfTheTask() {
-        assertThrows(ArithmeticException.class, () -> run("lost", HOUR, Duration.ZERO, () -> {
-            assertTrue(other.unlockToken("lost", other.get("lost").getHolders(0).getFencingToken()));
-            throw new ArithmeticException();
-        }));
-    }
+  @Test
+  void aLossDoesNotHideTheErrorOfTheTask() {
+    assertThrows(
+        ArithmeticException.class,
+        () ->
+            run(
+                "lost",
+                HOUR,
+                Duration.ZERO,
+                () -> {
+                  assertTrue(
+                      other.unlockToken("lost", other.get("lost").getHolders(0).getFencingToken()));
+                  throw new ArithmeticException();
+                }));
+  }
 
-    @Test
-    void anExtensionReplacesTheFirstObject() throws InterruptedException {
-        SimpleLock first = provider.lock(task("replaced", HOUR, Duration.ZERO)).orElseThrow();
-        SimpleLock second = first.extend(HOUR, Duration.ZERO).orElseThrow();
-        assertThrows(IllegalStateException.class, first::unlock);
-        assertNull(other.tryLock("replaced"));
-        second.unlock();
-        assertNotNull(other.tryLock("replaced"));
-    }
+  @Test
+  void anExtensionReplacesTheFirstObject() throws InterruptedException {
+    SimpleLock first = provider.lock(task("replaced", HOUR, Duration.ZERO)).orElseThrow();
+    SimpleLock second = first.extend(HOUR, Duration.ZERO).orElseThrow();
+    assertThrows(IllegalStateException.class, first::unlock);
+    assertNull(other.tryLock("replaced"));
+    second.unlock();
+    assertNotNull(other.tryLock("replaced"));
+  }
 
-    @Test
-    void theKeepAliveProviderAcceptsThisOne() throws InterruptedException {
-        ScheduledExecutorService timers = Executors.newSingleThreadScheduledExecutor();
-        SimpleLock lock = new KeepAliveLockProvider(provider, timers).lock(task("alive", HOUR, Duration.ZERO)).orElseThrow();
-        assertFalse(other.get("alive").getHoldersList().isEmpty());
-        lock.unlock();
-        assertNotNull(other.tryLock("alive"));
-        timers.shutdownNow();
-    }
+  @Test
+  void theKeepAliveProviderAcceptsThisOne() throws InterruptedException {
+    ScheduledExecutorService timers = Executors.newSingleThreadScheduledExecutor();
+    SimpleLock lock =
+        new KeepAliveLockProvider(provider, timers)
+            .lock(task("alive", HOUR, Duration.ZERO))
+            .orElseThrow();
+    assertFalse(other.get("alive").getHoldersList().isEmpty());
+    lock.unlock();
+    assertNotNull(other.tryLock("alive"));
+    timers.shutdownNow();
+  }
 
-    private void run(String name, Duration atMost, Duration atLeast, LockingTaskExecutor.Task work) throws Throwable {
-        LockingTaskExecutor.TaskWithResult<Void> call = () -> {
-            work.call();
-            return null;
+  private void run(String name, Duration atMost, Duration atLeast, LockingTaskExecutor.Task work)
+      throws Throwable {
+    LockingTaskExecutor.TaskWithResult<Void> call =
+        () -> {
+          work.call();
+          return null;
         };
-        assertTrue(new DefaultLockingTaskExecutor(provider).executeWithLock(call, task(name, atMost, atLeast)).wasExecuted());
-    }
+    assertTrue(
+        new DefaultLockingTaskExecutor(provider)
+            .executeWithLock(call, task(name, atMost, atLeast))
+            .wasExecuted());
+  }
 
-    private Duration leaseLeft(String name) {
-        return Duration.ofSeconds(other.get(name).getHolders(0).getLeaseLeft().getSeconds());
-    }
+  private Duration leaseLeft(String name) {
+    return Duration.ofSeconds(other.get(name).getHolders(0).getLeaseLeft().getSeconds());
+  }
 
-    private static LockConfiguration task(String name, Duration atMost, Duration atLeast) {
-        return new LockConfiguration(Instant.now(), name, atMost, atLeast);
-    }
+  private static LockConfiguration task(String name, Duration atMost, Duration atLeast) {
+    return new LockConfiguration(Instant.now(), name, atMost, atLeast);
+  }
 }
