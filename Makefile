@@ -7,7 +7,7 @@
 # test-clients: tests the clients for Go and Java with the oldest and the newest libraries, and with Go's race detector.
 # test-chart: checks the Helm chart, and starts servers with its arguments and files. Needs helm or micromamba.
 # test-systems: compiles for macOS and Windows, and runs a job under a lock on arm64 with qemu. Needs micromamba.
-# lint:     runs the formatter, linters and type checkers. It changes no source files.
+# lint:     checks the formatting, and runs the linters and type checkers. It changes no source files.
 # verify:   as lint, and checks documentation, API style and dependencies.
 # fix:      formats the code, and applies automatic fixes.
 # generate: generates the code of the .proto files and the OpenAPI description, and copies files into the packages that need them.

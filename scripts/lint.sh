@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs the linters on all code, and the type checkers on everything except tests. It changes no source files.
+# Checks the formatting, and runs the linters on all code and the type checkers on everything except tests. It changes no source files.
 #
 # The Python and TypeScript files in tools/lint/unchecked.txt are older than these checks. Do not add files to that list.
 set -euo pipefail
@@ -15,6 +15,7 @@ check() {
   sed -En "/$2/p" <<<"$1" | xargs --no-run-if-empty --delimiter='\n' "${@:3}"
 }
 
+scripts/format.sh --check
 check "$all" '\.pyi?$' ruff check --quiet --no-cache --config tools/lint/ruff.toml
 check "$all" '\.[cm]?tsx?$' eslint --max-warnings 0 --config tools/lint/eslint.config.js
 check "$all" '^src\/.*\.js$' eslint --max-warnings 0 --config tools/lint/eslint.config.js
@@ -23,8 +24,6 @@ check "$sources" '\.[cm]?tsx?$' tsc --noEmit --strict --skipLibCheck --target ES
   --typeRoots clients/typescript/node_modules/@types
 tools/lint/go.sh
 tools/lint/java.sh
-cargo fmt --all --check
-cargo fmt --manifest-path tests/outside/Cargo.toml --check
 cargo clippy --workspace --all-targets --locked -- -D warnings
 # `--all-targets` leaves out the tests with `test = false`.
 further=$(scripts/run_tests.py --targets)

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs gofmt, go vet and Staticcheck on the Go client and its benchmark. It changes no source files.
+# Runs go vet and Staticcheck on the Go client and its benchmark. It changes no source files.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 version=v0.8.2
@@ -7,12 +7,6 @@ tools=$(realpath -m "${CARGO_TARGET_DIR:-target}")/lint/staticcheck-$version
 if [ ! -x "$tools/staticcheck" ]; then GOBIN=$tools go install "honnef.co/go/tools/cmd/staticcheck@$version"; fi
 modules=(clients/go tools/benches/clients/go)
 
-echo "lint: gofmt"
-differences=$(gofmt -d "${modules[@]}" || true)
-if [ -n "$differences" ]; then
-  echo "$differences" >&2
-  exit 1
-fi
 for module in "${modules[@]}"; do
   echo "lint: go vet and staticcheck in $module"
   (cd "$module" && go mod tidy -diff && go vet ./... && "$tools/staticcheck" ./...)
