@@ -163,10 +163,14 @@ impl Guide<'_> {
     fn on_lease(&mut self, line: &Line) {
         let asked_at = self.lease_questions.pop_front().expect("a question");
         let left = Duration::from_millis(line.value.parse().expect("a number"));
-        if self.is_command() && !self.has("on_lost_ignore") {
-            self.rely_until(asked_at);
-        } else if !left.is_zero() {
-            self.rely_until(asked_at + left);
+        let is_held = if self.is_command() {
+            !self.has("on_lost_ignore")
+        } else {
+            !left.is_zero()
+        };
+        if is_held {
+            // With `release`, the lock ends as soon as its program is killed.
+            self.rely_until(if self.has("release") { asked_at } else { asked_at + left });
         }
     }
 
