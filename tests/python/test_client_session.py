@@ -90,7 +90,7 @@ class SessionTest(unittest.TestCase):
             )
 
     def request(self, key: str = "k", **arguments: object) -> Ticket:
-        options = Options(DEFAULTS | arguments | {"key": key})
+        options = Options.of(key, DEFAULTS | arguments)
         terms, wait = options.terms, options.terms.wait_timeout
         ticket = Ticket(
             Recorder(),

@@ -6,7 +6,7 @@ import copy
 import logging
 import os
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
@@ -18,7 +18,7 @@ from ticketlock._partitions import Endpoints, Partitions
 from ticketlock._process import clock
 from ticketlock._requests import invalid_ttl
 from ticketlock._session import Session
-from ticketlock._settings import Settings
+from ticketlock._settings import File, Settings, Token
 from ticketlock._ticket import UNLOCKING, Done
 from ticketlock.errors import Error, Unavailable
 from ticketlock.info import Holder, LockInfo, Waiter
@@ -41,24 +41,36 @@ class Configuration:
     follows_partitions: bool
 
     @staticmethod
-    def of(arguments: dict[str, Any]) -> Configuration:
-        """Reads the `locals()` of a constructor."""
-        owner = (
-            _options.text("owner", arguments["owner"]) if arguments["owner"] else None
-        )
-        if (timeout := _options.limit("timeout", arguments["timeout"])) < 0:
+    def of(
+        *,
+        endpoints: str | Sequence[str] | None,
+        owner: str | None,
+        token: Token,
+        token_file: File,
+        ca: File,
+        cert: File,
+        cert_key: File,
+        timeout: _options.Seconds,
+        follow_partitions: bool,
+    ) -> Configuration:
+        """Checks the arguments of a client's constructor."""
+        owner = _options.text("owner", owner) if owner else None
+        timeout = _options.limit("timeout", timeout)
+        if timeout < 0:
             raise ValueError(f"timeout: expected 0 or more seconds, not {timeout}")
         settings = Settings(
-            *(
-                arguments[it]
-                for it in ("endpoints", "token", "token_file", "ca", "cert", "cert_key")
-            )
+            urls=endpoints,
+            token=token,
+            token_file=token_file,
+            ca=ca,
+            cert=cert,
+            cert_key=cert_key,
         )
         return Configuration(
-            settings,
-            owner,
-            timeout,
-            _options.flag("follow_partitions", arguments["follow_partitions"]),
+            settings=settings,
+            owner=owner,
+            timeout=timeout,
+            follows_partitions=_options.flag("follow_partitions", follow_partitions),
         )
 
 

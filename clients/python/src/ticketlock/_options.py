@@ -4,22 +4,18 @@ from __future__ import annotations
 
 import datetime
 import functools
+import inspect
 import math
 import operator
 import os
 from collections.abc import Callable, Mapping
-from typing import Any, SupportsFloat
+from typing import Any, NamedTuple, SupportsFloat
 
 from ticketlock import _api
+from ticketlock.errors import LockLost
+from ticketlock.info import ReleaseRequest, WaitDetails
 
 Seconds = float | datetime.timedelta
-_CALLBACKS = (
-    "on_queued",
-    "on_wait_details",
-    "on_lost",
-    "on_contended",
-    "on_release_requested",
-)
 # The limit of `google.protobuf.Duration`.
 _SECONDS_MAX = 315_576_000_000
 # The default of `success` in `unlock` and `release`. It cannot be `None`, which means a failure.
@@ -29,27 +25,71 @@ UNSTATED: Any = object()
 class Options:
     """The options of a request, which `ticketlock.aio.Client.lock` describes."""
 
-    def __init__(self, arguments: Mapping[str, Any]) -> None:
-        self.key = text("key", arguments["key"])
-        values = _values(arguments)
+    def __init__(
+        self,
+        key: object,
+        *,
+        wait_timeout: Seconds | None,
+        newest: bool,
+        ttl: Seconds,
+        auto_renew: bool,
+        reentrant: bool,
+        shared: bool,
+        permits: int | None,
+        capacity: int | None,
+        min_hold: Seconds,
+        max_hold: Seconds | None,
+        lock_delay: Seconds,
+        once: str | None,
+        sequence: int | None,
+        record_run: bool,
+        metadata: Mapping[str, str] | None,
+        on_queued: Callable[[int], object] | None,
+        on_wait_details: Callable[[WaitDetails], object] | None,
+        on_lost: Callable[[LockLost], object] | None,
+        on_contended: Callable[[int], object] | None,
+        on_release_requested: Callable[[ReleaseRequest], object] | None,
+    ) -> None:
+        self.key = text("key", key)
+        # These are the parameters of `Terms`, in their order. The cache is slower with keywords.
+        values = (
+            wait_timeout,
+            newest,
+            ttl,
+            auto_renew,
+            reentrant,
+            shared,
+            permits,
+            capacity,
+            min_hold,
+            max_hold,
+            lock_delay,
+            once,
+            sequence,
+            record_run,
+        )
         try:
             self.terms = _cached_terms(*values)
         except TypeError:
             # This also fails for a value that cannot be a key of the cache, but with a better message.
             self.terms = Terms(*values)
-        self.metadata = (
-            _metadata(arguments["metadata"])
-            if arguments["metadata"] is not None
-            else None
-        )
+        self.metadata = None if metadata is None else _metadata(metadata)
         self.callbacks: dict[str, Callable[[Any], object]] = {}
-        for name in _CALLBACKS:
-            if callable(callback := arguments[name]):
-                self.callbacks[name] = callback
-            elif callback:
-                raise TypeError(
-                    f"{name}: expected a function with one parameter, not {type(callback).__name__}"
-                )
+        if on_queued is not None:
+            self._add_callback("on_queued", on_queued)
+        if on_wait_details is not None:
+            self._add_callback("on_wait_details", on_wait_details)
+        if on_lost is not None:
+            self._add_callback("on_lost", on_lost)
+        if on_contended is not None:
+            self._add_callback("on_contended", on_contended)
+        if on_release_requested is not None:
+            self._add_callback("on_release_requested", on_release_requested)
+
+    @staticmethod
+    def of(key: object, arguments: Mapping[str, Any]) -> Options:
+        """Takes the options from the keywords of a `lock` method, and ignores its other keywords, such as `cancel`."""
+        return Options(key, **{name: arguments[name] for name in _OPTION_NAMES})
 
     def to_request(self) -> Any:
         request = _api.LockRequest.FromString(self.terms.encoded)
@@ -63,42 +103,69 @@ class Options:
             request.events.contended = "on_contended" in self.callbacks
         return request
 
+    def _add_callback(self, name: str, callback: object) -> None:
+        if callable(callback):
+            self.callbacks[name] = callback
+        elif callback:
+            raise TypeError(
+                f"{name}: expected a function with one parameter, not {type(callback).__name__}"
+            )
+
+
+_OPTION_NAMES = inspect.getfullargspec(Options.__init__).kwonlyargs
+
+
+class Mode(NamedTuple):
+    """How a request holds its key. A re-entry must have the same mode."""
+
+    # The name of a `LockMode`.
+    name: str
+    permits: int
+    capacity: int | None
+
 
 class Terms:
     """The options that are the same for many requests, so that they are only checked and encoded once."""
 
-    NAMES = "wait_timeout newest ttl auto_renew reentrant shared permits capacity min_hold max_hold lock_delay".split()
-    NAMES += ["once", "sequence", "record_run"]
+    def __init__(
+        self,
+        wait_timeout: Seconds | None,
+        newest: bool,
+        ttl: Seconds,
+        auto_renew: bool,
+        reentrant: bool,
+        shared: bool,
+        permits: int | None,
+        capacity: int | None,
+        min_hold: Seconds,
+        max_hold: Seconds | None,
+        lock_delay: Seconds,
+        once: str | None,
+        sequence: int | None,
+        record_run: bool,
+    ) -> None:
+        newest = flag("newest", newest)
+        self.auto_renew = flag("auto_renew", auto_renew)
+        self.reentrant = flag("reentrant", reentrant)
+        shared = flag("shared", shared)
+        self.wait_timeout = limit("wait_timeout", wait_timeout)
+        max_hold_seconds = limit("max_hold", max_hold)
+        ttl_seconds = seconds("ttl", ttl)
+        self.ttl = 30.0 if ttl_seconds is None else ttl_seconds
+        min_hold_seconds = seconds("min_hold", min_hold)
+        lock_delay_seconds = seconds("lock_delay", lock_delay)
+        self.mode = _mode(shared, permits, capacity)
+        self.has_permits = self.mode.name == "LOCK_MODE_PERMITS"
+        once = _once(once)
+        sequence = _sequence(sequence)
+        record_run = flag("record_run", record_run)
 
-    def __init__(self, *values: Any) -> None:
-        given = dict(zip(self.NAMES, values, strict=True))
-        newest, self.auto_renew, self.reentrant, shared = (
-            flag(it, given[it])
-            for it in ("newest", "auto_renew", "reentrant", "shared")
-        )
-        self.wait_timeout, max_hold = (
-            limit(it, given[it]) for it in ("wait_timeout", "max_hold")
-        )
-        ttl, min_hold, lock_delay = (
-            seconds(it, given[it]) for it in ("ttl", "min_hold", "lock_delay")
-        )
-        permits, capacity = (
-            None if given[it] is None else count(it, given[it], 32)
-            for it in ("permits", "capacity")
-        )
-        self.has_permits = permits is not None or capacity is not None
-        if shared and self.has_permits:
-            raise ValueError(
-                "shared: a shared lock has no permits; remove `shared`, or `permits` and `capacity`"
-            )
-        once, sequence, record_run = (
-            _once(given["once"]),
-            _sequence(given["sequence"]),
-            flag("record_run", given["record_run"]),
-        )
-        condition = (
-            "once" if once is not None else "sequence" if sequence is not None else None
-        )
+        # The name of the option that decides whether a job runs.
+        condition = None
+        if once is not None:
+            condition = "once"
+        elif sequence is not None:
+            condition = "sequence"
         # The server records the outcome of this lock.
         self.is_job = bool(condition or record_run)
         if condition and (shared or self.has_permits):
@@ -109,31 +176,19 @@ class Terms:
             raise ValueError(
                 f"{condition or 'record_run'}: a re-entry does not reach the server; remove `reentrant`"
             )
-        self.ttl = 30.0 if ttl is None else ttl
-        permits = int(self.has_permits) if permits is None else permits
-        self.mode = (
-            "LOCK_MODE_PERMITS"
-            if self.has_permits
-            else "LOCK_MODE_SHARED"
-            if shared
-            else "LOCK_MODE_EXCLUSIVE",
-            permits,
-            capacity,
-        )
+
         self.encoded: bytes = _api.LockRequest(
             on_disconnect="ON_DISCONNECT_GRACE",
             client_renews=True,
             # An older server refuses this mode, instead of ignoring the condition.
-            mode=_api.EXCLUSIVE_JOB if condition else self.mode[0],
-            permits=permits,
-            capacity=capacity,
-            ttl=_api.duration(ttl),
-            wait_timeout=_api.duration(
-                None if self.wait_timeout == math.inf else self.wait_timeout
-            ),
-            min_hold=_api.duration(min_hold),
-            max_hold=_api.duration(None if max_hold == math.inf else max_hold),
-            lock_delay=_api.duration(lock_delay),
+            mode=_api.EXCLUSIVE_JOB if condition else self.mode.name,
+            permits=self.mode.permits,
+            capacity=self.mode.capacity,
+            ttl=_api.duration(ttl_seconds),
+            wait_timeout=_duration_of_limit(self.wait_timeout),
+            min_hold=_api.duration(min_hold_seconds),
+            max_hold=_duration_of_limit(max_hold_seconds),
+            lock_delay=_api.duration(lock_delay_seconds),
             newest=newest or sequence is not None,
             once=once,
             sequence=sequence,
@@ -141,7 +196,6 @@ class Terms:
         ).SerializeToString()
 
 
-_values = operator.itemgetter(*Terms.NAMES)
 _cached_terms = functools.lru_cache(maxsize=256, typed=True)(Terms)
 
 
@@ -149,12 +203,19 @@ def key_function(
     lock: Callable[..., object], key: object, options: Mapping[str, Any]
 ) -> Callable[..., str]:
     """Checks the arguments of `locked` when the function is decorated, and not only when it is called."""
-    if unknown := sorted(options.keys() - (defaults := lock.__kwdefaults__ or {})):
+    defaults = lock.__kwdefaults__ or {}
+    unknown = sorted(options.keys() - defaults)
+    if unknown:
         raise TypeError(
             f"{unknown[0]}: not an option of `lock`; expected one of {', '.join(defaults)}"
         )
-    checked = Options({**defaults, **options, "key": "" if callable(key) else key})
-    return key if callable(key) else lambda *_, **__: checked.key
+    arguments = {**defaults, **options}
+    if callable(key):
+        # Only the options can be checked now, because each call has its own key.
+        Options.of("", arguments)
+        return key
+    checked = Options.of(key, arguments)
+    return lambda *_, **__: checked.key
 
 
 def held(key: str, fencing_token: int) -> tuple[str, int]:
@@ -230,6 +291,25 @@ def text(name: str, value: object) -> str:
     except UnicodeError:
         raise ValueError(f"{name}: {value!r} is not valid Unicode") from None
     raise TypeError(f"{name}: expected a string, not {type(value).__name__}")
+
+
+def _mode(shared: bool, permits: int | None, capacity: int | None) -> Mode:
+    if permits is None and capacity is None:
+        name = "LOCK_MODE_SHARED" if shared else "LOCK_MODE_EXCLUSIVE"
+        return Mode(name, permits=0, capacity=None)
+    permits = 1 if permits is None else count("permits", permits, 32)
+    if capacity is not None:
+        capacity = count("capacity", capacity, 32)
+    if shared:
+        raise ValueError(
+            "shared: a shared lock has no permits; remove `shared`, or `permits` and `capacity`"
+        )
+    return Mode("LOCK_MODE_PERMITS", permits, capacity)
+
+
+def _duration_of_limit(seconds: float) -> Any:
+    """A request without a limit leaves the field out."""
+    return None if seconds == math.inf else _api.duration(seconds)
 
 
 def _once(value: object) -> str | None:

@@ -73,7 +73,17 @@ class Client:
         timeout: Seconds = 30.0,
         follow_partitions: bool = False,
     ) -> None:
-        self._configuration = Configuration.of(locals())
+        self._configuration = Configuration.of(
+            endpoints=endpoints,
+            owner=owner,
+            token=token,
+            token_file=token_file,
+            ca=ca,
+            cert=cert,
+            cert_key=cert_key,
+            timeout=timeout,
+            follow_partitions=follow_partitions,
+        )
         self._is_closed = False
         # Entries of the parent process stay, because their finalizers would write to its connections.
         self._loops: dict[tuple[_process.Process, _EventLoop], Sessions] = {}
@@ -129,7 +139,30 @@ class Client:
             on_contended: Called with the number of waiters while the lock is held.
             on_release_requested: Called if an operator asks for the lock.
         """
-        return self._request(locals())
+        options = Options(
+            key,
+            wait_timeout=wait_timeout,
+            newest=newest,
+            ttl=ttl,
+            auto_renew=auto_renew,
+            reentrant=reentrant,
+            shared=shared,
+            permits=permits,
+            capacity=capacity,
+            min_hold=min_hold,
+            max_hold=max_hold,
+            lock_delay=lock_delay,
+            once=once,
+            sequence=sequence,
+            record_run=record_run,
+            metadata=metadata,
+            on_queued=on_queued,
+            on_wait_details=on_wait_details,
+            on_lost=on_lost,
+            on_contended=on_contended,
+            on_release_requested=on_release_requested,
+        )
+        return self._request(options)
 
     async def try_lock(
         self,
@@ -158,8 +191,31 @@ class Client:
 
         Raises `AlreadyDone` if the job `once` has succeeded, and `NotAcquired` with the reason `REPLACED` if `sequence` is outdated.
         """
+        options = Options(
+            key,
+            wait_timeout=0,
+            newest=False,
+            ttl=ttl,
+            auto_renew=auto_renew,
+            reentrant=reentrant,
+            shared=shared,
+            permits=permits,
+            capacity=capacity,
+            min_hold=min_hold,
+            max_hold=max_hold,
+            lock_delay=lock_delay,
+            once=once,
+            sequence=sequence,
+            record_run=record_run,
+            metadata=metadata,
+            on_queued=on_queued,
+            on_wait_details=on_wait_details,
+            on_lost=on_lost,
+            on_contended=on_contended,
+            on_release_requested=on_release_requested,
+        )
         try:
-            return await self._request(locals() | {"wait_timeout": 0, "newest": False})
+            return await self._request(options)
         except NotAcquired as refusal:
             if is_busy(refusal):
                 return None
@@ -250,8 +306,7 @@ class Client:
             asyncio.get_running_loop(), sessions, operation, sessions, *arguments
         )
 
-    def _request(self, arguments: Mapping[str, Any]) -> Request:
-        options = Options(arguments)
+    def _request(self, options: Options) -> Request:
         if options.callbacks:
             options.callbacks = {
                 name: _in_context(callback)

@@ -43,7 +43,17 @@ class Client:
         timeout: Seconds = 30.0,
         follow_partitions: bool = False,
     ) -> None:
-        self._configuration = Configuration.of(locals())
+        self._configuration = Configuration.of(
+            endpoints=endpoints,
+            owner=owner,
+            token=token,
+            token_file=token_file,
+            ca=ca,
+            cert=cert,
+            cert_key=cert_key,
+            timeout=timeout,
+            follow_partitions=follow_partitions,
+        )
         self._runtimes: dict[_process.Process, _Runtime] = {}
 
     def lock(
@@ -80,7 +90,30 @@ class Client:
             raise TypeError(
                 f"cancel: expected a threading.Event, not {type(cancel).__name__}"
             )
-        return self._acquire(locals(), cancel)
+        options = Options(
+            key,
+            wait_timeout=wait_timeout,
+            newest=newest,
+            ttl=ttl,
+            auto_renew=auto_renew,
+            reentrant=reentrant,
+            shared=shared,
+            permits=permits,
+            capacity=capacity,
+            min_hold=min_hold,
+            max_hold=max_hold,
+            lock_delay=lock_delay,
+            once=once,
+            sequence=sequence,
+            record_run=record_run,
+            metadata=metadata,
+            on_queued=on_queued,
+            on_wait_details=on_wait_details,
+            on_lost=on_lost,
+            on_contended=on_contended,
+            on_release_requested=on_release_requested,
+        )
+        return self._acquire(options, cancel)
 
     def try_lock(
         self,
@@ -109,8 +142,31 @@ class Client:
 
         Raises `AlreadyDone` if the job `once` has succeeded, and `NotAcquired` with the reason `REPLACED` if `sequence` is outdated.
         """
+        options = Options(
+            key,
+            wait_timeout=0,
+            newest=False,
+            ttl=ttl,
+            auto_renew=auto_renew,
+            reentrant=reentrant,
+            shared=shared,
+            permits=permits,
+            capacity=capacity,
+            min_hold=min_hold,
+            max_hold=max_hold,
+            lock_delay=lock_delay,
+            once=once,
+            sequence=sequence,
+            record_run=record_run,
+            metadata=metadata,
+            on_queued=on_queued,
+            on_wait_details=on_wait_details,
+            on_lost=on_lost,
+            on_contended=on_contended,
+            on_release_requested=on_release_requested,
+        )
         try:
-            return self._acquire(locals() | {"wait_timeout": 0, "newest": False}, None)
+            return self._acquire(options, cancel=None)
         except NotAcquired as refusal:
             if is_busy(refusal):
                 return None
@@ -142,12 +198,9 @@ class Client:
                 return result
 
             async def call_coroutine(*arguments: Any, **keywords: Any) -> Any:
-                request = {
-                    **(self.lock.__kwdefaults__ or {}),
-                    **options,
-                    "key": key_of(*arguments, **keywords),
-                }
-                claim = self._runtime().claim(request)
+                defaults = self.lock.__kwdefaults__ or {}
+                key = key_of(*arguments, **keywords)
+                claim = self._runtime().claim(Options.of(key, defaults | options))
                 try:
                     async with aio.Request(claim):
                         result = await function(*arguments, **keywords)
@@ -224,11 +277,9 @@ class Client:
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def _acquire(
-        self, arguments: Mapping[str, Any], cancel: threading.Event | None
-    ) -> Lock:
+    def _acquire(self, options: Options, cancel: threading.Event | None) -> Lock:
         runtime = self._runtime()
-        claim = runtime.claim(arguments)
+        claim = runtime.claim(options)
         try:
             result = _Result(claim.sessions, claim.acquire, runtime.caller())
             while cancel and not result.is_ready():
@@ -326,8 +377,7 @@ class _Runtime:
         """Stands for the present thread. Its id would not do, because a later thread can get the same one."""
         return self._local.__dict__.setdefault("caller", object())
 
-    def claim(self, arguments: Mapping[str, Any]) -> Claim:
-        options = Options(arguments)
+    def claim(self, options: Options) -> Claim:
         for name, callback in options.callbacks.items():
             if inspect.iscoroutinefunction(callback):
                 raise TypeError(
