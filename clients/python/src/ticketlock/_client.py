@@ -78,7 +78,8 @@ class Sessions:
     """Only its loop may call the methods. Results and exceptions go to `done`."""
 
     def __init__(self, configuration: Configuration, loop: Loop) -> None:
-        self.loop, self.process = loop, _process.current()
+        self.loop = loop
+        self.process = _process.current()
         self.is_closed = False
         # Locks that are held or requested.
         self.holds: set[Hold] = set()
@@ -98,41 +99,34 @@ class Sessions:
         endpoints = self.partitions.endpoints(key)
         connections = self._connections.setdefault(endpoints, [])
         for connection in connections:
-            if (
-                len(connection.session.tickets) < connection.session.tickets_max
-                or not needs_room
-            ):
+            has_room = len(connection.session.tickets) < connection.session.tickets_max
+            if has_room or not needs_room:
                 return connection
         session = Session(self._owner, self._configuration.timeout)
         if connections:
             session.tickets_max = connections[0].session.tickets_max
-        connections.append(
-            Connection(self.loop, self._configuration.settings, endpoints, session)
+        connection = Connection(
+            self.loop, self._configuration.settings, endpoints, session
         )
-        return connections[-1]
+        connections.append(connection)
+        return connection
 
     def get(self, key: str, done: Done) -> None:
+        request = _api.GetLockRequest(key=key)
         self._call(
-            "GetLock",
-            key,
-            _api.GetLockRequest(key=key),
-            lambda response: _lock_info(response.lock),
-            done,
+            "GetLock", key, request, lambda response: _lock_info(response.lock), done
         )
 
     def renew(self, key: str, token: int, ttl: float | None, done: Done) -> None:
         def read(response: Any) -> float | Error:
-            if response.results[0].status == _api.INVALID_TTL:
+            result = response.results[0]
+            if result.status == _api.INVALID_TTL:
                 return invalid_ttl(ttl)
-            return max(
-                0.0,
-                started + _api.seconds(response.results[0].ttl) * LEASE_PART - clock(),
-            )
+            deadline = started + _api.seconds(result.ttl) * LEASE_PART
+            return max(0.0, deadline - clock())
 
-        started, item = (
-            clock(),
-            _api.RenewItem(key=key, fencing_token=token, ttl=_api.duration(ttl)),
-        )
+        started = clock()
+        item = _api.RenewItem(key=key, fencing_token=token, ttl=_api.duration(ttl))
         self._call("Renew", key, _api.RenewRequest(items=[item]), read, done)
 
     def unlock_token(self, key: str, token: int, outcome: Any, done: Done) -> None:
@@ -159,17 +153,22 @@ class Sessions:
         if self.is_closed:
             return
         self.is_closed = True
-        timers = [
-            self.loop.call_later(CLOSE_SECONDS, self._finish),
-            self.loop.call_later(_CALLBACK_SECONDS, self._release_all),
-        ]
-        self._closing.append(lambda _: [timer.cancel() for timer in timers])
-        has_callbacks = [hold.announce_close() for hold in list(self.holds)]
-        (
-            after_callbacks
-            if after_callbacks and any(has_callbacks)
-            else self.loop.call_soon
-        )(self._release_all)
+        finish_timer = self.loop.call_later(CLOSE_SECONDS, self._finish)
+        release_timer = self.loop.call_later(_CALLBACK_SECONDS, self._release_all)
+
+        def cancel_timers(_: None) -> None:
+            finish_timer.cancel()
+            release_timer.cancel()
+
+        self._closing.append(cancel_timers)
+        has_callbacks = False
+        for hold in list(self.holds):
+            if hold.announce_close():
+                has_callbacks = True
+        if after_callbacks and has_callbacks:
+            after_callbacks(self._release_all)
+        else:
+            self.loop.call_soon(self._release_all)
 
     def _release_all(self) -> None:
         for hold in list(self.holds):
@@ -183,7 +182,8 @@ class Sessions:
             self._finish()
 
     def _finish(self) -> None:
-        waiting, self._closing = self._closing, None
+        waiting = self._closing
+        self._closing = None
         if waiting is None:
             return
         for connection in self._all():
@@ -216,17 +216,16 @@ class Sessions:
         def on_result(result: Any) -> None:
             if not isinstance(result, Exception):
                 done(read(result))
-            elif (
-                pause := self.partitions.follow(
-                    key, result, connection.servers.current(), hops
-                )
-            ) is not None:
+                return
+            server = connection.servers.current()
+            pause = self.partitions.follow(key, result, server, hops)
+            if pause is None:
+                # Many calls can fail with the same error, but each needs its own traceback.
+                done(copy.copy(result))
+            else:
                 self.loop.call_later(
                     pause, lambda: self._call(name, key, request, read, done, hops + 1)
                 )
-            else:
-                # Many calls can fail with the same error, but each needs its own traceback.
-                done(copy.copy(result))
 
         if self.is_closed:
             done(closed())
@@ -243,17 +242,22 @@ def closed() -> RuntimeError:
 def _lock_info(lock: Any) -> LockInfo:
     holders = [
         Holder(
-            it.owner,
-            _mode(it),
-            dict(it.metadata),
-            it.fencing_token,
-            _api.seconds(it.lease_left),
+            owner=holder.owner,
+            mode=_mode(holder),
+            metadata=dict(holder.metadata),
+            fencing_token=holder.fencing_token,
+            lease_left=_api.seconds(holder.lease_left),
         )
-        for it in lock.holders
+        for holder in lock.holders
     ]
     waiters = [
-        Waiter(it.owner, _mode(it), dict(it.metadata), _api.seconds(it.waited))
-        for it in lock.waiters
+        Waiter(
+            owner=waiter.owner,
+            mode=_mode(waiter),
+            metadata=dict(waiter.metadata),
+            waited=_api.seconds(waiter.waited),
+        )
+        for waiter in lock.waiters
     ]
     return LockInfo(holders, waiters, lock.waiters_total)
 

@@ -7,6 +7,7 @@ import math
 import socket
 import ssl
 from collections.abc import Sequence
+from dataclasses import dataclass
 from typing import Any
 from urllib.parse import SplitResult
 
@@ -29,6 +30,14 @@ _PING_SECONDS = 3.0
 _TOKEN_SECONDS = 1.0
 
 
+@dataclass(slots=True)
+class _Link:
+    """An open connection: its gRPC calls, and the socket that carries them."""
+
+    channel: Channel
+    wire: Wire
+
+
 class Connection:
     """Connects when its session has work. Call `wake` after each call of the session."""
 
@@ -39,22 +48,27 @@ class Connection:
         endpoints: Sequence[SplitResult],
         session: Session,
     ) -> None:
-        self.session, self.servers = session, Servers(settings, endpoints)
+        self.session = session
+        self.servers = Servers(settings, endpoints)
         # Called after each step.
         self.on_progress: Task | None = None
-        self._loop, self._settings, self._process = loop, settings, _process.current()
-        self._is_woken = self._is_closed = False
+        self._loop = loop
+        self._settings = settings
+        self._process = _process.current()
+        self._is_woken = False
+        self._is_closed = False
         self._timer: Timer | None = None
         self._timer_at = math.inf
         # Identifies the attempt to connect, until its connection ends.
         self._attempt: object = None
         self._retry_at = 0.0
-        self._link: tuple[Channel, Wire] | None = None
+        self._link: _Link | None = None
         # The stream of the session, and the ids of the unary calls by their streams.
         self._stream = 0
         self._unary: dict[int, int] = {}
         self._headers: dict[str, str] = {}
-        self._token_check_at = self._ping_at = 0.0
+        self._token_check_at = 0.0
+        self._ping_at = 0.0
         # The run time since which the server has owed a response.
         self._silent_since: float | None = None
 
@@ -69,7 +83,7 @@ class Connection:
             and self._process == _process.current()
         ):
             # Thousands of tasks can make their calls in one turn, and no timer runs until its end.
-            self._send(*self._link)
+            self._send(self._link)
 
     def close(self, error: Exception) -> None:
         self._is_closed = True
@@ -82,17 +96,21 @@ class Connection:
     def on_data(self, data: bytes) -> None:
         if not self._link:
             return
-        channel, now = self._link[0], clock()
-        awaited_ping, broken = channel.http.awaits_ping, None
+        channel = self._link.channel
+        now = clock()
+        awaited_ping = channel.http.awaits_ping
+        broken = None
         try:
             channel.receive(data)
         except Exception as error:
             # TLS, HTTP/2 and invalid messages all have their own types.
             broken = error
         if channel.responses or awaited_ping != channel.http.awaits_ping:
-            self._silent_since, self._ping_at = None, now + _PING_SECONDS
+            self._silent_since = None
+            self._ping_at = now + _PING_SECONDS
         while self._link and channel.responses:
-            self._on_response(*channel.responses.popleft(), now)
+            stream, response = channel.responses.popleft()
+            self._on_response(stream, response, now)
         if self._link and self.session.failure:
             self._fail(self.session.failure)
         if self._link and broken:
@@ -109,10 +127,9 @@ class Connection:
                 self.session.on_unary_result(call_id, response, now)
         elif isinstance(response, Error):
             # If a proxy ends a stream that has worked, the address is probably still the right one.
+            is_from_proxy = response.reason in ("CANCELLED", "INTERNAL", "UNKNOWN")
             self._fail(
-                response,
-                keeps_server=self.session.is_welcomed
-                and response.reason in ("CANCELLED", "INTERNAL", "UNKNOWN"),
+                response, keeps_server=self.session.is_welcomed and is_from_proxy
             )
         else:
             self.session.on_message(response, now)
@@ -122,18 +139,15 @@ class Connection:
         self._step()
 
     def _on_timer(self) -> None:
-        self._timer, self._timer_at = None, math.inf
+        self._timer = None
+        self._timer_at = math.inf
         self.session.tick(clock())
         if (
             self._silent_since is not None
             and self.session.run_time - self._silent_since > _SILENCE_SECONDS
         ):
-            self._fail(
-                Unavailable(
-                    "DEADLINE_EXCEEDED",
-                    f"{self.servers.current().netloc} does not respond",
-                )
-            )
+            text = f"{self.servers.current().netloc} does not respond"
+            self._fail(Unavailable("DEADLINE_EXCEEDED", text))
         self._step()
 
     def _step(self) -> None:
@@ -143,7 +157,7 @@ class Connection:
             return
         self._notify()
         if self._link:
-            self._send(*self._link)
+            self._send(self._link)
             self._notify()
         if self.on_progress:
             self.on_progress()
@@ -153,30 +167,21 @@ class Connection:
         if not self._attempt and self.session.has_work() and now >= self._retry_at:
             self._connect(now)
         deadline = self.session.next_deadline(now)
-        if not self._attempt or not (
-            self.session.expects_response()
-            or (self._link and self._link[0].http.awaits_ping)
-        ):
-            self._silent_since = None
-            deadline = min(
-                deadline,
-                self._ping_at if self._link and self.session.tickets else math.inf,
-            )
-        else:
-            self._silent_since = (
-                self.session.run_time
-                if self._silent_since is None
-                else self._silent_since
-            )
+        awaits_ping = self._link and self._link.channel.http.awaits_ping
+        if self._attempt and (awaits_ping or self.session.expects_response()):
+            if self._silent_since is None:
+                self._silent_since = self.session.run_time
             deadline = min(deadline, now + STEP_SECONDS)
+        else:
+            self._silent_since = None
+            if self._link and self.session.tickets:
+                deadline = min(deadline, self._ping_at)
         # The timers of the loop do not count the sleep of the machine, so one that is long overdue may not be about to fire.
         if deadline < self._timer_at or self._timer_at < now - _SILENCE_SECONDS:
             if self._timer:
                 self._timer.cancel()
-            self._timer, self._timer_at = (
-                self._loop.call_later(deadline - now, self._on_timer),
-                deadline,
-            )
+            self._timer = self._loop.call_later(deadline - now, self._on_timer)
+            self._timer_at = deadline
 
     def _notify(self) -> None:
         notifications = self.session.notifications
@@ -184,8 +189,10 @@ class Connection:
             notify, value = notifications.popleft()
             notify(value)
 
-    def _send(self, channel: Channel, wire: Wire) -> None:
-        session, now = self.session, clock()
+    def _send(self, link: _Link) -> None:
+        channel = link.channel
+        session = self.session
+        now = clock()
         if now >= self._token_check_at and session.is_welcomed:
             self._token_check_at = now + _TOKEN_SECONDS
             if self._settings.headers() != self._headers:
@@ -201,9 +208,8 @@ class Connection:
                 channel.send(self._stream, message)
             while session.has_unary() and channel.http.has_room():
                 call_id, call = session.next_unary()
-                self._unary[(stream := channel.start(call.kind, self._headers))] = (
-                    call_id
-                )
+                stream = channel.start(call.kind, self._headers)
+                self._unary[stream] = call_id
                 channel.send(stream, call.body, is_last=True)
             if (
                 now >= self._ping_at
@@ -216,11 +222,14 @@ class Connection:
         except Exception as error:
             return self._fail(self._unavailable(error))
         if data:
-            wire.write(data)
+            link.wire.write(data)
 
     def _connect(self, now: float) -> None:
-        self._attempt, self._retry_at = (attempt := object()), now + RETRY_SECONDS
-        endpoint, tried = self.servers.current(), self.servers.tried
+        attempt = object()
+        self._attempt = attempt
+        self._retry_at = now + RETRY_SECONDS
+        endpoint = self.servers.current()
+        tried = self.servers.tried
 
         def connect() -> None:
             try:
@@ -248,14 +257,10 @@ class Connection:
             self._loop.call_soon(functools.partial(on_failed, error))
 
     def _open_stream(self, channel: Channel, connection: socket.socket) -> None:
-        self._link, self._silent_since = (
-            (channel, self._loop.attach(connection, self)),
-            None,
-        )
-        self._headers, self._token_check_at = (
-            self._settings.headers(),
-            clock() + _TOKEN_SECONDS,
-        )
+        self._link = _Link(channel, self._loop.attach(connection, self))
+        self._silent_since = None
+        self._headers = self._settings.headers()
+        self._token_check_at = clock() + _TOKEN_SECONDS
         self._stream = channel.start("Session", self._headers)
         self.session.on_stream_opened()
         self._step()
@@ -270,8 +275,10 @@ class Connection:
 
     def _disconnect(self) -> None:
         if self._link:
-            self._link[1].close()
-        self._link = self._attempt = self._silent_since = None
+            self._link.wire.close()
+        self._link = None
+        self._attempt = None
+        self._silent_since = None
         self._unary.clear()
 
     def _unavailable(self, cause: object) -> Unavailable:

@@ -18,18 +18,37 @@ from ticketlock._http2 import Http2
 from ticketlock.errors import Error, Unavailable, _from_status
 
 _MESSAGE_PREFIX = struct.Struct(">BI")
+# The names of the status codes of gRPC, in the order of their numbers.
 _CODES = (
-    "OK CANCELLED UNKNOWN INVALID_ARGUMENT DEADLINE_EXCEEDED NOT_FOUND ALREADY_EXISTS PERMISSION_DENIED RESOURCE_EXHAUSTED "
-    "FAILED_PRECONDITION ABORTED OUT_OF_RANGE UNIMPLEMENTED INTERNAL UNAVAILABLE DATA_LOSS UNAUTHENTICATED"
-).split()
+    "OK",
+    "CANCELLED",
+    "UNKNOWN",
+    "INVALID_ARGUMENT",
+    "DEADLINE_EXCEEDED",
+    "NOT_FOUND",
+    "ALREADY_EXISTS",
+    "PERMISSION_DENIED",
+    "RESOURCE_EXHAUSTED",
+    "FAILED_PRECONDITION",
+    "ABORTED",
+    "OUT_OF_RANGE",
+    "UNIMPLEMENTED",
+    "INTERNAL",
+    "UNAVAILABLE",
+    "DATA_LOSS",
+    "UNAUTHENTICATED",
+)
 # The codes of gRPC for the statuses of a proxy.
 _HTTP_CODES = {
     "400": "INTERNAL",
     "401": "UNAUTHENTICATED",
     "403": "PERMISSION_DENIED",
     "404": "UNIMPLEMENTED",
+    "429": "UNAVAILABLE",
+    "502": "UNAVAILABLE",
+    "503": "UNAVAILABLE",
+    "504": "UNAVAILABLE",
 }
-_HTTP_CODES |= dict.fromkeys(("429", "502", "503", "504"), "UNAVAILABLE")
 
 
 class Channel:
@@ -37,33 +56,29 @@ class Channel:
         self.http = Http2()
         # Streams with their responses. The last item of each stream is an `Error`, also if it has ended as it should.
         self.responses: deque[tuple[int, Any]] = deque()
-        self._scheme, self._authority = (
-            endpoint.scheme,
-            endpoint.netloc.rpartition("@")[2],
-        )
+        self._scheme = endpoint.scheme
+        self._authority = endpoint.netloc.rpartition("@")[2]
         self._tls = _Tls(tls, str(endpoint.hostname)) if tls else None
 
     def start(self, name: str, headers: dict[str, str]) -> int:
         """Starts a call, and returns its stream."""
         path, response_type = _api.method(name)
-        target = {
+        grpc_headers = {
             ":method": "POST",
             ":scheme": self._scheme,
             ":path": path,
             ":authority": self._authority,
+            "te": "trailers",
+            "content-type": "application/grpc",
         }
         reader = _Reader(self.responses, response_type, self._authority)
-        reader.stream = self.http.open(
-            target | {"te": "trailers", "content-type": "application/grpc"} | headers,
-            reader,
-        )
+        reader.stream = self.http.open(grpc_headers | headers, reader)
         return reader.stream
 
     def send(self, stream: int, message: Any, *, is_last: bool = False) -> None:
         data = message.SerializeToString()
-        self.http.send(
-            stream, _MESSAGE_PREFIX.pack(0, len(data)) + data, is_last=is_last
-        )
+        prefix = _MESSAGE_PREFIX.pack(0, len(data))
+        self.http.send(stream, prefix + data, is_last=is_last)
 
     def data_to_send(self) -> bytes:
         data = self.http.data_to_send()
@@ -81,11 +96,9 @@ class _Reader:
         self, responses: deque[tuple[int, Any]], response_type: Any, peer: str
     ) -> None:
         self.stream = 0
-        self._responses, self._response_type, self._peer = (
-            responses,
-            response_type,
-            peer,
-        )
+        self._responses = responses
+        self._response_type = response_type
+        self._peer = peer
         # The beginning of the next message.
         self._unread = b""
         self._has_failed = False
@@ -96,16 +109,17 @@ class _Reader:
 
     def on_data(self, data: bytes) -> None:
         # The error page of a proxy has no messages.
-        data, start = (
-            b"" if self._has_failed else self._unread + data,
-            _MESSAGE_PREFIX.size,
-        )
-        while len(data) >= start and len(data) >= (
-            end := start + _MESSAGE_PREFIX.unpack_from(data)[1]
-        ):
-            self._responses.append(
-                (self.stream, self._response_type.FromString(data[start:end]))
-            )
+        if self._has_failed:
+            return
+        data = self._unread + data
+        start = _MESSAGE_PREFIX.size
+        while len(data) >= start:
+            _is_compressed, length = _MESSAGE_PREFIX.unpack_from(data)
+            end = start + length
+            if len(data) < end:
+                break
+            response = self._response_type.FromString(data[start:end])
+            self._responses.append((self.stream, response))
             data = data[end:]
         self._unread = data
 
@@ -127,7 +141,8 @@ class _Reader:
 
 class _Tls:
     def __init__(self, context: ssl.SSLContext, host: str) -> None:
-        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._incoming = ssl.MemoryBIO()
+        self._outgoing = ssl.MemoryBIO()
         self._tls = context.wrap_bio(
             self._incoming, self._outgoing, server_hostname=host
         )
@@ -140,7 +155,8 @@ class _Tls:
         with contextlib.suppress(ssl.SSLWantReadError):
             self._finish_handshake()
             while self._unsent:
-                self._unsent = self._unsent[self._tls.write(self._unsent) :]
+                written = self._tls.write(self._unsent)
+                self._unsent = self._unsent[written:]
         return self._outgoing.read()
 
     def decrypt(self, data: bytes) -> bytes:
@@ -165,25 +181,28 @@ class _Tls:
 
 def _read_status(headers: dict[str, str]) -> Error | None:
     """Returns the error in the headers or trailers of a response. One without a reason comes from a proxy, whatever its code."""
-    status, code = headers.get(":status", "200"), int(headers.get("grpc-status", 0))
+    status = headers.get(":status", "200")
+    code = int(headers.get("grpc-status", 0))
     if not code:
         if status != "200":
             return Unavailable(
                 _HTTP_CODES.get(status, "UNKNOWN"),
                 f"a proxy has answered with the HTTP status {status}",
             )
-        is_grpc = ":status" not in headers or headers.get(
-            "content-type", ""
-        ).startswith("application/grpc")
-        return None if is_grpc else Unavailable("UNKNOWN", "the response is not gRPC")
+        is_grpc = headers.get("content-type", "").startswith("application/grpc")
+        # Trailers have neither a status nor a content type.
+        if ":status" in headers and not is_grpc:
+            return Unavailable("UNKNOWN", "the response is not gRPC")
+        return None
     message = unquote(headers.get("grpc-message", ""))
-    details = _api.error_details(
-        base64.b64decode(headers.get("grpc-status-details-bin", "") + "==")
-    )
-    if not details and "ticketlock-reason" not in headers:
-        return Unavailable(_CODES[code] if code < len(_CODES) else "UNKNOWN", message)
-    return _from_status(
-        code,
-        message,
-        details or _api.ErrorDetails(headers["ticketlock-reason"], {}, None),
-    )
+    # gRPC leaves out the padding of Base64.
+    encoded_details = headers.get("grpc-status-details-bin", "") + "=="
+    if details := _api.error_details(base64.b64decode(encoded_details)):
+        return _from_status(code, message, details)
+    if "ticketlock-reason" in headers:
+        details = _api.ErrorDetails(
+            headers["ticketlock-reason"], metadata={}, retry_after=None
+        )
+        return _from_status(code, message, details)
+    reason = _CODES[code] if code < len(_CODES) else "UNKNOWN"
+    return Unavailable(reason, message)

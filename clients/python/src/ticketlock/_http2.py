@@ -16,27 +16,38 @@ import hpack
 _PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 # The length and the type share the first number. The others are the flags and the stream.
 _HEADER = struct.Struct(">IBI")
-(
-    _DATA,
-    _HEADERS,
-    _RST_STREAM,
-    _SETTINGS,
-    _PING,
-    _GOAWAY,
-    _WINDOW_UPDATE,
-    _CONTINUATION,
-) = 0, 1, 3, 4, 6, 7, 8, 9
-_END_STREAM, _ACK, _END_HEADERS, _PADDED, _PRIORITY = 1, 1, 4, 8, 32
-_HEADER_TABLE_SIZE, _ENABLE_PUSH, _MAX_CONCURRENT_STREAMS, _INITIAL_WINDOW_SIZE = (
-    1,
-    2,
-    3,
-    4,
-)
+
+# The types of frames.
+_DATA = 0
+_HEADERS = 1
+_RST_STREAM = 3
+_SETTINGS = 4
+_PING = 6
+_GOAWAY = 7
+_WINDOW_UPDATE = 8
+_CONTINUATION = 9
+
+# The flags of frames.
+_END_STREAM = 1
+_ACK = 1
+_END_HEADERS = 4
+_PADDED = 8
+_PRIORITY = 32
+
+# The ids of settings.
+_HEADER_TABLE_SIZE = 1
+_ENABLE_PUSH = 2
+_MAX_CONCURRENT_STREAMS = 3
+_INITIAL_WINDOW_SIZE = 4
+
+# The error code with which the client resets a stream.
 _CANCEL = 8
+# Stream ids and window sizes have 31 bits.
 _NUMBER_MASK = 2**31 - 1
 # The defaults of the protocol.
-_FRAME_BYTES, _INITIAL_WINDOW_BYTES, _TABLE_BYTES = 16_384, 65_535, 4_096
+_FRAME_BYTES = 16_384
+_INITIAL_WINDOW_BYTES = 65_535
+_TABLE_BYTES = 4_096
 # With this window, the server does not have to wait while the client is paused, and the client rarely has to send an update.
 _WINDOW_BYTES = 4 * 1024 * 1024
 _HEADER_BLOCK_BYTES = 256 * 1024
@@ -77,18 +88,20 @@ class Http2:
         # The beginning of the next frame.
         self._unread = b""
         self._streams: dict[int, _Stream] = {}
-        self._next_stream, self._streams_max = 1, _NUMBER_MASK
-        self._window = self._stream_window = _INITIAL_WINDOW_BYTES
+        self._next_stream = 1
+        self._streams_max = _NUMBER_MASK
+        self._window = _INITIAL_WINDOW_BYTES
+        self._stream_window = _INITIAL_WINDOW_BYTES
         self._received = 0
-        self._encoder, self._decoder = hpack.Encoder(), hpack.Decoder()
+        self._encoder = hpack.Encoder()
+        self._decoder = hpack.Decoder()
         # The parts of a header block so far, and whether it ends its stream.
-        self._block, self._block_is_last = b"", False
-        self._write(
-            _SETTINGS,
-            0,
-            0,
-            struct.pack(">HIHI", _ENABLE_PUSH, 0, _INITIAL_WINDOW_SIZE, _WINDOW_BYTES),
+        self._block = b""
+        self._block_is_last = False
+        settings = struct.pack(
+            ">HIHI", _ENABLE_PUSH, 0, _INITIAL_WINDOW_SIZE, _WINDOW_BYTES
         )
+        self._write(_SETTINGS, 0, 0, settings)
         self._write(_WINDOW_UPDATE, 0, 0, struct.pack(">I", _WINDOW_BYTES))
 
     def has_room(self) -> bool:
@@ -96,7 +109,8 @@ class Http2:
 
     def open(self, headers: dict[str, str], reader: StreamReader) -> int:
         """Starts a request, and returns its stream."""
-        stream, previous = self._next_stream, _is_secret.set(True)
+        stream = self._next_stream
+        previous = _is_secret.set(True)
         try:
             block = self._encoder.encode(
                 [
@@ -108,15 +122,13 @@ class Http2:
             _is_secret.reset(previous)
         for start in range(0, len(block), _FRAME_BYTES):
             end = start + _FRAME_BYTES
-            self._write(
-                _CONTINUATION if start else _HEADERS,
-                _END_HEADERS if end >= len(block) else 0,
-                stream,
-                block[start:end],
-            )
+            kind = _CONTINUATION if start else _HEADERS
+            flags = _END_HEADERS if end >= len(block) else 0
+            self._write(kind, flags, stream, block[start:end])
         self._streams[stream] = _Stream(reader, self._stream_window)
         self._next_stream += 2
-        self.is_draining |= self._next_stream > _NUMBER_MASK - 2**10
+        if self._next_stream > _NUMBER_MASK - 2**10:
+            self.is_draining = True
         return stream
 
     def send(self, stream: int, data: bytes, *, is_last: bool = False) -> None:
@@ -130,12 +142,14 @@ class Http2:
         self._write(_PING, 0, 0, bytes(8))
 
     def data_to_send(self) -> bytes:
-        output, self._output = self._output, []
+        output = self._output
+        self._output = []
         return b"".join(output)
 
     def receive(self, data: bytes) -> None:
         """Calls the readers of the streams. Any exception means that the connection is broken."""
-        data, start = self._unread + data, 0
+        data = self._unread + data
+        start = 0
         while len(data) >= start + _HEADER.size:
             length_and_kind, flags, stream = _HEADER.unpack_from(data, start)
             length, kind = divmod(length_and_kind, 256)
@@ -143,7 +157,8 @@ class Http2:
                 raise ConnectionError(
                     "the response is not HTTP/2; check the port, and whether the server uses http or https"
                 )
-            if len(data) < (end := start + _HEADER.size + length):
+            end = start + _HEADER.size + length
+            if len(data) < end:
                 break
             self._on_frame(kind, flags, stream & _NUMBER_MASK, data[end - length : end])
             start = end
@@ -173,10 +188,10 @@ class Http2:
         elif kind == _GOAWAY:
             last_stream, code = struct.unpack_from(">II", payload)
             self.is_draining = True
-            for refused in [
-                it for it in self._streams if code or it > last_stream & _NUMBER_MASK
-            ]:
-                self._end(refused, "GOAWAY")
+            last_stream &= _NUMBER_MASK
+            for open_stream in list(self._streams):
+                if code or open_stream > last_stream:
+                    self._end(open_stream, "GOAWAY")
 
     def _on_data(self, flags: int, stream: int, payload: bytes) -> None:
         self._received = self._update_window(0, self._received + len(payload))
@@ -191,10 +206,11 @@ class Http2:
 
     def _on_headers(self, kind: int, flags: int, stream: int, payload: bytes) -> None:
         if kind == _HEADERS:
-            self._block, self._block_is_last = (
-                _without_padding(flags, payload)[5 if flags & _PRIORITY else 0 :],
-                bool(flags & _END_STREAM),
-            )
+            self._block = _without_padding(flags, payload)
+            if flags & _PRIORITY:
+                # The priority takes the first five bytes.
+                self._block = self._block[5:]
+            self._block_is_last = bool(flags & _END_STREAM)
         elif len(self._block) < _HEADER_BLOCK_BYTES:
             self._block += payload
         else:
@@ -218,11 +234,9 @@ class Http2:
                 settings[_HEADER_TABLE_SIZE], _TABLE_BYTES
             )
         self._streams_max = settings.get(_MAX_CONCURRENT_STREAMS, self._streams_max)
-        change = (
-            settings.get(_INITIAL_WINDOW_SIZE, self._stream_window)
-            - self._stream_window
-        )
-        self._stream_window += change
+        window = settings.get(_INITIAL_WINDOW_SIZE, self._stream_window)
+        change = window - self._stream_window
+        self._stream_window = window
         for state in self._streams.values():
             state.window += change
         self._write_all_data()
@@ -245,24 +259,24 @@ class Http2:
             self._write_data(stream, state)
 
     def _write_data(self, stream: int, state: _Stream) -> None:
-        while (
-            size := min(len(state.unsent), state.window, self._window, _FRAME_BYTES)
-        ) > 0:
-            data, state.unsent = state.unsent[:size], state.unsent[size:]
+        while state.unsent:
+            size = min(len(state.unsent), state.window, self._window, _FRAME_BYTES)
+            if size <= 0:
+                break
+            data = state.unsent[:size]
+            state.unsent = state.unsent[size:]
             state.window -= size
             self._window -= size
-            self._write(
-                _DATA,
-                _END_STREAM if state.is_complete and not state.unsent else 0,
-                stream,
-                data,
-            )
+            flags = _END_STREAM if state.is_complete and not state.unsent else 0
+            self._write(_DATA, flags, stream, data)
 
     def _write(self, kind: int, flags: int, stream: int, payload: bytes) -> None:
-        self._output.append(
-            _HEADER.pack(len(payload) << 8 | kind, flags, stream) + payload
-        )
+        header = _HEADER.pack(len(payload) << 8 | kind, flags, stream)
+        self._output.append(header + payload)
 
 
 def _without_padding(flags: int, payload: bytes) -> bytes:
-    return payload[1 : len(payload) - payload[0]] if flags & _PADDED else payload
+    if not flags & _PADDED:
+        return payload
+    padding = payload[0]
+    return payload[1 : len(payload) - padding]

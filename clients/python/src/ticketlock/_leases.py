@@ -23,7 +23,8 @@ class Leases:
     def __init__(self) -> None:
         # The maximum time between two rounds, from `Welcome`.
         self.interval = 10.0
-        self.round_at = self.expiry_at = math.inf
+        self.round_at = math.inf
+        self.expiry_at = math.inf
         self._held: set[Ticket] = set()
         # Locks that a heartbeat must not renew.
         self._excluded: set[Ticket] = set()
@@ -53,10 +54,9 @@ class Leases:
     def plan_round(self, ticket: Ticket, now: float) -> None:
         """Makes sure that there is a round after a third of the time that a lock has left."""
         if ticket.auto_renew:
-            self.round_at = min(
-                self.round_at,
-                now + max(_PAUSE_SECONDS, min(ticket.lease, ticket.deadline - now) / 3),
-            )
+            time_left = min(ticket.lease, ticket.deadline - now)
+            pause = max(_PAUSE_SECONDS, time_left / 3)
+            self.round_at = min(self.round_at, now + pause)
 
     def start_round(self, now: float) -> tuple[bool, list[Ticket]]:
         """Returns whether a heartbeat is allowed, and the locks that need a `renew` call."""
@@ -64,23 +64,24 @@ class Leases:
         renewed = [ticket for ticket in self._held if ticket.auto_renew]
         shortest = min((ticket.lease for ticket in renewed), default=math.inf)
         self.round_at = now + max(_PAUSE_SECONDS, min(self.interval, shortest / 3))
-        # A heartbeat misses a lock whose `lock` call the server has refused on this stream.
-        by_call = (
-            ticket
-            for ticket in renewed
-            if ticket.has_new_ttl
-            or ticket.granted_as_of == math.inf
-            or not allows_heartbeat
-        )
-        return allows_heartbeat, [
-            it
-            for it in by_call
-            if it.deadline - now < it.lease * _DUE_PART and not it.is_renewing
-        ]
+        due = []
+        for ticket in renewed:
+            # A heartbeat misses a lock whose `lock` call the server has refused on this stream.
+            needs_call = (
+                ticket.has_new_ttl
+                or ticket.granted_as_of == math.inf
+                or not allows_heartbeat
+            )
+            if not needs_call or ticket.is_renewing:
+                continue
+            if ticket.deadline - now < ticket.lease * _DUE_PART:
+                due.append(ticket)
+        return allows_heartbeat, due
 
     def on_heartbeat(self, done: Any, sent: float, now: float) -> None:
-        as_of, not_renewed = done.as_of, set(done.not_renewed)
-        shorter = {it.id: _api.seconds(it.lease_left) for it in done.shorter}
+        as_of = done.as_of
+        not_renewed = set(done.not_renewed)
+        shorter = {lease.id: _api.seconds(lease.lease_left) for lease in done.shorter}
         for ticket in self._held:
             if ticket.call_id in not_renewed:
                 self.plan_round(ticket, now)
@@ -89,9 +90,8 @@ class Leases:
                 and ticket.auto_renew
                 and not ticket.has_new_ttl
             ):
-                self.confirm(
-                    ticket, sent, shorter.get(ticket.call_id, ticket.lease), now
-                )
+                length = shorter.get(ticket.call_id, ticket.lease)
+                self.confirm(ticket, sent, length, now)
                 # Somebody has shortened the lease with `renew`. Near the end of `max_hold`, more rounds would not help.
                 if ticket.call_id in shorter and not ticket.request.HasField(
                     "max_hold"

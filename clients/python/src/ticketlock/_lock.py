@@ -50,11 +50,10 @@ class BaseLock:
     def _on_failed_exit(
         self, problem: Error, error_of_block: BaseException | None
     ) -> None:
-        if isinstance(problem, Unavailable) and not self._needs_confirmation(
-            error_of_block is None
-        ):
+        success = error_of_block is None
+        if isinstance(problem, Unavailable) and not self._needs_confirmation(success):
             _log.warning("%s", problem)
-        elif error_of_block is None:
+        elif success:
             raise problem
 
     def _outcome(self, success: bool, note: str) -> Any:
@@ -75,13 +74,27 @@ def is_busy(refusal: NotAcquired) -> bool:
 
 
 class Claim:
-    __slots__ = "sessions options hold is_stopped has_ended loss reason _lacks_outcome _answer _unlocking _watching".split()
+    __slots__ = (
+        "sessions",
+        "options",
+        "hold",
+        "is_stopped",
+        "has_ended",
+        "loss",
+        "reason",
+        "_lacks_outcome",
+        "_answer",
+        "_unlocking",
+        "_watching",
+    )
 
     def __init__(self, sessions: Sessions, options: Options) -> None:
-        self.sessions, self.options = sessions, options
+        self.sessions = sessions
+        self.options = options
         self.hold: Hold | None = None
         # A claim stops when its unlock begins, and ends with the result.
-        self.is_stopped = self.has_ended = False
+        self.is_stopped = False
+        self.has_ended = False
         # What `unlock` raises, and what `lost` returns. They differ after `close`.
         self.loss: LockLost | None = None
         self.reason: LockLost | None = None
@@ -98,11 +111,9 @@ class Claim:
 
     def valid_for(self) -> float:
         """Any thread may call this."""
-        return (
-            0.0
-            if self.is_stopped or not self.hold or self.is_inherited()
-            else max(0.0, self.hold.ticket.deadline - clock())
-        )
+        if self.is_stopped or not self.hold or self.is_inherited():
+            return 0.0
+        return max(0.0, self.hold.ticket.deadline - clock())
 
     def check_process(self) -> None:
         """Any thread may call this."""
@@ -123,11 +134,9 @@ class Claim:
     def acquire(self, caller: object, done: Done) -> None:
         """`caller` stands for the thread or task. The result is the ticket."""
         self._answer = done
-        own = (
-            self.sessions.own.get((caller, self.options.key))
-            if self.options.terms.reentrant
-            else None
-        )
+        own = None
+        if self.options.terms.reentrant:
+            own = self.sessions.own.get((caller, self.options.key))
         if self.sessions.is_closed:
             self.end(error=closed())
         elif not own:
@@ -147,11 +156,9 @@ class Claim:
 
     def unlock(self, outcome: Any, done: Done) -> None:
         """The result is false if the claim had stopped before."""
-        is_first, key, is_job = (
-            not self.is_stopped,
-            self.options.key,
-            self.options.terms.is_job,
-        )
+        is_first = not self.is_stopped
+        key = self.options.key
+        is_job = self.options.terms.is_job
         is_job_success = (
             is_job and outcome is not None and outcome.status == _api.OUTCOME_SUCCESS
         )
@@ -163,7 +170,8 @@ class Claim:
             )
             return
         if self.has_ended or not self.hold:
-            done((self.reason if is_job_success else self.loss) or False)
+            loss = self.reason if is_job_success else self.loss
+            done(loss or False)
             return
         if is_job and is_first:
             self._lacks_outcome = outcome is None or not outcome.status
@@ -171,15 +179,17 @@ class Claim:
         self._unlocking += (lambda error: done(error or is_first),)
         if len(self.hold.claims) == 1:
             # A re-entry that outlasts a job cannot report a success for it.
-            self.hold.release(
-                _options.outcome(False, "")
-                if self.hold.terms.is_job and not is_job
-                else outcome
-            )
+            if self.hold.terms.is_job and not is_job:
+                outcome = _options.outcome(success=False, note="")
+            self.hold.release(outcome)
         else:
             self.hold.claims.remove(self)
-            problem = f"the lock {key} is still re-entered, so its job counts as failed; unlock the other entries first"
-            self.end(error=RuntimeError(problem) if is_job_success else None)
+            error = None
+            if is_job_success:
+                error = RuntimeError(
+                    f"the lock {key} is still re-entered, so its job counts as failed; unlock the other entries first"
+                )
+            self.end(error=error)
 
     def withdraw(self, done: Done) -> None:
         """Leaves the queue or releases the lock for a caller that was cancelled. `done` is called when the server has confirmed it."""
@@ -201,11 +211,14 @@ class Claim:
         if not self.hold or not self.valid_for():
             done(self._not_held())
             return
-        self.hold.connection.session.extend(
-            self.hold.ticket,
-            ttl,
-            lambda error: done(error if self.valid_for() else self._not_held()),
-        )
+
+        def on_extended(error: Exception | None) -> None:
+            if self.valid_for():
+                done(error)
+            else:
+                done(self._not_held())
+
+        self.hold.connection.session.extend(self.hold.ticket, ttl, on_extended)
         self.hold.connection.wake()
 
     def detach(self, done: Done) -> None:
@@ -228,12 +241,14 @@ class Claim:
             self._watching += (done,)
 
     def on_granted(self, ticket: Ticket) -> None:
-        answer, self._answer = self._answer, None
+        answer = self._answer
+        self._answer = None
         if answer:
             answer(ticket)
 
     def on_unlock_result(self, error: Exception | None) -> None:
-        unlocking, self._unlocking = self._unlocking, ()
+        unlocking = self._unlocking
+        self._unlocking = ()
         for done in unlocking:
             done(error)
 
@@ -243,8 +258,11 @@ class Claim:
         """`reason` goes to `lost` and `on_lost`. `error` goes to a caller that waits for the grant or for the unlock."""
         if self.has_ended:
             return
-        self.is_stopped = self.has_ended = True
-        self.reason, self.loss = reason, reason if reason is error else None
+        self.is_stopped = True
+        self.has_ended = True
+        self.reason = reason
+        if reason is error:
+            self.loss = reason
         if reason:
             self.notify("on_lost", reason)
         if self._answer:
@@ -252,7 +270,8 @@ class Claim:
         self.on_unlock_result(error)
         for done in self._watching:
             done(None)
-        self._answer, self._watching = None, ()
+        self._answer = None
+        self._watching = ()
 
     def notify(self, name: str, value: object) -> None:
         try:
@@ -262,9 +281,9 @@ class Claim:
             _log.exception("a callback has failed")
 
     def _not_held(self) -> LockLost:
-        return self.reason or LockLost(
-            "EXPIRED", f"the lock {self.options.key} has ended"
-        )
+        if self.reason:
+            return self.reason
+        return LockLost("EXPIRED", f"the lock {self.options.key} has ended")
 
 
 class Hold:
@@ -283,19 +302,23 @@ class Hold:
     connection: Connection
 
     def __init__(self, claim: Claim, caller: object) -> None:
-        options, terms = claim.options, claim.options.terms
-        self.claims, self.terms, self._sessions = [claim], terms, claim.sessions
+        options = claim.options
+        terms = options.terms
+        self.claims = [claim]
+        self.terms = terms
+        self._sessions = claim.sessions
         wait_end = clock() + terms.wait_timeout
         self.ticket = Ticket(
-            self,
-            options.key,
-            options.to_request(),
-            terms.ttl,
-            terms.auto_renew,
-            terms.wait_timeout,
-            wait_end,
+            observer=self,
+            key=options.key,
+            request=options.to_request(),
+            ttl=terms.ttl,
+            auto_renew=terms.auto_renew,
+            wait_timeout=terms.wait_timeout,
+            wait_end=wait_end,
         )
-        self._place = caller, options.key
+        # The key of this hold in `Sessions.own`.
+        self._place = (caller, options.key)
         # The number of partitions that have referred to another one.
         self._hops = 0
         self._has_queued = False
@@ -397,23 +420,24 @@ class Hold:
         """An exception of the callback ends the request."""
         for claim in self.claims:
             try:
-                if not claim.is_stopped and (
-                    callback := claim.options.callbacks.get(name)
-                ):
+                callback = claim.options.callbacks.get(name)
+                if callback and not claim.is_stopped:
                     callback(value)
             except Exception as error:
                 claim.end(error=error)
                 self.release(None)
 
     def _notify(self, name: str, value: object) -> None:
-        for claim in [claim for claim in self.claims if not claim.is_stopped]:
+        running = [claim for claim in self.claims if not claim.is_stopped]
+        for claim in running:
             claim.notify(name, value)
 
     def _end(
         self, reason: LockLost | None = None, error: Exception | None = None
     ) -> None:
         self._forget()
-        claims, self.claims = self.claims, []
+        claims = self.claims
+        self.claims = []
         if claims and self.ticket.phase is ENDED:
             # Otherwise, only the garbage collector could free both.
             del self.ticket.observer

@@ -111,7 +111,8 @@ class _AsyncioWire(asyncio.BufferedProtocol):
             self._receiver.on_closed(exc)
 
     def _on_opened(self, opening: asyncio.Future[Any]) -> None:
-        if not opening.cancelled() and isinstance(
-            error := opening.exception(), Exception
-        ):
+        if opening.cancelled():
+            return
+        error = opening.exception()
+        if isinstance(error, Exception):
             self.connection_lost(error)

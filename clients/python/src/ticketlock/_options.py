@@ -93,7 +93,8 @@ class Options:
 
     def to_request(self) -> Any:
         request = _api.LockRequest.FromString(self.terms.encoded)
-        request.key, request.request_id = self.key, os.urandom(16)
+        request.key = self.key
+        request.request_id = os.urandom(16)
         if self.metadata:
             request.metadata.update(self.metadata)
         if self.callbacks:
@@ -230,10 +231,11 @@ def outcome(success: bool, note: str, is_job: bool = False) -> Any:
         success = True
     if success is True and note == "":
         return _SUCCESS
-    return _api.Outcome(
-        status=f"OUTCOME_STATUS_{'SUCCESS' if flag('success', success) else 'FAILURE'}",
-        note=text("note", note or ""),
-    )
+    if flag("success", success):
+        status = "OUTCOME_STATUS_SUCCESS"
+    else:
+        status = "OUTCOME_STATUS_FAILURE"
+    return _api.Outcome(status=status, note=text("note", note or ""))
 
 
 _SUCCESS = _api.Outcome(status="OUTCOME_STATUS_SUCCESS")
@@ -241,9 +243,9 @@ _SUCCESS = _api.Outcome(status="OUTCOME_STATUS_SUCCESS")
 
 def limit(name: str, value: object) -> float:
     """Returns seconds. `None` and infinity both mean that there is no limit."""
-    number = (
-        None if value in (math.inf, datetime.timedelta.max) else seconds(name, value)
-    )
+    if value in (math.inf, datetime.timedelta.max):
+        return math.inf
+    number = seconds(name, value)
     return math.inf if number is None else number
 
 
@@ -285,7 +287,10 @@ def flag(name: str, value: object) -> bool:
 def text(name: str, value: object) -> str:
     try:
         if isinstance(value, str):
-            return value if value.isascii() else value.encode().decode()
+            if not value.isascii():
+                # This fails for a lone surrogate, which protobuf cannot send.
+                return value.encode().decode()
+            return value
         if isinstance(value, bytes):
             return value.decode()
     except UnicodeError:
@@ -346,6 +351,6 @@ def _metadata(value: object) -> dict[str, str]:
             f"metadata: expected a dictionary of strings, not {type(value).__name__}"
         )
     return {
-        text("a name in metadata", name): text(f"metadata[{name!r}]", it)
-        for name, it in value.items()
+        text("a name in metadata", name): text(f"metadata[{name!r}]", entry)
+        for name, entry in value.items()
     }

@@ -36,7 +36,8 @@ class Outbox:
         self._ids = itertools.count(1)
         self._batch_bytes = _BATCH_BYTES
         # The size of the largest message on this stream, and its call if it had only one.
-        self._largest: tuple[int, Call | None] = (0, None)
+        self._largest_bytes = 0
+        self._largest_call: Call | None = None
 
     def is_empty(self) -> bool:
         return not (
@@ -57,7 +58,10 @@ class Outbox:
         return bool(self._unary) and self._unary_in_flight < _UNARY_MAX
 
     def next_retry(self) -> float:
-        return self._delayed[0][0] if self._delayed else math.inf
+        if not self._delayed:
+            return math.inf
+        at, _, _ = self._delayed[0]
+        return at
 
     def add(self, call: Call) -> None:
         if not call.ticket:
@@ -71,33 +75,50 @@ class Outbox:
         heapq.heappush(self._delayed, (at, next(self._ids), call))
 
     def pop_retry(self, now: float) -> Call | None:
-        return heapq.heappop(self._delayed)[2] if self.next_retry() <= now else None
+        if self.next_retry() > now:
+            return None
+        _, _, call = heapq.heappop(self._delayed)
+        return call
 
     def fill(
         self, message: Any, now: float, admit: Callable[[Call, int, float], bool]
     ) -> None:
         """Adds calls to a `SessionRequest`. `admit` gets each call with its id, and can change or drop it."""
-        add, count, size, last = message.calls.add, 0, 0, None
+        count = 0
+        size = 0
+        last = None
         room = min(self.calls_max, _IN_FLIGHT_MAX - len(self.in_flight))
-        while count < room and (queue := self._urgent or self._requests):
+        while count < room and (self._urgent or self._requests):
+            queue = self._urgent or self._requests
             call_size = queue[0].body.ByteSize() + _CALL_BYTES
             if count and size + call_size > self._batch_bytes:
                 break
-            call, call_id = queue.popleft(), next(self._ids)
-            if admit(call, call_id, now):
-                entry = add()
-                entry.id = call_id
-                getattr(
-                    entry, "unlock" if call.kind == "probe" else call.kind
-                ).CopyFrom(call.body)
-                self.in_flight[call_id], call.sent, last = call, now, call
-                call.attempts += 1
-                count, size = count + 1, size + call_size
-        if size > self._largest[0]:
-            self._largest = size, last if count == 1 else None
+            call = queue.popleft()
+            call_id = next(self._ids)
+            if not admit(call, call_id, now):
+                continue
+            entry = message.calls.add()
+            entry.id = call_id
+            if call.kind == "lock":
+                entry.lock.CopyFrom(call.body)
+            elif call.kind == "renew":
+                entry.renew.CopyFrom(call.body)
+            else:
+                # A probe is also an unlock.
+                entry.unlock.CopyFrom(call.body)
+            self.in_flight[call_id] = call
+            call.sent = now
+            call.attempts += 1
+            last = call
+            count += 1
+            size += call_size
+        if size > self._largest_bytes:
+            self._largest_bytes = size
+            self._largest_call = last if count == 1 else None
 
     def next_unary(self) -> tuple[int, Call]:
-        call, call_id = self._unary.popleft(), next(self._ids)
+        call = self._unary.popleft()
+        call_id = next(self._ids)
         self.in_flight[call_id] = call
         self._unary_in_flight += 1
         return call_id, call
@@ -108,19 +129,21 @@ class Outbox:
 
     def on_too_large(self) -> Call | None:
         """The server has refused a message for its size. Returns the call that is too large by itself, or makes batches smaller."""
-        size, call = self._largest
-        if not call:
-            self._batch_bytes = size // 2
-        return call
+        if not self._largest_call:
+            self._batch_bytes = self._largest_bytes // 2
+        return self._largest_call
 
     def take_all(self) -> list[Call]:
         """Removes the calls of a stream that has ended. Delayed calls stay."""
         calls = [*self.in_flight.values(), *self._urgent, *self._requests, *self._unary]
         for collection in (self.in_flight, self._urgent, self._requests, self._unary):
             collection.clear()
-        self._unary_in_flight, self._largest = 0, (0, None)
+        self._unary_in_flight = 0
+        self._largest_bytes = 0
+        self._largest_call = None
         return calls
 
     def take_delayed(self) -> list[Call]:
-        delayed, self._delayed = self._delayed, []
+        delayed = self._delayed
+        self._delayed = []
         return [call for _, _, call in delayed]

@@ -10,14 +10,16 @@ from ticketlock.errors import Error
 
 Endpoints = tuple[SplitResult, ...]
 # Two partitions can refer to each other until both have read a new assignment, so all hops but the first have a pause.
-_HOPS_MAX, _HOP_SECONDS = 8, 0.2
+_HOPS_MAX = 8
+_HOP_SECONDS = 0.2
 # A store has at most 1,000 prefixes. Older servers do not name the prefix, and then each key needs an entry.
 _ROUTES_MAX = 4096
 
 
 class Partitions:
     def __init__(self, settings: Settings, follows: bool) -> None:
-        self._settings, self._follows = settings, follows
+        self._settings = settings
+        self._follows = follows
         self._default = tuple(settings.endpoints)
         # By prefix, the oldest first.
         self._routes: dict[str, Endpoints] = {}
@@ -41,7 +43,7 @@ class Partitions:
         for url in filter(None, error.metadata.get("endpoints", "").split(",")):
             try:
                 endpoint = self._settings.parse(url)
-                if source.scheme == "https" != endpoint.scheme:
+                if source.scheme == "https" and endpoint.scheme != "https":
                     raise ValueError(
                         f"endpoint {url!r}: the client does not change from TLS to a plain connection; use https"
                     )
@@ -53,23 +55,21 @@ class Partitions:
         if not endpoints:
             return None
         prefix = error.metadata.get("prefix", key)
-        prefix = prefix if key.startswith(prefix) else key
+        if not key.startswith(prefix):
+            prefix = key
         # Longer prefixes are out of date, and would lead to the wrong server again.
-        while (known := self._longest_prefix(key)) is not None and len(known) >= len(
-            prefix
-        ):
+        known = self._longest_prefix(key)
+        while known is not None and len(known) >= len(prefix):
             del self._routes[known]
+            known = self._longest_prefix(key)
         if len(self._routes) >= _ROUTES_MAX:
-            del self._routes[next(iter(self._routes))]
+            oldest = next(iter(self._routes))
+            del self._routes[oldest]
         self._routes[prefix] = tuple(endpoints)
         return _HOP_SECONDS if hops else 0.0
 
     def _longest_prefix(self, key: str) -> str | None:
-        return next(
-            (
-                key[:length]
-                for length in range(len(key), -1, -1)
-                if key[:length] in self._routes
-            ),
-            None,
-        )
+        for length in range(len(key), -1, -1):
+            if key[:length] in self._routes:
+                return key[:length]
+        return None

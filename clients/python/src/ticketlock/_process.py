@@ -7,9 +7,8 @@ import time
 Process = tuple[int, int]
 _forks = 0
 # On macOS, this clock continues during sleep, unlike `time.monotonic`. On Windows, that one does.
-_CLOCK = getattr(
-    time, "CLOCK_MONOTONIC" if sys.platform == "darwin" else "CLOCK_BOOTTIME", None
-)
+_CLOCK_NAME = "CLOCK_MONOTONIC" if sys.platform == "darwin" else "CLOCK_BOOTTIME"
+_CLOCK = getattr(time, _CLOCK_NAME, None)
 
 
 def clock() -> float:

@@ -48,7 +48,8 @@ class Requests:
         # In the order of their requests.
         self.tickets: dict[Ticket, None] = {}
         self._timeout = timeout
-        self._outbox, self._leases = Outbox(), Leases()
+        self._outbox = Outbox()
+        self._leases = Leases()
         # The tickets that belong to the stream, by the ids of their `lock` calls.
         self._attached: dict[int, Ticket] = {}
         # Why there is no stream, for the message of a loss.
@@ -79,17 +80,12 @@ class Requests:
 
     def extend(self, ticket: Ticket, ttl: float | None, done: Done) -> None:
         """`done` also gets `None` if the lock ends before the response."""
-        ticket.has_new_ttl |= ttl is not None
-        self._add(
-            Call(
-                "renew",
-                _api.RenewItem(
-                    key=ticket.key, fencing_token=ticket.token, ttl=_api.duration(ttl)
-                ),
-                ticket,
-                done,
-            )
+        if ttl is not None:
+            ticket.has_new_ttl = True
+        item = _api.RenewItem(
+            key=ticket.key, fencing_token=ticket.token, ttl=_api.duration(ttl)
         )
+        self._add(Call("renew", item, ticket, done))
 
     def detach(self, ticket: Ticket) -> None:
         if ticket.call_id:
@@ -100,17 +96,17 @@ class Requests:
 
     def call(self, name: str, request: Any, done: Done) -> None:
         """Repeats a unary call until a server answers. Unlike the calls of a session, it can concern the locks of any owner."""
-        self._add(Call(name, request, None, done))
+        self._add(Call(name, request, done=done))
 
     def close(self, error: Exception) -> None:
         """Fails the calls that are left."""
         calls = self._outbox.take_all() + self._outbox.take_delayed()
-        self.notifications.extend((call.done, error) for call in calls if call.done)
-        self.notifications.extend(
-            (it.observer.on_unlocked, error)
-            for it in self.tickets
-            if it.phase is UNLOCKING
-        )
+        for call in calls:
+            if call.done:
+                self.notifications.append((call.done, error))
+        for ticket in self.tickets:
+            if ticket.phase is UNLOCKING:
+                self.notifications.append((ticket.observer.on_unlocked, error))
 
     def _add(self, call: Call) -> None:
         call.unserved_since = None if self.is_welcomed else self.run_time
@@ -120,38 +116,31 @@ class Requests:
         """Prepares a call for sending. Returns false to drop it."""
         if self._is_dropped(call):
             return False
-        if call.kind != "lock" or not (ticket := call.ticket):
+        ticket = call.ticket
+        if call.kind != "lock" or not ticket:
             return True
         if not ticket.may_exist and len(self._attached) >= self.tickets_max:
             self._end(ticket, ticket.observer.on_overflow, None)
             return False
         if 0 < ticket.wait_timeout < math.inf:
             # With a timeout of 0, the reason of a refusal would be another one.
-            ticket.request.wait_timeout.CopyFrom(
-                _api.duration(max(0.001, ticket.wait_end - now))
-            )
+            time_left = max(0.001, ticket.wait_end - now)
+            ticket.request.wait_timeout.CopyFrom(_api.duration(time_left))
         if ticket.phase is HELD or (
             ticket.was_in_queue and ticket.depends_on_arrival()
         ):
             ticket.request.attach.mode = _api.ATTACH_ONLY
         # The outbox counts this attempt. So the number is 1 if, and only if, no server can know the request yet.
         call.attempts = int(ticket.may_exist)
-        self._attached[call_id], ticket.call_id, ticket.may_exist = (
-            ticket,
-            call_id,
-            True,
-        )
+        self._attached[call_id] = ticket
+        ticket.call_id = call_id
+        ticket.may_exist = True
         return True
 
     def _renew(self, ticket: Ticket) -> None:
         ticket.is_renewing = True
-        self._outbox.add(
-            Call(
-                "renew",
-                _api.RenewItem(key=ticket.key, fencing_token=ticket.token),
-                ticket,
-            )
-        )
+        item = _api.RenewItem(key=ticket.key, fencing_token=ticket.token)
+        self._outbox.add(Call("renew", item, ticket))
 
     def _is_dropped(self, call: Call) -> bool:
         """Ends a call if its ticket has no more use for it."""
@@ -166,7 +155,8 @@ class Requests:
         """`call` is only set for the first event on a stream."""
         if kind in ("unlocked", "lost", "refused", "error"):
             del self._attached[ticket.call_id]
-            ticket.call_id, ticket.granted_as_of = 0, math.inf
+            ticket.call_id = 0
+            ticket.granted_as_of = math.inf
             if ticket.phase is not UNLOCKING:
                 self._on_last_event(ticket, call, kind, event, now)
         elif ticket.phase not in (WAITING, GRANTED, HELD):
@@ -174,7 +164,8 @@ class Requests:
         elif kind == "granted":
             self._on_granted(ticket, call, event, now)
         elif kind == "queued":
-            ticket.was_served, ticket.unserved_since = True, None
+            ticket.was_served = True
+            ticket.unserved_since = None
             ticket.was_in_queue = True
             self.notifications.append(
                 (ticket.observer.on_queued, event.queued.position)
@@ -199,11 +190,9 @@ class Requests:
     ) -> None:
         granted = event.granted
         length = _api.seconds(granted.ttl)
-        ticket.was_served, ticket.unserved_since, ticket.granted_as_of = (
-            True,
-            None,
-            event.as_of,
-        )
+        ticket.was_served = True
+        ticket.unserved_since = None
+        ticket.granted_as_of = event.as_of
         ticket.was_in_queue = True
         if not ticket.has_new_ttl:
             ticket.lease = length
@@ -213,7 +202,8 @@ class Requests:
                 self._leases.confirm(ticket, call.sent, length, now)
                 self._leases.plan_round(ticket, now)
             return
-        ticket.phase, ticket.token = GRANTED, granted.fencing_token
+        ticket.phase = GRANTED
+        ticket.token = granted.fencing_token
         ticket.slot = granted.slot if granted.HasField("slot") else None
         ticket.member = granted.member or None
         # Only a grant that answers the first attempt needs no acknowledgement.
@@ -234,9 +224,8 @@ class Requests:
         self, ticket: Ticket, call: Call | None, kind: str, event: Any, now: float
     ) -> None:
         if kind == "error" and ticket.phase in (WAITING, GRANTED, HELD):
-            self._on_lock_error(
-                ticket, call is not None and call.attempts == 1, self._error(event), now
-            )
+            was_new = call is not None and call.attempts == 1
+            self._on_lock_error(ticket, was_new, self._error(event), now)
         elif kind == "error" and ticket.phase is GIVEN_UP:
             return
         elif kind == "lost":
@@ -246,13 +235,8 @@ class Requests:
         elif ticket.phase is WAITING:
             self._end(ticket, ticket.observer.on_answer, ticket.refusal(event.refused))
         else:
-            self._lose(
-                ticket,
-                LockLost(
-                    "EXPIRED",
-                    f"the lock {ticket.key} has ended while the connection was lost",
-                ),
-            )
+            text = f"the lock {ticket.key} has ended while the connection was lost"
+            self._lose(ticket, LockLost("EXPIRED", text))
 
     def _on_lock_error(
         self, ticket: Ticket, was_new: bool, error: Error, now: float
@@ -263,11 +247,12 @@ class Requests:
                 "the server is too old for once and sequence: update it",
             )
         if ticket.phase is GRANTED:
-            ticket.phase, ticket.token = WAITING, 0
+            ticket.phase = WAITING
+            ticket.token = 0
+        was_refused = was_new and not isinstance(error, Unavailable)
         # A key only moves to another partition when it has no tickets.
-        if (was_new and not isinstance(error, Unavailable)) or (
-            error.reason == "WRONG_PARTITION" and ticket.phase is WAITING
-        ):
+        has_moved = error.reason == "WRONG_PARTITION" and ticket.phase is WAITING
+        if was_refused or has_moved:
             ticket.may_exist = False
         pause = RETRY_SECONDS
         if ticket.phase is HELD:
@@ -282,7 +267,8 @@ class Requests:
             pause = (error.retry_after or 0) * _random.uniform(1, 1.5)
             if error.retry_after is None or now + pause >= ticket.wait_end:
                 return self._fail_request(ticket, error, now)
-            ticket.was_served, ticket.unserved_since = True, None
+            ticket.was_served = True
+            ticket.unserved_since = None
         ticket.is_delayed = True
         self._outbox.add_later(Call("lock", ticket.request, ticket), now + pause)
 
@@ -296,11 +282,8 @@ class Requests:
         if kind == "error":
             self._on_call_error(call, self._error(event), now)
         elif kind == "unlock":
-            self._end(
-                ticket,
-                ticket.observer.on_unlocked,
-                call.refusal or ticket.unlock_result(call, event.unlock),
-            )
+            error = call.refusal or ticket.unlock_result(call, event.unlock)
+            self._end(ticket, ticket.observer.on_unlocked, error)
         elif kind == "renew":
             self._on_renewed(ticket, call, event.renew, now)
 
@@ -310,13 +293,12 @@ class Requests:
             error = invalid_ttl(_api.seconds(call.body.ttl))
         elif result.status != _api.RENEWED:
             # If there is another reason, it has arrived before as an event.
-            self._lose(
-                ticket,
-                LockLost(ticket.expiry_reason, f"the lock {ticket.key} has ended"),
-            )
+            loss = LockLost(ticket.expiry_reason, f"the lock {ticket.key} has ended")
+            self._lose(ticket, loss)
         else:
             if call.body.HasField("ttl"):
-                ticket.ttl = ticket.lease = _api.seconds(call.body.ttl)
+                ticket.ttl = _api.seconds(call.body.ttl)
+                ticket.lease = ticket.ttl
             self._leases.confirm(ticket, call.sent, _api.seconds(result.ttl), now)
             if ticket.phase is GRANTED:
                 self._hand_over(ticket, now)
@@ -326,23 +308,21 @@ class Requests:
             self.notifications.append((call.done, error))
 
     def _on_call_error(self, call: Call, error: Error, now: float) -> None:
-        if call.ticket and call.kind == "renew" and not call.done:
+        ticket = call.ticket
+        is_unavailable = isinstance(error, Unavailable)
+        if ticket and call.kind == "renew" and not call.done:
             self._problem = str(error)
-            if call.ticket.phase is HELD:
-                self._leases.plan_round(call.ticket, now)
-            elif isinstance(error, Unavailable) and not self._is_out_of_patience(
-                call.ticket, now
-            ):
+            if ticket.phase is HELD:
+                self._leases.plan_round(ticket, now)
+            elif is_unavailable and not self._is_out_of_patience(ticket, now):
                 self._outbox.add_later(call, now + RETRY_SECONDS)
             else:
-                self._fail_request(call.ticket, error, now)
-        elif not isinstance(error, Unavailable) and not (
-            call.ticket and error.retry_after
-        ):
+                self._fail_request(ticket, error, now)
+        elif not is_unavailable and not (ticket and error.retry_after):
             self._fail_call(call, error)
         elif self._keeps_trying(call, error):
-            if call.ticket and call.kind == "unlock":
-                self._leases.exclude(call.ticket)
+            if ticket and call.kind == "unlock":
+                self._leases.exclude(ticket)
             self._outbox.add_later(call, now + RETRY_SECONDS)
 
     def _keeps_trying(self, call: Call, error: Error) -> bool:
@@ -363,9 +343,10 @@ class Requests:
         return True
 
     def _fail_call(self, call: Call, error: Error) -> None:
+        ticket = call.ticket
         if call.done:
             self.notifications.append((call.done, error))
-        elif not (ticket := call.ticket) or call.is_obsolete():
+        elif not ticket or call.is_obsolete():
             return
         elif ticket.phase is UNLOCKING and call.body.HasField("outcome"):
             # The lock must not stay held because of a note that is too long.
@@ -381,10 +362,11 @@ class Requests:
             ticket.unserved_since = self.run_time
             return False
         unserved = self.run_time - ticket.unserved_since
-        is_over = now >= ticket.wait_end + _EXTRA_SECONDS and unserved >= _EXTRA_SECONDS
-        return is_over or unserved >= (
-            self._timeout if ticket.was_served else min(self._timeout, _CONNECT_SECONDS)
-        )
+        if now >= ticket.wait_end + _EXTRA_SECONDS and unserved >= _EXTRA_SECONDS:
+            return True
+        if ticket.was_served:
+            return unserved >= self._timeout
+        return unserved >= min(self._timeout, _CONNECT_SECONDS)
 
     def _fail_request(self, ticket: Ticket, error: Error, now: float) -> None:
         if ticket.may_exist:
@@ -404,29 +386,19 @@ class Requests:
         elif error.reason != "NOT_ACKED":
             self._end(ticket, ticket.observer.on_answer, error)
         elif ticket.depends_on_arrival():
-            self._end(
-                ticket,
-                ticket.observer.on_answer,
-                NotAcquired(
-                    "NOT_ACKED", f"the program was paused when {ticket.key} was granted"
-                ),
-            )
+            text = f"the program was paused when {ticket.key} was granted"
+            self._end(ticket, ticket.observer.on_answer, NotAcquired("NOT_ACKED", text))
         else:
             ticket.start_again()
             self._outbox.add(Call("lock", ticket.request, ticket))
 
     def _give_up(self, ticket: Ticket) -> None:
-        problem = (
-            f"could not be renewed: {self._problem}"
-            if ticket.auto_renew
-            else "was not extended in time"
-        )
-        self.notifications.append(
-            (
-                ticket.observer.on_lost,
-                LockLost(ticket.expiry_reason, f"the lock {ticket.key} {problem}"),
-            )
-        )
+        if ticket.auto_renew:
+            problem = f"could not be renewed: {self._problem}"
+        else:
+            problem = "was not extended in time"
+        loss = LockLost(ticket.expiry_reason, f"the lock {ticket.key} {problem}")
+        self.notifications.append((ticket.observer.on_lost, loss))
         ticket.phase = GIVEN_UP
         self._leases.exclude(ticket)
         body = _api.UnlockRequest(
@@ -442,14 +414,11 @@ class Requests:
 
     def _error(self, event: Any) -> Error:
         wire = event.error
-        retry_after = (
-            _api.seconds(wire.retry_after) if wire.HasField("retry_after") else None
-        )
-        error = _from_status(
-            wire.code,
-            wire.message,
-            _api.ErrorDetails(wire.reason, dict(wire.metadata), retry_after),
-        )
+        retry_after = None
+        if wire.HasField("retry_after"):
+            retry_after = _api.seconds(wire.retry_after)
+        details = _api.ErrorDetails(wire.reason, dict(wire.metadata), retry_after)
+        error = _from_status(wire.code, wire.message, details)
         if error.reason == "NOT_ACTIVE":
             self.failure = error
         return error
@@ -460,7 +429,8 @@ class Requests:
 
     def _remove(self, ticket: Ticket) -> None:
         self._attached.pop(ticket.call_id, None)
-        ticket.phase, ticket.call_id = ENDED, 0
+        ticket.phase = ENDED
+        ticket.call_id = 0
         self.tickets.pop(ticket, None)
         self._leases.remove(ticket)
 

@@ -20,11 +20,14 @@ class Servers:
     """One or more servers with the same store, of which one is active."""
 
     def __init__(self, settings: Settings, endpoints: Sequence[SplitResult]) -> None:
-        self._settings, self._endpoints = settings, endpoints
+        self._settings = settings
+        self._endpoints = endpoints
         self._index = 0
         # The active server according to a standby.
         self._advertised: SplitResult | None = None
-        self._ignored: tuple[SplitResult | None, float] = None, 0.0
+        # The advertised address that has failed last.
+        self._ignored: SplitResult | None = None
+        self._ignored_until = 0.0
         # The IP addresses that have been tried since the last orderly end of a stream, the latest one last.
         self.tried: dict[object, None] = {}
 
@@ -38,16 +41,14 @@ class Servers:
 
     def fail_over(self, error: Error, now: float) -> None:
         if self._advertised:
-            self._advertised, self._ignored = (
-                None,
-                (self._advertised, now + _IGNORE_SECONDS),
-            )
+            self._ignored = self._advertised
+            self._ignored_until = now + _IGNORE_SECONDS
+            self._advertised = None
             return
         self._index = (self._index + 1) % len(self._endpoints)
-        if error.reason == "NOT_ACTIVE" and (
-            named := error.metadata.get("active_server")
-        ):
+        named = error.metadata.get("active_server")
+        if error.reason == "NOT_ACTIVE" and named:
             with contextlib.suppress(ValueError):
                 endpoint = self._settings.parse(named)
-                if endpoint != self._ignored[0] or now >= self._ignored[1]:
+                if endpoint != self._ignored or now >= self._ignored_until:
                     self._advertised = endpoint

@@ -26,7 +26,8 @@ from ticketlock._ticket import (
 from ticketlock.errors import Error, LockLost, Unavailable
 
 # While the client waits for a server, it ticks at this interval. A tick that is more than a little late adds no more run time.
-STEP_SECONDS, _STEP_MAX_SECONDS = 0.1, 0.12
+STEP_SECONDS = 0.1
+_STEP_MAX_SECONDS = 0.12
 # The time for which a grant may wait for a paused client. After that, the server would close the connection anyway.
 _ACK_PATIENCE_SECONDS = 15.0
 
@@ -36,8 +37,11 @@ class Session(Requests):
         super().__init__(timeout)
         self._owner = owner
         self._store_id = b""
-        self._streams = self._last_sent = self._last_received = 0
-        self._needs_hello = self._needs_heartbeat = False
+        self._streams = 0
+        self._last_sent = 0
+        self._last_received = 0
+        self._needs_hello = False
+        self._needs_heartbeat = False
         # The time of the heartbeat that has no response yet.
         self._heartbeat_sent: float | None = None
         self._last_tick = -math.inf
@@ -59,15 +63,13 @@ class Session(Requests):
         )
 
     def next_deadline(self, now: float) -> float:
-        is_waiting = self._outbox.next_retry() < math.inf or (
-            self.has_work() and self.expects_response()
-        )
-        deadline = min(
-            self._leases.expiry_at,
-            self._outbox.next_retry(),
-            now + STEP_SECONDS if is_waiting else math.inf,
-        )
-        return min(deadline, self._leases.round_at) if self.is_welcomed else deadline
+        next_retry = self._outbox.next_retry()
+        deadline = min(self._leases.expiry_at, next_retry)
+        if next_retry < math.inf or (self.has_work() and self.expects_response()):
+            deadline = min(deadline, now + STEP_SECONDS)
+        if self.is_welcomed:
+            deadline = min(deadline, self._leases.round_at)
+        return deadline
 
     def tick(self, now: float) -> None:
         self.run_time += min(now - self._last_tick, _STEP_MAX_SECONDS)
@@ -90,37 +92,32 @@ class Session(Requests):
 
     def next_message(self, now: float) -> Any:
         """Returns the next `SessionRequest`, or `None`."""
-        if not (
-            self._needs_hello
-            or (
-                self.is_welcomed and (self._needs_heartbeat or self._outbox.has_batch())
-            )
-        ):
+        has_content = self.is_welcomed and (
+            self._needs_heartbeat or self._outbox.has_batch()
+        )
+        if not self._needs_hello and not has_content:
             return None
         self._last_sent += 1
         message = _api.SessionRequest(number=self._last_sent, seen=self._last_received)
         if self._needs_hello:
             self._needs_hello = False
-            message.hello.CopyFrom(
-                _api.Hello(
-                    owner=self._owner,
-                    attach=self._streams,
-                    ack_patience=_api.duration(_ACK_PATIENCE_SECONDS),
-                )
+            hello = _api.Hello(
+                owner=self._owner,
+                attach=self._streams,
+                ack_patience=_api.duration(_ACK_PATIENCE_SECONDS),
             )
+            message.hello.CopyFrom(hello)
             return message
         if self._needs_heartbeat:
-            message.heartbeat, self._needs_heartbeat, self._heartbeat_sent = (
-                True,
-                False,
-                now,
-            )
+            message.heartbeat = True
+            self._needs_heartbeat = False
+            self._heartbeat_sent = now
         self._outbox.fill(message, now, self._admit)
-        self._leases.round_at = (
-            min(self._leases.round_at, now + self._leases.interval)
-            if self.tickets
-            else math.inf
-        )
+        if self.tickets:
+            latest = now + self._leases.interval
+            self._leases.round_at = min(self._leases.round_at, latest)
+        else:
+            self._leases.round_at = math.inf
         return message
 
     def next_unary(self) -> tuple[int, Call]:
@@ -129,7 +126,8 @@ class Session(Requests):
 
     def on_stream_opened(self) -> None:
         self._streams += 1
-        self._last_sent = self._last_received = 0
+        self._last_sent = 0
+        self._last_received = 0
         self._needs_hello = True
 
     def on_message(self, message: Any, now: float) -> None:
@@ -137,7 +135,8 @@ class Session(Requests):
         if not self.is_welcomed and message.HasField("welcome"):
             self._on_welcome(message.welcome)
         for event in message.events:
-            if not (kind := event.WhichOneof("event")):
+            kind = event.WhichOneof("event")
+            if not kind:
                 continue
             call_id = event.id
             call = self._outbox.in_flight.pop(call_id, None)
@@ -160,16 +159,23 @@ class Session(Requests):
         """Also reports a failed attempt to open a stream. Requests only run out of patience here, or after an error of their own."""
         # A stream that has worked is opened again in any case, because there may be a new token.
         is_final = not self.is_welcomed and not isinstance(error, Unavailable)
-        too_large = (
-            self._outbox.on_too_large() if error.reason == "MESSAGE_TOO_LARGE" else None
-        )
-        self.is_welcomed = self._needs_hello = self._needs_heartbeat = False
-        self.failure, self._heartbeat_sent, self._problem = None, None, str(error)
-        attached, self._attached = self._attached, {}
+        too_large = None
+        if error.reason == "MESSAGE_TOO_LARGE":
+            too_large = self._outbox.on_too_large()
+        self.is_welcomed = False
+        self._needs_hello = False
+        self._needs_heartbeat = False
+        self.failure = None
+        self._heartbeat_sent = None
+        self._problem = str(error)
+        attached = self._attached
+        self._attached = {}
         for ticket in attached.values():
-            ticket.call_id, ticket.granted_as_of = 0, math.inf
+            ticket.call_id = 0
+            ticket.granted_as_of = math.inf
             if ticket.phase is GRANTED:
-                ticket.phase, ticket.token = WAITING, 0
+                ticket.phase = WAITING
+                ticket.token = 0
             elif ticket.phase is DETACHED:
                 self._remove(ticket)
         # The others are created again after the next `Welcome`.
@@ -178,11 +184,8 @@ class Session(Requests):
             for call in self._outbox.take_all()
             if call.done or call.kind == "unlock"
         ]
-        error = (
-            error
-            if is_final or too_large or isinstance(error, Unavailable)
-            else Unavailable(error.reason, error._message)
-        )
+        if not (is_final or too_large or isinstance(error, Unavailable)):
+            error = Unavailable(error.reason, error._message)
         for call in calls:
             if call is too_large or is_final:
                 self._fail_call(call, error)
@@ -196,7 +199,8 @@ class Session(Requests):
         ):
             too_large.ticket.may_exist = False
             self._fail_request(too_large.ticket, error, now)
-        for ticket in [it for it in self.tickets if it.phase is WAITING]:
+        waiting = [ticket for ticket in self.tickets if ticket.phase is WAITING]
+        for ticket in waiting:
             if is_final or self._is_out_of_patience(ticket, now):
                 self._fail_request(ticket, error, now)
 
@@ -212,33 +216,21 @@ class Session(Requests):
             # Proxies end a stream without messages, and only a response shows that the server is alive. The probe cancels a request that
             # does not exist. Unlike `get`, that needs no further permission.
             ticket = next(iter(self.tickets))
-            self._outbox.add(
-                Call(
-                    "probe",
-                    _api.UnlockRequest(key=ticket.key, request_id=bytes(range(16))),
-                    ticket,
-                )
-            )
+            probe = _api.UnlockRequest(key=ticket.key, request_id=bytes(range(16)))
+            self._outbox.add(Call("probe", probe, ticket))
 
     def _on_welcome(self, welcome: Any) -> None:
         is_new_store = self._store_id not in (b"", welcome.store_id)
-        self.is_welcomed, self._store_id, self._problem = (
-            True,
-            welcome.store_id,
-            "no server has responded in time",
-        )
+        self.is_welcomed = True
+        self._store_id = welcome.store_id
+        self._problem = "no server has responded in time"
         self.tickets_max = max(1, min(welcome.locks_max, welcome.waiters_max))
         self._outbox.calls_max = max(1, welcome.calls_max)
         self._leases.interval = _api.seconds(welcome.heartbeat)
         for ticket in list(self.tickets):
             ticket.is_renewing = False
             if is_new_store and ticket.token:
-                self._lose(
-                    ticket,
-                    LockLost(
-                        "STORE_CHANGED",
-                        f"the server does not know the lock {ticket.key} any more",
-                    ),
-                )
+                text = f"the server does not know the lock {ticket.key} any more"
+                self._lose(ticket, LockLost("STORE_CHANGED", text))
             elif ticket.phase in (WAITING, HELD) and not ticket.is_delayed:
                 self._outbox.add(Call("lock", ticket.request, ticket))

@@ -46,13 +46,14 @@ class Settings:
         if token and not isinstance(token, str | bytes):
             raise TypeError(f"token: expected a string, not {type(token).__name__}")
         may_inherit_file = token not in ("", b"")
-        token = token.decode("latin-1") if isinstance(token, bytes) else token
+        if isinstance(token, bytes):
+            token = token.decode("latin-1")
         if not token and not token_file:
             token = _variable("TICKETLOCK_TOKEN")
         self._token = _clean_token(token or "", "token (TICKETLOCK_TOKEN)")
-        self._token_file = (
-            Path(token_file).absolute() if token_file and not self._token else None
-        )
+        self._token_file: Path | None = None
+        if token_file and not self._token:
+            self._token_file = Path(token_file).absolute()
         self._read_token_file()
         listed = (
             _split(urls or "")
@@ -60,11 +61,8 @@ class Settings:
             or ["http://127.0.0.1:8476"]
         )
         self.endpoints = list(dict.fromkeys(map(self.parse, listed)))
-        if (
-            not self._token
-            and may_inherit_file
-            and (inherited := _variable("TICKETLOCK_TOKEN_FILE"))
-        ):
+        inherited = _variable("TICKETLOCK_TOKEN_FILE")
+        if inherited and may_inherit_file and not self._token:
             self._inherit_token_file(inherited)
         self._is_cert_optional = not cert and not cert_key
         # The files are read again later, when the program may have another working directory.
@@ -109,18 +107,13 @@ class Settings:
 
     def tls(self) -> ssl.SSLContext:
         """Returns the context for a new connection. While its files are being replaced, that is the previous one."""
-        versions = [
-            _version(it)
-            for it in (
-                self._ca or ssl.get_default_verify_paths().cafile,
-                self._cert,
-                self._cert_key,
-            )
-        ]
+        ca = self._ca or ssl.get_default_verify_paths().cafile
+        versions = [_version(ca), _version(self._cert), _version(self._cert_key)]
         if self._tls and versions == self._tls_versions:
             return self._tls
         try:
-            self._tls, self._tls_versions = self._read_tls(), versions
+            self._tls = self._read_tls()
+            self._tls_versions = versions
         except (OSError, ValueError) as error:
             if not self._tls:
                 raise
@@ -139,8 +132,10 @@ class Settings:
             # Small container images, and Python on macOS, have no authorities of the system.
             context.load_verify_locations(self._ca or certifi.where())
         if self._cert or self._cert_key:
+            is_optional = self._is_cert_optional
+            on_error = _inheriting() if is_optional else contextlib.nullcontext()
             with (
-                _inheriting() if self._is_cert_optional else contextlib.nullcontext(),
+                on_error,
                 _reading(
                     "cert and cert_key (TICKETLOCK_CERT, TICKETLOCK_CERT_KEY)",
                     "PEM files of a certificate and its unencrypted key",
@@ -157,10 +152,9 @@ class Settings:
                 raise ValueError(
                     "TICKETLOCK_TOKEN_FILE: the token would be sent without encryption; use https"
                 )
-            self._token, self._token_file = (
-                _read_token(Path(file)),
-                Path(file).absolute(),
-            )
+            token = _read_token(Path(file))
+            self._token_file = Path(file).absolute()
+            self._token = token
 
     def _read_token_file(self) -> None:
         if self._token_file:
@@ -183,13 +177,11 @@ def _variable(name: str) -> str:
 
 
 def _split(urls: str | Sequence[str]) -> list[str]:
-    listed = (
-        urls.split(",")
-        if isinstance(urls, str)
-        else list(urls)
-        if isinstance(urls, Iterable)
-        else None
-    )
+    listed = None
+    if isinstance(urls, str):
+        listed = urls.split(",")
+    elif isinstance(urls, Iterable):
+        listed = list(urls)
     if listed is None or not all(isinstance(url, str) for url in listed):
         raise TypeError(
             'endpoints: expected a string such as "http://HOST:PORT", or a list of them'
@@ -213,7 +205,8 @@ def _read_token(file: Path) -> str:
     setting = "token_file (TICKETLOCK_TOKEN_FILE)"
     with _reading(setting, "the path of a file with the token"):
         text = file.read_text("latin-1")
-    if not (token := _clean_token(text, setting)):
+    token = _clean_token(text, setting)
+    if not token:
         raise ValueError(
             f"{setting}: the file is empty; write the output of `ticketlock new-token` to it"
         )

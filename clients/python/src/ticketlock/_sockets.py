@@ -14,9 +14,11 @@ from urllib.parse import SplitResult, unquote, urlsplit
 from ticketlock._settings import is_loopback
 
 # The time for all addresses of a host together, and the minimum for each. A silent one must leave time for the next.
-_CONNECT_SECONDS, _ADDRESS_SECONDS = 2.0, 0.4
+_CONNECT_SECONDS = 2.0
+_ADDRESS_SECONDS = 0.4
 # An attempt can time out during a slow lookup, so the result is cached for its retries.
-_SLOW_SECONDS, _CACHE_SECONDS = 1.0, 10.0
+_SLOW_SECONDS = 1.0
+_CACHE_SECONDS = 10.0
 _slow_lookups: dict[SplitResult, tuple[float, list[Any]]] = {}
 
 
@@ -25,9 +27,12 @@ def connect(endpoint: SplitResult, tried: dict[object, None]) -> socket.socket:
     proxy = _proxy_for(str(endpoint.hostname))
     addresses = _resolve(proxy or endpoint)
     ranks = {address: rank for rank, address in enumerate(list(tried))}
-    for family, kind, protocol, _, address in sorted(
-        addresses, key=lambda it: ranks.get(it[4], -1)
-    ):
+
+    def rank_of(address_info: Any) -> int:
+        *_, address = address_info
+        return ranks.get(address, -1)
+
+    for family, kind, protocol, _, address in sorted(addresses, key=rank_of):
         tried.pop(address, None)
         tried[address] = None
         try:
@@ -63,36 +68,37 @@ def _resolve(peer: SplitResult) -> list[Any]:
 
 
 def _proxy_for(host: str) -> SplitResult | None:
-    variable = os.environ.get
-    proxy = urlsplit(
-        variable("grpc_proxy", variable("https_proxy", variable("http_proxy", "")))
-    )
-    exceptions = (
-        variable("no_grpc_proxy", variable("no_proxy", ""))
-        .lower()
-        .replace(",", " ")
-        .split()
-    )
-    if (
-        proxy.scheme != "http"
-        or is_loopback(host)
-        or any(_matches(host, it) for it in exceptions)
-    ):
+    proxy = urlsplit(_first_variable("grpc_proxy", "https_proxy", "http_proxy"))
+    if proxy.scheme != "http" or is_loopback(host):
+        return None
+    no_proxy = _first_variable("no_grpc_proxy", "no_proxy")
+    exceptions = no_proxy.lower().replace(",", " ").split()
+    if any(_matches(host, exception) for exception in exceptions):
         return None
     return proxy
+
+
+def _first_variable(*names: str) -> str:
+    """Returns the value of the first variable that is set, even if it is empty."""
+    for name in names:
+        if name in os.environ:
+            return os.environ[name]
+    return ""
 
 
 def _open_tunnel(connection: socket.socket, proxy: SplitResult, address: str) -> None:
     request = f"CONNECT {address} HTTP/1.1\r\nHost: {address}\r\n"
     if user := unquote(proxy.netloc.rpartition("@")[0]):
-        request += (
-            f"Proxy-Authorization: Basic {base64.b64encode(user.encode()).decode()}\r\n"
-        )
+        credentials = base64.b64encode(user.encode()).decode()
+        request += f"Proxy-Authorization: Basic {credentials}\r\n"
     connection.settimeout(_CONNECT_SECONDS)
     connection.sendall(f"{request}\r\n".encode())
     response = b""
     # The first bytes of the server can follow at once, and must stay in the socket.
-    while not response.endswith(b"\r\n\r\n") and (byte := connection.recv(1)):
+    while not response.endswith(b"\r\n\r\n"):
+        byte = connection.recv(1)
+        if not byte:
+            break
         response += byte
     status = response.partition(b" ")[2][:3].decode("latin-1")
     if not status.startswith("2"):
@@ -103,8 +109,7 @@ def _open_tunnel(connection: socket.socket, proxy: SplitResult, address: str) ->
 
 def _matches(host: str, exception: str) -> bool:
     try:
-        return ipaddress.ip_address(host) in ipaddress.ip_network(
-            exception, strict=False
-        )
+        address = ipaddress.ip_address(host)
+        return address in ipaddress.ip_network(exception, strict=False)
     except ValueError:
         return exception == "*" or f".{host}".endswith("." + exception.lstrip("*."))

@@ -32,7 +32,8 @@ class ThreadLoop:
         self._timers: dict[_Timer, float] = {}
         # Reentrant, because a signal handler can use the client.
         self._mutex = threading.RLock()
-        self._is_started = self._is_stopped = False
+        self._is_started = False
+        self._is_stopped = False
         # The loop may be waiting for its sockets, so a new task has to wake it.
         self._is_asleep = False
 
@@ -76,7 +77,9 @@ class ThreadLoop:
             self._selector = selectors.DefaultSelector()
             self._waker, self._woken = socket.socketpair()
             self._selector.register(
-                self._woken, selectors.EVENT_READ, lambda _: self._woken.recv(4096)
+                self._woken,
+                selectors.EVENT_READ,
+                lambda _events: self._woken.recv(4096),
             )
             start_thread(self._run, daemon=True)
             self._is_started = True
@@ -95,39 +98,44 @@ class ThreadLoop:
                 start_thread(self._run, daemon=True)
                 raise
         if self._is_stopped:
-            for it in (self._selector, self._waker, self._woken):
-                it.close()
+            self._selector.close()
+            self._waker.close()
+            self._woken.close()
 
     def _turn(self) -> None:
         next_timer = min(self._timers.values(), default=None)
         # Order: a task that arrives after the check below finds the flag.
         self._is_asleep = True
-        seconds = (
-            0.0
-            if self._tasks
-            else None
-            if next_timer is None
-            else max(0.0, next_timer - time.monotonic())
-        )
+        if self._tasks:
+            seconds = 0.0
+        elif next_timer is None:
+            seconds = None
+        else:
+            seconds = max(0.0, next_timer - time.monotonic())
         ready = self._selector.select(seconds)
         self._is_asleep = False
         if self._process != _process.current():
             return
         for key, events in ready:
             key.data(events)
-        if next_timer is not None and next_timer <= (now := time.monotonic()):
-            for timer in [timer for timer, at in self._timers.items() if at <= now]:
+        now = time.monotonic()
+        if next_timer is not None and next_timer <= now:
+            due = [timer for timer, at in self._timers.items() if at <= now]
+            for timer in due:
+                # An earlier timer may have cancelled this one.
                 if self._timers.pop(timer, None) is not None:
                     timer.task()
         # The second pass runs what the first one has added, without a system call in between.
         for _ in range(2):
             for _ in range(len(self._tasks)):
-                self._tasks.popleft()()
+                task = self._tasks.popleft()
+                task()
 
 
 class _Timer:
     def __init__(self, timers: dict[_Timer, float], task: Task) -> None:
-        self._timers, self.task = timers, task
+        self._timers = timers
+        self.task = task
 
     def cancel(self) -> None:
         self._timers.pop(self, None)
@@ -140,7 +148,9 @@ class _SocketWire:
         connection: socket.socket,
         receiver: Receiver,
     ) -> None:
-        self._selector, self._socket, self._receiver = selector, connection, receiver
+        self._selector = selector
+        self._socket = connection
+        self._receiver = receiver
         self._unsent = b""
         self._is_open = True
         self._events = selectors.EVENT_READ
@@ -149,13 +159,16 @@ class _SocketWire:
     def write(self, data: bytes) -> None:
         self._unsent += data
         try:
-            self._unsent = self._unsent[self._socket.send(self._unsent) :]
+            sent = self._socket.send(self._unsent)
+            self._unsent = self._unsent[sent:]
         except BlockingIOError:
             pass
         except OSError:
             # The next read reports the end, after the data that has arrived before.
             self._unsent = b""
-        events = selectors.EVENT_READ | (selectors.EVENT_WRITE if self._unsent else 0)
+        events = selectors.EVENT_READ
+        if self._unsent:
+            events |= selectors.EVENT_WRITE
         if events != self._events:
             self._events = events
             self._selector.modify(self._socket, events, self._on_ready)
@@ -214,9 +227,8 @@ class CallbackThread:
 
 def start_thread(function: Task, *, daemon: bool) -> None:
     """The pool of `asyncio.to_thread` can be full of the application's work, and refuses all work once the main thread has ended."""
-    if "gevent.monkey" in sys.modules and sys.modules[
-        "gevent.monkey"
-    ].is_module_patched("threading"):
+    monkey = sys.modules.get("gevent.monkey")
+    if monkey and monkey.is_module_patched("threading"):
         # `Thread.start` would let other greenlets run in the middle of a task.
         sys.modules["gevent"].spawn(function)
     else:

@@ -57,7 +57,13 @@ class Phase(enum.Enum):
 
 
 # These are several times as fast as the attributes of an enum.
-WAITING, GRANTED, HELD, UNLOCKING, GIVEN_UP, DETACHED, ENDED = Phase
+WAITING = Phase.WAITING
+GRANTED = Phase.GRANTED
+HELD = Phase.HELD
+UNLOCKING = Phase.UNLOCKING
+GIVEN_UP = Phase.GIVEN_UP
+DETACHED = Phase.DETACHED
+ENDED = Phase.ENDED
 
 
 @dataclass(eq=False, slots=True)
@@ -107,7 +113,10 @@ class Ticket:
     def start_again(self) -> None:
         """Makes this a new request, which no server knows."""
         self.request.request_id = os.urandom(16)
-        self.phase, self.token, self.deadline, self.may_exist = WAITING, 0, 0.0, False
+        self.phase = WAITING
+        self.token = 0
+        self.deadline = 0.0
+        self.may_exist = False
         self.was_in_queue = False
         self.request.ClearField("attach")
         # An acknowledgement that was not sent yet is dropped, and gets no response.
@@ -119,23 +128,22 @@ class Ticket:
 
     def update_wait_details(self, wire: Any) -> bool:
         """Returns true if the details have changed."""
-        promoted, earlier = wire.promotion, self.wait_details
-        self.wait_details = WaitDetails(
-            _freeze(wire.freeze) if wire.HasField("freeze") else None,
-            Promotion(promoted.ticket, promoted.owner, promoted.by, promoted.reason)
-            if wire.HasField("promotion")
-            else None,
-        )
+        freeze = _freeze(wire.freeze) if wire.HasField("freeze") else None
+        promotion = _promotion(wire.promotion) if wire.HasField("promotion") else None
+        earlier = self.wait_details
+        self.wait_details = WaitDetails(freeze, promotion)
         return self.wait_details != earlier
 
     def loss(self, lost: Any) -> LockLost:
-        text = (
-            f"{lost.by}: {lost.message}" if lost.by else f"the lock {self.key} was lost"
-        )
+        if lost.by:
+            text = f"{lost.by}: {lost.message}"
+        else:
+            text = f"the lock {self.key} was lost"
         return LockLost(_api.reason("LostReason", lost.reason), text)
 
     def refusal(self, refused: Any) -> NotAcquired:
-        if (reason := _api.reason("RefusedReason", refused.reason)) == "ALREADY_DONE":
+        reason = _api.reason("RefusedReason", refused.reason)
+        if reason == "ALREADY_DONE":
             return AlreadyDone(
                 reason,
                 f"the job {self.request.once} of {self.key} has already succeeded",
@@ -145,19 +153,16 @@ class Ticket:
                 "DISCONNECTED",
                 f"the request for {self.key} has lost its place while the connection was lost",
             )
-        text, kind = (
-            f"the lock {self.key} was not acquired",
-            refused.obstacle.WhichOneof("kind"),
-        )
+        text = f"the lock {self.key} was not acquired"
+        kind = refused.obstacle.WhichOneof("kind")
         if refused.HasField("freeze"):
             freeze = _freeze(refused.freeze)
             text += f", because {freeze.by} has frozen it until {freeze.until:%Y-%m-%dT%H:%M:%SZ}: {freeze.reason}"
         elif kind == "holder":
             text += f", because {refused.obstacle.holder.owner} holds it"
         elif kind == "operator":
-            text += (
-                f": {refused.obstacle.operator.by}: {refused.obstacle.operator.message}"
-            )
+            operator = refused.obstacle.operator
+            text += f": {operator.by}: {operator.message}"
         return NotAcquired(reason, text)
 
     def unlock_result(self, call: Call, response: Any) -> Error | None:
@@ -173,10 +178,9 @@ class Ticket:
             return LockLost(self.expiry_reason, f"the lock {self.key} was lost")
         if call.attempts <= 1:
             return self.unlocked_by_other()
+        is_job = self.request.record_run or self.request.mode == _api.EXCLUSIVE_JOB
         # The response to an earlier attempt may have been lost. But a server that has forgotten a loss gives the same answer.
-        if call.body.outcome.status == _api.OUTCOME_SUCCESS and (
-            self.request.record_run or self.request.mode == _api.EXCLUSIVE_JOB
-        ):
+        if is_job and call.body.outcome.status == _api.OUTCOME_SUCCESS:
             return Unavailable(
                 "UNAVAILABLE",
                 f"the lock {self.key} has ended, but no server has confirmed the success of its job",
@@ -225,3 +229,7 @@ def _freeze(wire: Any) -> Freeze:
         _api.seconds(wire.until), datetime.timezone.utc
     )
     return Freeze(wire.prefix, wire.is_exact, wire.by, wire.reason, until)
+
+
+def _promotion(wire: Any) -> Promotion:
+    return Promotion(wire.ticket, wire.owner, wire.by, wire.reason)

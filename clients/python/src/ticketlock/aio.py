@@ -261,36 +261,27 @@ class Client:
         self, key: str, fencing_token: int, ttl: Seconds | None = None
     ) -> float:
         """Extends the lease of a detached lock. Returns the seconds for which it is certainly held, or 0 if it has ended."""
-        return float(
-            await self._ask(
-                Sessions.renew,
-                *_options.held(key, fencing_token),
-                _options.seconds("ttl", ttl),
-            )
-        )
+        key, fencing_token = _options.held(key, fencing_token)
+        seconds = _options.seconds("ttl", ttl)
+        return float(await self._ask(Sessions.renew, key, fencing_token, seconds))
 
     async def unlock_token(
         self, key: str, fencing_token: int, *, success: bool = True, note: str = ""
     ) -> bool:
         """Releases a detached lock. Returns False if it had already ended. The default reports a success, also for a job."""
-        return bool(
-            await self._ask(
-                Sessions.unlock_token,
-                *_options.held(key, fencing_token),
-                _options.outcome(success, note),
-            )
-        )
+        key, fencing_token = _options.held(key, fencing_token)
+        outcome = _options.outcome(success, note)
+        return bool(await self._ask(Sessions.unlock_token, key, fencing_token, outcome))
 
     async def close(self) -> None:
         """Tells the holders of this process with `on_lost`, releases their locks, and closes the connections. Waits at most 5 s."""
-        self._is_closed, here = True, asyncio.get_running_loop()
+        here = asyncio.get_running_loop()
+        self._is_closed = True
         for (process, loop), sessions in self._loops.copy().items():
             if process == _process.current() and loop.is_running():
+                closing = _ask(here, sessions, sessions.close, None)
                 # Another loop can end before it has finished.
-                await _wait(
-                    _ask(here, sessions, sessions.close, None),
-                    None if loop is here else CLOSE_SECONDS,
-                )
+                await _wait(closing, None if loop is here else CLOSE_SECONDS)
 
     async def __aenter__(self) -> Client:
         return self
@@ -317,14 +308,15 @@ class Client:
     def _sessions(self) -> Sessions:
         if self._is_closed:
             raise closed()
-        place = _process.current(), asyncio.get_running_loop()
-        if not (sessions := self._loops.get(place)):
+        this_process = _process.current()
+        here = asyncio.get_running_loop()
+        sessions = self._loops.get((this_process, here))
+        if not sessions:
             for process, loop in self._loops.copy():
-                if process == place[0] and loop.is_closed():
+                if process == this_process and loop.is_closed():
                     self._loops.pop((process, loop), None)
-            sessions = self._loops[place] = Sessions(
-                self._configuration, AsyncioLoop(place[1])
-            )
+            sessions = Sessions(self._configuration, AsyncioLoop(here))
+            self._loops[this_process, here] = sessions
         return sessions
 
 
@@ -341,15 +333,17 @@ class Request(Awaitable["Lock"]):
     async def __aenter__(self) -> Lock:
         if self._is_used:
             raise RuntimeError("each request can only be used once")
-        self._is_used, claim, here = True, self._claim, asyncio.get_running_loop()
+        here = asyncio.get_running_loop()
+        self._is_used = True
+        claim = self._claim
         claim.check_process()
         # The lock must not keep a task alive whose loop was closed.
-        caller = weakref.ref(task) if (task := asyncio.current_task(here)) else None
+        task = asyncio.current_task(here)
+        caller = weakref.ref(task) if task else None
         del task
         try:
-            self._lock = Lock(
-                claim, await _ask(here, claim.sessions, claim.acquire, caller)
-            )
+            ticket = await _ask(here, claim.sessions, claim.acquire, caller)
+            self._lock = Lock(claim, ticket)
         except asyncio.CancelledError:
             await _withdraw(claim)
             raise
@@ -422,9 +416,8 @@ class Lock(BaseLock):
         if self._claim.is_inherited():
             return False
         try:
-            return bool(
-                await self._ask(self._claim.unlock, self._outcome(success, note))
-            )
+            outcome = self._outcome(success, note)
+            return bool(await self._ask(self._claim.unlock, outcome))
         except asyncio.CancelledError:
             await _withdraw(self._claim)
             raise
@@ -432,11 +425,9 @@ class Lock(BaseLock):
     def _ask(
         self, operation: Callable[..., None], *arguments: object
     ) -> asyncio.Future[Any]:
-        claim, loop, here = (
-            self._claim,
-            self._claim.sessions.loop,
-            asyncio.get_running_loop(),
-        )
+        claim = self._claim
+        loop = claim.sessions.loop
+        here = asyncio.get_running_loop()
         if (
             isinstance(loop, AsyncioLoop)
             and loop.loop is not here
@@ -446,9 +437,8 @@ class Lock(BaseLock):
                 f"the lock {self.key} belongs to another event loop; use it only there, or use `ticketlock.Client`"
             )
         # A claim that has ended answers without its loop, which may not run any more.
-        return _ask(
-            here, None if claim.has_ended else claim.sessions, operation, *arguments
-        )
+        sessions = None if claim.has_ended else claim.sessions
+        return _ask(here, sessions, operation, *arguments)
 
 
 def _ask(
@@ -472,20 +462,20 @@ def _ask(
         isinstance(sessions.loop, AsyncioLoop) and sessions.loop.loop is here
     ):
         operation(*arguments, done)
-    elif not sessions.loop.post(
-        lambda: operation(
-            *arguments, lambda result: AsyncioLoop(here).post(lambda: done(result))
-        )
-    ):
+        return future
+
+    def done_in_other_thread(result: object) -> None:
+        AsyncioLoop(here).post(lambda: done(result))
+
+    if not sessions.loop.post(lambda: operation(*arguments, done_in_other_thread)):
         done(closed())
     return future
 
 
 async def _withdraw(claim: Claim) -> None:
     """Waits a moment for the server, so that the next request of the caller does not meet this one."""
-    await _wait(
-        _ask(asyncio.get_running_loop(), claim.sessions, claim.withdraw), CANCEL_SECONDS
-    )
+    withdrawal = _ask(asyncio.get_running_loop(), claim.sessions, claim.withdraw)
+    await _wait(withdrawal, CANCEL_SECONDS)
 
 
 async def _wait(future: asyncio.Future[Any], seconds: float | None) -> None:
@@ -501,8 +491,10 @@ def _in_context(callback: Callable[[Any], object]) -> Callable[[Any], object]:
     context = contextvars.copy_context()
 
     def call(value: object) -> None:
-        if inspect.iscoroutine(result := callback(value)):
-            _callback_tasks.add(task := asyncio.create_task(result))
+        result = callback(value)
+        if inspect.iscoroutine(result):
+            task = asyncio.create_task(result)
+            _callback_tasks.add(task)
             task.add_done_callback(_callback_tasks.discard)
 
     return lambda value: context.run(call, value)

@@ -14,6 +14,7 @@ from typing import Any, TypeVar, cast
 from ticketlock import _options, _process, aio
 from ticketlock._client import Configuration, Sessions, closed
 from ticketlock._lock import CANCEL_SECONDS, BaseLock, Claim, is_busy
+from ticketlock._loops import Task
 from ticketlock._options import UNSTATED, Options, Seconds
 from ticketlock._threads import CallbackThread, ThreadLoop
 from ticketlock.errors import LockLost, NotAcquired, Unavailable
@@ -185,9 +186,9 @@ class Client:
         def decorate(function: _Function) -> _Function:
             def call(*arguments: Any, **keywords: Any) -> Any:
                 with contextlib.ExitStack() as stack:
-                    claim = stack.enter_context(
-                        self.lock(key_of(*arguments, **keywords), **options)
-                    )._claim
+                    key = key_of(*arguments, **keywords)
+                    lock = stack.enter_context(self.lock(key, **options))
+                    claim = lock._claim
                     try:
                         result = function(*arguments, **keywords)
                     finally:
@@ -219,16 +220,13 @@ class Client:
                 raise TypeError(
                     f"locked: {function!r} is a generator, whose body runs after the call; use `with client.lock(key)` in it"
                 )
-            if inspect.iscoroutinefunction(function) and options.get("cancel"):
+            if not inspect.iscoroutinefunction(function):
+                return cast(_Function, functools.wraps(function)(call))
+            if options.get("cancel"):
                 raise TypeError(
                     "cancel: not for a coroutine function; cancel its task instead"
                 )
-            return cast(
-                _Function,
-                functools.wraps(function)(
-                    call_coroutine if inspect.iscoroutinefunction(function) else call
-                ),
-            )
+            return cast(_Function, functools.wraps(function)(call_coroutine))
 
         return decorate
 
@@ -241,28 +239,18 @@ class Client:
     def renew(self, key: str, fencing_token: int, ttl: Seconds | None = None) -> float:
         """Extends the lease of a detached lock. Returns the seconds for which it is certainly held, or 0 if it has ended."""
         sessions = self._runtime().sessions
-        return float(
-            _ask(
-                sessions,
-                sessions.renew,
-                *_options.held(key, fencing_token),
-                _options.seconds("ttl", ttl),
-            )
-        )
+        key, fencing_token = _options.held(key, fencing_token)
+        seconds = _options.seconds("ttl", ttl)
+        return float(_ask(sessions, sessions.renew, key, fencing_token, seconds))
 
     def unlock_token(
         self, key: str, fencing_token: int, *, success: bool = True, note: str = ""
     ) -> bool:
         """Releases a detached lock. Returns False if it had already ended. The default reports a success, also for a job."""
         sessions = self._runtime().sessions
-        return bool(
-            _ask(
-                sessions,
-                sessions.unlock_token,
-                *_options.held(key, fencing_token),
-                _options.outcome(success, note),
-            )
-        )
+        key, fencing_token = _options.held(key, fencing_token)
+        outcome = _options.outcome(success, note)
+        return bool(_ask(sessions, sessions.unlock_token, key, fencing_token, outcome))
 
     def close(self) -> None:
         """Tells the holders of this process with `on_lost`, releases their locks, and closes the connections. Waits at most 5 s."""
@@ -298,9 +286,10 @@ class Client:
 
     def _runtime(self) -> _Runtime:
         process = _process.current()
-        return self._runtimes.get(process) or self._runtimes.setdefault(
-            process, _Runtime(self._configuration)
-        )
+        if runtime := self._runtimes.get(process):
+            return runtime
+        # If two threads get here at the same time, both use the first runtime.
+        return self._runtimes.setdefault(process, _Runtime(self._configuration))
 
 
 class Lock(BaseLock):
@@ -327,8 +316,10 @@ class Lock(BaseLock):
         """
         if self._needs_confirmation(success):
             return self._unlock(success, note)
+        if self._claim.has_ended:
+            return False
         try:
-            return not self._claim.has_ended and self._unlock(success, note)
+            return self._unlock(success, note)
         except LockLost:
             return False
 
@@ -357,20 +348,19 @@ class Lock(BaseLock):
             self._on_failed_exit(problem, error)
 
     def _unlock(self, success: bool, note: str) -> bool:
-        return not self._claim.is_inherited() and _ask(
-            self._claim.sessions, self._claim.unlock, self._outcome(success, note)
-        )
+        if self._claim.is_inherited():
+            return False
+        outcome = self._outcome(success, note)
+        return bool(_ask(self._claim.sessions, self._claim.unlock, outcome))
 
 
 class _Runtime:
     """The threads and sessions of a client in one process."""
 
     def __init__(self, configuration: Configuration) -> None:
-        self._loop, self._callbacks, self._local = (
-            ThreadLoop(),
-            CallbackThread(),
-            threading.local(),
-        )
+        self._loop = ThreadLoop()
+        self._callbacks = CallbackThread()
+        self._local = threading.local()
         self.sessions = Sessions(configuration, self._loop)
 
     def caller(self) -> object:
@@ -391,9 +381,10 @@ class _Runtime:
             self._loop.stop()
             done(None)
 
-        self.sessions.close(
-            lambda task: self._callbacks.add(self._loop.post, task), on_closed
-        )
+        def after_callbacks(task: Task) -> None:
+            self._callbacks.add(self._loop.post, task)
+
+        self.sessions.close(after_callbacks, on_closed)
 
 
 class _Result:
