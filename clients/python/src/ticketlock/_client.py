@@ -1,4 +1,6 @@
-"""The part that both clients share: their configuration, and the sessions of one event loop in one process."""
+"""The part that both clients share: their configuration, and the sessions of one event
+loop in one process.
+"""
 
 from __future__ import annotations
 
@@ -95,7 +97,10 @@ class Sessions:
         self._closing: list[Done] | None = []
 
     def connection(self, key: str, *, needs_room: bool = True) -> Connection:
-        """Returns the connection for a key. It opens another session if the others have reached the limits of the server."""
+        """Returns the connection for a key.
+
+        It opens another session if the others have reached the limits of the server.
+        """
         endpoints = self.partitions.endpoints(key)
         connections = self._connections.setdefault(endpoints, [])
         for connection in connections:
@@ -144,7 +149,8 @@ class Sessions:
     ) -> None:
         """Tells the holders, releases their locks, and closes the connections.
 
-        `after_callbacks` runs a task when the callbacks have returned. Without it, they get one turn of the loop.
+        `after_callbacks` runs a task when the callbacks have returned. Without it, they
+        get one turn of the loop.
         """
         if self._closing is None:
             done(None)
@@ -190,7 +196,8 @@ class Sessions:
             for ticket in connection.session.tickets:
                 if ticket.phase is UNLOCKING and ticket.deadline:
                     _log.warning(
-                        "no server has confirmed the release of %s, so it ends with its lease",
+                        "no server has confirmed the release of %s, "
+                        "so it ends with its lease",
                         ticket.key,
                     )
             connection.close(Unavailable("UNAVAILABLE", "the client is closed"))
@@ -220,7 +227,8 @@ class Sessions:
             server = connection.servers.current()
             pause = self.partitions.follow(key, result, server, hops)
             if pause is None:
-                # Many calls can fail with the same error, but each needs its own traceback.
+                # Many calls can fail with the same error, but each needs its own
+                # traceback.
                 done(copy.copy(result))
             else:
                 self.loop.call_later(

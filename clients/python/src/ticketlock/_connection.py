@@ -1,4 +1,7 @@
-"""Runs a session on a stream, and replaces the stream if it fails or stays silent. It knows nothing about the rules of locks."""
+"""Runs a session on a stream, and replaces the stream if it fails or stays silent.
+
+It knows nothing about the rules of locks.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +27,8 @@ from ticketlock.errors import Error, Unavailable
 
 # The run time that a server has for a connection, and for its next response.
 _SILENCE_SECONDS = 2.0
-# Without pings, a server that hangs and a broken network would go unnoticed between two heartbeats.
+# Without pings, a server that hangs and a broken network would go unnoticed between two
+# heartbeats.
 _PING_SECONDS = 3.0
 # The minimum time between two reads of the token file.
 _TOKEN_SECONDS = 1.0
@@ -39,7 +43,10 @@ class _Link:
 
 
 class Connection:
-    """Connects when its session has work. Call `wake` after each call of the session."""
+    """Connects when its session has work.
+
+    Call `wake` after each call of the session.
+    """
 
     def __init__(
         self,
@@ -82,7 +89,8 @@ class Connection:
             and self.session.renew_if_due(clock())
             and self._process == _process.current()
         ):
-            # Thousands of tasks can make their calls in one turn, and no timer runs until its end.
+            # Thousands of tasks can make their calls in one turn, and no timer runs
+            # until its end.
             self._send(self._link)
 
     def close(self, error: Exception) -> None:
@@ -126,7 +134,8 @@ class Connection:
             if call_id := self._unary.pop(stream, None):
                 self.session.on_unary_result(call_id, response, now)
         elif isinstance(response, Error):
-            # If a proxy ends a stream that has worked, the address is probably still the right one.
+            # If a proxy ends a stream that has worked, the address is probably still
+            # the right one.
             is_from_proxy = response.reason in ("CANCELLED", "INTERNAL", "UNKNOWN")
             self._fail(
                 response, keeps_server=self.session.is_welcomed and is_from_proxy
@@ -176,7 +185,8 @@ class Connection:
             self._silent_since = None
             if self._link and self.session.tickets:
                 deadline = min(deadline, self._ping_at)
-        # The timers of the loop do not count the sleep of the machine, so one that is long overdue may not be about to fire.
+        # The timers of the loop do not count the sleep of the machine, so one that is
+        # long overdue may not be about to fire.
         if deadline < self._timer_at or self._timer_at < now - _SILENCE_SECONDS:
             if self._timer:
                 self._timer.cancel()

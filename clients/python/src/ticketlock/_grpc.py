@@ -1,4 +1,6 @@
-"""The gRPC calls of one connection, from messages to the bytes of the socket and back. It has no I/O.
+"""The gRPC calls of one connection, from messages to the bytes of the socket and back.
+
+It has no I/O.
 
 grpcio has threads and sockets for the whole process, which do not survive a fork.
 """
@@ -54,7 +56,8 @@ _HTTP_CODES = {
 class Channel:
     def __init__(self, endpoint: SplitResult, tls: ssl.SSLContext | None) -> None:
         self.http = Http2()
-        # Streams with their responses. The last item of each stream is an `Error`, also if it has ended as it should.
+        # Streams with their responses. The last item of each stream is an `Error`, also
+        # if it has ended as it should.
         self.responses: deque[tuple[int, Any]] = deque()
         self._scheme = endpoint.scheme
         self._authority = endpoint.netloc.rpartition("@")[2]
@@ -169,10 +172,12 @@ class _Tls:
         return b"".join(parts)
 
     def _finish_handshake(self) -> None:
-        """Raises `SSLWantReadError` until the handshake is complete, and another error if the certificate is refused.
+        """Raises `SSLWantReadError` until the handshake is complete, and another error
+        if the certificate is refused.
 
-        `read` and `write` would also make a handshake, but without `do_handshake`. On macOS and Windows, the package truststore turns
-        off the check of OpenSSL, and only checks the certificate in that method.
+        `read` and `write` would also make a handshake, but without `do_handshake`. On
+        macOS and Windows, the package truststore turns off the check of OpenSSL, and
+        only checks the certificate in that method.
         """
         if not self._is_verified:
             self._tls.do_handshake()
@@ -180,7 +185,10 @@ class _Tls:
 
 
 def _read_status(headers: dict[str, str]) -> Error | None:
-    """Returns the error in the headers or trailers of a response. One without a reason comes from a proxy, whatever its code."""
+    """Returns the error in the headers or trailers of a response.
+
+    One without a reason comes from a proxy, whatever its code.
+    """
     status = headers.get(":status", "200")
     code = int(headers.get("grpc-status", 0))
     if not code:

@@ -1,6 +1,10 @@
-"""The client's side of HTTP/2 (RFC 9113), from the bytes of a socket to the headers and data of streams and back. It has no I/O.
+"""The client's side of HTTP/2 (RFC 9113), from the bytes of a socket to the headers and
+data of streams and back.
 
-The package h2 needs more time for a frame than the rest of the client for a lock, and drops the responses that follow GOAWAY.
+It has no I/O.
+
+The package h2 needs more time for a frame than the rest of the client for a lock, and
+drops the responses that follow GOAWAY.
 """
 
 from __future__ import annotations
@@ -14,7 +18,8 @@ from typing import Protocol
 import hpack
 
 _PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
-# The length and the type share the first number. The others are the flags and the stream.
+# The length and the type share the first number. The others are the flags and the
+# stream.
 _HEADER = struct.Struct(">IBI")
 
 # The types of frames.
@@ -48,11 +53,13 @@ _NUMBER_MASK = 2**31 - 1
 _FRAME_BYTES = 16_384
 _INITIAL_WINDOW_BYTES = 65_535
 _TABLE_BYTES = 4_096
-# With this window, the server does not have to wait while the client is paused, and the client rarely has to send an update.
+# With this window, the server does not have to wait while the client is paused, and the
+# client rarely has to send an update.
 _WINDOW_BYTES = 4 * 1024 * 1024
 _HEADER_BLOCK_BYTES = 256 * 1024
 
-# At level DEBUG, hpack logs all headers, and so the token. Its messages for other libraries remain.
+# At level DEBUG, hpack logs all headers, and so the token. Its messages for other
+# libraries remain.
 _is_secret = contextvars.ContextVar("ticketlock_headers", default=False)
 for _name in ("hpack.hpack", "hpack.table"):
     logging.getLogger(_name).addFilter(lambda _: not _is_secret.get())
@@ -64,7 +71,7 @@ class StreamReader(Protocol):
     def on_data(self, data: bytes) -> None: ...
 
     def on_end(self, problem: str | None) -> None:
-        """`problem` is `RESET` or `GOAWAY`, unless the peer has completed its response."""
+        """`problem` is `RESET` or `GOAWAY`, or `None` after a complete response."""
 
 
 @dataclasses.dataclass(slots=True)
@@ -81,7 +88,8 @@ class _Stream:
 
 class Http2:
     def __init__(self) -> None:
-        # The peer has sent GOAWAY: open streams continue, but new ones need another connection.
+        # The peer has sent GOAWAY: open streams continue, but new ones need another
+        # connection.
         self.is_draining = False
         self.awaits_ping = False
         self._output = [_PREFACE]
@@ -147,7 +155,10 @@ class Http2:
         return b"".join(output)
 
     def receive(self, data: bytes) -> None:
-        """Calls the readers of the streams. Any exception means that the connection is broken."""
+        """Calls the readers of the streams.
+
+        Any exception means that the connection is broken.
+        """
         data = self._unread + data
         start = 0
         while len(data) >= start + _HEADER.size:
@@ -155,7 +166,8 @@ class Http2:
             length, kind = divmod(length_and_kind, 256)
             if length > _FRAME_BYTES:
                 raise ConnectionError(
-                    "the response is not HTTP/2; check the port, and whether the server uses http or https"
+                    "the response is not HTTP/2; "
+                    "check the port, and whether the server uses http or https"
                 )
             end = start + _HEADER.size + length
             if len(data) < end:

@@ -1,6 +1,8 @@
-"""The part of the state machine that knows when locks must be renewed, and when they expire.
+"""The part of the state machine that knows when locks must be renewed, and when they
+expire.
 
-All locks are renewed together, in rounds. A round and a search for expired locks each visit all locks, and nothing else does.
+All locks are renewed together, in rounds. A round and a search for expired locks each
+visit all locks, and nothing else does.
 """
 
 from __future__ import annotations
@@ -11,7 +13,8 @@ from typing import Any
 from ticketlock import _api
 from ticketlock._ticket import Ticket
 
-# The clocks of client and server may differ by 1 %, so the client counts on a shorter lease.
+# The clocks of client and server may differ by 1 %, so the client counts on a shorter
+# lease.
 LEASE_PART = 0.98
 # The minimum time between two rounds, and between two searches.
 _PAUSE_SECONDS = 0.05
@@ -52,21 +55,26 @@ class Leases:
             ticket.expiry_reason = "MAX_HOLD"
 
     def plan_round(self, ticket: Ticket, now: float) -> None:
-        """Makes sure that there is a round after a third of the time that a lock has left."""
+        """Makes sure that there is a round after a third of the time that a lock has
+        left.
+        """
         if ticket.auto_renew:
             time_left = min(ticket.lease, ticket.deadline - now)
             pause = max(_PAUSE_SECONDS, time_left / 3)
             self.round_at = min(self.round_at, now + pause)
 
     def start_round(self, now: float) -> tuple[bool, list[Ticket]]:
-        """Returns whether a heartbeat is allowed, and the locks that need a `renew` call."""
+        """Returns whether a heartbeat is allowed, and the locks that need a `renew`
+        call.
+        """
         allows_heartbeat = not any(ticket.call_id for ticket in self._excluded)
         renewed = [ticket for ticket in self._held if ticket.auto_renew]
         shortest = min((ticket.lease for ticket in renewed), default=math.inf)
         self.round_at = now + max(_PAUSE_SECONDS, min(self.interval, shortest / 3))
         due = []
         for ticket in renewed:
-            # A heartbeat misses a lock whose `lock` call the server has refused on this stream.
+            # A heartbeat misses a lock whose `lock` call the server has refused on this
+            # stream.
             needs_call = (
                 ticket.has_new_ttl
                 or ticket.granted_as_of == math.inf
@@ -92,7 +100,8 @@ class Leases:
             ):
                 length = shorter.get(ticket.call_id, ticket.lease)
                 self.confirm(ticket, sent, length, now)
-                # Somebody has shortened the lease with `renew`. Near the end of `max_hold`, more rounds would not help.
+                # Somebody has shortened the lease with `renew`. Near the end of
+                # `max_hold`, more rounds would not help.
                 if ticket.call_id in shorter and not ticket.request.HasField(
                     "max_hold"
                 ):

@@ -1,6 +1,9 @@
-"""The locks of both clients. A `Claim` is one call of `lock`. It has a `Hold`, which it shares with its re-entries.
+"""The locks of both clients.
 
-Only the loop of the sessions may call the methods, except where they say otherwise. Results and exceptions go to `done`.
+A `Claim` is one call of `lock`. It has a `Hold`, which it shares with its re-entries.
+
+Only the loop of the sessions may call the methods, except where they say otherwise.
+Results and exceptions go to `done`.
 """
 
 from __future__ import annotations
@@ -20,7 +23,8 @@ from ticketlock.errors import Error, LockLost, NotAcquired, Unavailable
 from ticketlock.info import ReleaseRequest, WaitDetails
 
 _log = logging.getLogger("ticketlock")
-# The maximum time for which a cancelled call waits until the server confirms the end of the request.
+# The maximum time for which a cancelled call waits until the server confirms the end of
+# the request.
 CANCEL_SECONDS = 1.0
 
 
@@ -30,7 +34,8 @@ class BaseLock:
     def __init__(self, claim: Claim, ticket: Ticket) -> None:
         self._claim = claim
         self.key = ticket.key
-        # Higher than all earlier tokens of this key. Resources should refuse writes with a token that is smaller than the highest one.
+        # Higher than all earlier tokens of this key. Resources should refuse writes
+        # with a token that is smaller than the highest one.
         self.fencing_token = ticket.token
         # With permits: a number from 0 to capacity - 1 that no other holder has.
         self.slot = ticket.slot
@@ -39,7 +44,10 @@ class BaseLock:
 
     @property
     def is_held(self) -> bool:
-        """True if the lock is certainly held at this moment. False in a forked child."""
+        """True if the lock is certainly held at this moment.
+
+        False in a forked child.
+        """
         return self.valid_for > 0
 
     @property
@@ -60,7 +68,9 @@ class BaseLock:
         return _options.outcome(success, note, self._claim.options.terms.is_job)
 
     def _needs_confirmation(self, success: bool) -> bool:
-        """The caller must get an error if the server does not record the success of a job."""
+        """The caller must get an error if the server does not record the success of a
+        job.
+        """
         return (
             self._claim.options.terms.is_job
             and success is not _options.UNSTATED
@@ -69,7 +79,7 @@ class BaseLock:
 
 
 def is_busy(refusal: NotAcquired) -> bool:
-    """False if `try_lock` must raise the refusal, because the job is done or outdated."""
+    """False if the job is done or outdated, so `try_lock` must raise the refusal."""
     return refusal.reason not in ("ALREADY_DONE", "REPLACED")
 
 
@@ -119,7 +129,8 @@ class Claim:
         """Any thread may call this."""
         if self.is_inherited():
             raise RuntimeError(
-                f"the lock {self.options.key} belongs to the parent process; acquire it after the fork, or use `detach`"
+                f"the lock {self.options.key} belongs to the parent process; "
+                "acquire it after the fork, or use `detach`"
             )
 
     def is_closed(self) -> bool:
@@ -143,7 +154,10 @@ class Claim:
             self.hold = Hold(self, caller)
             self.hold.send()
         elif own.terms.mode != self.options.terms.mode:
-            problem = f"{self.options.key} is already held with other values of `shared`, `permits` or `capacity`; use the same ones"
+            problem = (
+                f"{self.options.key} is already held with other values of `shared`, "
+                "`permits` or `capacity`; use the same ones"
+            )
             self.end(error=Error("MODE_MISMATCH", f"reentrant: {problem}"))
         elif own.ticket.deadline <= clock():
             self.end(
@@ -165,7 +179,8 @@ class Claim:
         if is_job_success and self._lacks_outcome:
             done(
                 RuntimeError(
-                    f"the lock {key} was released without an outcome, so its job is not done; use `unlock(success=True)`"
+                    f"the lock {key} was released without an outcome, "
+                    "so its job is not done; use `unlock(success=True)`"
                 )
             )
             return
@@ -187,12 +202,16 @@ class Claim:
             error = None
             if is_job_success:
                 error = RuntimeError(
-                    f"the lock {key} is still re-entered, so its job counts as failed; unlock the other entries first"
+                    f"the lock {key} is still re-entered, "
+                    "so its job counts as failed; unlock the other entries first"
                 )
             self.end(error=error)
 
     def withdraw(self, done: Done) -> None:
-        """Leaves the queue or releases the lock for a caller that was cancelled. `done` is called when the server has confirmed it."""
+        """Leaves the queue or releases the lock for a caller that was cancelled.
+
+        `done` is called when the server has confirmed it.
+        """
         self._answer = None
         if (
             self.hold
@@ -227,7 +246,8 @@ class Claim:
         elif len(self.hold.claims) > 1:
             done(
                 RuntimeError(
-                    f"the lock {self.options.key} has been re-entered; unlock the other entries before `detach`"
+                    f"the lock {self.options.key} has been re-entered; "
+                    "unlock the other entries before `detach`"
                 )
             )
         else:
@@ -255,7 +275,10 @@ class Claim:
     def end(
         self, reason: LockLost | None = None, error: Exception | None = None
     ) -> None:
-        """`reason` goes to `lost` and `on_lost`. `error` goes to a caller that waits for the grant or for the unlock."""
+        """`reason` goes to `lost` and `on_lost`.
+
+        `error` goes to a caller that waits for the grant or for the unlock.
+        """
         if self.has_ended:
             return
         self.is_stopped = True
@@ -333,7 +356,8 @@ class Hold:
     def release(self, outcome: Any) -> None:
         self._forget()
         if self.ticket not in self.connection.session.tickets:
-            # The request is on its way to another session. A notification about the end of a lock follows by itself.
+            # The request is on its way to another session. A notification about the end
+            # of a lock follows by itself.
             if not self.ticket.deadline:
                 self._end()
             return
@@ -352,7 +376,8 @@ class Hold:
                 claim.end(
                     LockLost(
                         "CLOSED",
-                        f"the client was closed while it held the lock {self.ticket.key}",
+                        "the client was closed while it held the lock "
+                        f"{self.ticket.key}",
                     )
                 )
             else:
@@ -366,7 +391,8 @@ class Hold:
             and not self.terms.has_permits
         ):
             _log.warning(
-                "this thread or task waits for %s, which it holds itself; use reentrant=True",
+                "this thread or task waits for %s, which it holds itself; "
+                "use reentrant=True",
                 self.ticket.key,
             )
         self._has_queued = True
@@ -385,7 +411,8 @@ class Hold:
             self.ticket.key, error, self.connection.servers.current(), self._hops
         )
         if pause is None:
-            # Many requests can fail with the same error, but each needs its own traceback.
+            # Many requests can fail with the same error, but each needs its own
+            # traceback.
             return self._end(error=copy.copy(error))
         self._hops += 1
         self.ticket.start_again()
@@ -406,7 +433,10 @@ class Hold:
         self._end(error, error)
 
     def on_unlock_overdue(self, _: Error) -> None:
-        text = f"no server has confirmed the release of {self.ticket.key}; the client tries until it is closed"
+        text = (
+            f"no server has confirmed the release of {self.ticket.key}; "
+            "the client tries until it is closed"
+        )
         for claim in self.claims:
             claim.on_unlock_result(Unavailable("UNAVAILABLE", text))
 

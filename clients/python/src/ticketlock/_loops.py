@@ -1,4 +1,7 @@
-"""What a client needs from an event loop, and its implementation for asyncio. `_threads` has the one for the blocking client."""
+"""What a client needs from an event loop, and its implementation for asyncio.
+
+`_threads` has the one for the blocking client.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +35,10 @@ class Wire(Protocol):
 
 
 class Loop(Protocol):
-    """Each turn of a loop reads the sockets before it runs the timers. So what has arrived during a pause counts before any timeout."""
+    """Each turn of a loop reads the sockets before it runs the timers.
+
+    So what has arrived during a pause counts before any timeout.
+    """
 
     def post(self, task: Task) -> bool:
         """The only method for other threads. Returns false if the loop has ended."""

@@ -1,4 +1,8 @@
-"""Checks the arguments of the application. Each error names its option. The server checks the ranges, because they depend on its limits."""
+"""Checks the arguments of the application.
+
+Each error names its option. The server checks the ranges, because they depend on its
+limits.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +22,8 @@ from ticketlock.info import ReleaseRequest, WaitDetails
 Seconds = float | datetime.timedelta
 # The limit of `google.protobuf.Duration`.
 _SECONDS_MAX = 315_576_000_000
-# The default of `success` in `unlock` and `release`. It cannot be `None`, which means a failure.
+# The default of `success` in `unlock` and `release`. It cannot be `None`, which means a
+# failure.
 UNSTATED: Any = object()
 
 
@@ -51,7 +56,8 @@ class Options:
         on_release_requested: Callable[[ReleaseRequest], object] | None,
     ) -> None:
         self.key = text("key", key)
-        # These are the parameters of `Terms`, in their order. The cache is slower with keywords.
+        # These are the parameters of `Terms`, in their order. The cache is slower with
+        # keywords.
         values = (
             wait_timeout,
             newest,
@@ -71,7 +77,8 @@ class Options:
         try:
             self.terms = _cached_terms(*values)
         except TypeError:
-            # This also fails for a value that cannot be a key of the cache, but with a better message.
+            # This also fails for a value that cannot be a key of the cache, but with a
+            # better message.
             self.terms = Terms(*values)
         self.metadata = None if metadata is None else _metadata(metadata)
         self.callbacks: dict[str, Callable[[Any], object]] = {}
@@ -88,7 +95,9 @@ class Options:
 
     @staticmethod
     def of(key: object, arguments: Mapping[str, Any]) -> Options:
-        """Takes the options from the keywords of a `lock` method, and ignores its other keywords, such as `cancel`."""
+        """Takes the options from the keywords of a `lock` method, and ignores its other
+        keywords, such as `cancel`.
+        """
         return Options(key, **{name: arguments[name] for name in _OPTION_NAMES})
 
     def to_request(self) -> Any:
@@ -109,7 +118,8 @@ class Options:
             self.callbacks[name] = callback
         elif callback:
             raise TypeError(
-                f"{name}: expected a function with one parameter, not {type(callback).__name__}"
+                f"{name}: expected a function with one parameter, "
+                f"not {type(callback).__name__}"
             )
 
 
@@ -126,7 +136,9 @@ class Mode(NamedTuple):
 
 
 class Terms:
-    """The options that are the same for many requests, so that they are only checked and encoded once."""
+    """The options that are the same for many requests, so that they are only checked
+    and encoded once.
+    """
 
     def __init__(
         self,
@@ -171,11 +183,13 @@ class Terms:
         self.is_job = bool(condition or record_run)
         if condition and (shared or self.has_permits):
             raise ValueError(
-                f"{condition}: only allowed for an exclusive lock; remove `shared`, `permits` and `capacity`"
+                f"{condition}: only allowed for an exclusive lock; "
+                "remove `shared`, `permits` and `capacity`"
             )
         if self.is_job and self.reentrant:
             raise ValueError(
-                f"{condition or 'record_run'}: a re-entry does not reach the server; remove `reentrant`"
+                f"{condition or 'record_run'}: a re-entry does not reach the server; "
+                "remove `reentrant`"
             )
 
         self.encoded: bytes = _api.LockRequest(
@@ -203,12 +217,15 @@ _cached_terms = functools.lru_cache(maxsize=256, typed=True)(Terms)
 def key_function(
     lock: Callable[..., object], key: object, options: Mapping[str, Any]
 ) -> Callable[..., str]:
-    """Checks the arguments of `locked` when the function is decorated, and not only when it is called."""
+    """Checks the arguments of `locked` when the function is decorated, and not only
+    when it is called.
+    """
     defaults = lock.__kwdefaults__ or {}
     unknown = sorted(options.keys() - defaults)
     if unknown:
         raise TypeError(
-            f"{unknown[0]}: not an option of `lock`; expected one of {', '.join(defaults)}"
+            f"{unknown[0]}: not an option of `lock`; "
+            f"expected one of {', '.join(defaults)}"
         )
     arguments = {**defaults, **options}
     if callable(key):
@@ -224,7 +241,9 @@ def held(key: str, fencing_token: int) -> tuple[str, int]:
 
 
 def outcome(success: bool, note: str, is_job: bool = False) -> Any:
-    """A job only succeeds if the caller says so, because a plain `unlock` is often in a `finally` block."""
+    """A job only succeeds if the caller says so, because a plain `unlock` is often in a
+    `finally` block.
+    """
     if success is UNSTATED:
         if is_job:
             return _api.Outcome(note=text("note", note or ""))
@@ -307,7 +326,8 @@ def _mode(shared: bool, permits: int | None, capacity: int | None) -> Mode:
         capacity = count("capacity", capacity, 32)
     if shared:
         raise ValueError(
-            "shared: a shared lock has no permits; remove `shared`, or `permits` and `capacity`"
+            "shared: a shared lock has no permits; "
+            "remove `shared`, or `permits` and `capacity`"
         )
     return Mode("LOCK_MODE_PERMITS", permits, capacity)
 
@@ -322,11 +342,13 @@ def _once(value: object) -> str | None:
         return None
     if not isinstance(value, str | bytes):
         raise TypeError(
-            f"once: expected the id of the job as a string, such as `day.isoformat()`, not {value!r}"
+            "once: expected the id of the job as a string, "
+            f"such as `day.isoformat()`, not {value!r}"
         )
     if not value:
         raise ValueError(
-            "once: the id is empty; pass the id of the job, or None to run it every time"
+            "once: the id is empty; "
+            "pass the id of the job, or None to run it every time"
         )
     return text("once", value)
 
@@ -336,7 +358,8 @@ def _sequence(value: Any) -> int | None:
         return None
     if isinstance(value, bool) or not hasattr(value, "__index__"):
         raise TypeError(
-            f"sequence: expected an integer, such as the number of the build, not {value!r}"
+            "sequence: expected an integer, such as the number of the build, "
+            f"not {value!r}"
         )
     if not 0 <= value < 2**53:
         raise ValueError(

@@ -1,4 +1,6 @@
-"""The part of the state machine that keeps calls until they are answered, and limits how many of them are in flight."""
+"""The part of the state machine that keeps calls until they are answered, and limits
+how many of them are in flight.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +13,8 @@ from typing import Any
 
 from ticketlock._ticket import Call
 
-# Further calls wait in the client, so that a renewal is never far behind in the queue of the server.
+# Further calls wait in the client, so that a renewal is never far behind in the queue
+# of the server.
 _IN_FLIGHT_MAX = 1000
 # Proxies allow about 100 streams on a connection.
 _UNARY_MAX = 64
@@ -35,7 +38,8 @@ class Outbox:
         self._delayed: list[tuple[float, int, Call]] = []
         self._ids = itertools.count(1)
         self._batch_bytes = _BATCH_BYTES
-        # The size of the largest message on this stream, and its call if it had only one.
+        # The size of the largest message on this stream, and its call if it had only
+        # one.
         self._largest_bytes = 0
         self._largest_call: Call | None = None
 
@@ -83,7 +87,10 @@ class Outbox:
     def fill(
         self, message: Any, now: float, admit: Callable[[Call, int, float], bool]
     ) -> None:
-        """Adds calls to a `SessionRequest`. `admit` gets each call with its id, and can change or drop it."""
+        """Adds calls to a `SessionRequest`.
+
+        `admit` gets each call with its id, and can change or drop it.
+        """
         count = 0
         size = 0
         last = None
@@ -128,7 +135,10 @@ class Outbox:
         return self.in_flight.pop(call_id)
 
     def on_too_large(self) -> Call | None:
-        """The server has refused a message for its size. Returns the call that is too large by itself, or makes batches smaller."""
+        """The server has refused a message for its size.
+
+        Returns the call that is too large by itself, or makes batches smaller.
+        """
         if not self._largest_call:
             self._batch_bytes = self._largest_bytes // 2
         return self._largest_call

@@ -9,10 +9,12 @@ from ticketlock._settings import Settings
 from ticketlock.errors import Error
 
 Endpoints = tuple[SplitResult, ...]
-# Two partitions can refer to each other until both have read a new assignment, so all hops but the first have a pause.
+# Two partitions can refer to each other until both have read a new assignment, so all
+# hops but the first have a pause.
 _HOPS_MAX = 8
 _HOP_SECONDS = 0.2
-# A store has at most 1,000 prefixes. Older servers do not name the prefix, and then each key needs an entry.
+# A store has at most 1,000 prefixes. Older servers do not name the prefix, and then
+# each key needs an entry.
 _ROUTES_MAX = 4096
 
 
@@ -31,7 +33,10 @@ class Partitions:
     def follow(
         self, key: str, error: Exception, source: SplitResult, hops: int
     ) -> float | None:
-        """Learns from the error of the server `source`. Returns the pause before the next attempt, or `None` if the error is final."""
+        """Learns from the error of the server `source`.
+
+        Returns the pause before the next attempt, or `None` if the error is final.
+        """
         if (
             not self._follows
             or not isinstance(error, Error)
@@ -45,7 +50,8 @@ class Partitions:
                 endpoint = self._settings.parse(url)
                 if source.scheme == "https" and endpoint.scheme != "https":
                     raise ValueError(
-                        f"endpoint {url!r}: the client does not change from TLS to a plain connection; use https"
+                        f"endpoint {url!r}: the client does not change from TLS to a "
+                        "plain connection; use https"
                     )
                 endpoints.append(endpoint)
             except ValueError as problem:

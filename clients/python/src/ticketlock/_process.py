@@ -1,4 +1,7 @@
-"""Tells a forked child from its parent, and tells the time. Threads, connections and locks belong to the process that has created them."""
+"""Tells a forked child from its parent, and tells the time.
+
+Threads, connections and locks belong to the process that has created them.
+"""
 
 import os
 import sys
@@ -6,7 +9,8 @@ import time
 
 Process = tuple[int, int]
 _forks = 0
-# On macOS, this clock continues during sleep, unlike `time.monotonic`. On Windows, that one does.
+# On macOS, this clock continues during sleep, unlike `time.monotonic`. On Windows, that
+# one does.
 _CLOCK_NAME = "CLOCK_MONOTONIC" if sys.platform == "darwin" else "CLOCK_BOOTTIME"
 _CLOCK = getattr(time, _CLOCK_NAME, None)
 
@@ -17,7 +21,9 @@ def clock() -> float:
 
 
 def current() -> Process:
-    """Both parts are needed: uWSGI forks without Python's hooks, and a child can get the id of an ancestor that has ended."""
+    """Both parts are needed: uWSGI forks without Python's hooks, and a child can get
+    the id of an ancestor that has ended.
+    """
     return os.getpid(), _forks
 
 

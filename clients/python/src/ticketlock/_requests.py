@@ -1,4 +1,6 @@
-"""The part of the state machine that follows each ticket and call: what a caller, a response or a failure means for it."""
+"""The part of the state machine that follows each ticket and call: what a caller, a
+response or a failure means for it.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +30,8 @@ from ticketlock.info import ReleaseRequest
 RETRY_SECONDS = 0.2
 # The maximum time until the first server responds to a request.
 _CONNECT_SECONDS = 5.0
-# Without a server, a request with a wait timeout fails this long after its timeout. This is enough to try a second server.
+# Without a server, a request with a wait timeout fails this long after its timeout.
+# This is enough to try a second server.
 _EXTRA_SECONDS = 3.0
 # Unlike the default generator, this one does not depend on a seed of the application.
 _random = random.SystemRandom()
@@ -62,7 +65,10 @@ class Requests:
             self._outbox.add(Call("lock", ticket.request, ticket))
 
     def unlock(self, ticket: Ticket, outcome: Any, now: float) -> None:
-        """Releases a lock, or cancels a request. From now on, only the response tells whether the lock was lost."""
+        """Releases a lock, or cancels a request.
+
+        From now on, only the response tells whether the lock was lost.
+        """
         if ticket.phase not in (WAITING, GRANTED, HELD):
             return
         if not ticket.may_exist:
@@ -95,7 +101,10 @@ class Requests:
             self._remove(ticket)
 
     def call(self, name: str, request: Any, done: Done) -> None:
-        """Repeats a unary call until a server answers. Unlike the calls of a session, it can concern the locks of any owner."""
+        """Repeats a unary call until a server answers.
+
+        Unlike the calls of a session, it can concern the locks of any owner.
+        """
         self._add(Call(name, request, done=done))
 
     def close(self, error: Exception) -> None:
@@ -130,7 +139,8 @@ class Requests:
             ticket.was_in_queue and ticket.depends_on_arrival()
         ):
             ticket.request.attach.mode = _api.ATTACH_ONLY
-        # The outbox counts this attempt. So the number is 1 if, and only if, no server can know the request yet.
+        # The outbox counts this attempt. So the number is 1 if, and only if, no server
+        # can know the request yet.
         call.attempts = int(ticket.may_exist)
         self._attached[call_id] = ticket
         ticket.call_id = call_id
@@ -212,7 +222,10 @@ class Requests:
         self._hand_over(ticket, now)
 
     def _hand_over(self, ticket: Ticket, now: float) -> None:
-        """Gives a grant to the caller if its lease is certain. Otherwise, asks for a lease, which also acknowledges the grant."""
+        """Gives a grant to the caller if its lease is certain.
+
+        Otherwise, asks for a lease, which also acknowledges the grant.
+        """
         if ticket.deadline <= now:
             return self._renew(ticket)
         ticket.phase = HELD
@@ -326,7 +339,10 @@ class Requests:
             self._outbox.add_later(call, now + RETRY_SECONDS)
 
     def _keeps_trying(self, call: Call, error: Error) -> bool:
-        """Handles a failed attempt. After the timeout, the caller gets the error, and only an unlock continues."""
+        """Handles a failed attempt.
+
+        After the timeout, the caller gets the error, and only an unlock continues.
+        """
         if self._is_dropped(call):
             return False
         if call.unserved_since is None:
@@ -408,7 +424,8 @@ class Requests:
             abandoned=True,
         )
         if _api.seconds(ticket.request.lock_delay):
-            # Servers up to version 0.2 ignore `abandoned`, and would skip the lock delay. They refuse this outcome.
+            # Servers up to version 0.2 ignore `abandoned`, and would skip the lock
+            # delay. They refuse this outcome.
             body.outcome.status = _api.OUTCOME_LOST
         self._outbox.add_later(Call("unlock", body, ticket), ticket.lease_end)
 

@@ -1,6 +1,7 @@
 """Chooses the address for each attempt to connect. It knows nothing about locks.
 
-An address can be a load balancer, so a new connection to the same address can reach another server.
+An address can be a load balancer, so a new connection to the same address can reach
+another server.
 """
 
 from __future__ import annotations
@@ -12,7 +13,8 @@ from urllib.parse import SplitResult
 from ticketlock._settings import Settings
 from ticketlock.errors import Error
 
-# The address that a standby names may be unreachable from here. After a failure, it is ignored for this time.
+# The address that a standby names may be unreachable from here. After a failure, it is
+# ignored for this time.
 _IGNORE_SECONDS = 5.0
 
 
@@ -28,7 +30,8 @@ class Servers:
         # The advertised address that has failed last.
         self._ignored: SplitResult | None = None
         self._ignored_until = 0.0
-        # The IP addresses that have been tried since the last orderly end of a stream, the latest one last.
+        # The IP addresses that have been tried since the last orderly end of a stream,
+        # the latest one last.
         self.tried: dict[object, None] = {}
 
     def current(self) -> SplitResult:

@@ -1,10 +1,15 @@
-"""The state machine of one session: its requests, its locks, and its calls. It has no I/O, clock, task or thread.
+"""The state machine of one session: its requests, its locks, and its calls.
 
-The layer above calls `lock`, `unlock`, `extend`, `detach` and `call`, which are in `_requests`. It reports `on_stream_opened`,
-`on_message`, `on_unary_result` and `on_stream_lost`, and calls `tick` at `next_deadline`. After each of these, it runs the `notifications`,
-and sends what `next_message` and `next_unary` return. docs/grpc.md of the server explains the rules, and session.proto the protocol.
+It has no I/O, clock, task or thread.
 
-Leases count in real time. The patience with a server counts in `run_time`, which stands still while the client cannot run.
+The layer above calls `lock`, `unlock`, `extend`, `detach` and `call`, which are in
+`_requests`. It reports `on_stream_opened`, `on_message`, `on_unary_result` and
+`on_stream_lost`, and calls `tick` at `next_deadline`. After each of these, it runs the
+`notifications`, and sends what `next_message` and `next_unary` return. docs/grpc.md of
+the server explains the rules, and session.proto the protocol.
+
+Leases count in real time. The patience with a server counts in `run_time`, which stands
+still while the client cannot run.
 """
 
 from __future__ import annotations
@@ -25,10 +30,12 @@ from ticketlock._ticket import (
 )
 from ticketlock.errors import Error, LockLost, Unavailable
 
-# While the client waits for a server, it ticks at this interval. A tick that is more than a little late adds no more run time.
+# While the client waits for a server, it ticks at this interval. A tick that is more
+# than a little late adds no more run time.
 STEP_SECONDS = 0.1
 _STEP_MAX_SECONDS = 0.12
-# The time for which a grant may wait for a paused client. After that, the server would close the connection anyway.
+# The time for which a grant may wait for a paused client. After that, the server would
+# close the connection anyway.
 _ACK_PATIENCE_SECONDS = 15.0
 
 
@@ -84,7 +91,10 @@ class Session(Requests):
         self.renew_if_due(now)
 
     def renew_if_due(self, now: float) -> bool:
-        """The part of `tick` that needs no messages to be read first. Returns true if a round has started."""
+        """The part of `tick` that needs no messages to be read first.
+
+        Returns true if a round has started.
+        """
         is_due = self.is_welcomed and now >= self._leases.round_at
         if is_due:
             self._start_round(now)
@@ -156,8 +166,12 @@ class Session(Requests):
             self.notifications.append((call.done, result))
 
     def on_stream_lost(self, error: Error, now: float) -> None:
-        """Also reports a failed attempt to open a stream. Requests only run out of patience here, or after an error of their own."""
-        # A stream that has worked is opened again in any case, because there may be a new token.
+        """Also reports a failed attempt to open a stream.
+
+        Requests only run out of patience here, or after an error of their own.
+        """
+        # A stream that has worked is opened again in any case, because there may be a
+        # new token.
         is_final = not self.is_welcomed and not isinstance(error, Unavailable)
         too_large = None
         if error.reason == "MESSAGE_TOO_LARGE":
@@ -213,8 +227,9 @@ class Session(Requests):
         for ticket in due:
             self._renew(ticket)
         if not allows_heartbeat and not due and not self.expects_response():
-            # Proxies end a stream without messages, and only a response shows that the server is alive. The probe cancels a request that
-            # does not exist. Unlike `get`, that needs no further permission.
+            # Proxies end a stream without messages, and only a response shows that the
+            # server is alive. The probe cancels a request that does not exist. Unlike
+            # `get`, that needs no further permission.
             ticket = next(iter(self.tickets))
             probe = _api.UnlockRequest(key=ticket.key, request_id=bytes(range(16)))
             self._outbox.add(Call("probe", probe, ticket))

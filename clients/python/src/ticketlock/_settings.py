@@ -1,6 +1,8 @@
-"""Reads the addresses and credentials of a client from its arguments and the environment.
+"""Reads the addresses and credentials of a client from its arguments and the
+environment.
 
-Errors name the setting, but never its value or a path, because people also put the secret itself where its path belongs.
+Errors name the setting, but never its value or a path, because people also put the
+secret itself where its path belongs.
 """
 
 from __future__ import annotations
@@ -65,7 +67,8 @@ class Settings:
         if inherited and may_inherit_file and not self._token:
             self._inherit_token_file(inherited)
         self._is_cert_optional = not cert and not cert_key
-        # The files are read again later, when the program may have another working directory.
+        # The files are read again later, when the program may have another working
+        # directory.
         self._ca = _absolute(
             ca
             or _variable("TICKETLOCK_CA")
@@ -80,7 +83,10 @@ class Settings:
             self.tls()
 
     def headers(self) -> dict[str, str]:
-        """Returns the headers for a call. While the token file is being replaced, they contain the previous token."""
+        """Returns the headers for a call.
+
+        While the token file is being replaced, they contain the previous token.
+        """
         with contextlib.suppress(OSError, ValueError):
             self._read_token_file()
         return {"authorization": f"Bearer {self._token}"} if self._token else {}
@@ -101,12 +107,16 @@ class Settings:
             )
         if self._token and not _protects_token(endpoint):
             raise ValueError(
-                f"endpoint {url!r}: the token would be sent without encryption; use https"
+                f"endpoint {url!r}: the token would be sent without encryption; "
+                "use https"
             )
         return endpoint
 
     def tls(self) -> ssl.SSLContext:
-        """Returns the context for a new connection. While its files are being replaced, that is the previous one."""
+        """Returns the context for a new connection.
+
+        While its files are being replaced, that is the previous one.
+        """
         ca = self._ca or ssl.get_default_verify_paths().cafile
         versions = [_version(ca), _version(self._cert), _version(self._cert_key)]
         if self._tls and versions == self._tls_versions:
@@ -129,7 +139,8 @@ class Settings:
         if not self._ca:
             context.load_default_certs()
         with _reading("ca (TICKETLOCK_CA)", "a PEM file with certificates"):
-            # Small container images, and Python on macOS, have no authorities of the system.
+            # Small container images, and Python on macOS, have no authorities of the
+            # system.
             context.load_verify_locations(self._ca or certifi.where())
         if self._cert or self._cert_key:
             is_optional = self._is_cert_optional
@@ -142,7 +153,8 @@ class Settings:
                 ),
             ):
                 context.load_cert_chain(self._cert, self._cert_key or None, password="")
-                # A certificate that has worked is not dropped because of a broken update.
+                # A certificate that has worked is not dropped because of a broken
+                # update.
                 self._is_cert_optional = False
         return context
 
@@ -150,7 +162,8 @@ class Settings:
         with _inheriting():
             if not all(map(_protects_token, self.endpoints)):
                 raise ValueError(
-                    "TICKETLOCK_TOKEN_FILE: the token would be sent without encryption; use https"
+                    "TICKETLOCK_TOKEN_FILE: the token would be sent without "
+                    "encryption; use https"
                 )
             token = _read_token(Path(file))
             self._token_file = Path(file).absolute()
@@ -208,13 +221,17 @@ def _read_token(file: Path) -> str:
     token = _clean_token(text, setting)
     if not token:
         raise ValueError(
-            f"{setting}: the file is empty; write the output of `ticketlock new-token` to it"
+            f"{setting}: the file is empty; "
+            "write the output of `ticketlock new-token` to it"
         )
     return token
 
 
 def _clean_token(text: str, setting: str) -> str:
-    """Removes what editors and shells add. Tokens are ASCII, so UTF-16 only adds a byte order mark and zeros."""
+    """Removes what editors and shells add.
+
+    Tokens are ASCII, so UTF-16 only adds a byte order mark and zeros.
+    """
     token = re.sub(
         r"""(?i)^[\ufeff\xef\xbb\xbf\xfe\xff\s"']*(bearer\s[\s"']*)?|[\s"']+$""",
         "",
@@ -222,14 +239,18 @@ def _clean_token(text: str, setting: str) -> str:
     )
     if not (token.isascii() and token.isprintable()):
         raise ValueError(
-            f"{setting}: the token has several lines or invalid characters; use the output of `ticketlock new-token`"
+            f"{setting}: the token has several lines or invalid characters; "
+            "use the output of `ticketlock new-token`"
         )
     return token
 
 
 @contextlib.contextmanager
 def _inheriting() -> Iterator[None]:
-    """A program can inherit variables that are meant for the command. It must not fail if it cannot use them."""
+    """A program can inherit variables that are meant for the command.
+
+    It must not fail if it cannot use them.
+    """
     try:
         yield
     except (OSError, ValueError) as error:

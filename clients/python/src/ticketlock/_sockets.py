@@ -1,4 +1,8 @@
-"""Opens TCP connections, directly or through the HTTP proxy in the variables of other gRPC libraries. All functions block."""
+"""Opens TCP connections, directly or through the HTTP proxy in the variables of other
+gRPC libraries.
+
+All functions block.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +17,8 @@ from urllib.parse import SplitResult, unquote, urlsplit
 
 from ticketlock._settings import is_loopback
 
-# The time for all addresses of a host together, and the minimum for each. A silent one must leave time for the next.
+# The time for all addresses of a host together, and the minimum for each. A silent one
+# must leave time for the next.
 _CONNECT_SECONDS = 2.0
 _ADDRESS_SECONDS = 0.4
 # An attempt can time out during a slow lookup, so the result is cached for its retries.
@@ -23,7 +28,10 @@ _slow_lookups: dict[SplitResult, tuple[float, list[Any]]] = {}
 
 
 def connect(endpoint: SplitResult, tried: dict[object, None]) -> socket.socket:
-    """A server that hangs still accepts connections. So the addresses in `tried` come last, and each attempt is added to its end."""
+    """A server that hangs still accepts connections.
+
+    So the addresses in `tried` come last, and each attempt is added to its end.
+    """
     proxy = _proxy_for(str(endpoint.hostname))
     addresses = _resolve(proxy or endpoint)
     ranks = {address: rank for rank, address in enumerate(list(tried))}
@@ -103,7 +111,8 @@ def _open_tunnel(connection: socket.socket, proxy: SplitResult, address: str) ->
     status = response.partition(b" ")[2][:3].decode("latin-1")
     if not status.startswith("2"):
         raise ConnectionError(
-            f"the proxy {proxy.hostname} refuses with status {status!r}; add the server to no_proxy"
+            f"the proxy {proxy.hostname} refuses with status {status!r}; "
+            "add the server to no_proxy"
         )
 
 

@@ -1,6 +1,8 @@
-"""The threads of the clients: the event loop of a blocking client, one for its callbacks, and short ones that connect.
+"""The threads of the clients: the event loop of a blocking client, one for its
+callbacks, and short ones that connect.
 
-With gevent, they are greenlets. The loop does not use asyncio, which would then look like the running loop of the application's thread.
+With gevent, they are greenlets. The loop does not use asyncio, which would then look
+like the running loop of the application's thread.
 """
 
 from __future__ import annotations
@@ -23,7 +25,11 @@ _log = logging.getLogger("ticketlock")
 
 
 class ThreadLoop:
-    """An event loop in one process. Its thread starts with the first task, so a process that only creates a client and forks has none."""
+    """An event loop in one process.
+
+    Its thread starts with the first task, so a process that only creates a client and
+    forks has none.
+    """
 
     def __init__(self) -> None:
         self._process = _process.current()
@@ -45,7 +51,8 @@ class ThreadLoop:
             self._start()
         self._tasks.append(task)
         if self._is_stopped:
-            # The loop has ended in the meantime. If it has not taken the task, it never will.
+            # The loop has ended in the meantime. If it has not taken the task, it never
+            # will.
             with contextlib.suppress(ValueError):
                 self._tasks.remove(task)
                 return False
@@ -67,7 +74,10 @@ class ThreadLoop:
         return _SocketWire(self._selector, connection, receiver)
 
     def stop(self) -> None:
-        """Ends the loop after the tasks and timers that it already has. Only a task may call this."""
+        """Ends the loop after the tasks and timers that it already has.
+
+        Only a task may call this.
+        """
         self._is_stopped = True
 
     def _start(self) -> None:
@@ -85,7 +95,8 @@ class ThreadLoop:
             self._is_started = True
 
     def _run(self) -> None:
-        # Unlike a thread, a greenlet continues in a forked child. It must not touch the connections of the parent.
+        # Unlike a thread, a greenlet continues in a forked child. It must not touch the
+        # connections of the parent.
         while (
             self._tasks or self._timers or not self._is_stopped
         ) and self._process == _process.current():
@@ -94,7 +105,8 @@ class ThreadLoop:
             except Exception:
                 _log.exception("a task of the client has failed")
             except (KeyboardInterrupt, SystemExit):
-                # With gevent, a signal can interrupt the loop, which is still needed for the releases.
+                # With gevent, a signal can interrupt the loop, which is still needed
+                # for the releases.
                 start_thread(self._run, daemon=True)
                 raise
         if self._is_stopped:
@@ -125,7 +137,8 @@ class ThreadLoop:
                 # An earlier timer may have cancelled this one.
                 if self._timers.pop(timer, None) is not None:
                     timer.task()
-        # The second pass runs what the first one has added, without a system call in between.
+        # The second pass runs what the first one has added, without a system call in
+        # between.
         for _ in range(2):
             for _ in range(len(self._tasks)):
                 task = self._tasks.popleft()
@@ -197,7 +210,10 @@ class _SocketWire:
 
 
 class CallbackThread:
-    """Calls the callbacks of a blocking client one after the other. They can block without stopping the renewals, and use the client."""
+    """Calls the callbacks of a blocking client one after the other.
+
+    They can block without stopping the renewals, and use the client.
+    """
 
     def __init__(self) -> None:
         self._tasks: deque[Task] = deque()
@@ -226,7 +242,9 @@ class CallbackThread:
 
 
 def start_thread(function: Task, *, daemon: bool) -> None:
-    """The pool of `asyncio.to_thread` can be full of the application's work, and refuses all work once the main thread has ended."""
+    """The pool of `asyncio.to_thread` can be full of the application's work, and
+    refuses all work once the main thread has ended.
+    """
     monkey = sys.modules.get("gevent.monkey")
     if monkey and monkey.is_module_patched("threading"):
         # `Thread.start` would let other greenlets run in the middle of a task.

@@ -1,4 +1,8 @@
-"""The data of the state machine in `_session`: a request for a lock, and a call to the server. Times are in seconds."""
+"""The data of the state machine in `_session`: a request for a lock, and a call to the
+server.
+
+Times are in seconds.
+"""
 
 from __future__ import annotations
 
@@ -38,7 +42,10 @@ class Observer(Protocol):
     def on_lost(self, error: LockLost, /) -> None: ...
 
     def on_unlock_overdue(self, error: Error, /) -> None:
-        """No server has confirmed the unlock within the timeout. The session continues to try."""
+        """No server has confirmed the unlock within the timeout.
+
+        The session continues to try.
+        """
 
     def on_unlocked(self, error: Error | None, /) -> None: ...
 
@@ -49,7 +56,8 @@ class Phase(enum.Enum):
     GRANTED = enum.auto()
     HELD = enum.auto()
     UNLOCKING = enum.auto()
-    # The lease has ended in the client. A server that restarts would start it again, so it still needs an unlock.
+    # The lease has ended in the client. A server that restarts would start it again, so
+    # it still needs an unlock.
     GIVEN_UP = enum.auto()
     # The client has no use for the lock, but it still belongs to the stream.
     DETACHED = enum.auto()
@@ -68,7 +76,7 @@ ENDED = Phase.ENDED
 
 @dataclass(eq=False, slots=True)
 class Ticket:
-    """A request for a lock, from the call until the session has no more work with it."""
+    """A request for a lock, from the call until the session is done with it."""
 
     observer: Observer
     key: str
@@ -80,7 +88,8 @@ class Ticket:
     wait_timeout: float
     wait_end: float
     phase: Phase = WAITING
-    # The id of the `lock` call on the present stream, until its last event. Otherwise 0.
+    # The id of the `lock` call on the present stream, until its last event. Otherwise
+    # 0.
     call_id: int = 0
     # The request was sent, so a server may know it.
     may_exist: bool = False
@@ -97,14 +106,17 @@ class Ticket:
     member: str | None = None
     # What the observer was last told. The server repeats it with each position.
     wait_details: WaitDetails = WaitDetails()
-    # The lock is certainly held until the deadline. The server ends the lease a little later, at most at `lease_end`.
+    # The lock is certainly held until the deadline. The server ends the lease a little
+    # later, at most at `lease_end`.
     deadline: float = 0.0
     lease_end: float = 0.0
     # The length of the lease after a renewal.
     lease: float = 0.0
-    # Only heartbeats with a higher number renew the lock. Infinite until it is granted on the present stream.
+    # Only heartbeats with a higher number renew the lock. Infinite until it is granted
+    # on the present stream.
     granted_as_of: float = math.inf
-    # Heartbeats only confirm the length in the grant, so a lock with another length needs `renew` calls.
+    # Heartbeats only confirm the length in the grant, so a lock with another length
+    # needs `renew` calls.
     has_new_ttl: bool = False
     # An automatic `renew` call has no response yet.
     is_renewing: bool = False
@@ -123,7 +135,10 @@ class Ticket:
         self.is_renewing = False
 
     def depends_on_arrival(self) -> bool:
-        """True if only its time of arrival says how new the request is. A second ticket could replace a request that is really newer."""
+        """True if only its time of arrival says how new the request is.
+
+        A second ticket could replace a request that is really newer.
+        """
         return bool(self.request.newest) and not self.request.HasField("sequence")
 
     def update_wait_details(self, wire: Any) -> bool:
@@ -151,13 +166,17 @@ class Ticket:
         if reason == "NOT_HELD":
             return NotAcquired(
                 "DISCONNECTED",
-                f"the request for {self.key} has lost its place while the connection was lost",
+                f"the request for {self.key} has lost its place while the connection "
+                "was lost",
             )
         text = f"the lock {self.key} was not acquired"
         kind = refused.obstacle.WhichOneof("kind")
         if refused.HasField("freeze"):
             freeze = _freeze(refused.freeze)
-            text += f", because {freeze.by} has frozen it until {freeze.until:%Y-%m-%dT%H:%M:%SZ}: {freeze.reason}"
+            text += (
+                f", because {freeze.by} has frozen it until "
+                f"{freeze.until:%Y-%m-%dT%H:%M:%SZ}: {freeze.reason}"
+            )
         elif kind == "holder":
             text += f", because {refused.obstacle.holder.owner} holds it"
         elif kind == "operator":
@@ -166,7 +185,9 @@ class Ticket:
         return NotAcquired(reason, text)
 
     def unlock_result(self, call: Call, response: Any) -> Error | None:
-        """Returns the loss if the lock had ended before its unlock, and `Unavailable` if the success of a job is uncertain."""
+        """Returns the loss if the lock had ended before its unlock, and `Unavailable`
+        if the success of a job is uncertain.
+        """
         if response.result == _api.RELEASED or not call.body.fencing_token:
             return None
         if response.ended_by:
@@ -179,11 +200,13 @@ class Ticket:
         if call.attempts <= 1:
             return self.unlocked_by_other()
         is_job = self.request.record_run or self.request.mode == _api.EXCLUSIVE_JOB
-        # The response to an earlier attempt may have been lost. But a server that has forgotten a loss gives the same answer.
+        # The response to an earlier attempt may have been lost. But a server that has
+        # forgotten a loss gives the same answer.
         if is_job and call.body.outcome.status == _api.OUTCOME_SUCCESS:
             return Unavailable(
                 "UNAVAILABLE",
-                f"the lock {self.key} has ended, but no server has confirmed the success of its job",
+                f"the lock {self.key} has ended, "
+                "but no server has confirmed the success of its job",
             )
         return None
 
@@ -208,7 +231,8 @@ class Call:
     attempts: int = 0
     # The run time of the first failure.
     unserved_since: float | None = None
-    # The server has refused the outcome of an unlock. The caller gets this error after the unlock without it.
+    # The server has refused the outcome of an unlock. The caller gets this error after
+    # the unlock without it.
     refusal: Error | None = None
 
     def is_obsolete(self) -> bool:

@@ -47,17 +47,26 @@ __all__ = [
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
 _EventLoop = asyncio.AbstractEventLoop
-# The tasks of callbacks that are coroutine functions. The event loop only has weak references to them.
+# The tasks of callbacks that are coroutine functions. The event loop only has weak
+# references to them.
 _callback_tasks: set[asyncio.Task[object]] = set()
 
 
 class Client:
-    """Connects to the active one of several servers with the same store, by default to those in TICKETLOCK_ENDPOINT.
+    """Connects to the active one of several servers with the same store, by default to
+    those in TICKETLOCK_ENDPOINT.
 
-    `timeout` is the time without any server after which a waiting request fails with `Unavailable`. A new request fails after at most 5 s.
-    `ca` is a PEM file with the authorities to trust; `cert` and `cert_key` are PEM files for servers that require a certificate.
-    With `follow_partitions`, the client goes to the servers that `WRONG_PARTITION` names, instead of raising that error.
-    Each event loop and each forked process that uses the client has its own connections and locks.
+    `timeout` is the time without any server after which a waiting request fails with
+    `Unavailable`. A new request fails after at most 5 s.
+
+    `ca` is a PEM file with the authorities to trust; `cert` and `cert_key` are PEM
+    files for servers that require a certificate.
+
+    With `follow_partitions`, the client goes to the servers that
+    `WRONG_PARTITION` names, instead of raising that error.
+
+    Each event loop and each
+    forked process that uses the client has its own connections and locks.
     """
 
     def __init__(
@@ -85,7 +94,8 @@ class Client:
             follow_partitions=follow_partitions,
         )
         self._is_closed = False
-        # Entries of the parent process stay, because their finalizers would write to its connections.
+        # Entries of the parent process stay, because their finalizers would write to
+        # its connections.
         self._loops: dict[tuple[_process.Process, _EventLoop], Sessions] = {}
 
     def lock(
@@ -113,28 +123,40 @@ class Client:
         on_contended: Callable[[int], object] | None = None,
         on_release_requested: Callable[[ReleaseRequest], object] | None = None,
     ) -> Request:
-        """Requests a lock: `async with client.lock(key) as lock`, or `lock = await client.lock(key)`.
+        """Requests a lock: `async with client.lock(key) as lock`, or
+        `lock = await client.lock(key)`.
 
-        Times are seconds or a `timedelta`. For `wait_timeout` and `max_hold`, `math.inf` means that there is no limit.
+        Times are seconds or a `timedelta`. For `wait_timeout` and `max_hold`,
+        `math.inf` means that there is no limit.
 
         Args:
-            wait_timeout: Limits the time in the queue; 0 means that the request never waits. Then `NotAcquired` is raised.
+            wait_timeout: Limits the time in the queue; 0 means that the request never
+                waits. Then `NotAcquired` is raised.
             newest: A newer request with this option replaces this one while it waits.
-            ttl: The length of the lease. If this process dies or becomes unreachable, the lock ends after at most this time.
-            auto_renew: If False, the lock ends with its lease unless the application calls `extend`.
-            reentrant: If this task already holds the key, the request joins that lock, which ends with the last unlock.
+            ttl: The length of the lease. If this process dies or becomes unreachable,
+                the lock ends after at most this time.
+            auto_renew: If False, the lock ends with its lease unless the application
+                calls `extend`.
+            reentrant: If this task already holds the key, the request joins that lock,
+                which ends with the last unlock.
             shared: Other shared requests can hold the key at the same time.
-            permits: The part of `capacity` to take. Default: 1. Without `capacity`, `permits=1` takes a member of the key's pool.
+            permits: The part of `capacity` to take. Default: 1. Without `capacity`,
+                `permits=1` takes a member of the key's pool.
             capacity: Makes the key a semaphore with this number of permits.
-            min_hold: The lock blocks others for at least this time, even if it is released earlier.
+            min_hold: The lock blocks others for at least this time, even if it is
+                released earlier.
             max_hold: The lock is lost after this time, even if it is renewed.
             lock_delay: If the lock is lost, it still blocks others for this time.
-            once: The id of a job, such as its date. Raises `AlreadyDone` if a holder of the key with this id has reported a success.
-            sequence: The number of a deployment; implies `newest`. Raises `NotAcquired` if a higher one waits, runs or has succeeded.
-            record_run: Keeps the outcome in the history of the key, as `once` and `sequence` do.
+            once: The id of a job, such as its date. Raises `AlreadyDone` if a holder of
+                the key with this id has reported a success.
+            sequence: The number of a deployment; implies `newest`. Raises `NotAcquired`
+                if a higher one waits, runs or has succeeded.
+            record_run: Keeps the outcome in the history of the key, as `once` and
+                `sequence` do.
             metadata: Information for everybody who can see the lock.
             on_queued: Called with the number of requests ahead.
-            on_wait_details: Called if a freeze or a promotion affects the wait, and if the freeze ends while the request still waits.
+            on_wait_details: Called if a freeze or a promotion affects the wait, and if
+                the freeze ends while the request still waits.
             on_lost: Called if the lock is lost, and before `close` releases it.
             on_contended: Called with the number of waiters while the lock is held.
             on_release_requested: Called if an operator asks for the lock.
@@ -187,9 +209,12 @@ class Client:
         on_contended: Callable[[int], object] | None = None,
         on_release_requested: Callable[[ReleaseRequest], object] | None = None,
     ) -> Lock | None:
-        """Returns the lock if it is free, and `None` otherwise. The options are those of `lock`.
+        """Returns the lock if it is free, and `None` otherwise.
 
-        Raises `AlreadyDone` if the job `once` has succeeded, and `NotAcquired` with the reason `REPLACED` if `sequence` is outdated.
+        The options are those of `lock`.
+
+        Raises `AlreadyDone` if the job `once` has succeeded, and `NotAcquired` with the
+        reason `REPLACED` if `sequence` is outdated.
         """
         options = Options(
             key,
@@ -226,10 +251,12 @@ class Client:
     ) -> Callable[
         [Callable[_P, Coroutine[Any, Any, _T]]], Callable[_P, Coroutine[Any, Any, _T]]
     ]:
-        """Decorates a coroutine function, so that each call holds the lock. The options are those of `lock`.
+        """Decorates a coroutine function, so that each call holds the lock.
 
-        If `key` is a function, it gets the arguments of each call, and returns the key. A call raises `LockLost` if the lock was
-        lost meanwhile, or released by `close`.
+        The options are those of `lock`.
+
+        If `key` is a function, it gets the arguments of each call, and returns the key.
+        A call raises `LockLost` if the lock was lost meanwhile, or released by `close`.
         """
         key_of = _options.key_function(self.lock, key, options)
 
@@ -238,7 +265,8 @@ class Client:
         ) -> Callable[_P, Coroutine[Any, Any, _T]]:
             if not inspect.iscoroutinefunction(function):
                 raise TypeError(
-                    f"locked: {function!r} is not a coroutine function; use `async def`, or `ticketlock.Client`"
+                    f"locked: {function!r} is not a coroutine function; "
+                    "use `async def`, or `ticketlock.Client`"
                 )
 
             @functools.wraps(function)
@@ -260,7 +288,10 @@ class Client:
     async def renew(
         self, key: str, fencing_token: int, ttl: Seconds | None = None
     ) -> float:
-        """Extends the lease of a detached lock. Returns the seconds for which it is certainly held, or 0 if it has ended."""
+        """Extends the lease of a detached lock.
+
+        Returns the seconds for which it is certainly held, or 0 if it has ended.
+        """
         key, fencing_token = _options.held(key, fencing_token)
         seconds = _options.seconds("ttl", ttl)
         return float(await self._ask(Sessions.renew, key, fencing_token, seconds))
@@ -268,13 +299,21 @@ class Client:
     async def unlock_token(
         self, key: str, fencing_token: int, *, success: bool = True, note: str = ""
     ) -> bool:
-        """Releases a detached lock. Returns False if it had already ended. The default reports a success, also for a job."""
+        """Releases a detached lock.
+
+        Returns False if it had already ended. The default reports a success, also for a
+        job.
+        """
         key, fencing_token = _options.held(key, fencing_token)
         outcome = _options.outcome(success, note)
         return bool(await self._ask(Sessions.unlock_token, key, fencing_token, outcome))
 
     async def close(self) -> None:
-        """Tells the holders of this process with `on_lost`, releases their locks, and closes the connections. Waits at most 5 s."""
+        """Tells the holders of this process with `on_lost`, releases their locks, and
+        closes the connections.
+
+        Waits at most 5 s.
+        """
         here = asyncio.get_running_loop()
         self._is_closed = True
         for (process, loop), sessions in self._loops.copy().items():
@@ -362,21 +401,29 @@ class Lock(BaseLock):
     """A lock that this client holds. It is renewed until it is released or lost."""
 
     async def lost(self) -> LockLost | None:
-        """Waits until the lock has ended. Returns the reason, or `None` if it was released or detached."""
+        """Waits until the lock has ended.
+
+        Returns the reason, or `None` if it was released or detached.
+        """
         self._claim.check_process()
         await self._ask(self._claim.watch)
         return self._claim.reason
 
     async def unlock(self, *, success: bool = UNSTATED, note: str = "") -> None:
-        """Releases the lock, and tells the next holder whether the work was successful. Raises `LockLost` if it was lost before.
+        """Releases the lock, and tells the next holder whether the work was successful.
 
-        Without `success`, it reports a success, except for a job (`once`, `sequence` or `record_run`), which then has no outcome.
-        After `Unavailable`, or if this call is cancelled, the release continues in the background. In a forked child, nothing happens.
+        Raises `LockLost` if it was lost before.
+
+        Without `success`, it reports a success, except for a job (`once`, `sequence` or
+        `record_run`), which then has no outcome. After `Unavailable`, or if this call
+        is cancelled, the release continues in the background. In a forked child,
+        nothing happens.
         """
         await self._unlock(success, note)
 
     async def release(self, *, success: bool = UNSTATED, note: str = "") -> bool:
-        """Like `unlock`, but returns False if there was nothing to release, because the lock was released or lost before.
+        """Like `unlock`, but returns False if there was nothing to release, because the
+        lock was released or lost before.
 
         For a job, `success=True` raises `LockLost` as `unlock` does.
         """
@@ -388,12 +435,19 @@ class Lock(BaseLock):
             return False
 
     async def extend(self, ttl: Seconds | None = None) -> None:
-        """Starts a new lease now, optionally with a new length. The lock never ends earlier for it. Raises `LockLost` if it has ended."""
+        """Starts a new lease now, optionally with a new length.
+
+        The lock never ends earlier for it. Raises `LockLost` if it has ended.
+        """
         self._claim.check_process()
         await self._ask(self._claim.extend, _options.seconds("ttl", ttl))
 
     async def detach(self) -> int:
-        """Leaves the lock to its lease. Returns the fencing token, with which any client can call `renew` and `unlock_token`."""
+        """Leaves the lock to its lease.
+
+        Returns the fencing token, with which any client can call `renew` and
+        `unlock_token`.
+        """
         self._claim.check_process()
         return int(await self._ask(self._claim.detach))
 
@@ -406,7 +460,10 @@ class Lock(BaseLock):
         error: BaseException | None,
         _: TracebackType | None,
     ) -> None:
-        """Releases the lock. Raises `LockLost` if it was lost before, unless there is another error."""
+        """Releases the lock.
+
+        Raises `LockLost` if it was lost before, unless there is another error.
+        """
         try:
             await self._unlock(error is None, "")
         except (Unavailable, LockLost) as problem:
@@ -434,7 +491,8 @@ class Lock(BaseLock):
             and not claim.has_ended
         ):
             raise RuntimeError(
-                f"the lock {self.key} belongs to another event loop; use it only there, or use `ticketlock.Client`"
+                f"the lock {self.key} belongs to another event loop; "
+                "use it only there, or use `ticketlock.Client`"
             )
         # A claim that has ended answers without its loop, which may not run any more.
         sessions = None if claim.has_ended else claim.sessions
@@ -447,7 +505,10 @@ def _ask(
     operation: Callable[..., None],
     *arguments: object,
 ) -> asyncio.Future[Any]:
-    """Starts an operation in the loop of the sessions. Its last argument is the function that gets the result."""
+    """Starts an operation in the loop of the sessions.
+
+    Its last argument is the function that gets the result.
+    """
     future = here.create_future()
 
     def done(result: object) -> None:
@@ -473,7 +534,9 @@ def _ask(
 
 
 async def _withdraw(claim: Claim) -> None:
-    """Waits a moment for the server, so that the next request of the caller does not meet this one."""
+    """Waits a moment for the server, so that the next request of the caller does not
+    meet this one.
+    """
     withdrawal = _ask(asyncio.get_running_loop(), claim.sessions, claim.withdraw)
     await _wait(withdrawal, CANCEL_SECONDS)
 
@@ -487,7 +550,10 @@ async def _wait(future: asyncio.Future[Any], seconds: float | None) -> None:
 
 
 def _in_context(callback: Callable[[Any], object]) -> Callable[[Any], object]:
-    """A callback sees the context variables of its request. A coroutine runs as a task."""
+    """A callback sees the context variables of its request.
+
+    A coroutine runs as a task.
+    """
     context = contextvars.copy_context()
 
     def call(value: object) -> None:

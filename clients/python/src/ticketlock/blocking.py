@@ -1,4 +1,7 @@
-"""The blocking client. Its sessions run in a thread of their own, and each call waits for that thread."""
+"""The blocking client.
+
+Its sessions run in a thread of their own, and each call waits for that thread.
+"""
 
 from __future__ import annotations
 
@@ -21,14 +24,18 @@ from ticketlock.errors import LockLost, NotAcquired, Unavailable
 from ticketlock.info import LockInfo, ReleaseRequest, WaitDetails
 
 _Function = TypeVar("_Function", bound=Callable[..., Any])
-# A thread cannot wait for a result and for a `threading.Event` at once, so it checks the event at this interval.
+# A thread cannot wait for a result and for a `threading.Event` at once, so it checks
+# the event at this interval.
 _POLL_SECONDS = 0.05
 
 
 class Client:
-    """Connects to the active one of several servers. The arguments are those of `ticketlock.aio.Client`.
+    """Connects to the active one of several servers.
 
-    Threads can share a client. After a fork, the child can use it too, but the locks of the parent stay with the parent.
+    The arguments are those of `ticketlock.aio.Client`.
+
+    Threads can share a client. After a fork, the child can use it too, but the locks of
+    the parent stay with the parent.
     """
 
     def __init__(
@@ -83,9 +90,12 @@ class Client:
         on_contended: Callable[[int], object] | None = None,
         on_release_requested: Callable[[ReleaseRequest], object] | None = None,
     ) -> Lock:
-        """Waits for a lock: `with client.lock(key) as lock`. `ticketlock.aio.Client.lock` describes the options.
+        """Waits for a lock: `with client.lock(key) as lock`.
 
-        If another thread sets `cancel`, the wait ends with `NotAcquired`. Callbacks are called in another thread, one after the other.
+        `ticketlock.aio.Client.lock` describes the options.
+
+        If another thread sets `cancel`, the wait ends with `NotAcquired`. Callbacks are
+        called in another thread, one after the other.
         """
         if cancel is not None and not hasattr(cancel, "is_set"):
             raise TypeError(
@@ -141,7 +151,8 @@ class Client:
     ) -> Lock | None:
         """Returns the lock if it is free, and `None` otherwise.
 
-        Raises `AlreadyDone` if the job `once` has succeeded, and `NotAcquired` with the reason `REPLACED` if `sequence` is outdated.
+        Raises `AlreadyDone` if the job `once` has succeeded, and `NotAcquired` with the
+        reason `REPLACED` if `sequence` is outdated.
         """
         options = Options(
             key,
@@ -176,10 +187,13 @@ class Client:
     def locked(
         self, key: str | Callable[..., str], **options: Any
     ) -> Callable[[_Function], _Function]:
-        """Decorates a function or a coroutine function, so that each call holds the lock. The options are those of `lock`.
+        """Decorates a function or a coroutine function, so that each call holds the
+        lock.
 
-        If `key` is a function, it gets the arguments of each call, and returns the key. A call raises `LockLost` if the lock was
-        lost meanwhile, or released by `close`.
+        The options are those of `lock`.
+
+        If `key` is a function, it gets the arguments of each call, and returns the key.
+        A call raises `LockLost` if the lock was lost meanwhile, or released by `close`.
         """
         key_of = _options.key_function(self.lock, key, options)
 
@@ -193,7 +207,8 @@ class Client:
                         result = function(*arguments, **keywords)
                     finally:
                         if claim.is_closed():
-                            # The unlock of a closed client raises `RuntimeError`, which would hide the loss or the error of the function.
+                            # The unlock of a closed client raises `RuntimeError`, which
+                            # would hide the loss or the error of the function.
                             stack.pop_all()
                 claim.check_not_closed()
                 return result
@@ -208,7 +223,8 @@ class Client:
                         claim.check_not_closed()
                     return result
                 finally:
-                    # If the event loop was closed before the task had ended, the thread of the client would renew the lock for ever.
+                    # If the event loop was closed before the task had ended, the thread
+                    # of the client would renew the lock for ever.
                     if not claim.is_stopped and not claim.is_inherited():
                         claim.sessions.loop.post(
                             functools.partial(claim.withdraw, lambda _: None)
@@ -218,7 +234,9 @@ class Client:
                 function
             ):
                 raise TypeError(
-                    f"locked: {function!r} is a generator, whose body runs after the call; use `with client.lock(key)` in it"
+                    f"locked: {function!r} is a generator, "
+                    "whose body runs after the call; "
+                    "use `with client.lock(key)` in it"
                 )
             if not inspect.iscoroutinefunction(function):
                 return cast(_Function, functools.wraps(function)(call))
@@ -237,7 +255,10 @@ class Client:
         return info
 
     def renew(self, key: str, fencing_token: int, ttl: Seconds | None = None) -> float:
-        """Extends the lease of a detached lock. Returns the seconds for which it is certainly held, or 0 if it has ended."""
+        """Extends the lease of a detached lock.
+
+        Returns the seconds for which it is certainly held, or 0 if it has ended.
+        """
         sessions = self._runtime().sessions
         key, fencing_token = _options.held(key, fencing_token)
         seconds = _options.seconds("ttl", ttl)
@@ -246,14 +267,22 @@ class Client:
     def unlock_token(
         self, key: str, fencing_token: int, *, success: bool = True, note: str = ""
     ) -> bool:
-        """Releases a detached lock. Returns False if it had already ended. The default reports a success, also for a job."""
+        """Releases a detached lock.
+
+        Returns False if it had already ended. The default reports a success, also for a
+        job.
+        """
         sessions = self._runtime().sessions
         key, fencing_token = _options.held(key, fencing_token)
         outcome = _options.outcome(success, note)
         return bool(_ask(sessions, sessions.unlock_token, key, fencing_token, outcome))
 
     def close(self) -> None:
-        """Tells the holders of this process with `on_lost`, releases their locks, and closes the connections. Waits at most 5 s."""
+        """Tells the holders of this process with `on_lost`, releases their locks, and
+        closes the connections.
+
+        Waits at most 5 s.
+        """
         runtime = self._runtime()
         # The error means that the client is closed already.
         with contextlib.suppress(RuntimeError):
@@ -278,7 +307,8 @@ class Client:
                 result.wait(_POLL_SECONDS)
             return Lock(claim, result.get())
         except BaseException:
-            # After Ctrl-C, the request leaves the queue, even if it was granted at the same moment. A closed client has done that.
+            # After Ctrl-C, the request leaves the queue, even if it was granted at the
+            # same moment. A closed client has done that.
             if not claim.has_ended:
                 with contextlib.suppress(RuntimeError):
                     _Result(claim.sessions, claim.withdraw).wait(CANCEL_SECONDS)
@@ -296,21 +326,28 @@ class Lock(BaseLock):
     """A lock that this client holds. It is renewed until it is released or lost."""
 
     def lost(self) -> LockLost | None:
-        """Waits until the lock has ended. Returns the reason, or `None` if it was released or detached."""
+        """Waits until the lock has ended.
+
+        Returns the reason, or `None` if it was released or detached.
+        """
         self._claim.check_process()
         if not self._claim.has_ended:
             _ask(self._claim.sessions, self._claim.watch)
         return self._claim.reason
 
     def unlock(self, *, success: bool = UNSTATED, note: str = "") -> None:
-        """Releases the lock, and tells the next holder whether the work was successful. Raises `LockLost` if it was lost before.
+        """Releases the lock, and tells the next holder whether the work was successful.
 
-        Without `success`, it reports a success, except for a job (`once`, `sequence` or `record_run`), which then has no outcome.
+        Raises `LockLost` if it was lost before.
+
+        Without `success`, it reports a success, except for a job (`once`, `sequence` or
+        `record_run`), which then has no outcome.
         """
         self._unlock(success, note)
 
     def release(self, *, success: bool = UNSTATED, note: str = "") -> bool:
-        """Like `unlock`, but returns False if there was nothing to release, because the lock was released or lost before.
+        """Like `unlock`, but returns False if there was nothing to release, because the
+        lock was released or lost before.
 
         For a job, `success=True` raises `LockLost` as `unlock` does.
         """
@@ -324,12 +361,19 @@ class Lock(BaseLock):
             return False
 
     def extend(self, ttl: Seconds | None = None) -> None:
-        """Starts a new lease now, optionally with a new length. The lock never ends earlier for it. Raises `LockLost` if it has ended."""
+        """Starts a new lease now, optionally with a new length.
+
+        The lock never ends earlier for it. Raises `LockLost` if it has ended.
+        """
         self._claim.check_process()
         _ask(self._claim.sessions, self._claim.extend, _options.seconds("ttl", ttl))
 
     def detach(self) -> int:
-        """Leaves the lock to its lease. Returns the fencing token, with which any client can call `renew` and `unlock_token`."""
+        """Leaves the lock to its lease.
+
+        Returns the fencing token, with which any client can call `renew` and
+        `unlock_token`.
+        """
         self._claim.check_process()
         return int(_ask(self._claim.sessions, self._claim.detach))
 
@@ -364,7 +408,10 @@ class _Runtime:
         self.sessions = Sessions(configuration, self._loop)
 
     def caller(self) -> object:
-        """Stands for the present thread. Its id would not do, because a later thread can get the same one."""
+        """Stands for the present thread.
+
+        Its id would not do, because a later thread can get the same one.
+        """
         return self._local.__dict__.setdefault("caller", object())
 
     def claim(self, options: Options) -> Claim:
@@ -388,7 +435,10 @@ class _Runtime:
 
 
 class _Result:
-    """Starts an operation in the loop of the sessions. Its last argument is the function that gets the result."""
+    """Starts an operation in the loop of the sessions.
+
+    Its last argument is the function that gets the result.
+    """
 
     def __init__(
         self, sessions: Sessions, operation: Callable[..., None], *arguments: object

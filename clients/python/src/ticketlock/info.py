@@ -39,7 +39,10 @@ class LockInfo:
 
 @dataclass(frozen=True)
 class ReleaseRequest:
-    """An operator asks for a lock. It is revoked unless it is released `within` this time."""
+    """An operator asks for a lock.
+
+    It is revoked unless it is released `within` this time.
+    """
 
     by: str
     message: str
@@ -48,7 +51,11 @@ class ReleaseRequest:
 
 @dataclass(frozen=True)
 class Freeze:
-    """An operator has stopped all grants for the keys with `prefix`, or only for that key if `is_exact`. `until` is in UTC."""
+    """An operator has stopped all grants for the keys with `prefix`, or only for that
+    key if `is_exact`.
+
+    `until` is in UTC.
+    """
 
     prefix: str
     is_exact: bool
@@ -59,7 +66,10 @@ class Freeze:
 
 @dataclass(frozen=True)
 class Promotion:
-    """An operator has moved a ticket to the front of the queue. `owner` is empty if this client may not inspect the key."""
+    """An operator has moved a ticket to the front of the queue.
+
+    `owner` is empty if this client may not inspect the key.
+    """
 
     ticket: int
     owner: str
@@ -69,7 +79,9 @@ class Promotion:
 
 @dataclass(frozen=True)
 class WaitDetails:
-    """The freeze that keeps a request waiting, and the latest promotion in the queue since the request has joined it."""
+    """The freeze that keeps a request waiting, and the latest promotion in the queue
+    since the request has joined it.
+    """
 
     freeze: Freeze | None = None
     promotion: Promotion | None = None
