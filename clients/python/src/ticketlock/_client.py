@@ -10,7 +10,7 @@ import os
 import socket
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, TypeVar
 
 from ticketlock import _api, _options, _process
 from ticketlock._connection import Connection
@@ -26,8 +26,10 @@ from ticketlock.errors import Error, Unavailable
 from ticketlock.info import Holder, LockInfo, Waiter
 
 if TYPE_CHECKING:
+    from ticketlock import _messages
     from ticketlock._lock import Hold
 
+_Response = TypeVar("_Response", bound="_messages.Message")
 _log = logging.getLogger("ticketlock")
 # The maximum time for which `close` waits for callbacks and releases.
 CLOSE_SECONDS = 5.0
@@ -118,12 +120,10 @@ class Sessions:
 
     def get(self, key: str, done: Done) -> None:
         request = _api.GetLockRequest(key=key)
-        self._call(
-            "GetLock", key, request, lambda response: _lock_info(response.lock), done
-        )
+        self._call("GetLock", key, request, _lock_info, done)
 
     def renew(self, key: str, token: int, ttl: float | None, done: Done) -> None:
-        def read(response: Any) -> float | Error:
+        def read(response: _messages.RenewResponse) -> float | Error:
             result = response.results[0]
             if result.status == _api.INVALID_TTL:
                 return invalid_ttl(ttl)
@@ -134,15 +134,11 @@ class Sessions:
         item = _api.RenewItem(key=key, fencing_token=token, ttl=_api.duration(ttl))
         self._call("Renew", key, _api.RenewRequest(items=[item]), read, done)
 
-    def unlock_token(self, key: str, token: int, outcome: Any, done: Done) -> None:
+    def unlock_token(
+        self, key: str, token: int, outcome: _messages.Outcome, done: Done
+    ) -> None:
         request = _api.UnlockRequest(key=key, fencing_token=token, outcome=outcome)
-        self._call(
-            "Unlock",
-            key,
-            request,
-            lambda response: response.result == _api.RELEASED,
-            done,
-        )
+        self._call("Unlock", key, request, _was_released, done)
 
     def close(
         self, after_callbacks: Callable[[Task], object] | None, done: Done
@@ -215,12 +211,12 @@ class Sessions:
         self,
         name: str,
         key: str,
-        request: Any,
-        read: Callable[[Any], object],
+        request: _messages.Message,
+        read: Callable[[_Response], object],
         done: Done,
         hops: int = 0,
     ) -> None:
-        def on_result(result: Any) -> None:
+        def on_result(result: _Response | Exception) -> None:
             if not isinstance(result, Exception):
                 done(read(result))
                 return
@@ -247,7 +243,8 @@ def closed() -> RuntimeError:
     return RuntimeError("the client is closed")
 
 
-def _lock_info(lock: Any) -> LockInfo:
+def _lock_info(response: _messages.GetLockResponse) -> LockInfo:
+    lock = response.lock
     holders = [
         Holder(
             owner=holder.owner,
@@ -270,5 +267,9 @@ def _lock_info(lock: Any) -> LockInfo:
     return LockInfo(holders, waiters, lock.waiters_total)
 
 
-def _mode(ticket: Any) -> str:
+def _was_released(response: _messages.UnlockResponse) -> bool:
+    return response.result == _api.RELEASED
+
+
+def _mode(ticket: _messages.Holder | _messages.Waiter) -> str:
     return _api.enum_name("LockMode", ticket.mode).removeprefix("LOCK_MODE_")

@@ -130,6 +130,7 @@ class Connection:
         self._step()
 
     def _on_response(self, stream: int, response: Any, now: float) -> None:
+        """`response` is an `Error`, or a message whose type depends on the stream."""
         if stream != self._stream:
             if call_id := self._unary.pop(stream, None):
                 self.session.on_unary_result(call_id, response, now)

@@ -12,12 +12,15 @@ import contextlib
 import ssl
 import struct
 from collections import deque
-from typing import Any
+from typing import TYPE_CHECKING
 from urllib.parse import SplitResult, unquote
 
 from ticketlock import _api
 from ticketlock._http2 import Http2
 from ticketlock.errors import Error, Unavailable, _from_status
+
+if TYPE_CHECKING:
+    from ticketlock import _messages
 
 _MESSAGE_PREFIX = struct.Struct(">BI")
 # The names of the status codes of gRPC, in the order of their numbers.
@@ -58,7 +61,7 @@ class Channel:
         self.http = Http2()
         # Streams with their responses. The last item of each stream is an `Error`, also
         # if it has ended as it should.
-        self.responses: deque[tuple[int, Any]] = deque()
+        self.responses: deque[tuple[int, _messages.Message | Error]] = deque()
         self._scheme = endpoint.scheme
         self._authority = endpoint.netloc.rpartition("@")[2]
         self._tls = _Tls(tls, str(endpoint.hostname)) if tls else None
@@ -78,7 +81,9 @@ class Channel:
         reader.stream = self.http.open(grpc_headers | headers, reader)
         return reader.stream
 
-    def send(self, stream: int, message: Any, *, is_last: bool = False) -> None:
+    def send(
+        self, stream: int, message: _messages.Message, *, is_last: bool = False
+    ) -> None:
         data = message.SerializeToString()
         prefix = _MESSAGE_PREFIX.pack(0, len(data))
         self.http.send(stream, prefix + data, is_last=is_last)
@@ -96,7 +101,10 @@ class _Reader:
     """Reads the responses of one call."""
 
     def __init__(
-        self, responses: deque[tuple[int, Any]], response_type: Any, peer: str
+        self,
+        responses: deque[tuple[int, _messages.Message | Error]],
+        response_type: _messages.Parser,
+        peer: str,
     ) -> None:
         self.stream = 0
         self._responses = responses

@@ -8,10 +8,13 @@ visit all locks, and nothing else does.
 from __future__ import annotations
 
 import math
-from typing import Any
+from typing import TYPE_CHECKING
 
 from ticketlock import _api
 from ticketlock._ticket import Ticket
+
+if TYPE_CHECKING:
+    from ticketlock import _messages
 
 # The clocks of client and server may differ by 1 %, so the client counts on a shorter
 # lease.
@@ -86,7 +89,9 @@ class Leases:
                 due.append(ticket)
         return allows_heartbeat, due
 
-    def on_heartbeat(self, done: Any, sent: float, now: float) -> None:
+    def on_heartbeat(
+        self, done: _messages.HeartbeatDone, sent: float, now: float
+    ) -> None:
         as_of = done.as_of
         not_renewed = set(done.not_renewed)
         shorter = {lease.id: _api.seconds(lease.lease_left) for lease in done.shorter}

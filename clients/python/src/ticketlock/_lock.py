@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import copy
 import logging
-from typing import Any
+from typing import TYPE_CHECKING
 
 from ticketlock import _api, _options, _process
 from ticketlock._client import Sessions, closed
@@ -21,6 +21,9 @@ from ticketlock._process import clock
 from ticketlock._ticket import ENDED, HELD, Done, Ticket
 from ticketlock.errors import Error, LockLost, NotAcquired, Unavailable
 from ticketlock.info import ReleaseRequest, WaitDetails
+
+if TYPE_CHECKING:
+    from ticketlock import _messages
 
 _log = logging.getLogger("ticketlock")
 # The maximum time for which a cancelled call waits until the server confirms the end of
@@ -64,7 +67,7 @@ class BaseLock:
         elif success:
             raise problem
 
-    def _outcome(self, success: bool, note: str) -> Any:
+    def _outcome(self, success: bool, note: str) -> _messages.Outcome:
         return _options.outcome(success, note, self._claim.options.terms.is_job)
 
     def _needs_confirmation(self, success: bool) -> bool:
@@ -168,7 +171,7 @@ class Claim:
             own.claims.append(self)
             self.on_granted(own.ticket)
 
-    def unlock(self, outcome: Any, done: Done) -> None:
+    def unlock(self, outcome: _messages.Outcome | None, done: Done) -> None:
         """The result is false if the claim had stopped before."""
         is_first = not self.is_stopped
         key = self.options.key
@@ -353,7 +356,7 @@ class Hold:
             self.connection.session.lock(self.ticket)
             self.connection.wake()
 
-    def release(self, outcome: Any) -> None:
+    def release(self, outcome: _messages.Outcome | None) -> None:
         self._forget()
         if self.ticket not in self.connection.session.tickets:
             # The request is on its way to another session. A notification about the end

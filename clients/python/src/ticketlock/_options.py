@@ -13,11 +13,14 @@ import math
 import operator
 import os
 from collections.abc import Callable, Mapping
-from typing import Any, NamedTuple, SupportsFloat
+from typing import TYPE_CHECKING, Any, NamedTuple, SupportsFloat
 
 from ticketlock import _api
 from ticketlock.errors import LockLost
 from ticketlock.info import ReleaseRequest, WaitDetails
+
+if TYPE_CHECKING:
+    from ticketlock import _messages
 
 Seconds = float | datetime.timedelta
 # The limit of `google.protobuf.Duration`.
@@ -100,8 +103,8 @@ class Options:
         """
         return Options(key, **{name: arguments[name] for name in _OPTION_NAMES})
 
-    def to_request(self) -> Any:
-        request = _api.LockRequest.FromString(self.terms.encoded)
+    def to_request(self) -> _messages.LockRequest:
+        request: _messages.LockRequest = _api.LockRequest.FromString(self.terms.encoded)
         request.key = self.key
         request.request_id = os.urandom(16)
         if self.metadata:
@@ -240,24 +243,26 @@ def held(key: str, fencing_token: int) -> tuple[str, int]:
     return text("key", key), count("fencing_token", fencing_token, 64)
 
 
-def outcome(success: bool, note: str, is_job: bool = False) -> Any:
+def outcome(success: bool, note: str, is_job: bool = False) -> _messages.Outcome:
     """A job only succeeds if the caller says so, because a plain `unlock` is often in a
     `finally` block.
     """
-    if success is UNSTATED:
-        if is_job:
-            return _api.Outcome(note=text("note", note or ""))
+    if success is UNSTATED and not is_job:
         success = True
     if success is True and note == "":
         return _SUCCESS
-    if flag("success", success):
+    if success is UNSTATED:
+        status = "OUTCOME_STATUS_UNSPECIFIED"
+    elif flag("success", success):
         status = "OUTCOME_STATUS_SUCCESS"
     else:
         status = "OUTCOME_STATUS_FAILURE"
-    return _api.Outcome(status=status, note=text("note", note or ""))
+    note = text("note", note or "")
+    message: _messages.Outcome = _api.Outcome(status=status, note=note)
+    return message
 
 
-_SUCCESS = _api.Outcome(status="OUTCOME_STATUS_SUCCESS")
+_SUCCESS: _messages.Outcome = _api.Outcome(status="OUTCOME_STATUS_SUCCESS")
 
 
 def limit(name: str, value: object) -> float:
@@ -332,7 +337,7 @@ def _mode(shared: bool, permits: int | None, capacity: int | None) -> Mode:
     return Mode("LOCK_MODE_PERMITS", permits, capacity)
 
 
-def _duration_of_limit(seconds: float) -> Any:
+def _duration_of_limit(seconds: float) -> _messages.Duration | None:
     """A request without a limit leaves the field out."""
     return None if seconds == math.inf else _api.duration(seconds)
 

@@ -9,9 +9,12 @@ import itertools
 import math
 from collections import deque
 from collections.abc import Callable
-from typing import Any
+from typing import TYPE_CHECKING
 
 from ticketlock._ticket import Call
+
+if TYPE_CHECKING:
+    from ticketlock import _messages
 
 # Further calls wait in the client, so that a renewal is never far behind in the queue
 # of the server.
@@ -85,7 +88,10 @@ class Outbox:
         return call
 
     def fill(
-        self, message: Any, now: float, admit: Callable[[Call, int, float], bool]
+        self,
+        message: _messages.SessionRequest,
+        now: float,
+        admit: Callable[[Call, int, float], bool],
     ) -> None:
         """Adds calls to a `SessionRequest`.
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 import math
 import random
 from collections import deque
-from typing import Any
+from typing import TYPE_CHECKING
 
 from ticketlock import _api
 from ticketlock._leases import Leases
@@ -27,6 +27,9 @@ from ticketlock._ticket import (
 from ticketlock.errors import Error, LockLost, NotAcquired, Unavailable, _from_status
 from ticketlock.info import ReleaseRequest
 
+if TYPE_CHECKING:
+    from ticketlock import _messages
+
 RETRY_SECONDS = 0.2
 # The maximum time until the first server responds to a request.
 _CONNECT_SECONDS = 5.0
@@ -40,7 +43,7 @@ _random = random.SystemRandom()
 class Requests:
     def __init__(self, timeout: float) -> None:
         # Functions of the layer above with their arguments.
-        self.notifications: deque[tuple[Done, Any]] = deque()
+        self.notifications: deque[tuple[Done, object]] = deque()
         # The time in which the client could run, while it was waiting for a server.
         self.run_time = 0.0
         self.is_welcomed = False
@@ -64,7 +67,9 @@ class Requests:
         if self.is_welcomed:
             self._outbox.add(Call("lock", ticket.request, ticket))
 
-    def unlock(self, ticket: Ticket, outcome: Any, now: float) -> None:
+    def unlock(
+        self, ticket: Ticket, outcome: _messages.Outcome | None, now: float
+    ) -> None:
         """Releases a lock, or cancels a request.
 
         From now on, only the response tells whether the lock was lost.
@@ -76,7 +81,7 @@ class Requests:
         token = ticket.token if ticket.phase is HELD else 0
         ticket.phase = UNLOCKING
         self._leases.remove(ticket)
-        body = _api.UnlockRequest(
+        body: _messages.UnlockRequest = _api.UnlockRequest(
             key=ticket.key,
             fencing_token=token,
             request_id=ticket.request.request_id,
@@ -100,7 +105,7 @@ class Requests:
         else:
             self._remove(ticket)
 
-    def call(self, name: str, request: Any, done: Done) -> None:
+    def call(self, name: str, request: _messages.Message, done: Done) -> None:
         """Repeats a unary call until a server answers.
 
         Unlike the calls of a session, it can concern the locks of any owner.
@@ -160,7 +165,12 @@ class Requests:
         return is_obsolete
 
     def _on_lock_event(
-        self, ticket: Ticket, call: Call | None, kind: str, event: Any, now: float
+        self,
+        ticket: Ticket,
+        call: Call | None,
+        kind: str,
+        event: _messages.SessionEvent,
+        now: float,
     ) -> None:
         """`call` is only set for the first event on a stream."""
         if kind in ("unlocked", "lost", "refused", "error"):
@@ -196,7 +206,11 @@ class Requests:
             self.notifications.append((ticket.observer.on_release_requested, request))
 
     def _on_granted(
-        self, ticket: Ticket, call: Call | None, event: Any, now: float
+        self,
+        ticket: Ticket,
+        call: Call | None,
+        event: _messages.SessionEvent,
+        now: float,
     ) -> None:
         granted = event.granted
         length = _api.seconds(granted.ttl)
@@ -234,7 +248,12 @@ class Requests:
         self.notifications.append((ticket.observer.on_answer, None))
 
     def _on_last_event(
-        self, ticket: Ticket, call: Call | None, kind: str, event: Any, now: float
+        self,
+        ticket: Ticket,
+        call: Call | None,
+        kind: str,
+        event: _messages.SessionEvent,
+        now: float,
     ) -> None:
         if kind == "error" and ticket.phase in (WAITING, GRANTED, HELD):
             was_new = call is not None and call.attempts == 1
@@ -286,7 +305,12 @@ class Requests:
         self._outbox.add_later(Call("lock", ticket.request, ticket), now + pause)
 
     def _on_response(
-        self, ticket: Ticket, call: Call, kind: str, event: Any, now: float
+        self,
+        ticket: Ticket,
+        call: Call,
+        kind: str,
+        event: _messages.SessionEvent,
+        now: float,
     ) -> None:
         if call.kind == "renew" and not call.done:
             ticket.is_renewing = False
@@ -300,17 +324,20 @@ class Requests:
         elif kind == "renew":
             self._on_renewed(ticket, call, event.renew, now)
 
-    def _on_renewed(self, ticket: Ticket, call: Call, result: Any, now: float) -> None:
+    def _on_renewed(
+        self, ticket: Ticket, call: Call, result: _messages.RenewResult, now: float
+    ) -> None:
+        item: _messages.RenewItem = call.body
         error = None
         if result.status == _api.INVALID_TTL:
-            error = invalid_ttl(_api.seconds(call.body.ttl))
+            error = invalid_ttl(_api.seconds(item.ttl))
         elif result.status != _api.RENEWED:
             # If there is another reason, it has arrived before as an event.
             loss = LockLost(ticket.expiry_reason, f"the lock {ticket.key} has ended")
             self._lose(ticket, loss)
         else:
-            if call.body.HasField("ttl"):
-                ticket.ttl = _api.seconds(call.body.ttl)
+            if item.HasField("ttl"):
+                ticket.ttl = _api.seconds(item.ttl)
                 ticket.lease = ticket.ttl
             self._leases.confirm(ticket, call.sent, _api.seconds(result.ttl), now)
             if ticket.phase is GRANTED:
@@ -417,7 +444,7 @@ class Requests:
         self.notifications.append((ticket.observer.on_lost, loss))
         ticket.phase = GIVEN_UP
         self._leases.exclude(ticket)
-        body = _api.UnlockRequest(
+        body: _messages.UnlockRequest = _api.UnlockRequest(
             key=ticket.key,
             fencing_token=ticket.token,
             request_id=ticket.request.request_id,
@@ -429,7 +456,7 @@ class Requests:
             body.outcome.status = _api.OUTCOME_LOST
         self._outbox.add_later(Call("unlock", body, ticket), ticket.lease_end)
 
-    def _error(self, event: Any) -> Error:
+    def _error(self, event: _messages.SessionEvent) -> Error:
         wire = event.error
         retry_after = None
         if wire.HasField("retry_after"):
@@ -440,7 +467,7 @@ class Requests:
             self.failure = error
         return error
 
-    def _end(self, ticket: Ticket, notify: Done, value: Any) -> None:
+    def _end(self, ticket: Ticket, notify: Done, value: object) -> None:
         self._remove(ticket)
         self.notifications.append((notify, value))
 

@@ -15,7 +15,7 @@ still while the client cannot run.
 from __future__ import annotations
 
 import math
-from typing import Any
+from typing import TYPE_CHECKING
 
 from ticketlock import _api
 from ticketlock._requests import Requests
@@ -29,6 +29,9 @@ from ticketlock._ticket import (
     Call,
 )
 from ticketlock.errors import Error, LockLost, Unavailable
+
+if TYPE_CHECKING:
+    from ticketlock import _messages
 
 # While the client waits for a server, it ticks at this interval. A tick that is more
 # than a little late adds no more run time.
@@ -100,15 +103,16 @@ class Session(Requests):
             self._start_round(now)
         return is_due
 
-    def next_message(self, now: float) -> Any:
-        """Returns the next `SessionRequest`, or `None`."""
+    def next_message(self, now: float) -> _messages.SessionRequest | None:
         has_content = self.is_welcomed and (
             self._needs_heartbeat or self._outbox.has_batch()
         )
         if not self._needs_hello and not has_content:
             return None
         self._last_sent += 1
-        message = _api.SessionRequest(number=self._last_sent, seen=self._last_received)
+        message: _messages.SessionRequest = _api.SessionRequest(
+            number=self._last_sent, seen=self._last_received
+        )
         if self._needs_hello:
             self._needs_hello = False
             hello = _api.Hello(
@@ -140,7 +144,7 @@ class Session(Requests):
         self._last_received = 0
         self._needs_hello = True
 
-    def on_message(self, message: Any, now: float) -> None:
+    def on_message(self, message: _messages.SessionResponse, now: float) -> None:
         self._last_received = message.number
         if not self.is_welcomed and message.HasField("welcome"):
             self._on_welcome(message.welcome)
@@ -158,7 +162,9 @@ class Session(Requests):
             self._leases.on_heartbeat(message.heartbeat, self._heartbeat_sent, now)
             self._heartbeat_sent = None
 
-    def on_unary_result(self, call_id: int, result: Any, now: float) -> None:
+    def on_unary_result(
+        self, call_id: int, result: _messages.Message | Error, now: float
+    ) -> None:
         call = self._outbox.pop_unary(call_id)
         if isinstance(result, Error):
             self._on_call_error(call, result, now)
@@ -234,7 +240,7 @@ class Session(Requests):
             probe = _api.UnlockRequest(key=ticket.key, request_id=bytes(range(16)))
             self._outbox.add(Call("probe", probe, ticket))
 
-    def _on_welcome(self, welcome: Any) -> None:
+    def _on_welcome(self, welcome: _messages.Welcome) -> None:
         is_new_store = self._store_id not in (b"", welcome.store_id)
         self.is_welcomed = True
         self._store_id = welcome.store_id

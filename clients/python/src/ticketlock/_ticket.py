@@ -12,11 +12,14 @@ import math
 import os
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 from ticketlock import _api
 from ticketlock.errors import AlreadyDone, Error, LockLost, NotAcquired, Unavailable
 from ticketlock.info import Freeze, Promotion, ReleaseRequest, WaitDetails
+
+if TYPE_CHECKING:
+    from ticketlock import _messages
 
 # Receives the result of an operation, or its exception.
 Done = Callable[[Any], object]
@@ -80,8 +83,7 @@ class Ticket:
 
     observer: Observer
     key: str
-    # The `LockRequest`.
-    request: Any
+    request: _messages.LockRequest
     # The length of the lease that the caller wants.
     ttl: float
     auto_renew: bool
@@ -139,9 +141,9 @@ class Ticket:
 
         A second ticket could replace a request that is really newer.
         """
-        return bool(self.request.newest) and not self.request.HasField("sequence")
+        return self.request.newest and not self.request.HasField("sequence")
 
-    def update_wait_details(self, wire: Any) -> bool:
+    def update_wait_details(self, wire: _messages.WaitDetails) -> bool:
         """Returns true if the details have changed."""
         freeze = _freeze(wire.freeze) if wire.HasField("freeze") else None
         promotion = _promotion(wire.promotion) if wire.HasField("promotion") else None
@@ -149,14 +151,14 @@ class Ticket:
         self.wait_details = WaitDetails(freeze, promotion)
         return self.wait_details != earlier
 
-    def loss(self, lost: Any) -> LockLost:
+    def loss(self, lost: _messages.Lost) -> LockLost:
         if lost.by:
             text = f"{lost.by}: {lost.message}"
         else:
             text = f"the lock {self.key} was lost"
         return LockLost(_api.reason("LostReason", lost.reason), text)
 
-    def refusal(self, refused: Any) -> NotAcquired:
+    def refusal(self, refused: _messages.Refused) -> NotAcquired:
         reason = _api.reason("RefusedReason", refused.reason)
         if reason == "ALREADY_DONE":
             return AlreadyDone(
@@ -184,11 +186,14 @@ class Ticket:
             text += f": {operator.by}: {operator.message}"
         return NotAcquired(reason, text)
 
-    def unlock_result(self, call: Call, response: Any) -> Error | None:
+    def unlock_result(
+        self, call: Call, response: _messages.UnlockResponse
+    ) -> Error | None:
         """Returns the loss if the lock had ended before its unlock, and `Unavailable`
         if the success of a job is uncertain.
         """
-        if response.result == _api.RELEASED or not call.body.fencing_token:
+        unlock: _messages.UnlockRequest = call.body
+        if response.result == _api.RELEASED or not unlock.fencing_token:
             return None
         if response.ended_by:
             return LockLost(
@@ -202,7 +207,7 @@ class Ticket:
         is_job = self.request.record_run or self.request.mode == _api.EXCLUSIVE_JOB
         # The response to an earlier attempt may have been lost. But a server that has
         # forgotten a loss gives the same answer.
-        if is_job and call.body.outcome.status == _api.OUTCOME_SUCCESS:
+        if is_job and unlock.outcome.status == _api.OUTCOME_SUCCESS:
             return Unavailable(
                 "UNAVAILABLE",
                 f"the lock {self.key} has ended, "
@@ -220,6 +225,8 @@ class Call:
 
     # `lock`, `unlock`, `renew`, `probe`, or the name of a unary call.
     kind: str
+    # The message. Its type depends on `kind`: `LockRequest`, `UnlockRequest` (also for
+    # a probe), `RenewItem`, or the request of the unary call.
     body: Any
     # `None` for unary calls.
     ticket: Ticket | None = None
@@ -248,12 +255,12 @@ class Call:
         return self.kind == "lock" and self.ticket.phase not in (WAITING, HELD)
 
 
-def _freeze(wire: Any) -> Freeze:
+def _freeze(wire: _messages.Freeze) -> Freeze:
     until = datetime.datetime.fromtimestamp(
         _api.seconds(wire.until), datetime.timezone.utc
     )
     return Freeze(wire.prefix, wire.is_exact, wire.by, wire.reason, until)
 
 
-def _promotion(wire: Any) -> Promotion:
+def _promotion(wire: _messages.Promotion) -> Promotion:
     return Promotion(wire.ticket, wire.owner, wire.by, wire.reason)

@@ -1,0 +1,271 @@
+"""The types of the server's messages, for readers and type checkers.
+
+`_api` creates the real classes at run time, so a type checker knows nothing about them.
+These protocols have the same names as the messages in proto/ticketlock/v1, but only
+the fields that the client uses. A test compares them with the description of the API.
+The values of enums are numbers.
+
+Import this module only under `TYPE_CHECKING`, so that it costs nothing at run time.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, MutableMapping, Sequence
+from typing import Protocol, TypeVar
+
+_Self = TypeVar("_Self")
+_Item = TypeVar("_Item", covariant=True)
+
+
+class Message(Protocol):
+    """The methods that each message of protobuf has."""
+
+    def ByteSize(self) -> int: ...
+
+    def ClearField(self, field_name: str) -> None: ...
+
+    def CopyFrom(self: _Self, other: _Self) -> None: ...
+
+    def HasField(self, field_name: str) -> bool: ...
+
+    def SerializeToString(self) -> bytes: ...
+
+    def WhichOneof(self, oneof_group: str) -> str | None: ...
+
+
+class Parser(Protocol):
+    """The class of a message."""
+
+    def FromString(self, data: bytes) -> Message: ...
+
+
+class Repeated(Protocol[_Item]):
+    """A repeated field that the client fills."""
+
+    def add(self) -> _Item: ...
+
+
+class Duration(Message, Protocol):
+    seconds: int
+    nanos: int
+
+
+class Timestamp(Message, Protocol):
+    seconds: int
+    nanos: int
+
+
+# What the client sends.
+
+
+class SessionRequest(Message, Protocol):
+    hello: Hello
+    heartbeat: bool
+    calls: Repeated[SessionCall]
+
+
+class Hello(Message, Protocol):
+    owner: str
+    attach: int
+    ack_patience: Duration
+
+
+class SessionCall(Message, Protocol):
+    id: int
+    lock: LockRequest
+    unlock: UnlockRequest
+    renew: RenewItem
+
+
+class LockRequest(Message, Protocol):
+    key: str
+    request_id: bytes
+    attach: Attach
+    mode: int
+    wait_timeout: Duration
+    lock_delay: Duration
+    metadata: MutableMapping[str, str]
+    events: EventOptions
+    newest: bool
+    once: str
+    record_run: bool
+
+
+class Attach(Message, Protocol):
+    mode: int
+
+
+class EventOptions(Message, Protocol):
+    queue_updates: bool
+    contended: bool
+
+
+class UnlockRequest(Message, Protocol):
+    fencing_token: int
+    outcome: Outcome
+
+
+class Outcome(Message, Protocol):
+    status: int
+
+
+class RenewItem(Message, Protocol):
+    fencing_token: int
+    ttl: Duration
+
+
+# What the server sends in a session.
+
+
+class SessionResponse(Message, Protocol):
+    number: int
+    welcome: Welcome
+    heartbeat: HeartbeatDone
+    events: Sequence[SessionEvent]
+
+
+class Welcome(Message, Protocol):
+    store_id: bytes
+    heartbeat: Duration
+    locks_max: int
+    waiters_max: int
+    calls_max: int
+
+
+class HeartbeatDone(Message, Protocol):
+    as_of: int
+    not_renewed: Sequence[int]
+    shorter: Sequence[ShorterLease]
+
+
+class ShorterLease(Message, Protocol):
+    id: int
+    lease_left: Duration
+
+
+class SessionEvent(Message, Protocol):
+    id: int
+    as_of: int
+    queued: Queued
+    granted: Granted
+    contended: Contended
+    revoke_requested: RevokeRequested
+    lost: Lost
+    refused: Refused
+    unlock: UnlockResponse
+    renew: RenewResult
+    error: SessionError
+    wait_details: WaitDetails
+
+
+class Queued(Message, Protocol):
+    position: int
+
+
+class Granted(Message, Protocol):
+    fencing_token: int
+    ttl: Duration
+    slot: int
+    member: str
+
+
+class Contended(Message, Protocol):
+    waiters: int
+
+
+class RevokeRequested(Message, Protocol):
+    by: str
+    reason: str
+    time_left: Duration
+
+
+class Lost(Message, Protocol):
+    reason: int
+    by: str
+    message: str
+
+
+class Refused(Message, Protocol):
+    reason: int
+    obstacle: Obstacle
+    freeze: Freeze
+
+
+class Obstacle(Message, Protocol):
+    holder: Holder
+    operator: Operator
+
+
+class Operator(Message, Protocol):
+    by: str
+    message: str
+
+
+class UnlockResponse(Message, Protocol):
+    result: int
+    ended_by: int
+
+
+class RenewResult(Message, Protocol):
+    status: int
+    ttl: Duration
+
+
+class SessionError(Message, Protocol):
+    code: int
+    reason: str
+    message: str
+    metadata: Mapping[str, str]
+    retry_after: Duration
+
+
+class WaitDetails(Message, Protocol):
+    freeze: Freeze
+    promotion: Promotion
+
+
+class Freeze(Message, Protocol):
+    prefix: str
+    is_exact: bool
+    by: str
+    reason: str
+    until: Timestamp
+
+
+class Promotion(Message, Protocol):
+    ticket: int
+    owner: str
+    by: str
+    reason: str
+
+
+# The responses to unary calls.
+
+
+class RenewResponse(Message, Protocol):
+    results: Sequence[RenewResult]
+
+
+class GetLockResponse(Message, Protocol):
+    lock: LockInfo
+
+
+class LockInfo(Message, Protocol):
+    holders: Sequence[Holder]
+    waiters: Sequence[Waiter]
+    waiters_total: int
+
+
+class Holder(Message, Protocol):
+    owner: str
+    fencing_token: int
+    mode: int
+    lease_left: Duration
+    metadata: Mapping[str, str]
+
+
+class Waiter(Message, Protocol):
+    owner: str
+    mode: int
+    waited: Duration
+    metadata: Mapping[str, str]
