@@ -63,10 +63,10 @@ final class Connection implements Transport.Listener {
   double step() {
     double now = Clock.now();
     session.tick(now);
-    if (session.runTime - silentSince > SILENCE_SECONDS) {
+    if (session.runTime() - silentSince > SILENCE_SECONDS) {
       fail(unavailable("DEADLINE_EXCEEDED", "the server does not respond"), false);
     }
-    if (session.isWelcomed && now >= tokenCheckAt) {
+    if (session.isWelcomed() && now >= tokenCheckAt) {
       tokenCheckAt = now + TOKEN_SECONDS;
       if (!transport.hasToken(settings.token())) {
         fail(unavailable("UNAVAILABLE", "the token has changed"), true);
@@ -81,7 +81,7 @@ final class Connection implements Transport.Listener {
     }
     silentSince =
         attempt != null && session.expectsResponse()
-            ? Math.min(silentSince, session.runTime)
+            ? Math.min(silentSince, session.runTime())
             : Clock.NEVER;
     return session.nextDeadline(now);
   }
@@ -101,8 +101,8 @@ final class Connection implements Transport.Listener {
   public void onMessage(SessionResponse message) {
     silentSince = Clock.NEVER;
     session.onMessage(message, Clock.now());
-    if (session.failure != null) {
-      fail(session.failure, false);
+    if (session.failure() != null) {
+      fail(session.failure(), false);
     }
     runNotifications();
   }
@@ -113,7 +113,7 @@ final class Connection implements Transport.Listener {
       transport.close();
       open();
     } else {
-      fail(error, session.isWelcomed && RESETS.contains(error.reason()));
+      fail(error, session.isWelcomed() && RESETS.contains(error.reason()));
     }
   }
 
@@ -123,7 +123,7 @@ final class Connection implements Transport.Listener {
         message = session.nextMessage(now)) {
       transport.send(message);
     }
-    while (session.isWelcomed && session.outbox.hasUnary()) {
+    while (session.isWelcomed() && session.outbox.hasUnary()) {
       Map.Entry<Long, Call> next = session.outbox.nextUnary();
       transport.call(
           next.getValue().body,

@@ -11,7 +11,6 @@ import io.ticketlock.v1.OutcomeStatus;
 import io.ticketlock.v1.RenewItem;
 import io.ticketlock.v1.UnlockRequest;
 import java.time.Duration;
-import java.util.ArrayDeque;
 import java.util.HashMap;
 import java.util.LinkedHashSet;
 import java.util.List;
@@ -23,7 +22,7 @@ import java.util.Set;
  * The part of a {@link Session} that starts and ends tickets and calls, and decides when they have
  * waited long enough for a server.
  */
-abstract class Requests {
+final class Requests {
   static final double RETRY_SECONDS = 0.2;
   static final String NO_RESPONSE = "no server has responded in time";
 
@@ -36,17 +35,11 @@ abstract class Requests {
    */
   private static final double EXTRA_SECONDS = 3;
 
-  /** The layer above runs these when the machine has finished a step. */
-  final Queue<Runnable> notifications = new ArrayDeque<>();
-
   /** In the order of their requests. */
   final Set<Ticket> tickets = new LinkedHashSet<>();
 
   /** The tickets that belong to the stream, by the ids of their lock calls. */
   final Map<Long, Ticket> attached = new HashMap<>();
-
-  final Outbox outbox = new Outbox();
-  final Leases leases = new Leases();
 
   /** The time in which the client could run, as far as it was waiting for a server. */
   double runTime;
@@ -59,10 +52,16 @@ abstract class Requests {
   /** Why renewals fail, for the message of a loss. */
   String problem = NO_RESPONSE;
 
+  private final Outbox outbox;
+  private final Leases leases;
+  private final Queue<Runnable> notifications;
   private final RequestIds ids = new RequestIds();
   private final double timeout;
 
-  Requests(double timeout) {
+  Requests(Outbox outbox, Leases leases, Queue<Runnable> notifications, double timeout) {
+    this.outbox = outbox;
+    this.leases = leases;
+    this.notifications = notifications;
     this.timeout = timeout;
   }
 
@@ -302,9 +301,14 @@ abstract class Requests {
     notifications.add(() -> ticket.observer.onUnlocked(error));
   }
 
-  void remove(Ticket ticket) {
+  /** Takes a ticket off the stream. Further events of its lock call are ignored. */
+  void leaveStream(Ticket ticket) {
     attached.remove(ticket.callId);
     ticket.leaveStream();
+  }
+
+  void remove(Ticket ticket) {
+    leaveStream(ticket);
     ticket.phase = Phase.ENDED;
     tickets.remove(ticket);
     leases.remove(ticket);

@@ -11,18 +11,27 @@ import io.ticketlock.v1.RevokeRequested;
 import io.ticketlock.v1.SessionEvent;
 import java.util.Optional;
 import java.util.OptionalInt;
+import java.util.Queue;
 import java.util.concurrent.ThreadLocalRandom;
 
 /**
  * The part of a {@link Session} that knows what each event of the server means for a ticket or a
  * call.
  */
-abstract class Responses extends Requests {
+final class Responses {
   /** Set if the stream must be replaced. */
   TicketlockException failure;
 
-  Responses(double timeout) {
-    super(timeout);
+  private final Requests requests;
+  private final Outbox outbox;
+  private final Leases leases;
+  private final Queue<Runnable> notifications;
+
+  Responses(Requests requests, Outbox outbox, Leases leases, Queue<Runnable> notifications) {
+    this.requests = requests;
+    this.outbox = outbox;
+    this.leases = leases;
+    this.notifications = notifications;
   }
 
   void onEvent(SessionEvent event, double now) {
@@ -30,7 +39,7 @@ abstract class Responses extends Requests {
       return;
     }
     Call call = outbox.takeAnswered(event.getId());
-    Ticket ticket = attached.get(event.getId());
+    Ticket ticket = requests.attached.get(event.getId());
     if (ticket != null) {
       onLockEvent(ticket, call, event, now);
     } else if (call != null && call.kind != Kind.PROBE) {
@@ -41,7 +50,7 @@ abstract class Responses extends Requests {
   void onUnaryResult(long id, Message response, TicketlockException error, double now) {
     Call call = outbox.takeAnswered(id);
     if (error == null) {
-      answer(call, response, null);
+      requests.answer(call, response, null);
     } else {
       onCallError(call, error, now);
     }
@@ -51,8 +60,7 @@ abstract class Responses extends Requests {
   private void onLockEvent(Ticket ticket, Call call, SessionEvent event, double now) {
     switch (event.getEventCase()) {
       case UNLOCKED, LOST, REFUSED, ERROR -> {
-        attached.remove(ticket.callId);
-        ticket.leaveStream();
+        requests.leaveStream(ticket);
         if (ticket.phase != Phase.UNLOCKING) {
           onLastEvent(ticket, call, event, now);
         }
@@ -121,7 +129,7 @@ abstract class Responses extends Requests {
    */
   private void handOver(Ticket ticket, double now) {
     if (ticket.deadline <= now) {
-      renew(ticket);
+      requests.renew(ticket);
       return;
     }
     ticket.phase = Phase.HELD;
@@ -134,13 +142,13 @@ abstract class Responses extends Requests {
     if (event.hasError() && ticket.isWanted()) {
       onLockError(ticket, call != null && call.attempts == 1, ticket.explain(error(event)), now);
     } else if (event.hasLost()) {
-      lose(ticket, ticket.loss(event.getLost()));
+      requests.lose(ticket, ticket.loss(event.getLost()));
     } else if (event.hasUnlocked()) {
-      lose(ticket, ticket.unlockedByOther());
+      requests.lose(ticket, ticket.unlockedByOther());
     } else if (ticket.phase == Phase.WAITING) {
-      endRequest(ticket, ticket.refusal(event.getRefused()));
+      requests.endRequest(ticket, ticket.refusal(event.getRefused()));
     } else if (!event.hasError() || ticket.phase != Phase.GIVEN_UP) {
-      lose(ticket, ticket.loss("EXPIRED", "has ended while the connection was lost"));
+      requests.lose(ticket, ticket.loss("EXPIRED", "has ended while the connection was lost"));
     }
   }
 
@@ -152,14 +160,14 @@ abstract class Responses extends Requests {
         || error.reason().equals("WRONG_PARTITION") && ticket.phase == Phase.WAITING) {
       ticket.mayExist = false;
     }
-    double pause = RETRY_SECONDS;
+    double pause = Requests.RETRY_SECONDS;
     boolean isFinal = false;
     if (ticket.phase == Phase.HELD) {
       // The lease continues, whatever the error.
-      problem = error.getMessage();
+      requests.problem = error.getMessage();
       leases.planRound(ticket, now);
     } else if (isUnavailable) {
-      isFinal = isOutOfPatience(ticket, now);
+      isFinal = requests.isOutOfPatience(ticket, now);
     } else {
       // The random part keeps the clients from coming back together.
       pause =
@@ -169,7 +177,7 @@ abstract class Responses extends Requests {
       markServed(ticket);
     }
     if (isFinal) {
-      failRequest(ticket, error, now);
+      requests.failRequest(ticket, error, now);
     } else {
       ticket.isDelayed = true;
       outbox.addLater(Call.lock(ticket), now + pause);
@@ -180,13 +188,13 @@ abstract class Responses extends Requests {
     if (call.kind == Kind.RENEW && call.done == null) {
       call.ticket.isRenewing = false;
     }
-    if (isDropped(call)) {
+    if (requests.isDropped(call)) {
       return;
     }
     if (event.hasError()) {
       onCallError(call, error(event), now);
     } else if (event.hasUnlock()) {
-      endUnlock(
+      requests.endUnlock(
           call.ticket,
           call.refusal == null ? call.ticket.unlockResult(call, event.getUnlock()) : call.refusal);
     } else if (event.hasRenew()) {
@@ -197,7 +205,7 @@ abstract class Responses extends Requests {
   private void onRenewed(Ticket ticket, Call call, RenewResult result, double now) {
     RenewItem item = (RenewItem) call.body;
     if (result.getStatus() == RenewStatus.RENEW_STATUS_INVALID_TTL) {
-      answer(call, null, TicketlockException.invalidTtl(item));
+      requests.answer(call, null, TicketlockException.invalidTtl(item));
       return;
     }
     if (result.getStatus() == RenewStatus.RENEW_STATUS_RENEWED) {
@@ -213,30 +221,30 @@ abstract class Responses extends Requests {
       }
     } else {
       // If there is another reason, it has arrived before as an event.
-      lose(ticket, ticket.loss(ticket.expiryReason, "has ended"));
+      requests.lose(ticket, ticket.loss(ticket.expiryReason, "has ended"));
     }
-    answer(call, null, null);
+    requests.answer(call, null, null);
   }
 
   private void onCallError(Call call, TicketlockException error, double now) {
     boolean isUnavailable = error instanceof UnavailableException;
     if (call.kind == Kind.RENEW && call.done == null) {
-      problem = error.getMessage();
+      requests.problem = error.getMessage();
       if (call.ticket.phase == Phase.HELD) {
         leases.planRound(call.ticket, now);
       } else if ((isUnavailable || error.retryAfter().isPresent())
-          && !isOutOfPatience(call.ticket, now)) {
-        outbox.addLater(call, now + RETRY_SECONDS);
+          && !requests.isOutOfPatience(call.ticket, now)) {
+        outbox.addLater(call, now + Requests.RETRY_SECONDS);
       } else {
-        failRequest(call.ticket, error, now);
+        requests.failRequest(call.ticket, error, now);
       }
     } else if (!isUnavailable && (call.kind == Kind.UNARY || error.retryAfter().isEmpty())) {
-      failCall(call, error);
-    } else if (keepsTrying(call, error)) {
+      requests.failCall(call, error);
+    } else if (requests.keepsTrying(call, error)) {
       if (call.kind == Kind.UNLOCK) {
         leases.exclude(call.ticket);
       }
-      outbox.addLater(call, now + RETRY_SECONDS);
+      outbox.addLater(call, now + Requests.RETRY_SECONDS);
     }
   }
 

@@ -1,32 +1,39 @@
 package io.ticketlock;
 
 import com.google.protobuf.ByteString;
+import com.google.protobuf.Message;
 import io.ticketlock.Call.Kind;
 import io.ticketlock.Ticket.Phase;
 import io.ticketlock.v1.Hello;
+import io.ticketlock.v1.Outcome;
 import io.ticketlock.v1.SessionEvent;
 import io.ticketlock.v1.SessionRequest;
 import io.ticketlock.v1.SessionResponse;
 import io.ticketlock.v1.UnlockRequest;
 import io.ticketlock.v1.Welcome;
 import java.time.Duration;
+import java.util.ArrayDeque;
 import java.util.List;
+import java.util.Queue;
 
 /**
  * The state machine of one session: its requests, its locks, and its calls. It has no I/O, clock or
  * thread.
  *
- * <p>The layer above calls {@code lock}, {@code unlock}, {@code extend}, {@code detach} and {@code
- * call}, which are in {@link Requests}. It reports {@link #onStreamOpened}, {@link #onMessage},
- * {@link #onUnaryResult} and {@link #onStreamLost}, and calls {@link #tick} at {@link
- * #nextDeadline}. After each of these, it runs the {@link #notifications}, and sends what {@link
- * #nextMessage} and the outbox return. docs/grpc.md of the server explains the rules, and
- * session.proto the protocol.
+ * <p>The layer above calls {@link #lock}, {@link #unlock}, {@link #extend}, {@link #detach} and
+ * {@link #call}. It reports {@link #onStreamOpened}, {@link #onMessage}, {@link #onUnaryResult} and
+ * {@link #onStreamLost}, and calls {@link #tick} at {@link #nextDeadline}. After each of these, it
+ * runs the {@link #notifications}, and sends what {@link #nextMessage} and the outbox return.
+ * docs/grpc.md of the server explains the rules, and session.proto the protocol.
+ *
+ * <p>This class handles the stream and the timers, and has four parts. {@link Responses} interprets
+ * the events of the server, and {@link Requests} starts and ends tickets and calls. Both use the
+ * {@link Outbox} and the {@link Leases}. No part calls the session.
  *
  * <p>Leases count in real time. The patience with a server counts in {@link #runTime}, which stands
  * still while the client cannot run.
  */
-final class Session extends Responses {
+final class Session {
   /** While the client waits for a server, it ticks at this interval. */
   private static final double STEP_SECONDS = 0.1;
 
@@ -45,6 +52,14 @@ final class Session extends Responses {
    */
   private static final Duration ACK_PATIENCE = Duration.ofSeconds(15);
 
+  /** The layer above runs these when the machine has finished a step. */
+  final Queue<Runnable> notifications = new ArrayDeque<>();
+
+  final Outbox outbox = new Outbox();
+  private final Leases leases = new Leases();
+  private final Requests requests;
+  private final Responses responses;
+
   private final String owner;
   private ByteString storeId = ByteString.EMPTY;
   private long streams;
@@ -60,40 +75,96 @@ final class Session extends Responses {
   private double lastTick;
 
   Session(String owner, double timeout) {
-    super(timeout);
     this.owner = owner;
+    requests = new Requests(outbox, leases, notifications, timeout);
+    responses = new Responses(requests, outbox, leases, notifications);
+  }
+
+  /** See {@link Requests#lock}. */
+  void lock(Ticket ticket) {
+    requests.lock(ticket);
+  }
+
+  /** See {@link Requests#unlock}. */
+  void unlock(Ticket ticket, Outcome outcome, double now) {
+    requests.unlock(ticket, outcome, now);
+  }
+
+  /** See {@link Requests#extend}. */
+  void extend(Ticket ticket, Duration ttl, Call.Done done) {
+    requests.extend(ticket, ttl, done);
+  }
+
+  /** Leaves a lock to its lease. */
+  void detach(Ticket ticket) {
+    requests.detach(ticket);
+  }
+
+  /** Repeats a unary call until a server answers. */
+  void call(Message request, Call.Done done) {
+    requests.call(request, done);
+  }
+
+  /** Fails the calls that are left. */
+  void close(TicketlockException error) {
+    requests.close(error);
+  }
+
+  /** Assumes the limit of another session with the same servers, until the first welcome. */
+  void copyLimitFrom(Session other) {
+    requests.ticketsMax = other.requests.ticketsMax;
+  }
+
+  /** True if the limits of the server allow another ticket. */
+  boolean hasRoom() {
+    return requests.tickets.size() < requests.ticketsMax;
+  }
+
+  /** True if the server has accepted the present stream. */
+  boolean isWelcomed() {
+    return requests.isWelcomed;
+  }
+
+  /** Returns the time in which the client could run, as far as it was waiting for a server. */
+  double runTime() {
+    return requests.runTime;
+  }
+
+  /** Returns why the stream must be replaced, or null. */
+  TicketlockException failure() {
+    return responses.failure;
   }
 
   boolean hasWork() {
-    return !tickets.isEmpty() || !outbox.isEmpty();
+    return !requests.tickets.isEmpty() || !outbox.isEmpty();
   }
 
   boolean hasUnlocks() {
-    return tickets.stream()
+    return requests.tickets.stream()
         .anyMatch(ticket -> ticket.phase == Phase.UNLOCKING || ticket.phase == Phase.GIVEN_UP);
   }
 
   boolean expectsResponse() {
-    return !isWelcomed || outbox.hasInFlight() || heartbeatSent != Clock.NEVER;
+    return !requests.isWelcomed || outbox.hasInFlight() || heartbeatSent != Clock.NEVER;
   }
 
   double nextDeadline(double now) {
     boolean isWaiting =
-        outbox.nextRetry() < Clock.NEVER || (isWelcomed || hasWork()) && expectsResponse();
+        outbox.nextRetry() < Clock.NEVER || (requests.isWelcomed || hasWork()) && expectsResponse();
     double step = isWaiting ? now + STEP_SECONDS : Clock.NEVER;
     return Math.min(Math.min(leases.expiryAt, outbox.nextRetry()), Math.min(step, nextRound()));
   }
 
   void tick(double now) {
-    runTime += Math.min(now - lastTick, STEP_MAX_SECONDS);
+    requests.runTime += Math.min(now - lastTick, STEP_MAX_SECONDS);
     lastTick = now;
-    leases.expired(now).forEach(this::giveUp);
+    leases.expired(now).forEach(requests::giveUp);
     while (outbox.nextRetry() <= now) {
       Call call = outbox.takeRetry();
       if (call.kind == Kind.LOCK) {
         call.ticket.isDelayed = false;
       }
-      if (isWelcomed || call.kind != Kind.LOCK) {
+      if (requests.isWelcomed || call.kind != Kind.LOCK) {
         outbox.add(call);
       }
     }
@@ -104,7 +175,7 @@ final class Session extends Responses {
 
   /** Returns null if there is nothing to send. */
   SessionRequest nextMessage(double now) {
-    if (!needsHello && !(isWelcomed && (needsHeartbeat || outbox.hasBatch()))) {
+    if (!needsHello && !(requests.isWelcomed && (needsHeartbeat || outbox.hasBatch()))) {
       return null;
     }
     SessionRequest.Builder message =
@@ -123,9 +194,9 @@ final class Session extends Responses {
       needsHeartbeat = false;
       heartbeatSent = now;
     }
-    outbox.fill(message, now, this::admit);
+    outbox.fill(message, now, requests::admit);
     leases.roundAt =
-        tickets.isEmpty() ? Clock.NEVER : Math.min(leases.roundAt, now + leases.interval);
+        requests.tickets.isEmpty() ? Clock.NEVER : Math.min(leases.roundAt, now + leases.interval);
     return message.build();
   }
 
@@ -139,16 +210,21 @@ final class Session extends Responses {
   void onMessage(SessionResponse message, double now) {
     lastReceived = message.getNumber();
     heardAt = now;
-    if (!isWelcomed && message.hasWelcome()) {
+    if (!requests.isWelcomed && message.hasWelcome()) {
       onWelcome(message.getWelcome());
     }
     for (SessionEvent event : message.getEventsList()) {
-      onEvent(event, now);
+      responses.onEvent(event, now);
     }
     if (heartbeatSent != Clock.NEVER && message.hasHeartbeat()) {
       leases.onHeartbeat(message.getHeartbeat(), heartbeatSent, now);
       heartbeatSent = Clock.NEVER;
     }
+  }
+
+  /** Reports the result of a call that {@link Outbox#nextUnary} has returned with this id. */
+  void onUnaryResult(long id, Message response, TicketlockException error, double now) {
+    responses.onUnaryResult(id, response, error, now);
   }
 
   /**
@@ -157,17 +233,17 @@ final class Session extends Responses {
    */
   void onStreamLost(TicketlockException cause, double now) {
     // A stream that has worked is opened again in any case, because there may be a new token.
-    boolean isFinal = !isWelcomed && !(cause instanceof UnavailableException);
+    boolean isFinal = !requests.isWelcomed && !(cause instanceof UnavailableException);
     Call tooLarge = cause.reason().equals("MESSAGE_TOO_LARGE") ? outbox.onTooLarge() : null;
     TicketlockException error = isFinal ? cause : cause.asUnavailable();
     resetStream();
-    problem = cause.getMessage();
+    requests.problem = cause.getMessage();
     for (Call call : outbox.takeAll()) {
       // The other calls are created again after the next welcome.
       if (call.done != null || call.kind == Kind.UNLOCK) {
         if (call == tooLarge || isFinal) {
-          failCall(call, cause);
-        } else if (keepsTrying(call, error)) {
+          requests.failCall(call, cause);
+        } else if (requests.keepsTrying(call, error)) {
           outbox.add(call);
         }
       }
@@ -176,54 +252,54 @@ final class Session extends Responses {
         && tooLarge.kind == Kind.LOCK
         && tooLarge.ticket.isWanted()
         && tooLarge.ticket.phase != Phase.HELD) {
-      endRequest(tooLarge.ticket, cause);
+      requests.endRequest(tooLarge.ticket, cause);
     }
-    for (Ticket ticket : List.copyOf(tickets)) {
-      if (ticket.phase == Phase.WAITING && (isFinal || isOutOfPatience(ticket, now))) {
-        failRequest(ticket, error, now);
+    for (Ticket ticket : List.copyOf(requests.tickets)) {
+      if (ticket.phase == Phase.WAITING && (isFinal || requests.isOutOfPatience(ticket, now))) {
+        requests.failRequest(ticket, error, now);
       }
     }
   }
 
   private void resetStream() {
-    isWelcomed = false;
+    requests.isWelcomed = false;
     needsHello = false;
     needsHeartbeat = false;
-    failure = null;
+    responses.failure = null;
     heartbeatSent = Clock.NEVER;
-    List<Ticket> left = List.copyOf(attached.values());
-    attached.clear();
+    List<Ticket> left = List.copyOf(requests.attached.values());
+    requests.attached.clear();
     for (Ticket ticket : left) {
       ticket.leaveStream();
       ticket.forgetGrant();
       if (ticket.phase == Phase.DETACHED) {
-        remove(ticket);
+        requests.remove(ticket);
       }
     }
   }
 
   private double nextRound() {
-    if (!isWelcomed) {
+    if (!requests.isWelcomed) {
       return Clock.NEVER;
     }
-    boolean isQuiet = !tickets.isEmpty() && !expectsResponse() && !outbox.hasBatch();
+    boolean isQuiet = !requests.tickets.isEmpty() && !expectsResponse() && !outbox.hasBatch();
     return isQuiet ? Math.min(leases.roundAt, heardAt + QUIET_SECONDS) : leases.roundAt;
   }
 
   private void startRound(double now) {
-    if (tickets.isEmpty()) {
+    if (requests.tickets.isEmpty()) {
       leases.roundAt = Clock.NEVER;
       return;
     }
     boolean hasHeartbeat = leases.allowsHeartbeat();
     needsHeartbeat = hasHeartbeat && heartbeatSent == Clock.NEVER;
     List<Ticket> due = leases.startRound(hasHeartbeat, now);
-    due.forEach(this::renew);
+    due.forEach(requests::renew);
     if (!hasHeartbeat && due.isEmpty() && !expectsResponse()) {
       // Proxies end a stream without messages, and only a response shows that the server is alive.
-      // The probe cancels a request
-      // that does not exist. Unlike a get call, that needs no further permission.
-      Ticket ticket = tickets.iterator().next();
+      // The probe cancels a request that does not exist. Unlike a get call, that needs no further
+      // permission.
+      Ticket ticket = requests.tickets.iterator().next();
       UnlockRequest.Builder probe = UnlockRequest.newBuilder().setKey(ticket.key);
       outbox.add(
           new Call(
@@ -236,16 +312,16 @@ final class Session extends Responses {
 
   private void onWelcome(Welcome welcome) {
     boolean isNewStore = !storeId.isEmpty() && !storeId.equals(welcome.getStoreId());
-    isWelcomed = true;
+    requests.isWelcomed = true;
     storeId = welcome.getStoreId();
-    problem = NO_RESPONSE;
-    ticketsMax = Math.min(limit(welcome.getLocksMax()), limit(welcome.getWaitersMax()));
+    requests.problem = Requests.NO_RESPONSE;
+    requests.ticketsMax = Math.min(limit(welcome.getLocksMax()), limit(welcome.getWaitersMax()));
     outbox.callsMax = limit(welcome.getCallsMax());
     leases.interval = Messages.seconds(welcome.getHeartbeat());
-    for (Ticket ticket : List.copyOf(tickets)) {
+    for (Ticket ticket : List.copyOf(requests.tickets)) {
       ticket.isRenewing = false;
       if (isNewStore && ticket.token != 0) {
-        lose(ticket, ticket.loss("STORE_CHANGED", "is not in the store of the server"));
+        requests.lose(ticket, ticket.loss("STORE_CHANGED", "is not in the store of the server"));
       } else if (ticket.isWanted() && !ticket.isDelayed) {
         outbox.add(Call.lock(ticket));
       }

@@ -83,14 +83,14 @@ final class Sessions {
     List<URI> endpoints = partitions.endpoints(key);
     List<Connection> existing = byEndpoints.computeIfAbsent(endpoints, absent -> new ArrayList<>());
     for (Connection connection : existing) {
-      if (!needsRoom || connection.session.tickets.size() < connection.session.ticketsMax) {
+      if (!needsRoom || connection.session.hasRoom()) {
         return connection;
       }
     }
     Connection added =
         new Connection(loop, settings, endpoints, new Session(settings.owner, settings.timeout));
     if (!existing.isEmpty()) {
-      added.session.ticketsMax = existing.get(0).session.ticketsMax;
+      added.session.copyLimitFrom(existing.get(0).session);
     }
     existing.add(added);
     connections.add(added);
