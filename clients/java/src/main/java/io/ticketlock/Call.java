@@ -41,15 +41,15 @@ final class Call {
   Message body;
 
   /** The time at which the caller has asked for an unlock. */
-  double started;
+  long started;
 
   /** The time of the last attempt. A lease counts from it. */
-  double sent;
+  long sent;
 
   int attempts;
 
   /** The run time of the first failure. */
-  double unservedSince = Clock.NEVER;
+  long unservedSince = Clock.NEVER;
 
   /**
    * The server has refused the outcome of an unlock. The caller gets this error after the unlock

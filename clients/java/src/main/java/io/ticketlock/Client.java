@@ -199,14 +199,14 @@ public final class Client implements AutoCloseable {
    */
   public Duration renew(String key, long fencingToken, Duration ttl) {
     RenewItem item = Messages.renewItem(Arguments.required("key", key), fencingToken, ttl);
-    double sent = Clock.now();
+    long sent = Clock.now();
     RenewResult result =
         ((RenewResponse) call(key, RenewRequest.newBuilder().addItems(item).build())).getResults(0);
     if (result.getStatus() == RenewStatus.RENEW_STATUS_INVALID_TTL) {
       throw TicketlockException.invalidTtl(item);
     }
-    return Clock.duration(
-        Math.max(0, sent + Messages.seconds(result.getTtl()) * Leases.CERTAIN_PART - Clock.now()));
+    long deadline = Clock.after(sent, Leases.certainPart(Messages.nanos(result.getTtl())));
+    return Duration.ofNanos(Math.max(0, deadline - Clock.now()));
   }
 
   /** Releases a detached lock. Returns false if it had already ended. */

@@ -5,96 +5,118 @@ import java.io.IOException;
 import java.io.InputStream;
 import java.nio.charset.StandardCharsets;
 import java.time.Duration;
+import java.util.OptionalLong;
+import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicReference;
-import java.util.function.DoubleSupplier;
+import java.util.function.LongSupplier;
+import java.util.function.Supplier;
 
 /**
- * Measures leases, in seconds. They also end while the machine sleeps, but {@link System#nanoTime}
- * can stop then. The uptime of Linux includes this time. Reading it is slow, so that only happens
- * if the time of day has jumped. On other systems, the client notices a loss during sleep with its
- * next renewal.
+ * Measures leases, in nanoseconds. They also end while the machine sleeps, but {@link
+ * System#nanoTime} can stop then. The uptime of Linux includes this time. Reading it is slow, so
+ * that only happens if the time of day has jumped. On other systems, the client notices a loss
+ * during sleep with its next renewal.
+ *
+ * <p>All times and durations inside the client are nanoseconds. A time is never negative, so the
+ * difference of two times cannot overflow. A sum can: use {@link #after} unless the duration is
+ * known to be short.
  */
 final class Clock {
-  static final double NEVER = Double.POSITIVE_INFINITY;
-  private static final double UPTIME_RESOLUTION_SECONDS = 0.01;
+  /** Later than all other times. As a duration, it means "no limit". */
+  static final long NEVER = Long.MAX_VALUE;
+
+  private static final long UPTIME_RESOLUTION_NANOS = TimeUnit.MILLISECONDS.toNanos(10);
 
   /** The time of day has a resolution of 1 ms. */
-  private static final double JUMP_SECONDS = 0.003;
+  private static final long JUMP_NANOS = TimeUnit.MILLISECONDS.toNanos(3);
 
   private static final long ORIGIN = System.nanoTime();
   private static final Clock SYSTEM =
       new Clock(
-          () -> (System.nanoTime() - ORIGIN) / 1e9,
-          () -> System.currentTimeMillis() / 1e3,
+          () -> System.nanoTime() - ORIGIN,
+          () -> TimeUnit.MILLISECONDS.toNanos(System.currentTimeMillis()),
           Clock::readUptime);
 
   /**
    * How long the machine has slept, and how far the time of day was ahead of the monotonic time
    * when that was measured.
    */
-  private record Offsets(double slept, double dayAhead) {}
+  private record Offsets(long slept, long dayAhead) {}
 
-  private final DoubleSupplier monotonic;
-  private final DoubleSupplier timeOfDay;
+  private final LongSupplier monotonic;
+  private final LongSupplier timeOfDay;
 
-  /** Returns NaN if there is no uptime. */
-  private final DoubleSupplier uptime;
+  /** Its result is empty if the system has no uptime. */
+  private final Supplier<OptionalLong> uptime;
 
-  private final double firstUptimeAhead;
+  private final OptionalLong firstUptimeAhead;
   private final AtomicReference<Offsets> offsets = new AtomicReference<>(new Offsets(0, 0));
 
-  Clock(DoubleSupplier monotonic, DoubleSupplier timeOfDay, DoubleSupplier uptime) {
+  Clock(LongSupplier monotonic, LongSupplier timeOfDay, Supplier<OptionalLong> uptime) {
     this.monotonic = monotonic;
     this.timeOfDay = timeOfDay;
     this.uptime = uptime;
     firstUptimeAhead = uptimeAhead();
   }
 
-  static double now() {
+  static long now() {
     return SYSTEM.read();
   }
 
-  static double seconds(Duration duration) {
-    return duration.getSeconds() + duration.getNano() / 1e9;
+  /** Adds a duration to a time. Returns {@link #NEVER} instead of overflowing. */
+  static long after(long time, long nanos) {
+    return nanos >= NEVER - time ? NEVER : time + nanos;
   }
 
-  static Duration duration(double seconds) {
-    return Duration.ofNanos((long) (seconds * 1e9));
+  /** Returns {@link #NEVER} for a duration that does not fit, which is more than 292 years. */
+  static long nanos(Duration duration) {
+    return TimeUnit.NANOSECONDS.convert(duration);
   }
 
-  double read() {
-    double awake = monotonic.getAsDouble();
-    double dayAhead = timeOfDay.getAsDouble() - awake;
+  long read() {
+    long awake = monotonic.getAsLong();
+    long dayAhead = timeOfDay.getAsLong() - awake;
     Offsets known = offsets.get();
-    if (Math.abs(dayAhead - known.dayAhead()) > JUMP_SECONDS) {
-      double slept = uptimeAhead() - firstUptimeAhead + UPTIME_RESOLUTION_SECONDS;
-      // Unlike Math.max, this ignores NaN.
-      known =
-          offsets.updateAndGet(
-              old -> new Offsets(slept > old.slept() ? slept : old.slept(), dayAhead));
+    if (Math.abs(dayAhead - known.dayAhead()) > JUMP_NANOS) {
+      long slept = measureSleep();
+      known = offsets.updateAndGet(old -> new Offsets(Math.max(old.slept(), slept), dayAhead));
     }
     return awake + known.slept();
+  }
+
+  /** Returns the longest time that the machine can have slept, or 0 without an uptime. */
+  private long measureSleep() {
+    OptionalLong ahead = uptimeAhead();
+    if (ahead.isEmpty() || firstUptimeAhead.isEmpty()) {
+      return 0;
+    }
+    return ahead.getAsLong() - firstUptimeAhead.getAsLong() + UPTIME_RESOLUTION_NANOS;
   }
 
   /**
    * Returns how far the uptime is ahead of the monotonic time. A pause of this thread makes a
    * sample too small, so there are three.
    */
-  private double uptimeAhead() {
-    double ahead = Double.NEGATIVE_INFINITY;
-    for (int sample = 0; sample < 3; sample++) {
-      ahead = Math.max(ahead, uptime.getAsDouble() - monotonic.getAsDouble());
+  private OptionalLong uptimeAhead() {
+    long ahead = Long.MIN_VALUE;
+    for (int count = 0; count < 3; count++) {
+      OptionalLong sample = uptime.get();
+      if (sample.isEmpty()) {
+        return OptionalLong.empty();
+      }
+      ahead = Math.max(ahead, sample.getAsLong() - monotonic.getAsLong());
     }
-    return ahead;
+    return OptionalLong.of(ahead);
   }
 
-  private static double readUptime() {
+  private static OptionalLong readUptime() {
     try (InputStream file = new FileInputStream("/proc/uptime")) {
       // Seconds with two decimals, such as "350735.47 234388.90".
-      return Double.parseDouble(
-          new String(file.readNBytes(64), StandardCharsets.US_ASCII).split(" ")[0]);
+      String line = new String(file.readNBytes(64), StandardCharsets.US_ASCII);
+      String seconds = line.split(" ")[0];
+      return OptionalLong.of(Math.round(Double.parseDouble(seconds) * 1e9));
     } catch (IOException | NumberFormatException error) {
-      return Double.NaN;
+      return OptionalLong.empty();
     }
   }
 }

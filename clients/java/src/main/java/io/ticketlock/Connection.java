@@ -10,6 +10,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.Queue;
 import java.util.Set;
+import java.util.concurrent.TimeUnit;
 
 /**
  * Runs a session on a stream, and replaces the stream if it fails or stays silent. It knows nothing
@@ -17,13 +18,13 @@ import java.util.Set;
  */
 final class Connection implements Transport.Listener {
   /** The run time that a server has for a connection, and for its next response. */
-  private static final double SILENCE_SECONDS = 2;
+  private static final long SILENCE_NANOS = TimeUnit.SECONDS.toNanos(2);
 
   /** The minimum time for each address of a name. A silent one must leave time for the next. */
-  private static final double ADDRESS_SECONDS = 0.4;
+  private static final long ADDRESS_NANOS = TimeUnit.MILLISECONDS.toNanos(400);
 
   /** The minimum time between two reads of the token file. */
-  private static final double TOKEN_SECONDS = 1;
+  private static final long TOKEN_NANOS = TimeUnit.SECONDS.toNanos(1);
 
   /**
    * The reasons with which a proxy ends a stream. If that has worked before, the address is
@@ -43,11 +44,11 @@ final class Connection implements Transport.Listener {
   private Queue<InetSocketAddress> attempt;
 
   private Transport transport;
-  private double retryAt;
-  private double tokenCheckAt;
+  private long retryAt;
+  private long tokenCheckAt;
 
   /** The run time since which the server has owed a response. */
-  private double silentSince = Clock.NEVER;
+  private long silentSince = Clock.NEVER;
 
   Connection(Loop loop, Settings settings, List<URI> endpoints, Session session) {
     this.loop = loop;
@@ -60,14 +61,14 @@ final class Connection implements Transport.Listener {
    * Does all that the session asks for, and connects if it has work. Returns the time of the next
    * step.
    */
-  double step() {
-    double now = Clock.now();
+  long step() {
+    long now = Clock.now();
     session.tick(now);
-    if (session.runTime() - silentSince > SILENCE_SECONDS) {
+    if (silentSince != Clock.NEVER && session.runTime() - silentSince > SILENCE_NANOS) {
       fail(unavailable("DEADLINE_EXCEEDED", "the server does not respond"), false);
     }
     if (session.isWelcomed() && now >= tokenCheckAt) {
-      tokenCheckAt = now + TOKEN_SECONDS;
+      tokenCheckAt = now + TOKEN_NANOS;
       if (!transport.hasToken(settings.token())) {
         fail(unavailable("UNAVAILABLE", "the token has changed"), true);
       }
@@ -117,7 +118,7 @@ final class Connection implements Transport.Listener {
     }
   }
 
-  private void send(double now) {
+  private void send(long now) {
     for (SessionRequest message = session.nextMessage(now);
         message != null;
         message = session.nextMessage(now)) {
@@ -142,11 +143,11 @@ final class Connection implements Transport.Listener {
    * Looks up the addresses in another thread, because that blocks. The JVM caches the result, so a
    * slow lookup helps its retry.
    */
-  private void connect(double now) {
+  private void connect(long now) {
     Queue<InetSocketAddress> started = new ArrayDeque<>();
     URI endpoint = servers.current();
     attempt = started;
-    retryAt = now + Requests.RETRY_SECONDS;
+    retryAt = now + Requests.RETRY_NANOS;
     Loop.daemon(
             () -> {
               Runnable next;
@@ -181,11 +182,11 @@ final class Connection implements Transport.Listener {
     InetSocketAddress address = attempt.remove();
     // The last address has no timeout of its own, because that would also count the time in which
     // the client cannot run.
-    double connectSeconds =
-        attempt.isEmpty() ? 0 : Math.max(ADDRESS_SECONDS, SILENCE_SECONDS / (attempt.size() + 1));
+    long connectNanos =
+        attempt.isEmpty() ? 0 : Math.max(ADDRESS_NANOS, SILENCE_NANOS / (attempt.size() + 1));
     servers.onTried(address);
     try {
-      transport = new Transport(loop, endpoint, address, settings, connectSeconds);
+      transport = new Transport(loop, endpoint, address, settings, connectNanos);
     } catch (IllegalArgumentException error) {
       fail(unavailable("UNAVAILABLE", error.getMessage()), false);
       return;

@@ -23,7 +23,7 @@ final class Hold implements Ticket.Observer {
   private final Sessions sessions;
   private final Place place;
   private final LockOptions options;
-  private final double waitEnd;
+  private final long waitEnd;
 
   /** The number of partitions that have referred to another one. */
   private int hops;
@@ -36,7 +36,7 @@ final class Hold implements Ticket.Observer {
     options = claim.options;
     waitEnd =
         options.terms.hasWaitTimeout()
-            ? Clock.now() + Messages.seconds(options.terms.getWaitTimeout())
+            ? Clock.after(Clock.now(), Messages.nanos(options.terms.getWaitTimeout()))
             : Clock.NEVER;
     claims.add(claim);
     sessions.holds.add(this);

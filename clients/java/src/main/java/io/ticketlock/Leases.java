@@ -8,6 +8,7 @@ import java.util.HashSet;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
+import java.util.concurrent.TimeUnit;
 
 /**
  * The part of a {@link Session} that knows when locks must be renewed, and when they expire. All
@@ -15,24 +16,24 @@ import java.util.Set;
  * locks, and nothing else does.
  */
 final class Leases {
-  /** The clocks of client and server may differ by 1 %, so the client counts on a shorter lease. */
-  static final double CERTAIN_PART = 0.98;
 
   /** The minimum time between two rounds, and between two searches. */
-  private static final double PAUSE_SECONDS = 0.05;
-
-  /** A round sends a renew call if less than this part of the lease is left. */
-  private static final double DUE_PART = 0.8;
+  private static final long PAUSE_NANOS = TimeUnit.MILLISECONDS.toNanos(50);
 
   /** The maximum time between two rounds, from the welcome. */
-  double interval = 10;
+  long interval = TimeUnit.SECONDS.toNanos(10);
 
-  double roundAt = Clock.NEVER;
-  double expiryAt = Clock.NEVER;
+  long roundAt = Clock.NEVER;
+  long expiryAt = Clock.NEVER;
   private final Set<Ticket> held = new HashSet<>();
 
   /** Locks that a heartbeat must not renew. */
   private final Set<Ticket> excluded = new HashSet<>();
+
+  /** The clocks of client and server may differ by 1 %, so the client counts on 98 % of a lease. */
+  static long certainPart(long length) {
+    return length - length / 50;
+  }
 
   void add(Ticket ticket) {
     held.add(ticket);
@@ -54,21 +55,20 @@ final class Leases {
   }
 
   /** Records a lease that counts from {@code sent}. */
-  void confirm(Ticket ticket, double sent, double length, double now) {
-    ticket.deadline = Math.max(ticket.deadline, sent + length * CERTAIN_PART);
-    ticket.leaseEnd = Math.max(ticket.leaseEnd, now + length);
-    if (length < ticket.ttl * CERTAIN_PART && ticket.terms.hasMaxHold()) {
+  void confirm(Ticket ticket, long sent, long length, long now) {
+    ticket.deadline = Math.max(ticket.deadline, Clock.after(sent, certainPart(length)));
+    ticket.leaseEnd = Math.max(ticket.leaseEnd, Clock.after(now, length));
+    if (length < certainPart(ticket.ttl) && ticket.terms.hasMaxHold()) {
       ticket.expiryReason = "MAX_HOLD";
     }
   }
 
   /** Makes sure that there is a round after a third of the time that a lock has left. */
-  void planRound(Ticket ticket, double now) {
+  void planRound(Ticket ticket, long now) {
     if (ticket.autoRenew) {
-      roundAt =
-          Math.min(
-              roundAt,
-              now + Math.max(PAUSE_SECONDS, Math.min(ticket.lease, ticket.deadline - now) / 3));
+      long left = Math.min(ticket.lease, ticket.deadline - now);
+      long pause = Math.max(PAUSE_NANOS, left / 3);
+      roundAt = Math.min(roundAt, Clock.after(now, pause));
     }
   }
 
@@ -77,35 +77,40 @@ final class Leases {
   }
 
   /** Returns the locks that need a renew call. */
-  List<Ticket> startRound(boolean hasHeartbeat, double now) {
+  List<Ticket> startRound(boolean hasHeartbeat, long now) {
     List<Ticket> due = new ArrayList<>();
-    double pause = interval;
+    long pause = interval;
     for (Ticket ticket : held) {
       if (ticket.autoRenew) {
         pause = Math.min(pause, ticket.lease / 3);
         // A heartbeat misses a lock whose lock call the server has refused on this stream.
         boolean needsCall =
             !hasHeartbeat || ticket.hasNewTtl || ticket.grantedAsOf == Long.MAX_VALUE;
-        if (needsCall && !ticket.isRenewing && ticket.deadline - now < ticket.lease * DUE_PART) {
+        if (needsCall && !ticket.isRenewing && isDue(ticket, now)) {
           due.add(ticket);
         }
       }
     }
-    roundAt = now + Math.max(PAUSE_SECONDS, pause);
+    roundAt = Clock.after(now, Math.max(PAUSE_NANOS, pause));
     return due;
   }
 
-  void onHeartbeat(HeartbeatDone done, double sent, double now) {
+  /** True if less than 80 % of the lease is left. */
+  private static boolean isDue(Ticket ticket, long now) {
+    return ticket.deadline - now < ticket.lease - ticket.lease / 5;
+  }
+
+  void onHeartbeat(HeartbeatDone done, long sent, long now) {
     Set<Long> notRenewed = new HashSet<>(done.getNotRenewedList());
-    Map<Long, Double> shorter = new HashMap<>();
+    Map<Long, Long> shorter = new HashMap<>();
     for (ShorterLease lease : done.getShorterList()) {
-      shorter.put(lease.getId(), Messages.seconds(lease.getLeaseLeft()));
+      shorter.put(lease.getId(), Messages.nanos(lease.getLeaseLeft()));
     }
     for (Ticket ticket : held) {
       if (notRenewed.contains(ticket.callId)) {
         planRound(ticket, now);
       } else if (ticket.grantedAsOf < done.getAsOf() && ticket.autoRenew && !ticket.hasNewTtl) {
-        Double length = shorter.get(ticket.callId);
+        Long length = shorter.get(ticket.callId);
         confirm(ticket, sent, length == null ? ticket.lease : length, now);
         // Somebody has shortened the lease with a renewal. Near the end of the maximum hold, more
         // rounds would not help.
@@ -116,12 +121,12 @@ final class Leases {
     }
   }
 
-  List<Ticket> expired(double now) {
+  List<Ticket> expired(long now) {
     if (now < expiryAt) {
       return List.of();
     }
     List<Ticket> expired = new ArrayList<>();
-    double earliest = Clock.NEVER;
+    long earliest = Clock.NEVER;
     for (Ticket ticket : held) {
       if (ticket.deadline <= now) {
         expired.add(ticket);
@@ -129,7 +134,7 @@ final class Leases {
         earliest = Math.min(earliest, ticket.deadline);
       }
     }
-    expiryAt = Math.max(earliest, now + PAUSE_SECONDS);
+    expiryAt = Math.max(earliest, now + PAUSE_NANOS);
     return expired;
   }
 }

@@ -48,12 +48,12 @@ public final class Lock implements AutoCloseable {
 
   /** True if the lock is certainly held at this moment. */
   public boolean isHeld() {
-    return validSeconds() > 0;
+    return validNanos() > 0;
   }
 
   /** The time for which the lock is certainly held without another renewal. */
   public Duration validFor() {
-    return Clock.duration(validSeconds());
+    return Duration.ofNanos(validNanos());
   }
 
   /**
@@ -153,7 +153,7 @@ public final class Lock implements AutoCloseable {
     return Messages.isJob(ticket.terms) ? null : Messages.SUCCESS;
   }
 
-  private double validSeconds() {
+  private long validNanos() {
     return claim.isStopped ? 0 : Math.max(0, ticket.deadline - Clock.now());
   }
 }

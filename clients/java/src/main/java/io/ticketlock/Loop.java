@@ -9,7 +9,7 @@ import java.util.concurrent.Future;
 import java.util.concurrent.RejectedExecutionException;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicBoolean;
-import java.util.function.DoubleSupplier;
+import java.util.function.LongSupplier;
 
 /**
  * The thread that makes all changes to the locks and connections of a client. It runs the tasks
@@ -31,12 +31,12 @@ final class Loop {
   private final AtomicBoolean isBusy = new AtomicBoolean();
 
   /** Returns the time of the next step. */
-  private final DoubleSupplier step;
+  private final LongSupplier step;
 
   private Future<?> timer;
-  private double timerAt = Clock.NEVER;
+  private long timerAt = Clock.NEVER;
 
-  Loop(DoubleSupplier step) {
+  Loop(LongSupplier step) {
     this.step = step;
   }
 
@@ -52,9 +52,13 @@ final class Loop {
     wake();
   }
 
-  Future<?> postLater(double seconds, Runnable task) {
-    return events.schedule(
-        () -> post(task), (long) Math.ceil(seconds * 1e3), TimeUnit.MILLISECONDS);
+  /** Rounds the delay up to whole milliseconds. */
+  Future<?> postLater(long nanos, Runnable task) {
+    long millis = TimeUnit.NANOSECONDS.toMillis(nanos);
+    if (TimeUnit.MILLISECONDS.toNanos(millis) < nanos) {
+      millis++;
+    }
+    return events.schedule(() -> post(task), millis, TimeUnit.MILLISECONDS);
   }
 
   /**
@@ -62,7 +66,9 @@ final class Loop {
    * ends now does not notice that.
    */
   void stop() {
-    postLater(1, () -> events.parent().shutdownGracefully(0, 1, TimeUnit.SECONDS));
+    postLater(
+        TimeUnit.SECONDS.toNanos(1),
+        () -> events.parent().shutdownGracefully(0, 1, TimeUnit.SECONDS));
   }
 
   private void wake() {
@@ -80,11 +86,11 @@ final class Loop {
   private void turn() {
     try {
       runTasks();
-      setTimer(step.getAsDouble());
+      setTimer(step.getAsLong());
     } catch (RuntimeException | Error error) {
       // For example, the JVM cannot start another thread at the moment. Netty logs it, and the
       // renewals must go on.
-      setTimer(Clock.now() + Requests.RETRY_SECONDS);
+      setTimer(Clock.now() + Requests.RETRY_NANOS);
       throw error;
     } finally {
       isBusy.set(false);
@@ -98,7 +104,7 @@ final class Loop {
     }
   }
 
-  private void setTimer(double deadline) {
+  private void setTimer(long deadline) {
     if (deadline < timerAt) {
       if (timer != null) {
         timer.cancel(false);

@@ -5,11 +5,15 @@ import io.ticketlock.v1.Outcome;
 import io.ticketlock.v1.OutcomeStatus;
 import io.ticketlock.v1.RenewItem;
 import java.time.Duration;
+import java.util.concurrent.TimeUnit;
 
 /** Converts values to and from the messages of the API. */
 final class Messages {
   static final Outcome SUCCESS = outcome(true, "");
   static final Outcome FAILURE = outcome(false, "");
+
+  /** From this many seconds on, the nanoseconds of a duration may not fit into a long. */
+  private static final long SECONDS_MAX = TimeUnit.NANOSECONDS.toSeconds(Long.MAX_VALUE);
 
   private Messages() {}
 
@@ -24,8 +28,16 @@ final class Messages {
     return Duration.ofSeconds(duration.getSeconds(), duration.getNanos());
   }
 
-  static double seconds(com.google.protobuf.Duration duration) {
-    return duration.getSeconds() + duration.getNanos() / 1e9;
+  /** Limits the result to the range of a long, so a very long duration is {@link Clock#NEVER}. */
+  static long nanos(com.google.protobuf.Duration duration) {
+    long seconds = duration.getSeconds();
+    if (seconds >= SECONDS_MAX) {
+      return Clock.NEVER;
+    }
+    if (seconds <= -SECONDS_MAX) {
+      return Long.MIN_VALUE;
+    }
+    return TimeUnit.SECONDS.toNanos(seconds) + duration.getNanos();
   }
 
   static Outcome outcome(boolean success, String note) {

@@ -30,10 +30,10 @@ final class Outbox {
 
   /** Gets each call just before it is sent, and can change it. Returns false to drop it. */
   interface Admission {
-    boolean admit(Call call, long id, double now);
+    boolean admit(Call call, long id, long now);
   }
 
-  private record Delayed(double at, long number, Call call) {}
+  private record Delayed(long at, long number, Call call) {}
 
   /** The maximum number of calls in a message, from the welcome. */
   int callsMax = 1;
@@ -46,8 +46,7 @@ final class Outbox {
   private final Queue<Call> requests = new ArrayDeque<>();
   private final Queue<Call> unary = new ArrayDeque<>();
   private final Queue<Delayed> delayed =
-      new PriorityQueue<>(
-          Comparator.comparingDouble(Delayed::at).thenComparingLong(Delayed::number));
+      new PriorityQueue<>(Comparator.comparingLong(Delayed::at).thenComparingLong(Delayed::number));
   private int unaryInFlight;
   private long lastId;
 
@@ -79,7 +78,7 @@ final class Outbox {
     return !unary.isEmpty() && unaryInFlight < UNARY_MAX;
   }
 
-  double nextRetry() {
+  long nextRetry() {
     return delayed.isEmpty() ? Clock.NEVER : delayed.peek().at();
   }
 
@@ -88,7 +87,7 @@ final class Outbox {
     (call.kind == Call.Kind.UNARY ? unary : isNewRequest ? requests : urgent).add(call);
   }
 
-  void addLater(Call call, double at) {
+  void addLater(Call call, long at) {
     delayed.add(new Delayed(at, ++lastId, call));
   }
 
@@ -96,7 +95,7 @@ final class Outbox {
     return delayed.remove().call();
   }
 
-  void fill(SessionRequest.Builder message, double now, Admission admission) {
+  void fill(SessionRequest.Builder message, long now, Admission admission) {
     int room = Math.min(callsMax, IN_FLIGHT_MAX - inFlight.size());
     int bytes = 0;
     Call last = null;

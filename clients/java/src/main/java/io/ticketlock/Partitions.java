@@ -5,11 +5,12 @@ import java.util.ArrayList;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.concurrent.TimeUnit;
 
 /** Remembers which servers own which keys, from their {@code WRONG_PARTITION} errors. */
 final class Partitions {
   private static final int HOPS_MAX = 8;
-  private static final double HOP_SECONDS = 0.2;
+  private static final long HOP_NANOS = TimeUnit.MILLISECONDS.toNanos(200);
 
   /**
    * A store has at most 1,000 prefixes. Older servers do not name the prefix, and then each key
@@ -30,8 +31,8 @@ final class Partitions {
    * Two partitions can refer to each other until both have read a new assignment, so all hops but
    * the first have a pause.
    */
-  static double pause(int hops) {
-    return hops == 0 ? 0 : HOP_SECONDS;
+  static long pause(int hops) {
+    return hops == 0 ? 0 : HOP_NANOS;
   }
 
   List<URI> endpoints(String key) {

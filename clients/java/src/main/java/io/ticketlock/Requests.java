@@ -17,23 +17,30 @@ import java.util.List;
 import java.util.Map;
 import java.util.Queue;
 import java.util.Set;
+import java.util.concurrent.TimeUnit;
 
 /**
  * The part of a {@link Session} that starts and ends tickets and calls, and decides when they have
  * waited long enough for a server.
  */
 final class Requests {
-  static final double RETRY_SECONDS = 0.2;
+  static final long RETRY_NANOS = TimeUnit.MILLISECONDS.toNanos(200);
   static final String NO_RESPONSE = "no server has responded in time";
 
   /** The maximum time until the first server responds to a request. */
-  private static final double CONNECT_SECONDS = 5;
+  private static final long CONNECT_NANOS = TimeUnit.SECONDS.toNanos(5);
 
   /**
    * Without a server, a request with a wait timeout fails this long after its timeout. This is
    * enough to try a second server.
    */
-  private static final double EXTRA_SECONDS = 3;
+  private static final long EXTRA_NANOS = TimeUnit.SECONDS.toNanos(3);
+
+  /**
+   * The shortest wait timeout that is sent for a request that may wait. With a timeout of 0, the
+   * reason of a refusal would be another one.
+   */
+  private static final long WAIT_MIN_NANOS = TimeUnit.MILLISECONDS.toNanos(1);
 
   /** In the order of their requests. */
   final Set<Ticket> tickets = new LinkedHashSet<>();
@@ -42,7 +49,7 @@ final class Requests {
   final Map<Long, Ticket> attached = new HashMap<>();
 
   /** The time in which the client could run, as far as it was waiting for a server. */
-  double runTime;
+  long runTime;
 
   boolean isWelcomed;
 
@@ -56,9 +63,9 @@ final class Requests {
   private final Leases leases;
   private final Queue<Runnable> notifications;
   private final RequestIds ids = new RequestIds();
-  private final double timeout;
+  private final long timeout;
 
-  Requests(Outbox outbox, Leases leases, Queue<Runnable> notifications, double timeout) {
+  Requests(Outbox outbox, Leases leases, Queue<Runnable> notifications, long timeout) {
     this.outbox = outbox;
     this.leases = leases;
     this.notifications = notifications;
@@ -80,7 +87,7 @@ final class Requests {
    * Releases a lock, or cancels a request. From now on, only the response tells whether the lock
    * was lost. The outcome can be null.
    */
-  void unlock(Ticket ticket, Outcome outcome, double now) {
+  void unlock(Ticket ticket, Outcome outcome, long now) {
     if (ticket.isWanted() && !ticket.mayExist) {
       endUnlock(ticket, null);
     } else if (ticket.isWanted()) {
@@ -140,7 +147,7 @@ final class Requests {
   }
 
   /** See {@link Outbox.Admission}. */
-  boolean admit(Call call, long id, double now) {
+  boolean admit(Call call, long id, long now) {
     if (isDropped(call)) {
       return false;
     }
@@ -160,9 +167,8 @@ final class Requests {
                   .setAttach(Attach.newBuilder().setMode(AttachMode.ATTACH_MODE_ONLY))
                   .build();
     }
-    if (ticket.phase != Phase.HELD && Messages.seconds(ticket.terms.getWaitTimeout()) > 0) {
-      // With a timeout of 0, the reason of a refusal would be another one.
-      Duration left = Clock.duration(Math.max(0.001, ticket.waitEnd - now));
+    if (ticket.phase != Phase.HELD && Messages.nanos(ticket.terms.getWaitTimeout()) > 0) {
+      Duration left = Duration.ofNanos(Math.max(WAIT_MIN_NANOS, ticket.waitEnd - now));
       call.body =
           ((LockRequest) call.body).toBuilder().setWaitTimeout(Messages.toProto(left)).build();
     }
@@ -226,17 +232,17 @@ final class Requests {
     }
   }
 
-  boolean isOutOfPatience(Ticket ticket, double now) {
+  boolean isOutOfPatience(Ticket ticket, long now) {
     if (ticket.unservedSince == Clock.NEVER) {
       ticket.unservedSince = runTime;
       return false;
     }
-    double unserved = runTime - ticket.unservedSince;
-    boolean isOver = now >= ticket.waitEnd + EXTRA_SECONDS && unserved >= EXTRA_SECONDS;
-    return isOver || unserved >= (ticket.wasServed ? timeout : Math.min(timeout, CONNECT_SECONDS));
+    long unserved = runTime - ticket.unservedSince;
+    boolean isOver = now - EXTRA_NANOS >= ticket.waitEnd && unserved >= EXTRA_NANOS;
+    return isOver || unserved >= (ticket.wasServed ? timeout : Math.min(timeout, CONNECT_NANOS));
   }
 
-  void failRequest(Ticket ticket, TicketlockException error, double now) {
+  void failRequest(Ticket ticket, TicketlockException error, long now) {
     notifications.add(() -> ticket.observer.onAnswer(error));
     if (ticket.mayExist) {
       unlock(ticket, null, now);
@@ -274,7 +280,7 @@ final class Requests {
         ticket.autoRenew ? "could not be renewed: " + problem : "was not extended in time";
     LockLostException error = ticket.loss(ticket.expiryReason, cause);
     UnlockRequest.Builder request = ticket.unlockRequest().setAbandoned(true);
-    if (Messages.seconds(ticket.terms.getLockDelay()) > 0) {
+    if (Messages.nanos(ticket.terms.getLockDelay()) > 0) {
       // Servers up to version 0.2 ignore `abandoned`, and would skip the lock delay. They refuse
       // this outcome.
       request.setOutcome(Outcome.newBuilder().setStatus(OutcomeStatus.OUTCOME_STATUS_LOST));

@@ -9,6 +9,7 @@ import io.ticketlock.v1.RenewResult;
 import io.ticketlock.v1.RenewStatus;
 import io.ticketlock.v1.RevokeRequested;
 import io.ticketlock.v1.SessionEvent;
+import java.time.Duration;
 import java.util.Optional;
 import java.util.OptionalInt;
 import java.util.Queue;
@@ -34,7 +35,7 @@ final class Responses {
     this.notifications = notifications;
   }
 
-  void onEvent(SessionEvent event, double now) {
+  void onEvent(SessionEvent event, long now) {
     if (event.getEventCase() == SessionEvent.EventCase.EVENT_NOT_SET) {
       return;
     }
@@ -47,7 +48,7 @@ final class Responses {
     }
   }
 
-  void onUnaryResult(long id, Message response, TicketlockException error, double now) {
+  void onUnaryResult(long id, Message response, TicketlockException error, long now) {
     Call call = outbox.takeAnswered(id);
     if (error == null) {
       requests.answer(call, response, null);
@@ -57,7 +58,7 @@ final class Responses {
   }
 
   /** {@code call} is only set for the first event on a stream. */
-  private void onLockEvent(Ticket ticket, Call call, SessionEvent event, double now) {
+  private void onLockEvent(Ticket ticket, Call call, SessionEvent event, long now) {
     switch (event.getEventCase()) {
       case UNLOCKED, LOST, REFUSED, ERROR -> {
         requests.leaveStream(ticket);
@@ -73,7 +74,7 @@ final class Responses {
     }
   }
 
-  private void onProgress(Ticket ticket, Call call, SessionEvent event, double now) {
+  private void onProgress(Ticket ticket, Call call, SessionEvent event, long now) {
     markServed(ticket);
     ticket.wasInQueue = true;
     switch (event.getEventCase()) {
@@ -96,9 +97,9 @@ final class Responses {
     }
   }
 
-  private void onGranted(Ticket ticket, Call call, SessionEvent event, double now) {
+  private void onGranted(Ticket ticket, Call call, SessionEvent event, long now) {
     Granted granted = event.getGranted();
-    double length = Messages.seconds(granted.getTtl());
+    long length = Messages.nanos(granted.getTtl());
     ticket.grantedAsOf = event.getAsOf();
     if (!ticket.hasNewTtl) {
       ticket.lease = length;
@@ -127,7 +128,7 @@ final class Responses {
    * Gives a grant to the caller if its lease is certain. Otherwise, asks for a lease, which also
    * acknowledges the grant.
    */
-  private void handOver(Ticket ticket, double now) {
+  private void handOver(Ticket ticket, long now) {
     if (ticket.deadline <= now) {
       requests.renew(ticket);
       return;
@@ -138,7 +139,7 @@ final class Responses {
     notifications.add(() -> ticket.observer.onAnswer(null));
   }
 
-  private void onLastEvent(Ticket ticket, Call call, SessionEvent event, double now) {
+  private void onLastEvent(Ticket ticket, Call call, SessionEvent event, long now) {
     if (event.hasError() && ticket.isWanted()) {
       onLockError(ticket, call != null && call.attempts == 1, ticket.explain(error(event)), now);
     } else if (event.hasLost()) {
@@ -152,7 +153,7 @@ final class Responses {
     }
   }
 
-  private void onLockError(Ticket ticket, boolean wasNew, TicketlockException error, double now) {
+  private void onLockError(Ticket ticket, boolean wasNew, TicketlockException error, long now) {
     boolean isUnavailable = error instanceof UnavailableException;
     ticket.forgetGrant();
     // A key only moves to another partition when it has no tickets.
@@ -160,7 +161,7 @@ final class Responses {
         || error.reason().equals("WRONG_PARTITION") && ticket.phase == Phase.WAITING) {
       ticket.mayExist = false;
     }
-    double pause = Requests.RETRY_SECONDS;
+    long pause = Requests.RETRY_NANOS;
     boolean isFinal = false;
     if (ticket.phase == Phase.HELD) {
       // The lease continues, whatever the error.
@@ -169,11 +170,8 @@ final class Responses {
     } else if (isUnavailable) {
       isFinal = requests.isOutOfPatience(ticket, now);
     } else {
-      // The random part keeps the clients from coming back together.
-      pause =
-          error.retryAfter().map(Clock::seconds).orElse(Clock.NEVER)
-              * ThreadLocalRandom.current().nextDouble(1, 1.5);
-      isFinal = now + pause >= ticket.waitEnd;
+      pause = requestedPause(error);
+      isFinal = Clock.after(now, pause) >= ticket.waitEnd;
       markServed(ticket);
     }
     if (isFinal) {
@@ -184,7 +182,7 @@ final class Responses {
     }
   }
 
-  private void onResponse(Call call, SessionEvent event, double now) {
+  private void onResponse(Call call, SessionEvent event, long now) {
     if (call.kind == Kind.RENEW && call.done == null) {
       call.ticket.isRenewing = false;
     }
@@ -202,7 +200,7 @@ final class Responses {
     }
   }
 
-  private void onRenewed(Ticket ticket, Call call, RenewResult result, double now) {
+  private void onRenewed(Ticket ticket, Call call, RenewResult result, long now) {
     RenewItem item = (RenewItem) call.body;
     if (result.getStatus() == RenewStatus.RENEW_STATUS_INVALID_TTL) {
       requests.answer(call, null, TicketlockException.invalidTtl(item));
@@ -210,10 +208,10 @@ final class Responses {
     }
     if (result.getStatus() == RenewStatus.RENEW_STATUS_RENEWED) {
       if (item.hasTtl()) {
-        ticket.ttl = Messages.seconds(item.getTtl());
+        ticket.ttl = Messages.nanos(item.getTtl());
         ticket.lease = ticket.ttl;
       }
-      leases.confirm(ticket, call.sent, Messages.seconds(result.getTtl()), now);
+      leases.confirm(ticket, call.sent, Messages.nanos(result.getTtl()), now);
       if (ticket.phase == Phase.GRANTED) {
         handOver(ticket, now);
       } else if (call.done != null) {
@@ -226,7 +224,7 @@ final class Responses {
     requests.answer(call, null, null);
   }
 
-  private void onCallError(Call call, TicketlockException error, double now) {
+  private void onCallError(Call call, TicketlockException error, long now) {
     boolean isUnavailable = error instanceof UnavailableException;
     if (call.kind == Kind.RENEW && call.done == null) {
       requests.problem = error.getMessage();
@@ -234,7 +232,7 @@ final class Responses {
         leases.planRound(call.ticket, now);
       } else if ((isUnavailable || error.retryAfter().isPresent())
           && !requests.isOutOfPatience(call.ticket, now)) {
-        outbox.addLater(call, now + Requests.RETRY_SECONDS);
+        outbox.addLater(call, now + Requests.RETRY_NANOS);
       } else {
         requests.failRequest(call.ticket, error, now);
       }
@@ -244,8 +242,19 @@ final class Responses {
       if (call.kind == Kind.UNLOCK) {
         leases.exclude(call.ticket);
       }
-      outbox.addLater(call, now + Requests.RETRY_SECONDS);
+      outbox.addLater(call, now + Requests.RETRY_NANOS);
     }
+  }
+
+  /** Returns the pause before a retry, or {@link Clock#NEVER} if the server asks for no retry. */
+  private static long requestedPause(TicketlockException error) {
+    Optional<Duration> retryAfter = error.retryAfter();
+    if (retryAfter.isEmpty()) {
+      return Clock.NEVER;
+    }
+    // The random part keeps the clients from coming back together. The cast cannot overflow.
+    double factor = ThreadLocalRandom.current().nextDouble(1, 1.5);
+    return (long) (Clock.nanos(retryAfter.get()) * factor);
   }
 
   private static void markServed(Ticket ticket) {

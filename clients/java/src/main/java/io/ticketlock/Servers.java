@@ -9,6 +9,7 @@ import java.net.UnknownHostException;
 import java.util.ArrayList;
 import java.util.Comparator;
 import java.util.List;
+import java.util.concurrent.TimeUnit;
 import java.util.stream.Stream;
 
 /**
@@ -21,7 +22,7 @@ final class Servers {
    * The address that a standby names may be unreachable from here. After a failure, it is ignored
    * for this time.
    */
-  private static final double IGNORE_SECONDS = 5;
+  private static final long IGNORE_NANOS = TimeUnit.SECONDS.toNanos(5);
 
   private static final int TRIED_MAX = 256;
 
@@ -37,7 +38,7 @@ final class Servers {
   private URI advertised;
 
   private URI ignored;
-  private double ignoredUntil;
+  private long ignoredUntil;
 
   Servers(Settings settings, List<URI> endpoints) {
     this.settings = settings;
@@ -87,10 +88,10 @@ final class Servers {
     tried.remove(tried.size() - 1);
   }
 
-  void failOver(TicketlockException error, double now) {
+  void failOver(TicketlockException error, long now) {
     if (advertised != null) {
       ignored = advertised;
-      ignoredUntil = now + IGNORE_SECONDS;
+      ignoredUntil = now + IGNORE_NANOS;
       advertised = null;
       return;
     }

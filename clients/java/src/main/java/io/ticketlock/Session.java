@@ -15,6 +15,7 @@ import java.time.Duration;
 import java.util.ArrayDeque;
 import java.util.List;
 import java.util.Queue;
+import java.util.concurrent.TimeUnit;
 
 /**
  * The state machine of one session: its requests, its locks, and its calls. It has no I/O, clock or
@@ -35,16 +36,16 @@ import java.util.Queue;
  */
 final class Session {
   /** While the client waits for a server, it ticks at this interval. */
-  private static final double STEP_SECONDS = 0.1;
+  private static final long STEP_NANOS = TimeUnit.MILLISECONDS.toNanos(100);
 
   /** A tick that is more than a little late adds no more run time. */
-  private static final double STEP_MAX_SECONDS = 0.12;
+  private static final long STEP_MAX_NANOS = TimeUnit.MILLISECONDS.toNanos(120);
 
   /**
    * After this time without a message, a round shows whether the server hangs. gRPC for Java only
    * pings every 10 s.
    */
-  private static final double QUIET_SECONDS = 3;
+  private static final long QUIET_NANOS = TimeUnit.SECONDS.toNanos(3);
 
   /**
    * The time for which a grant may wait for a paused client. After that, the server would close the
@@ -69,12 +70,12 @@ final class Session {
   private boolean needsHeartbeat;
 
   /** The time of the heartbeat that has no response yet. */
-  private double heartbeatSent = Clock.NEVER;
+  private long heartbeatSent = Clock.NEVER;
 
-  private double heardAt;
-  private double lastTick;
+  private long heardAt;
+  private long lastTick;
 
-  Session(String owner, double timeout) {
+  Session(String owner, long timeout) {
     this.owner = owner;
     requests = new Requests(outbox, leases, notifications, timeout);
     responses = new Responses(requests, outbox, leases, notifications);
@@ -86,7 +87,7 @@ final class Session {
   }
 
   /** See {@link Requests#unlock}. */
-  void unlock(Ticket ticket, Outcome outcome, double now) {
+  void unlock(Ticket ticket, Outcome outcome, long now) {
     requests.unlock(ticket, outcome, now);
   }
 
@@ -126,7 +127,7 @@ final class Session {
   }
 
   /** Returns the time in which the client could run, as far as it was waiting for a server. */
-  double runTime() {
+  long runTime() {
     return requests.runTime;
   }
 
@@ -148,15 +149,15 @@ final class Session {
     return !requests.isWelcomed || outbox.hasInFlight() || heartbeatSent != Clock.NEVER;
   }
 
-  double nextDeadline(double now) {
+  long nextDeadline(long now) {
     boolean isWaiting =
         outbox.nextRetry() < Clock.NEVER || (requests.isWelcomed || hasWork()) && expectsResponse();
-    double step = isWaiting ? now + STEP_SECONDS : Clock.NEVER;
+    long step = isWaiting ? now + STEP_NANOS : Clock.NEVER;
     return Math.min(Math.min(leases.expiryAt, outbox.nextRetry()), Math.min(step, nextRound()));
   }
 
-  void tick(double now) {
-    requests.runTime += Math.min(now - lastTick, STEP_MAX_SECONDS);
+  void tick(long now) {
+    requests.runTime += Math.min(now - lastTick, STEP_MAX_NANOS);
     lastTick = now;
     leases.expired(now).forEach(requests::giveUp);
     while (outbox.nextRetry() <= now) {
@@ -174,7 +175,7 @@ final class Session {
   }
 
   /** Returns null if there is nothing to send. */
-  SessionRequest nextMessage(double now) {
+  SessionRequest nextMessage(long now) {
     if (!needsHello && !(requests.isWelcomed && (needsHeartbeat || outbox.hasBatch()))) {
       return null;
     }
@@ -195,8 +196,11 @@ final class Session {
       heartbeatSent = now;
     }
     outbox.fill(message, now, requests::admit);
-    leases.roundAt =
-        requests.tickets.isEmpty() ? Clock.NEVER : Math.min(leases.roundAt, now + leases.interval);
+    if (requests.tickets.isEmpty()) {
+      leases.roundAt = Clock.NEVER;
+    } else {
+      leases.roundAt = Math.min(leases.roundAt, Clock.after(now, leases.interval));
+    }
     return message.build();
   }
 
@@ -207,7 +211,7 @@ final class Session {
     needsHello = true;
   }
 
-  void onMessage(SessionResponse message, double now) {
+  void onMessage(SessionResponse message, long now) {
     lastReceived = message.getNumber();
     heardAt = now;
     if (!requests.isWelcomed && message.hasWelcome()) {
@@ -223,7 +227,7 @@ final class Session {
   }
 
   /** Reports the result of a call that {@link Outbox#nextUnary} has returned with this id. */
-  void onUnaryResult(long id, Message response, TicketlockException error, double now) {
+  void onUnaryResult(long id, Message response, TicketlockException error, long now) {
     responses.onUnaryResult(id, response, error, now);
   }
 
@@ -231,7 +235,7 @@ final class Session {
    * Also reports a failed attempt to open a stream. Requests only run out of patience here, or
    * after an error of their own.
    */
-  void onStreamLost(TicketlockException cause, double now) {
+  void onStreamLost(TicketlockException cause, long now) {
     // A stream that has worked is opened again in any case, because there may be a new token.
     boolean isFinal = !requests.isWelcomed && !(cause instanceof UnavailableException);
     Call tooLarge = cause.reason().equals("MESSAGE_TOO_LARGE") ? outbox.onTooLarge() : null;
@@ -278,15 +282,15 @@ final class Session {
     }
   }
 
-  private double nextRound() {
+  private long nextRound() {
     if (!requests.isWelcomed) {
       return Clock.NEVER;
     }
     boolean isQuiet = !requests.tickets.isEmpty() && !expectsResponse() && !outbox.hasBatch();
-    return isQuiet ? Math.min(leases.roundAt, heardAt + QUIET_SECONDS) : leases.roundAt;
+    return isQuiet ? Math.min(leases.roundAt, heardAt + QUIET_NANOS) : leases.roundAt;
   }
 
-  private void startRound(double now) {
+  private void startRound(long now) {
     if (requests.tickets.isEmpty()) {
       leases.roundAt = Clock.NEVER;
       return;
@@ -317,7 +321,7 @@ final class Session {
     requests.problem = Requests.NO_RESPONSE;
     requests.ticketsMax = Math.min(limit(welcome.getLocksMax()), limit(welcome.getWaitersMax()));
     outbox.callsMax = limit(welcome.getCallsMax());
-    leases.interval = Messages.seconds(welcome.getHeartbeat());
+    leases.interval = Messages.nanos(welcome.getHeartbeat());
     for (Ticket ticket : List.copyOf(requests.tickets)) {
       ticket.isRenewing = false;
       if (isNewStore && ticket.token != 0) {

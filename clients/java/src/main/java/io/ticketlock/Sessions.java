@@ -10,15 +10,16 @@ import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
+import java.util.concurrent.TimeUnit;
 import java.util.function.Consumer;
 
 /** The sessions and locks of a client. Only its loop may use them, except through {@link #ask}. */
 final class Sessions {
   /** The maximum time for which closing waits for callbacks and releases. */
-  private static final double CLOSE_SECONDS = 5;
+  private static final long CLOSE_NANOS = TimeUnit.SECONDS.toNanos(5);
 
   /** The part of this time that callbacks can use. */
-  private static final double CALLBACK_SECONDS = 1;
+  private static final long CALLBACK_NANOS = TimeUnit.SECONDS.toNanos(1);
 
   final Loop loop = new Loop(this::step);
   final Callbacks callbacks = new Callbacks();
@@ -130,10 +131,10 @@ final class Sessions {
       for (Hold hold : List.copyOf(holds)) {
         hasTold |= hold.announceClose();
       }
-      loop.postLater(CLOSE_SECONDS, this::finish);
+      loop.postLater(CLOSE_NANOS, this::finish);
       if (hasTold) {
         callbacks.run(() -> loop.post(this::releaseAll));
-        loop.postLater(CALLBACK_SECONDS, this::releaseAll);
+        loop.postLater(CALLBACK_NANOS, this::releaseAll);
       } else {
         releaseAll();
       }
@@ -145,8 +146,8 @@ final class Sessions {
     List.copyOf(holds).forEach(hold -> hold.release(null));
   }
 
-  private double step() {
-    double deadline = Clock.NEVER;
+  private long step() {
+    long deadline = Clock.NEVER;
     for (int index = 0; index < connections.size() && !closed.isDone(); index++) {
       deadline = Math.min(deadline, connections.get(index).step());
     }

@@ -13,7 +13,7 @@ final class Settings {
 
   final List<URI> endpoints;
   final String owner;
-  final double timeout;
+  final long timeout;
   final boolean followsPartitions;
   private final Token token;
   private final Tls tls;
@@ -28,7 +28,7 @@ final class Settings {
             .findFirst()
             .orElse(List.of(URI.create("http://127.0.0.1:8476")));
     owner = options.owner;
-    timeout = Clock.seconds(options.timeout);
+    timeout = Clock.nanos(options.timeout);
     followsPartitions = options.followsPartitions;
     tls = new Tls(options);
     token = new Token(options, this.endpoints);

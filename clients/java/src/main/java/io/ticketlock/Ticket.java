@@ -12,10 +12,11 @@ import io.ticketlock.v1.UnlockResponse;
 import io.ticketlock.v1.UnlockResult;
 import java.util.Optional;
 import java.util.OptionalInt;
+import java.util.concurrent.TimeUnit;
 
 /**
  * A request for a lock, from the call until its {@link Session} has no more work with it. Times are
- * in seconds.
+ * in nanoseconds.
  */
 final class Ticket {
   /** Receives the notifications about one ticket. An error is null after a success. */
@@ -56,6 +57,8 @@ final class Ticket {
     ENDED
   }
 
+  private static final long DEFAULT_TTL_NANOS = TimeUnit.SECONDS.toNanos(30);
+
   final Observer observer;
   final String key;
 
@@ -63,12 +66,12 @@ final class Ticket {
   final LockRequest terms;
 
   final boolean autoRenew;
-  final double waitEnd;
+  final long waitEnd;
   Phase phase = Phase.WAITING;
   ByteString requestId;
 
   /** The length of the lease that the caller wants. */
-  double ttl;
+  long ttl;
 
   /** The id of the lock call on the present stream, until its last event. Otherwise 0. */
   long callId;
@@ -83,7 +86,7 @@ final class Ticket {
   boolean wasInQueue;
 
   /** The run time since which the request has had no server. */
-  double unservedSince = Clock.NEVER;
+  long unservedSince = Clock.NEVER;
 
   /** The request is sent again after a pause, and not earlier because of a new stream. */
   boolean isDelayed;
@@ -93,13 +96,13 @@ final class Ticket {
   Optional<String> member = Optional.empty();
 
   /** The lock is certainly held until this time. The threads of the application read it. */
-  volatile double deadline;
+  volatile long deadline;
 
   /** The latest time at which the server ends the lease, unless it restarts. */
-  double leaseEnd;
+  long leaseEnd;
 
   /** The length of the lease after a renewal. */
-  double lease;
+  long lease;
 
   /**
    * Only heartbeats with a higher number renew the lock. There is none until it is granted on the
@@ -118,13 +121,13 @@ final class Ticket {
 
   String expiryReason = "EXPIRED";
 
-  Ticket(Observer observer, String key, LockRequest terms, boolean autoRenew, double waitEnd) {
+  Ticket(Observer observer, String key, LockRequest terms, boolean autoRenew, long waitEnd) {
     this.observer = observer;
     this.key = key;
     this.terms = terms;
     this.autoRenew = autoRenew;
     this.waitEnd = waitEnd;
-    ttl = terms.hasTtl() ? Messages.seconds(terms.getTtl()) : 30;
+    ttl = terms.hasTtl() ? Messages.nanos(terms.getTtl()) : DEFAULT_TTL_NANOS;
   }
 
   /** True if the caller waits for the lock, or has it. */

@@ -36,7 +36,7 @@ final class Transport {
    * A proxy can send a unary call to a server that hangs, while the session works. The call is
    * repeated after this time.
    */
-  private static final long UNARY_SECONDS = 5;
+  private static final long UNARY_NANOS = 5;
 
   /** With a fixed window, the library sends no pings to measure the connection. */
   private static final int WINDOW_BYTES = 4 << 20;
@@ -58,11 +58,7 @@ final class Transport {
 
   /** An address that is not resolved is left to the HTTP proxy of the JVM. */
   Transport(
-      Loop loop,
-      URI endpoint,
-      InetSocketAddress address,
-      Settings settings,
-      double connectSeconds) {
+      Loop loop, URI endpoint, InetSocketAddress address, Settings settings, long connectNanos) {
     this.loop = loop;
     token = settings.token();
     ChannelCredentials credentials = settings.credentials(endpoint);
@@ -75,7 +71,9 @@ final class Transport {
         builder
             .eventLoopGroup(loop.events)
             .channelType(NioSocketChannel.class)
-            .withOption(ChannelOption.CONNECT_TIMEOUT_MILLIS, (int) (connectSeconds * 1e3))
+            .withOption(
+                ChannelOption.CONNECT_TIMEOUT_MILLIS,
+                (int) TimeUnit.NANOSECONDS.toMillis(connectNanos))
             .flowControlWindow(WINDOW_BYTES)
             .directExecutor()
             .disableRetry()
@@ -139,7 +137,7 @@ final class Transport {
       MethodDescriptor<Q, R> method, Q request, Call.Done done) {
     ClientCall<Q, R> call =
         channel.newCall(
-            method, CallOptions.DEFAULT.withDeadlineAfter(UNARY_SECONDS, TimeUnit.SECONDS));
+            method, CallOptions.DEFAULT.withDeadlineAfter(UNARY_NANOS, TimeUnit.SECONDS));
     call.start(
         new ClientCall.Listener<>() {
           private R response;

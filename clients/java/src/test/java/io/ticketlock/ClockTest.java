@@ -2,13 +2,22 @@ package io.ticketlock;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
 
+import java.time.Duration;
+import java.time.temporal.ChronoUnit;
+import java.util.OptionalLong;
 import org.junit.jupiter.api.Test;
 
-/** Goal: leases count the sleep of the machine, but not changes of the time of day. */
+/**
+ * Goal: leases count the sleep of the machine, but not changes of the time of day, and long
+ * durations do not overflow.
+ */
 class ClockTest {
-  private double awake = 5;
-  private double slept;
-  private double adjusted;
+  private static final long SECOND = 1_000_000_000;
+  private static final long DAY_START = 1_000_000_000 * SECOND;
+
+  private long awake = 5 * SECOND;
+  private long slept;
+  private long adjusted;
   private int uptimeReads;
 
   @Test
@@ -16,30 +25,52 @@ class ClockTest {
     Clock clock =
         new Clock(
             () -> awake,
-            () -> 1e9 + awake + slept + adjusted,
+            () -> DAY_START + awake + slept + adjusted,
             () -> {
               uptimeReads++;
-              return 700 + awake + slept;
+              return OptionalLong.of(700 * SECOND + awake + slept);
             });
-    double start = clock.read();
+    long start = clock.read();
     int reads = uptimeReads;
-    awake += 10;
-    assertEquals(10, clock.read() - start, 1e-6);
+    awake += 10 * SECOND;
+    assertEquals(10 * SECOND, clock.read() - start);
     assertEquals(reads, uptimeReads);
-    slept += 100;
-    assertEquals(110, clock.read() - start, 1e-6);
-    for (double change : new double[] {3_600, -7_200}) {
+    slept += 100 * SECOND;
+    assertEquals(110 * SECOND, clock.read() - start);
+    for (long change : new long[] {3_600 * SECOND, -7_200 * SECOND}) {
       adjusted += change;
-      assertEquals(110, clock.read() - start, 1e-6);
+      assertEquals(110 * SECOND, clock.read() - start);
     }
   }
 
   @Test
   void withoutAnUptimeOnlyTheTimeAwakeCounts() {
-    Clock clock = new Clock(() -> awake, () -> 1e9 + awake + slept, () -> Double.NaN);
-    double start = clock.read();
-    awake += 10;
-    slept += 100;
-    assertEquals(10, clock.read() - start, 1e-6);
+    Clock clock = new Clock(() -> awake, () -> DAY_START + awake + slept, OptionalLong::empty);
+    long start = clock.read();
+    awake += 10 * SECOND;
+    slept += 100 * SECOND;
+    assertEquals(10 * SECOND, clock.read() - start);
+  }
+
+  @Test
+  void aSumEndsAtNever() {
+    assertEquals(3, Clock.after(1, 2));
+    assertEquals(-1, Clock.after(1, -2));
+    assertEquals(Clock.NEVER, Clock.after(2, Clock.NEVER - 1));
+    assertEquals(Clock.NEVER, Clock.after(Clock.NEVER, SECOND));
+  }
+
+  @Test
+  void durationsAreLimitedToTheRangeOfALong() {
+    checkNanos(1_500_000_000, Duration.ofMillis(1_500));
+    checkNanos(-1_500_000_000, Duration.ofMillis(-1_500));
+    checkNanos(Clock.NEVER, Duration.ofNanos(Long.MAX_VALUE).plusNanos(1));
+    checkNanos(Clock.NEVER, ChronoUnit.FOREVER.getDuration());
+    checkNanos(Long.MIN_VALUE, Duration.ofSeconds(Long.MIN_VALUE));
+  }
+
+  private static void checkNanos(long expected, Duration duration) {
+    assertEquals(expected, Clock.nanos(duration));
+    assertEquals(expected, Messages.nanos(Messages.toProto(duration)));
   }
 }

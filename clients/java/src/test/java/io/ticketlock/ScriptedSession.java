@@ -7,6 +7,7 @@ import io.ticketlock.v1.SessionCall;
 import io.ticketlock.v1.SessionRequest;
 import io.ticketlock.v1.SessionResponse;
 import java.lang.reflect.Proxy;
+import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Locale;
@@ -15,16 +16,24 @@ import java.util.stream.Stream;
 
 /** Gives a state machine its time, and messages in the text format of protobuf. */
 abstract class ScriptedSession {
-  static final double START = 1_000;
+  static final long START = seconds(1_000);
   static final UnavailableException BROKEN = new UnavailableException("UNAVAILABLE", "broken");
 
-  final Session session = new Session("owner", 30);
-  double now = START;
+  final Session session = new Session("owner", seconds(30));
+  long now = START;
   private final List<String> events = new ArrayList<>();
   private long lastSent;
 
   ScriptedSession() {
     open("store", 10_000);
+  }
+
+  static long seconds(long count) {
+    return Duration.ofSeconds(count).toNanos();
+  }
+
+  static long millis(long count) {
+    return Duration.ofMillis(count).toNanos();
   }
 
   final void open(String store, int limit) {
@@ -77,13 +86,13 @@ abstract class ScriptedSession {
   }
 
   /** The client cannot run. */
-  final void pause(double seconds) {
-    now += seconds;
+  final void pause(long nanos) {
+    now += nanos;
     session.tick(now);
   }
 
-  final void runFor(double seconds) {
-    double end = now + seconds;
+  final void runFor(long nanos) {
+    long end = now + nanos;
     while (now < end) {
       now = Math.max(now, Math.min(end, session.nextDeadline(now)));
       session.tick(now);
@@ -108,9 +117,9 @@ abstract class ScriptedSession {
                       + reason);
               return null;
             });
-    double waitEnd =
+    long waitEnd =
         options.terms.hasWaitTimeout()
-            ? now + Messages.seconds(options.terms.getWaitTimeout())
+            ? Clock.after(now, Messages.nanos(options.terms.getWaitTimeout()))
             : Clock.NEVER;
     Ticket ticket =
         new Ticket((Ticket.Observer) observer, key, options.terms, options.autoRenew, waitEnd);

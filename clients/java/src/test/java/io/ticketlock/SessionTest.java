@@ -12,6 +12,7 @@ import io.ticketlock.v1.SessionCall;
 import io.ticketlock.v1.SessionRequest;
 import io.ticketlock.v1.UnlockRequest;
 import java.time.Duration;
+import java.time.temporal.ChronoUnit;
 import java.util.List;
 import java.util.Map;
 import java.util.stream.IntStream;
@@ -30,10 +31,10 @@ class SessionTest extends ScriptedSession {
   void aLeaseCountsFromItsRequest() {
     Ticket ticket = request("k", new LockOptions());
     SessionCall call = onlyCall();
-    pause(5);
+    pause(seconds(5));
     answer(call, GRANT);
     assertEquals(List.of("k answer"), events());
-    assertEquals(START + 29.4, ticket.deadline, 1e-6);
+    assertEquals(START + millis(29_400), ticket.deadline);
   }
 
   @Test
@@ -44,13 +45,13 @@ class SessionTest extends ScriptedSession {
       if (hasWaited) {
         answer(call, "queued {}");
       } else {
-        now += 40;
+        now += seconds(40);
       }
       answer(call, GRANT);
       assertFalse(events().contains("k answer"));
       answer(onlyCall(), RENEWED);
       assertEquals(List.of("k answer"), events());
-      assertEquals(now + 29.4, ticket.deadline, 1e-6);
+      assertEquals(now + millis(29_400), ticket.deadline);
     }
   }
 
@@ -98,7 +99,7 @@ class SessionTest extends ScriptedSession {
         List.of("renewed", "skipped", "short").stream()
             .map(key -> hold(key, new LockOptions()))
             .toList();
-    pause(10);
+    pause(seconds(10));
     Ticket later = request("later", new LockOptions());
     SessionRequest message = sent().get(0);
     assertTrue(message.getHeartbeat());
@@ -107,9 +108,9 @@ class SessionTest extends ScriptedSession {
         "heartbeat { as_of: %d not_renewed: %d shorter { id: %d lease_left { seconds: 25 } } }",
         message.getNumber(), held.get(1).callId, held.get(2).callId);
     assertEquals(
-        List.of(394L, 294L, 345L),
-        held.stream().map(it -> Math.round((it.deadline - START) * 10)).toList());
-    assertEquals(START + 29.6, later.deadline, 1e-6);
+        List.of(millis(39_400), millis(29_400), millis(34_500)),
+        held.stream().map(ticket -> ticket.deadline - START).toList());
+    assertEquals(START + millis(29_600), later.deadline);
   }
 
   @Test
@@ -119,7 +120,7 @@ class SessionTest extends ScriptedSession {
     Ticket detached = hold("detached", new LockOptions());
     session.detach(detached);
     for (Ticket ending : List.of(manual, detached)) {
-      pause(10);
+      pause(seconds(10));
       SessionRequest message = sent().get(0);
       assertFalse(message.getHeartbeat());
       assertEquals(
@@ -128,7 +129,7 @@ class SessionTest extends ScriptedSession {
       answer(message.getCalls(0), RENEWED);
       receive("events { id: %d lost { reason: LOST_REASON_EXPIRED } }", ending.callId);
     }
-    pause(10);
+    pause(seconds(10));
     assertTrue(sent().get(0).getHeartbeat());
   }
 
@@ -137,7 +138,7 @@ class SessionTest extends ScriptedSession {
     Ticket ticket = hold("k", new LockOptions());
     session.extend(ticket, Duration.ofSeconds(60), (response, error) -> {});
     answer(onlyCall(), RENEWED.replace("30", "60"));
-    pause(20);
+    pause(seconds(20));
     assertEquals(7, onlyCall().getRenew().getFencingToken());
   }
 
@@ -147,7 +148,7 @@ class SessionTest extends ScriptedSession {
     session.onStreamLost(BROKEN, now);
     open("store", 10);
     answer(onlyCall(), "error { code: 8 reason: 'TOO_MANY_LOCKS' }");
-    pause(10);
+    pause(seconds(10));
     assertEquals(List.of(true, false), calls().stream().map(SessionCall::hasLock).toList());
     assertEquals(List.of(), events());
   }
@@ -155,11 +156,11 @@ class SessionTest extends ScriptedSession {
   @Test
   void aQuietServerIsAskedAfterThreeSeconds() {
     hold("renewed", new LockOptions());
-    assertEquals(now + 3, session.nextDeadline(now));
-    pause(3);
+    assertEquals(now + seconds(3), session.nextDeadline(now));
+    pause(seconds(3));
     receive("heartbeat { as_of: %d }", sent().get(0).getNumber());
     hold("manual", new LockOptions().autoRenew(false));
-    pause(3);
+    pause(seconds(3));
     assertEquals(0, onlyCall().getUnlock().getFencingToken());
     assertTrue(session.expectsResponse());
   }
@@ -168,11 +169,11 @@ class SessionTest extends ScriptedSession {
   void anExpiredLockIsAbandonedAfterTheLeaseOfTheServer() {
     hold("k", new LockOptions().lockDelay(Duration.ofSeconds(1)));
     session.onStreamLost(BROKEN, now);
-    runFor(29.5);
+    runFor(millis(29_500));
     open("store", 10);
     assertEquals(List.of("k lost EXPIRED"), events());
     assertEquals(List.of(), calls());
-    runFor(0.6);
+    runFor(millis(600));
     UnlockRequest unlock = onlyCall().getUnlock();
     assertTrue(unlock.getAbandoned());
     assertEquals(OutcomeStatus.OUTCOME_STATUS_LOST, unlock.getOutcome().getStatus());
@@ -210,11 +211,11 @@ class SessionTest extends ScriptedSession {
     session.onStreamLost(BROKEN, now);
     request("k", new LockOptions().waitTimeout(Duration.ZERO));
     for (int count = 0; count < 10; count++) {
-      pause(60);
+      pause(seconds(60));
       session.onStreamLost(BROKEN, now);
     }
     assertEquals(List.of(), events());
-    runFor(3);
+    runFor(seconds(3));
     session.onStreamLost(BROKEN, now);
     assertEquals(List.of("k answer UNAVAILABLE"), events());
     assertEquals(Clock.NEVER, session.nextDeadline(now));
@@ -226,14 +227,14 @@ class SessionTest extends ScriptedSession {
     Ticket waiting = request("waiting", new LockOptions().waitTimeout(Duration.ofSeconds(20)));
     answer(onlyCall(), "queued {}");
     session.onStreamLost(BROKEN, now);
-    pause(5);
+    pause(seconds(5));
     open("store", 10);
     List<LockRequest> again = calls().stream().map(SessionCall::getLock).toList();
     assertEquals(
         List.of(held.requestId, waiting.requestId),
         again.stream().map(LockRequest::getRequestId).toList());
     assertEquals(AttachMode.ATTACH_MODE_ONLY, again.get(0).getAttach().getMode());
-    assertEquals(15, Messages.seconds(again.get(1).getWaitTimeout()), 1e-3);
+    assertEquals(seconds(15), Messages.nanos(again.get(1).getWaitTimeout()));
     session.onStreamLost(BROKEN, now);
     open("another", 10);
     assertEquals(List.of("waiting queued", "held lost STORE_CHANGED"), events());
@@ -256,10 +257,30 @@ class SessionTest extends ScriptedSession {
   }
 
   @Test
+  void anEndlessLeaseDoesNotOverflow() {
+    Ticket ticket = request("k", new LockOptions().ttl(ChronoUnit.FOREVER.getDuration()));
+    pause(Duration.ofDays(10 * 365).toNanos());
+    answer(onlyCall(), "granted { fencing_token: 7 ttl { seconds: 315576000000 } }");
+    pause(seconds(60));
+    assertEquals(List.of("k answer"), events());
+    assertEquals(Clock.NEVER, ticket.deadline);
+    assertEquals(Clock.NEVER, ticket.leaseEnd);
+  }
+
+  @Test
+  void aRequestWithoutAWaitTimeoutOutlastsAShortOutage() {
+    session.onStreamLost(BROKEN, now);
+    request("k", new LockOptions().waitTimeout(ChronoUnit.FOREVER.getDuration()));
+    runFor(seconds(4));
+    session.onStreamLost(BROKEN, now);
+    assertEquals(List.of(), events());
+  }
+
+  @Test
   void anIdleSessionHasNoDeadline() {
     Ticket ticket = hold("k", new LockOptions());
     receive("events { id: %d lost { reason: LOST_REASON_REVOKED } }", ticket.callId);
-    runFor(60);
+    runFor(seconds(60));
     assertEquals(List.of("k lost REVOKED"), events());
     assertEquals(List.of(), sent());
     assertEquals(Clock.NEVER, session.nextDeadline(now));
