@@ -87,11 +87,11 @@ final class Call {
 
   SessionCall toProto(long id) {
     SessionCall.Builder call = SessionCall.newBuilder().setId(id);
-    return (switch (kind) {
-          case LOCK -> call.setLock((LockRequest) body);
-          case RENEW -> call.setRenew((RenewItem) body);
-          default -> call.setUnlock((UnlockRequest) body);
-        })
-        .build();
+    switch (kind) {
+      case LOCK -> call.setLock((LockRequest) body);
+      case RENEW -> call.setRenew((RenewItem) body);
+      default -> call.setUnlock((UnlockRequest) body);
+    }
+    return call.build();
   }
 }

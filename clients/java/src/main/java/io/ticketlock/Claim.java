@@ -79,8 +79,10 @@ final class Claim {
    * Releases the lock, or leaves the queue. The result is false if the claim had stopped before.
    */
   void unlock(Outcome outcome, CompletableFuture<Boolean> result) {
-    firstUnlock = isStopped ? firstUnlock : result;
-    firstOutcome = isStopped ? firstOutcome : outcome;
+    if (!isStopped) {
+      firstUnlock = result;
+      firstOutcome = outcome;
+    }
     isStopped = true;
     unlocking.add(result);
     if (hasEnded) {

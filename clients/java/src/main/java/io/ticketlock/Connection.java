@@ -7,7 +7,6 @@ import java.net.URI;
 import java.net.UnknownHostException;
 import java.util.ArrayDeque;
 import java.util.List;
-import java.util.Map;
 import java.util.Queue;
 import java.util.Set;
 import java.util.concurrent.TimeUnit;
@@ -125,12 +124,12 @@ final class Connection implements Transport.Listener {
       transport.send(message);
     }
     while (session.isWelcomed() && session.outbox.hasUnary()) {
-      Map.Entry<Long, Call> next = session.outbox.nextUnary();
+      Outbox.Unary next = session.outbox.nextUnary();
       transport.call(
-          next.getValue().body,
+          next.call().body,
           (response, error) -> {
             silentSince = Clock.NEVER;
-            session.onUnaryResult(next.getKey(), response, error, Clock.now());
+            session.onUnaryResult(next.id(), response, error, Clock.now());
             // The session of a server that has become a standby stays open until it has a call.
             if (error != null && error.reason().equals("NOT_ACTIVE")) {
               fail(error, false);

@@ -121,7 +121,8 @@ final class Hold implements Ticket.Observer {
       }
     } else if (ticket.phase == Phase.ENDED
         && sessions.partitions.follow(place.key(), error, connection.servers.current(), hops)) {
-      sessions.loop.postLater(Partitions.pause(hops++), this::send);
+      sessions.loop.postLater(Partitions.pause(hops), this::send);
+      hops++;
     } else {
       end(null, error);
     }

@@ -66,6 +66,9 @@ final class Messages {
   /** Without {@code ttl}, the lease keeps its length. */
   static RenewItem renewItem(String key, long fencingToken, Duration ttl) {
     RenewItem.Builder item = RenewItem.newBuilder().setKey(key).setFencingToken(fencingToken);
-    return (ttl == null ? item : item.setTtl(toProto(ttl))).build();
+    if (ttl != null) {
+      item.setTtl(toProto(ttl));
+    }
+    return item.build();
   }
 }

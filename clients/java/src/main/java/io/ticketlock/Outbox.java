@@ -33,6 +33,9 @@ final class Outbox {
     boolean admit(Call call, long id, long now);
   }
 
+  /** A unary call in flight, and the id with which its result must be reported. */
+  record Unary(long id, Call call) {}
+
   private record Delayed(long at, long number, Call call) {}
 
   /** The maximum number of calls in a message, from the welcome. */
@@ -83,8 +86,13 @@ final class Outbox {
   }
 
   void add(Call call) {
-    boolean isNewRequest = call.kind == Call.Kind.LOCK && !call.ticket.mayExist;
-    (call.kind == Call.Kind.UNARY ? unary : isNewRequest ? requests : urgent).add(call);
+    if (call.kind == Call.Kind.UNARY) {
+      unary.add(call);
+    } else if (call.kind == Call.Kind.LOCK && !call.ticket.mayExist) {
+      requests.add(call);
+    } else {
+      urgent.add(call);
+    }
   }
 
   void addLater(Call call, long at) {
@@ -121,12 +129,11 @@ final class Outbox {
     }
   }
 
-  /** Returns the id and the call. */
-  Map.Entry<Long, Call> nextUnary() {
+  Unary nextUnary() {
     Call call = unary.remove();
     inFlight.put(++lastId, call);
     unaryInFlight++;
-    return Map.entry(lastId, call);
+    return new Unary(lastId, call);
   }
 
   /** Returns the call with this id, or null if it has already had a response. */

@@ -92,12 +92,10 @@ final class Requests {
       endUnlock(ticket, null);
     } else if (ticket.isWanted()) {
       UnlockRequest.Builder request = ticket.unlockRequest();
-      Call call =
-          new Call(
-              Kind.UNLOCK,
-              (outcome == null ? request : request.setOutcome(outcome)).build(),
-              ticket,
-              null);
+      if (outcome != null) {
+        request.setOutcome(outcome);
+      }
+      Call call = new Call(Kind.UNLOCK, request.build(), ticket, null);
       call.started = now;
       ticket.phase = Phase.UNLOCKING;
       leases.remove(ticket);

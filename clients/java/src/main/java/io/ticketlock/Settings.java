@@ -19,21 +19,19 @@ final class Settings {
   private final Tls tls;
 
   Settings(String endpoints, ClientOptions options) {
-    this.endpoints =
-        Stream.of(endpoints, ClientOptions.variable("TICKETLOCK_ENDPOINT"))
-            .map(
-                urls -> Stream.of(urls.split(",")).map(String::strip).filter(url -> !url.isEmpty()))
-            .map(urls -> urls.map(Settings::parse).distinct().toList())
-            .filter(urls -> !urls.isEmpty())
-            .findFirst()
-            .orElse(List.of(URI.create("http://127.0.0.1:8476")));
+    this.endpoints = chooseEndpoints(endpoints);
     owner = options.owner;
     timeout = Clock.nanos(options.timeout);
     followsPartitions = options.followsPartitions;
     tls = new Tls(options);
     token = new Token(options, this.endpoints);
     // The application learns here if it has named files that are unusable.
-    this.endpoints.stream().filter(Settings::isEncrypted).findFirst().ifPresent(this::credentials);
+    for (URI endpoint : this.endpoints) {
+      if (isEncrypted(endpoint)) {
+        credentials(endpoint);
+        break;
+      }
+    }
   }
 
   static boolean isEncrypted(URI endpoint) {
@@ -54,6 +52,27 @@ final class Settings {
 
   ChannelCredentials credentials(URI endpoint) {
     return isEncrypted(endpoint) ? tls.current() : InsecureChannelCredentials.create();
+  }
+
+  /** Returns the endpoints of the application, or else those of the environment, or the default. */
+  private static List<URI> chooseEndpoints(String urls) {
+    List<URI> endpoints = parseList(urls);
+    if (endpoints.isEmpty()) {
+      endpoints = parseList(ClientOptions.variable("TICKETLOCK_ENDPOINT"));
+    }
+    if (endpoints.isEmpty()) {
+      return List.of(URI.create("http://127.0.0.1:8476"));
+    }
+    return endpoints;
+  }
+
+  private static List<URI> parseList(String urls) {
+    return Stream.of(urls.split(","))
+        .map(String::strip)
+        .filter(url -> !url.isEmpty())
+        .map(Settings::parse)
+        .distinct()
+        .toList();
   }
 
   private static URI parse(String url) {
