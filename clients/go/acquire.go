@@ -21,7 +21,7 @@ type hold struct {
 	// The caller holds the key itself, and gets a warning if it has to wait.
 	waitsForItself bool
 	// Set when the lock is not held any more. Other clients read it, without the mutex of this one.
-	isOver atomic.Bool
+	over atomic.Bool
 }
 
 // holdsKey is the key of a value in the context of a lock: its hold, after those from the context with which it was requested.
@@ -31,7 +31,7 @@ type holdsKey struct{}
 func holdsIn(ctx context.Context) (holds []*hold) {
 	all, _ := ctx.Value(holdsKey{}).([]*hold)
 	for _, h := range all {
-		if !h.isOver.Load() {
+		if !h.over.Load() {
 			holds = append(holds, h)
 		}
 	}
@@ -45,7 +45,8 @@ func (c *Client) acquire(ctx context.Context, key string, options LockOptions) (
 	} else if err := ctx.Err(); err != nil {
 		return nil, err
 	}
-	outer, holdsItself := holdsIn(ctx), false
+	outer := holdsIn(ctx)
+	holdsItself := false
 	for _, h := range outer {
 		if h.client == c && h.ticket.key == key {
 			if options.Reentrant {
@@ -77,23 +78,23 @@ func (c *Client) acquire(ctx context.Context, key string, options LockOptions) (
 // request waits until the lock is held.
 func (h *hold) request(ctx context.Context) error {
 	c := h.client
-	c.mutex.Lock()
-	if c.isClosed {
-		c.mutex.Unlock()
+	c.mu.Lock()
+	if c.closed {
+		c.mu.Unlock()
 		return ErrClosed
 	}
 	h.connection = c.connectionFor(h.ticket.key, true)
 	h.connection.session.lock(&h.ticket)
 	h.connection.wake()
-	c.mutex.Unlock()
+	c.mu.Unlock()
 	select {
 	case err := <-h.answer:
 		return err
 	case <-ctx.Done():
 	}
 	err := ctx.Err()
-	c.mutex.Lock()
-	defer c.mutex.Unlock()
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	h.onEnded(err)
 	h.connection.session.unlock(&h.ticket, nil, now())
 	h.connection.wake()
@@ -101,11 +102,11 @@ func (h *hold) request(ctx context.Context) error {
 }
 
 func (h *hold) reenter(options LockOptions, holds []*hold) (*Lock, error) {
-	h.client.mutex.Lock()
-	defer h.client.mutex.Unlock()
+	h.client.mu.Lock()
+	defer h.client.mu.Unlock()
 	first := &h.ticket.options
 	switch {
-	case h.client.isClosed:
+	case h.client.closed:
 		return nil, ErrClosed
 	case first.isJob():
 		// Only the outcome of the last entry would reach the server.
@@ -118,7 +119,9 @@ func (h *hold) reenter(options LockOptions, holds []*hold) (*Lock, error) {
 		return nil, h.ticket.expired("has ended")
 	}
 	lock := h.enter(options, holds)
-	lock.token, lock.slot, lock.member = h.ticket.token, h.ticket.slot, h.ticket.member
+	lock.token = h.ticket.token
+	lock.slot = h.ticket.slot
+	lock.member = h.ticket.member
 	return lock, nil
 }
 
@@ -139,18 +142,21 @@ func (h *hold) validFor() time.Duration {
 }
 
 func (h *hold) onQueued(status WaitStatus) {
-	l, t := h.entries[0], &h.ticket
+	l := h.entries[0]
+	t := &h.ticket
 	if h.waitsForItself {
 		h.waitsForItself = false
 		l.callBack(func() {
 			log.Printf("ticketlock: a request waits for %s, which its own context holds; use Reentrant", t.key)
 		})
 	}
-	if onQueued, onWait := t.options.OnQueued, t.options.OnWait; onQueued != nil || onWait != nil {
+	onQueued := t.options.OnQueued
+	onWait := t.options.OnWait
+	if onQueued != nil || onWait != nil {
 		l.callBack(func() {
-			h.client.mutex.Lock()
+			h.client.mu.Lock()
 			isWaiting := t.phase == waiting
-			h.client.mutex.Unlock()
+			h.client.mu.Unlock()
 			// After the wait, the position would only be confusing.
 			if isWaiting && onQueued != nil {
 				onQueued(status.Ahead)
@@ -165,7 +171,9 @@ func (h *hold) onQueued(status WaitStatus) {
 func (h *hold) onAnswer(err error) {
 	if err == nil {
 		l := h.entries[0]
-		l.token, l.slot, l.member = h.ticket.token, h.ticket.slot, h.ticket.member
+		l.token = h.ticket.token
+		l.slot = h.ticket.slot
+		l.member = h.ticket.member
 	} else {
 		h.onEnded(err)
 	}
@@ -190,9 +198,10 @@ func (h *hold) onReleaseRequested(request ReleaseRequest) {
 
 // onEnded only has an effect the first time.
 func (h *hold) onEnded(err error) {
-	h.isOver.Store(true)
+	h.over.Store(true)
 	for _, l := range h.entries {
-		l.err, l.hasEnded = err, true
+		l.err = err
+		l.ended = true
 		l.stop()
 	}
 	h.entries = nil

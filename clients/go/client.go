@@ -23,8 +23,8 @@ type Client struct {
 	// Closed when Close has finished its releases.
 	disconnected chan struct{}
 
-	isClosed bool
-	routes   routes
+	closed bool
+	routes routes
 	// By their endpoints, with commas between them.
 	connections map[string][]*connection
 }
@@ -119,12 +119,12 @@ func (c *Client) Close() error {
 		case <-released:
 		case <-timeout.C:
 		}
-		c.mutex.Lock()
+		c.mu.Lock()
 		if c.hasUnlocks() {
 			err = ErrUnavailable
 		}
 		c.eachConnection((*connection).close)
-		c.mutex.Unlock()
+		c.mu.Unlock()
 		close(c.disconnected)
 		c.running.Wait()
 	})
@@ -133,34 +133,41 @@ func (c *Client) Close() error {
 
 // unlockAll returns a channel that is closed when the servers have confirmed all releases.
 func (c *Client) unlockAll() <-chan struct{} {
-	c.mutex.Lock()
-	defer c.mutex.Unlock()
-	c.isClosed = true
-	released, isReleased := make(chan struct{}), false
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.closed = true
+	released := make(chan struct{})
+	done := false
 	check := func() {
-		if !isReleased && !c.hasUnlocks() {
-			isReleased = true
+		if !done && !c.hasUnlocks() {
+			done = true
 			close(released)
 		}
 	}
-	c.eachConnection(func(it *connection) {
-		it.session.unlockAll(now())
-		it.wake()
-		it.onProgress = check
+	c.eachConnection(func(conn *connection) {
+		conn.session.unlockAll(now())
+		conn.wake()
+		conn.onProgress = check
 	})
 	check()
 	return released
 }
 
-func (c *Client) hasUnlocks() (hasUnlocks bool) {
-	c.eachConnection(func(it *connection) { hasUnlocks = hasUnlocks || it.session.hasUnlocks() })
-	return hasUnlocks
+func (c *Client) hasUnlocks() bool {
+	for _, connections := range c.connections {
+		for _, conn := range connections {
+			if conn.session.hasUnlocks() {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 func (c *Client) eachConnection(visit func(*connection)) {
 	for _, connections := range c.connections {
-		for _, connection := range connections {
-			visit(connection)
+		for _, conn := range connections {
+			visit(conn)
 		}
 	}
 }
@@ -168,19 +175,19 @@ func (c *Client) eachConnection(visit func(*connection)) {
 // connectionFor opens another session if the others have reached the limits of the server, and the key needs room in one.
 func (c *Client) connectionFor(key string, needsRoom bool) *connection {
 	endpoints := c.settings.endpoints
-	if prefix, isFound := c.routes.longestPrefix(key); isFound {
+	if prefix, ok := c.routes.longestPrefix(key); ok {
 		endpoints = c.routes[prefix]
 	}
 	ticketsMax := math.MaxInt
-	for _, connection := range c.connections[endpoints] {
-		if !needsRoom || connection.session.hasRoom() {
-			return connection
+	for _, conn := range c.connections[endpoints] {
+		if !needsRoom || conn.session.hasRoom() {
+			return conn
 		}
-		ticketsMax = connection.session.ticketsMax
+		ticketsMax = conn.session.ticketsMax
 	}
-	connection := newConnection(c.shared, strings.Split(endpoints, ","), newSession(c.owner, c.timeout, ticketsMax))
-	c.connections[endpoints] = append(c.connections[endpoints], connection)
-	return connection
+	conn := newConnection(c.shared, strings.Split(endpoints, ","), newSession(c.owner, c.timeout, ticketsMax))
+	c.connections[endpoints] = append(c.connections[endpoints], conn)
+	return conn
 }
 
 // result is the end of a call.
@@ -196,24 +203,24 @@ func (c *Client) call(ctx context.Context, key string, invoke func(context.Conte
 	}
 	for hops := 0; ; hops++ {
 		ctxErr := ctx.Err()
-		c.mutex.Lock()
-		if c.isClosed {
-			c.mutex.Unlock()
+		c.mu.Lock()
+		if c.closed {
+			c.mu.Unlock()
 			return nil, ErrClosed
 		} else if ctxErr != nil {
-			c.mutex.Unlock()
+			c.mu.Unlock()
 			return nil, ctxErr
 		}
 		results := make(chan result, 1)
-		pending := &call{kind: unaryCall, invoke: invoke, done: func(response any, err error) { results <- result{response, err} }}
-		connection := c.connectionFor(key, false)
-		connection.session.add(pending)
-		connection.step(now())
-		c.mutex.Unlock()
-		it := c.await(ctx, pending, results, c.disconnected)
-		if it.err == nil {
-			return it.response, nil
-		} else if err := c.follow(ctx, key, it.err, connection, hops); err != nil {
+		pending := &call{kind: unaryCall, invoke: invoke, done: func(response any, err error) { results <- result{response: response, err: err} }}
+		conn := c.connectionFor(key, false)
+		conn.session.add(pending)
+		conn.step(now())
+		c.mu.Unlock()
+		res := c.await(ctx, pending, results, c.disconnected)
+		if res.err == nil {
+			return res.response, nil
+		} else if err := c.follow(ctx, key, res.err, conn, hops); err != nil {
 			return nil, err
 		}
 	}
@@ -223,14 +230,14 @@ func (c *Client) call(ctx context.Context, key string, invoke func(context.Conte
 func (c *Client) await(ctx context.Context, pending *call, results <-chan result, closed <-chan struct{}) result {
 	err := ErrClosed
 	select {
-	case it := <-results:
-		return it
+	case res := <-results:
+		return res
 	case <-ctx.Done():
 		err = ctx.Err()
 	case <-closed:
 	}
-	c.mutex.Lock()
-	defer c.mutex.Unlock()
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	// This has no effect if the result has arrived meanwhile.
 	pending.finish(nil, err)
 	return <-results

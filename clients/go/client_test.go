@@ -24,11 +24,11 @@ func TestCloseLeavesNoGoroutine(t *testing.T) {
 	must(other.Get(background, "k"))
 	check(t, []error{client.Close(), other.Close(), receive(waiter.err), lock.Err()}, []error{nil, nil, ErrClosed, ErrClosed})
 	// The goroutines of gRPC end by themselves after their socket is closed.
-	hasEnded := eventually(func() bool {
+	ended := eventually(func() bool {
 		stacks := strings.Join(goroutines(), "")
 		return !strings.Contains(stacks, "google.golang.org/grpc") && !strings.Contains(stacks, "ticketlock.(*")
 	})
-	if !hasEnded {
+	if !ended {
 		t.Fatal(strings.Join(goroutines(), "\n\n"))
 	}
 }
@@ -37,7 +37,8 @@ func TestCloseTellsTheHolderFirst(t *testing.T) {
 	t.Parallel()
 	client, other := connect(t)
 	lock := must(client.Lock(background, "k", LockOptions{LockDelay: time.Minute}))
-	next, closed := enqueue(background, other, "k"), make(chan error)
+	next := enqueue(background, other, "k")
+	closed := make(chan error)
 	go func() { closed <- client.Close() }()
 	check(t, receive(next.err), nil)
 	check(t, []error{lock.Context().Err(), lock.Err(), lock.Unlock()}, []error{context.Canceled, ErrClosed, ErrClosed})
@@ -60,7 +61,8 @@ func TestCloseEndsAllCallsIfTheServerHangs(t *testing.T) {
 	t.Parallel()
 	server := startServer(t)
 	client := newTestClient(t, ClientOptions{Endpoints: server.address, Timeout: math.MaxInt64})
-	lock, errs := must(client.Lock(background, "k", LockOptions{})), make(chan error)
+	lock := must(client.Lock(background, "k", LockOptions{}))
+	errs := make(chan error)
 	server.hang()
 	go func() { errs <- lock.Unlock() }()
 	go func() { errs <- errorOf(client.Get(background, "k")) }()
@@ -159,11 +161,11 @@ func TestPausedWaiterKeepsItsTurn(t *testing.T) {
 	paused := enqueue(background, client, "k")
 	enqueue(background, other, "k")
 	// Without its mutex, no part of the client can run. The wait is longer than an acknowledgement or a silent server may take.
-	client.mutex.Lock()
+	client.mu.Lock()
 	check(t, holder.Unlock(), nil)
 	token := must(other.Get(background, "k")).Holders[0].FencingToken
 	err := errorOf(other.Lock(background, "k", LockOptions{WaitTimeout: 2500 * time.Millisecond}))
-	client.mutex.Unlock()
+	client.mu.Unlock()
 	check(t, reasonOf(err), "WAIT_TIMEOUT")
 	check(t, receive(paused.err), nil)
 	check(t, paused.lock.FencingToken(), token)

@@ -28,7 +28,7 @@ const (
 type shared struct {
 	settings *settings
 	// Protects all state of the client, its connections, their sessions, and its locks.
-	mutex sync.Mutex
+	mu sync.Mutex
 	// Counts the goroutines of the connections.
 	running sync.WaitGroup
 }
@@ -51,7 +51,7 @@ type connection struct {
 	servers *servers
 	// Called after each step, if it is set.
 	onProgress func()
-	isClosed   bool
+	closed     bool
 
 	timer   *time.Timer
 	timerAt time.Duration
@@ -73,7 +73,7 @@ type link struct {
 	// The run time since which the server has owed a response, or never.
 	silentSince time.Duration
 	pingAt      time.Duration
-	isPinging   bool
+	pinging     bool
 }
 
 func newConnection(shared *shared, endpoints []string, session *session) *connection {
@@ -82,7 +82,7 @@ func newConnection(shared *shared, endpoints []string, session *session) *connec
 
 // wake lets the writer send the new calls. All calls until it runs share a message.
 func (c *connection) wake() {
-	if c.session.isWelcomed && c.session.hasMessage() {
+	if c.session.welcomed && c.session.hasMessage() {
 		c.link.wakeWriter()
 	} else {
 		c.step(now())
@@ -97,7 +97,7 @@ func (l *link) wakeWriter() {
 }
 
 func (c *connection) close() {
-	c.isClosed = true
+	c.closed = true
 	if c.link != nil {
 		c.fail(unavailable("the client is closed"), true)
 	}
@@ -108,7 +108,7 @@ func (c *connection) close() {
 
 // step does all that the session asks for.
 func (c *connection) step(now time.Duration) {
-	if c.isClosed {
+	if c.closed {
 		return
 	}
 	if c.session.failure != nil {
@@ -137,14 +137,14 @@ func (c *connection) step(now time.Duration) {
 // watchSilence returns the time at which it has to be called again.
 func (c *connection) watchSilence(now time.Duration) time.Duration {
 	l := c.link
-	if !c.session.expectsResponse() && !l.isPinging {
+	if !c.session.expectsResponse() && !l.pinging {
 		l.silentSince = never
 		if len(c.session.tickets) == 0 {
 			return never
 		} else if now < l.pingAt {
 			return l.pingAt
 		}
-		l.isPinging = true
+		l.pinging = true
 		c.start(func() { c.ping(l) })
 	}
 	l.silentSince = earlier(l.silentSince, c.session.waitStart())
@@ -156,7 +156,8 @@ func (c *connection) setTimer(deadline, now time.Duration) {
 	if deadline == never || deadline >= c.timerAt && c.timerAt >= now-silenceMax {
 		return
 	}
-	if c.timerAt = deadline; c.timer == nil {
+	c.timerAt = deadline
+	if c.timer == nil {
 		c.timer = time.AfterFunc(deadline-now, c.onTimer)
 	} else {
 		c.timer.Reset(deadline - now)
@@ -166,8 +167,8 @@ func (c *connection) setTimer(deadline, now time.Duration) {
 func (c *connection) onTimer() {
 	// The scheduler prefers timers to goroutines that wait for the network. In a busy program, ticks must wait as long as these do.
 	runtime.Gosched()
-	c.mutex.Lock()
-	defer c.mutex.Unlock()
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	c.timerAt = never
 	now := now()
 	c.session.tick(now)
@@ -180,7 +181,8 @@ func (c *connection) onTimer() {
 func (c *connection) connect(now time.Duration) {
 	l := &link{endpoint: c.servers.next(), hasMessage: make(chan struct{}, 1), silentSince: never}
 	l.ctx, l.cancel = context.WithCancel(context.Background())
-	c.link, c.retryAt = l, now+retryPause
+	c.link = l
+	c.retryAt = now + retryPause
 	c.start(func() {
 		err := c.read(l)
 		c.update(l, func(time.Duration) { c.onStreamEnd(err) })
@@ -193,8 +195,8 @@ func (c *connection) onStreamEnd(cause error) {
 		err = unavailable("the stream has ended without a result")
 	}
 	// If a proxy resets a stream that has worked, or the server refuses a message, the address is probably still the right one.
-	isGone := status.Code(cause) == codes.Unavailable || err.Reason != noReason && err.isTransient()
-	c.fail(err, c.session.isWelcomed && !isGone)
+	gone := status.Code(cause) == codes.Unavailable || err.Reason != noReason && err.isTransient()
+	c.fail(err, c.session.welcomed && !gone)
 }
 
 func (c *connection) fail(err *Error, keepsServer bool) {
@@ -211,8 +213,8 @@ func (c *connection) fail(err *Error, keepsServer bool) {
 
 // update changes the state on behalf of a link, unless that has been replaced.
 func (c *connection) update(l *link, change func(now time.Duration)) {
-	c.mutex.Lock()
-	defer c.mutex.Unlock()
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	if c.link == l {
 		now := now()
 		change(now)
@@ -220,7 +222,10 @@ func (c *connection) update(l *link, change func(now time.Duration)) {
 	}
 }
 
-func (l *link) onResponse(now time.Duration) { l.silentSince, l.pingAt = never, now+pingInterval }
+func (l *link) onResponse(now time.Duration) {
+	l.silentSince = never
+	l.pingAt = now + pingInterval
+}
 
 // read connects, and passes the messages of the stream to the session. It returns why the stream has ended.
 func (c *connection) read(l *link) error {
@@ -233,7 +238,8 @@ func (c *connection) read(l *link) error {
 		// The only error is that of a second call.
 		_ = channel.Close()
 	})
-	server, token := pb.NewLockServiceClient(channel), c.settings.token()
+	server := pb.NewLockServiceClient(channel)
+	token := c.settings.token()
 	stream, err := server.Session(withToken(l.ctx, token))
 	if err != nil {
 		return err
@@ -256,7 +262,8 @@ func (c *connection) read(l *link) error {
 }
 
 func (c *connection) write(l *link, stream pb.LockService_SessionClient, token string) {
-	for tokenRead := time.Now(); ; {
+	tokenRead := time.Now()
+	for {
 		select {
 		case <-l.hasMessage:
 		case <-l.ctx.Done():
@@ -265,7 +272,8 @@ func (c *connection) write(l *link, stream pb.LockService_SessionClient, token s
 		// Other callers that are ready to run can add their calls to the same message.
 		runtime.Gosched()
 		if time.Since(tokenRead) >= tokenInterval {
-			if tokenRead = time.Now(); c.settings.token() != token {
+			tokenRead = time.Now()
+			if c.settings.token() != token {
 				c.update(l, func(time.Duration) { c.fail(unavailable("the token has changed"), true) })
 				return
 			}
@@ -299,7 +307,7 @@ func (c *connection) invoke(l *link, call *call) {
 func (c *connection) ping(l *link) {
 	_, _ = l.server.GetServerInfo(withToken(l.ctx, c.settings.token()), &pb.GetServerInfoRequest{})
 	c.update(l, func(now time.Duration) {
-		l.isPinging = false
+		l.pinging = false
 		l.onResponse(now)
 	})
 }

@@ -29,7 +29,8 @@ func newCertificate(folder string) (cert, key string, flags []string) {
 		-out cert -subj /CN=test -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=critical,CA:FALSE`)...)
 	command.Dir = folder
 	must(command.Output())
-	cert, key = filepath.Join(folder, "cert"), filepath.Join(folder, "key")
+	cert = filepath.Join(folder, "cert")
+	key = filepath.Join(folder, "key")
 	return cert, key, []string{"--tls-cert", cert, "--tls-key", key}
 }
 
@@ -56,9 +57,11 @@ func TestRenewedCertificatesAndAuthoritiesAreUsed(t *testing.T) {
 
 func TestNewTokenIsUsedOnAnOpenConnection(t *testing.T) {
 	t.Parallel()
-	access, file := filepath.Join(t.TempDir(), "access"), filepath.Join(t.TempDir(), "token")
+	access := filepath.Join(t.TempDir(), "access")
+	file := filepath.Join(t.TempDir(), "token")
 	must(0, os.WriteFile(access, []byte("[[rule]]\nidentity = \"*\"\nallow = [\"acquire\", \"inspect\"]\n"), 0o600))
-	first, second := runCommand("new-token", "first", "--access", access), runCommand("new-token", "second", "--access", access)
+	first := runCommand("new-token", "first", "--access", access)
+	second := runCommand("new-token", "second", "--access", access)
 	must(0, os.WriteFile(file, []byte(first), 0o600))
 	client := newTestClient(t, ClientOptions{Endpoints: startServer(t, "--access", access).address, TokenFile: file})
 	number := 0
@@ -76,7 +79,8 @@ func TestNewTokenIsUsedOnAnOpenConnection(t *testing.T) {
 
 func TestNextAddressOfANameFollowsAServerThatHangs(t *testing.T) {
 	t.Parallel()
-	hanging, working := startServer(t), startServer(t)
+	hanging := startServer(t)
+	working := startServer(t)
 	hanging.hang()
 	client := newTestClient(t, ClientOptions{Endpoints: hanging.address})
 	client.settings.resolve = func(context.Context, string) ([]string, error) {
@@ -87,7 +91,8 @@ func TestNextAddressOfANameFollowsAServerThatHangs(t *testing.T) {
 
 func TestServerThatHangsIsNoticedWithoutACall(t *testing.T) {
 	t.Parallel()
-	hanging, other := startServer(t), startServer(t)
+	hanging := startServer(t)
+	other := startServer(t)
 	client := newTestClient(t, ClientOptions{Endpoints: hanging.address + "," + other.address})
 	lock := must(client.Lock(background, "k", LockOptions{TTL: time.Hour}))
 	hanging.hang()
@@ -151,7 +156,9 @@ var etcdCount atomic.Int32
 func startPartitions(t *testing.T, flags ...string) (first, orders *process, store string) {
 	// A loopback address of its own has free ports.
 	host := fmt.Sprintf("127.%d.%d.%d", 1+os.Getpid()/256%254, os.Getpid()%256, etcdCount.Add(1)%250+1)
-	clients, peers, store := "http://"+host+":12379", "http://"+host+":12380", "etcd://"+host+":12379"
+	clients := "http://" + host + ":12379"
+	peers := "http://" + host + ":12380"
+	store = "etcd://" + host + ":12379"
 	tools := filepath.Join(target, "tools/servers/usr")
 	etcd := exec.Command(tools+"/bin/etcd", "--data-dir", t.TempDir(), "--initial-cluster", "default="+peers, "--listen-client-urls", clients,
 		"--advertise-client-urls", clients, "--listen-peer-urls", peers, "--initial-advertise-peer-urls", peers)
@@ -176,7 +183,8 @@ func startPartitions(t *testing.T, flags ...string) (first, orders *process, sto
 func TestClientFollowsAPrefixThereAndBack(t *testing.T) {
 	t.Parallel()
 	first, orders, store := startPartitions(t)
-	plain, owner := newTestClient(t, ClientOptions{Endpoints: first.address}), newTestClient(t, ClientOptions{Endpoints: orders.address})
+	plain := newTestClient(t, ClientOptions{Endpoints: first.address})
+	owner := newTestClient(t, ClientOptions{Endpoints: orders.address})
 	following := ClientOptions{Endpoints: first.address, FollowPartitions: true}
 	client := newTestClient(t, following)
 	var refusal *Error

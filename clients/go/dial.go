@@ -47,9 +47,9 @@ func (c *connection) dial(l *link) (*grpc.ClientConn, error) {
 	if err != nil {
 		return nil, err
 	}
-	var isUsed atomic.Bool
+	var used atomic.Bool
 	dialer := func(context.Context, string) (net.Conn, error) {
-		if isUsed.Swap(true) {
+		if used.Swap(true) {
 			return nil, errors.New(authority + " closes the connection")
 		}
 		return socket, nil

@@ -97,7 +97,8 @@ func fromEvent(event *pb.SessionError) *Error {
 // fromGRPC converts the error of a call. One without a reason comes from a proxy or the network, whatever its code.
 func fromGRPC(cause error) *Error {
 	state := status.Convert(cause)
-	err, retryAfter := unavailable(state.Message()), time.Duration(0)
+	err := unavailable(state.Message())
+	retryAfter := time.Duration(0)
 	for _, detail := range state.Details() {
 		if info, ok := detail.(*errdetails.ErrorInfo); ok && info.Domain == "ticketlock" && info.Reason != "" {
 			err = newError(state.Code(), info.Reason, state.Message(), info.Metadata)

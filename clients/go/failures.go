@@ -15,7 +15,7 @@ const (
 // onStreamLost also reports a failed attempt to open a stream.
 func (s *session) onStreamLost(err *Error, now time.Duration) {
 	// A stream that has worked is opened again in any case, because there may be a new token.
-	isFinal := !s.isWelcomed && !err.isTransient()
+	final := !s.welcomed && !err.isTransient()
 	var tooLarge *call
 	if err.Reason == "MESSAGE_TOO_LARGE" {
 		tooLarge = s.outbox.onTooLarge()
@@ -31,15 +31,16 @@ func (s *session) onStreamLost(err *Error, now time.Duration) {
 			s.refuse(c.ticket, err.copy())
 		case c.done == nil && c.kind != unlockCall:
 			// The next Welcome creates such calls again.
-		case c == tooLarge || isFinal:
+		case c == tooLarge || final:
 			s.failCall(c, err.copy())
 		default:
-			c.failure, c.unservedSince = transient, earlier(c.unservedSince, s.waitStart())
+			c.failure = transient
+			c.unservedSince = earlier(c.unservedSince, s.waitStart())
 			s.outbox.add(c)
 		}
 	}
 	for t := range s.tickets {
-		if t.phase == waiting && isFinal {
+		if t.phase == waiting && final {
 			s.failRequest(t, err.copy(), now)
 		} else if t.phase == waiting && s.isOutOfPatience(t, now) {
 			s.failRequest(t, transient.copy(), now)
@@ -49,15 +50,21 @@ func (s *session) onStreamLost(err *Error, now time.Duration) {
 
 func (s *session) forgetStream() {
 	for _, t := range s.attached {
-		t.callID, t.isOnStream = 0, false
+		t.callID = 0
+		t.onStream = false
 		if t.phase == granted {
-			t.phase, t.token = waiting, 0
+			t.phase = waiting
+			t.token = 0
 		} else if t.phase == detached {
 			s.remove(t)
 		}
 	}
-	s.isWelcomed, s.needsHello, s.needsHeartbeat = false, false, false
-	s.attached, s.failure, s.heartbeatSent = map[uint64]*ticket{}, nil, never
+	s.welcomed = false
+	s.needsHello = false
+	s.needsHeartbeat = false
+	s.attached = map[uint64]*ticket{}
+	s.failure = nil
+	s.heartbeatSent = never
 }
 
 // noted returns the error of a call. It asks for another stream if the server has become a standby.
@@ -71,7 +78,8 @@ func (s *session) noted(err *Error) *Error {
 // onLockError handles the error of a lock call. If the request was new, no server knew it before this attempt.
 func (s *session) onLockError(t *ticket, wasNew bool, err *Error, now time.Duration) {
 	if t.phase == granted {
-		t.phase, t.token = waiting, 0
+		t.phase = waiting
+		t.token = 0
 	}
 	if err.Reason == "INVALID_MODE" && t.options.dependsOnRuns() {
 		err = &Error{Reason: "UNIMPLEMENTED", Message: "the server is too old for once and sequence: update it"}
@@ -98,9 +106,10 @@ func (s *session) onLockError(t *ticket, wasNew bool, err *Error, now time.Durat
 			s.failRequest(t, err, now)
 			return
 		}
-		t.wasServed, t.unservedSince = true, never
+		t.wasServed = true
+		t.unservedSince = never
 	}
-	t.isDelayed = true
+	t.delayed = true
 	s.outbox.addLater(&call{kind: lockCall, ticket: t}, now+pause)
 }
 
@@ -116,7 +125,7 @@ func (s *session) onCallError(c *call, err *Error, now time.Duration) {
 		s.failCall(c, err)
 	default:
 		if c.kind == unlockCall {
-			t.isUnlockDelayed = true
+			t.unlockDelayed = true
 		}
 		c.failure = err
 		s.outbox.addLater(c, now+retryPause)
@@ -143,7 +152,8 @@ func (s *session) failCall(c *call, err *Error) {
 		c.finish(nil, err)
 	case t.phase == unlocking && c.outcome != nil:
 		// The lock must not stay held because of a note that is too long.
-		c.outcome, c.refusal = nil, err
+		c.outcome = nil
+		c.refusal = err
 		s.outbox.add(c)
 	default:
 		s.detach(t)

@@ -31,17 +31,23 @@ func (o *LockOptions) isJobSuccess(outcome *pb.Outcome) bool {
 
 // completeJob checks the options for jobs, and copies their values, because the caller could change them during the wait.
 func (o *LockOptions) completeJob() error {
-	field, option := "record_run", "RecordRun"
+	field := "record_run"
+	option := "RecordRun"
 	if o.Sequence != nil {
 		number := *o.Sequence
-		field, option, o.Sequence, o.Newest = "sequence", "Sequence", &number, true
+		field = "sequence"
+		option = "Sequence"
+		o.Sequence = &number
+		o.Newest = true
 		if number > sequenceMax {
 			return invalidJob(field, fmt.Sprintf("Sequence: expected a number from 0 to 2^53 - 1, not %d", number))
 		}
 	}
 	if o.Once != nil {
 		id := *o.Once
-		field, option, o.Once = "once", "Once", &id
+		field = "once"
+		option = "Once"
+		o.Once = &id
 		if id == "" || len(id) > onceBytesMax || !utf8.ValidString(id) || strings.IndexFunc(id, unicode.IsControl) >= 0 {
 			const expected = "an id of 1 to 128 bytes of UTF-8 without control characters, such as a date"
 			return invalidJob(field, fmt.Sprintf("Once: expected %s, not %q", expected, id))

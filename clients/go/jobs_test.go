@@ -29,7 +29,9 @@ func TestJobRunsUntilItSucceeds(t *testing.T) {
 	busy := errorOf(other.TryLock(background, "k", once("monday")))
 	check(t, []bool{errors.Is(busy, ErrNotAcquired), errors.Is(busy, ErrAlreadyDone)}, []bool{true, false})
 
-	options, queued, waited := once("monday"), make(chan uint64, 100), make(chan error)
+	options := once("monday")
+	queued := make(chan uint64, 100)
+	waited := make(chan error)
 	options.OnQueued = func(ahead uint64) { queued <- ahead }
 	go func() { waited <- errorOf(other.Lock(background, "k", options)) }()
 	receive(queued)
@@ -64,7 +66,8 @@ func TestJobReportsAnUnconfirmedSuccess(t *testing.T) {
 	t.Parallel()
 	server := startServer(t)
 	client := newTestClient(t, ClientOptions{Endpoints: server.address, Timeout: time.Second})
-	released, unserved := must(client.Lock(background, "a", once("monday"))), must(client.Lock(background, "b", once("monday")))
+	released := must(client.Lock(background, "a", once("monday")))
+	unserved := must(client.Lock(background, "b", once("monday")))
 	check(t, released.Unlock(), nil)
 	check(t, errors.Is(released.UnlockWithOutcome(true, ""), ErrLockLost), true)
 	server.kill()
@@ -74,7 +77,8 @@ func TestJobReportsAnUnconfirmedSuccess(t *testing.T) {
 func TestJobOptionsAreChecked(t *testing.T) {
 	t.Parallel()
 	client, _ := connect(t)
-	id, number := proto.String("monday"), proto.Uint64(0)
+	id := proto.String("monday")
+	number := proto.Uint64(0)
 	for option, cases := range map[string][]LockOptions{
 		"Once":      {once(""), once("a\n"), once("\xff"), once(strings.Repeat("ä", 65)), {Once: id, Shared: true}, {Once: id, Reentrant: true}},
 		"Sequence":  {sequence(sequenceMax + 1), {Sequence: number, Capacity: 2}},

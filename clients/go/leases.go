@@ -19,7 +19,7 @@ func (t *ticket) confirm(sent, length, now time.Duration) {
 	t.deadline = later(t.deadline, after(sent, certainPart(length)))
 	t.leaseEnd = later(t.leaseEnd, after(now, length))
 	if t.options.MaxHold != 0 && length < certainPart(t.ttl) {
-		t.isAtMaxHold = true
+		t.atMaxHold = true
 	}
 }
 
@@ -27,7 +27,7 @@ func (t *ticket) isRenewed() bool { return t.phase == held && !t.options.NoAutoR
 
 // mustExpire returns true if a heartbeat would renew the lock, although it has to end with its lease.
 func (t *ticket) mustExpire() bool {
-	return t.callID != 0 && (t.phase == held && t.options.NoAutoRenew || t.phase == givenUp || t.phase == detached || t.isUnlockDelayed)
+	return t.callID != 0 && (t.phase == held && t.options.NoAutoRenew || t.phase == givenUp || t.phase == detached || t.unlockDelayed)
 }
 
 // planRound makes sure that there is a round after a third of the time that a lock has left.
@@ -40,9 +40,13 @@ func (s *session) planRound(t *ticket, now time.Duration) {
 // startRound renews the locks with a heartbeat if it can, and with renew calls otherwise.
 func (s *session) startRound(now time.Duration) {
 	var anyTicket *ticket
-	allowsHeartbeat, interval := true, s.roundInterval
+	allowsHeartbeat := true
+	interval := s.roundInterval
 	for t := range s.tickets {
-		anyTicket, allowsHeartbeat = t, allowsHeartbeat && !t.mustExpire()
+		anyTicket = t
+		if t.mustExpire() {
+			allowsHeartbeat = false
+		}
 		if t.isRenewed() {
 			interval = earlier(interval, t.lease/3)
 		}
@@ -55,8 +59,8 @@ func (s *session) startRound(now time.Duration) {
 	s.needsHeartbeat = allowsHeartbeat && s.heartbeatSent == never
 	for t := range s.tickets {
 		// A heartbeat misses a lock whose lock call the server has refused on this stream.
-		needsCall := !allowsHeartbeat || t.hasNewTTL || !t.isOnStream
-		if t.isRenewed() && needsCall && !t.isRenewing && t.deadline-now < t.lease-t.lease/5 {
+		needsCall := !allowsHeartbeat || t.hasNewTTL || !t.onStream
+		if t.isRenewed() && needsCall && !t.renewing && t.deadline-now < t.lease-t.lease/5 {
 			s.renew(t)
 		}
 	}
@@ -67,7 +71,7 @@ func (s *session) startRound(now time.Duration) {
 }
 
 func (s *session) renew(t *ticket) {
-	t.isRenewing = true
+	t.renewing = true
 	s.add(&call{kind: renewCall, ticket: t, token: t.token})
 }
 
@@ -88,7 +92,7 @@ func (s *session) onHeartbeat(done *pb.HeartbeatDone, now time.Duration) {
 		if !isException {
 			length = t.lease
 		}
-		if length > 0 && t.isOnStream && t.grantedAsOf < done.AsOf && !t.hasNewTTL {
+		if length > 0 && t.onStream && t.grantedAsOf < done.AsOf && !t.hasNewTTL {
 			t.confirm(s.heartbeatSent, length, now)
 		}
 		// Somebody may have shortened the lease with Renew. Near the end of MaxHold, more rounds would not help.
@@ -109,7 +113,8 @@ func (s *session) onRenewed(c *call, result *pb.RenewResult, now time.Duration) 
 		return
 	}
 	if c.ttl != 0 {
-		t.ttl, t.lease = c.ttl, c.ttl
+		t.ttl = c.ttl
+		t.lease = c.ttl
 	}
 	t.confirm(c.sent, result.Ttl.AsDuration(), now)
 	if t.phase == granted {

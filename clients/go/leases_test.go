@@ -23,7 +23,8 @@ func shorter(call *pb.SessionCall, left time.Duration) []*pb.ShorterLease {
 
 func TestLeaseCountsFromTheRequest(t *testing.T) {
 	m := newMachine(t)
-	r, call := m.request("k", LockOptions{TTL: 100 * second}), m.onlyCall()
+	r := m.request("k", LockOptions{TTL: 100 * second})
+	call := m.onlyCall()
 	m.pause(5 * second)
 	m.answer(call, grantEvent(7, 100*second))
 	check(t, r.take()+m.summary(), "answer ok")
@@ -32,7 +33,8 @@ func TestLeaseCountsFromTheRequest(t *testing.T) {
 
 func TestLeaseThatIsOverOnArrivalIsRenewedFirst(t *testing.T) {
 	m := newMachine(t)
-	r, call := m.request("k", LockOptions{TTL: second}), m.onlyCall()
+	r := m.request("k", LockOptions{TTL: second})
+	call := m.onlyCall()
 	m.pause(second)
 	m.answer(call, grantEvent(7, second))
 	check(t, r.take()+m.summary(), "renew k")

@@ -24,13 +24,13 @@ type Lock struct {
 	onReleaseRequested func(ReleaseRequest)
 
 	// The mutex of the client protects the following fields. A lock stops when its unlock begins, and ends with the result.
-	isStopped, hasEnded bool
-	err                 error
+	stopped, ended bool
+	err            error
 	// The outcome of the first unlock, or nil. Later ones are not sent.
 	outcome *pb.Outcome
 	// The callbacks that have not started yet, and whether a goroutine runs them.
-	callbacks     []func()
-	isCallingBack bool
+	callbacks   []func()
+	callingBack bool
 }
 
 // Key returns the name of the lock.
@@ -51,8 +51,8 @@ func (l *Lock) Context() context.Context { return l.ctx }
 
 // Err returns why the lock has ended, such as ErrLockLost. It is nil while the lock is held, and after Unlock or Detach succeeded.
 func (l *Lock) Err() error {
-	l.hold.client.mutex.Lock()
-	defer l.hold.client.mutex.Unlock()
+	l.hold.client.mu.Lock()
+	defer l.hold.client.mu.Unlock()
 	return l.err
 }
 
@@ -61,9 +61,9 @@ func (l *Lock) IsHeld() bool { return l.ValidFor() > 0 }
 
 // ValidFor returns the time for which the lock is certainly held without another renewal.
 func (l *Lock) ValidFor() time.Duration {
-	l.hold.client.mutex.Lock()
-	defer l.hold.client.mutex.Unlock()
-	if l.isStopped {
+	l.hold.client.mu.Lock()
+	defer l.hold.client.mu.Unlock()
+	if l.stopped {
 		return 0
 	}
 	return l.hold.validFor()
@@ -72,7 +72,8 @@ func (l *Lock) ValidFor() time.Duration {
 // Extend starts a new lease now, with a new length unless ttl is 0. The lock never ends earlier for it. It returns ErrLockLost if
 // the lock has ended.
 func (l *Lock) Extend(ctx context.Context, ttl time.Duration) error {
-	h, results := l.hold, make(chan result, 1)
+	h := l.hold
+	results := make(chan result, 1)
 	if err := l.checkHeld(); err != nil {
 		return err
 	} else if ttl < 0 {
@@ -80,10 +81,10 @@ func (l *Lock) Extend(ctx context.Context, ttl time.Duration) error {
 	} else if err := ctx.Err(); err != nil {
 		return err
 	}
-	h.client.mutex.Lock()
+	h.client.mu.Lock()
 	pending := h.connection.session.extend(&h.ticket, ttl, func(_ any, err error) { results <- result{err: err} })
 	h.connection.wake()
-	h.client.mutex.Unlock()
+	h.client.mu.Unlock()
 	err := h.client.await(ctx, pending, results, l.ctx.Done()).err
 	if loss := l.checkHeld(); loss != nil {
 		return loss
@@ -106,8 +107,8 @@ func (l *Lock) UnlockWithOutcome(success bool, note string) error {
 		outcome.Status = pb.OutcomeStatus_OUTCOME_STATUS_SUCCESS
 	}
 	_, err := l.unlock(outcome)
-	l.hold.client.mutex.Lock()
-	defer l.hold.client.mutex.Unlock()
+	l.hold.client.mu.Lock()
+	defer l.hold.client.mu.Unlock()
 	if t := &l.hold.ticket; err == nil && t.options.isJobSuccess(outcome) && !t.options.isJobSuccess(l.outcome) {
 		return t.lost("UNLOCKED", "was released or detached before the success was reported; the job may run again")
 	}
@@ -116,18 +117,18 @@ func (l *Lock) UnlockWithOutcome(success bool, note string) error {
 
 // Release is like Unlock, but returns false and no error if the lock was released or lost before.
 func (l *Lock) Release() (bool, error) {
-	isFirst, err := l.unlock(nil)
-	if errors.Is(err, ErrLockLost) || !isFirst && errors.Is(err, ErrClosed) {
+	first, err := l.unlock(nil)
+	if errors.Is(err, ErrLockLost) || !first && errors.Is(err, ErrClosed) {
 		return false, nil
 	}
-	return isFirst && err == nil, err
+	return first && err == nil, err
 }
 
 // Detach leaves the lock to its lease. It returns the fencing token, with which any client can call Renew and UnlockToken.
 func (l *Lock) Detach() (uint64, error) {
 	h := l.hold
-	h.client.mutex.Lock()
-	defer h.client.mutex.Unlock()
+	h.client.mu.Lock()
+	defer h.client.mu.Unlock()
 	if err := l.notHeld(); err != nil {
 		return 0, err
 	} else if len(h.entries) > 1 {
@@ -138,30 +139,30 @@ func (l *Lock) Detach() (uint64, error) {
 	return l.token, nil
 }
 
-func (l *Lock) unlock(outcome *pb.Outcome) (isFirst bool, err error) {
+func (l *Lock) unlock(outcome *pb.Outcome) (first bool, err error) {
 	c := l.hold.client
-	c.mutex.Lock()
-	isFirst = !l.isStopped
-	if isFirst {
+	c.mu.Lock()
+	first = !l.stopped
+	if first {
 		l.outcome = outcome
 		l.leave(outcome)
 	}
-	if l.hasEnded {
-		defer c.mutex.Unlock()
-		return isFirst, l.err
+	if l.ended {
+		defer c.mu.Unlock()
+		return first, l.err
 	}
 	unlocked := make(chan error, 1)
 	l.hold.unlockers = append(l.hold.unlockers, unlocked)
-	c.mutex.Unlock()
+	c.mu.Unlock()
 	select {
 	case err = <-unlocked:
-		return isFirst, err
+		return first, err
 	case <-c.disconnected:
 	}
-	c.mutex.Lock()
-	defer c.mutex.Unlock()
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	l.hold.onEnded(ErrClosed)
-	return isFirst, l.err
+	return first, l.err
 }
 
 // leave ends this entry, and releases the lock if it was the last one.
@@ -169,7 +170,7 @@ func (l *Lock) leave(outcome *pb.Outcome) {
 	h := l.hold
 	l.stop()
 	if len(h.entries) == 1 {
-		h.isOver.Store(true)
+		h.over.Store(true)
 		h.connection.session.unlock(&h.ticket, outcome, now())
 		h.connection.wake()
 		return
@@ -178,27 +179,28 @@ func (l *Lock) leave(outcome *pb.Outcome) {
 	h.validFor()
 	for i, entry := range h.entries {
 		if entry == l {
-			l.hasEnded, h.entries = true, append(h.entries[:i:i], h.entries[i+1:]...)
+			l.ended = true
+			h.entries = append(h.entries[:i:i], h.entries[i+1:]...)
 			return
 		}
 	}
 }
 
 func (l *Lock) stop() {
-	l.isStopped = true
+	l.stopped = true
 	l.cancel()
 }
 
 // checkHeld is notHeld for callers without the mutex.
 func (l *Lock) checkHeld() error {
-	l.hold.client.mutex.Lock()
-	defer l.hold.client.mutex.Unlock()
+	l.hold.client.mu.Lock()
+	defer l.hold.client.mu.Unlock()
 	return l.notHeld()
 }
 
 // notHeld returns nil if the lock is held.
 func (l *Lock) notHeld() error {
-	if !l.isStopped && l.hold.validFor() > 0 {
+	if !l.stopped && l.hold.validFor() > 0 {
 		return nil
 	} else if l.err != nil {
 		return l.err
@@ -208,13 +210,14 @@ func (l *Lock) notHeld() error {
 
 // callBack runs a function in another goroutine, after the earlier ones. It can block without delaying the end of the lock.
 func (l *Lock) callBack(callback func()) {
-	if l.callbacks = append(l.callbacks, callback); len(l.callbacks) > callbacksMax {
+	l.callbacks = append(l.callbacks, callback)
+	if len(l.callbacks) > callbacksMax {
 		popFirst(&l.callbacks)
 	}
-	if l.isCallingBack {
+	if l.callingBack {
 		return
 	}
-	l.isCallingBack = true
+	l.callingBack = true
 	go func() {
 		for next := l.nextCallback(); next != nil; next = l.nextCallback() {
 			next()
@@ -223,10 +226,10 @@ func (l *Lock) callBack(callback func()) {
 }
 
 func (l *Lock) nextCallback() func() {
-	l.hold.client.mutex.Lock()
-	defer l.hold.client.mutex.Unlock()
+	l.hold.client.mu.Lock()
+	defer l.hold.client.mu.Unlock()
 	if len(l.callbacks) == 0 {
-		l.isCallingBack = false
+		l.callingBack = false
 		return nil
 	}
 	return popFirst(&l.callbacks)

@@ -126,7 +126,8 @@ type waiter struct {
 
 // enqueue returns when the request is in the queue.
 func enqueue(ctx context.Context, client *Client, key string) *waiter {
-	w, queued := &waiter{err: make(chan error, 1)}, make(chan uint64, 100)
+	w := &waiter{err: make(chan error, 1)}
+	queued := make(chan uint64, 100)
 	go func() {
 		var err error
 		w.lock, err = client.Lock(ctx, key, LockOptions{OnQueued: func(ahead uint64) { queued <- ahead }})
@@ -138,7 +139,8 @@ func enqueue(ctx context.Context, client *Client, key string) *waiter {
 
 // concurrently returns the number of each result.
 func concurrently(count int, work func(number int) error) map[string]int {
-	errs, counts := make(chan error), map[string]int{}
+	errs := make(chan error)
+	counts := map[string]int{}
 	for number := 0; number < count; number++ {
 		go func(number int) { errs <- work(number) }(number)
 	}
@@ -186,19 +188,19 @@ func orDefault(value, otherwise string) string {
 }
 
 type logBuffer struct {
-	mutex sync.Mutex
-	text  string
+	mu   sync.Mutex
+	text string
 }
 
 func (b *logBuffer) Write(line []byte) (int, error) {
-	b.mutex.Lock()
-	defer b.mutex.Unlock()
+	b.mu.Lock()
+	defer b.mu.Unlock()
 	b.text += string(line)
 	return len(line), nil
 }
 
 func (b *logBuffer) contains(text string) bool {
-	b.mutex.Lock()
-	defer b.mutex.Unlock()
+	b.mu.Lock()
+	defer b.mu.Unlock()
 	return strings.Contains(b.text, text)
 }

@@ -113,7 +113,7 @@ func (o *LockOptions) complete(key string) error {
 	if err := checkKey(key); err != nil {
 		return err
 	}
-	for _, it := range [...]struct {
+	for _, duration := range [...]struct {
 		field, option string
 		value         time.Duration
 	}{
@@ -123,8 +123,8 @@ func (o *LockOptions) complete(key string) error {
 		{"max_hold", "MaxHold", o.MaxHold},
 		{"lock_delay", "LockDelay", o.LockDelay},
 	} {
-		if it.value < 0 {
-			return invalid(it.field, it.option, "expected a positive time, or 0 for the default, not "+it.value.String())
+		if duration.value < 0 {
+			return invalid(duration.field, duration.option, "expected a positive time, or 0 for the default, not "+duration.value.String())
 		}
 	}
 	if o.MaxHold == never {
@@ -149,7 +149,8 @@ func (o *LockOptions) complete(key string) error {
 
 func (o *LockOptions) copyMetadata() error {
 	given := o.Metadata
-	if o.Metadata = nil; len(given) > 0 {
+	o.Metadata = nil
+	if len(given) > 0 {
 		o.Metadata = make(map[string]string, len(given))
 	}
 	for name, value := range given {

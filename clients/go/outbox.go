@@ -63,7 +63,7 @@ func (o *outbox) add(c *call) {
 
 func (o *outbox) addLater(c *call, at time.Duration) {
 	o.lastID++
-	heap.Push(&o.delayed, delayedCall{c, at, o.lastID})
+	heap.Push(&o.delayed, delayedCall{call: c, at: at, number: o.lastID})
 }
 
 func (o *outbox) nextRetry() time.Duration {
@@ -99,12 +99,17 @@ func (o *outbox) nextBatch(now time.Duration, admit func(*call) bool, onSent fun
 		if len(batch) > 0 && bytes+size > o.batchBytes {
 			break
 		}
-		last, batch, bytes = popFirst(queue), append(batch, message), bytes+size
-		o.lastID, o.inFlight[message.Id] = message.Id, last
+		last = popFirst(queue)
+		batch = append(batch, message)
+		bytes += size
+		o.lastID = message.Id
+		o.inFlight[message.Id] = last
 		onSent(last, message.Id)
 	}
 	if bytes > o.largestBytes {
-		if o.largestBytes, o.largestCall = bytes, nil; len(batch) == 1 {
+		o.largestBytes = bytes
+		o.largestCall = nil
+		if len(batch) == 1 {
 			o.largestCall = last
 		}
 	}
@@ -152,14 +157,21 @@ func (o *outbox) each(withDelayed bool, visit func(*call)) {
 // takeAll removes the calls of a stream that has ended. Delayed calls stay.
 func (o *outbox) takeAll() (calls []*call) {
 	o.each(false, func(c *call) { calls = append(calls, c) })
-	o.inFlight, o.unaryInFlight = map[uint64]*call{}, map[*call]struct{}{}
-	o.urgent, o.requests, o.unary, o.largestBytes, o.largestCall = nil, nil, nil, 0, nil
+	o.inFlight = map[uint64]*call{}
+	o.unaryInFlight = map[*call]struct{}{}
+	o.urgent = nil
+	o.requests = nil
+	o.unary = nil
+	o.largestBytes = 0
+	o.largestCall = nil
 	return calls
 }
 
-func popFirst[T any](queue *[]T) (first T) {
+func popFirst[T any](queue *[]T) T {
+	first := (*queue)[0]
 	// The array must not keep the item alive.
-	first, (*queue)[0] = (*queue)[0], first
+	var zero T
+	(*queue)[0] = zero
 	*queue = (*queue)[1:]
 	return first
 }
@@ -176,7 +188,7 @@ type delayedCalls []delayedCall
 
 func (d delayedCalls) Len() int      { return len(d) }
 func (d delayedCalls) Swap(i, j int) { d[i], d[j] = d[j], d[i] }
-func (d *delayedCalls) Push(it any)  { *d = append(*d, it.(delayedCall)) }
+func (d *delayedCalls) Push(x any)   { *d = append(*d, x.(delayedCall)) }
 
 func (d delayedCalls) Less(i, j int) bool {
 	return d[i].at < d[j].at || d[i].at == d[j].at && d[i].number < d[j].number
@@ -185,6 +197,7 @@ func (d delayedCalls) Less(i, j int) bool {
 func (d *delayedCalls) Pop() any {
 	end := len(*d) - 1
 	last := (*d)[end]
-	(*d)[end], *d = delayedCall{}, (*d)[:end]
+	(*d)[end] = delayedCall{}
+	*d = (*d)[:end]
 	return last
 }

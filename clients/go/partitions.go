@@ -21,9 +21,9 @@ const (
 type routes map[string]string
 
 // longestPrefix returns the entry for a key, if there is one.
-func (r routes) longestPrefix(key string) (prefix string, isFound bool) {
+func (r routes) longestPrefix(key string) (prefix string, ok bool) {
 	for length := len(key); length >= 0 && len(r) > 0; length-- {
-		if _, isFound := r[key[:length]]; isFound {
+		if _, ok := r[key[:length]]; ok {
 			return key[:length], true
 		}
 	}
@@ -32,7 +32,7 @@ func (r routes) longestPrefix(key string) (prefix string, isFound bool) {
 
 func (r routes) learn(key, prefix, endpoints string) {
 	// Longer prefixes are out of date, and would lead to the wrong server again.
-	for known, isFound := r.longestPrefix(key); isFound && len(known) >= len(prefix); known, isFound = r.longestPrefix(key) {
+	for known, ok := r.longestPrefix(key); ok && len(known) >= len(prefix); known, ok = r.longestPrefix(key) {
 		delete(r, known)
 	}
 	for other := range r {
@@ -52,20 +52,20 @@ func (c *Client) follow(ctx context.Context, key string, cause error, source *co
 		return cause
 	}
 	metadata := err.Metadata()
-	c.mutex.Lock()
-	needsTLS := source.servers.hasUsedTLS
-	c.mutex.Unlock()
+	c.mu.Lock()
+	needsTLS := source.servers.usedTLS
+	c.mu.Unlock()
 	endpoints := c.settings.safeEndpoints(metadata["endpoints"], needsTLS)
 	if endpoints == "" {
 		return cause
 	}
-	prefix, isNamed := metadata["prefix"]
-	if !isNamed || !strings.HasPrefix(key, prefix) {
+	prefix, ok := metadata["prefix"]
+	if !ok || !strings.HasPrefix(key, prefix) {
 		prefix = key
 	}
-	c.mutex.Lock()
+	c.mu.Lock()
 	c.routes.learn(key, prefix, endpoints)
-	c.mutex.Unlock()
+	c.mu.Unlock()
 	if hops == 0 {
 		return nil
 	}

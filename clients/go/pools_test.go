@@ -18,7 +18,8 @@ func (p *process) operate(arguments ...string) {
 
 // observe requests a lock in another goroutine, and returns its statuses.
 func observe(client *Client, key string, options LockOptions) (*waiter, <-chan WaitStatus) {
-	w, statuses := &waiter{err: make(chan error, 1)}, make(chan WaitStatus, 100)
+	w := &waiter{err: make(chan error, 1)}
+	statuses := make(chan WaitStatus, 100)
 	options.OnWait = func(status WaitStatus) { statuses <- status }
 	go func() {
 		var err error
@@ -30,13 +31,15 @@ func observe(client *Client, key string, options LockOptions) (*waiter, <-chan W
 
 func TestPoolMembersSurviveARestart(t *testing.T) {
 	t.Parallel()
-	store, member := "file:"+t.TempDir()+"/store", LockOptions{PoolMember: true}
+	store := "file:" + t.TempDir() + "/store"
+	member := LockOptions{PoolMember: true}
 	server := startServer(t, "--store", store)
 	client := newTestClient(t, ClientOptions{Endpoints: server.address})
 	check(t, reasonOf(errorOf(client.Lock(background, "k", member))), "INVALID_PERMITS")
 	server.operate("pool", "set", "k", "--members", "a,b")
 	check(t, reasonOf(errorOf(client.Lock(background, "k", LockOptions{PoolMember: true, Capacity: 2}))), "INVALID_PERMITS")
-	first, second := must(client.Lock(background, "k", member)), must(client.TryLock(background, "k", LockOptions{Permits: 1}))
+	first := must(client.Lock(background, "k", member))
+	second := must(client.TryLock(background, "k", LockOptions{Permits: 1}))
 	check(t, []string{first.Member(), second.Member(), must(client.Lock(background, "other", LockOptions{})).Member()}, []string{"a", "b", ""})
 	w, statuses := observe(client, "k", member)
 	check(t, receive(statuses), WaitStatus{})

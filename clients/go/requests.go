@@ -14,8 +14,10 @@ var errSessionFull = errors.New("the session has reached the limits of the serve
 
 func (s *session) lock(t *ticket) {
 	s.requested++
-	t.number, t.unservedSince, s.tickets[t] = s.requested, never, struct{}{}
-	if s.isWelcomed {
+	t.number = s.requested
+	t.unservedSince = never
+	s.tickets[t] = struct{}{}
+	if s.welcomed {
 		s.add(&call{kind: lockCall, ticket: t})
 	} else {
 		t.unservedSince = s.waitStart()
@@ -70,7 +72,8 @@ func (s *session) unlockAll(now time.Duration) {
 
 // add accepts a new call. While the stream works, the time until the call is sent does not count for the timeout.
 func (s *session) add(c *call) {
-	if c.unservedSince = never; !s.isWelcomed {
+	c.unservedSince = never
+	if !s.welcomed {
 		c.unservedSince = s.waitStart()
 	}
 	s.outbox.add(c)
@@ -89,11 +92,15 @@ func (s *session) admit(c *call) bool {
 }
 
 func (s *session) onSent(c *call, id uint64, now time.Duration) {
-	c.sent, c.isFirstAttempt, c.wasSent = now, !c.wasSent, true
+	c.sent = now
+	c.firstAttempt = !c.wasSent
+	c.wasSent = true
 	c.unservedSince = earlier(c.unservedSince, s.waitStart())
 	if t := c.ticket; c.kind == lockCall {
-		c.isFirstAttempt = !t.mayExist
-		s.attached[id], t.callID, t.mayExist = t, id, true
+		c.firstAttempt = !t.mayExist
+		s.attached[id] = t
+		t.callID = id
+		t.mayExist = true
 	}
 }
 
@@ -102,7 +109,8 @@ func (s *session) onLockEvent(t *ticket, c *call, event *pb.SessionEvent, now ti
 	switch event.Event.(type) {
 	case *pb.SessionEvent_Unlocked, *pb.SessionEvent_Lost, *pb.SessionEvent_Refused, *pb.SessionEvent_Error:
 		delete(s.attached, t.callID)
-		t.callID, t.isOnStream = 0, false
+		t.callID = 0
+		t.onStream = false
 		if t.phase != unlocking {
 			s.onLastEvent(t, c, event, now)
 		}
@@ -111,26 +119,29 @@ func (s *session) onLockEvent(t *ticket, c *call, event *pb.SessionEvent, now ti
 	if !t.isWanted() {
 		return
 	}
-	switch it := event.Event.(type) {
+	switch body := event.Event.(type) {
 	case *pb.SessionEvent_Granted:
-		t.isOnStream, t.grantedAsOf = true, event.AsOf
+		t.onStream = true
+		t.grantedAsOf = event.AsOf
 		t.wasInQueue = true
-		s.onGranted(t, c, it.Granted, now)
+		s.onGranted(t, c, body.Granted, now)
 	case *pb.SessionEvent_Queued:
-		t.wasServed, t.unservedSince = true, never
+		t.wasServed = true
+		t.unservedSince = never
 		t.wasInQueue = true
-		t.observer.onQueued(newWaitStatus(it.Queued, event.WaitDetails))
+		t.observer.onQueued(newWaitStatus(body.Queued, event.WaitDetails))
 	case *pb.SessionEvent_Contended:
-		t.observer.onContended(it.Contended.Waiters)
+		t.observer.onContended(body.Contended.Waiters)
 	case *pb.SessionEvent_RevokeRequested:
-		asked := it.RevokeRequested
+		asked := body.RevokeRequested
 		t.observer.onReleaseRequested(ReleaseRequest{By: asked.By, Message: asked.Reason, Within: asked.TimeLeft.AsDuration()})
 	}
 }
 
 func (s *session) onGranted(t *ticket, c *call, grant *pb.Granted, now time.Duration) {
 	length := grant.Ttl.AsDuration()
-	t.wasServed, t.unservedSince = true, never
+	t.wasServed = true
+	t.unservedSince = never
 	if !t.hasNewTTL {
 		t.lease = length
 	}
@@ -142,9 +153,12 @@ func (s *session) onGranted(t *ticket, c *call, grant *pb.Granted, now time.Dura
 		}
 		return
 	}
-	t.phase, t.token, t.slot, t.member = granted, grant.FencingToken, grant.GetSlot(), grant.Member
+	t.phase = granted
+	t.token = grant.FencingToken
+	t.slot = grant.GetSlot()
+	t.member = grant.Member
 	// Only a grant that answers the first attempt needs no acknowledgement.
-	if c != nil && c.isFirstAttempt {
+	if c != nil && c.firstAttempt {
 		t.confirm(c.sent, length, now)
 	}
 	s.handOver(t, now)
@@ -156,30 +170,31 @@ func (s *session) handOver(t *ticket, now time.Duration) {
 		s.renew(t)
 		return
 	}
-	t.phase, s.expiryAt = held, earlier(s.expiryAt, t.deadline)
+	t.phase = held
+	s.expiryAt = earlier(s.expiryAt, t.deadline)
 	s.planRound(t, now)
 	t.observer.onAnswer(nil)
 }
 
 func (s *session) onLastEvent(t *ticket, c *call, event *pb.SessionEvent, now time.Duration) {
-	switch it := event.Event.(type) {
+	switch body := event.Event.(type) {
 	case *pb.SessionEvent_Error:
-		if err := s.noted(fromEvent(it.Error)); t.isWanted() {
-			s.onLockError(t, c != nil && c.isFirstAttempt, err, now)
+		if err := s.noted(fromEvent(body.Error)); t.isWanted() {
+			s.onLockError(t, c != nil && c.firstAttempt, err, now)
 		} else if t.phase == detached {
 			s.remove(t)
 		}
 	case *pb.SessionEvent_Lost:
-		if isWaiting := t.phase == waiting || t.phase == granted; isWaiting && it.Lost.Reason == pb.LostReason_LOST_REASON_NOT_ACKED {
+		if isWaiting := t.phase == waiting || t.phase == granted; isWaiting && body.Lost.Reason == pb.LostReason_LOST_REASON_NOT_ACKED {
 			s.onGrantWithdrawn(t)
 		} else {
-			s.lose(t, t.loss(it.Lost))
+			s.lose(t, t.loss(body.Lost))
 		}
 	case *pb.SessionEvent_Unlocked:
 		s.lose(t, t.unlockedByOther())
 	case *pb.SessionEvent_Refused:
 		if t.phase == waiting {
-			s.refuse(t, t.refusal(it.Refused))
+			s.refuse(t, t.refusal(body.Refused))
 		} else {
 			s.lose(t, t.lost("EXPIRED", "has ended while the connection was lost"))
 		}
@@ -198,19 +213,19 @@ func (s *session) onGrantWithdrawn(t *ticket) {
 // onResponse handles the only event of an unlock or a renewal.
 func (s *session) onResponse(c *call, event *pb.SessionEvent, now time.Duration) {
 	if c.kind == renewCall {
-		c.ticket.isRenewing = false
+		c.ticket.renewing = false
 	}
 	if c.kind == probeCall || c.isObsolete() {
 		return
 	}
-	switch it := event.Event.(type) {
+	switch body := event.Event.(type) {
 	case *pb.SessionEvent_Error:
-		s.onCallError(c, s.noted(fromEvent(it.Error)), now)
+		s.onCallError(c, s.noted(fromEvent(body.Error)), now)
 	case *pb.SessionEvent_Unlock:
 		s.remove(c.ticket)
-		c.ticket.observer.onEnded(c.unlockResult(it.Unlock))
+		c.ticket.observer.onEnded(c.unlockResult(body.Unlock))
 	case *pb.SessionEvent_Renew:
-		s.onRenewed(c, it.Renew, now)
+		s.onRenewed(c, body.Renew, now)
 	}
 }
 
@@ -235,5 +250,6 @@ func (s *session) refuse(t *ticket, err error) {
 func (s *session) remove(t *ticket) {
 	delete(s.attached, t.callID)
 	delete(s.tickets, t)
-	t.phase, t.callID = ended, 0
+	t.phase = ended
+	t.callID = 0
 }

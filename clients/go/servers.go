@@ -23,11 +23,11 @@ type servers struct {
 	advertised, ignored string
 	ignoredUntil        time.Duration
 	// An attempt has used TLS.
-	hasUsedTLS bool
+	usedTLS bool
 	// The IP addresses that have been tried, the latest one last.
 	tried []string
 	// The next attempt begins with the latest address.
-	isKept bool
+	kept bool
 }
 
 func newServers(settings *settings, endpoints []string) *servers {
@@ -40,17 +40,19 @@ func (s *servers) next() string {
 	if endpoint == "" {
 		endpoint = s.endpoints[s.index]
 	}
-	s.hasUsedTLS = s.hasUsedTLS || isTLS(endpoint)
+	s.usedTLS = s.usedTLS || isTLS(endpoint)
 	return endpoint
 }
 
 // keep lets the next attempt go to the same server.
-func (s *servers) keep() { s.isKept = true }
+func (s *servers) keep() { s.kept = true }
 
 func (s *servers) failOver(err *Error, now time.Duration) {
-	s.isKept = false
+	s.kept = false
 	if s.advertised != "" {
-		s.advertised, s.ignored, s.ignoredUntil = "", s.advertised, now+ignoreTime
+		s.ignored = s.advertised
+		s.ignoredUntil = now + ignoreTime
+		s.advertised = ""
 		return
 	}
 	s.index = (s.index + 1) % len(s.endpoints)
@@ -67,7 +69,8 @@ func (s *servers) failOver(err *Error, now time.Duration) {
 func (s *servers) sort(addresses []string) {
 	ranks := map[string]int{}
 	for i, address := range s.tried {
-		if ranks[address] = i + 1; s.isKept && i == len(s.tried)-1 {
+		ranks[address] = i + 1
+		if s.kept && i == len(s.tried)-1 {
 			ranks[address] = -1
 		}
 	}
@@ -81,7 +84,8 @@ func (s *servers) onAttempt(address string) {
 			others = append(others, other)
 		}
 	}
-	if s.tried = append(others, address); len(s.tried) > triedMax {
+	s.tried = append(others, address)
+	if len(s.tried) > triedMax {
 		popFirst(&s.tried)
 	}
 }

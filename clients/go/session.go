@@ -42,9 +42,9 @@ type session struct {
 	roundAt, expiryAt, roundInterval time.Duration
 
 	// The number of streams so far. The following fields describe the present one.
-	streams                                uint64
-	lastSent, lastReceived                 uint64
-	isWelcomed, needsHello, needsHeartbeat bool
+	streams                              uint64
+	lastSent, lastReceived               uint64
+	welcomed, needsHello, needsHeartbeat bool
 	// The time of the heartbeat that has no response yet, or never.
 	heartbeatSent time.Duration
 	// The tickets that belong to the stream, by the ids of their lock calls.
@@ -83,11 +83,11 @@ func (s *session) hasUnlocks() bool {
 }
 
 func (s *session) hasMessage() bool {
-	return s.needsHello || s.isWelcomed && (s.needsHeartbeat || s.outbox.hasBatch())
+	return s.needsHello || s.welcomed && (s.needsHeartbeat || s.outbox.hasBatch())
 }
 
 func (s *session) expectsResponse() bool {
-	return !s.isWelcomed || s.outbox.expectsResponse() || s.heartbeatSent != never
+	return !s.welcomed || s.outbox.expectsResponse() || s.heartbeatSent != never
 }
 
 // waitStart returns the run time for a wait that begins now. The next tick also adds time that has already passed.
@@ -103,7 +103,7 @@ func (s *session) nextDeadline(now time.Duration) time.Duration {
 	if s.outbox.nextRetry() != never || s.hasWork() && s.expectsResponse() {
 		deadline = earlier(deadline, now+tickInterval)
 	}
-	if s.isWelcomed {
+	if s.welcomed {
 		deadline = earlier(deadline, s.roundAt)
 	}
 	return deadline
@@ -120,13 +120,13 @@ func (s *session) tick(now time.Duration) {
 	}
 	for c := s.outbox.popRetry(now); c != nil; c = s.outbox.popRetry(now) {
 		if c.kind == lockCall {
-			c.ticket.isDelayed = false
+			c.ticket.delayed = false
 		}
-		if s.isWelcomed || c.kind != lockCall {
+		if s.welcomed || c.kind != lockCall {
 			s.outbox.add(c)
 		}
 	}
-	if s.isWelcomed && now >= s.roundAt {
+	if s.welcomed && now >= s.roundAt {
 		s.startRound(now)
 	}
 }
@@ -144,7 +144,9 @@ func (s *session) nextMessage(now time.Duration) *pb.SessionRequest {
 		return message
 	}
 	if s.needsHeartbeat {
-		message.Heartbeat, s.needsHeartbeat, s.heartbeatSent = true, false, now
+		message.Heartbeat = true
+		s.needsHeartbeat = false
+		s.heartbeatSent = now
 	}
 	message.Calls = s.outbox.nextBatch(now, s.admit, func(c *call, id uint64) { s.onSent(c, id, now) })
 	if len(message.Calls) == 0 && !message.Heartbeat {
@@ -158,7 +160,7 @@ func (s *session) nextMessage(now time.Duration) *pb.SessionRequest {
 
 // nextUnary returns nil if no unary call can start.
 func (s *session) nextUnary(now time.Duration) *call {
-	if !s.isWelcomed {
+	if !s.welcomed {
 		return nil
 	}
 	c := s.outbox.nextUnary()
@@ -170,12 +172,14 @@ func (s *session) nextUnary(now time.Duration) *call {
 
 func (s *session) onStreamOpened() {
 	s.streams++
-	s.lastSent, s.lastReceived, s.needsHello = 0, 0, true
+	s.lastSent = 0
+	s.lastReceived = 0
+	s.needsHello = true
 }
 
 func (s *session) onMessage(message *pb.SessionResponse, now time.Duration) {
 	s.lastReceived = message.Number
-	if !s.isWelcomed && message.Welcome != nil {
+	if !s.welcomed && message.Welcome != nil {
 		s.onWelcome(message.Welcome)
 	}
 	for _, event := range message.Events {
@@ -207,8 +211,10 @@ func (s *session) onUnaryResult(c *call, response any, err *Error, now time.Dura
 }
 
 func (s *session) onWelcome(welcome *pb.Welcome) {
-	isNewStore := s.storeID != nil && !bytes.Equal(s.storeID, welcome.StoreId)
-	s.isWelcomed, s.storeID, s.problem = true, welcome.StoreId, nil
+	storeChanged := s.storeID != nil && !bytes.Equal(s.storeID, welcome.StoreId)
+	s.welcomed = true
+	s.storeID = welcome.StoreId
+	s.problem = nil
 	s.ticketsMax = atLeastOne(welcome.LocksMax)
 	if welcome.WaitersMax < welcome.LocksMax {
 		s.ticketsMax = atLeastOne(welcome.WaitersMax)
@@ -221,10 +227,10 @@ func (s *session) onWelcome(welcome *pb.Welcome) {
 	}
 	sort.Slice(tickets, func(i, j int) bool { return tickets[i].number < tickets[j].number })
 	for _, t := range tickets {
-		t.isRenewing = false
-		if isNewStore && t.token != 0 {
+		t.renewing = false
+		if storeChanged && t.token != 0 {
 			s.lose(t, t.lost("STORE_CHANGED", "is not in the store of the server"))
-		} else if t.isWanted() && !t.isDelayed {
+		} else if t.isWanted() && !t.delayed {
 			s.add(&call{kind: lockCall, ticket: t})
 		}
 	}

@@ -113,16 +113,17 @@ func (m *machine) summary() string {
 		if message.Heartbeat {
 			parts = append(parts, "heartbeat")
 		}
-		for _, it := range message.Calls {
-			kind := strings.ToLower(strings.TrimPrefix(fmt.Sprintf("%T", it.Call), "*ticketlockv1.SessionCall_"))
-			parts = append(parts, kind+" "+it.GetLock().GetKey()+it.GetUnlock().GetKey()+it.GetRenew().GetKey())
+		for _, call := range message.Calls {
+			kind := strings.ToLower(strings.TrimPrefix(fmt.Sprintf("%T", call.Call), "*ticketlockv1.SessionCall_"))
+			parts = append(parts, kind+" "+call.GetLock().GetKey()+call.GetUnlock().GetKey()+call.GetRenew().GetKey())
 		}
 	}
 	return strings.Join(parts, ", ")
 }
 
 func (m *machine) answer(call *pb.SessionCall, event *pb.SessionEvent) {
-	event.Id, event.AsOf = call.Id, m.lastSent
+	event.Id = call.Id
+	event.AsOf = m.lastSent
 	m.onMessage(&pb.SessionResponse{Events: []*pb.SessionEvent{event}}, m.now)
 }
 
@@ -149,7 +150,8 @@ func (m *machine) request(key string, options LockOptions) *recorder {
 }
 
 func (m *machine) hold(key string, options LockOptions) (*recorder, *pb.SessionCall) {
-	r, call := m.request(key, options), m.onlyCall()
+	r := m.request(key, options)
+	call := m.onlyCall()
 	m.answer(call, grantEvent(7, r.ttl))
 	check(m.t, r.take(), "answer ok")
 	return r, call
@@ -182,7 +184,8 @@ func errorEvent(code codes.Code, reason string) *pb.SessionEvent {
 
 func TestSessionAcknowledgesAGrantAfterAWait(t *testing.T) {
 	m := newMachine(t)
-	r, call := m.request("k", LockOptions{}), m.onlyCall()
+	r := m.request("k", LockOptions{})
+	call := m.onlyCall()
 	m.answer(call, queuedEvent())
 	m.answer(call, grantEvent(7, 30*second))
 	renewal := m.onlyCall()
@@ -194,7 +197,8 @@ func TestSessionAcknowledgesAGrantAfterAWait(t *testing.T) {
 func TestSessionQueuesAgainAfterAWithdrawnGrant(t *testing.T) {
 	for _, isNewest := range []bool{false, true} {
 		m := newMachine(t)
-		r, call := m.request("k", LockOptions{Newest: isNewest}), m.onlyCall()
+		r := m.request("k", LockOptions{Newest: isNewest})
+		call := m.onlyCall()
 		m.answer(call, queuedEvent())
 		m.answer(call, grantEvent(7, 30*second))
 		m.answer(call, lostEvent(pb.LostReason_LOST_REASON_NOT_ACKED))
@@ -211,7 +215,8 @@ func TestSessionQueuesAgainAfterAWithdrawnGrant(t *testing.T) {
 
 func TestSessionQueuesAgainWithASequence(t *testing.T) {
 	m := newMachine(t)
-	r, call := m.request("k", LockOptions{Newest: true, Sequence: new(uint64)}), m.onlyCall()
+	r := m.request("k", LockOptions{Newest: true, Sequence: new(uint64)})
+	call := m.onlyCall()
 	m.answer(call, queuedEvent())
 	m.answer(call, lostEvent(pb.LostReason_LOST_REASON_NOT_ACKED))
 	check(t, []string{r.take(), m.summary()}, []string{"queued", "lock k"})
@@ -219,7 +224,8 @@ func TestSessionQueuesAgainWithASequence(t *testing.T) {
 
 func TestSessionReportsAServerThatIsTooOldForJobs(t *testing.T) {
 	m := newMachine(t)
-	r, call := m.request("k", LockOptions{Once: proto.String("monday")}), m.onlyCall()
+	r := m.request("k", LockOptions{Once: proto.String("monday")})
+	call := m.onlyCall()
 	check(t, call.GetLock().Mode, pb.LockMode_LOCK_MODE_EXCLUSIVE_JOB)
 	refusal := &pb.SessionError{Code: 3, Reason: "INVALID_MODE"}
 	m.answer(call, &pb.SessionEvent{Event: &pb.SessionEvent_Error{Error: refusal}})
@@ -242,7 +248,8 @@ func TestSessionDoesNotAssumeTheSuccessOfAJob(t *testing.T) {
 
 func TestSessionIgnoresUnknownEvents(t *testing.T) {
 	m := newMachine(t)
-	r, call := m.request("k", LockOptions{}), m.onlyCall()
+	r := m.request("k", LockOptions{})
+	call := m.onlyCall()
 	m.answer(call, &pb.SessionEvent{})
 	m.answer(call, grantEvent(7, 30*second))
 	check(t, r.take(), "answer ok")

@@ -47,7 +47,7 @@ func newSettings(options ClientOptions) (*settings, error) {
 		urls = []string{"http://127.0.0.1:8476"}
 	}
 	var endpoints []string
-	isListed := map[string]bool{}
+	seen := map[string]bool{}
 	for _, text := range urls {
 		endpoint, err := s.parse(text)
 		if err == nil && isTLS(endpoint) {
@@ -55,8 +55,9 @@ func newSettings(options ClientOptions) (*settings, error) {
 		}
 		if err != nil {
 			return nil, err
-		} else if !isListed[endpoint] {
-			endpoints, isListed[endpoint] = append(endpoints, endpoint), true
+		} else if !seen[endpoint] {
+			endpoints = append(endpoints, endpoint)
+			seen[endpoint] = true
 		}
 	}
 	s.endpoints = strings.Join(endpoints, ",")
@@ -84,17 +85,18 @@ func (s *settings) parse(text string) (string, error) {
 // configuration.
 func newTLSSource(options ClientOptions) func() (*tls.Config, error) {
 	ca := absolute(orVariable(options.CA, "TICKETLOCK_CA"))
-	cert, key := absolute(orVariable(options.Cert, "TICKETLOCK_CERT")), absolute(orVariable(options.CertKey, "TICKETLOCK_CERT_KEY"))
+	cert := absolute(orVariable(options.Cert, "TICKETLOCK_CERT"))
+	key := absolute(orVariable(options.CertKey, "TICKETLOCK_CERT_KEY"))
 	var previous atomic.Pointer[tls.Config]
-	var hasWarned atomic.Bool
+	var warned atomic.Bool
 	return func() (*tls.Config, error) {
 		config, err := loadTLS(ca, cert, key)
 		if err == nil {
 			previous.Store(config)
-			hasWarned.Store(false)
+			warned.Store(false)
 		} else if previous.Load() == nil {
 			return nil, err
-		} else if !hasWarned.Swap(true) {
+		} else if !warned.Swap(true) {
 			log.Printf("ticketlock: the previous certificates are used: %v", err)
 		}
 		return previous.Load(), nil
@@ -108,7 +110,8 @@ func loadTLS(caFile, certFile, keyFile string) (*tls.Config, error) {
 		if err != nil {
 			return nil, err
 		}
-		if config.RootCAs = x509.NewCertPool(); !config.RootCAs.AppendCertsFromPEM(content) {
+		config.RootCAs = x509.NewCertPool()
+		if !config.RootCAs.AppendCertsFromPEM(content) {
 			return nil, errors.New("CA (TICKETLOCK_CA): invalid content; expected a PEM file with certificates")
 		}
 	}
@@ -137,7 +140,8 @@ type tokenSource func() string
 
 func newTokenSource(token, file string) (tokenSource, error) {
 	if token == "" && file == "" {
-		token, file = orVariable("", "TICKETLOCK_TOKEN"), orVariable("", "TICKETLOCK_TOKEN_FILE")
+		token = orVariable("", "TICKETLOCK_TOKEN")
+		file = orVariable("", "TICKETLOCK_TOKEN_FILE")
 	}
 	token, err := cleanToken(token, "Token (TICKETLOCK_TOKEN)")
 	if err != nil || token != "" || file == "" {

@@ -62,7 +62,7 @@ type ticket struct {
 	// A server has reported a position or a grant for this request id.
 	wasInQueue bool
 	// The request is sent again after a pause, and not earlier because of a new stream.
-	isDelayed bool
+	delayed bool
 	// The run time since which the request has had no server, or never.
 	unservedSince time.Duration
 
@@ -74,16 +74,16 @@ type ticket struct {
 	// The length of the lease that the caller wants, and the length that a renewal gives.
 	ttl, lease time.Duration
 	// The lock was granted on the present stream, and heartbeats with a higher number than grantedAsOf renew it.
-	isOnStream  bool
+	onStream    bool
 	grantedAsOf uint64
 	// Heartbeats only confirm the length in the grant, so a lock with another length needs renew calls.
 	hasNewTTL bool
 	// An automatic renew call has no response yet.
-	isRenewing bool
+	renewing bool
 	// The server has refused the unlock for now, so heartbeats must not keep the lock.
-	isUnlockDelayed bool
+	unlockDelayed bool
 	// The lease is shorter than the TTL, because MaxHold is almost over.
-	isAtMaxHold bool
+	atMaxHold bool
 }
 
 func newTicket(observer observer, key string, options LockOptions, waitEnd time.Duration) ticket {
@@ -98,10 +98,13 @@ func newTicket(observer observer, key string, options LockOptions, waitEnd time.
 // startAgain makes this a new request, which no server knows.
 func (t *ticket) startAgain() {
 	t.requestID = randomBytes(16)
-	t.phase, t.token, t.deadline, t.mayExist = waiting, 0, 0, false
+	t.phase = waiting
+	t.token = 0
+	t.deadline = 0
+	t.mayExist = false
 	t.wasInQueue = false
 	// An acknowledgement that was not sent yet is dropped, and gets no response.
-	t.isRenewing = false
+	t.renewing = false
 }
 
 // isWanted returns true if a caller waits for the lock or holds it.
@@ -152,7 +155,7 @@ func (t *ticket) lost(reason, problem string) error {
 }
 
 func (t *ticket) expired(problem string) error {
-	if t.isAtMaxHold {
+	if t.atMaxHold {
 		return t.lost("MAX_HOLD", problem)
 	}
 	return t.lost("EXPIRED", problem)
@@ -226,8 +229,8 @@ type call struct {
 	// The times of the caller's request, and of the last attempt. A lease counts from the latter.
 	started, sent time.Duration
 	// No server can know the call before its last attempt.
-	isFirstAttempt bool
-	wasSent        bool
+	firstAttempt bool
+	wasSent      bool
 	// The run time from which the timeout counts, or never.
 	unservedSince time.Duration
 	// Why the last attempt has failed.
@@ -257,13 +260,14 @@ func (c *call) isObsolete() bool {
 
 // isNeeded returns true if the call should be sent, or sent again.
 func (c *call) isNeeded() bool {
-	isAbandoned := c.done == nil && (c.kind == extendCall || c.kind == unaryCall)
-	return !isAbandoned && !c.isObsolete()
+	abandoned := c.done == nil && (c.kind == extendCall || c.kind == unaryCall)
+	return !abandoned && !c.isObsolete()
 }
 
 // message returns the call for a batch.
 func (c *call) message(id uint64, now time.Duration) *pb.SessionCall {
-	t, message := c.ticket, &pb.SessionCall{Id: id}
+	t := c.ticket
+	message := &pb.SessionCall{Id: id}
 	switch c.kind {
 	case lockCall:
 		message.Call = &pb.SessionCall_Lock{Lock: t.request(now)}
@@ -291,7 +295,7 @@ func (c *call) unlockResult(response *pb.UnlockResponse) error {
 		return t.lost(withoutPrefix(response.EndedBy), "was lost")
 	case response.Result != pb.UnlockResult_UNLOCK_RESULT_ALREADY_RELEASED || c.started >= t.deadline:
 		return t.expired("was lost")
-	case c.isFirstAttempt:
+	case c.firstAttempt:
 		return t.unlockedByOther()
 	case t.options.isJobSuccess(c.outcome):
 		// The earlier attempt has probably released the lock, but the response does not prove that.

@@ -34,11 +34,11 @@ type Promotion struct {
 
 func newWaitStatus(queued *pb.Queued, details *pb.WaitDetails) WaitStatus {
 	status := WaitStatus{Ahead: queued.Position}
-	if it := details.GetFreeze(); it != nil {
-		status.Freeze = &Freeze{By: it.By, Reason: it.Reason, Until: it.Until.AsTime()}
+	if freeze := details.GetFreeze(); freeze != nil {
+		status.Freeze = &Freeze{By: freeze.By, Reason: freeze.Reason, Until: freeze.Until.AsTime()}
 	}
-	if it := details.GetPromotion(); it != nil {
-		status.Promotion = &Promotion{By: it.By, Reason: it.Reason, Owner: it.Owner, IsOwn: it.Ticket == queued.Ticket}
+	if promotion := details.GetPromotion(); promotion != nil {
+		status.Promotion = &Promotion{By: promotion.By, Reason: promotion.Reason, Owner: promotion.Owner, IsOwn: promotion.Ticket == queued.Ticket}
 	}
 	return status
 }
