@@ -95,6 +95,11 @@ func TestServerThatHangsIsNoticedWithoutACall(t *testing.T) {
 	other := startServer(t)
 	client := newTestClient(t, ClientOptions{Endpoints: hanging.address + "," + other.address})
 	lock := must(client.Lock(background, "k", LockOptions{TTL: time.Hour}))
+	// On a busy machine, the first server can respond so slowly that the client takes the lock from the second one.
+	observer := newTestClient(t, ClientOptions{Endpoints: other.address})
+	if len(must(observer.Get(background, "k")).Holders) > 0 {
+		hanging = other
+	}
 	hanging.hang()
 	started := time.Now()
 	receive(lock.Context().Done())
