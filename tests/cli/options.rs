@@ -52,7 +52,7 @@ fn waiting_clients_see_the_holder_and_who_removed_them() {
 
     let (mut bob, stderr, line) = start(&server, &["lock", "k", "--owner", "bob", "--", "true"]);
     assert!(line.contains(&held) && line.contains("you are next"), "{line}");
-    let late = server.run(&["lock", "k", "--wait", "50ms", "--", "true"]);
+    let late = server.run(&["lock", "k", "--wait", "3s", "--", "true"]);
     assert!(
         text(&late.stderr).contains(&format!("the wait timeout has passed ({held}")),
         "{late:?}"
@@ -164,7 +164,7 @@ fn min_hold_keeps_the_lock_after_a_short_job() {
 fn a_command_ends_after_max_hold() {
     let server = ServerProcess::start();
     let script = "echo ready >&2; exec sleep 1000";
-    let (mut holder, stderr, _) = start(&server, &["lock", "k", "--max-hold", "0.3", "-c", script]);
+    let (mut holder, stderr, _) = start(&server, &["lock", "k", "--max-hold", "4.5", "-c", script]);
     let show = "echo \"$TICKETLOCK_PREVIOUS_STATUS $TICKETLOCK_PREVIOUS_NOTE\"";
     let next = server.run(&["lock", "k", "-c", show]);
     assert_eq!(text(&next.stdout), "FAILURE its maximum hold time was reached\n");

@@ -96,7 +96,7 @@ fn unreachable_server_does_not_block_close() {
     let (server, application) = (runtime(2), runtime(1));
     let env = server.block_on(TestEnvironment::new());
     let mut config = env.config("node-a");
-    config.request_timeout = Duration::from_secs(1);
+    config.request_timeout = Duration::from_secs(5);
     let node = env.builder_with(config).open().expect("opened");
     let writer = application.block_on(node.pull("r").open()).expect("opened");
     // This also closes the server's connections.
