@@ -102,7 +102,7 @@ async fn report_refusal(client: &Client, args: &LockArgs, error: Error) -> Resul
         // A script with `--detach` would take the status 0 for the lock, and do the job again.
         return Ok(if args.detach { args.not_acquired_code } else { 0 });
     }
-    // In all other cases, nobody else does the work, so neither `--quiet` nor `-E` may hide them.
+    // Only a conflict is expected. After any other refusal, nobody else does the work, so neither `--quiet` nor `-E` may hide it.
     let is_conflict = matches!(
         error,
         Error::NotAcquired {
