@@ -1,42 +1,65 @@
-# run:      starts a server (release build).
-# test:     runs the tests of `cargo test --workspace`, and those that need root and other programs, which it installs.
-# test-long: runs the others: load, series of faults, journeys, the simulation and the checker of interleavings.
-# compatibility: builds the releases from the history, and tests their crates, clients and servers with this version.
-#           ONLY=NAME selects tests.
-# test-databases: runs the tests of databases on MySQL, Valkey, Redis and PostgreSQL from conda-forge. Needs micromamba.
-# test-clients: tests the clients for Go and Java with the oldest and the newest libraries, and with Go's race detector.
-# test-chart: checks the Helm chart, and starts servers with its arguments and files. Needs helm or micromamba.
-# test-systems: compiles for macOS and Windows, and runs a job under a lock on arm64 with qemu. Needs micromamba.
-# lint:     checks the formatting, and runs the linters and type checkers. It changes no source files.
-# verify:   as lint, and checks documentation, API style and dependencies.
-# fix:      formats the code, and applies automatic fixes.
-# generate: generates the code of the .proto files and the OpenAPI description, and copies files into the packages that need them.
-# package:  builds and tests two Debian packages, a wheel and an archive with the program.
-# bench:    runs the benchmarks of the locking rules, and compares the server with Redis, Valkey, databases and a plain gRPC service.
-# bench-clients: compares the client libraries with Redis locks, and puts them under load. ARGUMENTS=--help lists the options.
-# sim:      runs the simulation with SEEDS=A..B, or with a single seed.
-# soak:     runs a server under mixed load for an hour, and then 10,000 locks of one client for ten minutes.
-# torture:  breaks a thousand connections, kills 500 servers under load, and separates, kills and pauses the machines of an etcd cluster.
-# journeys: checks all interfaces and options together for an hour, on the file store and on PostgreSQL with a standby.
-# abuse:    attacks servers in fourteen ways and checks that ordinary clients are not affected.
-# defects:  adds defects to the code, one after the other, and checks that the tests detect each of them.
-# image:    builds the container image without Docker, and tests it.
+# For each change:
+#   run              starts a server (release build).
+#   test             runs `cargo test --workspace`, and then test-integration.
+#   lint             checks the formatting, and runs the linters and type checkers. It changes no source files.
+#   fix              formats the code, and applies automatic fixes.
+#   generate         generates the code of the .proto files and the OpenAPI description, and copies files into the packages.
+#
+# Continuous integration (.ci/run) runs `cargo test --workspace`, lint, and these:
+#   test-integration runs the tests that need root, databases or other languages, and opens the stored data of all releases.
+#   test-long        runs load, series of faults, journeys and a few seeds of the simulation.
+#   test-chart       checks the Helm chart, and starts servers with its arguments and files. Needs helm or micromamba.
+#   test-crates      compares the public items of the crates with those of the latest release.
+#
+# Before a release:
+#   release-checks   runs all of the following, which takes several hours. Needs micromamba.
+#   verify           checks documentation, API style and dependencies.
+#   compatibility    builds the releases from the history, and tests their crates, clients and servers with this version.
+#                    ONLY=NAME selects tests.
+#   test-databases   runs the tests of databases on MySQL, Valkey, Redis and PostgreSQL from conda-forge.
+#   test-clients     tests the clients for Go and Java with the oldest and the newest libraries, and with Go's race detector.
+#   test-systems     compiles for macOS and Windows, and runs a job under a lock on arm64 with qemu.
+#   test-outside     builds and runs an application outside of the workspace.
+#   models           checks the schedules of the server's threads, and 20,000 cases of the lock objects.
+#   sim              runs the simulation with SEEDS=A..B, or with a single seed.
+#   journeys         checks all interfaces and options together for an hour, on the file store and on PostgreSQL with a standby.
+#   soak             runs a server under mixed load for an hour, and then 10,000 locks of one client for ten minutes.
+#   torture          breaks a thousand connections, kills 500 servers under load, and disturbs the machines of an etcd cluster.
+#   abuse            attacks servers in fourteen ways and checks that ordinary clients are not affected.
+#   defects          adds defects to the code, one after the other, and checks that the tests detect each of them.
+#   package          builds and tests two Debian packages, a wheel and an archive with the program.
+#   image            builds the container image without Docker, and tests it.
+#
+# Others:
+#   samples          records the stored data and the interface of the release VERSION=….
+#   bench            runs the benchmarks of the rules, and compares the server with Redis, Valkey, databases and a plain gRPC service.
+#   bench-clients    compares the client libraries with Redis locks, and puts them under load. ARGUMENTS=--help lists the options.
 
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 TARGET := $(abspath $(or $(CARGO_TARGET_DIR),target))
+# Another set of packages would enable other features, and rebuild most dependencies.
+CARGO_TEST = cargo test --locked --workspace
+RELEASE_CHECKS = verify compatibility test-databases test-clients test-systems test-outside models sim journeys soak torture abuse \
+  defects package image
 .DEFAULT_GOAL := help
-.PHONY: help run test test-long test-databases test-clients test-chart test-systems test-programs compatibility samples lint verify generate fix image package bench bench-clients sim soak torture journeys abuse defects
+.PHONY: help run test lint fix generate test-integration test-long test-chart test-crates test-programs release-checks \
+  $(RELEASE_CHECKS) samples bench bench-clients
 
 help:
-	@sed -n '/^#/!q; s/^# //p' Makefile
+	@sed -n '/^#/!q; s/^# \?//p' Makefile
 
 run:
 	cargo run --release --locked -- serve
 
 test: test-programs
+	$(CARGO_TEST)
 	scripts/run_tests.py
 	@echo "make test: passed"
+
+test-integration: test-programs
+	scripts/run_tests.py
+	@echo "make test-integration: passed"
 
 test-long: test-programs
 	scripts/run_tests.py --long
@@ -51,7 +74,7 @@ test-clients: test-programs
 	clients/java/check.sh
 	@echo "make test-clients: passed"
 
-test-chart:
+test-chart: test-programs
 	scripts/test-chart.sh
 	@echo "make test-chart: passed"
 
@@ -63,6 +86,19 @@ test-programs:
 	@scripts/prepare.sh check
 	command -v python3 >/dev/null || scripts/prepare.sh test
 	scripts/prepare.sh test & scripts/run_tests.py --build; wait $$!
+
+release-checks:
+	$(MAKE) --keep-going $(RELEASE_CHECKS)
+	@echo "make release-checks: passed"
+
+test-outside:
+	$(CARGO_TEST) --test long outside::
+	@echo "make test-outside: passed"
+
+models:
+	$(CARGO_TEST) --features ticketlock-fuzz/shuttle --test interleavings
+	PROPTEST_CASES=20000 $(CARGO_TEST) --lib leased::state_machine::
+	@echo "make models: passed"
 
 RELEASED = cd tests/released && TICKETLOCK_BIN=$(TARGET)/debug/ticketlock PYTHONPATH=../python $(TARGET)/venv/bin/python -B
 compatibility: test-programs
@@ -78,7 +114,7 @@ lint:
 	scripts/lint.sh
 	@echo "make lint: passed"
 
-verify: lint
+verify:
 	scripts/prepare.sh verify
 	scripts/verify.sh
 	@echo "make verify: passed"
@@ -99,7 +135,7 @@ torture:
 	cd tests/python && TICKETLOCK_BIN=$(TARGET)/debug/ticketlock \
 	  $(TARGET)/venv/bin/python -m unittest etcd_failures
 
-JOURNEYS = cargo test --locked --workspace --test journeys
+JOURNEYS = $(CARGO_TEST) --test journeys
 JOURNEY_SECONDS ?= 3600
 journeys: export TICKETLOCK_JOURNEY_SECONDS = $(JOURNEY_SECONDS)
 journeys: test-programs

@@ -7,7 +7,7 @@
 # virtual environment in the same folder.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-goal=${1:?"usage: prepare.sh check|test|servers|chart|systems|lint|verify|compatibility|image|package|bench"}
+goal=${1:?"usage: prepare.sh check|test|servers|chart|systems|lint|verify|crates|compatibility|image|package|bench"}
 target=${CARGO_TARGET_DIR:-target}
 tools=$target/tools
 venv=$target/venv
@@ -96,7 +96,11 @@ typescript() {
   need node nodejs
   need npm npm
   node_packages clients/typescript
-  npm run build --prefix clients/typescript --silent
+  # The build writes this file last. It deletes the old one first, which would disturb tests that are running.
+  local built=clients/typescript/dist/commonjs/package.json
+  if [ ! -e "$built" ] || [ -n "$(find clients/typescript/{src,build.js,*.json} -newer "$built")" ]; then
+    npm run build --prefix clients/typescript --silent
+  fi
   node_packages tools/benches/clients/typescript
 }
 
@@ -238,6 +242,8 @@ case $goal in
   compatibility)
     # The clients of the releases are built with these.
     packages golang-google-grpc-dev golang-github-golang-protobuf-1-5-dev libnetty-java libperfmark-java
+    ;;
+  crates)
     crate cargo-semver-checks 0.51.0
     ;;
   image)
@@ -267,7 +273,7 @@ case $goal in
     fi
     ;;
   *)
-    echo "prepare: unknown goal '$goal': expected check, test, servers, chart, systems, lint, verify, compatibility, image, package or bench" >&2
+    echo "prepare: unknown goal '$goal': expected check, test, servers, chart, systems, lint, verify, crates, compatibility, image, package or bench" >&2
     exit 2
     ;;
 esac

@@ -1,13 +1,12 @@
 #!/usr/bin/env python3
-"""Runs the test programs of `make test`, or with `--long` those of `make test-long`, and prints the time of each.
+"""Runs the test programs that `cargo test` leaves out, and prints the time of each.
 
-Further arguments select programs by a part of their name, for example `scripts/run_tests.py cli test_http`.
+These are the targets with `test = false`, and the tests in Python. Without `--long`, it runs those of `make test-integration`, and with
+it those of `make test-long`. Further arguments select programs by a part of their name, for example
+`scripts/run_tests.py databases test_http`.
 
-`make test` begins with the programs of `cargo test --workspace`, from the same build. It continues with the targets that have
-`test = false`, and with the tests in Python.
-
-Programs run in three lanes at the same time, because most of them wait for leases and servers. A new program is part of `make test`, and
-runs in the main lane, where nothing else competes much with it for the processor.
+Programs run in two lanes at the same time, because many of them only wait for leases and servers. A new program is part of
+`make test-integration`, and runs in the main lane.
 """
 
 import argparse
@@ -17,30 +16,49 @@ import re
 import subprocess
 import sys
 import time
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from fnmatch import fnmatch
-from itertools import groupby
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
 TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
 LOGS = TARGET / "test-logs"
-# Another set of packages would enable other features, and rebuild most dependencies.
-CARGO_TEST = "cargo test --locked --workspace".split()
-TIMEOUT_SECONDS = 1800
+# Only a program that hangs takes this long, also on a busy machine.
+TIMEOUT_SECONDS = 3600
 
-# Programs of `make test-long`: load, series of faults, many random cases, and further builds.
-LONG = "long journeys */failovers history/linearizability fuzz/* test_alerts test_connections test_dashboard test_kill_points".split()
-LONG += ["test_nights", "test_pause"]
-# These targets need another profile, or the build of a release.
-SEPARATE = "sim/seeds released/take_over released/record".split()
-# No result of these programs depends on time, so they get the processor when the others wait. All that run cargo are among them.
-COMPUTING = "core/* history/* fuzz/* sim/* proto/* recipes/lib recipes/model client/lib tidy long/outside doc".split()
+# Programs of `make test-long`: load, series of faults, and many random cases.
+LONG = [
+    "*/failovers",
+    "fuzz/replay",
+    "history/linearizability",
+    "journeys",
+    "long/*",
+    "sim/seeds",
+    "test_alerts",
+    "test_connections",
+    "test_dashboard",
+    "test_kill_points",
+    "test_nights",
+    "test_pause",
+]
+# These programs need a build of their own or that of a release. Other targets of the Makefile run them.
+SEPARATE = ["long/outside", "released/record", "released/take_over"]
 # These programs mostly wait.
-WAITING = """test_alerts test_client* test_clock test_cluster test_cron test_leader test_operators test_page_* test_partition
-    test_pause test_terminal */examples""".split()
+WAITING = [
+    "journeys",
+    "test_alerts",
+    "test_client*",
+    "test_clock",
+    "test_cluster",
+    "test_cron",
+    "test_leader",
+    "test_operators",
+    "test_page_*",
+    "test_partition",
+    "test_pause",
+    "test_terminal",
+]
 
 
 def is_in(name: str, patterns: list[str]) -> bool:
@@ -51,170 +69,151 @@ def is_in(name: str, patterns: list[str]) -> bool:
 class Program:
     name: str
     command: list[str]
-    folder: Path = ROOT
-
-    def lane(self) -> str:
-        return (
-            "computing"
-            if is_in(self.name, COMPUTING)
-            else "waiting"
-            if is_in(self.name, WAITING)
-            else "main"
-        )
+    folder: Path
 
     def run(self) -> int | None:
         """Returns the number of tests, or `None` after a failure."""
-        log, started = LOGS / f"{self.name.replace('/', '-')}.log", time.monotonic()
-        niceness = "19" if self.lane() == "computing" else "0"
-        command = [
-            "nice",
-            "-n",
-            niceness,
-            "timeout",
-            "--foreground",
-            str(TIMEOUT_SECONDS),
-            *self.command,
-        ]
+        log = LOGS / f"{self.name.replace('/', '-')}.log"
+        started = time.monotonic()
         with log.open("w") as file:
             status = subprocess.call(
-                command,
+                ["timeout", "--foreground", str(TIMEOUT_SECONDS), *self.command],
                 cwd=self.folder,
                 stdin=subprocess.DEVNULL,
                 stdout=file,
                 stderr=file,
             )
+        heading = f"{time.monotonic() - started:5.0f} s  {self.name}"
         output = log.read_text(errors="replace")
-        count = sum(
-            map(
-                int,
-                re.findall(r"^(?:test result: \w+\.|Ran) (\d+) ", output, re.MULTILINE),
-            )
-        )
-        result = (
-            f"FAILED with status {status}:\n{output}" if status else f"{count} passed"
-        )
-        print(f"{time.monotonic() - started:5.0f} s  {self.name}: {result}", flush=True)
-        return None if status else count
+        if status != 0:
+            print(f"{heading}: FAILED with status {status}:\n{output}", flush=True)
+            return None
+        totals = re.findall(r"^(?:test result: \w+\.|Ran) (\d+) ", output, re.MULTILINE)
+        count = sum(int(total) for total in totals)
+        print(f"{heading}: {count} passed", flush=True)
+        return count
 
 
 def name_of(manifest: str, target: str) -> str:
+    """Returns the name of a Rust test program, which starts with the folder of its package, as in `recipes/databases`."""
     folder = Path(manifest).parent
-    return target if folder == ROOT else f"{folder.name.removesuffix('-rs')}/{target}"
+    if folder == ROOT:
+        return target
+    return f"{folder.name.removesuffix('-rs')}/{target}"
 
 
 def further_targets() -> dict[str, str]:
     """Returns the test targets that `cargo test` leaves out: the name of each program, and the option of cargo that selects it."""
-    metadata = subprocess.check_output(
-        "cargo metadata --no-deps --format-version=1".split(), cwd=ROOT
-    )
-    return {
-        name_of(package["manifest_path"], target["name"]): f"--test={target['name']}"
-        for package in json.loads(metadata)["packages"]
-        for target in package["targets"]
-        if target["kind"] == ["test"] and not target["test"]
-    }
+    command = ["cargo", "metadata", "--no-deps", "--format-version=1"]
+    metadata = json.loads(subprocess.check_output(command, cwd=ROOT))
+    options = {}
+    for package in metadata["packages"]:
+        for target in package["targets"]:
+            if target["kind"] == ["test"] and not target["test"]:
+                name = name_of(package["manifest_path"], target["name"])
+                options[name] = f"--test={target['name']}"
+    return options
 
 
 def build(*options: str) -> list[Program]:
     """Builds the test programs that the options select, by default those of `cargo test --workspace`."""
-    command = [
-        *CARGO_TEST,
-        *options,
-        "--no-run",
-        "--message-format",
-        "json-render-diagnostics",
-    ]
+    # Another set of packages would enable other features, and rebuild most dependencies.
+    command = ["cargo", "test", "--locked", "--workspace", *options, "--no-run"]
+    command.append("--message-format=json-render-diagnostics")
     built = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, text=True)
-    if built.returncode:
+    if built.returncode != 0:
         sys.exit(built.returncode)
     programs = []
-    for message in map(json.loads, built.stdout.splitlines()):
+    for line in built.stdout.splitlines():
+        message = json.loads(line)
         if message.get("executable") and message["profile"]["test"]:
-            manifest, target = message["manifest_path"], message["target"]
-            name = name_of(
-                manifest, "lib" if "lib" in target["kind"] else target["name"]
-            )
-            programs.append(
-                Program(name, [message["executable"]], Path(manifest).parent)
-            )
+            manifest = message["manifest_path"]
+            name = name_of(manifest, message["target"]["name"])
+            folder = Path(manifest).parent
+            programs.append(Program(name, [message["executable"]], folder))
     return sorted(programs, key=lambda program: program.name)
 
 
-def further_programs(is_long: bool) -> Iterator[Program]:
-    targets = further_targets().items()
-    for program in build(
-        *(
-            option
-            for name, option in targets
-            if name not in SEPARATE and is_in(name, LONG) == is_long
-        )
-    ):
+def modules_of(program: Program) -> list[Program]:
+    """Divides a program into its modules, so that the load of one does not delay the tests of another."""
+    command = [*program.command, "--list", "--format=terse"]
+    tests_by_module: dict[str, list[str]] = {}
+    for line in subprocess.check_output(command, text=True).splitlines():
+        test = line.removesuffix(": test")
+        module = test.partition("::")[0]
+        tests_by_module.setdefault(module, []).append(test)
+    programs = []
+    for module, tests in sorted(tests_by_module.items()):
+        command = [*program.command, "--exact", *tests]
+        if module == "ten_thousand":
+            command.append("--test-threads=1")
+        programs.append(Program(f"{program.name}/{module}", command, program.folder))
+    return programs
+
+
+def rust_programs() -> list[Program]:
+    """Builds the test programs in Rust, and returns those that `cargo test` leaves out."""
+    # They also start the examples and commands that this builds.
+    build()
+    targets = further_targets()
+    options = [option for name, option in targets.items() if name not in SEPARATE]
+    programs = []
+    for program in build(*options):
         if program.name == "journeys":
             # The log has what it has tried, also after a success.
             program.command.append("--nocapture")
-        yield from modules_of(program) if program.name == "long" else [program]
-    for module in sorted(ROOT.glob("tests/*/test_*.py")):
-        if is_in(module.stem, LONG) == is_long:
-            yield Program(
-                module.stem,
-                [
-                    str(TARGET / "venv/bin/python"),
-                    "-m",
-                    "unittest",
-                    "--verbose",
-                    module.stem,
-                ],
-                module.parent,
-            )
+        if program.name == "long":
+            programs += modules_of(program)
+        else:
+            programs.append(program)
+    return [program for program in programs if program.name not in SEPARATE]
 
 
-def modules_of(program: Program) -> Iterator[Program]:
-    """Divides a program into its modules, so that the load of one does not delay the tests of another."""
-    lines = subprocess.check_output(
-        [*program.command, "--list", "--format=terse"], text=True
-    ).splitlines()
-    for module, tests in groupby(
-        sorted(line.removesuffix(": test") for line in lines),
-        lambda test: test.partition("::")[0],
-    ):
-        threads = ["--test-threads=1"] if module == "ten_thousand" else []
-        yield Program(
-            f"{program.name}/{module}", [*program.command, *threads, "--exact", *tests]
-        )
-
-
-def all_programs(is_long: bool) -> list[Program]:
-    """Builds the programs of `make test` or `make test-long`, and returns them in the order in which they start."""
-    basic = build()
-    if not is_long:
-        return [
-            *basic,
-            Program("doc", [*CARGO_TEST, "--doc"]),
-            *further_programs(is_long),
-        ]
-    recipes = next(program for program in basic if program.name == "recipes/lib")
+def python_programs() -> list[Program]:
+    """Returns a program for each module of tests in Python. Some of them run the tests of the clients in other languages."""
+    unittest = [str(TARGET / "venv/bin/python"), "-m", "unittest", "--verbose"]
+    modules = [*ROOT.glob("clients/*/test*/test_*.py"), *ROOT.glob("tests/*/test_*.py")]
     return [
-        *further_programs(is_long),
-        Program(
-            "recipes/model",
-            ["env", "PROPTEST_CASES=20000", *recipes.command, "state_machine::"],
-            recipes.folder,
-        ),
-        Program(
-            "fuzz/interleavings",
-            [
-                *CARGO_TEST,
-                "--features",
-                "ticketlock-fuzz/shuttle",
-                "--test",
-                "interleavings",
-            ],
-        ),
-        Program(
-            "sim/seeds",
-            "cargo test --locked --profile simulation -p ticketlock-sim --test seeds".split(),
-        ),
+        Program(module.stem, [*unittest, module.stem], module.parent)
+        for module in sorted(modules)
     ]
+
+
+def run_all(programs: list[Program]) -> bool:
+    """Runs each program once, and prints a summary. Returns whether all of them have passed."""
+    LOGS.mkdir(exist_ok=True)
+    os.environ.setdefault("RUST_TEST_THREADS", str((os.cpu_count() or 1) + 1))
+    os.environ.update(
+        PATH=os.environ["PATH"] + ":/usr/sbin:/sbin",
+        CARGO_TARGET_DIR=str(TARGET),
+        TICKETLOCK_BIN=str(TARGET / "debug/ticketlock"),
+        PROMETHEUS_BIN=str(TARGET / "tools/prometheus/usr/bin/prometheus"),
+        PROMTOOL_BIN=str(TARGET / "tools/prometheus/usr/bin/promtool"),
+        PYTHONPATH=str(ROOT / "tests/python"),
+        PYTHONDONTWRITEBYTECODE="1",
+    )
+    main_lane = ThreadPoolExecutor(1)
+    waiting_lane = ThreadPoolExecutor(1)
+    passed = 0
+    failed = []
+    try:
+        runs = []
+        for program in programs:
+            lane = waiting_lane if is_in(program.name, WAITING) else main_lane
+            runs.append((program.name, lane.submit(program.run)))
+        for name, run in runs:
+            count = run.result()
+            if count is None:
+                failed.append(name)
+            else:
+                passed += count
+    finally:
+        # After Ctrl-C, no further program starts.
+        main_lane.shutdown(wait=False, cancel_futures=True)
+        waiting_lane.shutdown(wait=False, cancel_futures=True)
+    names = ", ".join(failed) or "none"
+    print(f"{passed} tests passed. Failed programs: {names}. The output is in {LOGS}.")
+    return not failed
 
 
 def main() -> int:
@@ -235,46 +234,21 @@ def main() -> int:
     if arguments.targets:
         print(*further_targets().values())
         return 0
-    programs = all_programs(arguments.long)
+    programs = rust_programs() + python_programs()
     if arguments.build:
         return 0
-    programs = [
+    selected = [
         program
         for program in programs
-        if any(name in program.name for name in arguments.names)
+        if is_in(program.name, LONG) == arguments.long
+        and any(name in program.name for name in arguments.names)
     ]
-    if not programs:
+    if not selected:
         parser.error(
-            "no program has such a name; those of `make test-long` need --long"
+            "no program has such a name; those of `make test-long` need --long,"
+            " and those of `cargo test` run with `cargo test --workspace --test NAME`"
         )
-    LOGS.mkdir(exist_ok=True)
-    os.environ.setdefault("RUST_TEST_THREADS", str((os.cpu_count() or 1) + 1))
-    os.environ.update(
-        PATH=os.environ["PATH"] + ":/usr/sbin:/sbin",
-        CARGO_TARGET_DIR=str(TARGET),
-        TICKETLOCK_BIN=str(TARGET / "debug/ticketlock"),
-        PROMETHEUS_BIN=str(TARGET / "tools/prometheus/usr/bin/prometheus"),
-        PROMTOOL_BIN=str(TARGET / "tools/prometheus/usr/bin/promtool"),
-        PYTHONPATH=str(ROOT / "tests/python"),
-        PYTHONDONTWRITEBYTECODE="1",
-    )
-    lanes = {program.lane(): ThreadPoolExecutor(1) for program in programs}
-    try:
-        runs = [lanes[program.lane()].submit(program.run) for program in programs]
-        counts = [run.result() for run in runs]
-    finally:
-        # After Ctrl-C, no further program starts.
-        for lane in lanes.values():
-            lane.shutdown(wait=False, cancel_futures=True)
-    failed = [
-        program.name
-        for program, count in zip(programs, counts, strict=True)
-        if count is None
-    ]
-    print(
-        f"{sum(filter(None, counts))} tests passed. Failed programs: {', '.join(failed) or 'none'}. The output is in {LOGS}."
-    )
-    return 1 if failed else 0
+    return 0 if run_all(selected) else 1
 
 
 if __name__ == "__main__":

@@ -1,5 +1,7 @@
 //! Goal: the whole system keeps its guarantees in many random simulations with faults, and a seed always gives the same run,
 //! byte for byte. A failure prints its seed. Run it again with `make sim SEEDS=N`.
+//!
+//! These tests run few seeds, because their build is not optimised. `make sim` runs a thousand.
 
 #![expect(clippy::expect_used, clippy::print_stderr, reason = "tests")]
 
@@ -18,12 +20,12 @@ fn run_seeds(arguments: &[&str]) -> bool {
 
 #[test]
 fn guarantees_are_kept_under_faults() {
-    assert!(run_seeds(&["0..200"]));
+    assert!(run_seeds(&["0..12"]));
 }
 
 #[test]
 fn a_seed_always_gives_the_same_run() {
-    assert!(run_seeds(&["1000..1020", "--twice"]));
+    assert!(run_seeds(&["1002..1004", "--twice"]));
 }
 
 /// A client with plain streams cannot connect for ten seconds. It would use up its ports if each of its unlocks tried to connect.
