@@ -132,7 +132,7 @@ clients() {
   packages default-jdk-headless protobuf-compiler protobuf-compiler-grpc-java-plugin libprotobuf-dev libgrpc-java libprotobuf-java \
     libguava-java libgeronimo-annotation-1.3-spec-java golang-go protoc-gen-go protoc-gen-go-grpc
   typescript
-  node_packages tests/typescript
+  node_packages clients/typescript/test/tools
   need mvn maven
   clients/java/build.sh "$target/clients/java"
   clients/go/build.sh "$target/clients/go"

@@ -24,4 +24,4 @@ cp -r clients/go/. "$copy"
   go list -m google.golang.org/grpc && go "${run[@]}")
 
 echo "go: a new module that updates gRPC"
-(cd tests/go && PYTHONPATH=../python "$CARGO_TARGET_DIR/venv/bin/python" -B -m unittest newest_libraries)
+(cd clients/go/tests && PYTHONPATH=../../../tests/python "$CARGO_TARGET_DIR/venv/bin/python" -B -m unittest newest_libraries)

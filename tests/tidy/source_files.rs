@@ -24,7 +24,7 @@ impl SourceFile {
 
     /// Returns the test code: the whole text of a test file, otherwise the part after `#[cfg(test)]`.
     pub fn test_code(&self) -> Option<Self> {
-        let text = if self.path.starts_with("tests/") || self.path.contains("/tests/") {
+        let text = if self.path.starts_with("tests/") || self.path.contains("/tests/") || self.path.contains("/test/") {
             self.text.clone()
         } else {
             let (_, after) = self.text.split_once("#[cfg(test)]")?;

@@ -1,4 +1,4 @@
-"""Programs for tests/python/test_client_runtimes.py that need a process of their own. The argument is the name of a function."""
+"""Programs for test_client_runtimes.py that need a process of their own. The argument is the name of a function."""
 
 import sys
 

@@ -28,8 +28,8 @@ import org.junit.jupiter.api.Test;
 
 /**
  * Goal: a client finds a server that works, with the credentials of today, and only sends them
- * where they are safe. tests/java/test_client_java.py provides the partitions, and the addresses of
- * {@code locks.test}.
+ * where they are safe. clients/java/tests/test_client_java.py provides the partitions, and the
+ * addresses of {@code locks.test}.
  */
 class ConnectionsIT extends WithServers {
   @Test

@@ -11,8 +11,8 @@ from pathlib import Path
 from processes import Child, Server
 
 HERE = Path(__file__).resolve().parent
-CLIENT = HERE.parents[1] / "clients/typescript"
-TOOLS = HERE / "node_modules/.bin"
+CLIENT = HERE.parent
+TOOLS = HERE / "tools/node_modules/.bin"
 README = (CLIENT / "README.md").read_text(encoding="utf-8")
 MAIN = """
 async function main() {
