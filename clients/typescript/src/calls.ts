@@ -36,7 +36,9 @@ export class Calls {
       await new Promise<void>((resolve) => this.waiting.push(resolve));
     }
     try {
-      for (let since = Infinity; !this.isClosed; await sleep(RETRY_MS)) {
+      // The timeout begins when the servers began to fail, but not before this call.
+      let since = Infinity;
+      while (!this.isClosed) {
         try {
           return await this.attempt(method, request);
         } catch (error) {
@@ -48,20 +50,28 @@ export class Calls {
             throw error;
           }
         }
+        await sleep(RETRY_MS);
       }
       throw new Unavailable("UNAVAILABLE", "the client is closed");
     } finally {
       // The next call takes over the place of this one.
       const next = this.waiting.shift();
-      this.running -= next ? 0 : 1;
-      next?.();
+      if (next) {
+        next();
+      } else {
+        this.running -= 1;
+      }
     }
   }
 
   close(): void {
     this.isClosed = true;
-    this.users.forEach((_, transport) => transport.close());
+    for (const transport of this.users.keys()) {
+      transport.close();
+    }
   }
+
+  /** Makes a call once. If the server is unavailable, the next attempt goes to another one. */
 
   private async attempt<Request, Response>(
     method: Method<Request, Response>,
@@ -94,12 +104,13 @@ export class Calls {
     }
   }
 
+  /** Changes the number of calls on a connection, and closes the connections that were replaced and have no calls left. */
   private count(transport: Transport, change: number): void {
     this.users.set(transport, (this.users.get(transport) ?? 0) + change);
-    for (const [it, calls] of this.users) {
-      if (calls === 0 && it !== this.transport) {
-        this.users.delete(it);
-        it.close();
+    for (const [candidate, calls] of this.users) {
+      if (calls === 0 && candidate !== this.transport) {
+        this.users.delete(candidate);
+        candidate.close();
       }
     }
   }

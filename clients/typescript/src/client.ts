@@ -30,7 +30,12 @@ import {
   toRequest,
   toText,
 } from "./options.js";
-import type { LockOptions, UnlockOptions, WithLockOptions } from "./options.js";
+import type {
+  LockOptions,
+  UnlockOptions,
+  WaitMode,
+  WithLockOptions,
+} from "./options.js";
 import { Partitions, type Partition } from "./partitions.js";
 import { RETRY_MS } from "./servers.js";
 import {
@@ -99,7 +104,8 @@ export class Client {
   /** Waits for a lock. It is renewed until it is released or lost. */
   lock(key: string, options?: LockOptions): Promise<Lock> {
     try {
-      return this.acquire(this.checkRequest(key, options, true), options ?? {});
+      const request = this.checkRequest(key, options, "wait");
+      return this.acquire(request, options ?? {});
     } catch (error) {
       return Promise.reject(error);
     }
@@ -111,10 +117,8 @@ export class Client {
    */
   async tryLock(key: string, options?: LockOptions): Promise<Lock | null> {
     try {
-      return await this.acquire(
-        this.checkRequest(key, options, false),
-        options ?? {},
-      );
+      const request = this.checkRequest(key, options, "try");
+      return await this.acquire(request, options ?? {});
     } catch (error) {
       if (
         error instanceof NotAcquired &&
@@ -143,50 +147,44 @@ export class Client {
     second: WithLockOptions | Work<T> | undefined,
     third?: Work<T>,
   ): Promise<T> {
-    const [options, work] =
-      typeof second === "function" && !third
-        ? [{}, second]
-        : [toObject("options", second as WithLockOptions), third!];
+    let options: WithLockOptions;
+    let work: Work<T>;
+    if (typeof second === "function" && !third) {
+      options = {};
+      work = second;
+    } else {
+      options = toObject("options", second as WithLockOptions);
+      work = third!;
+    }
+    // Unlike the other callbacks, this one is required, so a missing one is checked as a text.
     checkCallback("work", work || "nothing");
-    const request = toRequest(toText("key", key), options, clock(), true);
-    const entered = toFlag("reentrant", options.reentrant)
-      ? this.reenter(request)
-      : undefined;
-    const lock = entered?.lock ?? (await this.acquire(request, options));
-    const { permits, capacity } = request.message;
-    const mode =
-      request.message.mode === "EXCLUSIVE_JOB"
-        ? undefined
-        : request.message.mode;
-    const scope = entered ?? {
-      client: this,
-      lock,
-      mode,
-      permits,
-      capacity,
-      users: 0,
-      hasWarned: false,
-      outer: currentScope(),
-    };
+    const request = toRequest(toText("key", key), options, clock(), "wait");
+    const isReentrant = toFlag("reentrant", options.reentrant);
+    const entered = isReentrant ? this.reenter(request) : undefined;
+    const lock = entered ? entered.lock : await this.acquire(request, options);
+    const scope = entered ?? newScope(this, lock, request);
     scope.users += 1;
     let result: T;
     try {
-      result = await inScope(entered ? currentScope() : scope, () =>
-        work(lock),
-      );
+      const scopeOfWork = entered ? currentScope() : scope;
+      result = await inScope(scopeOfWork, () => work(lock));
     } catch (error) {
-      // The error of the work says more than that of the release.
-      await (--scope.users === 0 &&
-        lock.unlock({ success: false }).catch(() => undefined));
+      scope.users -= 1;
+      if (scope.users === 0) {
+        // The error of the work says more than that of the release.
+        await lock.unlock({ success: false }).catch(() => undefined);
+      }
       throw error;
     }
+    scope.users -= 1;
     const isJob = lock.isJob && !entered;
-    if (--scope.users === 0) {
+    if (scope.users === 0 && isJob) {
+      await lock.unlock({ success: true });
+    } else if (scope.users === 0) {
       // A re-entry that outlasts a job cannot report a success for it.
-      await (isJob
-        ? lock.unlock({ success: true })
-        : lock.unlock({ success: !lock.isJob }).catch(ignoreUnavailable));
+      await lock.unlock({ success: !lock.isJob }).catch(ignoreUnavailable);
     } else if (!lock.isHeld) {
+      // Other callbacks still run, but the lock has ended. If it was lost, this throws the reason.
       await lock.unlock(isJob ? { success: true } : undefined);
     } else if (isJob) {
       throw new TypeError(
@@ -215,9 +213,8 @@ export class Client {
       ttl: toDuration("ttlMs", ttlMs, "INVALID_TTL"),
     };
     const sentAt = clock();
-    const { results: [result] = [] } = await this.call(item.key, RENEW, {
-      items: [item],
-    });
+    const response = await this.call(item.key, RENEW, { items: [item] });
+    const result = response.results?.[0];
     if (result?.status === "INVALID_TTL") {
       throw invalidTtl(ttlMs);
     }
@@ -235,9 +232,8 @@ export class Client {
       fencingToken: toFencingToken(fencingToken),
       outcome: toOutcome(options),
     };
-    return (
-      (await this.call(request.key, UNLOCK, request)).result === "RELEASED"
-    );
+    const response = await this.call(request.key, UNLOCK, request);
+    return response.result === "RELEASED";
   }
 
   /** Aborts the signals of all held locks, releases them, and closes the connections. Waits at most 5 s for a server. */
@@ -278,7 +274,7 @@ export class Client {
   private checkRequest(
     key: string,
     options: WithLockOptions | undefined,
-    mayWait: boolean,
+    waitMode: WaitMode,
   ): Request {
     options = toObject("options", options);
     if (options.reentrant) {
@@ -286,59 +282,68 @@ export class Client {
         "reentrant: only `withLock` knows which task holds a lock; use it for the outer and the inner call",
       );
     }
-    return toRequest(toText("key", key), options, clock(), mayWait);
+    return toRequest(toText("key", key), options, clock(), waitMode);
   }
 
+  /** Returns the scope in which the current task holds this key, if there is one. Throws if its lock does not satisfy the request. */
   private reenter({ key, message }: Request): Scope | undefined {
     const scope = findScope(this, key);
-    if (scope?.mode && scope.mode !== message.mode) {
+    if (!scope) {
+      return undefined;
+    }
+    if (scope.mode && scope.mode !== message.mode) {
       throw new TypeError(
         `reentrant: this task holds ${key} in the mode ${scope.mode}; use the same mode, or an exclusive outer lock`,
       );
-    } else if (
-      scope?.mode === "PERMITS" &&
+    }
+    if (
+      scope.mode === "PERMITS" &&
       (scope.permits !== message.permits || scope.capacity !== message.capacity)
     ) {
       throw new TypeError(
         `reentrant: this task holds ${key} with other values of permits or capacity; use the same ones`,
       );
     }
-    scope?.lock.checkHeld();
+    scope.lock.checkHeld();
     return scope;
   }
 
+  /** Waits for a lock. It repeats the request if a session is full, if a grant was withdrawn, or if the key is in another partition. */
   private async acquire(request: Request, options: LockOptions): Promise<Lock> {
     const { key } = request;
     warnIfHeld(findScope(this, key), request);
-    for (let hops = 0; ;) {
+    let hops = 0;
+    for (;;) {
       if (this.closing) {
         throw closed();
       }
       options.signal?.throwIfAborted();
       const partition = this.partitions.find(key);
       try {
-        const lock = await new Lock(
+        const requested = new Lock(
           this,
           partition.connection(),
           request,
           options,
-        ).granted;
+        );
+        const lock = await requested.granted;
         if (lock) {
           return lock;
         }
       } catch (error) {
-        // The program was too busy for its grant, so it queues again.
-        if (!(
-          error instanceof LockLost &&
-          error.reason === "NOT_ACKED" &&
-          !dependsOnArrival(request)
-        )) {
-          await this.follow(key, partition, error, hops++);
+        // If the program was too busy to acknowledge its grant, it queues again.
+        const wasTooBusy =
+          error instanceof LockLost && error.reason === "NOT_ACKED";
+        if (wasTooBusy && !dependsOnArrival(request)) {
+          continue;
         }
+        await this.follow(key, partition, error, hops);
+        hops += 1;
       }
     }
   }
 
+  /** Makes a call outside of a session, in the partition of the key. */
   private async call<Request, Response>(
     key: string,
     method: Method<Request, Response>,
@@ -368,7 +373,8 @@ export class Client {
       hops >= HOPS_MAX
     ) {
       throw error;
-    } else if (this.closing) {
+    }
+    if (this.closing) {
       throw new Unavailable("UNAVAILABLE", "the client is closed");
     }
     this.partitions.follow(key, from, error);
@@ -378,18 +384,33 @@ export class Client {
   }
 }
 
+/** Returns the scope for a lock that `withLock` has just acquired. */
+function newScope(client: Client, lock: Lock, { message }: Request): Scope {
+  return {
+    client,
+    lock,
+    // For a re-entry, the lock of a job is an exclusive lock like any other, and those have no mode.
+    mode: message.mode === "EXCLUSIVE_JOB" ? undefined : message.mode,
+    permits: message.permits,
+    capacity: message.capacity,
+    users: 0,
+    hasWarned: false,
+    outer: currentScope(),
+  };
+}
+
+/** Warns once if a task is going to wait for a lock that it holds itself, because that is probably a deadlock. */
 function warnIfHeld(
   scope: Scope | undefined,
   { key, message, waitEnd }: Request,
 ): void {
+  if (!scope || scope.hasWarned) {
+    return;
+  }
+  const mayWait = waitEnd > -Infinity;
   // Shared locks and permits can be held twice.
-  if (
-    scope &&
-    !scope.hasWarned &&
-    waitEnd > -Infinity &&
-    !(scope.mode && scope.mode === message.mode) &&
-    scope.lock.isHeld
-  ) {
+  const canHoldTwice = scope.mode !== undefined && scope.mode === message.mode;
+  if (mayWait && !canHoldTwice && scope.lock.isHeld) {
     scope.hasWarned = true;
     const text = `this task waits for the lock ${key}, which it holds itself; use withLock with { reentrant: true } to enter it again`;
     process.emitWarning(text, { code: "TICKETLOCK_OWN_LOCK" });

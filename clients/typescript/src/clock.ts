@@ -35,10 +35,12 @@ export function afterRunning(
 ): () => void {
   let timer: NodeJS.Timeout;
   const step = (leftMs: number): void => {
-    timer = setTimeout(
-      leftMs > STEP_MS ? () => step(leftMs - STEP_MS) : action,
-      Math.min(leftMs, STEP_MS),
-    ).unref();
+    if (leftMs > STEP_MS) {
+      timer = setTimeout(() => step(leftMs - STEP_MS), STEP_MS);
+    } else {
+      timer = setTimeout(action, leftMs);
+    }
+    timer.unref();
   };
   step(milliseconds);
   return () => clearTimeout(timer);

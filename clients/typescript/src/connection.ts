@@ -12,7 +12,7 @@ import {
 } from "./errors.js";
 import { RETRY_MS, type Servers } from "./servers.js";
 import type { Session } from "./session.js";
-import type { Notification, Ticket } from "./ticket.js";
+import type { Delivery } from "./ticket.js";
 import { endedEarly, SILENCE_MS, type Transport } from "./transport.js";
 
 /** A quiet connection is checked at this interval. Otherwise, a server that hangs and a broken network would go unnoticed. */
@@ -28,11 +28,14 @@ interface Stream {
   transport: Transport;
   /** The headers with which it was opened, as text. */
   credentials: string;
+  /** Set as soon as the stream is open. */
   send?: (request: SessionRequest) => void;
   isPinging: boolean;
   /** On the session's `runMs`: the time since which a response is expected, and none has arrived. */
   silentSince: number;
+  /** The time of the last message or response to a ping. */
   heardAt: number;
+  /** The time of the last check for new credentials. */
   checkedAt: number;
 }
 
@@ -40,11 +43,13 @@ export class Connection {
   private stream: Stream | undefined;
   /** The earliest time of the next attempt to connect. */
   private connectAt = 0;
+  /** The last time at which the session had a ticket. */
   private usedAt = 0;
   private timer: NodeJS.Timeout | undefined;
   private timerAt = Infinity;
   private isFlushPlanned = false;
-  private postponed: Session["notifications"] = [];
+  /** Results that wait for the next turn of the event loop; see `deliver`. */
+  private postponed: Delivery[] = [];
   private onEmpty: (() => void)[] = [];
 
   constructor(
@@ -72,40 +77,43 @@ export class Connection {
     this.deliver();
   }
 
+  /** Connects if needed, sends all that the session has pending, sets the timer, and delivers the notifications. */
   private readonly flush = (): void => {
     this.isFlushPlanned = false;
     const { session } = this;
     const now = clock();
     if (!session.isEmpty) {
       this.usedAt = now;
-      this.stream ??= now >= this.connectAt ? this.connect(now) : undefined;
+      if (!this.stream && now >= this.connectAt) {
+        this.stream = this.connect(now);
+      }
     }
     const { stream } = this;
     if (stream?.send) {
-      for (
-        let message = session.nextMessage(now);
-        message;
-        message = session.nextMessage(now)
-      ) {
+      let message = session.nextMessage(now);
+      while (message) {
         stream.send(message);
+        message = session.nextMessage(now);
       }
     }
-    const check = !stream
-      ? Infinity
-      : session.isAwaiting || stream.isPinging
-        ? now + STEP_MS
-        : stream.heardAt + PING_MS;
-    this.plan(
-      Math.min(
-        session.nextDeadline(now),
-        check,
-        stream || session.isEmpty ? Infinity : this.connectAt,
-      ),
-      now,
-    );
+    const deadline = Math.min(session.nextDeadline(now), this.nextCheck(now));
+    this.setTimer(deadline, now);
     this.deliver();
   };
 
+  /** Returns the time at which the stream has to be checked, or at which a missing one has to be opened. */
+  private nextCheck(now: number): number {
+    const { session, stream } = this;
+    if (!stream) {
+      return session.isEmpty ? Infinity : this.connectAt;
+    }
+    if (session.isAwaiting || stream.isPinging) {
+      return now + STEP_MS;
+    }
+    return stream.heardAt + PING_MS;
+  }
+
+  /** Passes the notifications of the session to the owners of their tickets, and wakes the callers of `emptied` if no ticket is left. */
   private deliver(): void {
     const { notifications } = this.session;
     if (notifications.length > 0) {
@@ -118,28 +126,32 @@ export class Connection {
         !this.session.isAwaiting &&
         notifications.every(isResult)
       ) {
-        this.postponed = notifications.splice(notifications.length >> 1);
+        const half = Math.floor(notifications.length / 2);
+        this.postponed = notifications.splice(half);
         setImmediate(this.deliverPostponed);
       }
       notifications.forEach(notify);
     }
     if (this.onEmpty.length > 0 && this.session.isEmpty) {
-      this.onEmpty.splice(0).forEach((resolve) => resolve());
+      for (const resolve of this.onEmpty.splice(0)) {
+        resolve();
+      }
     }
   }
 
-  private readonly deliverPostponed = (): void =>
-    this.postponed.splice(0).forEach(notify);
+  private readonly deliverPostponed = (): void => {
+    const deliveries = this.postponed.splice(0);
+    deliveries.forEach(notify);
+  };
 
-  private plan(at: number, now: number): void {
+  /** Makes `onTimer` run by this time at the latest. */
+  private setTimer(at: number, now: number): void {
     if (at < this.timerAt) {
       clearTimeout(this.timer);
       this.timerAt = at;
       // A timer stops while the machine sleeps, so none is long.
-      this.timer = setTimeout(
-        this.onTimer,
-        Math.ceil(Math.min(Math.max(1, at - now), PING_MS)),
-      ).unref();
+      const delayMs = Math.min(Math.max(1, at - now), PING_MS);
+      this.timer = setTimeout(this.onTimer, Math.ceil(delayMs)).unref();
     }
   }
 
@@ -158,24 +170,30 @@ export class Connection {
     const wasAwaiting = session.isAwaiting;
     session.tick(now);
     if (stream) {
-      stream.silentSince =
-        wasAwaiting || stream.isPinging ? stream.silentSince : session.runMs;
+      if (!wasAwaiting && !stream.isPinging) {
+        stream.silentSince = session.runMs;
+      }
       this.watch(stream, now);
     }
     this.flush();
   };
 
+  /** Ends a stream that is silent, is unused or has old credentials. Otherwise, pings the server if nothing has arrived for some time. */
   private watch(stream: Stream, now: number): void {
     const { session } = this;
     if (session.runMs - stream.silentSince > SILENCE_MS) {
-      return this.fail(stream, noResponse());
-    } else if (session.isEmpty && now > this.usedAt + IDLE_MS) {
-      return this.disconnect(endedEarly());
-    } else if (
-      now >= stream.checkedAt + PING_MS &&
-      this.replaceCredentials(stream, now)
-    ) {
+      this.fail(stream, noResponse());
       return;
+    }
+    if (session.isEmpty && now > this.usedAt + IDLE_MS) {
+      this.disconnect(endedEarly());
+      return;
+    }
+    if (now >= stream.checkedAt + PING_MS) {
+      const hasEnded = this.replaceCredentials(stream, now);
+      if (hasEnded) {
+        return;
+      }
     }
     if (
       now >= stream.heardAt + PING_MS &&
@@ -191,10 +209,8 @@ export class Connection {
   }
 
   private connect(now: number): Stream {
-    const [transport, headers] = [
-      this.servers.connect(),
-      this.servers.headers(),
-    ];
+    const transport = this.servers.connect();
+    const headers = this.servers.headers();
     const stream: Stream = {
       transport,
       credentials: JSON.stringify(headers),
@@ -225,15 +241,16 @@ export class Connection {
       response.events
         ?.filter((event) => event.error)
         .map((event) => event.error!) ?? [];
-    // The next stream repeats all calls, so this message is not needed then.
-    if (
-      errors.some(
-        ({ reason }) =>
-          reason === "UNAUTHENTICATED" || reason === "PERMISSION_DENIED",
-      ) &&
-      this.replaceCredentials(stream, now)
-    ) {
-      return;
+    const isDenied = errors.some(
+      ({ reason }) =>
+        reason === "UNAUTHENTICATED" || reason === "PERMISSION_DENIED",
+    );
+    if (isDenied) {
+      const hasEnded = this.replaceCredentials(stream, now);
+      if (hasEnded) {
+        // The next stream repeats all calls, so this message is not needed.
+        return;
+      }
     }
     stream.heardAt = now;
     stream.silentSince = this.session.runMs;
@@ -260,6 +277,7 @@ export class Connection {
     return hasChanged;
   }
 
+  /** Ends a stream that has failed, unless it was already replaced. If the server is unavailable, the next stream goes to another one. */
   private fail(stream: Stream, error: TicketlockError): void {
     if (stream !== this.stream) {
       return;
@@ -287,10 +305,11 @@ export class Connection {
   }
 }
 
-function notify([ticket, notification]: [Ticket, Notification]): void {
+function notify({ ticket, notification }: Delivery): void {
   ticket.observer.onNotification(notification);
 }
 
-function isResult([, { kind }]: [Ticket, Notification]): boolean {
-  return kind === "granted" || kind === "unlocked";
+/** Returns true for the end of a `lock` or `unlock`, after which the caller probably makes its next call. */
+function isResult({ notification }: Delivery): boolean {
+  return notification.kind === "granted" || notification.kind === "unlocked";
 }

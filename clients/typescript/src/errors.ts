@@ -3,11 +3,25 @@
 import { toRecord, type Refused, type SessionEvent } from "./api.js";
 
 /** The names of the status codes of gRPC, by their numbers. */
-const CODES =
-  `OK CANCELLED UNKNOWN INVALID_ARGUMENT DEADLINE_EXCEEDED NOT_FOUND ALREADY_EXISTS PERMISSION_DENIED RESOURCE_EXHAUSTED
-  FAILED_PRECONDITION ABORTED OUT_OF_RANGE UNIMPLEMENTED INTERNAL UNAVAILABLE DATA_LOSS UNAUTHENTICATED`.split(
-    /\s+/,
-  );
+const CODES = [
+  "OK",
+  "CANCELLED",
+  "UNKNOWN",
+  "INVALID_ARGUMENT",
+  "DEADLINE_EXCEEDED",
+  "NOT_FOUND",
+  "ALREADY_EXISTS",
+  "PERMISSION_DENIED",
+  "RESOURCE_EXHAUSTED",
+  "FAILED_PRECONDITION",
+  "ABORTED",
+  "OUT_OF_RANGE",
+  "UNIMPLEMENTED",
+  "INTERNAL",
+  "UNAVAILABLE",
+  "DATA_LOSS",
+  "UNAUTHENTICATED",
+];
 const TRANSIENT_CODES = [
   "UNAVAILABLE",
   "DEADLINE_EXCEEDED",
@@ -79,6 +93,7 @@ export function isTemporary(error: TicketlockError): boolean {
   return error instanceof Unavailable || error.retryAfterMs !== undefined;
 }
 
+/** Returns the error for a refused request. Its message says who blocks the key, if the server has reported that. */
 export function notAcquired(
   key: string,
   { reason = "UNSPECIFIED", obstacle, freeze }: Refused,

@@ -87,14 +87,14 @@ export function toLockInfo({
     metadata: toRecord(metadata),
   });
   return {
-    holders: holders.map((it) => ({
-      ...toTicket(it),
-      fencingToken: it.fencingToken ?? 0,
-      leaseLeftMs: it.leaseLeft ?? 0,
+    holders: holders.map((holder) => ({
+      ...toTicket(holder),
+      fencingToken: holder.fencingToken ?? 0,
+      leaseLeftMs: holder.leaseLeft ?? 0,
     })),
-    waiters: waiters.map((it) => ({
-      ...toTicket(it),
-      waitedMs: it.waited ?? 0,
+    waiters: waiters.map((waiter) => ({
+      ...toTicket(waiter),
+      waitedMs: waiter.waited ?? 0,
     })),
     waitersTotal,
   };

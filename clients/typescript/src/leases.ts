@@ -4,13 +4,15 @@
 
 import type { SessionResponse } from "./api.js";
 import { CLOCK_MS } from "./clock.js";
-import type { Ticket, Renewal } from "./ticket.js";
+import type { Ticket } from "./ticket.js";
 import type { Outbox } from "./outbox.js";
 
 /** The clocks of client and server may differ by 1 %, so the client counts on a shorter lease. */
 const LEASE_PART = 0.98;
 /** The minimum time between two renewals of a lock. */
 const RENEW_MS = 50;
+/** The message number of a heartbeat that has not been sent yet. It is higher than that of any message. */
+export const UNSENT = Infinity;
 
 /** Returns the time until which a lock is certainly held, if the request for its lease was sent at `sentAt`. */
 export function certainUntil(sentAt: number, leaseMs: number): number {
@@ -20,13 +22,14 @@ export function certainUntil(sentAt: number, leaseMs: number): number {
 export class Leases {
   /** The time of the next `check`. */
   checkAt = Infinity;
-  /** The heartbeat that has no response yet. Its number is `Infinity` until it is sent. */
+  /** The heartbeat that has no response yet. `number` is that of its message, or `UNSENT`. */
   heartbeat: { number: number; sentAt: number } | undefined;
 
   constructor(private readonly outbox: Outbox) {}
 
   /** Records a lease that the server has confirmed, and plans its renewal. It never shortens an earlier one. */
   extend(ticket: Ticket, sentAt: number, leaseMs: number, now: number): void {
+    // The server shortens the lease if the lock reaches its maximum time before the lease ends.
     if (ticket.request.message.maxHold && leaseMs < ticket.ttlMs * LEASE_PART) {
       ticket.expiryReason = "MAX_HOLD";
     }
@@ -48,31 +51,34 @@ export class Leases {
   renew(ticket: Ticket): void {
     if (!ticket.isRenewing) {
       ticket.isRenewing = true;
-      this.outbox.addCall(renewal(ticket, false));
+      this.outbox.addCall({
+        kind: "renew",
+        ticket,
+        isExtension: false,
+        ttlMs: undefined,
+        sentAt: 0,
+      });
     }
   }
 
   /** Starts the renewals that are due, and returns the locks whose lease has ended. It visits each ticket once. */
   check(tickets: Iterable<Ticket>, now: number): Ticket[] {
-    const [expired, due]: [Ticket[], Ticket[]] = [[], []];
+    const expired: Ticket[] = [];
+    const due: Ticket[] = [];
     let next = Infinity;
     for (const ticket of tickets) {
       if (ticket.phase !== "held") {
         continue;
-      } else if (ticket.heldUntil <= now) {
+      }
+      if (ticket.heldUntil <= now) {
         expired.push(ticket);
         continue;
       }
-      next = Math.min(
-        next,
-        ticket.heldUntil,
-        now < ticket.renewFrom ? ticket.renewAt : Infinity,
-      );
-      // The response to a repeated `lock` call has a new lease, too.
-      if (
-        now >= ticket.renewFrom &&
-        (ticket.attachment === "granted" || ticket.isPaused)
-      ) {
+      next = Math.min(next, ticket.heldUntil);
+      if (now < ticket.renewFrom) {
+        next = Math.min(next, ticket.renewAt);
+      } else if (ticket.attachment === "granted" || ticket.isPaused) {
+        // Other tickets are repeating their `lock` call, whose response has a new lease, too.
         due.push(ticket);
       }
     }
@@ -84,17 +90,19 @@ export class Leases {
     ) {
       this.startHeartbeat();
     }
-    const number = this.heartbeat?.number ?? 0;
-    due.forEach(
-      (ticket) =>
-        (isKeptByHeartbeats(ticket) && ticket.confirmedAfter < number) ||
-        this.renew(ticket),
-    );
+    const heartbeatNumber = this.heartbeat?.number ?? 0;
+    for (const ticket of due) {
+      const isCovered =
+        isKeptByHeartbeats(ticket) && ticket.confirmedAfter < heartbeatNumber;
+      if (!isCovered) {
+        this.renew(ticket);
+      }
+    }
     this.checkAt = expired.length > 0 ? now : Math.max(next, now + CLOCK_MS);
     return expired;
   }
 
-  /** Returns false if a heartbeat would keep a lock that has to end with its lease. */
+  /** Schedules a heartbeat, unless one is in progress. Returns false instead if it would keep a lock that has to end with its lease. */
   startHeartbeat(): boolean {
     for (const { phase, request, unlock } of this.outbox.attached.values()) {
       if (
@@ -106,10 +114,11 @@ export class Leases {
         return false;
       }
     }
-    this.heartbeat ??= { number: Infinity, sentAt: 0 };
+    this.heartbeat ??= { number: UNSENT, sentAt: 0 };
     return true;
   }
 
+  /** Extends the leases that a heartbeat has renewed, and schedules `renew` calls for those that it has left out. */
   onHeartbeatDone(
     {
       notRenewed = [],
@@ -122,7 +131,9 @@ export class Leases {
     const exceptions = new Map(
       shorter.map(({ id, leaseLeft = 0 }) => [id, leaseLeft]),
     );
-    notRenewed.forEach((id) => exceptions.set(id, 0));
+    for (const id of notRenewed) {
+      exceptions.set(id, 0);
+    }
     for (const [id, ticket] of this.outbox.attached) {
       if (
         ticket.phase === "held" &&
@@ -140,15 +151,10 @@ export class Leases {
   }
 }
 
-export function renewal(
-  ticket: Ticket,
-  isExtension: boolean,
-  ttlMs?: number,
-): Renewal {
-  return { kind: "renew", ticket, isExtension, ttlMs, sentAt: 0 };
-}
-
-/** The response to a heartbeat confirms at most the lease of the grant, which is too little after `extend` with a longer one. */
+/**
+ * Returns true if heartbeats are enough to keep this lock. Their responses confirm at most the lease of the grant, which is too little
+ * after `extend` with a longer one.
+ */
 function isKeptByHeartbeats(ticket: Ticket): boolean {
   return (
     ticket.request.autoRenew &&

@@ -14,13 +14,16 @@ let unfinished = 0;
 
 /** Keeps the process alive until `endWork` is called. */
 export function beginWork(): void {
-  if (unfinished++ === 0) {
-    (anchor ??= setInterval(() => undefined, 3_600_000)).ref();
+  unfinished += 1;
+  if (unfinished === 1) {
+    anchor ??= setInterval(() => undefined, 3_600_000);
+    anchor.ref();
   }
 }
 
 export function endWork(): void {
-  if (--unfinished === 0) {
+  unfinished -= 1;
+  if (unfinished === 0) {
     anchor?.unref();
   }
 }
@@ -37,9 +40,8 @@ export function endsWithin(
   milliseconds: number,
 ): Promise<boolean> {
   const ended = new Promise<boolean>((resolve, reject) => {
-    work
-      .finally(afterRunning(milliseconds, () => resolve(false)))
-      .then(() => resolve(true), reject);
+    const cancelTimeout = afterRunning(milliseconds, () => resolve(false));
+    work.finally(cancelTimeout).then(() => resolve(true), reject);
   });
   return keepAlive(ended);
 }
@@ -50,10 +52,10 @@ export function keepAliveForListeners(signal: AbortSignal): () => void {
   let isOver = false;
   const check = () => {
     clearTimeout(timer);
-    timer =
-      !isOver && getEventListeners(signal, "abort").length > 0
-        ? setTimeout(check, CHECK_MS)
-        : undefined;
+    if (!isOver && getEventListeners(signal, "abort").length > 0) {
+      // Unlike the other timers of the client, this one keeps the process alive.
+      timer = setTimeout(check, CHECK_MS);
+    }
   };
   const add = signal.addEventListener.bind(signal);
   signal.addEventListener = (...parameters: Parameters<typeof add>) => {

@@ -73,9 +73,13 @@ export class Lock {
   private lacksOutcome = false;
   /** Only created if the application asks for the signal, because it costs more than the rest of a lock. */
   private controller: AbortController | undefined;
+  /** Ends the time for which the listeners of the signal keep the process alive. */
   private letProcessEnd: (() => void) | undefined;
+  /** The listener of `options.signal`, which cancels the wait. */
   private cancel: (() => void) | undefined;
+  /** The result of the release that a caller waits for. */
   private releasing: Pending<void> | undefined;
+  /** The results of the calls of `extend` that are in progress. */
   private extensions: Map<Renewal, Pending<void>> | undefined;
   /** Ends the time for which a release in the background keeps the process alive. */
   private onLeft: (() => void) | undefined;
@@ -92,10 +96,10 @@ export class Lock {
     this.options = keptOptions(options);
     this.ticket = new Ticket(request, newRequestId(), this);
     const { signal } = options;
-    signal?.addEventListener(
-      "abort",
-      (this.cancel = () => this.giveUp(signal.reason)),
-    );
+    if (signal !== undefined && signal !== null) {
+      this.cancel = () => this.giveUp(signal.reason);
+      signal.addEventListener("abort", this.cancel);
+    }
     owner.locks.add(this);
     beginWork();
     connection.session.lock(this.ticket);
@@ -123,9 +127,10 @@ export class Lock {
 
   /** The time for which the lock is certainly held without another renewal. */
   get validForMs(): number {
-    return this.state === "held" && this.ticket.phase === "held"
-      ? Math.max(0, this.ticket.heldUntil - clock())
-      : 0;
+    if (this.state !== "held" || this.ticket.phase !== "held") {
+      return 0;
+    }
+    return Math.max(0, this.ticket.heldUntil - clock());
   }
 
   /**
@@ -177,20 +182,19 @@ export class Lock {
   /** Starts a new lease now, optionally with a new length. The lock never ends earlier for it. Throws `LockLost` if it has ended. */
   async extend(ttlMs?: number): Promise<void> {
     this.checkHeld();
-    const [renewal, result] = [
-      this.connection.session.extend(
-        this.ticket,
-        toDuration("ttlMs", ttlMs, "INVALID_TTL"),
-      ),
-      new Pending<void>(),
-    ];
-    (this.extensions ??= new Map()).set(renewal, result);
+    const ttl = toDuration("ttlMs", ttlMs, "INVALID_TTL");
+    const renewal = this.connection.session.extend(this.ticket, ttl);
+    const result = new Pending<void>();
+    this.extensions ??= new Map();
+    this.extensions.set(renewal, result);
     this.connection.wake();
-    if (
-      !(await endsWithin(result.promise, this.owner.timeoutMs).finally(() =>
-        this.extensions?.delete(renewal),
-      ))
-    ) {
+    let isAnswered: boolean;
+    try {
+      isAnswered = await endsWithin(result.promise, this.owner.timeoutMs);
+    } finally {
+      this.extensions.delete(renewal);
+    }
+    if (!isAnswered) {
       throw noResponse();
     }
     this.checkHeld();
@@ -261,18 +265,24 @@ export class Lock {
     }
   }
 
-  /** @internal */
+  /** @internal Releases the lock with this outcome. A call during a release waits for that release. */
   finish(outcome: Outcome | undefined): Promise<void> {
     const isJobSuccess = this.isJob && outcome?.status === "SUCCESS";
     if (isJobSuccess && this.lacksOutcome) {
       const problem = `the lock ${this.key} was released without an outcome, so its job is not done; use unlock({ success: true })`;
       return Promise.reject(new TypeError(problem));
-    } else if (this.state === "ended") {
-      return this.loss && (!this.isClosed || isJobSuccess)
-        ? Promise.reject(this.loss)
-        : Promise.resolve();
-    } else if (!this.releasing) {
-      this.lacksOutcome ||= this.state === "held" && !outcome?.status;
+    }
+    if (this.state === "ended") {
+      // After `close`, the loss only matters to a caller who reports the success of a job.
+      if (this.loss && (!this.isClosed || isJobSuccess)) {
+        return Promise.reject(this.loss);
+      }
+      return Promise.resolve();
+    }
+    if (!this.releasing) {
+      if (this.state === "held" && !outcome?.status) {
+        this.lacksOutcome = true;
+      }
       this.releasing = new Pending();
       this.state = "releasing";
       this.letProcessEnd?.();
@@ -309,13 +319,16 @@ export class Lock {
         );
       case "extended": {
         const result = this.extensions?.get(notification.renewal);
-        return notification.error
-          ? result?.reject(notification.error)
-          : result?.resolve();
+        if (notification.error) {
+          result?.reject(notification.error);
+        } else {
+          result?.resolve();
+        }
       }
     }
   }
 
+  /** Tells the application about its wait. A callback can end the wait, and one that throws fails the request with its error. */
   private onQueued(ahead: number, details: SessionEvent["waitDetails"]): void {
     try {
       if (this.state === "waiting") {
@@ -343,7 +356,7 @@ export class Lock {
     this.slot = this.ticket.slot;
     this.member = this.ticket.member;
     if (this.options.onContended || this.options.onReleaseRequested) {
-      // These callbacks count as listeners.
+      // A listener of the signal keeps the process alive, which these callbacks need, too.
       this.signal.addEventListener("abort", () => undefined);
     }
     this.grant.resolve(this);
@@ -357,23 +370,35 @@ export class Lock {
     }
   }
 
+  /** Gives the callers of `unlock` their result, if there are any. */
   private settleRelease(error: Error | undefined): void {
     const release = this.releasing;
-    if (release) {
-      this.releasing = undefined;
-      endWork();
-      return error ? release.reject(error) : release.resolve();
+    if (!release) {
+      return;
+    }
+    this.releasing = undefined;
+    endWork();
+    if (error) {
+      release.reject(error);
+    } else {
+      release.resolve();
     }
   }
 
-  /** Runs a callback after the application has received the lock, because it probably uses it. */
+  /** Runs a callback after the application has received the lock, because the callback probably uses the lock. */
   private callLater(callback: () => void): void {
-    const call = (): void =>
-      void setImmediate(() => this.state === "held" && callback());
-    this.grant.promise.then(call, () => undefined);
+    const callIfHeld = (): void => {
+      if (this.state === "held") {
+        callback();
+      }
+    };
+    this.grant.promise.then(
+      () => setImmediate(callIfHeld),
+      () => undefined,
+    );
   }
 
-  /** Ends the wait from this side. */
+  /** Fails a waiting request with this error, and leaves the queue in the background. */
   private giveUp(error: unknown): void {
     this.endWait(() => {
       this.grant.reject(error);
@@ -384,6 +409,7 @@ export class Lock {
     });
   }
 
+  /** Ends the wait without a lock, unless it is already over. `settle` gives the caller its result. */
   private endWait(settle: () => void): void {
     if (this.state === "waiting") {
       this.stopWaiting();
@@ -399,12 +425,13 @@ export class Lock {
     }
   }
 
+  /** Keeps the process alive until a server has confirmed the release or cancellation, but at most for `LEAVE_MS`. */
   private leaveInBackground(): void {
     this.connection.wake();
-    void endsWithin(
-      new Promise<void>((resolve) => (this.onLeft = resolve)),
-      LEAVE_MS,
-    );
+    const left = new Promise<void>((resolve) => {
+      this.onLeft = resolve;
+    });
+    void endsWithin(left, LEAVE_MS);
   }
 
   private end(loss?: LockLost): void {
@@ -426,13 +453,19 @@ export function ignoreUnavailable(error: unknown): void {
   }
 }
 
-/** The caller can reuse its options. Each callback runs in the asynchronous context of its request, and not in that of the connection. */
+/**
+ * Copies the options that a lock needs later, so that the caller can reuse its object. Each callback runs in the asynchronous context of
+ * its request, and not in that of the connection.
+ */
 function keptOptions(options: LockOptions): LockOptions {
-  const bind = <T>(callback: ((value: T) => void) | undefined) =>
-    callback &&
-    AsyncResource.bind((value: T) =>
+  const bind = <T>(callback: ((value: T) => void) | undefined) => {
+    if (!callback) {
+      return callback;
+    }
+    return AsyncResource.bind((value: T) =>
       outsideOfScopes(() => callback.call(options, value)),
     );
+  };
   const { signal, onQueued, onWaitDetails, onContended, onReleaseRequested } =
     options;
   return {
@@ -450,7 +483,10 @@ let randomUsed = 0;
 /** A call for random bytes costs about as much as a whole lock, so one call serves many. */
 function newRequestId(): Buffer {
   if (randomUsed === randomPool.length) {
-    [randomPool, randomUsed] = [randomBytes(256 * REQUEST_ID_BYTES), 0];
+    randomPool = randomBytes(256 * REQUEST_ID_BYTES);
+    randomUsed = 0;
   }
-  return randomPool.subarray(randomUsed, (randomUsed += REQUEST_ID_BYTES));
+  const start = randomUsed;
+  randomUsed += REQUEST_ID_BYTES;
+  return randomPool.subarray(start, randomUsed);
 }

@@ -27,9 +27,11 @@ export class Metadata {
 
   /** Adds all values of `other`. */
   merge(other: { toJSON(): Record<string, Value[]> }): void {
-    Object.entries(other.toJSON()).forEach(([name, values]) =>
-      values.forEach((value) => this.add(name, value)),
-    );
+    for (const [name, values] of Object.entries(other.toJSON())) {
+      for (const value of values) {
+        this.add(name, value);
+      }
+    }
   }
 
   clone(): Metadata {

@@ -13,15 +13,19 @@ const DURATION_MAX_MS = 315_576_000_000_000;
 const CALL_BYTES = 128;
 /** At least the size of the options of a job without its id. */
 const JOB_BYTES = 20;
-/** Names that people try, and the options that they mean. */
+/** At least the size of an entry of the metadata without its key and value. */
+const ENTRY_BYTES = 12;
+/** Names that people try, and the options that they mean. A name is removed after its first warning. */
 const MISTAKES = new Map([
-  ...["ttl", "waitTimeout", "minHold", "maxHold", "lockDelay"].map(
-    (name) => [name, `${name}Ms`] as const,
-  ),
-  ...["timeout", "timeoutMs", "wait"].map(
-    (name) => [name, "waitTimeoutMs"] as const,
-  ),
-  ["record_run", "recordRun"] as const,
+  ["ttl", "ttlMs"],
+  ["waitTimeout", "waitTimeoutMs"],
+  ["minHold", "minHoldMs"],
+  ["maxHold", "maxHoldMs"],
+  ["lockDelay", "lockDelayMs"],
+  ["timeout", "waitTimeoutMs"],
+  ["timeoutMs", "waitTimeoutMs"],
+  ["wait", "waitTimeoutMs"],
+  ["record_run", "recordRun"],
 ]);
 
 export interface LockOptions {
@@ -77,42 +81,42 @@ export interface UnlockOptions {
   note?: string;
 }
 
+/** With `try`, a request never waits, whatever its options say. */
+export type WaitMode = "wait" | "try";
+
+/** Checks the options of a lock, and converts them into a request. Throws for the first invalid one. */
 export function toRequest(
   key: string,
   options: WithLockOptions,
   now: number,
-  mayWait: boolean,
+  waitMode: WaitMode,
 ): Request {
   checkNames(options);
-  const [permits, capacity] = [
-    toCount("permits", options.permits),
-    toCount("capacity", options.capacity),
-  ];
-  const [isShared, hasPermits] = [
-    toFlag("shared", options.shared),
-    permits !== undefined || capacity !== undefined,
-  ];
+  const permits = toCount("permits", options.permits);
+  const capacity = toCount("capacity", options.capacity);
+  const isShared = toFlag("shared", options.shared);
+  const hasPermits = permits !== undefined || capacity !== undefined;
   if (isShared && hasPermits) {
     throw new TypeError(
       "shared: a shared lock has no permits; remove `shared`, or `permits` and `capacity`",
     );
   }
-  const [once, sequence, recordRun] = [
-    toOnce(options.once),
-    toSequence(options.sequence),
-    toFlag("recordRun", options.recordRun),
-  ];
-  const condition =
-    once !== undefined
-      ? "once"
-      : sequence !== undefined
-        ? "sequence"
-        : undefined;
+  const once = toOnce(options.once);
+  const sequence = toSequence(options.sequence);
+  const recordRun = toFlag("recordRun", options.recordRun);
+  // The name of the option that makes the grant depend on earlier runs.
+  let condition: "once" | "sequence" | undefined;
+  if (once !== undefined) {
+    condition = "once";
+  } else if (sequence !== undefined) {
+    condition = "sequence";
+  }
   if (condition && (isShared || hasPermits)) {
     throw new TypeError(
       `${condition}: only allowed for an exclusive lock; remove \`shared\`, \`permits\` and \`capacity\``,
     );
-  } else if ((condition || recordRun) && options.reentrant) {
+  }
+  if ((condition || recordRun) && options.reentrant) {
     throw new TypeError(
       `${condition ?? "recordRun"}: a re-entry does not reach the server; remove \`reentrant\``,
     );
@@ -129,30 +133,24 @@ export function toRequest(
   checkCallback("onWaitDetails", onWaitDetails);
   checkCallback("onContended", onContended);
   checkCallback("onReleaseRequested", options.onReleaseRequested);
-  // Programs in JavaScript can pass `null` for a request that never waits.
-  const waitMs =
-    options.waitTimeoutMs === null
-      ? 0
-      : (toLimit(
-          "waitTimeoutMs",
-          options.waitTimeoutMs,
-          "INVALID_WAIT_TIMEOUT",
-        ) ?? Infinity);
+  const waitMs = toWaitMs(options.waitTimeoutMs);
   const metadata = toEntries(options.metadata);
   const queueUpdates = Boolean(onQueued || onWaitDetails);
+  let mode: LockRequest["mode"];
+  if (condition) {
+    // An older server refuses EXCLUSIVE_JOB, instead of ignoring the condition.
+    mode = "EXCLUSIVE_JOB";
+  } else if (hasPermits) {
+    mode = "PERMITS";
+  } else if (isShared) {
+    mode = "SHARED";
+  }
   const message: LockRequest = {
     key,
     requestId: undefined,
     attach: undefined,
-    // An older server refuses EXCLUSIVE_JOB, instead of ignoring the condition.
-    mode: condition
-      ? "EXCLUSIVE_JOB"
-      : hasPermits
-        ? "PERMITS"
-        : isShared
-          ? "SHARED"
-          : undefined,
-    permits: permits ?? (hasPermits ? 1 : undefined),
+    mode,
+    permits: hasPermits ? (permits ?? 1) : undefined,
     capacity,
     ttl: toDuration("ttlMs", options.ttlMs, "INVALID_TTL") ?? 30_000,
     waitTimeout: undefined,
@@ -176,35 +174,38 @@ export function toRequest(
     sequence,
     recordRun,
   };
-  const jobBytes =
-    condition || recordRun ? JOB_BYTES + Buffer.byteLength(once ?? "") : 0;
-  const metadataBytes =
-    metadata?.reduce(
-      (sum, it) => sum + 12 + Buffer.byteLength(it.key + it.value),
-      0,
-    ) ?? 0;
-  const bytes = CALL_BYTES + Buffer.byteLength(key) + jobBytes + metadataBytes;
+  let bytes = CALL_BYTES + Buffer.byteLength(key);
+  if (condition || recordRun) {
+    bytes += JOB_BYTES + Buffer.byteLength(once ?? "");
+  }
+  if (metadata) {
+    for (const entry of metadata) {
+      bytes += ENTRY_BYTES + Buffer.byteLength(entry.key + entry.value);
+    }
+  }
   return {
     key,
     message,
     bytes,
-    waitEnd: mayWait && waitMs > 0 ? now + waitMs : -Infinity,
+    waitEnd: waitMode === "wait" && waitMs > 0 ? now + waitMs : -Infinity,
     autoRenew: toFlag("autoRenew", options.autoRenew) ?? true,
   };
 }
 
-/** A job only succeeds if the caller says so, because a plain `unlock` is often in a `finally` block. */
+/** Converts the options of `unlock`. A job only succeeds if the caller says so, because a plain `unlock` is often in a `finally` block. */
 export function toOutcome(
   options: UnlockOptions | undefined,
   isJob = false,
 ): Outcome {
   const { success, note } = toObject("options", options);
-  const isSuccess = toFlag("success", success) ?? (isJob ? undefined : true);
-  return {
-    status:
-      isSuccess === undefined ? undefined : isSuccess ? "SUCCESS" : "FAILURE",
-    note: note ? String(note) : undefined,
-  };
+  const isSuccess = toFlag("success", success);
+  let status: Outcome["status"];
+  if (isSuccess !== undefined) {
+    status = isSuccess ? "SUCCESS" : "FAILURE";
+  } else if (!isJob) {
+    status = "SUCCESS";
+  }
+  return { status, note: note ? String(note) : undefined };
 }
 
 export function toObject<T extends object>(
@@ -221,12 +222,12 @@ export function toText(name: string, value: unknown): string {
   if (typeof value === "string") {
     return value;
   }
+  if (value === undefined || value === null || typeof value === "function") {
+    throw wrongType(name, value, "a string");
+  }
   // Objects such as URLs and ids have a text of their own.
-  const text =
-    value === undefined || value === null || typeof value === "function"
-      ? undefined
-      : String(value);
-  if (text === undefined || text.startsWith("[object ")) {
+  const text = String(value);
+  if (text.startsWith("[object ")) {
     throw wrongType(name, value, "a string");
   }
   return text;
@@ -250,7 +251,7 @@ export function toFencingToken(value: unknown): number {
   );
 }
 
-/** `reason` is that of the server for other values that are out of range. */
+/** Checks an optional duration in milliseconds. A value that is out of range fails with `reason`, which the server also uses for it. */
 export function toDuration(
   name: string,
   value: unknown,
@@ -288,6 +289,16 @@ export function checkCallback(name: string, value: unknown): void {
   }
 }
 
+/** Returns the longest time that a request may wait, which is `Infinity` by default. */
+function toWaitMs(value: unknown): number {
+  // Programs in JavaScript can pass `null` for a request that never waits.
+  if (value === null) {
+    return 0;
+  }
+  return toLimit("waitTimeoutMs", value, "INVALID_WAIT_TIMEOUT") ?? Infinity;
+}
+
+/** Warns about an option that does not exist, if its name is a known mistake. */
 function checkNames(options: object): void {
   for (const name in options) {
     const meant = MISTAKES.get(name);

@@ -19,7 +19,8 @@ export const IN_FLIGHT_MAX = 1_000;
 const MESSAGE_BYTES = 16 * 1024;
 /** The pause before a call is repeated, unless the server asks for another one. */
 const PAUSE_MS = 200;
-const ONLY = { mode: "ONLY" } as const;
+/** Makes a `lock` call continue an existing ticket, and never create one. */
+const ATTACH_ONLY = { mode: "ONLY" } as const;
 
 export interface Limits {
   locksMax: number;
@@ -52,6 +53,7 @@ export class Outbox {
   private messageBytes = MESSAGE_BYTES;
   /** The largest message on this stream, and the id of its call if it had only one. */
   private largest = { bytes: 0, id: 0 };
+  /** The calls that `take` has chosen so far, and their size. */
   private batch: SessionCall[] = [];
   private batchBytes = 0;
 
@@ -74,9 +76,14 @@ export class Outbox {
 
   /** Schedules the `lock` call of a ticket. */
   add(ticket: Ticket): void {
-    (ticket.phase === "held" ? this.resumes : this.requests).add(ticket);
+    if (ticket.phase === "held") {
+      this.resumes.add(ticket);
+    } else {
+      this.requests.add(ticket);
+    }
   }
 
+  /** Schedules an unlock or a renewal. A probe is dropped, because it is never repeated. */
   addCall(call: Call): void {
     if (call.kind === "unlock") {
       this.unlocks.add(call);
@@ -98,15 +105,21 @@ export class Outbox {
   runRetries(now: number): void {
     if (now >= this.retryAt) {
       const { retries } = this;
-      [this.retries, this.retryAt] = [[], Infinity];
-      retries.forEach(({ at, action }) =>
-        at <= now ? action() : this.retry(at, action),
-      );
+      this.retries = [];
+      this.retryAt = Infinity;
+      for (const { at, action } of retries) {
+        if (at <= now) {
+          action();
+        } else {
+          this.retry(at, action);
+        }
+      }
       // Bound: this visits all retries, and thousands of them can be due shortly after each other.
       this.retryAt = Math.max(this.retryAt, now + CLOCK_MS);
     }
   }
 
+  /** Drops the `lock` call of a ticket if it has not been sent yet. */
   remove(ticket: Ticket): void {
     if (ticket.attachment === "none") {
       this.requests.delete(ticket);
@@ -114,6 +127,7 @@ export class Outbox {
     }
   }
 
+  /** Records the state of a ticket's `lock` call. With `none`, the stream forgets the call. */
   setAttachment(ticket: Ticket, attachment: Attachment): void {
     this.counts[ticket.attachment] -= 1;
     this.counts[attachment] += 1;
@@ -129,11 +143,16 @@ export class Outbox {
     this.batch = [];
     this.batchBytes = 0;
     // Order: the response to a `lock` call tells why a lock has ended, and that to a renewal does not.
-    if (
-      this.takeUnlocks() &&
-      this.takeLocks(this.resumes, IN_FLIGHT_MAX, now) &&
-      this.takeRenewals(now)
-    ) {
+    // Each step returns false if the message is full, which ends it.
+    let hasRoom = this.takeUnlocks();
+    if (hasRoom) {
+      hasRoom = this.takeLocks(this.resumes, IN_FLIGHT_MAX, now);
+    }
+    if (hasRoom) {
+      hasRoom = this.takeRenewals(now);
+    }
+    if (hasRoom) {
+      this.takeProbes();
       this.takeLocks(this.requests, IN_FLIGHT_MAX / 2, now);
     }
     if (this.batchBytes > this.largest.bytes) {
@@ -163,7 +182,9 @@ export class Outbox {
         this.add(ticket);
       }
     }
-    unsent.forEach((ticket) => this.requests.add(ticket));
+    for (const ticket of unsent) {
+      this.requests.add(ticket);
+    }
     for (const call of this.calls.values()) {
       if (call.kind === "unlock") {
         call.isRepeated = true;
@@ -189,18 +210,21 @@ export class Outbox {
     return true;
   }
 
+  /** Remembers a call until its response arrives, and returns its id. */
   private register(call: Call): number {
-    this.calls.set(++this.lastId, call);
+    this.lastId += 1;
+    this.calls.set(this.lastId, call);
     return this.lastId;
   }
 
+  /** Moves unlocks into the message. Returns false if some do not fit. */
   private takeUnlocks(): boolean {
     for (const call of this.unlocks) {
       const { ticket, outcome } = call;
       if (ticket.phase === "unlocking") {
-        if (
-          !this.reserve(ticket.request.bytes + 3 * (outcome?.note?.length ?? 0))
-        ) {
+        // A unit of UTF-16 needs at most three bytes in UTF-8.
+        const noteBytes = 3 * (outcome?.note?.length ?? 0);
+        if (!this.reserve(ticket.request.bytes + noteBytes)) {
           return false;
         }
         const abandoned = call.isAbandoned || undefined;
@@ -218,6 +242,7 @@ export class Outbox {
     return true;
   }
 
+  /** Moves renewals into the message, and drops those of locks that have ended. Returns false if some do not fit. */
   private takeRenewals(now: number): boolean {
     for (const call of this.renewals) {
       const { ticket } = call;
@@ -239,6 +264,11 @@ export class Outbox {
       }
       this.renewals.delete(call);
     }
+    return true;
+  }
+
+  /** Moves probes into the message, and drops those that do not fit. */
+  private takeProbes(): void {
     for (const call of this.probes) {
       if (this.reserve(call.ticket.request.bytes)) {
         this.batch.push({
@@ -248,9 +278,9 @@ export class Outbox {
       }
       this.probes.delete(call);
     }
-    return true;
   }
 
+  /** Moves the `lock` calls of these tickets into the message. Returns false if some have to wait for a later one. */
   private takeLocks(
     tickets: Set<Ticket>,
     inFlightMax: number,
@@ -276,14 +306,10 @@ export class Outbox {
       const mustExist =
         ticket.phase === "held" ||
         (ticket.wasInQueue && dependsOnArrival(ticket.request));
-      message.attach = mustExist ? ONLY : undefined;
-      message.waitTimeout =
-        waitEnd === Infinity
-          ? undefined
-          : waitEnd === -Infinity
-            ? 0
-            : Math.max(1, waitEnd - now);
-      ticket.callId = ++this.lastId;
+      message.attach = mustExist ? ATTACH_ONLY : undefined;
+      message.waitTimeout = waitTimeoutMs(waitEnd, now);
+      this.lastId += 1;
+      ticket.callId = this.lastId;
       ticket.sentAt = now;
       ticket.attempts += 1;
       this.attached.set(ticket.callId, ticket);
@@ -294,7 +320,18 @@ export class Outbox {
   }
 }
 
-/** The random part keeps the clients from coming back together. */
+/** Returns what is left of a wait, as the server expects it: nothing if there is no limit, and 0 only if the request never waits. */
+function waitTimeoutMs(waitEnd: number, now: number): number | undefined {
+  if (waitEnd === Infinity) {
+    return undefined;
+  }
+  if (waitEnd === -Infinity) {
+    return 0;
+  }
+  return Math.max(1, waitEnd - now);
+}
+
+/** Returns the pause before a failed call is repeated. The random part keeps the clients from coming back together. */
 export function pauseMs(error: TicketlockError): number {
   return (error.retryAfterMs ?? PAUSE_MS) * (1 + Math.random() / 2);
 }

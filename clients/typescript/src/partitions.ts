@@ -27,14 +27,10 @@ export class Partition {
   connection(): Connection {
     let connection = this.connections.find(({ session }) => session.hasRoom);
     if (!connection) {
-      connection = new Connection(
-        new Session(
-          this.owner,
-          this.timeoutMs,
-          this.connections[0]?.session.limits,
-        ),
-        this.servers,
-      );
+      // A further session starts with the limits that the server has sent to the first one.
+      const limits = this.connections[0]?.session.limits;
+      const session = new Session(this.owner, this.timeoutMs, limits);
+      connection = new Connection(session, this.servers);
       this.connections.push(connection);
     }
     return connection;
@@ -66,10 +62,12 @@ export class Partitions {
     return [...this.byEndpoints.values()];
   }
 
+  /** Returns the partition that is remembered for a key, or else the first one. */
   find(key: string): Partition {
-    return this.byPrefix.size === 0
-      ? this.first
-      : (this.byPrefix.get(this.longestPrefix(key)) ?? this.first);
+    if (this.byPrefix.size === 0) {
+      return this.first;
+    }
+    return this.byPrefix.get(this.longestPrefix(key)) ?? this.first;
   }
 
   /** Remembers the partition that a `WRONG_PARTITION` names. Throws that error if the client cannot or must not go there. */
@@ -88,8 +86,13 @@ export class Partitions {
       }
       partition = this.at(urls);
     } catch (cause) {
-      const text = `${error.message.replace(`${error.reason}: `, "")} (followPartitions: ${(cause as Error).message})`;
-      throw endpoints ? new TicketlockError(error.reason, text, error) : error;
+      if (!endpoints) {
+        throw error;
+      }
+      // The constructor adds the reason to the message again.
+      const message = error.message.replace(`${error.reason}: `, "");
+      const text = `${message} (followPartitions: ${(cause as Error).message})`;
+      throw new TicketlockError(error.reason, text, error);
     }
     this.byPrefix.delete(this.longestPrefix(key));
     if (this.byPrefix.size >= ROUTES_MAX) {
@@ -106,6 +109,7 @@ export class Partitions {
     return prefix;
   }
 
+  /** Returns the partition with these servers, and creates it if it is new. */
   private at(urls: string[]): Partition {
     const servers = new Servers(urls, this.identity);
     const name = [...servers.endpoints].sort().join();

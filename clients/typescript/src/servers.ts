@@ -50,20 +50,16 @@ export class Servers {
   /** Returns the headers for a call, with the current token. */
   headers(): OutgoingHttpHeaders {
     const token = this.identity.token();
-    return {
-      ...(token && { authorization: `Bearer ${token}` }),
-      ...this.identity.metadata.toHttp2Headers(),
-    };
+    const headers = this.identity.metadata.toHttp2Headers();
+    return token ? { authorization: `Bearer ${token}`, ...headers } : headers;
   }
 
   /** Makes the next connection go elsewhere, and looks for the active server. */
   failOver({ endpoint, address }: Transport, error: TicketlockError): void {
     this.addresses.demote(address);
     if (endpoint.href === this.current) {
-      this.current =
-        this.endpoints[
-          (this.endpoints.indexOf(this.current) + 1) % this.endpoints.length
-        ]!;
+      const next = this.endpoints.indexOf(this.current) + 1;
+      this.current = this.endpoints[next % this.endpoints.length]!;
     }
     this.advertise(error.metadata.active_server);
   }
@@ -72,9 +68,12 @@ export class Servers {
     this.probes.forEach((transport) => transport.close());
   }
 
+  /** Probes the address that a standby has named as the active server. Without a valid one, probes the one that was named before. */
   private advertise(url: string | undefined): void {
     try {
-      this.advertised = url ? this.parse(url) : this.advertised;
+      if (url) {
+        this.advertised = this.parse(url);
+      }
     } catch {
       // The client continues with the configured addresses.
     }

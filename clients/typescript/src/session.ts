@@ -11,7 +11,7 @@ import type {
   SessionResponse,
 } from "./api.js";
 import { STEP_MS } from "./clock.js";
-import type { Notification, Renewal, Ticket } from "./ticket.js";
+import type { Delivery, Notification, Renewal, Ticket } from "./ticket.js";
 import {
   fromStatus,
   invalidTtl,
@@ -21,7 +21,7 @@ import {
   TicketlockError,
   Unavailable,
 } from "./errors.js";
-import { Leases, renewal } from "./leases.js";
+import { Leases, UNSENT } from "./leases.js";
 import { Outbox, pauseMs, type Limits } from "./outbox.js";
 import { Unlocks } from "./unlocks.js";
 
@@ -39,9 +39,10 @@ const DEFAULT_LIMITS = {
 };
 
 export class Session {
-  notifications: [Ticket, Notification][] = [];
+  notifications: Delivery[] = [];
   /** The time in which the program could run. Only `tick` advances it, by at most one step. */
   runMs = 0;
+  /** The server has answered the first message of the current stream. */
   isWelcomed = false;
   /** All tickets that have not ended. */
   private readonly tickets = new Set<Ticket>();
@@ -54,14 +55,17 @@ export class Session {
   /** The latest reason why a renewal may have failed. */
   private lastError: TicketlockError | undefined;
   private storeId = "";
+  /** The number of streams that this session has opened. */
   private streams = 0;
   private isOpen = false;
+  /** The numbers of the latest messages on the current stream. */
   private lastSent = 0;
   private lastReceived = 0;
   /** Proxies end a quiet stream, so a message follows after at most `quietMs`. */
   private quietMs = 0;
   private quietEnd = Infinity;
   private isMessageDue = false;
+  /** False after the server has refused a probe for good. */
   private mayProbe = true;
 
   constructor(
@@ -110,26 +114,34 @@ export class Session {
   /** Leaves the queue, or releases a grant that the caller has not received. */
   cancel(ticket: Ticket): void {
     if (ticket.attempts === 0) {
-      return this.end(ticket, { kind: "unlocked" });
+      this.end(ticket, { kind: "unlocked" });
+      return;
     }
-    // The request id also covers a later grant.
+    // Without a token, the server finds the ticket by its request id, which also covers a later grant.
     ticket.token = 0;
-    this.unlocks.start(ticket, undefined, false);
+    this.unlocks.start(ticket, { wasHeld: false });
   }
 
   /** Releases a held lock. If that has begun already, its timeout starts again. */
   unlock(ticket: Ticket, outcome: Outcome | undefined, now: number): void {
     if (ticket.phase === "held") {
-      this.unlocks.start(ticket, outcome, now < ticket.heldUntil);
+      this.unlocks.start(ticket, { outcome, wasHeld: now < ticket.heldUntil });
     }
     if (ticket.unlock) {
-      // The current step of `runMs` has begun earlier.
+      // The next `tick` also counts time from before this call, so the timeout gets one more step.
       ticket.unlock.overdueAt = this.runMs + this.timeoutMs + STEP_MS;
     }
   }
 
+  /** Schedules a renewal for the application. The notification `extended` has its result. */
   extend(ticket: Ticket, ttlMs: number | undefined): Renewal {
-    const call = renewal(ticket, true, ttlMs);
+    const call: Renewal = {
+      kind: "renew",
+      ticket,
+      isExtension: true,
+      ttlMs,
+      sentAt: 0,
+    };
     this.outbox.addCall(call);
     return call;
   }
@@ -147,7 +159,8 @@ export class Session {
   onStreamOpened(): void {
     this.isOpen = true;
     this.streams += 1;
-    this.lastSent = this.lastReceived = 0;
+    this.lastSent = 0;
+    this.lastReceived = 0;
   }
 
   onMessage(
@@ -165,7 +178,8 @@ export class Session {
       if (ticket) {
         this.onLockEvent(ticket, event, now);
       } else {
-        this.onResponse(id, event, event.error && fromStatus(event.error), now);
+        const error = event.error ? fromStatus(event.error) : undefined;
+        this.onResponse(id, event, error, now);
       }
     }
     if (heartbeat) {
@@ -175,23 +189,20 @@ export class Session {
 
   /** Call this also if a stream could not be opened. Requests fail if no server can be expected in time; held locks keep their leases. */
   onStreamLost(error: TicketlockError, now: number): void {
-    const id =
-      error.reason === "MESSAGE_TOO_LARGE"
-        ? this.outbox.onMessageTooLarge()
-        : 0;
-    const tooLarge = this.outbox.attached.get(id);
-    if (tooLarge) {
-      this.onLockError(tooLarge, error, now);
+    if (error.reason === "MESSAGE_TOO_LARGE") {
+      this.onMessageTooLarge(error, now);
     }
-    this.onResponse(id, {}, error, now);
     const isRefused = !this.isWelcomed && !isTemporary(error);
     this.lastError = error;
-    this.isOpen = this.isWelcomed = false;
+    this.isOpen = false;
+    this.isWelcomed = false;
     this.quietEnd = Infinity;
     this.leases.heartbeat = undefined;
     for (const ticket of this.tickets) {
-      // A grant that is not acknowledged can be withdrawn. The next stream tells.
-      ticket.phase = ticket.phase === "granted" ? "waiting" : ticket.phase;
+      // The server can withdraw a grant that is not acknowledged. The next stream reports whether it has done so.
+      if (ticket.phase === "granted") {
+        ticket.phase = "waiting";
+      }
       if (
         ticket.phase === "waiting" &&
         (isRefused || this.hasFailedTooLong(ticket, now))
@@ -211,35 +222,33 @@ export class Session {
     this.tickedAt = now;
     this.outbox.runRetries(now);
     if (now >= this.leases.checkAt) {
-      this.leases
-        .check(this.tickets, now)
-        .forEach((ticket) => this.expire(ticket));
+      const expired = this.leases.check(this.tickets, now);
+      for (const ticket of expired) {
+        this.expire(ticket);
+      }
     }
     this.unlocks.reportOverdue(this.runMs, (ticket, error) =>
       this.notify(ticket, { kind: "overdue", error }),
     );
     if (now >= this.quietEnd) {
-      this.isMessageDue = true;
-      this.quietEnd = Infinity;
-      const [ticket] = this.outbox.attached.values();
-      if (!this.leases.startHeartbeat() && ticket && this.mayProbe) {
-        this.outbox.probes.add({ kind: "probe", ticket });
-      }
+      this.keepStreamAlive();
     }
   }
 
   /** Returns a message with all that is pending, as far as it fits. The caller must send it at once. */
   nextMessage(now: number): SessionRequest | undefined {
     if (this.isOpen && this.lastSent === 0) {
+      this.lastSent += 1;
       return {
-        number: ++this.lastSent,
+        number: this.lastSent,
         hello: {
           owner: this.owner,
           attach: this.streams,
           ackPatience: ACK_PATIENCE_MS,
         },
       };
-    } else if (!this.isWelcomed) {
+    }
+    if (!this.isWelcomed) {
       return undefined;
     }
     if (now >= this.leases.checkAt) {
@@ -247,30 +256,54 @@ export class Session {
       this.leases.check(this.tickets, now);
     }
     const calls = this.outbox.take(now);
-    const heartbeat = this.leases.heartbeat?.number === Infinity || undefined;
-    if (calls.length === 0 && !heartbeat && !this.isMessageDue) {
+    const hasHeartbeat = this.leases.heartbeat?.number === UNSENT;
+    if (calls.length === 0 && !hasHeartbeat && !this.isMessageDue) {
       return undefined;
     }
-    const number = ++this.lastSent;
-    if (heartbeat) {
+    this.lastSent += 1;
+    const number = this.lastSent;
+    if (hasHeartbeat) {
       this.leases.heartbeat = { number, sentAt: now };
     }
     this.isMessageDue = false;
     this.quietEnd = now + this.quietMs;
+    const heartbeat = hasHeartbeat ? true : undefined;
     return { number, seen: this.lastReceived, heartbeat, calls };
   }
 
+  /** Returns the time by which the caller must call `tick`. */
   nextDeadline(now: number): number {
-    const step =
-      this.unlocks.pending.size > 0 || (this.isAwaiting && !this.isEmpty)
-        ? now + STEP_MS
-        : Infinity;
+    // Timeouts count on `runMs`, which needs a `tick` for each step.
+    const hasTimeout =
+      this.unlocks.pending.size > 0 || (this.isAwaiting && !this.isEmpty);
+    const step = hasTimeout ? now + STEP_MS : Infinity;
     return Math.min(
       step,
       this.outbox.retryAt,
       this.leases.checkAt,
       this.quietEnd,
     );
+  }
+
+  /** Schedules a message for a quiet stream. It gets a heartbeat or a probe if possible, so that the server has to respond. */
+  private keepStreamAlive(): void {
+    this.isMessageDue = true;
+    this.quietEnd = Infinity;
+    const hasHeartbeat = this.leases.startHeartbeat();
+    const [ticket] = this.outbox.attached.values();
+    if (!hasHeartbeat && ticket && this.mayProbe) {
+      this.outbox.probes.add({ kind: "probe", ticket });
+    }
+  }
+
+  /** Fails the call that was too large for a message of its own. If the message had several calls, the outbox sends smaller ones. */
+  private onMessageTooLarge(error: TicketlockError, now: number): void {
+    const id = this.outbox.onMessageTooLarge();
+    const ticket = this.outbox.attached.get(id);
+    if (ticket) {
+      this.onLockError(ticket, error, now);
+    }
+    this.onResponse(id, {}, error, now);
   }
 
   private onWelcome(
@@ -284,7 +317,20 @@ export class Session {
     now: number,
   ): void {
     const store = storeId?.toString("hex") ?? "";
-    for (const ticket of store === this.storeId ? [] : this.tickets) {
+    if (store !== this.storeId) {
+      this.onStoreChanged();
+    }
+    this.storeId = store;
+    this.outbox.limits = { locksMax, waitersMax, callsMax };
+    this.isWelcomed = true;
+    this.lastError = undefined;
+    this.quietMs = heartbeat;
+    this.quietEnd = now + heartbeat;
+  }
+
+  /** Ends all locks that were granted with another store, because the present one does not know them. */
+  private onStoreChanged(): void {
+    for (const ticket of this.tickets) {
       if (
         ticket.phase === "held" ||
         (ticket.phase === "unlocking" && ticket.token)
@@ -299,14 +345,9 @@ export class Session {
         });
       }
     }
-    this.storeId = store;
-    this.outbox.limits = { locksMax, waitersMax, callsMax };
-    this.isWelcomed = true;
-    this.lastError = undefined;
-    this.quietMs = heartbeat;
-    this.quietEnd = now + heartbeat;
   }
 
+  /** Handles an event of a ticket's `lock` call. */
   private onLockEvent(
     ticket: Ticket,
     {
@@ -326,8 +367,10 @@ export class Session {
     const isImmediate =
       ticket.attachment === "unanswered" && ticket.attempts === 1;
     if (error) {
-      return this.onLockError(ticket, fromStatus(error), now);
-    } else if (queued || granted) {
+      this.onLockError(ticket, fromStatus(error), now);
+      return;
+    }
+    if (queued || granted) {
       this.outbox.setAttachment(ticket, queued ? "queued" : "granted");
       ticket.wasInQueue = true;
       ticket.hasReachedServer = true;
@@ -360,13 +403,10 @@ export class Session {
         request: { by, message: reason, withinMs: timeLeft },
       });
     } else if (lost) {
-      this.lose(
-        ticket,
-        lost.reason ?? "UNSPECIFIED",
-        lost.by
-          ? `${lost.by}: ${lost.message ?? ""}`
-          : `the lock ${key} was lost`,
-      );
+      const text = lost.by
+        ? `${lost.by}: ${lost.message ?? ""}`
+        : `the lock ${key} was lost`;
+      this.lose(ticket, lost.reason ?? "UNSPECIFIED", text);
     } else if (unlocked) {
       this.lose(
         ticket,
@@ -384,6 +424,7 @@ export class Session {
     }
   }
 
+  /** Records a grant. `isImmediate` means that it is the first response to the first `lock` call, so its lease counts from that call. */
   private onGranted(
     ticket: Ticket,
     {
@@ -403,11 +444,9 @@ export class Session {
       ticket.member = member || undefined;
       ticket.heldUntil = 0;
     }
-    // If the program has read the grant late, too little of the lease may be left.
-    if (
-      ticket.phase === "granted" &&
-      (!isImmediate || now > ticket.sentAt + ttl / 2)
-    ) {
+    // If the request has waited, or the program has read the grant late, too little of the lease may be left.
+    const isLate = !isImmediate || now > ticket.sentAt + ttl / 2;
+    if (ticket.phase === "granted" && isLate) {
       this.leases.renew(ticket);
     } else if (ticket.phase === "granted" || ticket.request.autoRenew) {
       this.confirm(ticket, ticket.sentAt, ttl, now);
@@ -433,6 +472,7 @@ export class Session {
     }
   }
 
+  /** Handles a failed `lock` call: repeats it after a pause, or gives up a request that cannot succeed in time. */
   private onLockError(
     ticket: Ticket,
     error: TicketlockError,
@@ -449,22 +489,25 @@ export class Session {
     }
     const isRefusal = !(error instanceof Unavailable);
     // A refused call has changed nothing.
-    ticket.attempts -= Number(isRefusal && ticket.attachment === "unanswered");
+    if (isRefusal && ticket.attachment === "unanswered") {
+      ticket.attempts -= 1;
+    }
     this.outbox.setAttachment(ticket, "none");
     if (ticket.phase === "unlocking" || ticket.phase === "ended") {
       return;
     }
-    const at = now + pauseMs(error);
+    const retryAt = now + pauseMs(error);
     if (ticket.phase === "held") {
       // Until the stream has the lock again, `renew` calls keep it.
       this.leases.checkAt = now;
-    } else if (
-      isRefusal
-        ? !isTemporary(error) || at >= ticket.request.waitEnd
-        : this.hasFailedTooLong(ticket, now)
-    ) {
-      return this.giveUp(ticket, error);
     } else {
+      const mustGiveUp = isRefusal
+        ? !isTemporary(error) || retryAt >= ticket.request.waitEnd
+        : this.hasFailedTooLong(ticket, now);
+      if (mustGiveUp) {
+        this.giveUp(ticket, error);
+        return;
+      }
       ticket.phase = "waiting";
     }
     if (isRefusal) {
@@ -472,7 +515,7 @@ export class Session {
       ticket.failingSince = undefined;
     }
     ticket.isPaused = true;
-    this.outbox.retry(at, () => {
+    this.outbox.retry(retryAt, () => {
       ticket.isPaused = false;
       if (ticket.phase === "waiting" || ticket.phase === "held") {
         this.outbox.add(ticket);
@@ -480,6 +523,7 @@ export class Session {
     });
   }
 
+  /** Handles the response to a call other than `lock`. */
   private onResponse(
     id: number,
     { renew, unlock }: SessionEvent,
@@ -490,16 +534,21 @@ export class Session {
     this.outbox.calls.delete(id);
     if (call?.kind === "probe") {
       // The client may lack the permission. Further attempts would only fill the log of the server.
-      this.mayProbe &&= !error || isTemporary(error);
+      if (error && !isTemporary(error)) {
+        this.mayProbe = false;
+      }
     } else if (call?.kind === "unlock" && call.ticket.phase === "unlocking") {
-      return error
-        ? this.unlocks.onError(call, error, now)
-        : this.unlocks.onResponse(call, unlock ?? {});
+      if (error) {
+        this.unlocks.onError(call, error, now);
+      } else {
+        this.unlocks.onResponse(call, unlock ?? {});
+      }
     } else if (call?.kind === "renew") {
       this.onRenewed(call, renew ?? {}, error, now);
     }
   }
 
+  /** Handles the response to a `renew` call, which confirms a lease or reveals that the lock has ended. */
   private onRenewed(
     call: Renewal,
     { status, ttl = 0 }: RenewResult,
@@ -509,29 +558,31 @@ export class Session {
     const { ticket } = call;
     const isActive = ticket.phase === "held" || ticket.phase === "granted";
     // A holder tries until its lease ends, whatever the error.
-    if (
-      isActive &&
-      error &&
-      (isTemporary(error) || (ticket.phase === "held" && !call.isExtension))
-    ) {
+    const isAutomaticRenewal = ticket.phase === "held" && !call.isExtension;
+    if (isActive && error && (isTemporary(error) || isAutomaticRenewal)) {
       this.lastError = error;
-      return this.outbox.repeat(call, error, now);
+      this.outbox.repeat(call, error, now);
+      return;
     }
-    ticket.isRenewing &&= call.isExtension;
+    if (!call.isExtension) {
+      ticket.isRenewing = false;
+    }
     if (!isActive) {
       return;
-    } else if (error && !call.isExtension) {
-      return this.giveUp(ticket, error);
-    } else if (status === "RENEWED") {
+    }
+    if (error && !call.isExtension) {
+      this.giveUp(ticket, error);
+      return;
+    }
+    if (status === "RENEWED") {
       ticket.ttlMs = call.ttlMs ?? ticket.ttlMs;
       this.confirm(ticket, call.sentAt, ttl, now);
     } else if (!error && status !== "INVALID_TTL") {
       // If there was another reason, an event has reported it before.
-      return this.lose(
-        ticket,
-        ticket.phase === "held" ? ticket.expiryReason : "NOT_ACKED",
-        `the lock ${ticket.request.key} has ended`,
-      );
+      const reason =
+        ticket.phase === "held" ? ticket.expiryReason : "NOT_ACKED";
+      this.lose(ticket, reason, `the lock ${ticket.request.key} has ended`);
+      return;
     }
     if (call.isExtension) {
       this.notify(ticket, {
@@ -542,6 +593,7 @@ export class Session {
     }
   }
 
+  /** Tells the holder that its lease has ended without a renewal, and gives the lock up. */
   private expire(ticket: Ticket): void {
     const problem = ticket.request.autoRenew
       ? `could not be renewed: ${this.lastError ?? "this program or the server was too busy"}`
@@ -556,13 +608,22 @@ export class Session {
     this.unlocks.abandon(ticket);
   }
 
-  /** Call this after a failure. The time that a request spends in the outbox does not count while the server answers others. */
+  /**
+   * Records a failure of a waiting request, and returns true if no server has answered it for too long. The time that a request spends in
+   * the outbox does not count while the server answers others.
+   */
   private hasFailedTooLong(ticket: Ticket, now: number): boolean {
-    const wasAnswered =
-      ticket.attachment === "queued" || ticket.attachment === "granted";
-    const since =
-      ticket.failingSince ??
-      (wasAnswered ? this.runMs : Math.max(ticket.createdAt, this.answeredAt));
+    let since: number;
+    if (ticket.failingSince !== undefined) {
+      since = ticket.failingSince;
+    } else if (
+      ticket.attachment === "queued" ||
+      ticket.attachment === "granted"
+    ) {
+      since = this.runMs;
+    } else {
+      since = Math.max(ticket.createdAt, this.answeredAt);
+    }
     ticket.failingSince = ticket.attempts > 0 ? since : undefined;
     const limitMs = Math.min(
       this.timeoutMs,
@@ -588,13 +649,15 @@ export class Session {
     ticket.phase = "ended";
     this.tickets.delete(ticket);
     this.outbox.remove(ticket);
-    this.unlocks.pending.delete(ticket.unlock!);
+    if (ticket.unlock) {
+      this.unlocks.pending.delete(ticket.unlock);
+    }
     if (notification) {
       this.notify(ticket, notification);
     }
   }
 
   private notify(ticket: Ticket, notification: Notification): void {
-    this.notifications.push([ticket, notification]);
+    this.notifications.push({ ticket, notification });
   }
 }

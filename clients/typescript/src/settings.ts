@@ -27,6 +27,7 @@ export interface Credentials {
   certKey?: string;
 }
 
+/** Returns the addresses in the argument, or else those in TICKETLOCK_ENDPOINT, or else the default one. */
 export function listEndpoints(endpoints?: string | string[] | null): string[] {
   endpoints ??= [];
   if (![endpoints].flat().every((url) => typeof url === "string")) {
@@ -34,15 +35,20 @@ export function listEndpoints(endpoints?: string | string[] | null): string[] {
       'endpoints: expected a string such as "http://HOST:PORT", or an array of them; the options are the second argument',
     );
   }
-  const split = (urls: string | string[]) =>
-    (typeof urls === "string" ? urls.split(",") : urls)
-      .map((url) => url.trim())
-      .filter(Boolean);
-  return (
-    [endpoints, variable("TICKETLOCK_ENDPOINT")]
-      .map(split)
-      .find((urls) => urls.length > 0) ?? ["http://127.0.0.1:8476"]
-  );
+  const given = splitEndpoints(endpoints);
+  if (given.length > 0) {
+    return given;
+  }
+  const inherited = splitEndpoints(variable("TICKETLOCK_ENDPOINT"));
+  if (inherited.length > 0) {
+    return inherited;
+  }
+  return ["http://127.0.0.1:8476"];
+}
+
+function splitEndpoints(endpoints: string | string[]): string[] {
+  const urls = typeof endpoints === "string" ? endpoints.split(",") : endpoints;
+  return urls.map((url) => url.trim()).filter(Boolean);
 }
 
 export function isLoopback({ hostname }: URL): boolean {
@@ -58,8 +64,10 @@ export function checkCredentials(options: Credentials): void {
   for (const name of ["token", "tokenFile", "ca", "cert", "certKey"] as const) {
     const value: unknown = options[name] ?? "";
     if (typeof value !== "string") {
+      const expected =
+        name === "token" ? "a string" : "a string with the path of a file";
       throw new TypeError(
-        `${name}: expected a string${name === "token" ? "" : " with the path of a file"}, but its type is ${typeof value}`,
+        `${name}: expected ${expected}, but its type is ${typeof value}`,
       );
     }
   }
@@ -80,13 +88,15 @@ export function tokenSource(
   options: Credentials,
   endpoints: URL[],
 ): () => string {
+  // Either option takes precedence over both variables.
+  const tokenVariable = options.tokenFile ? "" : variable("TICKETLOCK_TOKEN");
+  const fileVariable =
+    options.token === undefined ? variable("TICKETLOCK_TOKEN_FILE") : "";
   let token = cleanToken(
-    options.token ?? (options.tokenFile ? "" : variable("TICKETLOCK_TOKEN")),
+    options.token ?? tokenVariable,
     "token (TICKETLOCK_TOKEN)",
   );
-  const file =
-    options.tokenFile ??
-    (options.token === undefined ? variable("TICKETLOCK_TOKEN_FILE") : "");
+  const file = options.tokenFile ?? fileVariable;
   if (token || !file) {
     return () => token;
   }
@@ -114,22 +124,25 @@ export function tokenSource(
 
 /** Returns a function for the TLS settings. It reads the files when it is first called, and again whenever one has changed. */
 export function tlsSource(options: Credentials): () => tls.SecureContext {
-  const [ca, cert, key] = [
-    (options.ca ?? variable("TICKETLOCK_CA")) ||
-      variable("GRPC_DEFAULT_SSL_ROOTS_FILE_PATH"),
-    options.cert ?? variable("TICKETLOCK_CERT"),
-    options.certKey ?? variable("TICKETLOCK_CERT_KEY"),
-  ].map((file) => file && resolve(file)) as [string, string, string];
+  const caSetting = options.ca ?? variable("TICKETLOCK_CA");
+  const ca = absolutePath(
+    caSetting || variable("GRPC_DEFAULT_SSL_ROOTS_FILE_PATH"),
+  );
+  const cert = absolutePath(options.cert ?? variable("TICKETLOCK_CERT"));
+  const key = absolutePath(options.certKey ?? variable("TICKETLOCK_CERT_KEY"));
   const certArgument = options.cert || options.certKey;
   let context: tls.SecureContext | undefined;
-  let [versions, hasCertificate] = ["", false];
+  // The versions of the files from which `context` was loaded.
+  let versions = "";
+  // Once a certificate has been loaded, the client never continues without it.
+  let hasCertificate = false;
   const load = (): tls.SecureContext => {
     const common = {
       ca: ca ? readAuthorities(ca) : defaultAuthorities(),
       ciphers: process.env.GRPC_SSL_CIPHER_SUITES,
     };
     try {
-      const loaded = withCertificate(common, [cert, key]);
+      const loaded = withCertificate(common, cert, key);
       hasCertificate = true;
       return loaded;
     } catch (error) {
@@ -141,12 +154,12 @@ export function tlsSource(options: Credentials): () => tls.SecureContext {
     }
   };
   return () => {
-    const current = [...(ca ? [ca] : systemFiles()), cert, key]
-      .map(versionOf)
-      .join();
+    const authorities = ca ? [ca] : systemFiles();
+    const current = [...authorities, cert, key].map(versionOf).join();
     if (!context || current !== versions) {
       try {
-        [context, versions] = [load(), current];
+        context = load();
+        versions = current;
       } catch (error) {
         // While the files are being replaced, the previous ones stay in use.
         if (!context) {
@@ -158,6 +171,12 @@ export function tlsSource(options: Credentials): () => tls.SecureContext {
   };
 }
 
+/** Resolves a path, so that a later change of the working directory does not affect it. An empty one stays empty. */
+function absolutePath(file: string): string {
+  return file ? resolve(file) : "";
+}
+
+/** Returns a text that changes whenever the file does. */
 function versionOf(file: string): string {
   try {
     const { ino, size, ctimeMs } = statSync(file);
@@ -175,14 +194,19 @@ function ignoreIfInherited(error: unknown, argument: string | undefined): void {
   process.emitWarning(`a variable is ignored: ${(error as Error).message}`);
 }
 
+/** Returns the TLS settings with the certificate of the client, or without one if neither file is set. */
 function withCertificate(
   common: tls.SecureContextOptions,
-  files: string[],
+  certFile: string,
+  keyFile: string,
 ): tls.SecureContext {
   const setting = "cert and certKey (TICKETLOCK_CERT, TICKETLOCK_CERT_KEY)";
-  const [cert, key] = files.some(Boolean)
-    ? files.map((file) => read(file, setting))
-    : [];
+  let cert: Buffer | undefined;
+  let key: Buffer | undefined;
+  if (certFile || keyFile) {
+    cert = read(certFile, setting);
+    key = read(keyFile, setting);
+  }
   try {
     return tls.createSecureContext({ ...common, cert, key });
   } catch {
@@ -207,10 +231,8 @@ function readAuthorities(file: string): Buffer {
 
 function defaultAuthorities(): string[] {
   // Node.js has this since 22.15. It also reads the stores of Windows and macOS.
-  const system =
-    (
-      tls as { getCACertificates?: (type: string) => string[] }
-    ).getCACertificates?.("system") ?? [];
+  const newerTls = tls as { getCACertificates?: (type: string) => string[] };
+  const system = newerTls.getCACertificates?.("system") ?? [];
   return [
     ...tls.rootCertificates,
     ...system,
@@ -218,11 +240,11 @@ function defaultAuthorities(): string[] {
   ];
 }
 
+/** Returns the files with the authorities of the operating system, and with those that the user has added for Node.js. */
 function systemFiles(): string[] {
-  return [
-    variable("SSL_CERT_FILE") || (SYSTEM_FILES.find(existsSync) ?? ""),
-    variable("NODE_EXTRA_CA_CERTS"),
-  ].filter(existsSync);
+  const bundle =
+    variable("SSL_CERT_FILE") || (SYSTEM_FILES.find(existsSync) ?? "");
+  return [bundle, variable("NODE_EXTRA_CA_CERTS")].filter(existsSync);
 }
 
 function readToken(file: string): string {

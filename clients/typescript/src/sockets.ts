@@ -2,7 +2,7 @@
 
 import { lookup, type LookupAddress } from "node:dns";
 import { once } from "node:events";
-import { request } from "node:http";
+import { request, type OutgoingHttpHeaders } from "node:http";
 import {
   BlockList,
   connect,
@@ -23,6 +23,7 @@ const ATTEMPT_MS = 500;
 export class Addresses {
   private readonly known = new Map<string, LookupAddress[]>();
 
+  /** Resolves a name for `connect`. If the lookup fails or is slow, it answers with the earlier addresses of that name. */
   readonly lookup: LookupFunction = (host, options, callback) => {
     let isAnswered = false;
     const answer = (error: Error | null): void => {
@@ -37,29 +38,28 @@ export class Addresses {
     const cancel = afterRunning(ATTEMPT_MS, () => answer(null));
     lookup(host, { ...options, all: true }, (error, found) => {
       if (!error) {
+        // Known addresses keep their order, and new ones come first.
+        const earlier = this.known.get(host) ?? [];
         const rank = ({ address }: LookupAddress): number =>
-          this.known.get(host)?.findIndex((it) => it.address === address) ?? 0;
-        this.known.set(
-          host,
-          found.sort((one, other) => rank(one) - rank(other)),
-        );
+          earlier.findIndex((known) => known.address === address);
+        found.sort((one, other) => rank(one) - rank(other));
+        this.known.set(host, found);
       }
       answer(error);
     });
   };
 
-  /** A server that hangs still accepts connections, so only its silence tells that another address is better. */
+  /** Moves an address that has failed to the end. A server that hangs still accepts connections, so `connect` would not skip it. */
   demote(failed: string | undefined): void {
-    this.known.forEach((addresses) =>
-      addresses.sort(
-        (one, other) =>
-          Number(one.address === failed) - Number(other.address === failed),
-      ),
-    );
+    const rank = ({ address }: LookupAddress): number =>
+      address === failed ? 1 : 0;
+    for (const addresses of this.known.values()) {
+      addresses.sort((one, other) => rank(one) - rank(other));
+    }
   }
 }
 
-/** `onSocket` receives each socket at once, so that the caller can end the attempt. */
+/** Returns a socket that is ready for HTTP/2. `onSocket` receives each socket at once, so that the caller can end the attempt. */
 export async function openSocket(
   endpoint: URL,
   addresses: Addresses,
@@ -108,28 +108,30 @@ function hostAndPort({ hostname, port, protocol }: URL): {
   };
 }
 
+/** Asks the HTTP proxy at the other end of the socket to connect it to the endpoint. */
 async function openTunnel(
   socket: Socket,
   { username, password }: URL,
   endpoint: URL,
 ): Promise<void> {
   const path = `${endpoint.hostname}:${hostAndPort(endpoint).port}`;
-  const user = Buffer.from(
-    decodeURIComponent(password ? `${username}:${password}` : username),
-  ).toString("base64");
-  const headers = {
-    host: path,
-    ...(user && { "proxy-authorization": `Basic ${user}` }),
-  };
-  const [{ statusCode }, , head] = await once(
-    request({
-      method: "CONNECT",
-      path,
-      headers,
-      createConnection: () => socket,
-    }).end(),
-    "connect",
+  const headers: OutgoingHttpHeaders = { host: path };
+  const user = decodeURIComponent(
+    password ? `${username}:${password}` : username,
   );
+  if (user) {
+    headers["proxy-authorization"] =
+      `Basic ${Buffer.from(user).toString("base64")}`;
+  }
+  const call = request({
+    method: "CONNECT",
+    path,
+    headers,
+    createConnection: () => socket,
+  });
+  call.end();
+  // `head` has the bytes that arrived together with the response of the proxy.
+  const [{ statusCode }, , head] = await once(call, "connect");
   if (statusCode !== 200) {
     throw new Error(`the HTTP proxy has answered with status ${statusCode}`);
   }
@@ -137,22 +139,24 @@ async function openTunnel(
   socket.unshift(head);
 }
 
-/** Reads the same variables as the libraries of gRPC. */
+/** Returns the HTTP proxy for an endpoint, if it needs one. Reads the same variables as the libraries of gRPC. */
 function proxyFor(endpoint: URL): URL | undefined {
   const proxy =
     variable("grpc_proxy") || variable("https_proxy") || variable("http_proxy");
   const exceptions = (variable("no_grpc_proxy") || variable("no_proxy"))
     .split(",")
-    .map((it) => it.trim());
+    .map((exception) => exception.trim())
+    .filter(Boolean);
   const { host } = hostAndPort(endpoint);
-  const isDirect =
-    isLoopback(endpoint) ||
-    exceptions.some(
-      (it) => it && (it === "*" || host.endsWith(it) || isInSubnet(host, it)),
-    );
-  return !isDirect && /^http:\/\//i.test(proxy) && URL.canParse(proxy)
-    ? new URL(proxy)
-    : undefined;
+  const appliesToHost = (exception: string): boolean =>
+    exception === "*" ||
+    host.endsWith(exception) ||
+    isInSubnet(host, exception);
+  if (isLoopback(endpoint) || exceptions.some(appliesToHost)) {
+    return undefined;
+  }
+  const isValid = /^http:\/\//i.test(proxy) && URL.canParse(proxy);
+  return isValid ? new URL(proxy) : undefined;
 }
 
 function isInSubnet(host: string, subnet: string): boolean {

@@ -26,15 +26,15 @@ export function currentScope(): Scope | undefined {
 
 /** Returns the enclosing scope that still has this key. */
 export function findScope(client: object, key: string): Scope | undefined {
-  let scope = currentScope();
-  while (
-    scope &&
-    !(scope.client === client && scope.lock.key === key && scope.users > 0)
-  ) {
-    scope = scope.outer;
+  for (let scope = currentScope(); scope; scope = scope.outer) {
+    if (scope.client === client && scope.lock.key === key && scope.users > 0) {
+      return scope;
+    }
   }
-  return scope;
+  return undefined;
 }
+
+/** Runs `work` so that `currentScope` returns this scope for it, and for all that it starts. */
 
 export function inScope<T>(scope: Scope | undefined, work: () => T): T {
   return scope === currentScope() ? work() : scopes.run(scope, work);

@@ -39,12 +39,21 @@ export type Notification =
   /** No server has confirmed the unlock in time. It continues. */
   | { kind: "overdue"; error: TicketlockError };
 
+/** A notification that has not reached the owner of its ticket yet. */
+export interface Delivery {
+  ticket: Ticket;
+  notification: Notification;
+}
+
 /** A grant is `granted` until its lease is certain, and `held` from the moment at which the caller gets it. */
 export type Phase = "waiting" | "granted" | "held" | "unlocking" | "ended";
 /** The state of a `lock` call on the current stream. */
 export type Attachment = "none" | "unanswered" | "queued" | "granted";
 
-/** True if only its time of arrival says how new a request is. A second ticket could replace a request that is really newer. */
+/**
+ * Returns true for a request with `newest` and without a sequence number, which the server orders by its time of arrival. If such a request
+ * loses its place, it must not queue again, because it could replace a request that is really newer.
+ */
 export function dependsOnArrival({ message }: Request): boolean {
   return Boolean(message.newest) && message.sequence === undefined;
 }

@@ -58,9 +58,9 @@ export class Transport {
     context: () => SecureContext,
   ) {
     const fail = (error: Error): void => {
-      const problems = ((error as AggregateError).errors ?? [error]).map(
-        (it: Error) => it.message.trim(),
-      );
+      // If a name has several addresses, there is one error for each.
+      const causes: Error[] = (error as AggregateError).errors ?? [error];
+      const problems = causes.map((cause) => cause.message.trim());
       this.close(
         new Unavailable(
           "UNAVAILABLE",
@@ -69,25 +69,27 @@ export class Transport {
       );
     };
     const onSocket = (socket: Socket): void => {
-      this.sockets.push(
-        socket
-          .on("error", fail)
-          .on("connect", () => (this.address = socket.remoteAddress)),
-      );
+      socket.on("error", fail);
+      socket.on("connect", () => {
+        this.address = socket.remoteAddress;
+      });
+      this.sockets.push(socket);
     };
     const start = (socket: Socket): void => {
       if (this.error) {
-        return void socket.destroy();
+        socket.destroy();
+        return;
       }
       const settings = { enablePush: false, initialWindowSize: WINDOW_BYTES };
-      const http2 = (this.http2 = connect(endpoint.origin, {
+      this.http2 = connect(endpoint.origin, {
         createConnection: () => socket,
         settings,
-      }));
-      http2
-        .on("error", fail)
-        .on("close", () => fail(new Error("the connection was closed")));
-      http2.setLocalWindowSize(WINDOW_BYTES);
+      });
+      this.http2.on("error", fail);
+      this.http2.on("close", () =>
+        fail(new Error("the connection was closed")),
+      );
+      this.http2.setLocalWindowSize(WINDOW_BYTES);
     };
     this.opened = openSocket(endpoint, addresses, context, onSocket)
       .then(start)
@@ -107,11 +109,22 @@ export class Transport {
     onOpen: (send: (request: Request, isLast?: boolean) => void) => void,
   ): void {
     this.listeners.add(listener);
-    const end = (error?: TicketlockError): void =>
-      void (this.listeners.delete(listener) && listener.onEnd(error));
+    // A call has ended if its listener is not in the set.
+    const end = (error?: TicketlockError): void => {
+      const wasOpen = this.listeners.delete(listener);
+      if (wasOpen) {
+        listener.onEnd(error);
+      }
+    };
+    const onMessage = (response: Response): void => {
+      if (this.listeners.has(listener)) {
+        listener.onMessage(response);
+      }
+    };
     void this.opened.then(() => {
       if (this.error) {
-        return end(this.error);
+        end(this.error);
+        return;
       }
       let stream: ClientHttp2Stream;
       try {
@@ -124,22 +137,23 @@ export class Transport {
           te: "trailers",
         });
       } catch (error) {
-        return end(new Unavailable("UNAVAILABLE", (error as Error).message));
+        end(new Unavailable("UNAVAILABLE", (error as Error).message));
+        return;
       }
-      this.read(
-        stream,
-        method,
-        (response) =>
-          this.listeners.has(listener) && listener.onMessage(response),
-        end,
-      );
+      this.read(stream, method, onMessage, end);
       const writer = new Writer();
       onOpen((request, isLast) => {
         writer.position = PREFIX_BYTES;
         method.request.encode(writer, request);
         const frame = Buffer.from(writer.bytes.subarray(0, writer.position));
-        frame.writeUInt32BE(frame.length - PREFIX_BYTES, frame.writeUInt8(0));
-        return isLast ? stream.end(frame) : stream.write(frame);
+        // The prefix says that the message is not compressed, and how long it is.
+        frame.writeUInt8(0, 0);
+        frame.writeUInt32BE(frame.length - PREFIX_BYTES, 1);
+        if (isLast) {
+          stream.end(frame);
+        } else {
+          stream.write(frame);
+        }
       });
     });
   }
@@ -155,15 +169,18 @@ export class Transport {
       let response: Response | undefined;
       const onEnd = (error?: TicketlockError): void => {
         cancel();
-        return response && !error
-          ? resolve(response)
-          : reject(error ?? endedEarly());
+        if (response && !error) {
+          resolve(response);
+        } else {
+          reject(error ?? endedEarly());
+        }
       };
-      this.open(
-        method,
-        headers,
-        { onMessage: (it) => (response = it), onEnd },
-        (send) => send(request, true),
+      const onMessage = (message: Response): void => {
+        response = message;
+      };
+      const isLast = true;
+      this.open(method, headers, { onMessage, onEnd }, (send) =>
+        send(request, isLast),
       );
     });
   }
@@ -183,12 +200,15 @@ export class Transport {
   ): void {
     this.error ??= error;
     this.http2?.destroy();
-    this.sockets.splice(0).forEach((socket) => socket.destroy());
+    for (const socket of this.sockets.splice(0)) {
+      socket.destroy();
+    }
     const listeners = [...this.listeners];
     this.listeners.clear();
     listeners.forEach((listener) => listener.onEnd(error));
   }
 
+  /** Decodes the responses of a stream for `onMessage`, and calls `end` with its status. It can call `end` more than once. */
   private read<Request, Response>(
     stream: ClientHttp2Stream,
     method: Method<Request, Response>,
@@ -198,10 +218,14 @@ export class Transport {
     let unread: Buffer | undefined;
     let trailers: IncomingHttpHeaders | undefined;
     const finish = (): void => {
-      const isCut = !trailers && (!stream.session || stream.session.destroyed);
-      return isCut
-        ? this.close()
-        : end(trailers ? readStatus(trailers) : endedEarly());
+      if (trailers) {
+        end(readStatus(trailers));
+      } else if (!stream.session || stream.session.destroyed) {
+        // The whole connection has ended, and not only this stream.
+        this.close();
+      } else {
+        end(endedEarly());
+      }
     };
     stream.on("response", (headers) => {
       if (headers["grpc-status"] !== undefined) {
@@ -234,12 +258,9 @@ export class Transport {
             data.subarray(start + PREFIX_BYTES, next),
           );
         } catch (error) {
-          return this.close(
-            new Unavailable(
-              "INTERNAL",
-              `${this.endpoint.host}: invalid response: ${(error as Error).message}`,
-            ),
-          );
+          const text = `${this.endpoint.host}: invalid response: ${(error as Error).message}`;
+          this.close(new Unavailable("INTERNAL", text));
+          return;
         }
         start = next;
         onMessage(response);
@@ -247,11 +268,18 @@ export class Transport {
       unread = start < data.length ? data.subarray(start) : undefined;
     });
     // Order: the trailers can be reported before the last data. An error is followed by `close`, and that of the connection says more.
-    stream.on("trailers", (headers) => (trailers = headers));
+    stream.on("trailers", (headers) => {
+      trailers = headers;
+    });
     stream.on("error", () => undefined);
-    stream
-      .on("end", () => (trailers ? finish() : setImmediate(finish)))
-      .on("close", () => setImmediate(finish));
+    stream.on("end", () => {
+      if (trailers) {
+        finish();
+      } else {
+        setImmediate(finish);
+      }
+    });
+    stream.on("close", () => setImmediate(finish));
   }
 }
 
@@ -259,6 +287,7 @@ export function endedEarly(): Unavailable {
   return new Unavailable("UNKNOWN", "the stream has ended without a result");
 }
 
+/** Returns the error that the trailers of a call report, or nothing if the status is OK. */
 function readStatus(
   trailers: IncomingHttpHeaders,
 ): TicketlockError | undefined {
@@ -272,13 +301,15 @@ function readStatus(
     message: unescape(header("grpc-message")),
   };
   try {
-    for (const { typeUrl = "", value = Buffer.of() } of STATUS.decode(
-      Buffer.from(header("grpc-status-details-bin"), "base64"),
-    ).details ?? []) {
+    const encoded = Buffer.from(header("grpc-status-details-bin"), "base64");
+    const { details = [] } = STATUS.decode(encoded);
+    for (const { typeUrl = "", value = Buffer.of() } of details) {
       if (typeUrl.endsWith("/google.rpc.ErrorInfo")) {
         const { reason, domain, metadata } = ERROR_INFO.decode(value);
         // Version 0.1 only has the reason here.
-        status.reason ||= domain === "ticketlock" ? reason : "";
+        if (!status.reason && domain === "ticketlock") {
+          status.reason = reason;
+        }
         status.metadata = metadata;
       } else if (typeUrl.endsWith("/google.rpc.RetryInfo")) {
         status.retryAfter = RETRY_INFO.decode(value).retryDelay ?? 0;

@@ -12,6 +12,13 @@ import type { Ticket, Unlock } from "./ticket.js";
 
 type Report = (ticket: Ticket, error: TicketlockError) => void;
 
+/** How a lock or a request ends. */
+interface Ending {
+  outcome?: Outcome;
+  /** The lease was certain when the unlock began. */
+  wasHeld: boolean;
+}
+
 export class Unlocks {
   readonly pending = new Set<Unlock>();
 
@@ -23,23 +30,23 @@ export class Unlocks {
     ) => void,
   ) {}
 
-  start(ticket: Ticket, outcome: Outcome | undefined, wasHeld: boolean): void {
-    this.outbox.addCall(this.create(ticket, outcome, wasHeld));
+  start(ticket: Ticket, ending: Ending): void {
+    const call = this.create(ticket, ending);
+    this.outbox.addCall(call);
   }
 
   /** Ends a lock whose lease is over, because a server that restarts would start it again. The holder keeps the rest of the server's lease. */
   abandon(ticket: Ticket): void {
     // Servers up to version 0.2 ignore `abandoned`, and would skip the lock delay. They refuse this outcome.
-    const call = this.create(
-      ticket,
-      ticket.request.message.lockDelay ? { status: "LOST" } : undefined,
-      false,
-    );
+    const outcome: Outcome | undefined = ticket.request.message.lockDelay
+      ? { status: "LOST" }
+      : undefined;
+    const call = this.create(ticket, { outcome, wasHeld: false });
     call.isAbandoned = true;
     this.outbox.retry(ticket.leaseEnd, () => this.outbox.addCall(call));
   }
 
-  /** Reports each unlock once whose caller has waited long enough. It continues. */
+  /** Reports the unlocks whose callers have waited long enough, each only once. The unlocks themselves continue. */
   reportOverdue(runMs: number, report: Report): void {
     for (const call of this.pending) {
       if (runMs >= call.overdueAt) {
@@ -52,25 +59,30 @@ export class Unlocks {
 
   /** Gives up all unlocks. Their locks end with their leases. */
   fail(error: TicketlockError): void {
-    this.pending.forEach(({ ticket }) => this.onFinished(ticket, error));
+    for (const { ticket } of this.pending) {
+      this.onFinished(ticket, error);
+    }
   }
 
+  /** Finishes an unlock. It fails if the lock had ended before, or if the success of a job is not confirmed. */
   onResponse(
     { ticket, outcome, wasHeld, isRepeated, error }: Unlock,
     { result, endedBy }: UnlockResponse,
   ): void {
     // Without a reason, the lock has ended by an unlock. That can only have been one of this client if a response was lost.
     const wasUnlocked = result === "ALREADY_RELEASED" && wasHeld && !endedBy;
-    if (ticket.token && result !== "RELEASED" && !(wasUnlocked && isRepeated)) {
-      error = wasUnlocked
-        ? new LockLost(
-            "UNLOCKED",
-            `another program has released the lock ${ticket.request.key}`,
-          )
-        : new LockLost(
-            endedBy ?? "EXPIRED",
-            `the lock ${ticket.request.key} was lost`,
-          );
+    const isOwnRelease = result === "RELEASED" || (wasUnlocked && isRepeated);
+    // A cancellation has no token, and no lock that it could have lost.
+    if (ticket.token && !isOwnRelease) {
+      const { key } = ticket.request;
+      if (wasUnlocked) {
+        error = new LockLost(
+          "UNLOCKED",
+          `another program has released the lock ${key}`,
+        );
+      } else {
+        error = new LockLost(endedBy ?? "EXPIRED", `the lock ${key} was lost`);
+      }
     } else if (
       result !== "RELEASED" &&
       outcome?.status === "SUCCESS" &&
@@ -83,25 +95,26 @@ export class Unlocks {
     this.onFinished(ticket, error);
   }
 
+  /** Repeats an unlock after a temporary error. After another error, tries once more without the outcome, and then gives up. */
   onError(call: Unlock, error: TicketlockError, now: number): void {
     call.isDelayed = true;
-    call.isRepeated ||= error instanceof Unavailable;
+    if (error instanceof Unavailable) {
+      call.isRepeated = true;
+    }
     if (isTemporary(error)) {
       this.outbox.repeat(call, error, now);
     } else if (call.outcome && !call.isAbandoned) {
       // The lock must not stay held because of a note that is too long.
-      [call.outcome, call.error] = [undefined, error];
+      call.outcome = undefined;
+      call.error = error;
       this.outbox.addCall(call);
     } else {
       this.onFinished(call.ticket, error);
     }
   }
 
-  private create(
-    ticket: Ticket,
-    outcome: Outcome | undefined,
-    wasHeld: boolean,
-  ): Unlock {
+  /** Moves a ticket to the phase `unlocking`, and returns its unlock, which the caller has to schedule. */
+  private create(ticket: Ticket, { outcome, wasHeld }: Ending): Unlock {
     this.outbox.remove(ticket);
     ticket.phase = "unlocking";
     ticket.unlock = {

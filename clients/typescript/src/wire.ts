@@ -17,42 +17,49 @@ export class Reader {
 
   constructor(readonly bytes: Buffer) {}
 
-  /** All integers of the API are less than 2^53. */
+  /** Reads a varint, which has seven bits in each byte, the lowest ones first. All integers of the API are less than 2^53. */
   integer(): number {
-    for (
-      let value = 0, factor = 1;
-      this.position < this.bytes.length;
-      factor *= 128
-    ) {
+    let value = 0;
+    let factor = 1;
+    while (this.position < this.bytes.length) {
       const byte = this.bytes[this.position++]!;
       value += (byte & 127) * factor;
       if (byte < 128) {
         return value;
       }
+      factor *= 128;
     }
     throw new RangeError("the message is incomplete");
   }
 
   /** Reads a length, and returns the position at which its value ends. */
   end(): number {
-    const end = this.integer() + this.position;
+    const length = this.integer();
+    const end = this.position + length;
     if (end > this.bytes.length) {
       throw new RangeError("the message is incomplete");
     }
     return end;
   }
 
+  /** Reads a value that begins with its length, and returns its bytes without copying them. */
   slice(): Buffer {
     const end = this.end();
-    return this.bytes.subarray(this.position, (this.position = end));
+    const start = this.position;
+    this.position = end;
+    return this.bytes.subarray(start, end);
   }
 
+  /** Skips the value of an unknown field: a varint, eight bytes, a value with a length, or four bytes. */
   skip(wireType: number): void {
     if (wireType === 0) {
       this.integer();
+    } else if (wireType === 1) {
+      this.position += 8;
+    } else if (wireType === 2) {
+      this.position = this.end();
     } else {
-      this.position =
-        wireType === 2 ? this.end() : this.position + (wireType === 1 ? 8 : 4);
+      this.position += 4;
     }
   }
 }
@@ -71,8 +78,9 @@ export class Writer {
 
   integer(value: number): void {
     this.reserve(10);
-    for (; value > 127; value = Math.floor(value / 128)) {
+    while (value > 127) {
       this.bytes[this.position++] = (value & 127) | 128;
+      value = Math.floor(value / 128);
     }
     this.bytes[this.position++] = value;
   }
@@ -80,8 +88,11 @@ export class Writer {
   /** Begins a value whose length is not known yet, and leaves one byte for it. Returns the argument for `finish`. */
   begin(tag: number): number {
     this.integer(tag);
-    return ++this.position;
+    this.position += 1;
+    return this.position;
   }
+
+  /** Writes the length before the value that begins at `start`. If the length needs more than one byte, the value moves to make room. */
 
   finish(start: number): void {
     const length = this.position - start;
@@ -89,7 +100,8 @@ export class Writer {
       this.bytes[start - 1] = length;
       return;
     }
-    const further = Math.ceil((32 - Math.clz32(length)) / 7) - 1;
+    const lengthBits = 32 - Math.clz32(length);
+    const further = Math.ceil(lengthBits / 7) - 1;
     this.reserve(further + 10);
     this.bytes.copyWithin(start + further, start, start + length);
     this.position = start - 1;
@@ -126,15 +138,19 @@ export const text: Codec<string> = {
     writer.reserve(3 * value.length);
     // For the usual short ASCII text, this loop is faster than a call of native code.
     let length = 0;
-    for (
-      let code;
-      length < value.length && (code = value.charCodeAt(length)) < 128;
-      length++
-    ) {
+    while (length < value.length) {
+      const code = value.charCodeAt(length);
+      if (code >= 128) {
+        break;
+      }
       writer.bytes[start + length] = code;
+      length += 1;
     }
-    writer.position +=
-      length < value.length ? writer.bytes.write(value, start) : length;
+    if (length < value.length) {
+      // The text is not ASCII, so native code writes all of it again.
+      length = writer.bytes.write(value, start);
+    }
+    writer.position += length;
     writer.finish(start);
   },
 };
@@ -143,7 +159,8 @@ export const text: Codec<string> = {
 export const integers = converted(
   bytes,
   (packed) => {
-    const [reader, values] = [new Reader(packed), [] as number[]];
+    const reader = new Reader(packed);
+    const values: number[] = [];
     while (reader.position < packed.length) {
       values.push(reader.integer());
     }
@@ -211,7 +228,9 @@ export function message<
     tag: number * 8 + codec.wireType,
   }));
   const byTag: (typeof fields)[number][] = [];
-  fields.forEach((field) => (byTag[field.tag] = field));
+  for (const field of fields) {
+    byTag[field.tag] = field;
+  }
   const readUntil = (reader: Reader, end: number): Values => {
     const values: Values = {};
     while (reader.position < end) {

@@ -47,7 +47,7 @@ class Driver {
 
   request(key: string, options: LockOptions = {}): Ticket {
     const ticket = new Ticket(
-      toRequest(key, { ttlMs: 9_000, ...options }, this.now, true),
+      toRequest(key, { ttlMs: 9_000, ...options }, this.now, "wait"),
       randomBytes(16),
       { onNotification() {} },
     );
@@ -124,7 +124,7 @@ class Driver {
   told(): string[] {
     const all = this.session.notifications.splice(0);
     return all.map(
-      ([{ request }, it]) =>
+      ({ ticket: { request }, notification: it }) =>
         `${request.key} ${it.kind}${"error" in it && it.error ? ` ${it.error.reason}` : ""}`,
     );
   }
