@@ -5,29 +5,45 @@ import { clockTime, shownKey } from "./text.js";
 const STOP =
   "The holder is told so, and ticketlock lock then ends its command.";
 
+/** Returns the fields of a request for a freeze, which has a prefix instead of a key. */
 const scopeFields = ({ key, is_exact }) => ({
   key: undefined,
   prefix: key,
   is_exact,
 });
-const scopeOperands = ({ key, is_exact }) =>
-  is_exact ? [`--key=${key}`] : key ? ["--", key] : ["--all"];
-export const scopeText = (prefix, isExact) =>
-  isExact
-    ? shownKey(prefix)
-    : prefix
-      ? `all keys that start with ${shownKey(prefix)}`
-      : "all keys";
+
+/** Returns the arguments with which the commands `freeze` and `thaw` select the same keys. */
+function scopeOperands({ key, is_exact }) {
+  if (is_exact) return [`--key=${key}`];
+  if (key) return ["--", key];
+  return ["--all"];
+}
+
+/** Describes the keys to which a freeze applies. */
+export function scopeText(prefix, isExact) {
+  if (isExact) return shownKey(prefix);
+  if (prefix) return `all keys that start with ${shownKey(prefix)}`;
+  return "all keys";
+}
+
 const otherPartitions = (scope) =>
   scope?.other_partitions.length
     ? ` This does not apply to the keys of ${scope.other_partitions.join(", ")}.`
     : "";
-const memberNames = (members) => members.split(",").filter((it) => it.trim());
+const memberNames = (members) =>
+  members.split(",").filter((name) => name.trim());
+/** Instead of names, the user can enter the number of members. */
 const isCapacity = (members) => /^\s*\d+\s*$/.test(members);
 
 /**
- * The functions get the subject of the action with the values of the dialog. `fields` returns the request without key and reason, `options`
- * the same for the command, and `result` a text for the response. `inputs` are the further fields of the dialog.
+ * The actions by the names of their commands. `inputs` lists the further fields of the dialog, and `keyInput` is the label for the key.
+ *
+ * These functions get the subject of the action with the values of the dialog:
+ * - `effect` returns the text that tells the user what will happen.
+ * - `fields` returns the request for `path`, without key and reason.
+ * - `options` and `operands` return the arguments of the command that does the same.
+ *
+ * `result` gets the response and the subject. It returns the text for the user, or nothing if the subject had already ended.
  */
 export const ACTIONS = {
   revoke: {
@@ -51,11 +67,12 @@ export const ACTIONS = {
         : "The next client gets the lock at once, although the last holder has asked for a delay.",
     fields: ({ fencing_token }) => ({ fencing_token }),
     options: ({ fencing_token }) => ["--token", fencing_token],
-    result: ({ owner }, subject) =>
-      owner &&
-      (subject.owner
+    result({ owner }, subject) {
+      if (!owner) return null;
+      return subject.owner
         ? `The lock was taken away from ${owner}.`
-        : "The lock is not blocked any more."),
+        : "The lock is not blocked any more.";
+    },
   },
   cancel: {
     label: "Cancel",
@@ -88,8 +105,12 @@ export const ACTIONS = {
       "You take this one lock by hand, and keep it until this time or until you release it. Clients that already hold it or wait for it come first.",
     fields: ({ time }) => ({ duration: time }),
     options: ({ time }) => ["--for", time],
-    result: ({ is_held, until }) =>
-      `${is_held ? "The lock is held" : "The request waits in the queue, and then holds the lock"} until ${clockTime(until)}.`,
+    result({ is_held, until }) {
+      const status = is_held
+        ? "The lock is held"
+        : "The request waits in the queue, and then holds the lock";
+      return `${status} until ${clockTime(until)}.`;
+    },
   },
   extend: {
     label: "Extend",
@@ -133,9 +154,13 @@ export const ACTIONS = {
       `This ends the freeze of ${scopeText(key, is_exact)}. Waiting clients get their locks.`,
     fields: scopeFields,
     operands: scopeOperands,
-    result: ({ thawed, remaining, scope }) =>
-      thawed &&
-      `The freeze has ended.${remaining.length ? " Other freezes still apply to some of its keys." : ""}${otherPartitions(scope)}`,
+    result({ thawed, remaining, scope }) {
+      if (!thawed) return null;
+      const others = remaining.length
+        ? " Other freezes still apply to some of its keys."
+        : "";
+      return `The freeze has ended.${others}${otherPartitions(scope)}`;
+    },
   },
   "pool set": {
     label: "Set pool",

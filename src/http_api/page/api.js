@@ -7,8 +7,11 @@ const TIMEOUT_MS = 5000;
 // A proxy can serve this page below a prefix, with or without a slash at its end.
 export const base = location.origin + location.pathname.replace(/\/+$/, "");
 
-/** Empty parameters are left out. An error has a message for people, and a `status` if the server itself has answered. */
-export async function call(path, query, body, token = state.token) {
+/**
+ * Returns the response for a path below `/v1`. With a `body`, the request is a POST. Empty parameters of `query` are left out. An error has
+ * a message for people, and a `status` if the server itself has answered.
+ */
+export async function call(path, query, { body, token = state.token } = {}) {
   const headers = token ? { authorization: `Bearer ${token}` } : {};
   const options = {
     headers,
@@ -20,10 +23,8 @@ export async function call(path, query, body, token = state.token) {
   const parameters = new URLSearchParams(
     Object.entries(query).filter(([, value]) => value),
   );
-  const response = await fetch(
-    `${base}/v1/${path}?${parameters}`,
-    options,
-  ).catch(() => null);
+  const url = `${base}/v1/${path}?${parameters}`;
+  const response = await fetch(url, options).catch(() => null);
   if (!response) throw new Error("The server does not answer.");
   const answer = await response.json().catch(() => null);
   if (response.ok && answer) return answer;
@@ -31,8 +32,7 @@ export async function call(path, query, body, token = state.token) {
     throw new Error(
       `A proxy has answered instead of the server: HTTP ${response.status}.`,
     );
-  throw Object.assign(
-    new Error(`The server says: ${visible(answer.detail)}.`),
-    { status: response.status },
-  );
+  const error = new Error(`The server says: ${visible(answer.detail)}.`);
+  error.status = response.status;
+  throw error;
 }

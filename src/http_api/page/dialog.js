@@ -8,6 +8,10 @@ import { may, request, state } from "./state.js";
 import { quoted, shownKey, visible } from "./text.js";
 
 const GONE = "Nothing was changed, because that has ended in the meantime.";
+const MINUTE_MS = 60 * 1000;
+const HOUR_MS = 60 * MINUTE_MS;
+/** The longest time that the dialog offers for a hold or a freeze. */
+const UNTIL_MS_MAX = 30 * 24 * HOUR_MS;
 
 /** The action of the open dialog. It does not change when the view does. */
 let pending;
@@ -17,8 +21,8 @@ let pending;
  * the key.
  */
 export function actionButton(name, key, subject = {}) {
-  const action = ACTIONS[name],
-    target = subject.member || subject.owner || subject.title;
+  const action = ACTIONS[name];
+  const target = subject.member || subject.owner || subject.title;
   const attributes = {
     "aria-label": target ? `${action.label}: ${visible(target)}` : null,
   };
@@ -32,15 +36,23 @@ export function actionButton(name, key, subject = {}) {
 
 /** Converts a time into the value of an input, which is in local time. */
 function inputTime(time) {
-  return new Date(time - 60000 * new Date(time).getTimezoneOffset())
-    .toISOString()
-    .slice(0, 16);
+  const offsetMs = MINUTE_MS * new Date(time).getTimezoneOffset();
+  const localTime = new Date(time - offsetMs).toISOString();
+  return localTime.slice(0, "YYYY-MM-DDThh:mm".length);
 }
 
+/** Shows or hides an input with its label. A hidden one is disabled, so that the browser does not validate it. */
+function showInput(id, isShown) {
+  $(id).disabled = !isShown;
+  $(id).parentElement.hidden = !isShown;
+}
+
+/** Opens the dialog with the inputs that an action needs, and proposes values for them. */
 function openAction(chosen) {
   pending = chosen;
-  const { name, action, subject } = chosen,
-    earlier = name === "extend" ? subject.metadata : {};
+  const { name, action, subject } = chosen;
+  // An extension starts with the reason and the end of its hold.
+  const earlier = name === "extend" ? subject.metadata : {};
   $("action-title").textContent =
     subject.asksKey || !subject.key
       ? action.label
@@ -48,22 +60,18 @@ function openAction(chosen) {
   $("confirm").textContent = action.label;
   $("action-problem").textContent = "";
   $("key-label").textContent = action.keyInput ?? "";
-  for (const input of ["key", "members", "within", "until"]) {
-    $(input).parentElement.hidden = $(input).disabled = !(input === "key"
-      ? subject.asksKey
-      : action.inputs?.includes(input));
+  showInput("key", subject.asksKey);
+  for (const input of ["members", "within", "until"]) {
+    showInput(input, action.inputs?.includes(input));
   }
   $("key").value = subject.key;
   $("members").value = subject.members ?? "";
   $("reason").value = earlier.reason ?? "";
-  const last = Date.now() + 30 * 86400e3,
-    proposed =
-      (earlier.until ? Date.parse(earlier.until) : Date.now()) + 3600e3;
-  Object.assign($("until"), {
-    min: inputTime(Date.now() + 60e3),
-    max: inputTime(last),
-    value: inputTime(Math.min(last, proposed)),
-  });
+  const latest = Date.now() + UNTIL_MS_MAX;
+  const start = earlier.until ? Date.parse(earlier.until) : Date.now();
+  $("until").min = inputTime(Date.now() + MINUTE_MS);
+  $("until").max = inputTime(latest);
+  $("until").value = inputTime(Math.min(latest, start + HOUR_MS));
   updateAction();
   $("action").showModal();
 }
@@ -82,55 +90,58 @@ function entered() {
   };
 }
 
+/** Explains why the user may not perform an action with this permission. */
+function refusalCause(permission) {
+  const { identity, has_access_file } = state.server;
+  if (!has_access_file)
+    return "This page only reads, because the server has no access file.";
+  if (identity)
+    return `${visible(identity)} does not have the permission "${permission}" here.`;
+  return `Sign in with a token that has the permission "${permission}".`;
+}
+
 /** Offers the action if the user may perform it, and otherwise shows the command for it. */
 export function updateAction() {
   if (!pending) return;
-  const { name, action } = pending,
-    subject = entered(),
-    { identity, has_access_file } = state.server;
+  const { name, action } = pending;
+  const subject = entered();
+  const { identity, has_access_file } = state.server;
   const isAllowed = may(action.permission, subject.key);
   $("action-effect").textContent = visible(action.effect(subject));
-  $("confirm").hidden = $("operator").hidden = !isAllowed;
+  $("confirm").hidden = !isAllowed;
+  $("operator").hidden = !isAllowed;
   $("operator").textContent =
     `Others and the audit log will see that ${visible(identity)} did this.`;
   $("instead").hidden = isAllowed;
   $("action-sign-in").hidden = isAllowed || !has_access_file;
-  const cause = !has_access_file
-    ? "This page only reads, because the server has no access file."
-    : identity
-      ? `${visible(identity)} does not have the permission "${action.permission}" here.`
-      : `Sign in with a token that has the permission "${action.permission}".`;
   $("refusal").textContent =
-    `${cause} On the machine of the server, its user can run:`;
+    `${refusalCause(action.permission)} On the machine of the server, its user can run:`;
   const words = [
     ...(action.options?.(subject) ?? []),
     `--reason=${$("reason").value || "REASON"}`,
     ...(action.operands?.(subject) ?? ["--", subject.key]),
   ];
   const command = `ticketlock ${name} ${words.map(quoted).join(" ")}`;
-  if (
-    $("command").textContent !== command &&
-    !$("command").contains(getSelection().anchorNode)
-  )
+  // The time in a command changes every second, and a new text would end the selection of a user who copies it.
+  const isSelected = $("command").contains(getSelection().anchorNode);
+  if ($("command").textContent !== command && !isSelected)
     $("command").textContent = command;
 }
 
+/** Sends the action of the dialog to the server. After a failure, the dialog stays open and shows the problem. */
 async function perform(event) {
   event.preventDefault();
   if ($("confirm").hidden || $("confirm").disabled) return;
-  const { action } = pending,
-    subject = entered();
+  const { action } = pending;
+  const subject = entered();
   $("confirm").disabled = true;
   try {
-    const response = await call(
-      action.path,
-      {},
-      {
-        key: subject.key,
-        reason: $("reason").value,
-        ...action.fields?.(subject),
-      },
-    );
+    const body = {
+      key: subject.key,
+      reason: $("reason").value,
+      ...action.fields?.(subject),
+    };
+    const response = await call(action.path, {}, { body });
     const result = action.result(response, subject);
     $("result").textContent = visible(
       result ? `${result} Done by ${state.server.identity}.` : GONE,

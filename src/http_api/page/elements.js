@@ -19,12 +19,9 @@ export function element(name, attributes, ...children) {
   const isGiven = (value) => value != null && value !== false;
   for (const [attribute, value] of Object.entries(attributes))
     if (isGiven(value)) created.setAttribute(attribute, value);
-  created.append(
-    ...children
-      .flat(Infinity)
-      .filter(isGiven)
-      .map((child) => (typeof child === "string" ? visible(child) : child)),
-  );
+  for (const child of children.flat(Infinity).filter(isGiven)) {
+    created.append(typeof child === "string" ? visible(child) : child);
+  }
   return created;
 }
 
@@ -44,51 +41,63 @@ export const note = (text, kind = "") =>
 
 /** Changes the children of `shown` into `wanted`. Unchanged nodes stay, so selections and screen readers keep their places. */
 export function patch(shown, wanted) {
-  wanted.forEach((next, index) => {
+  for (const [index, next] of wanted.entries()) {
     const old = shown.childNodes[index];
-    if (!old) return shown.append(next);
-    if (
-      old.nodeName !== next.nodeName ||
-      old.dataset?.id !== next.dataset?.id ||
-      next.matches?.(".bar")
-    )
-      return old.replaceWith(next);
-    if (old.nodeType === Node.TEXT_NODE)
-      return old.data === next.data || (old.data = next.data);
-    for (const name of old.getAttributeNames())
-      if (!next.hasAttribute(name)) old.removeAttribute(name);
-    for (const { name, value } of next.attributes)
-      if (old.getAttribute(name) !== value) old.setAttribute(name, value);
-    clicks.set(old, clicks.get(next));
-    patch(old, [...next.childNodes]);
-  });
+    if (old) {
+      patchNode(old, next);
+    } else {
+      shown.append(next);
+    }
+  }
   while (shown.childNodes.length > wanted.length) shown.lastChild.remove();
 }
 
-function sortedRows(title, columns, rows) {
-  const { column, direction } = orders.get(title) ?? {};
-  const value = columns.find((it) => it.title === column)?.value;
-  const compare = (a, b) =>
-    typeof a === "number" ? a - b : a.localeCompare(b, [], { numeric: true });
-  return value
-    ? rows.toSorted(
-        (a, b) =>
-          compare(value(a), value(b)) * (direction === "ascending" ? 1 : -1),
-      )
-    : rows;
+/** Makes the node `old` equal to `next`, or replaces it if it stands for something else. */
+function patchNode(old, next) {
+  const isSame =
+    old.nodeName === next.nodeName && old.dataset?.id === next.dataset?.id;
+  // The width of a bar is in its `style`, and the security policy of the page forbids copying that as an attribute.
+  const isBar = next.matches?.(".bar");
+  if (!isSame || isBar) {
+    old.replaceWith(next);
+    return;
+  }
+  if (old.nodeType === Node.TEXT_NODE) {
+    if (old.data !== next.data) old.data = next.data;
+    return;
+  }
+  for (const name of old.getAttributeNames())
+    if (!next.hasAttribute(name)) old.removeAttribute(name);
+  for (const { name, value } of next.attributes)
+    if (old.getAttribute(name) !== value) old.setAttribute(name, value);
+  clicks.set(old, clicks.get(next));
+  patch(old, [...next.childNodes]);
 }
 
+/** Returns the rows in the order that the user has chosen for the table with this title, if there is one. */
+function sortedRows(title, columns, rows) {
+  const { column, direction } = orders.get(title) ?? {};
+  const value = columns.find((candidate) => candidate.title === column)?.value;
+  if (!value) return rows;
+  const compare = (a, b) =>
+    typeof a === "number" ? a - b : a.localeCompare(b, [], { numeric: true });
+  const sign = direction === "ascending" ? 1 : -1;
+  return rows.toSorted((a, b) => sign * compare(value(a), value(b)));
+}
+
+/** Returns the header of a column, with a button if the table can be sorted by it. */
 function tableHead(
   title,
   { title: column, value, sort, direction, isWide, isNarrow },
-  first,
+  firstRow,
 ) {
-  const order = orders.get(title),
-    current = direction ?? (order?.column === column && order.direction);
+  const order = orders.get(title);
+  const current = direction ?? (order?.column === column && order.direction);
   const sortHere = () => {
+    // The first click sorts numbers downwards and texts upwards. Each further one reverses the order.
     const isDescending = current
       ? current === "ascending"
-      : typeof value(first) === "number";
+      : typeof value(firstRow) === "number";
     orders.set(title, {
       column,
       direction: isDescending ? "descending" : "ascending",
@@ -134,19 +143,22 @@ export function table(
         content,
       );
     });
-  const shown = sortedRows(title, columns, rows).slice(
-    0,
-    expanded.has(title) ? Infinity : rowsShown,
-  );
+  const isExpanded = expanded.has(title);
+  const sorted = sortedRows(title, columns, rows);
+  const shown = isExpanded ? sorted : sorted.slice(0, rowsShown);
   const toggle = () => {
-    if (!expanded.delete(title)) expanded.add(title);
+    if (expanded.has(title)) {
+      expanded.delete(title);
+    } else {
+      expanded.add(title);
+    }
     request("render");
   };
   const more =
     rows.length > rowsShown &&
     button(
       `${title} more`,
-      expanded.has(title) ? "Show fewer" : `Show all ${rows.length}`,
+      isExpanded ? "Show fewer" : `Show all ${rows.length}`,
       toggle,
     );
   return element(

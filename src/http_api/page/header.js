@@ -13,10 +13,13 @@ const TABS = {
   freezes: "Freezes",
 };
 
-/** The metrics have a port of their own. If that is only open on the machine of the server, a link would lead to the wrong one. */
+/**
+ * Returns a link to the metrics, which have a port of their own. If that port is only open on the machine of the server, a link would lead
+ * to the machine of the user, so this only names the address.
+ */
 function metricsLink(address) {
-  const url = new URL(`http://${address}/metrics`),
-    isLoopback = (host) => /^(localhost|127\.[\d.]+|\[::1\])$/.test(host);
+  const url = new URL(`http://${address}/metrics`);
+  const isLoopback = (host) => /^(localhost|127\.[\d.]+|\[::1\])$/.test(host);
   if (["0.0.0.0", "[::]"].includes(url.hostname))
     url.hostname = location.hostname;
   if (isLoopback(url.hostname) && !isLoopback(location.hostname))
@@ -46,12 +49,13 @@ function serverFacts({
 }
 
 export function renderHeader() {
-  const { server, token } = state,
-    place = currentPlace(),
-    prefix = rootOf(place.key || place.prefix);
-  const name = visible(server?.name || location.host),
-    current = place.key ? "locks" : place.view;
-  Object.assign($("home"), { href: link({ prefix }), textContent: name });
+  const { server, token } = state;
+  const place = currentPlace();
+  const prefix = rootOf(place.key || place.prefix);
+  const name = visible(server?.name || location.host);
+  const current = place.key ? "locks" : place.view;
+  $("home").href = link({ prefix });
+  $("home").textContent = name;
   // Each name has its own colour, so that two servers are hard to confuse.
   const hue = [...name].reduce(
     (sum, letter) => (sum * 31 + letter.codePointAt(0)) % 360,
@@ -61,7 +65,8 @@ export function renderHeader() {
     "--server",
     server?.name ? `oklch(62% .19 ${hue})` : "var(--line)",
   );
-  document.title = `${place.key ? shownKey(place.key) : (TABS[current] ?? "")} – ${name} – Ticketlock`;
+  const title = place.key ? shownKey(place.key) : (TABS[current] ?? "");
+  document.title = `${title} – ${name} – Ticketlock`;
   patch($("facts"), server ? serverFacts(server) : []);
   const tab = ([view, label]) =>
     element(
@@ -74,9 +79,10 @@ export function renderHeader() {
     );
   patch($("tabs"), Object.entries(TABS).map(tab));
   $("account").hidden = !server?.has_access_file && !token;
-  $("account").textContent = !token
-    ? "Sign in"
-    : server?.identity
-      ? `Sign out (${visible(server.identity)})`
-      : "Sign out";
+  $("account").textContent = accountLabel(token, server?.identity);
+}
+
+function accountLabel(token, identity) {
+  if (!token) return "Sign in";
+  return identity ? `Sign out (${visible(identity)})` : "Sign out";
 }

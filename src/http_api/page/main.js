@@ -50,63 +50,74 @@ function allowedPlace() {
   return currentPlace();
 }
 
+/** Loads and shows the current view, and schedules the next refresh. */
 async function load() {
   clearTimeout(timer);
-  const number = ++requests;
+  requests += 1;
+  const number = requests;
   let pause = REFRESH_MS;
   try {
     const server = await call("server", {});
     if (number !== requests) return;
     state.server = server;
-    const place = allowedPlace(),
-      start = performance.now(),
-      data = await viewOf(place).load(place);
+    const place = allowedPlace();
+    const start = performance.now();
+    const data = await viewOf(place).load(place);
     if (number !== requests) return;
-    if (viewOf(place) === locksView)
-      pause = Math.min(
-        REFRESH_MS_MAX,
-        Math.max(pause, PAUSE_FACTOR * (performance.now() - start)),
-      );
-    Object.assign(state, { data, place, loadedAt: Date.now(), problem: "" });
+    if (viewOf(place) === locksView) {
+      const tookMs = performance.now() - start;
+      pause = Math.min(REFRESH_MS_MAX, Math.max(pause, PAUSE_FACTOR * tookMs));
+    }
+    state.data = data;
+    state.place = place;
+    state.loadedAt = Date.now();
+    state.problem = "";
   } catch (error) {
     if (number !== requests) return;
-    if (error.status === 401 && state.token)
-      return signOut("Your token has expired or was removed. Sign in again.");
-    const isDenied = [401, 403].includes(error.status);
-    // After 421, the keys belong to another partition, in which they can be held.
-    if (
-      isDenied ||
-      error.status === 421 ||
-      link(currentPlace()) !== link(state.place)
-    )
-      state.data = null;
-    const kept = state.data
-      ? ` This is the state of ${clockTime(state.loadedAt)}. The page keeps trying.`
-      : "";
-    state.problem =
-      isDenied && !state.token
-        ? "Sign in to see these locks."
-        : error.message + kept;
+    if (error.status === 401 && state.token) {
+      signOut("Your token has expired or was removed. Sign in again.");
+      return;
+    }
+    noteLoadFailure(error);
   }
   render();
-  timer = setTimeout(() => state.isPaused || document.hidden || load(), pause);
+  timer = setTimeout(refresh, pause);
 }
 
+/** Records the message for a failed request. The earlier data stays, unless it would mislead or the user may not see it. */
+function noteLoadFailure(error) {
+  const isDenied = [401, 403].includes(error.status);
+  // After 421, the keys belong to another partition, in which they can be held.
+  const hasMoved = error.status === 421;
+  const isOtherPlace = link(currentPlace()) !== link(state.place);
+  if (isDenied || hasMoved || isOtherPlace) state.data = null;
+  if (isDenied && !state.token) {
+    state.problem = "Sign in to see these locks.";
+  } else if (state.data) {
+    state.problem = `${error.message} This is the state of ${clockTime(state.loadedAt)}. The page keeps trying.`;
+  } else {
+    state.problem = error.message;
+  }
+}
+
+function refresh() {
+  if (!state.isPaused && !document.hidden) load();
+}
+
+/** Shows the data that was loaded last. If the element with the focus is replaced, its successor gets the focus. */
 function render() {
-  const { data, place } = state,
-    view = $("view");
-  const focused =
+  const { data, place } = state;
+  const view = $("view");
+  const focusedId =
     view.contains(document.activeElement) && document.activeElement.dataset.id;
-  patch(
-    view,
-    data ? viewOf(place).render(data, place).flat().filter(Boolean) : [],
-  );
-  if (focused && document.activeElement.dataset.id !== focused) {
-    (
-      [...view.querySelectorAll("a, button")].find(
-        (it) => it.dataset.id === focused,
-      ) ?? view
-    ).focus({ preventScroll: true });
+  const parts = data ? viewOf(place).render(data, place) : [];
+  patch(view, parts.flat().filter(Boolean));
+  if (focusedId && document.activeElement.dataset.id !== focusedId) {
+    const controls = [...view.querySelectorAll("a, button")];
+    const successor = controls.find(
+      (control) => control.dataset.id === focusedId,
+    );
+    (successor ?? view).focus({ preventScroll: true });
   }
   view.classList.toggle("stale", Boolean(state.problem) || state.isPaused);
   // Screen readers repeat an alert whenever it is set.
@@ -116,6 +127,7 @@ function render() {
   updateAction();
 }
 
+/** Shows the place of the current address, and removes what belongs to the previous one. */
 function navigate() {
   keepToken();
   if (document.activeElement !== $("query"))
@@ -125,15 +137,19 @@ function navigate() {
   return load();
 }
 
-/** Each search is one entry of the history, however many letters it has. */
+/** Goes to the results for the text in the search field. Each search is one entry of the history, however many letters it has. */
 function search() {
-  const place = currentPlace(),
-    wanted = {
-      view: "locks",
-      prefix: rootOf(place.key || place.prefix),
-      search: $("query").value,
-    };
-  history[place.search ? "replaceState" : "pushState"](null, "", link(wanted));
+  const place = currentPlace();
+  const address = link({
+    view: "locks",
+    prefix: rootOf(place.key || place.prefix),
+    search: $("query").value,
+  });
+  if (place.search) {
+    history.replaceState(null, "", address);
+  } else {
+    history.pushState(null, "", address);
+  }
   navigate();
 }
 
@@ -147,34 +163,31 @@ $("search").addEventListener("submit", (event) => {
   clearTimeout(typing);
   search();
 });
-$("view").addEventListener("click", (event) =>
-  clicks.get(event.target.closest("button"))?.(),
-);
+$("view").addEventListener("click", (event) => {
+  const click = clicks.get(event.target.closest("button"));
+  click?.();
+});
 $("pause").addEventListener("click", () => {
-  $("pause").setAttribute("aria-pressed", (state.isPaused = !state.isPaused));
+  state.isPaused = !state.isPaused;
+  $("pause").setAttribute("aria-pressed", state.isPaused);
   load();
 });
 addEventListener("hashchange", async () => {
   clearTimeout(typing);
   const before = state.place;
   await navigate();
-  // A column that was clicked keeps the focus.
-  if (
-    ["view", "key", "prefix", "client", "offset"].every(
-      (name) => before[name] === state.place[name],
-    )
-  )
-    return;
+  const isSamePlace = ["view", "key", "prefix", "client", "offset"].every(
+    (name) => before[name] === state.place[name],
+  );
+  // If only the order has changed, the column that was clicked keeps the focus.
+  if (isSamePlace) return;
   if (document.activeElement !== $("query"))
     $("view").focus({ preventScroll: true });
   scrollTo(0, 0);
 });
 addEventListener("ticketlock-load", load);
 addEventListener("ticketlock-render", render);
-document.addEventListener(
-  "visibilitychange",
-  () => document.hidden || state.isPaused || load(),
-);
+document.addEventListener("visibilitychange", refresh);
 for (const close of document.querySelectorAll("[data-close]"))
   close.addEventListener("click", () => close.closest("dialog").close());
 restoreToken();

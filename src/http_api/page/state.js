@@ -14,12 +14,14 @@ export const state = {
   isPaused: false,
 };
 
-/** Asks the page to show its data again, or to load it first. */
+/** Asks the page to "render" its data again, or to "load" it first. */
 export const request = (what) => dispatchEvent(new Event(`ticketlock-${what}`));
 
+/** Returns the address of a place, without its empty values. */
 export const link = (place) =>
   "#" + new URLSearchParams(Object.entries(place).filter(([, value]) => value));
 
+/** Returns the place that the address names. Missing values are empty. */
 export function currentPlace() {
   const empty = {
     view: "",
@@ -40,8 +42,8 @@ export function currentPlace() {
 /** Returns the prefixes of the keys for which the user has a permission. */
 export const prefixesOf = (permission) =>
   (state.server?.permissions ?? [])
-    .filter((it) => it.permission === permission)
-    .map((it) => it.prefix);
+    .filter((rule) => rule.permission === permission)
+    .map((rule) => rule.prefix);
 
 export const may = (permission, key) =>
   prefixesOf(permission).some((prefix) => key.startsWith(prefix));
@@ -50,8 +52,8 @@ export const may = (permission, key) =>
 export function rootOf(key) {
   const prefixes = prefixesOf("inspect");
   return (
-    prefixes.find((it) => key.startsWith(it)) ??
-    prefixes.find((it) => it.startsWith(key)) ??
+    prefixes.find((prefix) => key.startsWith(prefix)) ??
+    prefixes.find((prefix) => prefix.startsWith(key)) ??
     prefixes[0] ??
     ""
   );

@@ -8,16 +8,17 @@ export function age(length) {
   if (length < 0.9995) return `${Math.round(length * 1000)}ms`;
   const whole = Math.round(length);
   const parts = [
-    [whole / 86400, "d"],
-    [(whole / 3600) % 24, "h"],
-    [(whole / 60) % 60, "m"],
-    [whole % 60, "s"],
+    { amount: Math.floor(whole / 86400), unit: "d" },
+    { amount: Math.floor(whole / 3600) % 24, unit: "h" },
+    { amount: Math.floor(whole / 60) % 60, unit: "m" },
+    { amount: whole % 60, unit: "s" },
   ];
-  const first = parts.findIndex(([count]) => count >= 1);
+  // Only the largest unit and the one after it are shown.
+  const first = parts.findIndex(({ amount }) => amount > 0);
   return parts
     .slice(first, first + 2)
-    .filter(([count]) => count >= 1)
-    .map(([count, unit]) => Math.floor(count) + unit)
+    .filter(({ amount }) => amount > 0)
+    .map(({ amount, unit }) => amount + unit)
     .join(" ");
 }
 
@@ -42,6 +43,7 @@ export const counted = (number, noun) =>
 
 /** Adds quotes and escapes to a key that could be taken for another one, as `ticketlock ls` does. */
 export function shownKey(key) {
+  // This finds spaces at the ends or in a row, a leading quote, invisible characters, dashes, and Latin next to Greek or Cyrillic letters.
   const ambiguous =
     /^[ "]| $| {2}|[\p{DI}\u2010-\u2015\u2028\u2029]|[a-z][\u0370-\u052f]|[\u0370-\u052f][a-z]/iu;
   if (key === key.normalize("NFKC") && !ambiguous.test(key)) return key;
@@ -58,7 +60,7 @@ export const visible = (text) =>
     (letter) => `\\u{${letter.codePointAt(0).toString(16)}}`,
   );
 
-/** Only the server sets this address. */
+/** True for a hold or request that an operator has made by hand. Only the server sets this address. */
 export const isManual = (client) => client.address === "by hand";
 
 /** Describes a holder or waiter, for example "ann@web1 (./deploy.sh)". */
@@ -93,6 +95,7 @@ export function endText({ lost, refused, outcome }) {
     return `taken away by ${lost.by || "an operator"}: ${lost.message}`;
   const reason = lost?.reason ?? refused?.reason ?? outcome?.status;
   if (!reason) return "granted";
+  // Other reasons are shown as words, without a prefix such as LOST_REASON_.
   const text =
     END_REASONS[reason] ??
     reason
@@ -114,11 +117,16 @@ export function quoted(text) {
   if (/^[\w@%+:,./-]+$/.test(text)) return text;
   const [, option, value] = /^(--\w+=)(.*)$/s.exec(text) ?? [];
   if (option) return option + quoted(value);
-  const bytes = (letter) =>
-    [...new TextEncoder().encode(letter)]
-      .map((byte) => "\\" + byte.toString(8).padStart(3, "0"))
-      .join("");
-  const escaped = (letter) =>
-    `'\\`.includes(letter) ? `\\${letter}` : `"$(printf '${bytes(letter)}')"`;
-  return `'${text.replace(/['\\\p{Cc}\p{DI}\u2028\u2029]/gu, (letter) => `'${escaped(letter)}'`)}'`;
+  const special = /['\\\p{Cc}\p{DI}\u2028\u2029]/gu;
+  // A special character ends the quotes, and they begin again after it.
+  const inner = text.replace(special, (letter) => `'${shellEscape(letter)}'`);
+  return `'${inner}'`;
+}
+
+/** Returns the form of a character that a shell reads outside of quotes. */
+function shellEscape(letter) {
+  if (letter === "'" || letter === "\\") return `\\${letter}`;
+  const bytes = [...new TextEncoder().encode(letter)];
+  const octal = bytes.map((byte) => "\\" + byte.toString(8).padStart(3, "0"));
+  return `"$(printf '${octal.join("")}')"`;
 }

@@ -8,11 +8,10 @@ import { buttons, clientLink, keyLink, thawButton } from "./parts.js";
 const HOLDERS_SHOWN = 3;
 
 export function holderButtons(key, holder) {
-  return buttons(
-    (isManual(holder) ? ["extend", "release"] : ["revoke", "force-unlock"]).map(
-      (name) => actionButton(name, key, holder),
-    ),
-  );
+  const names = isManual(holder)
+    ? ["extend", "release"]
+    : ["revoke", "force-unlock"];
+  return buttons(names.map((name) => actionButton(name, key, holder)));
 }
 
 const box = (kind, ...children) =>
@@ -21,42 +20,46 @@ const arrow = (label, ...following) =>
   element("li", {}, element("span", { class: "arrow" }, label), following);
 const branches = (items) => items.some(Boolean) && element("ul", {}, items);
 
-/** Gives each step the list of those for which its holders wait, and returns the first. */
+/**
+ * Converts the steps, which the server lists depth first, into a tree, and returns its root. Each step has one key, and `following` gets
+ * the steps of the keys for which its holders wait.
+ */
 function toTree(steps) {
+  // The latest node at each depth.
   const path = [];
-  for (const step of steps.map((it) => ({ ...it, following: [] }))) {
-    path[step.depth - 1]?.following.push(step);
-    path[step.depth] = step;
+  for (const step of steps) {
+    const node = { ...step, following: [] };
+    path[step.depth - 1]?.following.push(node);
+    path[step.depth] = node;
   }
   return path[0];
 }
 
-/** `why` has the `steps` and the `cycle` of the server. */
+/** Returns the picture of one holder, and of the keys for which it waits. `why` has the `steps` and the `cycle` of the server. */
 function holderBranch(step, holder, why) {
-  const {
-      lock: { key },
-      following,
-    } = step,
-    awaited = following.filter((it) => it.owner === holder.owner);
-  // The server lists each key once, so the picture only names it again.
+  const { key } = step.lock;
+  const awaited = step.following.filter((next) => next.owner === holder.owner);
   const requestOf = ({ lock }) =>
-    lock.waiters.find((it) => it.owner === holder.owner);
+    lock.waiters.find((waiter) => waiter.owner === holder.owner);
+  // The server lists each key once. If the holder also waits for a key that is elsewhere in the picture, that key is only named here.
   const repeated = why.steps.filter(
-    (it) =>
-      it.lock.key !== key &&
-      requestOf(it) &&
-      !awaited.some((next) => next.lock.key === it.lock.key),
+    (other) =>
+      other.lock.key !== key &&
+      requestOf(other) &&
+      !awaited.some((next) => next.lock.key === other.lock.key),
   );
-  const again = (it) =>
-    why.cycle.includes(key) && why.cycle.includes(it.lock.key)
-      ? box(
-          "cause",
-          keyLink(it.lock.key),
-          note("deadlock", "bad"),
-          note(`request of ${holder.owner}`),
-          buttons(actionButton("cancel", it.lock.key, requestOf(it))),
-        )
-      : box("", keyLink(it.lock.key));
+  const repeatedBox = (other) => {
+    const otherKey = other.lock.key;
+    const isDeadlock = why.cycle.includes(key) && why.cycle.includes(otherKey);
+    if (!isDeadlock) return box("", keyLink(otherKey));
+    return box(
+      "cause",
+      keyLink(otherKey),
+      note("deadlock", "bad"),
+      note(`request of ${holder.owner}`),
+      buttons(actionButton("cancel", otherKey, requestOf(other))),
+    );
+  };
   const isCause = !awaited.length && !repeated.length;
   const facts = [
     clientLink(holder.owner),
@@ -67,12 +70,13 @@ function holderBranch(step, holder, why) {
     "held by",
     box(isCause ? "cause" : "", facts, isCause && holderButtons(key, holder)),
     branches([
-      ...awaited.map((it) => arrow("waits for", keyNode(it, why))),
-      ...repeated.map((it) => arrow("waits for", again(it))),
+      ...awaited.map((next) => arrow("waits for", keyNode(next, why))),
+      ...repeated.map((other) => arrow("waits for", repeatedBox(other))),
     ]),
   );
 }
 
+/** Returns the picture of a step's key, and of all that blocks it: a freeze, its holders, and a lock delay. */
 function keyNode(step, why) {
   const {
     key,
@@ -83,11 +87,12 @@ function keyNode(step, why) {
     lock_delay_left,
   } = step.lock;
   const waits = (holder) =>
-    step.following.some((it) => it.owner === holder.owner);
+    step.following.some((next) => next.owner === holder.owner);
+  // Holders that wait themselves come first, because the chain continues with them.
   const shown = holders
-      .toSorted((a, b) => waits(b) - waits(a))
-      .slice(0, HOLDERS_SHOWN),
-    hidden = holders_total - shown.length;
+    .toSorted((a, b) => Number(waits(b)) - Number(waits(a)))
+    .slice(0, HOLDERS_SHOWN);
+  const hidden = holders_total - shown.length;
   return [
     box("lock", keyLink(key), note(`${count(waiters_total)} waiting`)),
     branches([
@@ -110,7 +115,7 @@ function keyNode(step, why) {
   ];
 }
 
-/** Returns nothing unless a holder waits, because the rest of the view already says everything then. */
+/** Returns the section with the picture. If no holder waits, it returns nothing, because the rest of the view already says everything. */
 export function chain(why) {
   if (!why || why.steps.length < 2) return null;
   const title = why.cycle.length ? "Deadlock" : "Why it waits";

@@ -26,9 +26,9 @@ const frozenKeys = ({ prefix, is_exact }) =>
 
 const FREEZE_COLUMNS = [
   { title: "Keys", cell: frozenKeys, isWide: true },
-  { title: "Reason", cell: (it) => it.reason },
-  { title: "By", cell: (it) => it.by },
-  { title: "Until", cell: (it) => clockTime(it.until) },
+  { title: "Reason", cell: (freeze) => freeze.reason },
+  { title: "By", cell: (freeze) => freeze.by },
+  { title: "Until", cell: (freeze) => clockTime(freeze.until) },
   { title: "Actions", cell: thawButton, isNarrow: true },
 ];
 

@@ -24,14 +24,18 @@ const runId = ({ once, sequence }) =>
     .filter(Boolean)
     .join(", ");
 
+/** Returns the sign for the result of one run. Its tooltip has the details. */
 function runMark({ event, time }) {
-  const label = visible(`${clockTime(time)}: ${endText(event)}`),
-    isSuccess = event.outcome?.status === "OUTCOME_STATUS_SUCCESS";
-  const [kind, sign] = isFailure(event)
-    ? ["bad", "✕"]
-    : isSuccess
-      ? ["good", "✓"]
-      : ["", "–"];
+  const label = visible(`${clockTime(time)}: ${endText(event)}`);
+  let kind = "";
+  let sign = "–";
+  if (isFailure(event)) {
+    kind = "bad";
+    sign = "✕";
+  } else if (event.outcome?.status === "OUTCOME_STATUS_SUCCESS") {
+    kind = "good";
+    sign = "✓";
+  }
   return element(
     "span",
     { class: `mark ${kind}`, role: "img", "aria-label": label, title: label },
@@ -39,9 +43,9 @@ function runMark({ event, time }) {
   );
 }
 
-/** Also describes the latest failure, if a later run has succeeded. */
+/** Describes the latest run, which is the first of `runs`. If it has not failed, this also describes the latest failure. */
 function resultCell(runs) {
-  const failure = runs.find((it) => isFailure(it.event));
+  const failure = runs.find((run) => isFailure(run.event));
   const earlier =
     failure &&
     failure !== runs[0] &&
@@ -86,7 +90,7 @@ export const jobsView = {
     table(
       "Jobs",
       JOB_COLUMNS,
-      jobs.map((it) => it.runs),
+      jobs.map((job) => job.runs),
       { hasTitle: false },
     ) ??
       element(

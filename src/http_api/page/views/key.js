@@ -29,63 +29,51 @@ import {
 import { poolSection } from "./pools.js";
 
 /** Returns one paragraph that says who blocks the key, since when, and whether that is normal. */
-function verdict(
-  {
-    holder,
-    holders_total,
-    waiter,
-    waiters_total,
-    usual_hold,
-    is_unusual,
-    lock_delay_left,
-    freeze,
-  },
-  why,
-) {
-  const usual = usual_hold && age(seconds(usual_hold)),
-    parts = [];
-  if (holder && isManual(holder)) {
-    parts.push(
-      `Held by ${holder.owner} until ${clockTime(holder.metadata.until)}: ${holder.metadata.reason}.`,
-    );
-  } else if (holder) {
-    const others =
-      holders_total > 1 ? ` and ${count(holders_total - 1)} more` : "";
-    parts.push(
-      `Held by ${holder.owner}${others} for ${age(seconds(holder.held))}, since ${startTime(holder.held)}.`,
-    );
-    if (why?.cycle?.length) parts.push("It is stuck in a deadlock.");
-    else if (!usual)
-      parts.push(
-        "Too few earlier holds are known to say whether that is normal.",
-      );
-    else
-      parts.push(
-        is_unusual
-          ? `That is much longer than the usual ${usual}.`
-          : `That is not unusual: it usually takes ${usual}.`,
-      );
-  } else {
-    parts.push(
-      lock_delay_left
-        ? `Not held, but blocked by the last holder for another ${age(seconds(lock_delay_left))}.`
-        : freeze
-          ? "Not held, but frozen."
-          : "Free.",
-    );
-  }
+function verdict(summary, why) {
+  const { holder, waiter, waiters_total, is_unusual } = summary;
+  const isDeadlock = Boolean(why?.cycle?.length);
+  const sentences = [holdSentence(summary)];
+  if (holder && !isManual(holder))
+    sentences.push(assessment(summary, isDeadlock));
   if (waiter)
-    parts.push(
+    sentences.push(
       `${count(waiters_total)} waiting, the first for ${age(seconds(waiter.waited))}.`,
     );
+  let kind = "";
+  if (is_unusual || isDeadlock) {
+    kind = "bad";
+  } else if (holder && isManual(holder)) {
+    kind = "manual";
+  }
   return element(
     "p",
-    {
-      id: "verdict",
-      class: `banner ${is_unusual || why?.cycle?.length ? "bad" : holder && isManual(holder) ? "manual" : ""}`,
-    },
-    parts.join(" "),
+    { id: "verdict", class: `banner ${kind}` },
+    sentences.join(" "),
   );
+}
+
+/** Says who holds the key, or what else blocks it. */
+function holdSentence({ holder, holders_total, lock_delay_left, freeze }) {
+  if (holder && isManual(holder))
+    return `Held by ${holder.owner} until ${clockTime(holder.metadata.until)}: ${holder.metadata.reason}.`;
+  if (holder) {
+    const others =
+      holders_total > 1 ? ` and ${count(holders_total - 1)} more` : "";
+    return `Held by ${holder.owner}${others} for ${age(seconds(holder.held))}, since ${startTime(holder.held)}.`;
+  }
+  if (lock_delay_left)
+    return `Not held, but blocked by the last holder for another ${age(seconds(lock_delay_left))}.`;
+  return freeze ? "Not held, but frozen." : "Free.";
+}
+
+/** Says whether the length of the current hold is normal for its key. */
+function assessment({ usual_hold, is_unusual }, isDeadlock) {
+  if (isDeadlock) return "It is stuck in a deadlock.";
+  if (!usual_hold)
+    return "Too few earlier holds are known to say whether that is normal.";
+  const usual = age(seconds(usual_hold));
+  if (is_unusual) return `That is much longer than the usual ${usual}.`;
+  return `That is not unusual: it usually takes ${usual}.`;
 }
 
 /** Returns the command line, host and process of a client, and its other metadata. */
@@ -106,6 +94,7 @@ function processCell(client) {
   return [command && element("code", {}, command), note(place), rest];
 }
 
+/** Returns the buttons for a holder or a waiter. A request by hand gets those of a holder, even while it waits. */
 function actionButtons(key, client) {
   if (client.fencing_token || isManual(client))
     return holderButtons(key, client);
@@ -114,6 +103,10 @@ function actionButtons(key, client) {
   );
 }
 
+/**
+ * Returns the columns for the holders or the waiters of a key. `length` returns for how long a client has held or waited, and `title` names
+ * that column. `details` returns the notes below the mode of a client.
+ */
 function clientColumns(key, title, length, details) {
   const connection = (client) =>
     !client.connected &&
@@ -160,8 +153,14 @@ function timeline(title, spans) {
   );
   const isBad = (span) => span.isUnusual || span.refused || isFailure(span);
   const bar = (span) => {
+    let kind = "";
+    if (span.is_manual) {
+      kind = "manual";
+    } else if (isBad(span)) {
+      kind = "bad";
+    }
     const created = element("span", {
-      class: `bar ${span.is_manual ? "manual" : isBad(span) ? "bad" : ""}`,
+      class: `bar ${kind}`,
       "aria-hidden": "true",
     });
     created.style.width = `${Math.min(100, (100 * seconds(span.lasted)) / longest)}%`;
@@ -196,11 +195,13 @@ function timeline(title, spans) {
   );
 }
 
+/** Returns a banner for each intervention of an operator: a freeze, requests to finish, and promotions. */
 function notices({ lock, revokes }) {
   const asked = ({ fencing_token, by, left }) => {
-    const { owner } = lock.holders.find(
-      (it) => it.fencing_token === fencing_token,
-    ) ?? { owner: "A holder" };
+    const holder = lock.holders.find(
+      (client) => client.fencing_token === fencing_token,
+    );
+    const owner = holder ? holder.owner : "A holder";
     return element(
       "p",
       { class: "banner" },
@@ -235,8 +236,8 @@ function keyButtons({ key, holders, lock_delay_token, freeze }) {
 
 export const keyView = {
   async load({ key }) {
-    const report = await call("report", { key }),
-      { holders, has_pool } = report.lock;
+    const report = await call("report", { key });
+    const { holders, has_pool } = report.lock;
     const [why, { pool }] = await Promise.all([
       holders.length > 0 && call("why", { key }),
       has_pool && call("pool", { key }),
@@ -244,18 +245,19 @@ export const keyView = {
     return { ...report, why, pool };
   },
   render(report) {
-    const { summary, lock, holds, waits, why, pool } = report,
-      { key, holder } = summary;
+    const { summary, lock, holds, waits, why, pool } = report;
+    const { key, holder } = summary;
     const hidden = (total, shown) =>
       total > shown.length && `and ${count(total - shown.length)} more`;
     // A connected client renews its lease, so its end would only mislead.
-    const lease = (it) => [
-      note(`fencing token ${it.fencing_token}`),
-      !it.connected && note(`lease ends in ${age(seconds(it.lease_left))}`),
+    const lease = (client) => [
+      note(`fencing token ${client.fencing_token}`),
+      !client.connected &&
+        note(`lease ends in ${age(seconds(client.lease_left))}`),
     ];
-    const place = (it) => [
-      note(`number ${count(Number(it.position) + 1)} in the queue`),
-      note(`ticket ${it.ticket}`),
+    const place = (client) => [
+      note(`number ${count(Number(client.position) + 1)} in the queue`),
+      note(`ticket ${client.ticket}`),
     ];
     const current = holder
       ? [
@@ -278,13 +280,13 @@ export const keyView = {
           element("p", {}, `${keyMode(summary)} in use`),
       table(
         "Holders",
-        clientColumns(key, "Held for", (it) => it.held, lease),
+        clientColumns(key, "Held for", (client) => client.held, lease),
         lock.holders,
         { footer: hidden(lock.holders_total, lock.holders) },
       ),
       table(
         "Queue",
-        clientColumns(key, "Waiting for", (it) => it.waited, place),
+        clientColumns(key, "Waiting for", (client) => client.waited, place),
         lock.waiters,
         { rowsShown: 10, footer: hidden(lock.waiters_total, lock.waiters) },
       ),

@@ -49,9 +49,17 @@ function holderCell({ holder, holders_total, lock_delay_left }) {
   ];
 }
 
+/**
+ * Returns the columns of the list, in which each row has either a `key` or a `folder`. `least` is the text before each count, which says
+ * if the server has not counted all keys.
+ */
 function lockColumns(place, hasFolders, least) {
-  const name = (text) =>
-    (hasFolders && text.slice(place.prefix.lastIndexOf("/") + 1)) || text;
+  // In a folder, a name does not repeat the path of that folder.
+  const name = (path) => {
+    if (!hasFolders) return path;
+    const folderLength = place.prefix.lastIndexOf("/") + 1;
+    return path.slice(folderLength) || path;
+  };
   const folderLink = ({ prefix }) =>
     element(
       "a",
@@ -62,10 +70,12 @@ function lockColumns(place, hasFolders, least) {
       },
       shownKey(name(prefix)),
     );
-  const column = (title, order, ofKey, ofFolder, layout) => {
-    const isCurrent = order === place.order,
-      isDescending =
-        ["held", "waiters"].includes(order) !== Boolean(place.reversed);
+  // The server sorts by `order`. A column without one cannot be sorted.
+  const column = ({ title, order, ofKey, ofFolder, isNarrow }) => {
+    const isCurrent = order === place.order;
+    // Numbers begin with the highest one, and texts with the lowest one.
+    const isDescending =
+      ["held", "waiters"].includes(order) !== Boolean(place.reversed);
     const sort = () => {
       location.hash = link({
         ...place,
@@ -78,77 +88,83 @@ function lockColumns(place, hasFolders, least) {
     return {
       title,
       cell,
-      sort: order != null && sort,
+      sort: order !== undefined && sort,
       direction: isCurrent && (isDescending ? "descending" : "ascending"),
-      ...layout,
+      isNarrow,
     };
   };
-  const frozen = (it) =>
-    it.freeze && [" ", element("span", { class: "badge frozen" }, "frozen")];
-  const heldCell = (it) =>
-    it.holder && [
-      age(seconds(it.holder.held)),
-      it.is_unusual && note(`usually ${age(seconds(it.usual_hold))}`, "bad"),
+  const frozen = ({ freeze }) =>
+    freeze && [" ", element("span", { class: "badge frozen" }, "frozen")];
+  const heldCell = ({ holder, is_unusual, usual_hold }) =>
+    holder && [
+      age(seconds(holder.held)),
+      is_unusual && note(`usually ${age(seconds(usual_hold))}`, "bad"),
     ];
-  const waiting = (it) =>
-    it.waiters_total > 0 && [
-      count(it.waiters_total),
-      it.waiter && note(`the first for ${age(seconds(it.waiter.waited))}`),
+  const waiting = ({ waiter, waiters_total }) =>
+    waiters_total > 0 && [
+      count(waiters_total),
+      waiter && note(`the first for ${age(seconds(waiter.waited))}`),
     ];
   return [
-    column(
-      "Key",
-      "",
-      (it) => [keyLink(it.key, name(it.key)), frozen(it)],
-      (it) => [
-        folderLink(it),
+    column({
+      title: "Key",
+      order: "",
+      ofKey: (summary) => [
+        keyLink(summary.key, name(summary.key)),
+        frozen(summary),
+      ],
+      ofFolder: (folder) => [
+        folderLink(folder),
         " ",
         element(
           "span",
           { class: "muted" },
-          least + counted(it.keys_total, "key"),
+          least + counted(folder.keys_total, "key"),
         ),
       ],
-    ),
-    column("Mode", null, keyMode, null, { isNarrow: true }),
-    column(
-      "Holder",
-      "holder",
-      holderCell,
-      (it) => least + counted(it.holders_total, "holder"),
-    ),
-    column("Held for", "held", heldCell, null, { isNarrow: true }),
-    column(
-      "Waiting",
-      "waiters",
-      waiting,
-      (it) => waiting(it) && [least, waiting(it)],
-      { isNarrow: true },
-    ),
+    }),
+    column({ title: "Mode", ofKey: keyMode, isNarrow: true }),
+    column({
+      title: "Holder",
+      order: "holder",
+      ofKey: holderCell,
+      ofFolder: (folder) => least + counted(folder.holders_total, "holder"),
+    }),
+    column({
+      title: "Held for",
+      order: "held",
+      ofKey: heldCell,
+      isNarrow: true,
+    }),
+    column({
+      title: "Waiting",
+      order: "waiters",
+      ofKey: waiting,
+      ofFolder: (folder) =>
+        folder.waiters_total > 0 && [least, waiting(folder)],
+      isNarrow: true,
+    }),
   ];
 }
 
-/** Says what the list contains. A search also leads to keys that are not in use, whose past can still be seen. */
+/** Returns a link to the key or folder that the user has searched for. It may not be in use, but its past can still be seen. */
+function searchedLink(search) {
+  if (search.endsWith("/")) {
+    const href = link({ view: "locks", prefix: search });
+    return element("a", { href }, `Open the folder ${shownKey(search)}`);
+  }
+  const href = link({ key: search });
+  return element("a", { href }, `Open the key ${shownKey(search)}`);
+}
+
+/** Says what the list contains. */
 function listSummary(
   { keys_total, holders_total, waiters_total },
   { prefix, search, client },
   least,
 ) {
   const filter = client ? ` of ${client}` : search && ` for “${search}”`;
-  const direct =
-    search &&
-    may("inspect", search) &&
-    (search.endsWith("/")
-      ? element(
-          "a",
-          { href: link({ view: "locks", prefix: search }) },
-          `Open the folder ${shownKey(search)}`,
-        )
-      : element(
-          "a",
-          { href: link({ key: search }) },
-          `Open the key ${shownKey(search)}`,
-        ));
+  const direct = search && may("inspect", search) && searchedLink(search);
   const all =
     client &&
     element("a", { href: link({ view: "locks", prefix }) }, "Show all clients");
@@ -163,10 +179,9 @@ export const locksView = {
       search,
       client,
       offset,
-      order: ORDERS.indexOf(order) + 1,
+      order: ORDERS.includes(order) ? `KEY_ORDER_${order.toUpperCase()}` : "",
       is_reversed: Boolean(reversed),
     };
-    query.order &&= `KEY_ORDER_${order.toUpperCase()}`;
     const [page, { freezes }] = await Promise.all([
       call("browse", query),
       call("freezes", { prefix }),
@@ -174,7 +189,7 @@ export const locksView = {
     return {
       ...page,
       freezes: freezes.filter(
-        (it) => !it.is_exact && prefix.startsWith(it.prefix),
+        (freeze) => !freeze.is_exact && prefix.startsWith(freeze.prefix),
       ),
     };
   },
@@ -185,12 +200,12 @@ export const locksView = {
     const least = are_counts_exact ? "" : "at least ";
     const hasFolders =
       !place.search && !place.client && !ORDERS.includes(place.order);
-    const banner = (it) =>
+    const banner = (freeze) =>
       element(
         "p",
         { class: "banner frozen" },
-        `Frozen: ${scopeText(it.prefix)}, ${freezeText(it)} `,
-        thawButton(it),
+        `Frozen: ${scopeText(freeze.prefix)}, ${freezeText(freeze)} `,
+        thawButton(freeze),
       );
     return [
       heading(

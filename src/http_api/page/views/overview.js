@@ -28,29 +28,30 @@ const waitingText = ({ waiters_total }) =>
 
 /** Returns all that needs attention, the most urgent first. Each key only appears for its first reason. */
 function findings(data) {
-  const found = [],
-    seen = new Set();
+  const found = [];
+  const seen = new Set();
   const add = (keys, finding) => {
     if (!keys.some((key) => seen.has(key)))
       found.push({
         subject: keys.map((key) => element("div", {}, keyLink(key))),
         ...finding,
       });
-    keys.forEach((key) => seen.add(key));
+    for (const key of keys) seen.add(key);
   };
-  const ended = (what, { event, time }) =>
+  const addEnded = (what, { event, time }) =>
     add([event.key], {
       what,
       kind: "bad",
       text: `${describe(event)}: ${endText(event)}`,
       when: clockTime(time),
     });
-  const held = (what, kind, row, { held, waited }, text) =>
+  // `client` is the holder or waiter of the row whose start is shown.
+  const addOngoing = (row, { what, kind, client, text }) =>
     add([row.key], {
       what,
       kind,
       text: text + waitingText(row),
-      when: `since ${startTime(held ?? waited)}`,
+      when: `since ${startTime(client.held ?? client.waited)}`,
     });
   for (const { keys } of data.deadlocks)
     add(keys, {
@@ -59,23 +60,23 @@ function findings(data) {
       text: "The holders of these keys wait for each other.",
       when: "now",
     });
-  for (const row of data.unusual.filter((it) => it.holder)) {
-    held(
-      "Unusual hold",
-      "bad",
-      row,
-      row.holder,
-      `${describe(row.holder)} for ${age(seconds(row.holder.held))}, usually ${age(seconds(row.usual_hold))}`,
-    );
+  for (const row of data.unusual) {
+    if (!row.holder) continue;
+    addOngoing(row, {
+      what: "Unusual hold",
+      kind: "bad",
+      client: row.holder,
+      text: `${describe(row.holder)} for ${age(seconds(row.holder.held))}, usually ${age(seconds(row.usual_hold))}`,
+    });
   }
-  data.failed_jobs.forEach((run) => ended("Failed job", run));
+  for (const run of data.failed_jobs) addEnded("Failed job", run);
   for (const freeze of data.freezes) {
-    const { prefix, is_exact } = freeze,
-      folder = element(
-        "a",
-        { class: "key", href: link({ view: "locks", prefix }) },
-        shownKey(prefix) || scopeText(prefix),
-      );
+    const { prefix, is_exact } = freeze;
+    const folder = element(
+      "a",
+      { class: "key", href: link({ view: "locks", prefix }) },
+      shownKey(prefix) || scopeText(prefix),
+    );
     add([], {
       what: "Freeze",
       kind: "frozen",
@@ -84,30 +85,30 @@ function findings(data) {
       when: "now",
     });
   }
-  data.losses.forEach((loss) => ended("Lost lock", loss));
+  for (const loss of data.losses) addEnded("Lost lock", loss);
   for (const row of data.manual) {
-    const client = [row.holder, row.waiter].find((it) => it && isManual(it));
-    const text = client
-      ? `${describe(client)}, until ${clockTime(client.metadata.until)}`
+    const manual = [row.holder, row.waiter].find(
+      (client) => client && isManual(client),
+    );
+    const text = manual
+      ? `${describe(manual)}, until ${clockTime(manual.metadata.until)}`
       : "A request by hand waits in the queue";
-    held(
-      "Held by hand",
-      "manual",
-      row,
-      client ?? row.holder ?? row.waiter,
+    addOngoing(row, {
+      what: "Held by hand",
+      kind: "manual",
+      client: manual ?? row.holder ?? row.waiter,
       text,
-    );
+    });
   }
-  for (const row of data.longest_waits.filter(
-    (it) => seconds(it.waiter?.waited) >= LONG_WAIT_SECONDS && !it.freeze,
-  )) {
-    held(
-      "Long wait",
-      "",
-      row,
-      row.waiter,
-      row.holder ? `held by ${describe(row.holder)}` : "not held",
-    );
+  for (const row of data.longest_waits) {
+    const isLong = seconds(row.waiter?.waited) >= LONG_WAIT_SECONDS;
+    if (!isLong || row.freeze) continue;
+    addOngoing(row, {
+      what: "Long wait",
+      kind: "",
+      client: row.waiter,
+      text: row.holder ? `held by ${describe(row.holder)}` : "not held",
+    });
   }
   return found;
 }
@@ -123,6 +124,7 @@ const FINDING_COLUMNS = [
   { title: "When", cell: (row) => row.when, isNarrow: true },
 ];
 
+/** Returns the tile with the numbers of holders and waiters. Each number links to the list of locks in the matching order. */
 function totals(
   { holders_total, waiters_total, are_totals_exact },
   { prefix },
@@ -148,6 +150,7 @@ function totals(
   );
 }
 
+/** Returns the section that tells a new user how to take a lock. */
 function firstSteps({ prefix }) {
   const token = state.server.has_access_file ? "TICKETLOCK_TOKEN=… " : "";
   return element(
@@ -167,17 +170,32 @@ function firstSteps({ prefix }) {
   );
 }
 
+/** Returns the table of the findings, or a banner if there are none. */
+function attention(found, { are_lists_exact }) {
+  const partial =
+    !are_lists_exact &&
+    "There are too many keys to compare all waits. A longer prefix makes this list exact.";
+  if (!found.length)
+    return element(
+      "p",
+      { class: "banner good" },
+      "Nothing needs attention: no deadlock, unusual hold, failed job, freeze or lost lock. ",
+      partial,
+    );
+  return table("Needs attention", FINDING_COLUMNS, found, {
+    rowsShown: ROWS_SHOWN,
+    footer: partial,
+  });
+}
+
 export const overviewView = {
   load: ({ prefix }) => call("overview", { prefix }),
   render(data, place) {
-    const found = findings(data),
-      isUnused =
-        !found.length &&
-        !data.keys.length &&
-        data.activity.every((it) => it.grants === "0");
-    const partial =
-      !data.are_lists_exact &&
-      "There are too many keys to compare all waits. A longer prefix makes this list exact.";
+    const found = findings(data);
+    const isUnused =
+      !found.length &&
+      !data.keys.length &&
+      data.activity.every((interval) => interval.grants === "0");
     return [
       heading("Overview", place),
       scopeBanner(data.scope),
@@ -187,18 +205,7 @@ export const overviewView = {
         totals(data, place),
         graphs(data.activity),
       ),
-      isUnused
-        ? firstSteps(place)
-        : (table("Needs attention", FINDING_COLUMNS, found, {
-            rowsShown: ROWS_SHOWN,
-            footer: partial,
-          }) ??
-          element(
-            "p",
-            { class: "banner good" },
-            "Nothing needs attention: no deadlock, unusual hold, failed job, freeze or lost lock. ",
-            partial,
-          )),
+      isUnused ? firstSteps(place) : attention(found, data),
     ];
   },
 };

@@ -36,21 +36,24 @@ export function clientLink(client) {
 
 /** Returns the heading of a view. Each folder of its prefix or key links to the keys in it. */
 export function heading(title, { view, prefix, key }, ...controls) {
-  const path = key || prefix,
-    root = rootOf(path),
-    folders = path.match(/[^/]*\/|[^/]+$/g) ?? [];
-  const crumb = (label, prefix) =>
-    (prefix === path && !key) || !may("inspect", prefix)
-      ? element("span", {}, label)
-      : element("a", { href: link({ view, prefix }) }, label);
-  const crumbs = folders
-    .slice(0, key ? -1 : Infinity)
-    .map((name, index) =>
-      crumb(shownKey(name), folders.slice(0, index + 1).join("")),
-    );
+  const path = key || prefix;
+  const root = rootOf(path);
+  // "a/b/c" has the parts "a/", "b/" and "c". The last part of a key is not a folder.
+  const parts = path.match(/[^/]*\/|[^/]+$/g) ?? [];
+  const folders = key ? parts.slice(0, -1) : parts;
+  const crumb = (label, target) => {
+    const isCurrent = target === path && !key;
+    if (isCurrent || !may("inspect", target)) return element("span", {}, label);
+    return element("a", { href: link({ view, prefix: target }) }, label);
+  };
+  const crumbs = folders.map((name, index) => {
+    const target = folders.slice(0, index + 1).join("");
+    return crumb(shownKey(name), target);
+  });
+  // A user who may only inspect some prefixes has no common folder for them, so each gets a link.
   const others = prefixesOf("inspect")
-    .filter((it) => it !== root && rootOf(it) === it)
-    .map((it) => crumb(shownKey(it), it));
+    .filter((other) => other !== root && rootOf(other) === other)
+    .map((other) => crumb(shownKey(other), other));
   return element(
     "div",
     { class: "heading" },
@@ -90,28 +93,32 @@ export function scopeBanner(scope) {
 export function pageLinks(place, next) {
   const page = (label, offset) =>
     element("a", { href: link({ ...place, offset }), "data-id": label }, label);
-  return (
-    (place.offset || next) &&
-    element(
-      "p",
-      { class: "buttons" },
-      place.offset && page("First page", ""),
-      next > OFFSET_MAX
-        ? "A longer prefix shows the further rows."
-        : next > 0 && page("Next page", next),
-    )
-  );
+  if (!place.offset && !next) return null;
+  const links = [];
+  if (place.offset) links.push(page("First page", ""));
+  if (next > OFFSET_MAX) {
+    links.push("A longer prefix shows the further rows.");
+  } else if (next > 0) {
+    links.push(page("Next page", next));
+  }
+  return element("p", { class: "buttons" }, links);
 }
 
 /** Returns the offset of the page after one with these rows, or 0. */
-export const nextOffset = ({ offset }, rows, total) =>
-  Number(offset) + rows.length < total ? Number(offset) + rows.length : 0;
+export function nextOffset({ offset }, rows, total) {
+  const next = Number(offset) + rows.length;
+  return next < total ? next : 0;
+}
 
+/** Describes how a key is used, for example "shared" or "2 of 5 permits". */
 export function keyMode({ holder, waiter, capacity, permits_in_use }) {
   if (capacity && (!holder || holder.mode === "LOCK_MODE_PERMITS"))
     return `${count(permits_in_use)} of ${count(capacity)} permits`;
-  return (holder ?? waiter) ? modeText(holder ?? waiter) : "";
+  const client = holder ?? waiter;
+  return client ? modeText(client) : "";
 }
+
+/** Returns the local time at which something began that had lasted this long when the data was loaded. */
 
 export const startTime = (duration) =>
   clockTime(state.loadedAt - 1000 * seconds(duration));

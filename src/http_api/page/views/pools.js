@@ -14,14 +14,16 @@ import {
   scopeBanner,
 } from "./parts.js";
 
-function memberState({ holder, is_blocked, out, is_removed }) {
-  const [kind, text] = out
-    ? ["bad", "out"]
-    : holder
-      ? ["", "in use"]
-      : is_blocked
-        ? ["", "blocked"]
-        : ["good", "free"];
+function memberBadge({ holder, is_blocked, out }) {
+  if (out) return { kind: "bad", text: "out" };
+  if (holder) return { kind: "", text: "in use" };
+  if (is_blocked) return { kind: "", text: "blocked" };
+  return { kind: "good", text: "free" };
+}
+
+function memberState(member) {
+  const { out, is_removed } = member;
+  const { kind, text } = memberBadge(member);
   return [
     element("span", { class: `badge ${kind}` }, text),
     out && note(`by ${out.by || "an operator"}: ${out.message}`),
@@ -36,7 +38,7 @@ function memberColumns(key) {
       member: name,
     });
   return [
-    { title: "Member", cell: (it) => it.name },
+    { title: "Member", cell: (member) => member.name },
     { title: "State", cell: memberState },
     {
       title: "Holder",
@@ -56,6 +58,19 @@ function memberColumns(key) {
   ];
 }
 
+/** Returns the text with which the dialog for a pool begins: its capacity, or the names of its members. */
+function editedMembers({ members, members_total, capacity, is_numbered }) {
+  if (is_numbered) return String(capacity);
+  // If the server has only listed some of the members, sending them back would remove the others.
+  if (members.length !== members_total) return "";
+  const names = members
+    .filter((member) => !member.is_removed)
+    .map((member) => member.name)
+    .join(", ");
+  // Without a comma, a single name of digits would be taken for a capacity.
+  return /^\d+$/.test(names) ? `${names},` : names;
+}
+
 /** Returns the section of one pool. `title` is that of its heading. */
 export function poolSection(pool, title) {
   const {
@@ -69,26 +84,17 @@ export function poolSection(pool, title) {
     waiters_total,
     freeze,
   } = pool;
-  // A part of the names, if it was sent back, would remove the others. Without a comma, a single name could be taken for a number.
-  const names =
-    members.length === members_total
-      ? members
-          .filter((it) => !it.is_removed)
-          .map((it) => it.name)
-          .join(", ")
-          .replace(/^\d+$/, "$&,")
-      : "";
   const more = (total, shown) =>
     total > shown.length && ` and ${count(total - shown.length)} more`;
   const queue = waiters.length > 0 && [
     " Waiting: ",
-    waiters.flatMap((it, index) => [index > 0 && ", ", clientLink(it)]),
+    waiters.flatMap((owner, index) => [index > 0 && ", ", clientLink(owner)]),
     more(waiters_total, waiters),
     ".",
   ];
   const edit = actionButton("pool set", key, {
     title: key,
-    members: pool.is_numbered ? String(capacity) : names,
+    members: editedMembers(pool),
   });
   return element(
     "section",
