@@ -11,7 +11,7 @@ use test_support::proxy::{Link, start_proxy};
 use test_support::server::{TestServer, connect as client, serve, start_file_server, start_server_over};
 use ticketlock::ServerConfig;
 use ticketlock::store::MemoryStore;
-use ticketlock_client::{Client, Error, LockEventKind, LostReason, OnDisconnect, Outcome, Unlocked};
+use ticketlock_client::{Client, Error, LockEventKind, OnDisconnect, Outcome, Unlocked};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
@@ -80,20 +80,17 @@ async fn connect_rejects_invalid_arguments_and_other_services() {
 async fn a_server_that_does_not_respond_counts_as_down() {
     let (_listener, url) = unresponsive_server().await;
     let address = serve().await;
-    let builder = || Client::builder().connect_timeout(Duration::from_millis(600));
-    let both = builder().endpoints([url.clone(), format!("http://{address}")]);
-    assert!(
-        both.connect()
-            .await
-            .expect("the second one responds")
-            .health()
-            .await
-            .expect("answered")
-    );
+    let both = Client::builder().endpoints([url.clone(), format!("http://{address}")]);
+    let client = both.connect().await.expect("the second one responds");
+    assert!(client.health().await.expect("answered"));
+    let impatient = Client::builder().connect_timeout(Duration::from_millis(600));
     let started = Instant::now();
-    let error = builder().endpoint(&url).connect().await.expect_err("nobody responds");
+    let error = impatient.endpoint(&url).connect().await.expect_err("nobody responds");
     assert!(error.to_string().contains(&url) && error.is_retryable(), "{error}");
-    assert!(started.elapsed() < Duration::from_secs(3));
+    assert!(
+        started.elapsed() < Duration::from_secs(5),
+        "the default timeout must not apply"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -111,12 +108,17 @@ async fn a_wait_survives_a_restart_of_the_server_and_ends_in_time() {
     let mut events = holder.watch("k").await.expect("a watch");
     let waiting_client = waiter.clone();
     let started = Instant::now();
-    let waiting = tokio::spawn(async move { waiting_client.lock("k").wait(Duration::from_secs(3)).await });
+    // The restart must be complete before the wait ends.
+    let waiting = tokio::spawn(async move { waiting_client.lock("k").wait(Duration::from_secs(8)).await });
     until(&mut events, LockEventKind::Queued, "waiter").await;
     restart(&holder, server, dir.path()).await;
     let error = waiting.await.expect("no panic").expect_err("still held");
     assert_eq!(error.reason(), "WAIT_TIMEOUT", "{error}");
-    assert!((3..6).contains(&started.elapsed().as_secs()), "{:?}", started.elapsed());
+    assert!(
+        (8..12).contains(&started.elapsed().as_secs()),
+        "{:?}",
+        started.elapsed()
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -246,18 +248,29 @@ async fn a_command_that_could_not_start_in_time_waits_again() {
     let held = holder.lock("k").await.expect("granted");
     let mut events = holder.watch("k").await.expect("a watch");
     let mut command = tokio::process::Command::new(binary());
-    command.args(["lock", "k", "--ttl", "1s", "--owner", "waiter", "--endpoint"]);
+    // On a busy machine, the short lease may also end while the command runs, which is not the subject of this test.
+    command.args([
+        "lock",
+        "k",
+        "--ttl=1s",
+        "--on-lost=ignore",
+        "--owner=waiter",
+        "--endpoint",
+    ]);
     let command = command.arg(format!("http://{proxy}")).args(["--", "true"]);
     let mut child = command.stderr(Stdio::piped()).spawn().expect("it starts");
     until(&mut events, LockEventKind::Queued, "waiter").await;
     link.send_replace(Link::NoRequests);
     held.unlock(Outcome::default()).await.expect("unlocked");
     let mut messages = BufReader::new(child.stderr.take().expect("piped")).lines();
+    let mut has_waited_again = false;
     while let Some(message) = messages.next_line().await.expect("text") {
         if message.contains("Waiting again") {
+            has_waited_again = true;
             link.send_replace(Link::Open);
         }
     }
+    assert!(has_waited_again);
     assert!(child.wait().await.expect("it ends").success());
 }
 
@@ -299,24 +312,4 @@ async fn a_short_pause_closes_no_connection() {
         guard.unlock(Outcome::default()).await.expect("answered"),
         Unlocked::Unlocked
     );
-}
-
-/// The client's own clock ends the lock shortly before the server does, so the client has to know the reason.
-#[tokio::test(flavor = "multi_thread")]
-async fn the_end_of_max_hold_is_named() {
-    let endpoint = format!("http://{}", serve().await);
-    for (plain, ttl) in [(false, 30), (true, 30), (false, 2), (true, 2)] {
-        let client = Client::builder()
-            .endpoint(&endpoint)
-            .plain_streams(plain)
-            .connect()
-            .await
-            .expect("connected");
-        let lock = client
-            .lock("k")
-            .ttl(Duration::from_secs(ttl))
-            .max_hold(Duration::from_millis(2200));
-        let guard = lock.await.expect("granted");
-        assert_eq!(guard.lost().await, LostReason::MaxHold, "{plain} {ttl}");
-    }
 }

@@ -4,4 +4,5 @@
 #![expect(clippy::expect_used, reason = "tests")]
 
 mod failures;
+mod short_leases;
 mod transports;

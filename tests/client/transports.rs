@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use test_support::PATIENCE;
 use test_support::proxy::{Link, start_proxy};
 use test_support::server::{listen, open_file_store, serve, start_file_server, start_server_on};
 use ticketlock::ServerConfig;
@@ -47,7 +48,6 @@ macro_rules! test_transports {
 
 test_transports![
     a_guard_is_held_until_it_is_unlocked,
-    a_short_lease_is_renewed,
     a_cancelled_request_leaves_the_queue,
     a_lost_lock_is_reported_with_its_reason,
     more_locks_than_a_connection_has_streams,
@@ -58,7 +58,6 @@ test_transports![
     a_dropped_guard_releases_its_lock_without_a_runtime,
     the_next_endpoint_is_used_if_one_is_down,
     a_drained_server_hands_over_to_the_next_endpoint,
-    valid_for_never_exceeds_max_hold,
     closing_a_client_releases_everything,
     errors_tell_if_a_retry_is_safe,
 ];
@@ -79,10 +78,12 @@ async fn a_guard_is_held_until_it_is_unlocked(transport: Transport) {
         transport.client(address, "first").await,
         transport.client(address, "second").await,
     );
+    let requested_at = Instant::now();
     let guard = first.lock("k").await.expect("granted");
     guard.confirmed().await.expect("confirmed");
     assert!(guard.is_held() && guard.state() == LockState::Locked);
-    assert!(guard.valid_for() > Duration::from_secs(28), "30 s less 2 %");
+    let lease = guard.valid_for() + requested_at.elapsed();
+    assert!(lease > Duration::from_secs(29), "30 s less 2 %, not {lease:?}");
     let error = second.try_lock("k").await.expect_err("held");
     assert_eq!(error.reason(), "WOULD_WAIT");
     assert!(error.is_retryable() && error.has_no_side_effects());
@@ -99,16 +100,6 @@ async fn a_guard_is_held_until_it_is_unlocked(transport: Transport) {
     assert_eq!(guard.previous_outcome().note, "half done");
     let tried = second.try_lock("free").await.expect("free");
     assert!(tried.is_held(), "the lease of `try_lock` counts from its call");
-}
-
-async fn a_short_lease_is_renewed(transport: Transport) {
-    let address = serve().await;
-    let client = transport.client(address, "me").await;
-    let guard = client.lock("k").ttl(Duration::from_millis(300)).await.expect("granted");
-    guard.confirmed().await.expect("confirmed");
-    let held = tokio::time::timeout(Duration::from_millis(1500), guard.lost()).await;
-    assert!(held.is_err(), "the lock is still held after five leases");
-    assert!(guard.is_held());
 }
 
 async fn a_cancelled_request_leaves_the_queue(transport: Transport) {
@@ -389,32 +380,6 @@ async fn a_drained_server_hands_over_to_the_next_endpoint(transport: Transport) 
     assert!(tokens.is_sorted(), "granted in the order of the queue: {tokens:?}");
 }
 
-async fn valid_for_never_exceeds_max_hold(transport: Transport) {
-    let address = serve().await;
-    let client = transport.client(address, "me").await;
-    let requested_at = Instant::now();
-    let lock = client
-        .lock("k")
-        .ttl(Duration::from_millis(800))
-        .max_hold(Duration::from_millis(1500));
-    let guard = lock.await.expect("granted");
-    guard.confirmed().await.expect("confirmed");
-    let granted = Instant::now();
-    let mut lost = std::pin::pin!(guard.lost());
-    loop {
-        let left = (granted + Duration::from_millis(1500)).saturating_duration_since(Instant::now());
-        let counted = guard.valid_for();
-        assert!(counted <= left, "{counted:?} of {left:?}");
-        if tokio::time::timeout(Duration::from_millis(20), &mut lost).await.is_ok() {
-            break;
-        }
-    }
-    assert!(
-        requested_at.elapsed() >= Duration::from_millis(1400),
-        "the lease was renewed until `max_hold`"
-    );
-}
-
 async fn closing_a_client_releases_everything(transport: Transport) {
     let address = serve().await;
     let (closing, watcher) = (
@@ -428,7 +393,7 @@ async fn closing_a_client_releases_everything(transport: Transport) {
     let waiting_client = closing.clone();
     let waiting = tokio::spawn(async move { waiting_client.lock("busy").await });
     until(&mut events, LockEventKind::Queued, "closing").await;
-    closing.close(Duration::from_secs(5)).await.expect("answered in time");
+    closing.close(PATIENCE).await.expect("answered in time");
     let refused = waiting.await.expect("no panic").expect_err("closed");
     assert_eq!(refused.reason(), "CLOSED");
     for guard in [held, tried] {

@@ -2,6 +2,7 @@
 //!
 //! - [`server`] runs a server in the process of the test. [`calls`] and [`test_session`] call it with the generated code, and
 //!   [`examples`] runs example programs against it.
+//! - [`simulated_time`] gives the Rust client a clock that does not depend on the speed of the machine.
 //! - [`cli_server`] runs the program `ticketlock`, and [`lock_job`] sends signals to the processes of `ticketlock lock`.
 //! - [`proxy`], [`faulty_store`] and [`small_disk`] cause faults. [`store_contract`] has the tests that each store must pass.
 //! - [`databases`] runs the servers that `scripts/prepare.sh` installs, and [`agent_programs`] the clients that it builds.
@@ -23,6 +24,8 @@ pub mod process_tree;
 pub mod proxy;
 #[cfg(feature = "server")]
 pub mod server;
+#[cfg(feature = "server")]
+pub mod simulated_time;
 pub mod small_disk;
 #[cfg(feature = "server")]
 pub mod store_contract;

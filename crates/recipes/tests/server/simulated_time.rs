@@ -4,31 +4,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use test_support::simulated_time::in_simulated_time;
 use ticketlock::Embedded;
 use ticketlock_client::Client;
-use ticketlock_client::platform::Clock;
 use ticketlock_recipes::leased::{AutoRenewalListener, LockClient};
 use ticketlock_recipes::provider::{ProviderError, StoreLockProvider, WorkflowLockProvider};
-use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 use crate::test_server::server_store;
 
-/// Lets a client use the simulated clock of the runtime.
-struct RuntimeClock(Instant);
-
-impl Clock for RuntimeClock {
-    fn now(&self) -> Duration {
-        self.0.elapsed()
-    }
-}
-
 async fn client(server: &Embedded, owner: &str) -> Client {
-    let builder = server
-        .client()
-        .owner(owner)
-        .clock(Arc::new(RuntimeClock(Instant::now())));
-    builder.runtime(Handle::current()).connect().await.expect("a client")
+    let builder = in_simulated_time(server.client()).owner(owner);
+    builder.connect().await.expect("a client")
 }
 
 /// A listener that counts the events of a lock.
