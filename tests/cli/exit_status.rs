@@ -55,7 +55,8 @@ fn a_paused_deployment_is_refused_unless_it_has_a_number() {
         let token = check(&server, "lock k --detach --ttl 10m", 0);
         let mut args = vec!["--newest", "--ttl=3s", "-E", "0", option];
         if option != "--detach" {
-            args.extend(["echo", "deployed"]);
+            // The short grace period leaves the command most of its lease.
+            args.extend(["--grace=100ms", "echo", "deployed"]);
         }
         let mut job = LockJob::start(&server, &args, "waiting for");
         job.signal("wrapper", Signal::STOP);

@@ -47,7 +47,7 @@ fn an_explicit_policy_keeps_the_lock_after_a_kill() {
     for policy in ["--on-disconnect=lease", "--on-disconnect=grace=1m"] {
         let server = ServerProcess::start();
         drop(LockJob::start(&server, &[policy, "-c", "echo ready; cat"], "ready"));
-        LockJob::start(&server, &["--wait=1s", "true"], "not acquired");
+        server.expect_locked_for("k", "1s");
     }
 }
 
@@ -60,14 +60,14 @@ fn a_silent_connection_is_replaced() {
     let (proxy, link) = runtime.block_on(start_proxy(address.expect("an address")));
     let args = [
         &format!("--endpoint={proxy}"),
-        "--ttl=12s",
+        "--ttl=18s",
         "--grace=1s",
         "-c",
         "echo ready; cat",
     ];
     let mut holder = LockJob::start(&server, &args, "ready");
     link.send_replace(Link::Forgotten);
-    LockJob::start(&server, &["--wait=13s", "true"], "not acquired");
+    server.expect_locked_for("k", "19s");
     assert!(holder.child.wait().expect("it ends").success());
 }
 

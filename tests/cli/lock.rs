@@ -251,7 +251,8 @@ fn on_lost_ignore_lets_the_command_continue() {
 #[test]
 fn a_dead_server_ends_the_command_before_its_lease() {
     let mut server = ServerProcess::start();
-    let (mut child, mut stdout, _) = start_holder(&server, &["k", "--ttl", "1s"], "READY; exec sleep 1000");
+    // The command must start within its first lease.
+    let (mut child, mut stdout, _) = start_holder(&server, &["k", "--ttl", "6s"], "READY; exec sleep 1000");
     server.child.kill().expect("the process runs");
     assert_eq!(child.wait().expect("the command ends").code(), Some(76));
     read_until_exited(&mut stdout);
@@ -391,7 +392,8 @@ fn a_stopped_server_does_not_hang_the_command() {
         let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
         assert_eq!(exit_code(&output), 69, "{args:?}: {stderr}");
         assert!(stderr.contains(message), "{args:?}: {stderr}");
-        assert!(started.elapsed().as_secs() < 8, "{args:?}: {:?}", started.elapsed());
+        // The longest limit is 5 s. Without a limit, the command would only notice the stopped server after 15 s.
+        assert!(started.elapsed().as_secs() < 12, "{args:?}: {:?}", started.elapsed());
     };
     let (mut holder, _stdout, ..) = start_holder(&server, &["k"], "READY; exec sleep 1000");
     let mut events = EventReader::start(&server, "k");

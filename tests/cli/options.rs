@@ -9,6 +9,7 @@ use std::process::{Child, ChildStderr, Command, Stdio};
 use rustix::process::{Pid, Signal, kill_process};
 use test_support::built::binary;
 use test_support::cli_server::{ServerProcess, exit_code};
+use test_support::databases::setups::wait_for;
 
 fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
@@ -163,19 +164,26 @@ fn min_hold_keeps_the_lock_after_a_short_job() {
 #[test]
 fn a_command_ends_after_max_hold() {
     let server = ServerProcess::start();
-    let script = "echo ready >&2; exec sleep 1000";
-    let (mut holder, stderr, _) = start(&server, &["lock", "k", "--max-hold", "4.5", "-c", script]);
-    let show = "echo \"$TICKETLOCK_PREVIOUS_STATUS $TICKETLOCK_PREVIOUS_NOTE\"";
-    let next = server.run(&["lock", "k", "-c", show]);
-    assert_eq!(text(&next.stdout), "FAILURE its maximum hold time was reached\n");
+    // Both commands are in the queue before the time of the first one starts.
+    let token = text(&server.run(&["lock", "k", "--detach", "--ttl", "1h"]).stdout);
+    let (mut holder, stderr, _) = start(&server, &["lock", "k", "--max-hold", "0.3", "sleep", "1000"]);
+    let show = "echo \"previous: $TICKETLOCK_PREVIOUS_STATUS $TICKETLOCK_PREVIOUS_NOTE\" >&2";
+    let (mut next, next_stderr, _) = start(&server, &["lock", "k", "-c", show]);
+    assert_eq!(exit_code(&server.run(&["unlock", "k", "--token", token.trim()])), 0);
+    assert!(next.wait().expect("the command ends").success());
+    let output = read_rest(next_stderr);
+    assert!(
+        output.ends_with("previous: FAILURE its maximum hold time was reached\n"),
+        "{output}"
+    );
     assert_eq!(holder.wait().expect("the command ends").code(), Some(76));
     let output = read_rest(stderr);
     assert!(output.contains("its maximum hold time was reached"), "{output}");
 
-    // This command continues until somebody else has had the lock.
+    // This command continues until somebody else has had the lock. It only starts if the lock is confirmed within `--max-hold`.
     let program = binary();
     let script = format!("{program} lock k --endpoint {} -- true; exit 3", server.endpoint);
-    let ignored = server.run(&["lock", "k", "--max-hold", "0.3", "--on-lost", "ignore", "-c", &script]);
+    let ignored = server.run(&["lock", "k", "--max-hold", "4", "--on-lost", "ignore", "-c", &script]);
     assert_eq!(exit_code(&ignored), 3);
     let messages = text(&ignored.stderr);
     assert_eq!(
@@ -189,15 +197,12 @@ fn a_command_ends_after_max_hold() {
 #[test]
 fn max_hold_is_followed_by_the_lock_delay() {
     let server = ServerProcess::start();
-    let options = ["lock", "k", "--max-hold", "0.3", "--lock-delay", "50s"];
-    let (mut holder, mut stderr, _) = start(
-        &server,
-        &[&options[..], &["-c", "echo ready >&2; exec sleep 1000"]].concat(),
-    );
-    let mut message = String::new();
-    stderr.read_line(&mut message).expect("a message");
+    // With the long `--grace`, the server does not take the lock away itself during this test.
+    let limits = ["--max-hold=0.3", "--lock-delay=50s", "--grace=1m"];
+    let job = [&["lock", "k"], &limits[..], &["sleep", "1000"]].concat();
+    let (mut holder, _stderr, message) = start(&server, &job);
     assert!(message.contains("its maximum hold time was reached"), "{message}");
-    assert_eq!(exit_code(&server.run(&["lock", "k", "--wait", "1s", "--", "true"])), 75);
+    server.expect_locked_for("k", "1s");
     kill_process(Pid::from_child(&holder), Signal::TERM).expect("the process runs");
     assert_eq!(holder.wait().expect("it ends").code(), Some(76));
     assert_eq!(exit_code(&server.run(&["lock", "k", "--", "true"])), 0);
@@ -334,14 +339,21 @@ fn a_shell_completes_keys_and_options() {
     let program = binary();
     let dir = std::path::Path::new(&program).parent().expect("a directory");
     let path = format!("{}:{}", dir.display(), std::env::var("PATH").expect("a path"));
-    let mut bash = Command::new("bash");
-    let output = bash
-        .args(["-c", script])
-        .env("PATH", path)
-        .env("TICKETLOCK_ENDPOINT", &server.endpoint)
-        .output()
-        .expect("the process runs");
-    assert_eq!(text(&output.stdout), "deploy/web\n--newest\n", "{output:?}");
+    // The completion offers no keys if it cannot list them within half a second. Any other output is wrong.
+    wait_for("a completed key", || {
+        let output = Command::new("bash")
+            .args(["-c", script])
+            .env("PATH", &path)
+            .env("TICKETLOCK_ENDPOINT", &server.endpoint)
+            .output()
+            .expect("the process runs");
+        let completed = text(&output.stdout);
+        if completed == "\n--newest\n" {
+            return false;
+        }
+        assert_eq!(completed, "deploy/web\n--newest\n", "{output:?}");
+        true
+    });
 }
 
 #[test]

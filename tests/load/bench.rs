@@ -6,9 +6,10 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use test_support::cli_server::ServerProcess;
 
-/// Runs a workload for 200 ms, and returns its JSON output.
+/// Runs a workload, and returns its JSON output. Only operations within the duration count, so it must be longer than a stall of a busy
+/// machine.
 fn bench(server: &ServerProcess, arguments: &[&str]) -> Value {
-    let settings = ["bench", "-o", "json", "--duration", "200ms", "--workers", "8"];
+    let settings = ["bench", "-o", "json", "--duration", "1500ms", "--workers", "8"];
     let output = server.run(&[&settings, arguments].concat());
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     assert!(
@@ -19,21 +20,33 @@ fn bench(server: &ServerProcess, arguments: &[&str]) -> Value {
     serde_json::from_str(&text).expect("valid JSON")
 }
 
-#[test]
-fn every_workload_runs_over_both_transports() {
+fn check_every_workload(options: &[&str]) {
     let server = ServerProcess::start();
     for workload in ["pairs", "hot", "handoff", "waiters", "mixed"] {
-        for transport in [&[workload][..], &[workload, "--plain"]] {
-            let report = bench(&server, transport);
-            assert_eq!(report["errors"], 0, "{report}");
-            let phases = report["phases"].as_array().expect("phases");
-            assert!(phases.iter().all(|phase| phase["count"].as_u64() > Some(0)), "{report}");
-        }
+        let report = bench(&server, &[&[workload], options].concat());
+        assert_eq!(report["errors"], 0, "{report}");
+        let phases = report["phases"].as_array().expect("phases");
+        assert!(phases.iter().all(|phase| phase["count"].as_u64() > Some(0)), "{report}");
     }
-    let report = bench(&server, &["pairs", "--rate", "500"]);
+}
+
+#[test]
+fn every_workload_runs_over_sessions() {
+    check_every_workload(&[]);
+}
+
+#[test]
+fn every_workload_runs_over_plain_streams() {
+    check_every_workload(&["--plain"]);
+}
+
+#[test]
+fn the_rate_is_limited() {
+    let server = ServerProcess::start();
+    let report = bench(&server, &["pairs", "--rate", "100"]);
     let rate = report["phases"][0]["per_second"].as_f64().expect("a rate");
     assert!(
-        (50.0..=550.0).contains(&rate),
+        (10.0..=110.0).contains(&rate),
         "the rate must not exceed --rate: {report}"
     );
 }

@@ -109,7 +109,9 @@ fn run(name: &str, script: &str, reason: EndReason, number: usize) {
     let server = ServerProcess::start();
     let marker = unique_marker(number);
     let needs_expiry = matches!(reason, EndReason::Expired | EndReason::WrapperStopped);
-    let holder = start_holder(&server, if needs_expiry { "2s" } else { "1h" }, script, marker.clone());
+    // The supervisor has a tenth of the lease, and at most a second, to kill all processes.
+    let ttl = if needs_expiry { "10s" } else { "1h" };
+    let holder = start_holder(&server, ttl, script, marker.clone());
     let wrapper = holder.wrapper.id();
     // The next holder succeeds if it finds no process of the command. The brackets keep the pattern from matching its own command
     // line.
@@ -166,15 +168,11 @@ fn run(name: &str, script: &str, reason: EndReason, number: usize) {
 }
 
 fn run_all(reasons: &[EndReason]) {
-    let runs: Vec<_> = SCRIPTS
-        .iter()
-        .flat_map(|script| reasons.iter().map(move |reason| (script, *reason)))
-        .collect();
-    // Run eight at the same time, so that the machine is busy.
-    for (number, group) in runs.chunks(8).enumerate() {
+    for (round, reason) in reasons.iter().enumerate() {
+        // Run all scripts at the same time, so that the machine is busy.
         thread::scope(|scope| {
-            for (index, ((name, script), reason)) in group.iter().enumerate() {
-                scope.spawn(move || run(name, script, *reason, number * 8 + index));
+            for (index, (name, script)) in SCRIPTS.into_iter().enumerate() {
+                scope.spawn(move || run(name, script, *reason, round * SCRIPTS.len() + index));
             }
         });
     }
@@ -213,12 +211,11 @@ fn the_supervisor_keeps_the_lock_until_all_processes_are_dead() {
 #[test]
 fn a_stopped_supervisor_does_not_end_the_command() {
     let server = ServerProcess::start();
-    let holder = start_holder(&server, "3s", "READY; SLEEP", unique_marker(101));
+    let holder = start_holder(&server, "5s", "READY; SLEEP", unique_marker(101));
     let supervisor = holder.supervisor;
     signal(supervisor, Signal::STOP);
     // Longer than the lease that the supervisor knows.
-    let is_held = || exit_code(&server.run(&["lock", "k", "--wait", "4s", "--", "true"])) == 75;
-    assert!(is_held());
+    server.expect_locked_for("k", "6s");
     signal(supervisor, Signal::CONT);
-    assert!(is_held());
+    server.expect_locked_for("k", "6s");
 }

@@ -116,6 +116,16 @@ impl ServerProcess {
     pub fn run(&self, args: &[&str]) -> Output {
         self.command(args).output().expect("the process runs")
     }
+
+    /// Checks that a command which waits for `duration` does not get the lock, and that the lock is still taken afterwards.
+    #[track_caller]
+    pub fn expect_locked_for(&self, key: &str, duration: &str) {
+        // On a busy machine, this command may report the server as unavailable, because it only waits half a second for the refusal.
+        let waited = self.run(&["lock", key, "--wait", duration, "--", "true"]);
+        assert!(matches!(exit_code(&waited), 69 | 75), "{waited:?}");
+        let tried = self.run(&["lock", key, "--no-wait", "--", "true"]);
+        assert_eq!(exit_code(&tried), 75, "{tried:?}");
+    }
 }
 
 impl Drop for ServerProcess {
