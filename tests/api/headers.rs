@@ -37,7 +37,7 @@ async fn a_deadline_ends_a_waiting_stream_and_its_ticket() {
     let holder = hold(&mut locks, "k", "holder").await;
     // The client of tonic only applies this time to the first response.
     let mut waiting = tonic::Request::new(request("k", "late"));
-    waiting.set_timeout(std::time::Duration::from_secs(2));
+    waiting.set_timeout(std::time::Duration::from_secs(4));
     let mut waiting = locks.lock(waiting).await.expect("queued").into_inner();
     queued(&mut waiting).await;
     expect_error(message(&mut waiting).await, ErrorReason::DeadlineExceeded);

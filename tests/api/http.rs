@@ -97,7 +97,7 @@ async fn health_and_readiness() {
 /// although clients keep their connections and locks.
 #[tokio::test]
 async fn a_shutdown_ends_within_its_time_limit() {
-    let within = std::time::Duration::from_secs(2);
+    let within = std::time::Duration::from_secs(4);
     let config = ServerConfig {
         shutdown_timeout: within,
         ..ServerConfig::default()

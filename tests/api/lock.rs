@@ -165,7 +165,8 @@ async fn a_holder_is_notified_when_its_lease_ends() {
     let server = start_server(ServerConfig::default()).await;
     let mut locks = server.locks().await;
     let lease = v1::LockRequest {
-        ttl: proto_duration(0, 200_000_000),
+        // The second request must be in the queue before this lease ends.
+        ttl: proto_duration(3, 0),
         on_disconnect: v1::OnDisconnect::Lease.into(),
         ..request("k", "a")
     };

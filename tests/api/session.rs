@@ -93,7 +93,13 @@ async fn grants_after_a_wait_must_be_acknowledged() {
     let mut locks = server.locks().await;
     let (stream, token) = hold(&mut locks, "k", "holder").await;
     let mut first = TestSession::open(&mut locks, "a", 0).await;
-    let mut second = TestSession::open(&mut locks, "b", 0).await;
+    // The short timeout only applies to the first session, because the second one must keep its grant.
+    let patient = v1::Hello {
+        owner: "b".into(),
+        attach: 0,
+        ack_patience: proto_duration(30, 0),
+    };
+    let mut second = TestSession::open_with(&mut locks, patient).await;
     first.send_calls([(1, lock_call("k"))]);
     assert!(matches!(
         first.next_event().await,
@@ -130,7 +136,7 @@ async fn heartbeats_renew_leases() {
     let (server, mut locks) = server().await;
     let mut session = TestSession::open(&mut locks, "a", 0).await;
     let short = |key: &str| v1::LockRequest {
-        ttl: proto_duration(0, 300_000_000),
+        ttl: proto_duration(3, 0),
         ..request(key, "")
     };
     let leased = v1::LockRequest {

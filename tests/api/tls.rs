@@ -3,7 +3,6 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::time::Duration;
 
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use test_support::PATIENCE;
@@ -66,7 +65,7 @@ impl Authority {
 
 async fn connect(server: &TestServer, tls: ClientTls) -> Result<Client, Error> {
     let builder = Client::builder().endpoint(&server.endpoint).tls(tls);
-    builder.connect_timeout(Duration::from_secs(2)).connect().await
+    builder.connect().await
 }
 
 /// Goal: clients only accept the server if they trust its authority, and the server only accepts encrypted connections. If it

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use rustix::fs::{FlockOperation, flock};
 use tempfile::TempDir;
+use test_support::databases::setups::wait_for;
 use ticketlock_fencing::file::FencedFile;
 use ticketlock_fencing::{Error, Fence};
 
@@ -162,9 +163,14 @@ fn stopped_process_does_not_block_other_requests() {
         let error = file.write(exclusive(2), b"second").expect_err("locked").to_string();
         assert!(error.contains("state.fence.turn: another thread or process"), "{error}");
     }
-    let threads = fs::read_dir("/proc/self/task").expect("Linux has it");
-    let names = threads.filter_map(|thread| fs::read_to_string(thread.ok()?.path().join("comm")).ok());
-    assert_eq!(names.filter(|name| name == "file-lock\n").count(), 1);
+    let waiting_threads = || {
+        let threads = fs::read_dir("/proc/self/task").expect("Linux has it");
+        let names = threads.filter_map(|thread| fs::read_to_string(thread.ok()?.path().join("comm")).ok());
+        names.filter(|name| name == "file-lock\n").count()
+    };
+    // A thread only gets its name when it runs for the first time.
+    wait_for("a waiting thread", || waiting_threads() > 0);
+    assert_eq!(waiting_threads(), 1);
     drop(stopped);
     assert_eq!(file.read(exclusive(1)).expect("the fence was not changed"), b"first");
 }

@@ -87,7 +87,7 @@ async fn request_timeout_limits_every_call() {
     timed_out(lock(short_timeout(&env.url), "k").await);
     env.wait_for_waiters("k", 0).await;
     guard.unlock(Outcome::success()).await.expect("unlocked");
-    let guard = lock(short_timeout(&env.url), "k").await;
+    let guard = lock(config(&env.url, 1_000), "k").await;
     assert!(guard.expect("a free lock is granted before the timeout").is_held());
 }
 

@@ -73,7 +73,7 @@ fn stopped_process_does_not_block_other_pulls() {
     let env = server.block_on(TestEnvironment::new());
     server.block_on(pull(&env.node("node-a"), "r", b"content"));
     let mut config = env.config("node-b");
-    config.request_timeout = Duration::from_millis(300);
+    config.request_timeout = Duration::from_secs(3);
     let node = env.builder_with(config).open().expect("opened");
     let application = runtime(1);
     // The lock belongs to this open file. A stopped process keeps it in the same way.

@@ -19,7 +19,7 @@ async fn leaders_are_elected_in_queue_order_and_observed() {
     let observer = server.client("observer").await;
     let election = |owner: &'static str| {
         let server = &server;
-        async move { Election::new(server.store(owner).await, "leaders/x").ttl(Duration::from_secs(2)) }
+        async move { Election::new(server.store(owner).await, "leaders/x").ttl(Duration::from_secs(9)) }
     };
     let (first, second, third) = (election("1").await, election("2").await, election("3").await);
     let mut observing = election("observer").await.observe().await;

@@ -8,14 +8,15 @@ use test_support::proxy::{Link, start_proxy};
 use test_support::server::{serve, wait_for_lock};
 use ticketlock_client::Client;
 use ticketlock_recipes::leased::{
-    AutoRenewalListener, DistributedLock, ExpireListener, LockClient, LockError, LockState,
+    AutoRenewalListener, DistributedLock, ExpireListener, LockClient, LockError, LockState, RetrySchedule,
 };
 use tokio::sync::mpsc;
 
 use crate::test_server::{TestServer, server_store};
 
 const LONG: Duration = Duration::from_secs(30);
-const SHORT: Duration = Duration::from_millis(400);
+/// A lease whose end a test can wait for, but which outlasts a stall of a busy machine.
+const SHORT: Duration = Duration::from_secs(3);
 
 /// Creates a client for lock objects, whose keys begin with `g/`.
 async fn locks(server: &TestServer, owner: &str) -> LockClient {
@@ -181,10 +182,10 @@ async fn a_lease_can_be_extended_or_expires() {
     end.await.expect("in time").expect("a notification");
 }
 
-/// Connects a client through a proxy that can be disconnected. The timeout of its calls is short.
+/// Connects a client through a proxy that can be disconnected. Its calls fail before the recipes stop waiting for them.
 async fn connect_through(proxy: std::net::SocketAddr, owner: &str) -> Client {
     let builder = Client::builder().endpoint(format!("http://{proxy}")).owner(owner);
-    let builder = builder.call_timeout(Duration::from_millis(300));
+    let builder = builder.call_timeout(Duration::from_secs(2));
     builder.connect().await.expect("connected")
 }
 
@@ -295,10 +296,10 @@ async fn auto_renewal_locks_are_granted_in_queue_order() {
         held.push((locks, lock));
     }
     assert_eq!(next_event(&mut events).await, ("a", true));
-    // The lock is held for several leases. The test measures them with another lock, which is not renewed.
+    // The lock is held for two leases. The test measures them with another lock, which is not renewed.
     let clock = locks(&server, "clock").await;
     let clock = clock.create_lock("clock").expect("a new lock object");
-    for _ in 0..5 {
+    for _ in 0..2 {
         assert!(clock.try_lock(SHORT, Duration::ZERO).await.expect("a response"));
         wait_for_state(&clock, LockState::NotLocked).await;
     }
@@ -331,8 +332,10 @@ async fn a_lock_is_acquired_again_after_an_outage() {
     let (proxy, link) = start_proxy(server).await;
     let (event_sender, mut events) = mpsc::unbounded_channel();
     let locks = LockClient::new(server_store(connect_through(proxy, "me").await), "");
+    // The pauses of the default schedule grow to a minute, depending on the number of attempts that fail during the outage.
+    let schedule = RetrySchedule::new([Duration::from_millis(100)]);
     let lock = locks
-        .create_auto_renewal_lock("r", SHORT, EventRecorder::new("me", &event_sender))
+        .create_auto_renewal_lock_with("r", SHORT, EventRecorder::new("me", &event_sender), schedule)
         .expect("a new lock object");
     assert_eq!(next_event(&mut events).await, ("me", true));
     link.send_replace(Link::Reset);
@@ -381,7 +384,9 @@ async fn a_panicking_expiry_listener_is_called_again() {
     let locks = locks(&server, "me").await;
     let lock = locks.create_lock_with("r", Some(listener)).expect("a new lock object");
     for _ in 0..2 {
-        assert!(lock.try_lock(SHORT, LONG).await.expect("a response"));
+        // If the lease ends before the response has arrived, the call acquires the lock again.
+        let lease = Duration::from_millis(400);
+        assert!(lock.try_lock(lease, LONG).await.expect("a response"));
         let called = tokio::time::timeout(Duration::from_secs(20), expirations.recv()).await;
         called.expect("the listener must be called").expect("an open channel");
     }

@@ -23,7 +23,7 @@ async fn a_call_overrides_the_configured_lease_and_every_key_has_the_prefix() {
     let observer = server.client("observer").await;
     for (options, longest) in [
         (LockOptions::default(), 10),
-        (LockOptions::default().with_ttl(Duration::from_secs(3)), 3),
+        (LockOptions::default().with_ttl(Duration::from_secs(60)), 60),
     ] {
         locker.lock("r", options).await.expect("free");
         let lock = observer.get("dlock:r").await.expect("a response");

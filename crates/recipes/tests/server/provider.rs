@@ -73,7 +73,8 @@ async fn an_expired_lock_is_not_held() {
     let server = TestServer::new().await;
     let (provider, observer) = (provider(&server).await, server.client("observer").await);
     let short = ProviderLockOptions {
-        ttl: Duration::from_millis(200),
+        // The call fails if the lease ends before the response has arrived.
+        ttl: Duration::from_secs(3),
         ..options("k", "a")
     };
     provider.lock(short).await.expect("free");

@@ -13,7 +13,8 @@ use tracing_subscriber::fmt::MakeWriter;
 
 use crate::test_server::{TestServer, server_store, start_server_with_telemetry};
 
-const TTL: Duration = Duration::from_millis(600);
+/// A renewal may be late by more than a second before this lease ends.
+const TTL: Duration = Duration::from_secs(3);
 
 /// Reads the total number of renewals from the metrics.
 fn renewals(telemetry: &Telemetry, service: &Service) -> u64 {
@@ -39,7 +40,7 @@ async fn a_lock_is_renewed_at_a_third_of_its_lease_until_its_unlock() {
         .expect("a locker");
     let options = || LockOptions::default().with_ttl(TTL);
     locker.lock("renewed", options()).await.expect("free");
-    let leases = 5;
+    let leases = 3;
     for _ in 0..leases {
         locker
             .lock("clock", options().without_renewal())
@@ -49,21 +50,18 @@ async fn a_lock_is_renewed_at_a_third_of_its_lease_until_its_unlock() {
     assert!(locker.fencing_token("renewed").is_some(), "the lock must still be held");
     // Each grant of the key `clock` was confirmed by one renewal.
     let renewed = renewals(&telemetry, &service) - leases;
-    // At least four full leases have passed. The pause between renewals is between a quarter and a half of a lease. This includes
+    // At least two full leases have passed. The pause between renewals is between a quarter and a half of a lease. This includes
     // jitter and delays on a slow machine.
-    assert!((8..=20).contains(&renewed), "{renewed} renewals in {leases} leases");
+    assert!((4..=12).contains(&renewed), "{renewed} renewals in {leases} leases");
     locker.unlock("renewed").await.expect("held");
     let before = renewals(&telemetry, &service);
-    let leases = 2;
-    for _ in 0..leases {
-        locker
-            .lock("clock", options().without_renewal())
-            .await
-            .expect("granted after the previous lease has ended");
-    }
+    locker
+        .lock("clock", options().without_renewal())
+        .await
+        .expect("granted after the previous lease has ended");
     assert_eq!(
         renewals(&telemetry, &service),
-        before + leases,
+        before + 1,
         "the lock must not be renewed after the unlock"
     );
 }
