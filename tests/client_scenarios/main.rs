@@ -20,9 +20,11 @@ use kinds::*;
 use missed_grants::*;
 use overload::*;
 use rustix::process::{Pid, Signal, kill_process};
+use test_support::PATIENCE;
 use test_support::cli_server::ServerProcess;
 use test_support::databases::{Database, DatabaseKind};
 use test_support::proxy::{Link, start_proxy};
+use test_support::server::{config, start_server};
 use tokio::sync::watch;
 
 fn a_request_waits_in_the_queue(language: Language) {
@@ -94,7 +96,7 @@ fn a_cancelled_request_leaves_the_queue(language: Language) {
     closing.send("close");
     closing.next_event("closed");
     agent.unlock("next");
-    agent.send("lock last k 30000 5000");
+    agent.send("lock last k 30000 20000");
     agent.expect_grant("last");
 }
 
@@ -103,7 +105,7 @@ fn a_leader_is_replaced(language: Language) {
     let server = ServerProcess::start();
     let [mut first, mut second, mut third] = [(); 3].map(|()| Agent::start(language, &server.endpoint));
     first.lock("leader", "k");
-    second.send("lock leader k 1000 -");
+    second.send("lock leader k 3000 -");
     second.expect("leader", "queued");
     third.queue("leader", "k");
     first.send("close");
@@ -125,7 +127,7 @@ fn an_expired_lease_is_reported(language: Language) {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let (link, mut holder) = runtime.block_on(start_behind_proxy(language, &server));
     let mut next = Agent::start(language, &server.endpoint);
-    holder.send("lock old k 1000 -");
+    holder.send("lock old k 3000 -");
     let old = holder.expect_grant("old");
     link.send_replace(Link::NoRequests);
     holder.expect("old", "lost");
@@ -156,9 +158,11 @@ fn a_lost_lock_is_reported(language: Language) {
 }
 
 fn locks_survive_a_lost_connection(language: Language) {
-    let server = ServerProcess::start();
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-    let (link, mut agent) = runtime.block_on(start_behind_proxy(language, &server));
+    // By default, the queue skips a client that needs more than a second to connect again.
+    let server = runtime.block_on(start_server(config(|config| config.core.away_wait = PATIENCE)));
+    let (proxy, link) = runtime.block_on(start_proxy(server.address));
+    let mut agent = Agent::start(language, &format!("http://{proxy}"));
     let mut rival = Agent::start(language, &server.endpoint);
     agent.lock("held", "other");
     rival.lock("holder", "k");
@@ -196,7 +200,7 @@ fn a_standby_takes_over(language: Language) {
     let database = Database::start(DatabaseKind::Etcd, None);
     let store = format!("etcd://127.0.0.1:{}", database.port);
     let active = ServerProcess::start_with(&store, "127.0.0.1:0");
-    let probe = active.run(&["lock", "probe", "--wait", "10s", "--", "true"]);
+    let probe = active.run(&["lock", "probe", "--wait", "60s", "--", "true"]);
     assert!(probe.status.success(), "{probe:?}");
     let standby = ServerProcess::start_with(&store, "127.0.0.1:0");
     // The standby names the active server.

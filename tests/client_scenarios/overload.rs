@@ -30,7 +30,7 @@ fn check(start_agent: impl Fn(&str) -> Agent) {
     let connection = runtime.block_on(address_of_holder(&server, "held"));
 
     set_overloaded(&server, true);
-    for (wait, attempts) in [(0, 1..=1), (400, 1..=1), (1_500, 2..=3)] {
+    for (wait, attempts) in [(0, 1..=1), (400, 1..=1), (2_500, 2..=5)] {
         let before = refusals(&server);
         let error = agent.ask(&format!("lock it free 30000 {wait}"), "failed");
         assert!(

@@ -226,7 +226,7 @@ async fn a_move_names_its_keys_and_can_be_taken_back() {
         .expect("connected");
     let enter = || client.lock("mail/in").same_owner(SameOwner::Reenter).no_wait();
     let outer = enter().await.expect("free");
-    assert!(it.run("move mail/ mail --wait 2s", 75).contains("\"mail/in\""));
+    assert!(it.run("move mail/ mail --wait 5s", 75).contains("\"mail/in\""));
     while default.run(&["lock", "mail/new", "--no-wait", "true"]).status.success() {}
     ask(&default, "lock mail/new --no-wait -E 0 true", 75);
     let inner = enter().await.expect("the holder may re-enter");

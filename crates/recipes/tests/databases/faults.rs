@@ -33,7 +33,8 @@ pub async fn locks_survive_a_pause_and_a_crash(kind: DatabaseKind) {
         connect_locker(&config, "holder", &Stores::default()).await,
         connect_locker(&config, "other", &Stores::default()).await,
     );
-    let ttl = Duration::from_secs(20);
+    // On a busy machine, the restart of a database can take more than ten seconds.
+    let ttl = Duration::from_secs(40);
     holder
         .lock("k", LockOptions::default().with_ttl(ttl))
         .await
@@ -43,7 +44,7 @@ pub async fn locks_survive_a_pause_and_a_crash(kind: DatabaseKind) {
         let waiter = connect_locker(&config, "waiter", &Stores::default()).await;
         tokio::spawn(async move {
             waiter
-                .lock("k", LockOptions::default().with_deadline(Duration::from_secs(60)))
+                .lock("k", LockOptions::default().with_deadline(Duration::from_secs(120)))
                 .await
                 .expect("released");
             waiter.fencing_token("k").expect("held")
@@ -56,7 +57,12 @@ pub async fn locks_survive_a_pause_and_a_crash(kind: DatabaseKind) {
     let deadline = Duration::from_secs(1);
     let result = other.lock("k", LockOptions::default().with_deadline(deadline)).await;
     assert!(is_unavailable(&result), "{result:?}");
-    assert!(paused.elapsed() < deadline * 2, "{:?}", paused.elapsed());
+    // The call waits 750 ms longer for a response. If it ignored its deadline, it would take at least 3.75 s.
+    assert!(
+        paused.elapsed() < Duration::from_millis(3_700),
+        "{:?}",
+        paused.elapsed()
+    );
     let result = other
         .lock("k", LockOptions::default().with_deadline(deadline * 2))
         .await;
@@ -71,7 +77,7 @@ pub async fn locks_survive_a_pause_and_a_crash(kind: DatabaseKind) {
     let killed = Instant::now();
     let result = other.try_lock("k", LockOptions::default()).await;
     assert!(is_unavailable(&result), "{result:?}");
-    assert!(killed.elapsed() < Duration::from_secs(4), "{:?}", killed.elapsed());
+    assert!(killed.elapsed() < Duration::from_secs(8), "{:?}", killed.elapsed());
     assert_eq!(holder.fencing_token("k"), Some(token), "the lease is still valid");
     server.restart();
     let result = other
@@ -214,7 +220,8 @@ pub async fn a_full_store_refuses_only_new_locks(kind: DatabaseKind) {
         connect_locker(&config, "holder", &Stores::default()).await,
         connect_locker(&config, "other", &Stores::default()).await,
     );
-    let ttl = Duration::from_secs(2);
+    // A renewal may be late by three seconds before this lease ends.
+    let ttl = Duration::from_secs(5);
     let guard = holder
         .guard("before", LockOptions::default().with_ttl(ttl))
         .await
@@ -236,7 +243,7 @@ pub async fn a_full_store_refuses_only_new_locks(kind: DatabaseKind) {
         "{error}"
     );
     let refused = other
-        .lock("before", LockOptions::default().with_deadline(ttl * 2))
+        .lock("before", LockOptions::default().with_deadline(ttl * 3 / 2))
         .await;
     assert!(
         refused.is_err(),

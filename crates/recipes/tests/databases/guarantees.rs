@@ -31,8 +31,9 @@ pub async fn a_lock_expires_with_its_lease(fixture: Arc<StoreFixture>) {
         .await
         .expect("it expires");
     let waited = began.elapsed();
+    // The upper bound is below the default lease of 10 s.
     assert!(
-        waited >= ttl - ttl / 50 && waited < ttl * 3 + Duration::from_secs(2),
+        waited >= ttl - ttl / 50 && waited < ttl + Duration::from_secs(7),
         "{waited:?} of {ttl:?}"
     );
     second.unlock("expiring").await.expect("held");
@@ -60,10 +61,11 @@ pub async fn a_late_unlock_releases_nobody_elses_lock(fixture: Arc<StoreFixture>
 
 pub async fn a_lock_is_renewed_until_it_is_released(fixture: Arc<StoreFixture>) {
     let (first, second) = (fixture.locker("first").await, fixture.locker("second").await);
-    let ttl = fixture.shortest_ttl();
+    // A renewal may be late by three seconds before this lease ends. The wait below needs at least two renewals.
+    let ttl = Duration::from_secs(5);
     let guard = first.guard("renewed", options().with_ttl(ttl)).await.expect("free");
     // On a slow disk, the store may also respond too late.
-    let refused = second.lock("renewed", options().with_deadline(ttl * 3)).await;
+    let refused = second.lock("renewed", options().with_deadline(ttl * 3 / 2)).await;
     assert!(refused.is_err(), "{refused:?}");
     assert!(guard.is_held());
     let lost = guard.lost();
