@@ -217,10 +217,10 @@ fn confirmed_changes_survive_kills() {
     }
     // A process that was killed while it held the writers' lock must not block others.
     let counts = RefCountManager::new(storage);
-    counts
-        .join("r0", "last")
-        .expect("changed")
-        .expect("an existing reference");
+    let count = counts
+        .update_ref_count(Operation::Pull, "r0", "last", OperationResult::Success)
+        .expect("changed");
+    assert!(count.nodes().any(|node| node == "last"), "{count:?}");
     let message = format!(
         "{} of {} kills happened between a change and its confirmation\n",
         unconfirmed_changes,
