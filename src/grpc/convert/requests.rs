@@ -4,7 +4,6 @@
 //! limit. The opposite direction is in [`super::responses`].
 
 mod durations;
-mod jobs;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -12,6 +11,7 @@ use std::time::Duration;
 
 use ticketlock_core::command::{self, Renew, Unlock};
 use ticketlock_core::control::POOL_CAPACITY;
+use ticketlock_core::job::Job;
 use ticketlock_core::options::{RequestOptions, WithOptions};
 use ticketlock_core::types::{
     EventOptions, KeptBy, LockSpec, Mode, OnDisconnect, Outcome, OutcomeStatus, RequestId, SameOwner, TicketId, Token,
@@ -19,7 +19,7 @@ use ticketlock_core::types::{
 use ticketlock_proto::v1;
 
 use crate::config::limits::Limits;
-use crate::status::{ErrorReason, Failure};
+use crate::status::{ApiError, ErrorReason, Failure, Reason};
 use durations::{duration_in_range, lock_delay, max_hold, min_hold, ttl, wait_timeout};
 
 pub use durations::revoke_within;
@@ -27,6 +27,10 @@ pub(in crate::grpc) use durations::{ack_patience, required_duration};
 
 /// Tickets and tokens are less than this, so that languages that only have floating-point numbers can represent them.
 const NUMBERS_END: u64 = 1 << 53;
+/// Bound: the length of `once`.
+const ONCE_BYTES_MAX: usize = 128;
+/// The released reason that is nearest to `INVALID_JOB`.
+const REASON: ErrorReason = ErrorReason::InvalidMode;
 
 /// Validates and converts a `Lock` request, without its [`RequestOptions`].
 pub fn lock_request(request: v1::LockRequest, limits: &Limits) -> Result<command::LockRequest, Failure> {
@@ -75,7 +79,7 @@ pub(in crate::grpc) fn take_lock(
     };
     let mut options = RequestOptions::default();
     options.kept_by = kept_by(request);
-    options.job = jobs::job(&spec, request.once.as_deref(), request.sequence, request.record_run)?;
+    options.job = job(&spec, request.once.as_deref(), request.sequence, request.record_run)?;
     let request = command::LockRequest {
         spec: Arc::new(spec),
         attach_number: attach.number,
@@ -128,7 +132,7 @@ pub(in crate::grpc) fn try_lock_with_options(
     };
     let ttl = ttl(request.ttl.as_ref(), limits)?.unwrap_or(limits.ttl_default);
     let mut options = RequestOptions::default();
-    options.job = jobs::job(&spec, request.once.as_deref(), None, request.record_run)?;
+    options.job = job(&spec, request.once.as_deref(), None, request.record_run)?;
     Ok(command::LockRequest::new(spec, ttl).with(options))
 }
 
@@ -438,6 +442,40 @@ fn same_owner(value: i32) -> Result<SameOwner, Failure> {
         Ok(v1::SameOwner::Refuse) => Ok(SameOwner::Refuse),
         Err(_) => Err(unknown(ErrorReason::InvalidSameOwner, "same_owner", value)),
     }
+}
+
+#[inline]
+fn job(
+    spec: &LockSpec,
+    once: Option<&str>,
+    sequence: Option<u64>,
+    record_run: bool,
+) -> Result<Option<Arc<Job>>, Failure> {
+    if once.is_none() && sequence.is_none() {
+        return Ok(record_run.then(Arc::default));
+    }
+    let job = with_conditions(spec, once, sequence).map_err(|it| ApiError::with_reason(Reason::InvalidJob, it))?;
+    Ok(Some(Arc::new(job)))
+}
+
+fn with_conditions(spec: &LockSpec, once: Option<&str>, sequence: Option<u64>) -> Result<Job, Failure> {
+    let field = if once.is_some() { "once" } else { "sequence" };
+    if spec.mode != Mode::Exclusive {
+        let problem = "only allowed for an exclusive lock, because others would run at the same time";
+        return Err(Failure::field(REASON, field, problem));
+    } else if spec.same_owner == SameOwner::Reenter {
+        return Err(Failure::field(
+            REASON,
+            field,
+            "not allowed if same_owner is REENTER; use WAIT",
+        ));
+    } else if sequence.is_some() && !spec.newest {
+        return Err(Failure::field(REASON, "sequence", "only allowed together with newest"));
+    }
+    let mut job = Job::default();
+    job.once = once.map(|it| text(REASON, "once", it, 1, ONCE_BYTES_MAX)).transpose()?;
+    job.sequence = sequence.map(|it| number_in_range("sequence", it)).transpose()?;
+    Ok(job)
 }
 
 /// Validates the outcome of an unlock. The status LOST is reserved for the server.

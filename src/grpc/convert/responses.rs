@@ -1,27 +1,27 @@
 //! Converts the results and events of the core into messages, and shortens them if they do not fit into a reply.
 
 pub(in crate::grpc) mod details;
-mod history;
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use prost::Message as _;
 use ticketlock_core::command::{ForceReply, UnlockReply};
 use ticketlock_core::deadlock::DeadlockStep;
+use ticketlock_core::job::Job;
 use ticketlock_core::output::{
     Event, Granted, HolderView, KeyDetails, KeyEvent, KeyEventKind, KeyView, Obstacle, Queued, TokenView, WaitReason,
     WaiterView,
 };
+use ticketlock_core::record::EndReason;
 use ticketlock_core::types::{LockSpec, LostReason, Mode, Outcome, OutcomeStatus, RefusedReason, TicketId, Token};
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::lock_response::Event as LockResponseEvent;
 
 use crate::access::{Caller, Permission};
-use crate::service::{Explanation, LockItem, WatchEvent, WatchKind};
-
-pub(in crate::grpc) use history::full_history;
-pub use history::history;
+use crate::service::{Explanation, History, LockItem, WatchEvent, WatchKind};
+use crate::store::PastTicket;
 
 /// Converts an event of a `Lock` stream. `None` ends the stream.
 #[must_use]
@@ -389,6 +389,62 @@ fn key_change(key_event: &KeyEvent) -> v1::LockEvent {
         KeyEventKind::Queued | KeyEventKind::Granted { .. } | KeyEventKind::Withdrawn => {}
     }
     event
+}
+
+/// Converts the history of keys. If it would be longer than `bytes_max`, the oldest events are left out.
+#[must_use]
+pub fn history(past: Vec<PastTicket>, bytes_max: usize) -> v1::GetHistoryResponse {
+    let events = past.into_iter().map(|it| (it, None)).collect();
+    full_history(
+        History {
+            events,
+            ..History::default()
+        },
+        bytes_max,
+    )
+}
+
+pub(in crate::grpc) fn full_history(history: History, bytes_max: usize) -> v1::GetHistoryResponse {
+    let (mut bytes, count) = (0, history.events.len());
+    let events = Vec::from_iter(history.events.into_iter().map(past_event).take_while(|event| {
+        bytes += event.encoded_len() + 8;
+        bytes <= bytes_max
+    }));
+    v1::GetHistoryResponse {
+        has_more: history.has_more || events.len() < count,
+        may_lack_runs: history.may_lack_runs,
+        knows_runs: true,
+        events,
+        scope: None,
+    }
+}
+
+fn past_event((past, job): (PastTicket, Option<Arc<Job>>)) -> v1::PastEvent {
+    let held = past.end.lasted;
+    let kind = match past.end.reason {
+        None => KeyEventKind::Released {
+            held,
+            outcome: past.end.outcome,
+        },
+        Some(EndReason::Lost(reason)) => KeyEventKind::Lost { reason, held },
+        Some(EndReason::Refused(reason)) => KeyEventKind::Left { reason, by: None },
+    };
+    let event = KeyEvent {
+        kind,
+        spec: past.spec,
+        ticket: past.ticket,
+        token: past.token,
+        waiters: 0,
+    };
+    v1::PastEvent {
+        time: Some(timestamp(past.unix_seconds)),
+        lasted: duration_field(held),
+        event: Some(key_change(&event)),
+        run: job.map(|job| v1::RecordedRun {
+            once: job.once.as_deref().map(str::to_owned),
+            sequence: job.sequence,
+        }),
+    }
 }
 
 pub(in crate::grpc) fn outcome(value: Outcome) -> v1::Outcome {

@@ -16,11 +16,10 @@ use ticketlock_proto::v1::lock_service_server::LockService;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::calls::{self, REPLY_OVERHEAD_BYTES, WAITERS_PER_READ};
-use super::keepalive::QuietTimer;
 use super::scope::{self, WatchedScope};
 use super::server_info::{is_own_address, server_info};
 use super::session::SessionResponses;
-use super::streams::{CountedStream, LockResponses, WatchResponses};
+use super::streams::{CountedStream, LockResponses, QuietTimer, WatchResponses};
 use crate::access::{Caller, Permission};
 use crate::config::limits::Limits;
 use crate::grpc::convert::requests::{self, ValidatedRenewal};

@@ -1,9 +1,10 @@
-//! The responses of `Lock` and `WatchLocks`, and what all long-lived streams share: their limits, permissions and errors.
+//! The responses of `Lock` and `WatchLocks`, and what all long-lived streams share: their limits, permissions, errors and keepalives.
 
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use futures_core::Stream;
 use ticketlock_core::command::Refusal;
@@ -14,14 +15,13 @@ use ticketlock_proto::v1::lock_response::Event as LockEvent;
 use tonic::Status;
 
 use super::calls;
-use super::keepalive::QuietTimer;
 use super::scope::WatchedScope;
 use crate::access::stream::StreamAccess;
 use crate::access::{Caller, Permission};
 use crate::config::limits::Limits;
 use crate::grpc::convert::responses::{self, details};
 use crate::grpc::net::connection::Connection;
-use crate::service::{LockItem, LockStream, ServiceError, WatchStream};
+use crate::service::{Clock, LockItem, LockStream, ServiceError, WatchStream};
 use crate::status::{ApiError, ErrorReason, Failure};
 use crate::telemetry::{RefusedCall, Rpc, Telemetry};
 
@@ -343,5 +343,40 @@ impl Stream for WatchResponses {
             message.scope = this.scope.as_mut().and_then(WatchedScope::take_change);
             message
         })
+    }
+}
+
+/// Tells a stream when it has to send an empty message, because proxies end streams without data. The default timer never expires.
+#[derive(Default)]
+pub(super) struct QuietTimer {
+    limit: Option<(Clock, Duration)>,
+    /// Started when the stream has to wait.
+    sleep: Option<Pin<Box<dyn Future<Output = ()> + Send + Sync>>>,
+}
+
+impl QuietTimer {
+    pub(super) fn new(clock: Clock, limit: Duration) -> Self {
+        Self {
+            limit: Some((clock, limit)),
+            sleep: None,
+        }
+    }
+
+    /// Returns the next item of the stream, or an empty message if `next` has been pending for too long.
+    pub(super) fn or_empty<T: Default, E>(
+        &mut self,
+        next: Poll<Option<Result<T, E>>>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<T, E>>> {
+        let (Poll::Pending, Some((clock, limit))) = (&next, self.limit) else {
+            self.sleep = None;
+            return next;
+        };
+        let sleep = self
+            .sleep
+            .get_or_insert_with(|| Box::pin(async move { clock.sleep(limit).await }));
+        ready!(sleep.as_mut().poll(context));
+        self.sleep = None;
+        Poll::Ready(Some(Ok(T::default())))
     }
 }

@@ -11,7 +11,7 @@ use futures_util::FutureExt as _;
 use rustix::process::geteuid;
 use tokio::net::{UnixListener, UnixSocket, UnixStream};
 
-use super::connection::{Accepted, Listen, Peer};
+use super::listen::{Accepted, Listen, Peer};
 use crate::store::BoxFuture;
 
 /// Bound: connections that are not accepted yet.

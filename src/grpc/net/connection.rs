@@ -4,8 +4,6 @@
 //! at once; if the client is unreachable, its lock is kept until the promised lease ends. So this module wraps the I/O of each
 //! connection, and a stream that is dropped calls [`Connection::detach_cause`].
 
-mod listen;
-
 use std::io;
 use std::net::IpAddr;
 use std::pin::Pin;
@@ -25,7 +23,7 @@ use crate::status::{ErrorReason, Failure};
 use crate::sync::{DashMap, Mutex, Notify};
 use crate::telemetry::Telemetry;
 
-pub use listen::{Accepted, ByteStream, Listen, Peer};
+pub use super::listen::{Accepted, ByteStream, Listen, Peer};
 
 /// A connection must send this many bytes to begin HTTP/2: the preface and the header of its first frame.
 const HANDSHAKE_BYTES: usize = 24 + 9;

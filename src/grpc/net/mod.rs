@@ -4,6 +4,7 @@ pub mod admin_socket;
 pub mod body_limits;
 pub mod connection;
 pub(super) mod deadline;
+mod listen;
 pub(super) mod proxy_headers;
 pub(super) mod session_body_limit;
 pub mod tls;
