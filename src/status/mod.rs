@@ -2,6 +2,9 @@
 //!
 //! Each error status contains a `google.rpc.ErrorInfo` with the domain `ticketlock` and a reason, which clients should use to
 //! handle the error. If the request can be repeated unchanged, the status also contains a `google.rpc.RetryInfo`.
+//!
+//! The server sends each error as an `ApiError`, which can have any reason. The public [`Failure`] only has the released reasons. Code
+//! that can fail for a later reason must therefore return an `ApiError`.
 
 mod reason;
 
@@ -24,7 +27,7 @@ pub(crate) use reason::Reason;
 pub const DOMAIN: &str = "ticketlock";
 /// The name of the trailer that contains the reason as plain text.
 pub const REASON_TRAILER: &str = "ticketlock-reason";
-/// Errors whose reason is not one of [`ErrorReason`] also name it in this entry of their metadata.
+/// An error with a later reason repeats it in this entry of its metadata when it leaves the crate, as a status or as a [`Failure`].
 const REASON_METADATA: &str = "reason";
 
 /// An error that is returned to the client as a gRPC status.
@@ -71,14 +74,24 @@ pub(crate) struct ApiError {
 }
 
 impl ApiError {
-    /// Creates an error whose reason is not one of [`ErrorReason`].
-    fn later(reason: Reason, message: impl Into<String>) -> Self {
-        let metadata = vec![(REASON_METADATA, reason.name().to_owned())];
+    /// Creates an error without metadata.
+    pub(crate) fn new(reason: Reason, message: impl Into<String>) -> Self {
         Self {
             reason,
             message: message.into(),
-            metadata,
+            metadata: Vec::new(),
         }
+    }
+
+    /// Adds an entry to the metadata.
+    pub(crate) fn with(mut self, name: &'static str, value: impl ToString) -> Self {
+        self.metadata.push((name, value.to_string()));
+        self
+    }
+
+    /// Creates an error for a field with an invalid value.
+    pub(crate) fn field(reason: Reason, field: &'static str, problem: impl std::fmt::Display) -> Self {
+        Self::new(reason, format!("{field}: {problem}")).with("field", field)
     }
 
     /// Creates the error for a key whose prefix belongs to another partition, which has servers at these addresses.
@@ -90,81 +103,76 @@ impl ApiError {
             ),
             _ => format!("{key:?} belongs to the partition {partition}; use its servers: {endpoints}"),
         };
-        let mut error = Self::later(Reason::WrongPartition, message);
-        error.metadata.extend([
-            ("partition", partition.to_owned()),
-            ("endpoints", endpoints),
-            ("prefix", prefix.to_owned()),
-        ]);
-        error
-    }
-
-    /// Gives an error a reason that is not one of [`ErrorReason`].
-    pub(crate) fn with_reason(reason: Reason, failure: Failure) -> Self {
-        let mut error = Self::later(reason, failure.message);
-        error.metadata.extend(failure.metadata);
-        error
+        Self::new(Reason::WrongPartition, message)
+            .with("partition", partition)
+            .with("endpoints", endpoints)
+            .with("prefix", prefix)
     }
 
     /// Creates the error that ends a session whose client has lost a permission. Clients resume their locks after it, and so learn which
     /// of them are still allowed.
     pub(crate) fn rules_changed(denied: &Failure) -> Self {
         let message = format!("the rules have changed, so the session ends: {}", denied.message);
-        Self::later(Reason::RulesChanged, message)
+        Self::new(Reason::RulesChanged, message)
     }
 
     pub(crate) fn retry_after(&self) -> Option<Duration> {
         self.reason.released().retry_after()
     }
-}
 
-impl From<Failure> for ApiError {
-    fn from(
+    /// Returns the metadata that clients receive.
+    pub(crate) fn sent_metadata(&self) -> HashMap<String, String> {
+        let mut sent = HashMap::new();
+        if self.reason.is_later() {
+            sent.insert(REASON_METADATA.to_owned(), self.reason.name().to_owned());
+        }
+        for (name, value) in &self.metadata {
+            sent.insert((*name).to_owned(), value.clone());
+        }
+        sent
+    }
+
+    /// Converts the error for a public function that has to return a [`Failure`]. A later reason becomes the nearest released one.
+    /// This is not a `From` conversion, so that `?` cannot replace a reason by accident.
+    pub(crate) fn into_released(mut self) -> Failure {
+        if self.reason.is_later() {
+            self.metadata
+                .insert(0, (REASON_METADATA, self.reason.name().to_owned()));
+        }
         Failure {
-            reason,
-            message,
-            metadata,
-        }: Failure,
-    ) -> Self {
-        let named = metadata.iter().find(|(name, _)| *name == REASON_METADATA);
-        let named = named.and_then(|(_, name)| Reason::from_name(name));
-        Self {
-            reason: named.unwrap_or(reason.into()),
-            message,
-            metadata,
+            reason: self.reason.released(),
+            message: self.message,
+            metadata: self.metadata,
         }
     }
 }
 
-impl From<ApiError> for Failure {
-    fn from(
-        ApiError {
-            reason,
-            message,
-            metadata,
-        }: ApiError,
-    ) -> Self {
+impl From<Failure> for ApiError {
+    fn from(failure: Failure) -> Self {
+        // An application can hand back a result of `into_released`, and its clients must get the same status as those of the server.
+        let entry = failure.metadata.iter().find(|(name, _)| *name == REASON_METADATA);
+        let original_reason = entry.and_then(|(_, name)| Reason::from_name(name));
         Self {
-            reason: reason.released(),
-            message,
-            metadata,
+            reason: original_reason.unwrap_or(failure.reason.into()),
+            message: failure.message,
+            metadata: failure.metadata,
         }
     }
 }
 
 impl From<ApiError> for Status {
     fn from(error: ApiError) -> Self {
-        let (mut details, name, retry_after) = (ErrorDetails::new(), error.reason.name(), error.retry_after());
-        let metadata = error.metadata.into_iter().map(|(name, value)| (name.to_owned(), value));
-        details.set_error_info(name, DOMAIN, metadata.collect::<HashMap<_, _>>());
-        if retry_after.is_some() {
-            details.set_retry_info(retry_after);
+        let reason = error.reason.name();
+        let mut details = ErrorDetails::new();
+        details.set_error_info(reason, DOMAIN, error.sent_metadata());
+        if let Some(delay) = error.retry_after() {
+            details.set_retry_info(Some(delay));
         }
         let mut status = Self::with_error_details(error.reason.code(), error.message, details);
         // Some languages have no library to decode the details.
         status
             .metadata_mut()
-            .insert(REASON_TRAILER, MetadataValue::from_static(name));
+            .insert(REASON_TRAILER, MetadataValue::from_static(reason));
         status
     }
 }
@@ -178,7 +186,7 @@ impl From<Failure> for Status {
 impl From<ServiceError> for ApiError {
     fn from(error: ServiceError) -> Self {
         let message = error.to_string();
-        Self::from(match error {
+        let failure = match error {
             ServiceError::Refused(refusal) => refusal.into(),
             ServiceError::Draining => Failure::new(ErrorReason::Draining, message),
             ServiceError::NotActive(address) => {
@@ -189,52 +197,54 @@ impl From<ServiceError> for ApiError {
             ServiceError::Bug => Failure::new(ErrorReason::Bug, message),
             ServiceError::Corrupt => Failure::new(ErrorReason::Corrupt, message),
             ServiceError::LimitReached { reason, limit } => return limit_reached(reason, limit),
-        })
+        };
+        failure.into()
     }
 }
 
 impl From<ServiceError> for Failure {
     fn from(error: ServiceError) -> Self {
-        ApiError::from(error).into()
+        ApiError::from(error).into_released()
     }
 }
 
-impl From<ControlError> for Failure {
+impl From<ControlError> for ApiError {
     fn from(error: ControlError) -> Self {
-        let (reason, message) = match error {
-            ControlError::Service(error) => return error.into(),
-            ControlError::Pool(PoolRefusal::InUse) => (
+        match error {
+            ControlError::Service(error) => error.into(),
+            ControlError::Pool(PoolRefusal::InUse) => Self::new(
                 Reason::PoolInUse,
                 "the pool is in use, so it can neither be removed nor change between names and a capacity. Try again when nobody \
-                 holds or waits for its permits"
-                    .to_owned(),
+                 holds or waits for its permits",
             ),
-            ControlError::Pool(_) => (
+            ControlError::Pool(_) => Self::new(
                 Reason::InvalidPool,
                 format!(
                     "the names of the members, and the reasons of those that are out, would exceed {POOL_TEXT_BYTES_MAX} bytes; use \
                      shorter ones"
                 ),
             ),
-            ControlError::TooManyFreezes => (
+            ControlError::TooManyFreezes => Self::new(
                 Reason::TooManyDefinitions,
                 format!("the limit of {FREEZES_MAX} freezes is reached; thaw some, or freeze their common prefix"),
             ),
-            ControlError::TooManyPools => (
+            ControlError::TooManyPools => Self::new(
                 Reason::TooManyDefinitions,
-                format!("the limit of {POOLS_MAX} pools with {MEMBERS_TOTAL_MAX} members in all is reached; remove or shrink some"),
+                format!(
+                    "the limit of {POOLS_MAX} pools with {MEMBERS_TOTAL_MAX} members in all is reached; remove or shrink some"
+                ),
             ),
-        };
-        ApiError::later(reason, message).into()
+        }
     }
 }
 
+/// Converts a [`ServiceError::LimitReached`], which contains the name of its reason. An unknown name counts as `OVERLOADED`.
 fn limit_reached(name: &str, limit: u64) -> ApiError {
     match Reason::from_name(name).unwrap_or(ErrorReason::Overloaded.into()) {
         Reason::PrefixMoving => {
             let message =
                 "the key is being moved to another partition, and takes no new locks until its holders have finished";
-            ApiError::later(Reason::PrefixMoving, message)
+            ApiError::new(Reason::PrefixMoving, message)
         }
         Reason::Released(reason @ ErrorReason::ShardBusy) if limit == 0 => {
             Failure::new(reason, reason.description()).into()
@@ -304,7 +314,7 @@ mod tests {
     use tonic::{Code, Status};
     use tonic_types::StatusExt;
 
-    use super::{ApiError, DOMAIN, ErrorReason, Failure, REASON_TRAILER};
+    use super::{ApiError, DOMAIN, ErrorReason, Failure, REASON_TRAILER, Reason};
     use crate::service::ServiceError;
 
     /// Goal: each reason is converted to a status with its code, name and domain. Only UNAVAILABLE and overload have a retry delay.
@@ -352,9 +362,24 @@ mod tests {
             ),
             (moving.into(), ErrorReason::ShardBusy, Code::ResourceExhausted),
         ] {
-            let released = Failure::from(error.clone());
-            assert_eq!((released.reason, ApiError::from(released.clone())), (nearest, error));
+            let released = error.clone().into_released();
+            assert_eq!(released.reason, nearest);
+            let restored = ApiError::from(released.clone());
+            assert_eq!(restored.reason, error.reason);
+            assert_eq!(restored.sent_metadata(), error.sent_metadata());
             assert_eq!(Status::from(released).code(), code);
+        }
+    }
+
+    /// Goal: the metadata of a status repeats a later reason, and no other.
+    #[test]
+    fn later_reasons_are_repeated_in_the_sent_metadata() {
+        for &reason in Reason::ALL {
+            let status = Status::from(ApiError::new(reason, "text"));
+            let info = status.get_details_error_info().expect("ErrorInfo");
+            assert_eq!(info.reason, reason.name());
+            let is_later = ErrorReason::from_name(reason.name()).is_none();
+            assert_eq!(info.metadata.get("reason"), is_later.then_some(&info.reason));
         }
     }
 

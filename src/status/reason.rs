@@ -51,16 +51,16 @@ macro_rules! reasons {
             pub(crate) const ALL: &'static [Self] = &[$(Self::Released(ErrorReason::$variant),)+ $(Self::$later,)+];
 
             pub(crate) const fn name(self) -> &'static str {
-                match self { Self::Released(it) => it.name(), $(Self::$later => $later_name,)+ }
+                match self { Self::Released(reason) => reason.name(), $(Self::$later => $later_name,)+ }
             }
 
             pub(crate) const fn code(self) -> Code {
-                match self { Self::Released(it) => it.code(), $(Self::$later => Code::$later_code,)+ }
+                match self { Self::Released(reason) => reason.code(), $(Self::$later => Code::$later_code,)+ }
             }
 
             /// The reason for programs that use the released types.
             pub(crate) const fn released(self) -> ErrorReason {
-                match self { Self::Released(it) => it, $(Self::$later => ErrorReason::$nearest,)+ }
+                match self { Self::Released(reason) => reason, $(Self::$later => ErrorReason::$nearest,)+ }
             }
         }
     };
@@ -150,6 +150,11 @@ impl ErrorReason {
 }
 
 impl Reason {
+    /// Returns true if [`ErrorReason`] has no variant for this reason.
+    pub(crate) const fn is_later(self) -> bool {
+        !matches!(self, Self::Released(_))
+    }
+
     pub(crate) fn from_name(name: &str) -> Option<Self> {
         Self::ALL.iter().copied().find(|reason| reason.name() == name)
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use ticketlock_core::control::{MEMBERS_MAX, Notice, PoolChange, Scope};
 use ticketlock_proto::v1;
 
-use super::requests::{prefix, text};
+use super::requests::{check_text, prefix};
 use crate::config::limits::Limits;
 use crate::status::{ApiError, ErrorReason, Failure, Reason};
 
@@ -25,30 +25,34 @@ pub(in crate::grpc) fn scope(value: Option<&str>, is_exact: bool, limits: &Limit
     }
 }
 
+/// Validates the new definition of a pool, which has either named members or a capacity.
 pub(in crate::grpc) fn pool_change(request: &v1::SetPoolRequest, notice: Notice) -> Result<PoolChange, ApiError> {
-    let (capacity, count) = (request.capacity, request.members.len());
-    if (capacity == 0) == (count == 0) {
+    let capacity = request.capacity;
+    let count = request.members.len();
+    let has_capacity = capacity > 0;
+    let has_members = count > 0;
+    if has_capacity == has_members {
         return Err(invalid_pool(
             "members",
             "set either the members or a capacity of at least 1",
         ));
-    } else if capacity as usize > MEMBERS_MAX {
-        return Err(invalid_pool(
-            "capacity",
-            &format!("{capacity}, the limit is {MEMBERS_MAX}"),
-        ));
-    } else if count > MEMBERS_MAX {
-        return Err(invalid_pool(
-            "members",
-            &format!("{count} names, the limit is {MEMBERS_MAX}"),
-        ));
-    } else if count == 0 {
+    }
+    if capacity as usize > MEMBERS_MAX {
+        let problem = format!("{capacity}, the limit is {MEMBERS_MAX}");
+        return Err(invalid_pool("capacity", &problem));
+    }
+    if count > MEMBERS_MAX {
+        let problem = format!("{count} names, the limit is {MEMBERS_MAX}");
+        return Err(invalid_pool("members", &problem));
+    }
+    if has_capacity {
         return Ok(PoolChange::Capacity(capacity, notice));
     }
-    let (mut names, mut known) = (Vec::new(), HashSet::with_hasher(foldhash::fast::FixedState::default()));
+    let mut names = Vec::new();
+    let mut seen = HashSet::with_hasher(foldhash::fast::FixedState::default());
     for name in &request.members {
         let name = member_name("members", name)?;
-        if !known.insert(Arc::clone(&name)) {
+        if !seen.insert(Arc::clone(&name)) {
             return Err(invalid_pool("members", &format!("{name:?} is listed twice")));
         }
         names.push(name);
@@ -56,22 +60,19 @@ pub(in crate::grpc) fn pool_change(request: &v1::SetPoolRequest, notice: Notice)
     Ok(PoolChange::Members(names, notice))
 }
 
-/// Names often come from files, so spaces, line ends and byte order marks around them do not count.
+/// Validates the name of a member. Names often come from files, so spaces, line ends and byte order marks around them are removed.
 pub(in crate::grpc) fn member_name(field: &'static str, name: &str) -> Result<Arc<str>, ApiError> {
-    let name = name.trim_matches(|it: char| it.is_whitespace() || it == '\u{feff}');
-    let name = text(ErrorReason::InvalidItems, field, name, 1, NAME_BYTES_MAX);
-    match name.map_err(|failure| ApiError::with_reason(Reason::InvalidPool, failure))? {
-        name if name.contains(',') => Err(invalid_pool(
-            field,
-            &format!("{name:?} contains a comma; list each name by itself"),
-        )),
-        name => Ok(name),
+    let name = name.trim_matches(|letter: char| letter.is_whitespace() || letter == '\u{feff}');
+    if let Err(problem) = check_text(name, 1, NAME_BYTES_MAX) {
+        return Err(invalid_pool(field, &problem).with("limit", NAME_BYTES_MAX));
     }
+    if name.contains(',') {
+        let problem = format!("{name:?} contains a comma; list each name by itself");
+        return Err(invalid_pool(field, &problem));
+    }
+    Ok(name.into())
 }
 
 pub(in crate::grpc) fn invalid_pool(field: &'static str, problem: &str) -> ApiError {
-    ApiError::with_reason(
-        Reason::InvalidPool,
-        Failure::field(ErrorReason::InvalidItems, field, problem),
-    )
+    ApiError::field(Reason::InvalidPool, field, problem)
 }

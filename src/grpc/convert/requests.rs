@@ -29,18 +29,17 @@ pub(in crate::grpc) use durations::{ack_patience, required_duration};
 const NUMBERS_END: u64 = 1 << 53;
 /// Bound: the length of `once`.
 const ONCE_BYTES_MAX: usize = 128;
-/// The released reason that is nearest to `INVALID_JOB`.
-const REASON: ErrorReason = ErrorReason::InvalidMode;
 
 /// Validates and converts a `Lock` request, without its [`RequestOptions`].
 pub fn lock_request(request: v1::LockRequest, limits: &Limits) -> Result<command::LockRequest, Failure> {
-    Ok(lock_with_options(request, limits)?.request)
+    let lock = lock_with_options(request, limits).map_err(ApiError::into_released)?;
+    Ok(lock.request)
 }
 
 pub(in crate::grpc) fn lock_with_options(
     mut request: v1::LockRequest,
     limits: &Limits,
-) -> Result<WithOptions<command::LockRequest>, Failure> {
+) -> Result<WithOptions<command::LockRequest>, ApiError> {
     take_lock(owner(&request.owner, limits)?, &mut request, limits)
 }
 
@@ -50,7 +49,8 @@ pub fn lock_request_for(
     mut request: v1::LockRequest,
     limits: &Limits,
 ) -> Result<command::LockRequest, Failure> {
-    Ok(take_lock(owner, &mut request, limits)?.request)
+    let lock = take_lock(owner, &mut request, limits).map_err(ApiError::into_released)?;
+    Ok(lock.request)
 }
 
 /// Same as [`lock_request_for`], with its options, for a message whose memory is reused.
@@ -58,7 +58,7 @@ pub(in crate::grpc) fn take_lock(
     owner: Arc<str>,
     request: &mut v1::LockRequest,
     limits: &Limits,
-) -> Result<WithOptions<command::LockRequest>, Failure> {
+) -> Result<WithOptions<command::LockRequest>, ApiError> {
     let attach = request.attach.unwrap_or_default();
     let attach_only = attach_only(attach.mode)?;
     let events = request.events.unwrap_or_default();
@@ -108,13 +108,14 @@ fn kept_by(request: &v1::LockRequest) -> KeptBy {
 
 /// Validates and converts a `TryLock` request. It always has `on_disconnect` LEASE, and never waits.
 pub fn try_lock_request(request: v1::TryLockRequest, limits: &Limits) -> Result<command::LockRequest, Failure> {
-    Ok(try_lock_with_options(request, limits)?.request)
+    let lock = try_lock_with_options(request, limits).map_err(ApiError::into_released)?;
+    Ok(lock.request)
 }
 
 pub(in crate::grpc) fn try_lock_with_options(
     mut request: v1::TryLockRequest,
     limits: &Limits,
-) -> Result<WithOptions<command::LockRequest>, Failure> {
+) -> Result<WithOptions<command::LockRequest>, ApiError> {
     let spec = LockSpec {
         key: key(&request.key, limits)?,
         owner: owner(&request.owner, limits)?,
@@ -290,7 +291,7 @@ pub fn to_page_token(last: &str) -> String {
         })
 }
 
-/// Validates the length of a text, and that it contains no control characters, because it is shown in logs and terminals.
+/// Validates a text with [`check_text`], and copies it.
 pub(in crate::grpc) fn text(
     reason: ErrorReason,
     field: &'static str,
@@ -298,34 +299,51 @@ pub(in crate::grpc) fn text(
     bytes_min: usize,
     bytes_max: usize,
 ) -> Result<Arc<str>, Failure> {
-    // Checking eight bytes at a time is much faster than decoding characters.
-    let is_printable = |bytes: &[u8]| bytes.iter().fold(true, |all, byte| all & matches!(byte, b' '..=b'~'));
-    let (words, rest) = value.as_bytes().as_chunks::<8>();
-    let is_plain = words.iter().all(|word| is_printable(word))
-        && value
-            .as_bytes()
-            .last_chunk::<8>()
-            .map_or_else(|| is_printable(rest), |word| is_printable(word));
-    if (bytes_min..=bytes_max).contains(&value.len()) && is_plain {
-        return Ok(value.into());
+    match check_text(value, bytes_min, bytes_max) {
+        Ok(()) => Ok(value.into()),
+        Err(problem) => Err(Failure::field(reason, field, problem).with("limit", bytes_max)),
     }
-    let refuse = |problem: String| Failure::field(reason, field, problem).with("limit", bytes_max);
+}
+
+/// Checks the length of a text, and that it contains no control characters, because it is shown in logs and terminals. The error
+/// describes the problem.
+#[inline]
+pub(super) fn check_text(value: &str, bytes_min: usize, bytes_max: usize) -> Result<(), String> {
     if value.len() < bytes_min {
-        return Err(refuse(format!("missing, must have {bytes_min} to {bytes_max} bytes")));
+        return Err(format!("missing, must have {bytes_min} to {bytes_max} bytes"));
     }
     if value.len() > bytes_max {
-        return Err(refuse(format!(
+        return Err(format!(
             "{} bytes, must have {bytes_min} to {bytes_max} bytes",
             value.len()
-        )));
+        ));
+    }
+    if is_printable_ascii(value.as_bytes()) {
+        return Ok(());
     }
     if let Some((at, control)) = value.char_indices().find(|(_, letter)| letter.is_control()) {
         let code = u32::from(control);
-        return Err(refuse(format!(
+        return Err(format!(
             "control character U+{code:04X} at byte {at}, which is not allowed"
-        )));
+        ));
     }
-    Ok(value.into())
+    Ok(())
+}
+
+/// Checks eight bytes at a time, which is much faster than decoding characters.
+#[inline]
+fn is_printable_ascii(text: &[u8]) -> bool {
+    // Without an early exit, the compiler can compare all bytes at once.
+    let is_printable = |bytes: &[u8]| bytes.iter().fold(true, |all, byte| all & matches!(byte, b' '..=b'~'));
+    let (words, rest) = text.as_chunks::<8>();
+    if !words.iter().all(|word| is_printable(word)) {
+        return false;
+    }
+    // The last eight bytes include the rest.
+    match text.last_chunk::<8>() {
+        Some(last_word) => is_printable(last_word),
+        None => is_printable(rest),
+    }
 }
 
 /// Validates a request id, which is empty or has 16 bytes.
@@ -363,13 +381,21 @@ fn required_number(field: &'static str, value: u64) -> Result<u64, Failure> {
     number_in_range(field, value)
 }
 
-/// Checks the upper limit of tickets and tokens.
+/// Validates a ticket or a token with [`check_number`].
 fn number_in_range(field: &'static str, value: u64) -> Result<u64, Failure> {
-    if value >= NUMBERS_END {
-        let problem = format!("{value}, the limit is 2^53 - 1");
-        return Err(Failure::field(ErrorReason::InvalidToken, field, problem).with("limit", NUMBERS_END - 1));
+    match check_number(value) {
+        Ok(()) => Ok(value),
+        Err(problem) => Err(Failure::field(ErrorReason::InvalidToken, field, problem).with("limit", NUMBERS_END - 1)),
     }
-    Ok(value)
+}
+
+/// Checks the upper limit of tickets, tokens and sequence numbers. The error describes the problem.
+#[inline]
+fn check_number(value: u64) -> Result<(), String> {
+    if value >= NUMBERS_END {
+        return Err(format!("{value}, the limit is 2^53 - 1"));
+    }
+    Ok(())
 }
 
 /// Returns true if the attach mode is ONLY.
@@ -444,37 +470,48 @@ fn same_owner(value: i32) -> Result<SameOwner, Failure> {
     }
 }
 
+/// Validates the options of a job. Returns `None` if the request sets none of them, so that its run is not recorded.
 #[inline]
 fn job(
     spec: &LockSpec,
     once: Option<&str>,
     sequence: Option<u64>,
     record_run: bool,
-) -> Result<Option<Arc<Job>>, Failure> {
+) -> Result<Option<Arc<Job>>, ApiError> {
     if once.is_none() && sequence.is_none() {
         return Ok(record_run.then(Arc::default));
     }
-    let job = with_conditions(spec, once, sequence).map_err(|it| ApiError::with_reason(Reason::InvalidJob, it))?;
+    let job = job_with_conditions(spec, once, sequence)?;
     Ok(Some(Arc::new(job)))
 }
 
-fn with_conditions(spec: &LockSpec, once: Option<&str>, sequence: Option<u64>) -> Result<Job, Failure> {
+/// Validates a job that has `once`, `sequence` or both, and checks that they suit the other fields of the request.
+fn job_with_conditions(spec: &LockSpec, once: Option<&str>, sequence: Option<u64>) -> Result<Job, ApiError> {
+    let invalid = |field, problem: &str| ApiError::field(Reason::InvalidJob, field, problem);
     let field = if once.is_some() { "once" } else { "sequence" };
     if spec.mode != Mode::Exclusive {
         let problem = "only allowed for an exclusive lock, because others would run at the same time";
-        return Err(Failure::field(REASON, field, problem));
-    } else if spec.same_owner == SameOwner::Reenter {
-        return Err(Failure::field(
-            REASON,
-            field,
-            "not allowed if same_owner is REENTER; use WAIT",
-        ));
-    } else if sequence.is_some() && !spec.newest {
-        return Err(Failure::field(REASON, "sequence", "only allowed together with newest"));
+        return Err(invalid(field, problem));
+    }
+    if spec.same_owner == SameOwner::Reenter {
+        return Err(invalid(field, "not allowed if same_owner is REENTER; use WAIT"));
+    }
+    if sequence.is_some() && !spec.newest {
+        return Err(invalid("sequence", "only allowed together with newest"));
+    }
+    if let Some(once) = once
+        && let Err(problem) = check_text(once, 1, ONCE_BYTES_MAX)
+    {
+        return Err(invalid("once", &problem).with("limit", ONCE_BYTES_MAX));
+    }
+    if let Some(sequence) = sequence
+        && let Err(problem) = check_number(sequence)
+    {
+        return Err(invalid("sequence", &problem).with("limit", NUMBERS_END - 1));
     }
     let mut job = Job::default();
-    job.once = once.map(|it| text(REASON, "once", it, 1, ONCE_BYTES_MAX)).transpose()?;
-    job.sequence = sequence.map(|it| number_in_range("sequence", it)).transpose()?;
+    job.once = once.map(Arc::from);
+    job.sequence = sequence;
     Ok(job)
 }
 

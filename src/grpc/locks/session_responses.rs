@@ -237,12 +237,11 @@ pub fn session_error(failure: Failure) -> v1::SessionError {
 
 pub(in crate::grpc) fn call_error(error: ApiError) -> v1::SessionError {
     let retry_after = error.retry_after().and_then(responses::duration_field);
-    let metadata = error.metadata.into_iter().map(|(name, value)| (name.to_owned(), value));
     v1::SessionError {
         code: error.reason.code().into(),
         reason: error.reason.name().to_owned(),
+        metadata: error.sent_metadata(),
         message: error.message,
-        metadata: metadata.collect(),
         retry_after,
     }
 }

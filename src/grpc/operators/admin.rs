@@ -65,7 +65,7 @@ impl AdminApi {
         let operation = self
             .audit_log
             .start(request, "ForceUnlock", force_details(&force, within))?;
-        Ok(force_unlock(&self.service, &force, within, operation).await?)
+        force_unlock(&self.service, &force, within, operation).await
     }
 
     pub(super) async fn remove_ticket(
@@ -82,20 +82,17 @@ impl AdminApi {
         let details = json!({ "key": *key, "ticket": ticket.0, "by": *by, "reason": *reason });
         let operation = self.audit_log.start(request, "CancelTicket", details)?;
         let owner = self.service.cancel_ticket(key, ticket, by, reason).await;
-        let owner = operation.end(
-            owner.map_err(Failure::from),
-            |owner| json!({ "owner": owner.as_deref() }),
-        )?;
+        let owner = operation.finish(owner, |owner| json!({ "owner": owner.as_deref() }))?;
         Ok(v1::CancelTicketResponse {
             cancelled: owner.is_some(),
             owner: owner.map(|it| it.to_string()).unwrap_or_default(),
         })
     }
 
-    async fn start_backup(&self, request: &Request<v1::BackupRequest>) -> Result<BackupParts, Failure> {
+    async fn start_backup(&self, request: &Request<v1::BackupRequest>) -> Result<BackupParts, ApiError> {
         if !self.service.store().is_persistent() {
             let text = format!("the {} store does not support backups", self.service.store().name());
-            return Err(Failure::new(ErrorReason::Unimplemented, text));
+            return Err(Failure::new(ErrorReason::Unimplemented, text).into());
         }
         self.service.check_active()?;
         let operation = self.audit_log.start(request, "Backup", json!({}))?;
@@ -104,7 +101,7 @@ impl AdminApi {
         let permit = permit.map_err(|error| failed(error.to_string()))?;
         let backup = self.service.store().backup().await;
         let backup = backup.map_err(|error: StoreError| failed(error.to_string()));
-        let bytes = operation.end(backup, |bytes| json!({ "bytes": bytes.len() }))?;
+        let bytes = operation.finish(backup, |bytes| json!({ "bytes": bytes.len() }))?;
         let copy = Arc::new(Mutex::new(Some(StoreCopy {
             bytes,
             sent: 0,
@@ -114,7 +111,7 @@ impl AdminApi {
         Ok(BackupParts { copy })
     }
 
-    async fn stop_server(&self, request: &Request<v1::DrainRequest>) -> Result<v1::DrainResponse, Failure> {
+    async fn stop_server(&self, request: &Request<v1::DrainRequest>) -> Result<v1::DrainResponse, ApiError> {
         let (reason, by) = admin_requests::drain_request(request.get_ref(), &self.service.limits())?;
         let operation = self
             .audit_log
@@ -125,14 +122,14 @@ impl AdminApi {
             pid: std::process::id(),
             pid_space: crate::pid_space().unwrap_or_default(),
         };
-        operation.end(Ok(response), |response| json!({ "kept": response.kept }))
+        operation.finish(Ok::<_, ApiError>(response), |response| json!({ "kept": response.kept }))
     }
 
     /// Converts a result into a response or a status, and counts failures.
-    pub(super) fn respond<T>(&self, result: Result<T, impl Into<ApiError>>) -> Result<Response<T>, Status> {
+    pub(super) fn respond<T>(&self, result: Result<T, ApiError>) -> Result<Response<T>, Status> {
         result
             .map(Response::new)
-            .map_err(|error| self.telemetry.error_status(error.into()))
+            .map_err(|error| self.telemetry.error_status(error))
     }
 }
 
@@ -146,7 +143,7 @@ async fn force_unlock(
     force: &OperatorRequest<Token>,
     within: Duration,
     operation: AuditedOperation<'_>,
-) -> Result<v1::ForceUnlockResponse, Failure> {
+) -> Result<v1::ForceUnlockResponse, ApiError> {
     let (key, by, reason) = (Arc::clone(&force.key), Arc::clone(&force.by), Arc::clone(&force.reason));
     let reply = if within.is_zero() {
         service.force_unlock(key, force.target, by, reason, within).await
@@ -154,7 +151,7 @@ async fn force_unlock(
         service.request_revoke(&key, force.target, (by, reason), within).await
     };
     let result = reply.map(|reply| responses::force_response(&reply));
-    operation.end(result.map_err(Failure::from), |it| json!(it.result().as_str_name()))
+    operation.finish(result, |it| json!(it.result().as_str_name()))
 }
 
 /// Revokes a lock that its holder has not released in time. Returns false if this has to be repeated.
@@ -168,12 +165,12 @@ async fn revoke_now(service: Service, audit_log: Arc<AuditLog>, due: PendingRevo
     let details = force_details(&force, Duration::ZERO);
     let result = match audit_log.start_for("server", "ForceUnlock", details) {
         Ok(operation) => force_unlock(&service, &force, Duration::ZERO, operation).await,
-        Err(failure) => Err(failure),
+        Err(failure) => Err(failure.into()),
     };
-    if let Err(failure) = &result {
+    if let Err(error) = &result {
         tracing::error!(
             key = &*force.key,
-            error = failure.message,
+            error = error.message,
             "cannot revoke a lock yet, although its holder was asked to release it"
         );
     }

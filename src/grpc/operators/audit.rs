@@ -111,14 +111,35 @@ fn open(path: &Path) -> io::Result<File> {
 impl AuditedOperation<'_> {
     /// Records the result, and returns it.
     pub fn end<T>(self, result: Result<T, Failure>, describe: impl FnOnce(&T) -> Value) -> Result<T, Failure> {
-        let described = match &result {
-            Ok(result) => describe(result),
-            Err(failure) => json!({ "error": ApiError::from(failure.clone()).reason.name() }),
-        };
-        // The operation has already been performed.
+        match &result {
+            Ok(value) => self.write_result(describe(value)),
+            Err(failure) => self.write_error(&failure.clone().into()),
+        }
+        result
+    }
+
+    /// As [`end`](Self::end), for an error with any reason.
+    pub(super) fn finish<T>(
+        self,
+        result: Result<T, impl Into<ApiError>>,
+        describe: impl FnOnce(&T) -> Value,
+    ) -> Result<T, ApiError> {
+        let result = result.map_err(Into::into);
+        match &result {
+            Ok(value) => self.write_result(describe(value)),
+            Err(error) => self.write_error(error),
+        }
+        result
+    }
+
+    fn write_error(&self, error: &ApiError) {
+        self.write_result(json!({ "error": error.reason.name() }));
+    }
+
+    /// Only logs a failure to write, because the operation has already been performed.
+    fn write_result(&self, described: Value) {
         if let Err(error) = self.log.write(json!({ "number": self.number, "result": described })) {
             tracing::error!(%error, number = self.number, "the result of an operation is missing in the audit log");
         }
-        result
     }
 }

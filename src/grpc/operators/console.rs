@@ -142,7 +142,7 @@ impl ConsoleService for OperatorApi {
         &self,
         request: Request<v1::GetServerSummaryRequest>,
     ) -> CallResult<v1::GetServerSummaryResponse> {
-        self.admin.respond(Ok::<_, ApiError>(self.server_summary(&request)))
+        self.admin.respond(Ok(self.server_summary(&request)))
     }
 
     async fn browse_locks(&self, request: Request<v1::BrowseLocksRequest>) -> CallResult<v1::BrowseLocksResponse> {

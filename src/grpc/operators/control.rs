@@ -93,7 +93,7 @@ impl OperatorApi {
         let described = json!({ "prefix": *scope.prefix, "is_exact": scope.is_exact, "until": end.to_string() });
         let operation = self.record(request, "Freeze", &notice, described)?;
         let frozen = service.freeze(&scope, notice, end.left).await;
-        let frozen = operation.end(frozen.map_err(Failure::from), |_| json!({ "frozen": true }))?;
+        let frozen = operation.finish(frozen, |_| json!({ "frozen": true }))?;
         Ok(v1::FreezeResponse {
             freeze: Some(details::freeze(&frozen)),
             scope: self.partitions_of(&scope),
@@ -106,8 +106,8 @@ impl OperatorApi {
         let notice = self.admit(request, (Action::Freeze, &scope), [&fields.by, &fields.reason], 0)?;
         let described = json!({ "prefix": *scope.prefix, "is_exact": scope.is_exact });
         let operation = self.record(request, "Thaw", &notice, described)?;
-        let thawed = service.thaw(&scope).await.map_err(Failure::from);
-        let (thawed, remaining) = operation.end(thawed, |it| json!({ "found": it.0 }))?;
+        let thawed = service.thaw(&scope).await;
+        let (thawed, remaining) = operation.finish(thawed, |it| json!({ "found": it.0 }))?;
         Ok(v1::ThawResponse {
             thawed,
             remaining: remaining.iter().take(FEW_MAX).map(details::freeze).collect(),
@@ -141,7 +141,7 @@ impl OperatorApi {
             .admin
             .service
             .change_pool(&scope.prefix, change, |at, _| at < FEW_MAX);
-        let pool = operation.end(changed.await.map_err(Failure::from), |_| json!({ "set": true }))?;
+        let pool = operation.finish(changed.await, |_| json!({ "set": true }))?;
         Ok(v1::SetPoolResponse {
             pool: pool.map(details::pool),
         })
@@ -169,7 +169,7 @@ impl OperatorApi {
             .admin
             .service
             .change_pool(&scope.prefix, change, |_, it| it.name == name);
-        let pool = operation.end(if_found(changed.await), |it| json!({ "found": it.is_some() }))?;
+        let pool = operation.finish(if_found(changed.await), |it| json!({ "found": it.is_some() }))?;
         let member = pool.flatten().and_then(|mut it| it.members.pop());
         Ok(v1::SetMemberResponse {
             member: member.map(details::member),
@@ -184,7 +184,7 @@ impl OperatorApi {
             .admin
             .service
             .change_pool(&scope.prefix, PoolChange::Remove, |_, _| false);
-        let removed = operation.end(if_found(changed.await), |it| json!({ "found": it.is_some() }))?;
+        let removed = operation.finish(if_found(changed.await), |it| json!({ "found": it.is_some() }))?;
         Ok(v1::RemovePoolResponse {
             removed: removed.is_some(),
         })
@@ -228,7 +228,7 @@ impl OperatorApi {
         )?;
         let promoted = self.admin.service.promote(&scope.prefix, ticket, notice).await;
         let describe = |it: &Option<_>| json!({ "found": it.is_some() });
-        let (promotion, is_held) = operation.end(promoted.map_err(Failure::from), describe)?.unzip();
+        let (promotion, is_held) = operation.finish(promoted, describe)?.unzip();
         Ok(v1::PromoteResponse {
             promotion: promotion.as_deref().map(details::promotion),
             is_held: is_held.unwrap_or_default(),
@@ -251,7 +251,7 @@ impl OperatorApi {
 }
 
 /// A pool or a member that does not exist is a result, and no failure.
-fn if_found<T>(result: Result<T, ControlError>) -> Result<Option<T>, Failure> {
+fn if_found<T>(result: Result<T, ControlError>) -> Result<Option<T>, ApiError> {
     match result {
         Err(ControlError::Pool(PoolRefusal::NoPool | PoolRefusal::NoMember)) => Ok(None),
         result => Ok(Some(result?)),

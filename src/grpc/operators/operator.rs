@@ -108,7 +108,7 @@ impl OperatorApi {
         let details = json!({ "key": *key, "by": *by, "reason": *reason, "until": end.to_string() });
         let operation = self.admin.audit_log.start(request, "Hold", details)?;
         let ticket = service.hold(Arc::clone(&key), &by, &reason, end, options).await;
-        let ticket = operation.end(ticket.map_err(Failure::from), |ticket| json!({ "ticket": ticket.0 }))?;
+        let ticket = operation.finish(ticket, |ticket| json!({ "ticket": ticket.0 }))?;
         // An error would hide that the request exists.
         let view = service.get(&key, 0, None).await.unwrap_or_default();
         Ok(v1::HoldResponse {
@@ -140,14 +140,14 @@ impl OperatorApi {
         ManualRequest { key, by, reason }: ManualRequest,
         ticket: u64,
         end: Option<ManualEnd>,
-    ) -> Result<bool, Failure> {
+    ) -> Result<bool, ApiError> {
         let until = end.map(|end| end.to_string());
         let details = json!({ "key": *key, "ticket": ticket, "by": *by, "reason": *reason, "until": until });
         let name = if end.is_some() { "ExtendHold" } else { "ReleaseHold" };
         let operation = self.admin.audit_log.start(request, name, details)?;
         let ticket = (ticket != 0).then_some(TicketId(ticket));
         let is_found = self.admin.service.change_hold(&key, ticket, &reason, end).await;
-        operation.end(is_found.map_err(Failure::from), |is_found| json!({ "found": is_found }))
+        operation.finish(is_found, |is_found| json!({ "found": is_found }))
     }
 
     pub(super) fn sources<T>(&self, request: &Request<T>) -> ReportSources<'_> {

@@ -5,9 +5,9 @@ use std::time::Duration;
 use ticketlock_core::types::{Mode, OnDisconnect};
 use ticketlock_proto::v1;
 
-use super::{lock_request, page_token, renew_request, result_limit, to_page_token, unlock_request};
+use super::{lock_request, lock_with_options, page_token, renew_request, result_limit, to_page_token, unlock_request};
 use crate::config::limits::Limits;
-use crate::status::ErrorReason;
+use crate::status::{ErrorReason, Reason};
 
 /// Returns a request with only the required fields.
 fn minimal_request() -> v1::LockRequest {
@@ -180,6 +180,34 @@ fn ids_and_metadata() {
     check_refused(ErrorReason::InvalidMetadata, "metadata: 1025", |request| {
         request.metadata.insert("n".into(), "v".repeat(1024));
     });
+}
+
+/// Goal: an invalid option of a job has its own reason. The released function returns the nearest released reason.
+#[test]
+fn jobs() {
+    let limits = Limits::default();
+    let empty_once = v1::LockRequest {
+        once: Some(String::new()),
+        ..minimal_request()
+    };
+    let large_sequence = v1::LockRequest {
+        sequence: Some(1 << 53),
+        newest: true,
+        ..minimal_request()
+    };
+    for (request, field, limit) in [
+        (empty_once, "once", "128"),
+        (large_sequence, "sequence", "9007199254740991"),
+    ] {
+        let error = lock_with_options(request.clone(), &limits).expect_err(field);
+        assert_eq!(error.reason, Reason::InvalidJob);
+        assert_eq!(
+            error.metadata,
+            [("field", field.to_owned()), ("limit", limit.to_owned())]
+        );
+        let failure = lock_request(request, &limits).expect_err(field);
+        assert_eq!(failure.reason, ErrorReason::InvalidMode);
+    }
 }
 
 /// Goal: an unlock contains a token or a request id, no LOST, and a short note. A renewal contains items.
