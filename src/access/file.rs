@@ -27,7 +27,8 @@ struct TokenEntry {
     expires: Option<Spanned<Value>>,
 }
 
-/// Messages name lines and never quote them, because people paste tokens into this file.
+/// Parses the file, and passes doubtful entries to `warn`. Messages name lines and never quote them,
+/// because people paste tokens into this file.
 pub(super) fn parse(text: &str, warn: impl Fn(String)) -> Result<AccessRules, String> {
     let at = |span: std::ops::Range<usize>, problem: &str| format!("line {}: {problem}", line_at(text, span.start));
     let file: AccessFile =
@@ -39,25 +40,26 @@ pub(super) fn parse(text: &str, warn: impl Fn(String)) -> Result<AccessRules, St
         expires,
     } in file.token
     {
-        let (name, digits) = (
-            identity.get_ref().as_str(),
-            sha256.get_ref().trim().to_ascii_lowercase(),
-        );
+        let name = identity.get_ref().as_str();
+        let digits = sha256.get_ref().trim().to_ascii_lowercase();
         if name.is_empty() || name.contains(['/', '*']) || name.contains(char::is_control) || name == ANONYMOUS {
             return Err(at(
                 identity.span(),
                 "identity must be a name without / and *, and not anonymous",
             ));
         }
-        if digits.len() != 64 || !digits.bytes().all(|it| it.is_ascii_hexdigit()) {
+        if digits.len() != 64 || !digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             let problem = "sha256 must have 64 hexadecimal digits: the hash that `ticketlock new-token` adds, not the token itself";
             return Err(at(sha256.span(), problem));
         }
         let problem = "expires must be a date such as 2027-01-31, or a time in UTC such as 2027-01-31T12:00:00Z";
-        let expires = expires.map(|it| parse_time(it.get_ref()).ok_or_else(|| at(it.span(), problem)));
+        let expires = match expires {
+            Some(stated) => Some(parse_time(stated.get_ref()).ok_or_else(|| at(stated.span(), problem))?),
+            None => None,
+        };
         let token = Token {
             identity: name.into(),
-            expires: expires.transpose()?,
+            expires,
         };
         if tokens.insert(digits, token).is_some() {
             warn(at(
@@ -74,10 +76,11 @@ pub(super) fn parse(text: &str, warn: impl Fn(String)) -> Result<AccessRules, St
     Ok(AccessRules { tokens, rules })
 }
 
+/// Warns about rules that are valid, but probably allow less than their author expects.
 fn check_rules(rules: &[Spanned<Rule>], tokens: &HashMap<String, Token>, warn: impl Fn(&Spanned<Rule>, &str)) {
     let identities: HashSet<&str> = tokens
         .values()
-        .map(|it| &*it.identity)
+        .map(|token| &*token.identity)
         .chain([ANONYMOUS, EVERYBODY])
         .collect();
     for rule in rules {
@@ -86,11 +89,8 @@ fn check_rules(rules: &[Spanned<Rule>], tokens: &HashMap<String, Token>, warn: i
             prefix,
             allow,
         } = rule.get_ref();
-        if identity == ANONYMOUS
-            && allow
-                .iter()
-                .any(|it| !matches!(it, Allowed::Acquire | Allowed::Inspect | Allowed::Check))
-        {
+        let needs_token = |allowed: &Allowed| !matches!(allowed, Allowed::Acquire | Allowed::Inspect | Allowed::Check);
+        if identity == ANONYMOUS && allow.iter().any(needs_token) {
             warn(
                 rule,
                 "revoke, cancel, hold, freeze, pool and promote need a token, so this rule does not allow them",
@@ -108,7 +108,7 @@ fn check_rules(rules: &[Spanned<Rule>], tokens: &HashMap<String, Token>, warn: i
                 "no token has exactly the identity of this rule, so it allows nothing",
             );
         }
-        if [identity, prefix].iter().any(|it| it.trim() != *it) {
+        if identity.trim() != identity || prefix.trim() != prefix {
             warn(
                 rule,
                 "the spaces around the identity or the prefix of this rule are a part of it",
@@ -123,7 +123,8 @@ fn parse_time(value: &Value) -> Option<u64> {
         Value::Datetime(time) => time.to_string(),
         other => other.as_str()?.trim().to_owned(),
     };
-    if text.len() == 10 {
+    // A date without a time means the start of this day.
+    if text.len() == "2027-01-31".len() {
         text += "T00:00:00Z";
     }
     let time = humantime::parse_rfc3339_weak(&text).ok()?;

@@ -11,11 +11,12 @@ pub(super) fn after_scheme(value: &str) -> Option<&str> {
 
 /// Removes what files and variables add to a token: spaces, a byte order mark, quotes, and a second `Bearer`.
 pub(super) fn unwrapped(token: &str) -> &str {
-    let is_wrapping = |it: char| it.is_whitespace() || "\u{feff}\"'“”‘’".contains(it);
+    let is_wrapping = |letter: char| letter.is_whitespace() || "\u{feff}\"'“”‘’".contains(letter);
     let token = token.trim_matches(is_wrapping);
     after_scheme(token).unwrap_or(token).trim_matches(is_wrapping)
 }
 
+/// Returns the message for a token that is not in the access file, with the likely mistake if its form shows one.
 pub(super) fn explain_unknown(token: &str) -> &'static str {
     match token.find("tl1_") {
         None if token.is_empty() => "the token is empty: check its file or variable",

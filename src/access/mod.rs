@@ -236,10 +236,13 @@ impl AccessRules {
 
     /// Returns the identity of a valid token.
     fn identity(&self, token: &str) -> Result<Arc<str>, Failure> {
-        let found = self.tokens.get(token);
-        let valid = found.filter(|token| token.expires.is_none_or(|end| unix_seconds() < end));
-        let identity = valid.map(|token| Arc::clone(&token.identity));
-        identity.ok_or_else(|| Failure::new(ErrorReason::Unauthenticated, "the token is unknown or has expired"))
+        match self.tokens.get(token) {
+            Some(found) if found.expires.is_none_or(|end| unix_seconds() < end) => Ok(Arc::clone(&found.identity)),
+            _ => Err(Failure::new(
+                ErrorReason::Unauthenticated,
+                "the token is unknown or has expired",
+            )),
+        }
     }
 }
 
@@ -255,10 +258,21 @@ pub fn hash(token: &str) -> String {
 pub struct Caller(Option<Arc<Identified>>);
 
 /// A client with an identity, and the rules that apply now.
-type CurrentRules<'a> = (&'a Identified, Guard<Arc<AccessRules>>);
+struct CurrentRules<'a> {
+    caller: &'a Identified,
+    rules: Guard<Arc<AccessRules>>,
+}
 
+/// A permission or an action that a client has for all keys with a prefix.
+pub(crate) struct PrefixPermission {
+    pub name: &'static str,
+    pub prefix: String,
+}
+
+/// A client of a server that has an access file.
 struct Identified {
     access: Arc<Access>,
+    /// The hash of its token, or `None` if it is anonymous.
     token: Option<String>,
     identity: Arc<str>,
 }
@@ -282,14 +296,14 @@ impl Caller {
         self.current_rules().is_ok()
     }
 
-    /// Returns `None` if the client may do everything.
+    /// Returns the rules that apply now, or `None` if the client may do everything. Fails if its token has expired or was removed.
     fn current_rules(&self) -> Result<Option<CurrentRules<'_>>, Failure> {
         let Some(caller) = &self.0 else { return Ok(None) };
         let rules = caller.access.current();
         if let Some(token) = &caller.token {
             rules.identity(token)?;
         }
-        Ok(Some((caller, rules)))
+        Ok(Some(CurrentRules { caller, rules }))
     }
 
     /// Checks if the client has a permission for all keys that start with `prefix`.
@@ -314,40 +328,52 @@ impl Caller {
             );
             return Err(Failure::new(ErrorReason::PermissionDenied, text));
         };
-        self.check_rules(action.into(), prefix).map(|()| identity)
+        self.check_rules(action.into(), prefix)?;
+        Ok(identity)
     }
 
     /// Returns the names of `inspect` and of the actions, each with the prefixes for which the client has this permission.
-    pub(crate) fn prefix_permissions(&self) -> Vec<(String, String)> {
+    pub(crate) fn prefix_permissions(&self) -> Vec<PrefixPermission> {
         /// Bound: prefixes of each permission.
         const PREFIXES_MAX: usize = 100;
-        let Ok(Some((caller, rules))) = self.current_rules() else {
-            return Vec::from_iter(self.is_unrestricted().then(|| ("inspect".to_owned(), String::new())));
+        if self.is_unrestricted() {
+            return vec![PrefixPermission {
+                name: "inspect",
+                prefix: String::new(),
+            }];
+        }
+        let Ok(Some(CurrentRules { caller, rules })) = self.current_rules() else {
+            return Vec::new();
         };
-        let actions = Action::ALL.into_iter().filter(|_| self.has_identity());
         let mut found = Vec::new();
-        for (name, allowed) in [("inspect", Allowed::Inspect)]
-            .into_iter()
-            .chain(actions.map(|it| (it.name(), it.into())))
-        {
+        let mut add = |name: &'static str, allowed: Allowed| {
             let prefixes = BTreeSet::from_iter(rules.prefixes(caller, allowed));
-            found.extend(
-                prefixes
-                    .into_iter()
-                    .take(PREFIXES_MAX)
-                    .map(|it| (name.to_owned(), it.to_owned())),
-            );
+            for prefix in prefixes.into_iter().take(PREFIXES_MAX) {
+                let prefix = prefix.to_owned();
+                found.push(PrefixPermission { name, prefix });
+            }
+        };
+        add("inspect", Allowed::Inspect);
+        if self.has_identity() {
+            for action in Action::ALL {
+                add(action.name(), action.into());
+            }
         }
         found
     }
 
     /// Returns `None` without a token.
     pub(crate) fn identity(&self) -> Option<&str> {
-        self.0.as_ref().filter(|it| it.token.is_some()).map(|it| &*it.identity)
+        match &self.0 {
+            Some(caller) if caller.token.is_some() => Some(&caller.identity),
+            _ => None,
+        }
     }
 
+    /// Checks that a rule gives the client the permission for all keys with the prefix. If possible, the error names a prefix that is
+    /// allowed.
     fn check_rules(&self, permission: Allowed, prefix: &str) -> Result<(), Failure> {
-        let Some((caller, rules)) = self.current_rules()? else {
+        let Some(CurrentRules { caller, rules }) = self.current_rules()? else {
             return Ok(());
         };
         let mut allowed = rules.prefixes(caller, permission);
@@ -390,11 +416,9 @@ impl Caller {
     /// True if this client may use the locks of an owner.
     #[must_use]
     pub fn owns(&self, owner: &str) -> bool {
-        let belongs = |caller: &Arc<Identified>| {
-            owner
-                .split_once('/')
-                .is_some_and(|(identity, _)| *identity == *caller.identity)
-        };
-        self.0.as_ref().is_none_or(belongs)
+        let Some(caller) = &self.0 else { return true };
+        owner
+            .split_once('/')
+            .is_some_and(|(identity, _)| *identity == *caller.identity)
     }
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::task::Context;
 use std::time::Duration;
 
-use super::{AccessRules, Caller, Permission};
+use super::{AccessRules, Caller, CurrentRules, Permission};
 use crate::status::Failure;
 use crate::system::clock::Clock;
 
@@ -46,7 +46,9 @@ impl StreamAccess {
         let Some(caller) = &self.caller.0 else { return };
         let rules = caller.access.current();
         let allowed = rules.prefixes(caller, self.permission.into());
-        let longest = allowed.filter(|it| key.starts_with(it)).max_by_key(|it| it.len());
+        let longest = allowed
+            .filter(|prefix| key.starts_with(prefix))
+            .max_by_key(|prefix| prefix.len());
         // If the rule has just been removed, the next check fails for the key itself.
         self.prefixes.push(longest.unwrap_or(key).into());
     }
@@ -58,14 +60,16 @@ impl StreamAccess {
 
     /// Fails if the token or the permission is gone. Otherwise, the task is woken for the next check.
     pub(crate) fn check(&mut self, context: &mut Context<'_>) -> Result<(), Failure> {
-        let Some((_, rules)) = self.caller.current_rules()? else {
+        let Some(CurrentRules { rules, .. }) = self.caller.current_rules()? else {
             return Ok(());
         };
         if self.checked.as_ref().is_none_or(|it| !Arc::ptr_eq(it, &rules)) {
-            let mut prefixes = self.prefixes.iter();
-            prefixes.try_for_each(|prefix| self.caller.check(self.permission, prefix))?;
+            for prefix in &self.prefixes {
+                self.caller.check(self.permission, prefix)?;
+            }
             self.checked = Some(Arc::clone(&rules));
         }
+        // A timer that has expired is replaced, and the new one is polled, too, so that it wakes the task.
         let clock = self.clock;
         loop {
             let next_check = self

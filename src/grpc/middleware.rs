@@ -97,7 +97,7 @@ where
         let started = self.telemetry.now();
         let telemetry = Arc::clone(&self.telemetry);
         let unread_max = self.locks.limits().unread_bytes_per_address_max;
-        let client = connection.as_ref().map(|connection| &*connection.0);
+        let client = connection.as_ref().map(|RequestConnection(connection)| &**connection);
         if let Some(failure) = client.and_then(Connection::refusal) {
             // Clients only try another connection after this code.
             return self.refuse(request, client, failure, Code::Unavailable);
@@ -116,7 +116,11 @@ where
                 _ => Body::new(LimitedRequest::new(body, Arc::clone(connection), unread_max)),
             });
         }
-        let other_call = (rpc == Rpc::Other).then(|| request.uri().clone());
+        // Calls without a label of their own are logged with their path.
+        let other_call = match rpc {
+            Rpc::Other => Some(request.uri().clone()),
+            _ => None,
+        };
         let deadline = Deadline::of(request.headers(), self.locks.clock(), &telemetry);
         let responding = self.inner.call(request);
         Box::pin(async move {
@@ -125,8 +129,12 @@ where
                 None => responding.await?,
             };
             let log_refusal = |reason: &str, message: &str| {
+                let client = match &connection {
+                    Some(RequestConnection(connection)) => connection.address(),
+                    None => "unknown",
+                };
                 let call = RefusedCall {
-                    client: connection.as_ref().map_or("unknown", |it| it.0.address()),
+                    client,
                     identity: caller.identity(),
                     name: Some(other_call.as_ref().map_or(rpc.label(), http::Uri::path)),
                 };
@@ -141,13 +149,16 @@ where
                 let Some(RequestConnection(connection)) = connection else {
                     return Ok(response);
                 };
-                return Ok(
-                    response.map(|body| Body::new(LimitedBody::new(body, connection, telemetry, unread_max, caller)))
-                );
+                let limit = |body| Body::new(LimitedBody::new(body, connection, telemetry, unread_max, caller));
+                return Ok(response.map(limit));
             };
-            let (code, reason, response) = with_reason(&telemetry, rpc, &status, response);
+            let (code, response) = add_missing_reason(&telemetry, rpc, &status, response);
             telemetry.record_request(rpc, code, started);
-            log_refusal(&reason, status.message());
+            let reason = response
+                .headers()
+                .get(REASON_TRAILER)
+                .and_then(|value| value.to_str().ok());
+            log_refusal(reason.unwrap_or(rpc.label()), status.message());
             Ok(response)
         })
     }
@@ -162,7 +173,8 @@ impl<S> ObservedService<S> {
         failure: Failure,
         code: Code,
     ) -> BoxFuture<'static, Result<http::Response<Body>, Infallible>> {
-        let (telemetry, path) = (&self.telemetry, request.uri().path());
+        let telemetry = &self.telemetry;
+        let path = request.uri().path();
         let rpc = Rpc::of_path(path);
         let call = RefusedCall {
             client: client.map_or("unknown", |client| client.address()),
@@ -172,7 +184,9 @@ impl<S> ObservedService<S> {
         telemetry.log_refused_call(&call, failure.reason.name(), &failure.message);
         telemetry.record_request(rpc, code, telemetry.now());
         let status = telemetry.failure_status(failure);
-        let (details, metadata) = (status.details().to_vec().into(), status.metadata().clone());
+        // `code` can differ from the usual code of the reason.
+        let details = status.details().to_vec().into();
+        let metadata = status.metadata().clone();
         let status = Status::with_details_and_metadata(code, status.message(), details, metadata);
         Box::pin(async {
             if is_grpc(request.headers()) {
@@ -196,10 +210,10 @@ fn identify(access: Option<&Arc<Access>>, request: &http::Request<Body>, rpc: Rp
         return Ok(Caller::default());
     };
     let authorization = request.headers().get(header::AUTHORIZATION);
-    let caller =
-        access.authenticate(authorization.map(|value| str::from_utf8(value.as_bytes()).unwrap_or_default()))?;
+    let authorization = authorization.map(|value| str::from_utf8(value.as_bytes()).unwrap_or_default());
+    let caller = access.authenticate(authorization)?;
     let path = request.uri().path();
-    let is_for_operators = || OPERATOR_CALLS.iter().any(|it| path.starts_with(it));
+    let is_for_operators = || OPERATOR_CALLS.iter().any(|service| path.starts_with(service));
     if rpc == Rpc::Other && !is_for_operators() && !HEALTH_CHECKS.contains(&path) && !is_http_api(path) {
         let text = "this call is not allowed if the server has an access file";
         return Err(Failure::new(ErrorReason::PermissionDenied, text));
@@ -207,23 +221,20 @@ fn identify(access: Option<&Arc<Access>>, request: &http::Request<Body>, rpc: Rp
     Ok(caller)
 }
 
-/// Returns the code, the reason and the response for an error status, whose reason is added if it is missing.
-fn with_reason(
+/// Replaces a response if its error `status` has no reason. Returns the code and the response that the client gets.
+fn add_missing_reason(
     telemetry: &Telemetry,
     rpc: Rpc,
     status: &Status,
     response: http::Response<Body>,
-) -> (Code, String, http::Response<Body>) {
-    let failure = status.details().is_empty().then(|| missing_reason(rpc, status));
-    let (code, response) = match failure.flatten() {
-        Some(failure) => (
-            failure.reason.code(),
-            replace_status(&response, telemetry.failure_status(failure)),
-        ),
-        None => (status.code(), response),
-    };
-    let reason = response.headers().get(REASON_TRAILER).and_then(|it| it.to_str().ok());
-    (code, reason.unwrap_or(rpc.label()).to_owned(), response)
+) -> (Code, http::Response<Body>) {
+    if status.details().is_empty()
+        && let Some(failure) = missing_reason(rpc, status)
+    {
+        let code = failure.reason.code();
+        return (code, replace_status(&response, telemetry.failure_status(failure)));
+    }
+    (status.code(), response)
 }
 
 /// Returns a response with another status. After a refused compression, it still names the encodings that the client can use.

@@ -18,22 +18,18 @@ pub struct Reloader {
 impl Reloader {
     /// Reads all files again, and applies them together with `limits`. If a file is invalid, nothing changes.
     pub fn reload(&self, limits: Limits) -> Result<(), ServeError> {
-        let certificate = self
-            .tls
-            .as_deref()
-            .map(Tls::read)
-            .transpose()
-            .map_err(ServeError::Tls)?;
-        let rules = self
-            .access
-            .as_deref()
-            .map(Access::read)
-            .transpose()
-            .map_err(ServeError::Access)?;
-        if let Some((tls, certificate)) = self.tls.as_deref().zip(certificate) {
+        let certificate = match &self.tls {
+            Some(tls) => Some(tls.read().map_err(ServeError::Tls)?),
+            None => None,
+        };
+        let rules = match &self.access {
+            Some(access) => Some(access.read().map_err(ServeError::Access)?),
+            None => None,
+        };
+        if let (Some(tls), Some(certificate)) = (&self.tls, certificate) {
             tls.replace(certificate);
         }
-        if let Some((access, rules)) = self.access.as_deref().zip(rules) {
+        if let (Some(access), Some(rules)) = (&self.access, rules) {
             access.replace(rules);
         }
         self.service.set_limits(limits);

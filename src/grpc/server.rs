@@ -82,6 +82,22 @@ pub struct Server {
     access: Option<Arc<Access>>,
 }
 
+/// What the clients of one listener can call, and how they are authenticated.
+struct ListenerSetup {
+    routes: Routes,
+    /// The calls for locks, if the listener offers them.
+    locks: Option<LockServiceServer<LockApi>>,
+    tls: Option<Arc<Tls>>,
+    access: Option<Arc<Access>>,
+}
+
+/// The health of a server, as the health service reports it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Health {
+    is_healthy: bool,
+    accepts_locks: bool,
+}
+
 impl Server {
     /// Acquires and recovers all shards of `store`.
     pub fn start(
@@ -121,8 +137,8 @@ impl Server {
         let observer = Arc::clone(&telemetry);
         let service = Service::start_with(store, (Arc::new(config), options), clock, ids, observer).await?;
         let totals = service.totals();
-        let (holders, waiters) = (totals.iter().map(|it| it.holders), totals.iter().map(|it| it.waiters));
-        let (holders, waiters): (u64, u64) = (holders.sum(), waiters.sum());
+        let holders: u64 = totals.iter().map(|shard| shard.holders).sum();
+        let waiters: u64 = totals.iter().map(|shard| shard.waiters).sum();
         if holders + waiters > 0 {
             let recovery_grace = service.config().core.recovery_grace;
             tracing::info!(
@@ -183,15 +199,17 @@ impl Server {
         Box::pin(self.run_until(listener, http, shutdown))
     }
 
+    /// Opens the socket for operators, serves all listeners until the server is asked to stop, and then shuts down.
     async fn run_until(
         self,
         listener: Box<dyn Listen>,
         http: Option<TcpListener>,
         mut shutdown: BoxFuture<'static, ()>,
     ) -> Result<(), ServeError> {
-        let (config, clock) = (self.service.config(), self.service.clock());
+        let config = self.service.config();
+        let clock = self.service.clock();
         self.log_address(&*listener);
-        let api = (self.tls.is_some(), listener.local_addr().map_or(0, |it| it.port()));
+        let api_port = listener.local_addr().map_or(0, |address| address.port());
         let connections = Connections::new(
             config.limits.connections_max,
             config.keepalive_timeout,
@@ -199,35 +217,58 @@ impl Server {
             Arc::clone(&self.telemetry),
         );
         let health = HealthReporter::new();
-        let (admin, [network_operators, local_operators]) = self.operator_calls(http.as_ref())?;
+        let audit_log = self.open_audit_log()?;
+        let admin_api = Arc::new(AdminApi::new(
+            self.service.clone(),
+            Arc::clone(&self.telemetry),
+            audit_log,
+        ));
+        let network_operators = OperatorApi {
+            admin: Arc::clone(&admin_api),
+            is_for_admins: config.admin == AdminAccess::AllClients,
+            monitoring: http.as_ref().and_then(|listener| listener.local_addr().ok()),
+        };
+        let local_operators = OperatorApi {
+            is_for_admins: true,
+            ..network_operators.clone()
+        };
+        let admin = AdminServiceServer::from_arc(admin_api).max_decoding_message_size(config.limits.request_bytes_max);
         let admin_socket = self.open_admin_socket(&*listener);
         let locks = self.lock_calls(admin_socket.as_ref());
-        let mut routes = self.routes(&health, locks.clone(), network_operators)?;
-        let (stop, stopped) = watch::channel(false);
+        let mut routes = self.routes(&health, locks.clone(), self.operator_routes(network_operators))?;
         if config.admin == AdminAccess::AllClients {
             routes = routes.add_service(admin.clone());
         }
-        let socket_routes = local_operators.add_service(admin).into_axum_router();
-        let socket_routes = socket_routes.route_service(SERVER_INFO_CALL, locks.clone());
+        let socket_routes = self
+            .operator_routes(local_operators)
+            .add_service(admin)
+            .into_axum_router()
+            .route_service(SERVER_INFO_CALL, locks.clone());
+
+        let (stop, stopped) = watch::channel(false);
         let serving_admins = async {
             let Some(socket) = admin_socket else { return };
-            let (socket, routes) = (Box::new(socket), Routes::from(socket_routes));
-            self.serve(socket, (None, None), (routes, None), &connections, stopped.clone())
-                .await;
+            let setup = ListenerSetup {
+                routes: Routes::from(socket_routes),
+                locks: None,
+                tls: None,
+                access: None,
+            };
+            self.serve(Box::new(socket), setup, &connections, stopped.clone()).await;
         };
-        let serving = self.serve(
-            listener,
-            (self.tls.clone(), self.access.clone()),
-            (routes, Some(locks)),
-            &connections,
-            stopped.clone(),
-        );
-        let mut serving = std::pin::pin!(async { tokio::join!(serving, serving_admins) });
+        let setup = ListenerSetup {
+            routes,
+            locks: Some(locks),
+            tls: self.tls.clone(),
+            access: self.access.clone(),
+        };
+        let serving_clients = self.serve(listener, setup, &connections, stopped.clone());
+        let mut serving = std::pin::pin!(async { tokio::join!(serving_clients, serving_admins) });
         // It runs until the end, so that `/readyz` can respond with the reason of a shutdown.
-        let _http = http
-            .map(|listener| HttpServer::start(listener, self.service.clone(), Arc::clone(&self.telemetry), api))
-            .transpose()
-            .map_err(ServeError::Http)?;
+        let _monitoring = match http {
+            Some(listener) => Some(self.start_monitoring(listener, api_port)?),
+            None => None,
+        };
         let mut background_tasks = std::pin::pin!(self.run_background_tasks(&health, &connections));
         tokio::select! {
             biased;
@@ -248,10 +289,19 @@ impl Server {
         Ok(())
     }
 
+    /// Starts the HTTP server for metrics and health checks. It redirects all other requests to `api_port`.
+    fn start_monitoring(&self, listener: TcpListener, api_port: u16) -> Result<HttpServer, ServeError> {
+        let has_tls = self.tls.is_some();
+        let telemetry = Arc::clone(&self.telemetry);
+        HttpServer::start(listener, self.service.clone(), telemetry, (has_tls, api_port)).map_err(ServeError::Http)
+    }
+
+    /// Logs where the server listens, and warns if other machines can use it without authentication.
     fn log_address(&self, listener: &dyn Listen) {
         let Ok(address) = listener.local_addr() else { return };
-        let (store, tls) = (self.service.store(), &self.service.config().tls);
-        let partition = store.partition().map(|it| it.name());
+        let store = self.service.store();
+        let tls = &self.service.config().tls;
+        let partition = store.partition().map(|partition| partition.name());
         tracing::info!(%address, store = store.name(), partition, durability = store.durability(), "serving");
         let has_client_certificates = tls.as_ref().is_some_and(|tls| tls.client_ca.is_some());
         if !address.ip().is_loopback() && !has_client_certificates && self.access.is_none() {
@@ -274,7 +324,7 @@ impl Server {
             AdminAccess::Socket(path) => Ok(path.clone()),
             AdminAccess::UserSocket => listener
                 .local_addr()
-                .and_then(|it| AdminSocket::default_path(it.port())),
+                .and_then(|address| AdminSocket::default_path(address.port())),
         };
         let name = path.as_ref().map(|path| path.display().to_string()).unwrap_or_default();
         match path.and_then(|path| AdminSocket::bind_unused(&path)) {
@@ -290,17 +340,16 @@ impl Server {
     async fn serve(
         &self,
         listener: Box<dyn Listen>,
-        (tls, access): (Option<Arc<Tls>>, Option<Arc<Access>>),
-        (routes, locks): (Routes, Option<LockServiceServer<LockApi>>),
+        setup: ListenerSetup,
         connections: &Arc<Connections>,
         stopped: watch::Receiver<bool>,
     ) {
-        let observe = ObserveLayer::new(self.service.clone(), Arc::clone(&self.telemetry), access);
+        let observe = ObserveLayer::new(self.service.clone(), Arc::clone(&self.telemetry), setup.access);
         let transport = Transport {
             service: self.service.clone(),
-            routes: observe.layer(routes.prepare()),
-            locks: locks.map(|locks| observe.layer(locks)),
-            tls,
+            routes: observe.layer(setup.routes.prepare()),
+            locks: setup.locks.map(|locks| observe.layer(locks)),
+            tls: setup.tls,
             stopped,
         };
         transport.accept(listener, connections).await;
@@ -312,50 +361,26 @@ impl Server {
         LockServiceServer::new(locks).max_decoding_message_size(self.service.config().limits.request_bytes_max)
     }
 
-    /// Returns `AdminService`, and the other services of operators for the network and for the socket.
-    fn operator_calls(
-        &self,
-        http: Option<&TcpListener>,
-    ) -> Result<(AdminServiceServer<AdminApi>, [Routes; 2]), ServeError> {
-        let (config, audit_log) = (self.service.config(), self.open_audit_log()?);
-        let admin = Arc::new(AdminApi::new(
-            self.service.clone(),
-            Arc::clone(&self.telemetry),
-            audit_log,
-        ));
-        let bytes_max = config.limits.request_bytes_max;
-        let operators = [config.admin == AdminAccess::AllClients, true].map(|is_for_admins| {
-            let (admin, monitoring) = (Arc::clone(&admin), http.and_then(|it| it.local_addr().ok()));
-            let api = OperatorApi {
-                admin,
-                is_for_admins,
-                monitoring,
-            };
-            let console = ConsoleServiceServer::new(api.clone()).max_decoding_message_size(bytes_max);
-            let control =
-                ControlServiceServer::new(api.clone()).max_decoding_message_size(bytes_max.max(POOL_REQUEST_BYTES_MAX));
-            Routes::new(OperatorServiceServer::new(api).max_decoding_message_size(bytes_max))
-                .add_service(control)
-                .add_service(console)
-        });
-        Ok((
-            AdminServiceServer::from_arc(admin).max_decoding_message_size(bytes_max),
-            operators,
-        ))
+    /// Returns `OperatorService`, `ControlService` and `ConsoleService` for one listener.
+    fn operator_routes(&self, api: OperatorApi) -> Routes {
+        let bytes_max = self.service.config().limits.request_bytes_max;
+        let control_bytes_max = bytes_max.max(POOL_REQUEST_BYTES_MAX);
+        let console = ConsoleServiceServer::new(api.clone()).max_decoding_message_size(bytes_max);
+        let control = ControlServiceServer::new(api.clone()).max_decoding_message_size(control_bytes_max);
+        let operator = OperatorServiceServer::new(api).max_decoding_message_size(bytes_max);
+        Routes::new(operator).add_service(control).add_service(console)
     }
 
-    /// Returns the gRPC services for all clients: locks, operators, health and reflection.
+    /// Returns the routes for all clients: the gRPC services for locks, operators, health and reflection, and the HTTP API.
     fn routes(
         &self,
         health: &HealthReporter,
         locks: LockServiceServer<LockApi>,
         operators: Routes,
     ) -> Result<Routes, ServeError> {
-        let limits = &self.service.config().limits;
-        let health = tonic_health::pb::health_server::HealthServer::new(
-            tonic_health::server::HealthService::from_health_reporter(health.clone()),
-        )
-        .max_decoding_message_size(limits.request_bytes_max);
+        let bytes_max = self.service.config().limits.request_bytes_max;
+        let health = tonic_health::server::HealthService::from_health_reporter(health.clone());
+        let health = tonic_health::pb::health_server::HealthServer::new(health).max_decoding_message_size(bytes_max);
         let reflection = || {
             tonic_reflection::server::Builder::configure()
                 .register_encoded_file_descriptor_set(ticketlock_proto::FILE_DESCRIPTOR_SET)
@@ -363,36 +388,35 @@ impl Server {
                 // No .proto file imports the types of the error details.
                 .register_encoded_file_descriptor_set(tonic_types::pb::FILE_DESCRIPTOR_SET)
         };
+        let reflection_v1 = reflection().build_v1()?.max_decoding_message_size(bytes_max);
+        let reflection_v1alpha = reflection().build_v1alpha()?.max_decoding_message_size(bytes_max);
         let grpc = operators
             .add_service(locks)
             .add_service(health)
-            .add_service(
-                reflection()
-                    .build_v1()?
-                    .max_decoding_message_size(limits.request_bytes_max),
-            )
-            .add_service(
-                reflection()
-                    .build_v1alpha()?
-                    .max_decoding_message_size(limits.request_bytes_max),
-            );
+            .add_service(reflection_v1)
+            .add_service(reflection_v1alpha);
         let http = http_api::router(grpc.clone())?;
         let all = grpc.into_axum_router().merge(http);
         Ok(Routes::from(all.fallback(http_api::unknown_path)))
     }
 
-    /// Updates the health service and closes silent connections. Never ends.
+    /// Updates the health service and the statistics, closes silent connections, and reloads changed files. Never ends.
     async fn run_background_tasks(&self, health: &HealthReporter, connections: &Connections) {
         let clock = self.service.clock();
         let health_checks = async {
             let mut last_reported = None;
             loop {
-                // Only report changes, because clients that watch the health service receive each update.
-                let is_ready = self.service.ready().is_ok();
+                let accepts_locks = self.service.ready().is_ok();
                 // A standby server is healthy, but does not serve requests for locks.
-                let is_healthy = is_ready || matches!(self.service.role(), Some(Role::Standby { .. }));
-                if last_reported.replace((is_healthy, is_ready)) != Some((is_healthy, is_ready)) {
-                    set_health(health, is_healthy, is_ready).await;
+                let is_healthy = accepts_locks || matches!(self.service.role(), Some(Role::Standby { .. }));
+                let current = Health {
+                    is_healthy,
+                    accepts_locks,
+                };
+                // Only report changes, because clients that watch the health service receive each update.
+                if last_reported != Some(current) {
+                    last_reported = Some(current);
+                    set_health(health, current).await;
                 }
                 clock.sleep(HEALTH_INTERVAL).await;
             }
@@ -418,12 +442,16 @@ impl Server {
 
     /// Lets time pass for the statistics, and adds the history of the store whenever this server has become active. Never ends.
     async fn maintain_statistics(&self) {
-        let (statistics, mut has_history) = (&self.telemetry.statistics, false);
+        let mut has_history = false;
         loop {
             self.telemetry.tick();
-            has_history &= self.service.check_active().is_ok();
+            if self.service.check_active().is_err() {
+                has_history = false;
+            }
             if !has_history && let Ok(history) = self.service.history(None, "".into(), usize::MAX).await {
-                history.iter().rev().for_each(|past| statistics.add(past));
+                for past in history.iter().rev() {
+                    self.telemetry.statistics.add(past);
+                }
                 has_history = true;
             }
             self.service.clock().sleep(HEALTH_INTERVAL).await;
@@ -436,7 +464,11 @@ impl Server {
         let clock = self.service.clock();
         let timeout = self.service.config().shutdown_timeout;
         let end = clock.now().after(timeout);
-        set_health(health, false, false).await;
+        let stopping = Health {
+            is_healthy: false,
+            accepts_locks: false,
+        };
+        set_health(health, stopping).await;
         self.service.shutdown(timeout - timeout / CLOSING_DIVISOR).await;
         stop.send_replace(true);
         // Order: do not wait longer than this for clients that keep their connection open (hyper #4170).
@@ -456,11 +488,11 @@ impl Server {
 }
 
 /// Sets the health status of the server, and that of the service for locks.
-async fn set_health(health: &HealthReporter, is_healthy: bool, accepts_locks: bool) {
+async fn set_health(health: &HealthReporter, current: Health) {
     for (name, is_serving) in [
-        ("", is_healthy),
-        (AdminServiceServer::<AdminApi>::NAME, is_healthy),
-        (LockServiceServer::<LockApi>::NAME, accepts_locks),
+        ("", current.is_healthy),
+        (AdminServiceServer::<AdminApi>::NAME, current.is_healthy),
+        (LockServiceServer::<LockApi>::NAME, current.accepts_locks),
     ] {
         let status = if is_serving {
             ServingStatus::Serving

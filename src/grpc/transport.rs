@@ -68,12 +68,13 @@ impl Transport {
                 () = this.until_stopped() => return,
                 accepted = listener.accept() => accepted,
             };
-            match accepted.map(|accepted| connections.admit_or_refuse(accepted)) {
-                Ok(Some(io)) => {
-                    let task = TaskGroup::default();
-                    task.spawn(Arc::clone(&this).serve(io, task.clone()));
+            match accepted {
+                Ok(accepted) => {
+                    if let Some(io) = connections.admit_or_refuse(accepted) {
+                        let task = TaskGroup::default();
+                        task.spawn(Arc::clone(&this).serve(io, task.clone()));
+                    }
                 }
-                Ok(None) => {}
                 Err(error) => {
                     tracing::warn!(%error, "a connection could not be accepted");
                     this.service.clock().sleep(ACCEPT_PAUSE).await;
@@ -82,6 +83,8 @@ impl Transport {
         }
     }
 
+    /// Serves one connection until it ends. Asks the client to close it if the server stops, becomes a standby or has too many
+    /// connections.
     async fn serve(self: Arc<Self>, io: TrackedIo, task: TaskGroup) {
         let connection = io.connect_info();
         let io = match self.tls.clone() {
@@ -117,14 +120,15 @@ impl Transport {
         refused: Arc<Notify>,
     ) -> impl Future<Output = Result<Response<Body>, Infallible>> + use<> {
         let version = request.version();
-        let is_over_limit = connection.0.refusal().is_some();
+        let RequestConnection(client) = &connection;
+        let is_over_limit = client.refusal().is_some();
         request.extensions_mut().insert(connection);
         // The name of this call in version 0.1. A method in the .proto file would break implementations of the service.
         if request.uri().path() == "/ticketlock.v1.AdminService/GetServerInfo" {
             *request.uri_mut() = Uri::from_static("/ticketlock.v1.LockService/GetServerInfo");
         }
         let is_for_locks = request.uri().path().starts_with(LOCK_CALLS);
-        // Both are always ready.
+        // Both services are always ready, so `poll_ready` is not needed.
         let responding = match &self.locks {
             Some(locks) if is_for_locks => locks.clone().call(request.map(Body::new)),
             _ => self.routes.clone().call(request.map(Body::new)),
@@ -132,7 +136,8 @@ impl Transport {
         async move {
             let mut response = responding.await?;
             let reason = response.headers().get(REASON_TRAILER);
-            if is_over_limit || reason.is_some_and(|reason| reason == ErrorReason::NotActive.name()) {
+            let is_standby = reason.is_some_and(|reason| reason == ErrorReason::NotActive.name());
+            if is_over_limit || is_standby {
                 if version < Version::HTTP_2 {
                     response
                         .headers_mut()

@@ -13,6 +13,7 @@ use crate::status::{ApiError, ErrorReason, Failure, Reason};
 /// Bound: the length of the name of a member.
 const NAME_BYTES_MAX: usize = 64;
 
+/// Validates the keys of a freeze: all that start with the prefix `value`, or only this key if `is_exact` is set.
 pub(in crate::grpc) fn scope(value: Option<&str>, is_exact: bool, limits: &Limits) -> Result<Scope, Failure> {
     let refuse = |problem| Err(Failure::field(ErrorReason::InvalidPrefix, "prefix", problem));
     match value {

@@ -36,11 +36,13 @@ pub fn lock_request(request: v1::LockRequest, limits: &Limits) -> Result<command
     Ok(lock.request)
 }
 
+/// Same as [`lock_request`], with its options.
 pub(in crate::grpc) fn lock_with_options(
     mut request: v1::LockRequest,
     limits: &Limits,
 ) -> Result<WithOptions<command::LockRequest>, ApiError> {
-    take_lock(owner(&request.owner, limits)?, &mut request, limits)
+    let owner = owner(&request.owner, limits)?;
+    take_lock(owner, &mut request, limits)
 }
 
 /// Same as [`lock_request`], with an owner that is already validated. `request.owner` is ignored.
@@ -53,7 +55,7 @@ pub fn lock_request_for(
     Ok(lock.request)
 }
 
-/// Same as [`lock_request_for`], with its options, for a message whose memory is reused.
+/// Same as [`lock_request_for`], with its options. Only takes the metadata out of the message, so that a session can reuse the rest.
 pub(in crate::grpc) fn take_lock(
     owner: Arc<str>,
     request: &mut v1::LockRequest,
@@ -112,6 +114,7 @@ pub fn try_lock_request(request: v1::TryLockRequest, limits: &Limits) -> Result<
     Ok(lock.request)
 }
 
+/// Same as [`try_lock_request`], with its options.
 pub(in crate::grpc) fn try_lock_with_options(
     mut request: v1::TryLockRequest,
     limits: &Limits,
@@ -142,11 +145,12 @@ pub fn unlock_request(request: v1::UnlockRequest, limits: &Limits) -> Result<Unl
     unlock_with_options(request, limits).map(Unlock::from)
 }
 
+/// Same as [`unlock_request`], with its options.
 pub(in crate::grpc) fn unlock_with_options(
     mut request: v1::UnlockRequest,
     limits: &Limits,
 ) -> Result<WithOptions<Unlock>, Failure> {
-    // Without a request id, the missing token is the problem, and not the owner.
+    // A request id only identifies a lock together with its owner. If the request id is missing, too, the error is about the token.
     let owner = if request.fencing_token == 0 && !request.request_id.is_empty() {
         owner(&request.owner, limits)?
     } else {
@@ -160,7 +164,7 @@ pub fn unlock_request_for(owner: Arc<str>, mut request: v1::UnlockRequest, limit
     take_unlock(owner, &mut request, limits).map(Unlock::from)
 }
 
-/// Same as [`unlock_request_for`], with its options, for a message whose memory is reused.
+/// Same as [`unlock_request_for`], with its options. Only takes the outcome out of the message, so that a session can reuse the rest.
 pub(in crate::grpc) fn take_unlock(
     owner: Arc<str>,
     request: &mut v1::UnlockRequest,
@@ -177,10 +181,14 @@ pub(in crate::grpc) fn take_unlock(
         (token, _) => Some(Token(number_in_range("fencing_token", token)?)),
     };
     let mut options = RequestOptions::default();
-    (options.is_abandoned, options.is_max_hold_reached) = (request.abandoned, request.max_hold_reached);
-    // The outcome of an abandoned lock is only meant for older servers.
-    let outcome = request.outcome.take().filter(|_| !request.abandoned);
-    let outcome = self::outcome(outcome.unwrap_or_default(), limits)?;
+    options.is_abandoned = request.abandoned;
+    options.is_max_hold_reached = request.max_hold_reached;
+    let stated_outcome = match request.outcome.take() {
+        // The outcome of an abandoned lock is only meant for older servers.
+        Some(stated) if !request.abandoned => stated,
+        _ => v1::Outcome::default(),
+    };
+    let outcome = outcome(stated_outcome, limits)?;
     let unlock = Unlock {
         key,
         owner,
@@ -271,11 +279,12 @@ pub fn page_token(value: &str, limits: &Limits) -> Result<Option<String>, Failur
     {
         return Err(refuse());
     }
-    let pairs = (0..value.len()).step_by(2).map(|at| value.get(at..at + 2));
-    let bytes: Option<Vec<u8>> = pairs.map(|pair| u8::from_str_radix(pair?, 16).ok()).collect();
-    let after = bytes
-        .and_then(|bytes| String::from_utf8(bytes).ok())
-        .ok_or_else(refuse)?;
+    let mut bytes = Vec::new();
+    for at in (0..value.len()).step_by(2) {
+        let digits = value.get(at..at + 2).ok_or_else(refuse)?;
+        bytes.push(u8::from_str_radix(digits, 16).map_err(|_| refuse())?);
+    }
+    let after = String::from_utf8(bytes).map_err(|_| refuse())?;
     Ok(Some(after))
 }
 
@@ -283,12 +292,12 @@ pub fn page_token(value: &str, limits: &Limits) -> Result<Option<String>, Failur
 #[must_use]
 pub fn to_page_token(last: &str) -> String {
     use std::fmt::Write as _;
-    last.bytes()
-        .fold(String::with_capacity(last.len() * 2), |mut token, byte| {
-            // Writing to a `String` never fails.
-            let _ = write!(token, "{byte:02x}");
-            token
-        })
+    let mut token = String::with_capacity(last.len() * 2);
+    for byte in last.bytes() {
+        // Writing to a `String` never fails.
+        let _ = write!(token, "{byte:02x}");
+    }
+    token
 }
 
 /// Validates a text with [`check_text`], and copies it.
@@ -351,14 +360,13 @@ fn request_id(value: &[u8]) -> Result<Option<RequestId>, Failure> {
     if value.is_empty() {
         return Ok(None);
     }
-    let problem = || {
-        format!(
+    let Ok(bytes) = <[u8; 16]>::try_from(value) else {
+        let problem = format!(
             "{} bytes, must have 0 or 16 bytes (in JSON: a UUID, or Base64)",
             value.len()
-        )
+        );
+        return Err(Failure::field(ErrorReason::InvalidRequestId, "request_id", problem).with("limit", 16));
     };
-    let bytes = <[u8; 16]>::try_from(value)
-        .map_err(|_| Failure::field(ErrorReason::InvalidRequestId, "request_id", problem()).with("limit", 16))?;
     Ok(Some(RequestId(bytes)))
 }
 
@@ -417,6 +425,7 @@ fn mode(value: i32, permits: u32, capacity: u32, limits: &Limits) -> Result<Mode
         Ok(v1::LockMode::Unspecified | v1::LockMode::Exclusive | v1::LockMode::ExclusiveJob) => Mode::Exclusive,
         Ok(v1::LockMode::Shared) => Mode::Shared,
         Ok(v1::LockMode::Permits) if capacity == 0 && (1..=limits.permits_max).contains(&permits) => {
+            // A request without a capacity asks for permits of the pool of its key.
             let capacity = POOL_CAPACITY;
             return Ok(Mode::Permits { permits, capacity });
         }
@@ -426,7 +435,8 @@ fn mode(value: i32, permits: u32, capacity: u32, limits: &Limits) -> Result<Mode
     if let Mode::Permits { .. } = mode {
         if capacity > limits.permits_max {
             return refuse("capacity", format!("{capacity}, must be 1 to {}", limits.permits_max));
-        } else if capacity == 0 {
+        }
+        if capacity == 0 {
             return refuse("permits", format!("{permits}, must be 1 to {}", limits.permits_max));
         }
         if permits == 0 || permits > capacity {
@@ -446,10 +456,11 @@ fn on_disconnect(value: i32, grace: Option<&prost_types::Duration>, limits: &Lim
         Ok(v1::OnDisconnect::Unspecified | v1::OnDisconnect::Release) => OnDisconnect::Release,
         Ok(v1::OnDisconnect::Grace) => {
             let range = Duration::ZERO..=limits.grace_max;
-            let grace = grace
-                .map(|grace| duration_in_range(ErrorReason::InvalidGrace, "grace", grace, &range))
-                .transpose()?;
-            return Ok(OnDisconnect::Grace(grace.unwrap_or(limits.grace_default)));
+            let grace = match grace {
+                Some(grace) => duration_in_range(ErrorReason::InvalidGrace, "grace", grace, &range)?,
+                None => limits.grace_default,
+            };
+            return Ok(OnDisconnect::Grace(grace));
         }
         Ok(v1::OnDisconnect::Lease) => OnDisconnect::Lease,
         Err(_) => return Err(unknown(ErrorReason::InvalidOnDisconnect, "on_disconnect", value)),

@@ -23,6 +23,9 @@ use crate::access::{Caller, Permission};
 use crate::service::{Explanation, History, LockItem, WatchEvent, WatchKind};
 use crate::store::PastTicket;
 
+/// Reserved for the tag and the length that precede a message inside of another one.
+pub(in crate::grpc) const FIELD_OVERHEAD_BYTES: usize = 8;
+
 /// Converts an event of a `Lock` stream. `None` ends the stream.
 #[must_use]
 pub fn lock_event(item: LockItem, caller: &Caller) -> Option<LockResponseEvent> {
@@ -86,7 +89,7 @@ pub fn granted(grant: Granted) -> v1::Granted {
 pub fn lost(token: Token, reason: &LostReason) -> v1::Lost {
     let (by, message) = match reason {
         LostReason::Revoked { by, message } => (by.to_string(), message.to_string()),
-        _ => Default::default(),
+        _ => (String::new(), String::new()),
     };
     v1::Lost {
         fencing_token: token.0,
@@ -109,34 +112,38 @@ fn lost_reason(reason: &LostReason) -> v1::LostReason {
 /// Returns a refusal. Clients that may not inspect the key do not see the owner and the metadata of others.
 #[must_use]
 pub fn refused(reason: RefusedReason, obstacle: Option<Obstacle>, caller: &Caller) -> v1::Refused {
-    let is_hidden = |spec: &LockSpec| caller.check(Permission::Inspect, &spec.key).is_err();
-    let obstacle = obstacle.map(|obstacle| v1::Obstacle {
-        kind: Some(match obstacle {
-            Obstacle::Holder(view) if is_hidden(&view.spec) => v1::obstacle::Kind::Holder(v1::Holder {
-                owner: String::new(),
-                metadata: HashMap::new(),
-                ..holder(view)
-            }),
-            Obstacle::Waiter(view) if is_hidden(&view.spec) => v1::obstacle::Kind::Waiter(v1::Waiter {
-                owner: String::new(),
-                metadata: HashMap::new(),
-                ..waiter(view)
-            }),
-            Obstacle::Holder(view) => v1::obstacle::Kind::Holder(holder(view)),
-            Obstacle::Waiter(view) => v1::obstacle::Kind::Waiter(waiter(view)),
-            Obstacle::LockDelay { left } => v1::obstacle::Kind::LockDelayLeft(proto_duration(left)),
-            Obstacle::Operator { by, message } => v1::obstacle::Kind::Operator(v1::Operator {
-                by: by.to_string(),
-                message: message.to_string(),
-            }),
-            Obstacle::Deadlock(cycle) => v1::obstacle::Kind::Deadlock(deadlock(&cycle, caller)),
-        }),
-    });
     v1::Refused {
         reason: refused_reason(reason).into(),
-        obstacle,
+        obstacle: obstacle.map(|obstacle| visible_obstacle(obstacle, caller)),
         freeze: None,
     }
+}
+
+/// Converts what is in the way of a request, as far as the client may see it.
+fn visible_obstacle(obstacle: Obstacle, caller: &Caller) -> v1::Obstacle {
+    use v1::obstacle::Kind;
+    let is_hidden = |spec: &LockSpec| caller.check(Permission::Inspect, &spec.key).is_err();
+    let kind = match obstacle {
+        Obstacle::Holder(view) if is_hidden(&view.spec) => Kind::Holder(v1::Holder {
+            owner: String::new(),
+            metadata: HashMap::new(),
+            ..holder(view)
+        }),
+        Obstacle::Waiter(view) if is_hidden(&view.spec) => Kind::Waiter(v1::Waiter {
+            owner: String::new(),
+            metadata: HashMap::new(),
+            ..waiter(view)
+        }),
+        Obstacle::Holder(view) => Kind::Holder(holder(view)),
+        Obstacle::Waiter(view) => Kind::Waiter(waiter(view)),
+        Obstacle::LockDelay { left } => Kind::LockDelayLeft(proto_duration(left)),
+        Obstacle::Operator { by, message } => Kind::Operator(v1::Operator {
+            by: by.to_string(),
+            message: message.to_string(),
+        }),
+        Obstacle::Deadlock(cycle) => Kind::Deadlock(deadlock(&cycle, caller)),
+    };
+    v1::Obstacle { kind: Some(kind) }
 }
 
 /// Returns the refusal of a request whose job has succeeded.
@@ -184,7 +191,9 @@ pub fn unlock_response(reply: &UnlockReply) -> v1::UnlockResponse {
         }
         UnlockReply::Cancelled => v1::UnlockResult::Cancelled,
         UnlockReply::AlreadyReleased { ended_by } => {
-            response.ended_by = ended_by.as_ref().map_or(0, |reason| lost_reason(reason).into());
+            if let Some(reason) = ended_by {
+                response.ended_by = lost_reason(reason).into();
+            }
             v1::UnlockResult::AlreadyReleased
         }
         UnlockReply::NotFound => v1::UnlockResult::NotFound,
@@ -284,18 +293,19 @@ pub(in crate::grpc) fn detailed_explanation(
     details: &[KeyDetails],
     bytes_max: usize,
 ) -> v1::ExplainWaitResponse {
-    let (step_bytes_max, none) = (bytes_max / explanation.steps.len().max(1), KeyDetails::default());
-    let steps = explanation
-        .steps
-        .into_iter()
-        .zip(details.iter().chain(std::iter::repeat(&none)));
-    let steps = steps.map(|(step, known)| v1::WaitStep {
-        lock: Some(details::detailed_lock_info(step.view, known, step_bytes_max)),
-        owner: step.owner.map(|owner| owner.to_string()).unwrap_or_default(),
-        depth: u32::try_from(step.depth).unwrap_or(u32::MAX),
-    });
+    let step_bytes_max = bytes_max / explanation.steps.len().max(1);
+    let no_details = KeyDetails::default();
+    let mut steps = Vec::with_capacity(explanation.steps.len());
+    for (index, step) in explanation.steps.into_iter().enumerate() {
+        let key_details = details.get(index).unwrap_or(&no_details);
+        steps.push(v1::WaitStep {
+            lock: Some(details::detailed_lock_info(step.view, key_details, step_bytes_max)),
+            owner: step.owner.map(|owner| owner.to_string()).unwrap_or_default(),
+            depth: u32::try_from(step.depth).unwrap_or(u32::MAX),
+        });
+    }
     v1::ExplainWaitResponse {
-        steps: steps.collect(),
+        steps,
         cycle: explanation.cycle.iter().map(ToString::to_string).collect(),
     }
 }
@@ -351,6 +361,7 @@ pub fn watch_response(event: WatchEvent, bytes_max: usize) -> v1::WatchLocksResp
     }
 }
 
+/// Converts a change of a key for watches and for the history.
 fn key_change(key_event: &KeyEvent) -> v1::LockEvent {
     let kind = match &key_event.kind {
         KeyEventKind::Queued => v1::LockEventKind::Queued,
@@ -394,24 +405,29 @@ fn key_change(key_event: &KeyEvent) -> v1::LockEvent {
 /// Converts the history of keys. If it would be longer than `bytes_max`, the oldest events are left out.
 #[must_use]
 pub fn history(past: Vec<PastTicket>, bytes_max: usize) -> v1::GetHistoryResponse {
-    let events = past.into_iter().map(|it| (it, None)).collect();
-    full_history(
-        History {
-            events,
-            ..History::default()
-        },
-        bytes_max,
-    )
+    let without_jobs = History {
+        events: past.into_iter().map(|ticket| (ticket, None)).collect(),
+        ..History::default()
+    };
+    full_history(without_jobs, bytes_max)
 }
 
+/// As [`history`], with the job of each recorded run.
 pub(in crate::grpc) fn full_history(history: History, bytes_max: usize) -> v1::GetHistoryResponse {
-    let (mut bytes, count) = (0, history.events.len());
-    let events = Vec::from_iter(history.events.into_iter().map(past_event).take_while(|event| {
-        bytes += event.encoded_len() + 8;
-        bytes <= bytes_max
-    }));
+    let mut has_more = history.has_more;
+    let mut events = Vec::new();
+    let mut bytes = 0;
+    for (past, job) in history.events {
+        let event = past_event(past, job);
+        bytes += event.encoded_len() + FIELD_OVERHEAD_BYTES;
+        if bytes > bytes_max {
+            has_more = true;
+            break;
+        }
+        events.push(event);
+    }
     v1::GetHistoryResponse {
-        has_more: history.has_more || events.len() < count,
+        has_more,
         may_lack_runs: history.may_lack_runs,
         knows_runs: true,
         events,
@@ -419,7 +435,8 @@ pub(in crate::grpc) fn full_history(history: History, bytes_max: usize) -> v1::G
     }
 }
 
-fn past_event((past, job): (PastTicket, Option<Arc<Job>>)) -> v1::PastEvent {
+/// Converts a hold or a wait that has ended into the event that a watch has received at its end.
+fn past_event(past: PastTicket, job: Option<Arc<Job>>) -> v1::PastEvent {
     let held = past.end.lasted;
     let kind = match past.end.reason {
         None => KeyEventKind::Released {
@@ -482,6 +499,11 @@ fn address(spec: &LockSpec) -> String {
 
 fn metadata(entries: &[(String, String)]) -> HashMap<String, String> {
     entries.iter().cloned().collect()
+}
+
+/// Returns the size that a list of messages needs in a reply.
+pub(in crate::grpc) fn list_bytes(items: &[impl prost::Message]) -> usize {
+    items.iter().map(|item| item.encoded_len() + FIELD_OVERHEAD_BYTES).sum()
 }
 
 pub(in crate::grpc) fn timestamp(unix_seconds: u64) -> prost_types::Timestamp {

@@ -15,7 +15,7 @@ use ticketlock_proto::v1;
 use ticketlock_proto::v1::lock_service_server::LockService;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::calls::{self, REPLY_OVERHEAD_BYTES, WAITERS_PER_READ};
+use super::calls::{self, ListParameters, REPLY_OVERHEAD_BYTES, WAITERS_PER_READ};
 use super::scope::{self, WatchedScope};
 use super::server_info::{is_own_address, server_info};
 use super::session::SessionResponses;
@@ -23,7 +23,7 @@ use super::streams::{CountedStream, LockResponses, QuietTimer, WatchResponses};
 use crate::access::{Caller, Permission};
 use crate::config::limits::Limits;
 use crate::grpc::convert::requests::{self, ValidatedRenewal};
-use crate::grpc::convert::responses::{self, details};
+use crate::grpc::convert::responses::{self, FIELD_OVERHEAD_BYTES, details};
 use crate::grpc::net::connection::{Connection, RequestConnection};
 use crate::grpc::net::proxy_headers;
 use crate::http_api::FromHttpApi;
@@ -86,9 +86,13 @@ impl LockApi {
         if caller.is_unrestricted() {
             return Ok(stated);
         }
-        if let (true, Some(token)) = (stated.is_empty(), token) {
+        if stated.is_empty()
+            && let Some(token) = token
+        {
             let holder = self.service.check_token(key, token).await?.holder;
-            if let Some(holder) = holder.filter(|holder| caller.owns(&holder.spec.owner)) {
+            if let Some(holder) = holder
+                && caller.owns(&holder.spec.owner)
+            {
                 return Ok(Arc::clone(&holder.spec.owner));
             }
         }
@@ -97,7 +101,8 @@ impl LockApi {
 
     /// Requests a lock, and returns the stream of its events.
     async fn open_lock(&self, request: Request<v1::LockRequest>) -> Result<LockResponses, ApiError> {
-        let (connection, caller) = (connection_of(&request)?, caller_of(&request));
+        let connection = connection_of(&request)?;
+        let caller = caller_of(&request);
         // Simple gRPC clients get as few empty messages as the usual timeout of 60 s allows, because they may not read them.
         let is_reading = request.get_ref().client_renews || request.extensions().get::<FromHttpApi>().is_some();
         let quiet_max = self.service.config().quiet_max() * if is_reading { 1 } else { 2 };
@@ -128,7 +133,8 @@ impl LockApi {
     /// Acquires a lock at once, or returns the reason why that is not possible.
     async fn acquire_now(&self, request: Request<v1::TryLockRequest>) -> Result<v1::TryLockResponse, ApiError> {
         use v1::try_lock_response::Result as Answer;
-        let (connection, caller) = (connection_of(&request)?, caller_of(&request));
+        let connection = connection_of(&request)?;
+        let caller = caller_of(&request);
         let mut request = requests::try_lock_with_options(request.into_inner(), &self.service.limits())?;
         self.identify(&connection, &caller, &mut request)?;
         let mode = request.spec.mode;
@@ -138,15 +144,15 @@ impl LockApi {
             TryReply::Refused { reason, obstacle } => {
                 self.telemetry.count_refusal(mode, reason);
                 Answer::Refused(match reason {
-                    // Without `sequence`, only a run can take the place of a request that does not wait.
+                    // The rules report a job that has already succeeded as replaced. `TryLock` has no other cause for that.
                     RefusedReason::Replaced => responses::already_done(),
                     _ => responses::refused(reason, obstacle, &caller),
                 })
             }
         };
         match (&mut answer, known) {
-            (Answer::Granted(it), Some(known)) => details::add_to_granted(it, &known),
-            (Answer::Refused(it), Some(known)) => details::add_to_refused(it, &known),
+            (Answer::Granted(granted), Some(known)) => details::add_to_granted(granted, &known),
+            (Answer::Refused(refused), Some(known)) => details::add_to_refused(refused, &known),
             (_, None) => {}
         }
         Ok(v1::TryLockResponse {
@@ -163,10 +169,8 @@ impl LockApi {
         unlock.owner = self
             .full_owner(&caller, &unlock.key, unlock.token, Arc::clone(&unlock.owner))
             .await?;
-        Ok(calls::unlock_result(
-            &self.telemetry,
-            &self.service.unlock_with_options(unlock).await?,
-        ))
+        let reply = self.service.unlock_with_options(unlock).await?;
+        Ok(calls::unlock_result(&self.telemetry, &reply))
     }
 
     /// Renews several leases, with a result for each. Items with an invalid `ttl` do not reach the service.
@@ -196,7 +200,8 @@ impl LockApi {
     }
 
     async fn read_key(&self, request: Request<v1::GetLockRequest>) -> Result<v1::GetLockResponse, ApiError> {
-        let (limits, caller) = (&self.service.limits(), caller_of(&request));
+        let limits = &self.service.limits();
+        let caller = caller_of(&request);
         let request = request.into_inner();
         let waiters_limit = calls::admit_get(&self.service, &caller, &request, limits)?;
         let owner = if request.owner.is_empty() {
@@ -214,7 +219,8 @@ impl LockApi {
 
     /// Explains why requests for a key wait. Only names keys that the client may inspect.
     async fn explain_key(&self, request: Request<v1::ExplainWaitRequest>) -> Result<v1::ExplainWaitResponse, ApiError> {
-        let (limits, caller) = (self.service.limits(), caller_of(&request));
+        let limits = self.service.limits();
+        let caller = caller_of(&request);
         let key = requests::key(&request.get_ref().key, &limits)?;
         calls::check_key(&self.service, &caller, Permission::Inspect, &key)?;
         let is_visible = |key: &str| caller.check(Permission::Inspect, key).is_ok();
@@ -227,11 +233,14 @@ impl LockApi {
     }
 
     async fn read_history(&self, request: Request<v1::GetHistoryRequest>) -> Result<v1::GetHistoryResponse, ApiError> {
-        let (limits, caller) = (self.service.limits(), caller_of(&request));
+        let limits = self.service.limits();
+        let caller = caller_of(&request);
         let request = request.into_inner();
         let prefix = requests::prefix(&request.prefix, &limits)?;
-        let key = (!request.key.is_empty()).then(|| requests::key(&request.key, &limits));
-        let key = key.transpose()?;
+        let key = match request.key.as_str() {
+            "" => None,
+            key => Some(requests::key(key, &limits)?),
+        };
         match &key {
             Some(key) => calls::check_key(&self.service, &caller, Permission::Inspect, key)?,
             None => calls::check_prefix(&self.service, &caller, &prefix)?,
@@ -241,7 +250,9 @@ impl LockApi {
             Some(_) => scope::of_own_key(&self.service),
             None => scope::of_prefix(&self.service, &prefix),
         };
-        let scope_bytes = scope.as_ref().map_or(0, |it| it.encoded_len() + 8);
+        let scope_bytes = scope
+            .as_ref()
+            .map_or(0, |scope| scope.encoded_len() + FIELD_OVERHEAD_BYTES);
         let filter = HistoryFilter {
             key,
             prefix,
@@ -250,7 +261,10 @@ impl LockApi {
             only_runs: request.only_runs,
         };
         let history = self.service.full_history(&filter).await?;
-        let response = responses::full_history(history, limits.reply_bytes_max.saturating_sub(scope_bytes + 8));
+        let bytes_max = limits
+            .reply_bytes_max
+            .saturating_sub(scope_bytes + FIELD_OVERHEAD_BYTES);
+        let response = responses::full_history(history, bytes_max);
         Ok(v1::GetHistoryResponse { scope, ..response })
     }
 
@@ -263,7 +277,8 @@ impl LockApi {
         let key = requests::key(&request.key, &self.service.limits())?;
         calls::check_key(&self.service, &caller, Permission::Check, &key)?;
         let token = requests::token("fencing_token", request.fencing_token)?;
-        Ok(responses::checked_token(self.service.check_token(&key, token).await?))
+        let view = self.service.check_token(&key, token).await?;
+        Ok(responses::checked_token(view))
     }
 
     fn empty_page(&self, prefix: &str) -> v1::ListLocksResponse {
@@ -282,23 +297,16 @@ impl LockApi {
     ) -> Result<v1::ListLocksResponse, ApiError> {
         // Bound: waiters in a reply. So there may be fewer of them than requested.
         let waiters_limit = waiters_limit.min(WAITERS_PER_READ / limit.max(1));
-        let mut bytes_left = self
-            .service
-            .limits()
-            .reply_bytes_max
-            .saturating_sub(REPLY_OVERHEAD_BYTES);
+        let reply_bytes_max = self.service.limits().reply_bytes_max;
+        let mut bytes_left = reply_bytes_max.saturating_sub(REPLY_OVERHEAD_BYTES);
         let mut page = self.empty_page(prefix);
-        for keys in self
-            .service
-            .most_contended(prefix, limit)
-            .await?
-            .chunks(KEYS_PER_READ_MAX)
-        {
+        let contended = self.service.most_contended(prefix, limit).await?;
+        for keys in contended.chunks(KEYS_PER_READ_MAX) {
             // Each read waits for the store, so they do that together.
             let reads = Vec::from_iter(keys.iter().map(|key| self.service.get(key, waiters_limit, None)));
             for state in try_join_all(reads).await? {
                 let info = responses::lock_info(state, bytes_left);
-                let bytes = info.encoded_len() + 8;
+                let bytes = info.encoded_len() + FIELD_OVERHEAD_BYTES;
                 if bytes > bytes_left {
                     return Ok(page);
                 }
@@ -311,9 +319,14 @@ impl LockApi {
 
     /// Reads a page with as many keys as requested, or as fit into a reply.
     async fn read_page(&self, request: Request<v1::ListLocksRequest>) -> Result<v1::ListLocksResponse, ApiError> {
-        let (limits, caller) = (&self.service.limits(), caller_of(&request));
+        let limits = &self.service.limits();
+        let caller = caller_of(&request);
         let request = request.into_inner();
-        let (prefix, page_size, waiters_limit) = calls::admit_list(&self.service, &caller, &request, limits)?;
+        let ListParameters {
+            prefix,
+            page_size,
+            waiters_limit,
+        } = calls::admit_list(&self.service, &caller, &request, limits)?;
         if request.most_contended {
             return self.read_most_contended(&prefix, page_size, waiters_limit).await;
         }
@@ -329,10 +342,10 @@ impl LockApi {
                 .service
                 .list(&prefix, after.as_deref(), wanted, waiters_limit)
                 .await?;
-            let complete = views.len() < wanted;
+            let is_last_read = views.len() < wanted;
             for state in views {
                 let info = responses::lock_info(state, bytes_max);
-                bytes += info.encoded_len() + 8;
+                bytes += info.encoded_len() + FIELD_OVERHEAD_BYTES;
                 if page.locks.len() == page_size || (bytes > bytes_max && !page.locks.is_empty()) {
                     page.next_page_token = after.as_deref().map(requests::to_page_token).unwrap_or_default();
                     return Ok(page);
@@ -340,10 +353,20 @@ impl LockApi {
                 after = Some(info.key.clone());
                 page.locks.push(info);
             }
-            if complete {
+            if is_last_read {
                 return Ok(page);
             }
         }
+    }
+
+    /// Returns information about the server. Only clients on its machine learn the path of the socket for operators.
+    fn describe_server<T>(&self, request: &Request<T>) -> Result<v1::GetServerInfoResponse, ApiError> {
+        let connection = connection_of(request)?;
+        let admin_socket = match self.admin_socket.as_deref() {
+            Some(path) if connection.is_local() || is_own_address(connection.address()) => Some(path),
+            _ => None,
+        };
+        Ok(server_info(&self.service, admin_socket))
     }
 
     fn open_session(&self, request: Request<Streaming<v1::SessionRequest>>) -> Result<SessionResponses, ApiError> {
@@ -351,8 +374,10 @@ impl LockApi {
         let stream = CountedStream::for_session(&connection, &self.telemetry, &self.service.limits())?;
         self.service.check_active()?;
         let probe: DetachProbe = Arc::new(move || connection.detach_cause());
-        let (service, telemetry) = (self.service.clone(), Arc::clone(&self.telemetry));
-        let (session, caller) = (service.session(probe), caller_of(&request));
+        let service = self.service.clone();
+        let telemetry = Arc::clone(&self.telemetry);
+        let session = service.session(probe);
+        let caller = caller_of(&request);
         Ok(SessionResponses::new(
             request.into_inner(),
             session,
@@ -368,10 +393,12 @@ impl LockApi {
         let prefix = requests::prefix(&request.get_ref().prefix, limits)?;
         let caller = caller_of(request);
         calls::check_prefix(&self.service, &caller, &prefix)?;
-        let mut stream = CountedStream::for_watch(&connection_of(request)?, &self.telemetry, limits)?;
+        let connection = connection_of(request)?;
+        let mut stream = CountedStream::for_watch(&connection, &self.telemetry, limits)?;
         stream.require(&caller, Permission::Inspect, Some(&prefix));
         let bytes_max = limits.reply_bytes_max.saturating_sub(REPLY_OVERHEAD_BYTES);
-        let mut responses = WatchResponses::new(self.service.watch(Arc::clone(&prefix))?, stream, bytes_max);
+        let events = self.service.watch(Arc::clone(&prefix))?;
+        let mut responses = WatchResponses::new(events, stream, bytes_max);
         responses.scope = Some(WatchedScope::new(self.service.clone(), prefix));
         if request.get_ref().keepalive {
             responses.quiet = QuietTimer::new(self.service.clock(), self.service.config().quiet_max());
@@ -387,11 +414,10 @@ pub(in crate::grpc) fn caller_of<T>(request: &Request<T>) -> Caller {
 
 /// Returns the connection on which a request has arrived.
 fn connection_of<T>(request: &Request<T>) -> Result<Arc<Connection>, Failure> {
-    let connection = request
-        .extensions()
-        .get::<RequestConnection>()
-        .map(|it| Arc::clone(&it.0));
-    connection.ok_or_else(|| Failure::new(ErrorReason::Bug, "the request has no connection"))
+    match request.extensions().get() {
+        Some(RequestConnection(connection)) => Ok(Arc::clone(connection)),
+        None => Err(Failure::new(ErrorReason::Bug, "the request has no connection")),
+    }
 }
 
 #[tonic::async_trait]
@@ -463,13 +489,6 @@ impl LockService for LockApi {
         &self,
         request: Request<v1::GetServerInfoRequest>,
     ) -> Result<Response<v1::GetServerInfoResponse>, Status> {
-        let info = connection_of(&request).map(|connection| {
-            let admin_socket = self
-                .admin_socket
-                .as_deref()
-                .filter(|_| connection.is_local() || is_own_address(connection.address()));
-            server_info(&self.service, admin_socket)
-        });
-        self.respond(info.map_err(ApiError::from))
+        self.respond(self.describe_server(&request))
     }
 }

@@ -26,6 +26,15 @@ pub(in crate::grpc) const REPLY_OVERHEAD_BYTES: usize = 4_096;
 /// The default of `ListLocksRequest.waiters_limit`.
 const WAITERS_LIMIT_DEFAULT: usize = 10;
 
+/// The validated parameters of a request for a list of keys.
+pub(in crate::grpc) struct ListParameters {
+    pub prefix: Arc<str>,
+    /// The maximum number of keys.
+    pub page_size: usize,
+    /// The maximum number of waiters of each key.
+    pub waiters_limit: usize,
+}
+
 /// Checks that the client has a permission for a key, and that the key belongs to this server.
 #[inline]
 pub(in crate::grpc) fn check_key(
@@ -35,7 +44,7 @@ pub(in crate::grpc) fn check_key(
     key: &str,
 ) -> Result<(), ApiError> {
     caller.check(permission, key)?;
-    check_partition(service, key, |_, _, _| false)
+    check_own_key(service, key)
 }
 
 /// The same for a list or a watch. It is only refused if its prefix is not empty, and all its keys belong to other partitions.
@@ -46,7 +55,14 @@ pub(in crate::grpc) fn check_prefix(service: &Service, caller: &Caller, prefix: 
     })
 }
 
-/// Refuses a key of another partition, unless `is_exempt` returns true for the name of this one and the owner of the key.
+/// Refuses a key of another partition.
+#[inline]
+pub(in crate::grpc) fn check_own_key(service: &Service, key: &str) -> Result<(), ApiError> {
+    check_partition(service, key, |_, _, _| false)
+}
+
+/// Refuses a key of another partition, unless `is_exempt` returns true. It gets the name of this server's partition, the assignment of
+/// all prefixes, and the owner of the key.
 #[inline]
 pub(in crate::grpc) fn check_partition(
     service: &Service,
@@ -56,21 +72,19 @@ pub(in crate::grpc) fn check_partition(
     let Some(partition) = service.store().partition() else {
         return Ok(());
     };
-    let (own, assignment) = (partition.name(), &partition.known().assignment);
-    match assignment.find(key) {
-        Some((prefix, owner)) if owner.partition != own && !is_exempt(own, assignment, owner) => {
-            // Only the active server follows the assignment.
-            service.check_active()?;
-            let addresses = assignment.addresses.get(&owner.partition).map(Vec::as_slice);
-            Err(ApiError::wrong_partition(
-                key,
-                prefix,
-                &owner.partition,
-                addresses.unwrap_or_default(),
-            ))
-        }
-        _ => Ok(()),
+    let own = partition.name();
+    let assignment = &partition.known().assignment;
+    let Some((prefix, owner)) = assignment.find(key) else {
+        return Ok(());
+    };
+    if owner.partition == own || is_exempt(own, assignment, owner) {
+        return Ok(());
     }
+    // A standby does not follow the assignment, so it refers the client to the active server instead.
+    service.check_active()?;
+    let addresses = assignment.addresses.get(&owner.partition);
+    let addresses = addresses.map(Vec::as_slice).unwrap_or_default();
+    Err(ApiError::wrong_partition(key, prefix, &owner.partition, addresses))
 }
 
 /// Checks if the client may request the lock, and adds the client to the request.
@@ -82,31 +96,36 @@ pub(in crate::grpc) fn admit_lock(
     connection: &Connection,
 ) -> Result<(), ApiError> {
     caller.check(Permission::Acquire, &request.spec.key)?;
-    // The next owner of a key lets clients wait for it.
+    // While a key moves to this partition, clients can already wait for it here.
     check_partition(service, &request.spec.key, |own, _, owner| {
         owner.moving_to.as_deref() == Some(own)
     })?;
     check_options(service, &request.options)?;
-    Ok(connection.identify(request, service.config().trust_owners || caller.has_identity())?)
+    let trust_owners = service.config().trust_owners || caller.has_identity();
+    connection.identify(request, trust_owners)?;
+    Ok(())
 }
 
 /// Refuses options that the store would forget at a restart.
 #[inline]
 pub(in crate::grpc) fn check_options(service: &Service, options: &RequestOptions) -> Result<(), Failure> {
-    let is_plain = !options.is_manual && options.job.as_ref().is_none_or(|it| !it.has_conditions());
+    let is_plain = !options.is_manual && options.job.as_ref().is_none_or(|job| !job.has_conditions());
     if is_plain || service.store().can_keep(options) {
         return Ok(());
     }
-    let (store, way_out) = (service.store().name(), "use a server with another store");
-    let text = format!("the {store} store cannot keep this kind of lock across a restart; {way_out}");
+    let store = service.store().name();
+    let text =
+        format!("the {store} store cannot keep this kind of lock across a restart; use a server with another store");
     Err(Failure::new(ErrorReason::Unimplemented, text))
 }
 
+/// Checks that the client may release locks of this key on this server.
 #[inline]
 pub(in crate::grpc) fn admit_unlock(service: &Service, caller: &Caller, unlock: &Unlock) -> Result<(), ApiError> {
     check_key(service, caller, Permission::Acquire, &unlock.key)
 }
 
+/// Checks that the client may renew locks of this key on this server. An item with an invalid `ttl` renews nothing, so it passes.
 pub(in crate::grpc) fn admit_renewal(
     service: &Service,
     caller: &Caller,
@@ -118,39 +137,35 @@ pub(in crate::grpc) fn admit_renewal(
     }
 }
 
-/// Returns the maximum number of waiters in the reply.
+/// Validates a request to read a key, and checks that the client may do so. Returns the maximum number of waiters in the reply.
 pub(in crate::grpc) fn admit_get(
     service: &Service,
     caller: &Caller,
     request: &v1::GetLockRequest,
     limits: &Limits,
 ) -> Result<usize, ApiError> {
-    check_key(
-        service,
-        caller,
-        Permission::Inspect,
-        &requests::key(&request.key, limits)?,
-    )?;
-    Ok(requests::result_limit(
-        "waiters_limit",
-        request.waiters_limit,
-        limits.page_default,
-        limits,
-    )?)
+    let key = requests::key(&request.key, limits)?;
+    check_key(service, caller, Permission::Inspect, &key)?;
+    let waiters_limit = requests::result_limit("waiters_limit", request.waiters_limit, limits.page_default, limits)?;
+    Ok(waiters_limit)
 }
 
-/// Returns the prefix, and the maximum numbers of keys and of waiters per key.
+/// Validates a request for a list of keys, and checks that the client may inspect them.
 pub(in crate::grpc) fn admit_list(
     service: &Service,
     caller: &Caller,
     request: &v1::ListLocksRequest,
     limits: &Limits,
-) -> Result<(Arc<str>, usize, usize), ApiError> {
+) -> Result<ListParameters, ApiError> {
     let prefix = requests::prefix(&request.prefix, limits)?;
     check_prefix(service, caller, &prefix)?;
-    let keys = requests::result_limit("page_size", request.page_size, limits.page_default, limits)?;
-    let waiters = requests::result_limit("waiters_limit", request.waiters_limit, WAITERS_LIMIT_DEFAULT, limits)?;
-    Ok((prefix, keys, waiters))
+    let page_size = requests::result_limit("page_size", request.page_size, limits.page_default, limits)?;
+    let waiters_limit = requests::result_limit("waiters_limit", request.waiters_limit, WAITERS_LIMIT_DEFAULT, limits)?;
+    Ok(ListParameters {
+        prefix,
+        page_size,
+        waiters_limit,
+    })
 }
 
 /// Counts an event of a lock that is sent now.
@@ -162,7 +177,7 @@ pub(in crate::grpc) fn count_event(telemetry: &Telemetry, shard: u32, mode: Mode
             reason: reason @ (RefusedReason::WouldWait | RefusedReason::NotHeld),
             ..
         } => telemetry.count_refusal(mode, *reason),
-        // The end of a ticket is counted when it is published.
+        // A request that has got a ticket is counted elsewhere, when the end of this ticket is published.
         Event::Refused {
             reason: reason @ RefusedReason::Replaced,
             ..
@@ -171,11 +186,13 @@ pub(in crate::grpc) fn count_event(telemetry: &Telemetry, shard: u32, mode: Mode
     }
 }
 
+/// Counts the result of an unlock in the metrics, and converts it.
 pub(in crate::grpc) fn unlock_result(telemetry: &Telemetry, reply: &UnlockReply) -> v1::UnlockResponse {
     telemetry.count_unlock(reply);
     responses::unlock_response(reply)
 }
 
+/// Counts the result of a renewal in the metrics, and converts it. `left` is the new lease, or `None` if the lock is not held.
 pub(in crate::grpc) fn renew_result(telemetry: &Telemetry, left: Option<Duration>) -> v1::RenewResult {
     telemetry.count_renewal(Renewal::of(left.is_some()));
     responses::renew_result(left)
@@ -187,6 +204,7 @@ pub(in crate::grpc) fn invalid_ttl_result(telemetry: &Telemetry) -> v1::RenewRes
     v1::RenewResult { status, ttl: None }
 }
 
+/// Converts the state of a key into the response to `GetLock`, shortened so that it fits into a reply.
 pub(in crate::grpc) fn get_result(state: KeyView, details: &KeyDetails, limits: &Limits) -> v1::GetLockResponse {
     let success = |outcome: &Outcome| outcome.status == OutcomeStatus::Success;
     let bytes_max = limits.reply_bytes_max.saturating_sub(REPLY_OVERHEAD_BYTES);

@@ -17,7 +17,10 @@ pub(in crate::grpc) fn of_prefix(service: &Service, prefix: &str) -> Option<v1::
     let partition = service.store().partition()?;
     let assignment = &partition.known().assignment;
     let scope = Scope::new(prefix, false);
-    let mut others: BTreeSet<&str> = assignment.owners(&scope).map(|it| it.1.partition.as_str()).collect();
+    let mut others: BTreeSet<&str> = assignment
+        .owners(&scope)
+        .map(|(_, owner)| owner.partition.as_str())
+        .collect();
     others.remove(partition.name());
     Some(v1::PartitionScope {
         partition: partition.name().to_owned(),
@@ -55,11 +58,19 @@ impl WatchedScope {
     /// Returns the scope at the first call, and after it has changed.
     pub(super) fn take_change(&mut self) -> Option<v1::PartitionScope> {
         let known = self.service.store().partition()?.known();
-        if self.checked.as_ref().is_some_and(|it| Arc::ptr_eq(it, &known)) {
+        if self
+            .checked
+            .as_ref()
+            .is_some_and(|checked| Arc::ptr_eq(checked, &known))
+        {
             return None;
         }
         self.checked = Some(Arc::clone(&known));
-        let scope = of_prefix(&self.service, &self.prefix).filter(|it| self.sent.as_ref() != Some(it))?;
-        Some(self.sent.insert(scope).clone())
+        let scope = of_prefix(&self.service, &self.prefix)?;
+        if self.sent.as_ref() == Some(&scope) {
+            return None;
+        }
+        self.sent = Some(scope.clone());
+        Some(scope)
     }
 }

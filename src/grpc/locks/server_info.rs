@@ -33,19 +33,27 @@ pub fn server_info(service: &Service, admin_socket: Option<&Path>) -> v1::GetSer
         limits: limits(&service.limits()),
         admin_socket: admin_socket.map(|path| path.display().to_string()).unwrap_or_default(),
         boot_id: service.boot_id().to_vec(),
-        partition: store.partition().map(|it| it.name().to_owned()).unwrap_or_default(),
+        partition: store
+            .partition()
+            .map(|partition| partition.name().to_owned())
+            .unwrap_or_default(),
     }
 }
 
 /// True if a client has an address of this machine, as an operator does who uses the name in the certificate of the server.
 pub(in crate::grpc) fn is_own_address(client: &str) -> bool {
-    client.parse().is_ok_and(|client: SocketAddr| {
-        let ip = client.ip().to_canonical();
-        // Nothing is sent. The system only chooses the source address, which for one of its own is the same.
-        let socket = UdpSocket::bind(if ip.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" });
-        let source = socket.and_then(|socket| socket.connect((ip, client.port())).and_then(|()| socket.local_addr()));
-        source.is_ok_and(|source| source.ip() == ip)
-    })
+    let Ok(client) = client.parse::<SocketAddr>() else {
+        return false;
+    };
+    let ip = client.ip().to_canonical();
+    let Ok(socket) = UdpSocket::bind(if ip.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }) else {
+        return false;
+    };
+    // Nothing is sent. The system only chooses a source address, and if the destination is one of its own addresses, it chooses that.
+    if socket.connect((ip, client.port())).is_err() {
+        return false;
+    }
+    socket.local_addr().is_ok_and(|source| source.ip() == ip)
 }
 
 /// Returns all limits by name. Durations are in milliseconds, sizes in bytes.

@@ -71,13 +71,15 @@ impl SessionResponses {
     /// Executes the calls that have arrived and continues a heartbeat, up to a limit. An error ends the session.
     fn read_requests(&mut self, context: &mut Context<'_>) -> Result<(), Failure> {
         let Self { reader, protocol, .. } = self;
-        let (clock, limits) = (protocol.service.clock(), protocol.service.limits());
+        let clock = protocol.service.clock();
+        let limits = protocol.service.limits();
         let now = clock.now();
-        let (turn_end, is_behind) = (now.after(TURN_MAX), now > self.unread_since.after(BEHIND_AFTER));
+        let turn_end = now.after(TURN_MAX);
+        let is_behind = now > self.unread_since.after(BEHIND_AFTER);
         self.unread_since = self.unread_since.min(now);
         while self.steps < STEPS_PER_TURN && protocol.buffer.is_below_limit() && !protocol.session.must_wait(is_behind)
         {
-            // Reading the clock takes time, too.
+            // Reading the clock takes time, too, so only every eighth step does it.
             if self.steps % 8 == 7 && clock.now() > turn_end {
                 self.steps = STEPS_PER_TURN;
                 break;

@@ -12,7 +12,7 @@ use ticketlock_proto::v1::session_call::Call;
 use ticketlock_proto::v1::session_event::Event as CallEvent;
 use tonic::Status;
 
-use super::calls::{self, REPLY_OVERHEAD_BYTES, WAITERS_PER_READ};
+use super::calls::{self, ListParameters, REPLY_OVERHEAD_BYTES, WAITERS_PER_READ};
 use super::scope;
 use super::session_responses::{self, ResponseBuffer};
 use super::streams::CountedStream;
@@ -40,10 +40,16 @@ pub(super) struct Protocol {
     list_scope: Option<v1::PartitionScope>,
     /// Set by the first message, which contains `Hello`.
     identity: Option<SessionIdentity>,
-    /// Reused, to avoid an allocation per message.
+    /// New events and replies, each with the id of its call. Reused, to avoid an allocation per message.
     items: Vec<(u64, SessionItem)>,
     /// The call whose latency is measured now. Only one at a time, because measuring all would slow them down.
-    measured: Option<(u64, SessionCall, Time)>,
+    measured: Option<MeasuredCall>,
+}
+
+struct MeasuredCall {
+    id: u64,
+    kind: SessionCall,
+    started: Time,
 }
 
 /// The content of `Hello`, which applies to all calls of the session.
@@ -51,6 +57,7 @@ struct SessionIdentity {
     stated_owner: Arc<str>,
     /// The owner with the identity of the client.
     owner: Arc<str>,
+    /// The attach number of all lock requests. A request with a higher one takes a lock over from this session.
     attach: u64,
     ack_patience: Duration,
 }
@@ -91,7 +98,10 @@ impl Protocol {
         if self.session.holding() + self.session.waiting() > 0 {
             return Err(self.stream.deny(ApiError::rules_changed(&failure)));
         }
-        self.stream.access.iter_mut().for_each(|access| access.clear());
+        // The session has no locks, so it does not need the permissions for the keys that it has used earlier.
+        if let Some(access) = &mut self.stream.access {
+            access.clear();
+        }
         self.check_access(context)
     }
 
@@ -120,7 +130,11 @@ impl Protocol {
         if self.measured.is_none()
             && let Some(kind) = call.call.as_ref().map(metric_call)
         {
-            self.measured = Some((call.id, kind, self.telemetry.now()));
+            self.measured = Some(MeasuredCall {
+                id: call.id,
+                kind,
+                started: self.telemetry.now(),
+            });
         }
         if let Err(error) = self.execute_call(call.id, call.call.as_mut(), limits) {
             self.send_error(call.id, error);
@@ -128,6 +142,7 @@ impl Protocol {
         Ok(())
     }
 
+    /// Validates `Hello`, keeps its content for the calls of the session, and responds with `Welcome`.
     fn welcome(&mut self, hello: &v1::Hello) -> Result<(), Failure> {
         let limits = &self.service.limits();
         let stated_owner = requests::owner(&hello.owner, limits)?;
@@ -136,10 +151,10 @@ impl Protocol {
         } else {
             self.caller.full_owner(&stated_owner, limits.owner_bytes_max)?
         };
-        let patience = hello
-            .ack_patience
-            .map(|it| requests::ack_patience(&it, limits))
-            .transpose()?;
+        let patience = match &hello.ack_patience {
+            Some(stated) => Some(requests::ack_patience(stated, limits)?),
+            None => None,
+        };
         self.buffer.message_mut().welcome = Some(v1::Welcome {
             ack_patience: patience.and_then(responses::duration_field),
             ..session_responses::welcome(&self.service, limits)
@@ -160,7 +175,8 @@ impl Protocol {
         };
         match call {
             Some(Call::Lock(request)) => {
-                let mut request = requests::take_lock(session_owner(identity, &request.owner)?, request, limits)?;
+                let owner = session_owner(identity, &request.owner)?;
+                let mut request = requests::take_lock(owner, request, limits)?;
                 request.attach_number = identity.attach;
                 request.options.ack_patience = identity.ack_patience;
                 let connection = self.stream.connection();
@@ -182,7 +198,10 @@ impl Protocol {
                 calls::admit_renewal(&self.service, &self.caller, &renewal)?;
                 match renewal {
                     requests::ValidatedRenewal::Valid(renew) => self.session.renew(id, renew),
-                    _ => self.send_event(id, 0, CallEvent::Renew(calls::invalid_ttl_result(&self.telemetry))),
+                    requests::ValidatedRenewal::InvalidTtl => {
+                        let result = calls::invalid_ttl_result(&self.telemetry);
+                        self.send_event(id, 0, CallEvent::Renew(result));
+                    }
                 }
             }
             Some(Call::Get(request)) => {
@@ -194,12 +213,18 @@ impl Protocol {
                 return Err(Failure::field(ErrorReason::Unimplemented, "most_contended", problem).into());
             }
             Some(Call::List(request)) => {
-                let (prefix, page, waiters) = calls::admit_list(&self.service, &self.caller, request, limits)?;
+                let ListParameters {
+                    prefix,
+                    page_size,
+                    waiters_limit,
+                } = calls::admit_list(&self.service, &self.caller, request, limits)?;
                 let after = requests::page_token(&request.page_token, limits)?;
                 // Bound: waiters per page. So the page may be shorter than requested.
-                let page = page.min((WAITERS_PER_READ / waiters.max(1)).max(1));
+                let keys_max = (WAITERS_PER_READ / waiters_limit.max(1)).max(1);
+                let page_size = page_size.min(keys_max);
                 self.list_scope = scope::of_prefix(&self.service, &prefix);
-                self.session.list(id, prefix, after.map(Arc::from), page, waiters);
+                self.session
+                    .list(id, prefix, after.map(Arc::from), page_size, waiters_limit);
             }
             None => {
                 let problem = "missing, or not supported by this server";
@@ -215,14 +240,17 @@ impl Protocol {
         self.send_event(id, 0, CallEvent::Error(session_responses::call_error(error)));
     }
 
+    /// Adds an event of the call `id` to the next message. `as_of` is the number of the client message from which a lease in the event
+    /// counts, or 0 if it has none.
     fn send_event(&mut self, id: u64, as_of: u64, event: CallEvent) {
         self.end_measurement(id);
         self.buffer.push_event(id, as_of, event);
     }
 
+    /// Records the latency of the call `id` if it is the one that is measured.
     fn end_measurement(&mut self, id: u64) {
-        if let Some((_, call, started)) = self.measured.take_if(|(measured, ..)| *measured == id) {
-            self.telemetry.record_session_call(call, started);
+        if let Some(call) = self.measured.take_if(|call| call.id == id) {
+            self.telemetry.record_session_call(call.kind, call.started);
         }
     }
 
@@ -263,11 +291,11 @@ impl Protocol {
         }
     }
 
+    /// Converts the reply of the service to a call, and adds it to the next message.
     fn handle_reply(&mut self, id: u64, reply: CallReply) {
-        let as_of = if let CallReply::Renew(as_of, _) = reply {
-            as_of
-        } else {
-            0
+        let as_of = match reply {
+            CallReply::Renew(as_of, _) => as_of,
+            _ => 0,
         };
         let event = match reply {
             CallReply::Unlock(Ok(reply)) => {
@@ -276,11 +304,10 @@ impl Protocol {
                 return self.buffer.push_with(id, 0, || Some(CallEvent::Unlock(result)));
             }
             CallReply::Renew(_, Ok(left)) => CallEvent::Renew(calls::renew_result(&self.telemetry, left)),
-            CallReply::Get(Ok(read)) => CallEvent::Get(calls::get_result(
-                read.0,
-                &KeyDetails::default(),
-                &self.service.limits(),
-            )),
+            CallReply::Get(Ok(read)) => {
+                let (view, _reservation) = *read;
+                CallEvent::Get(calls::get_result(view, &KeyDetails::default(), &self.service.limits()))
+            }
             CallReply::List(wanted, Ok(views), _reservation) => {
                 let bytes_max = self.service.limits().reply_bytes_max;
                 let bytes_max = bytes_max.saturating_sub(2 * REPLY_OVERHEAD_BYTES);
@@ -323,25 +350,23 @@ fn session_owner(identity: &SessionIdentity, owner: &str) -> Result<Arc<str>, Fa
 
 /// Bound: locks and waiting requests of one session.
 fn check_limits(session: &Session, limits: &Limits) -> Result<(), Failure> {
-    let (held, waiting) = (session.holding(), session.waiting());
-    for (reason, count, limit, name) in [
-        (
-            ErrorReason::TooManyLocks,
-            held,
-            limits.locks_per_connection_max,
-            "locks",
-        ),
-        (
-            ErrorReason::TooManyWaiters,
-            waiting,
-            limits.waiters_per_connection_max,
-            "waiters",
-        ),
-    ] {
+    let check = |count: usize, limit: u32, reason, name| {
         if count >= usize::try_from(limit).unwrap_or(usize::MAX) {
             let text = format!("the limit of {limit} {name} on one session is reached");
             return Err(Failure::new(reason, text).with("limit", limit));
         }
-    }
-    Ok(())
+        Ok(())
+    };
+    check(
+        session.holding(),
+        limits.locks_per_connection_max,
+        ErrorReason::TooManyLocks,
+        "locks",
+    )?;
+    check(
+        session.waiting(),
+        limits.waiters_per_connection_max,
+        ErrorReason::TooManyWaiters,
+        "waiters",
+    )
 }

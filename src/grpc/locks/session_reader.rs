@@ -14,8 +14,9 @@ pub(super) struct RequestReader {
     requests: Streaming<v1::SessionRequest>,
     /// The number of the last message that was received.
     pub last_received: u64,
-    /// The calls of this message, unless all are executed, and the number of those that are.
+    /// The calls of the last message. Empty after all of them were executed.
     calls: Vec<v1::SessionCall>,
+    /// The number of `calls` that were executed.
     executed: usize,
     /// The client has closed its side, and all its calls are executed.
     pub is_closed: bool,
@@ -35,7 +36,8 @@ impl RequestReader {
     /// Passes the next call of the last message to `execute`. Returns `None` if no call is left.
     #[inline]
     pub(super) fn execute_next<T>(&mut self, execute: impl FnOnce(&mut v1::SessionCall) -> T) -> Option<T> {
-        let result = execute(self.calls.get_mut(self.executed)?);
+        let call = self.calls.get_mut(self.executed)?;
+        let result = execute(call);
         self.executed += 1;
         if self.executed == self.calls.len() {
             // An idle session keeps no memory for calls.
@@ -60,30 +62,30 @@ impl RequestReader {
             return Poll::Ready(Ok(None));
         };
         let invalid = |field, problem| Poll::Ready(Err(Failure::field(ErrorReason::InvalidSession, field, problem)));
-        if message.number != self.last_received + 1 {
-            return invalid(
-                "number",
-                format!("{}, must be {}", message.number, self.last_received + 1),
-            );
+        let expected = self.last_received + 1;
+        if message.number != expected {
+            return invalid("number", format!("{}, must be {expected}", message.number));
         }
-        if message.calls.len() > calls_max {
-            return invalid(
-                "calls",
-                format!("{} calls, the limit is {calls_max} in a message", message.calls.len()),
-            );
+        let count = message.calls.len();
+        if count > calls_max {
+            return invalid("calls", format!("{count} calls, the limit is {calls_max} in a message"));
         }
-        (self.last_received, self.executed) = (message.number, 0);
-        match std::mem::take(&mut message.calls) {
-            unused if unused.is_empty() => reuse_calls(unused),
-            calls => self.calls = calls,
+        self.last_received = message.number;
+        self.executed = 0;
+        let calls = std::mem::take(&mut message.calls);
+        if calls.is_empty() {
+            reuse_calls(calls);
+        } else {
+            self.calls = calls;
         }
         Poll::Ready(Ok(Some(message)))
     }
 }
 
+/// Returns the error for a message that the gRPC library could not read.
 fn unreadable(status: Status) -> Failure {
     let reason = match status.code() {
-        // Only `BufferedRequests` adds a reason.
+        // Only the limit for incomplete requests (`net::session_body_limit`) fails with details.
         _ if !status.details().is_empty() => ErrorReason::Overloaded,
         Code::ResourceExhausted | Code::OutOfRange => ErrorReason::MessageTooLarge,
         _ => ErrorReason::MalformedRequest,

@@ -13,7 +13,7 @@ use ticketlock_proto::v1::session_event::Event as CallEvent;
 use crate::access::Caller;
 use crate::config::limits::Limits;
 use crate::grpc::convert::requests;
-use crate::grpc::convert::responses::{self, details};
+use crate::grpc::convert::responses::{self, FIELD_OVERHEAD_BYTES, details};
 use crate::service::{HeartbeatResult, Service};
 use crate::status::{ApiError, Failure};
 
@@ -27,16 +27,22 @@ pub struct ResponseBuffer {
     message: v1::SessionResponse,
     /// The approximate size of `message`.
     bytes: usize,
-    /// Events for later messages, with their sizes.
-    overflow: VecDeque<(usize, v1::SessionEvent)>,
+    /// Events for later messages.
+    overflow: VecDeque<SizedEvent>,
     /// Bound: size of one message.
     bytes_max: usize,
-    /// Sent with the last event of `overflow`, because a client must read all events before a heartbeat before its response.
+    /// Sent with the last event of `overflow`, because the response to a heartbeat must not overtake earlier events.
     delayed_heartbeat: Option<v1::HeartbeatDone>,
     /// The number of the last message that was taken.
     last_number: u64,
     /// `message` contains something other than events.
     has_other_content: bool,
+}
+
+struct SizedEvent {
+    event: v1::SessionEvent,
+    /// The approximate size of the encoded event.
+    bytes: usize,
 }
 
 impl ResponseBuffer {
@@ -101,7 +107,7 @@ impl ResponseBuffer {
         self.push_with(id, as_of, || Some(event));
     }
 
-    /// Creates an event in its place, because it is large.
+    /// Adds the event that `event` returns. It is created directly in the message, because it is large and moving it takes time.
     #[inline]
     pub(in crate::grpc) fn push_with(&mut self, id: u64, as_of: u64, event: impl FnOnce() -> Option<CallEvent>) {
         let events = &mut self.message.events;
@@ -128,9 +134,9 @@ impl ResponseBuffer {
     ) {
         let mut wait_details = None;
         match &mut event {
-            Some(CallEvent::Queued(it)) => wait_details = Some(details::add_to_queued(it, known, caller)),
-            Some(CallEvent::Granted(it)) => details::add_to_granted(it, known),
-            Some(CallEvent::Refused(it)) => details::add_to_refused(it, known),
+            Some(CallEvent::Queued(queued)) => wait_details = Some(details::add_to_queued(queued, known, caller)),
+            Some(CallEvent::Granted(granted)) => details::add_to_granted(granted, known),
+            Some(CallEvent::Refused(refused)) => details::add_to_refused(refused, known),
             _ => {}
         }
         self.message.events.push(v1::SessionEvent {
@@ -146,25 +152,19 @@ impl ResponseBuffer {
     #[inline]
     fn count_last_event(&mut self) {
         let events = &mut self.message.events;
-        let bytes = match events.last().and_then(|last| last.event.as_ref()) {
-            // These contain texts of unknown length.
-            Some(it @ (CallEvent::Get(_) | CallEvent::List(_) | CallEvent::Refused(_) | CallEvent::Error(_))) => {
-                it.encoded_len() + 32
-            }
-            Some(CallEvent::Queued(_)) => events.last().map_or(0, |it| it.encoded_len() + 8),
-            Some(CallEvent::Granted(it)) => {
-                EVENT_BYTES + it.member.len() + it.previous_outcome.as_ref().map_or(0, |it| it.note.len())
-            }
-            _ => EVENT_BYTES,
-        };
-        if !self.overflow.is_empty() || (self.bytes + bytes > self.bytes_max && events.len() > 1) {
-            self.overflow.extend(events.pop().map(|event| (bytes, event)));
-        } else {
+        let Some(last) = events.last() else { return };
+        let bytes = estimate_bytes(last);
+        // The first event of a message may have any size.
+        let fits = self.bytes + bytes <= self.bytes_max || events.len() == 1;
+        if fits && self.overflow.is_empty() {
             self.bytes += bytes;
+        } else if let Some(event) = events.pop() {
+            self.overflow.push_back(SizedEvent { event, bytes });
         }
     }
 
     /// Returns the next message, or `None` if there is nothing to send. Then fills a new one with the events that did not fit.
+    /// `seen` is the number of the last message of the client that was read.
     pub fn take_message(&mut self, seen: u64) -> Option<v1::SessionResponse> {
         if self.is_empty() {
             return None;
@@ -173,14 +173,15 @@ impl ResponseBuffer {
         let mut message = std::mem::take(&mut self.message);
         message.number = self.last_number;
         message.seen = seen;
-        (self.bytes, self.has_other_content) = (0, false);
-        while let Some((bytes, event)) = self.overflow.pop_front() {
-            if self.bytes + bytes > self.bytes_max && !self.message.events.is_empty() {
-                self.overflow.push_front((bytes, event));
+        self.bytes = 0;
+        self.has_other_content = false;
+        while let Some(next) = self.overflow.pop_front() {
+            if self.bytes + next.bytes > self.bytes_max && !self.message.events.is_empty() {
+                self.overflow.push_front(next);
                 break;
             }
-            self.bytes += bytes;
-            self.message.events.push(event);
+            self.bytes += next.bytes;
+            self.message.events.push(next.event);
         }
         if self.overflow.is_empty() {
             if let Some(done) = self.delayed_heartbeat.take() {
@@ -190,6 +191,24 @@ impl ResponseBuffer {
             self.overflow = VecDeque::new();
         }
         Some(message)
+    }
+}
+
+/// Returns the approximate size of an encoded event. The frequent events are not encoded for this.
+#[inline]
+fn estimate_bytes(event: &v1::SessionEvent) -> usize {
+    match &event.event {
+        // These contain texts of unknown length.
+        Some(content @ (CallEvent::Get(_) | CallEvent::List(_) | CallEvent::Refused(_) | CallEvent::Error(_))) => {
+            content.encoded_len() + 32
+        }
+        Some(CallEvent::Queued(_)) => event.encoded_len() + FIELD_OVERHEAD_BYTES,
+        Some(CallEvent::Granted(granted)) => {
+            let outcome = granted.previous_outcome.as_ref();
+            let note_bytes = outcome.map_or(0, |outcome| outcome.note.len());
+            EVENT_BYTES + granted.member.len() + note_bytes
+        }
+        _ => EVENT_BYTES,
     }
 }
 
@@ -235,6 +254,7 @@ pub fn session_error(failure: Failure) -> v1::SessionError {
     call_error(failure.into())
 }
 
+/// As [`session_error`], for an error with any reason.
 pub(in crate::grpc) fn call_error(error: ApiError) -> v1::SessionError {
     let retry_after = error.retry_after().and_then(responses::duration_field);
     v1::SessionError {
@@ -253,10 +273,11 @@ pub fn locks_page(views: Vec<KeyView>, wanted: usize, bytes_max: usize) -> v1::L
     let mut bytes = 0;
     for state in views {
         let info = responses::lock_info(state, bytes_max);
-        bytes += info.encoded_len() + 8;
+        bytes += info.encoded_len() + FIELD_OVERHEAD_BYTES;
         if page.locks.len() == wanted || (bytes > bytes_max && !page.locks.is_empty()) {
-            let last = page.locks.last().map(|info| requests::to_page_token(&info.key));
-            page.next_page_token = last.unwrap_or_default();
+            if let Some(last) = page.locks.last() {
+                page.next_page_token = requests::to_page_token(&last.key);
+            }
             break;
         }
         page.locks.push(info);

@@ -109,14 +109,21 @@ impl CountedStream {
 
     /// Makes the stream depend on the token of its client, and on a permission for a key or a prefix.
     pub(super) fn require(&mut self, caller: &Caller, permission: Permission, prefix: Option<&Arc<str>>) {
-        let access = || StreamAccess::new(caller.clone(), permission, prefix.cloned(), self.connection.clock());
-        self.access = (!caller.is_unrestricted()).then(access).map(Box::new);
+        self.access = if caller.is_unrestricted() {
+            None
+        } else {
+            let access = StreamAccess::new(caller.clone(), permission, prefix.cloned(), self.connection.clock());
+            Some(Box::new(access))
+        };
     }
 
     /// Call this before each message. After an error, the stream must end with [`deny`](Self::deny).
     #[inline]
     pub(super) fn check_access(&mut self, context: &mut Context<'_>) -> Result<(), Failure> {
-        self.access.as_mut().map_or(Ok(()), |access| access.check(context))
+        match &mut self.access {
+            Some(access) => access.check(context),
+            None => Ok(()),
+        }
     }
 
     /// Returns the status for a stream that has lost its permission. Its locks stay, because the client still relies on their leases.
@@ -136,7 +143,7 @@ impl CountedStream {
     pub(super) fn log_refusal(&self, error: &ApiError) {
         let call = RefusedCall {
             client: self.client(),
-            identity: self.access.as_ref().and_then(|it| it.caller.identity()),
+            identity: self.access.as_ref().and_then(|access| access.caller.identity()),
             name: Some(self.rpc.label()),
         };
         self.telemetry
@@ -153,7 +160,8 @@ impl CountedStream {
     ) -> Result<Self, Failure> {
         connection.stream_count().fetch_add(1, Ordering::SeqCst);
         telemetry.stream_opened(rpc);
-        let stream = Self {
+        // Order: create the stream before the check, so that dropping it reverts the counts.
+        let mut stream = Self {
             connection: Arc::clone(connection),
             telemetry: Arc::clone(telemetry),
             rpc,
@@ -168,11 +176,11 @@ impl CountedStream {
             let text = format!("the limit of {limit} long-lived streams on one connection is reached");
             return Err(Failure::new(ErrorReason::TooManyStreams, text).with("limit", limit));
         }
-        let mut stream = stream;
         stream.set_ticket_state(ticket_state);
         Ok(stream)
     }
 
+    /// Moves the stream from the counter of the connection for its earlier state to that for the new one.
     fn set_ticket_state(&mut self, ticket_state: TicketState) {
         if let Some(count) = self.ticket_counter() {
             count.fetch_sub(1, Ordering::SeqCst);
@@ -240,6 +248,7 @@ impl LockResponses {
         }
     }
 
+    /// Returns the next event of the lock as a response, or the error that ends the stream.
     fn poll_event(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<v1::LockResponse, Status>>> {
         if self.has_ended {
             return Poll::Ready(None);
@@ -269,11 +278,11 @@ impl LockResponses {
         };
         let mut wait_details = None;
         match (&mut event, self.events.take_details()) {
-            (LockEvent::Queued(it), Some(known)) => {
-                wait_details = Some(details::add_to_queued(it, &known, &self.caller))
+            (LockEvent::Queued(queued), Some(known)) => {
+                wait_details = Some(details::add_to_queued(queued, &known, &self.caller))
             }
-            (LockEvent::Granted(it), Some(known)) => details::add_to_granted(it, &known),
-            (LockEvent::Refused(it), Some(known)) => details::add_to_refused(it, &known),
+            (LockEvent::Granted(granted), Some(known)) => details::add_to_granted(granted, &known),
+            (LockEvent::Refused(refused), Some(known)) => details::add_to_refused(refused, &known),
             _ => {}
         }
         let store_id = self.store_id.take().map(Vec::from).unwrap_or_default();

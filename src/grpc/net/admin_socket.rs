@@ -68,8 +68,9 @@ impl AdminSocket {
         let name = format!("ticketlock-{}", geteuid().as_raw());
         // systemd separates several directories with colons.
         let within = |variable, name| {
-            let first = std::env::split_paths(&std::env::var_os(variable)?).find(|path| path.is_absolute());
-            Some(first?.join(name))
+            let directories = std::env::var_os(variable)?;
+            let first = std::env::split_paths(&directories).find(|path| path.is_absolute())?;
+            Some(first.join(name))
         };
         let preferred = [
             within("RUNTIME_DIRECTORY", "admin"),
@@ -84,7 +85,10 @@ impl AdminSocket {
 
     /// Creates the socket again if it was removed, but not in a directory that another user has created in the meantime.
     fn restore(&mut self) -> io::Result<()> {
-        let Some(dir) = self.path.parent().filter(|_| !self.is_at_path()) else {
+        if self.is_at_path() {
+            return Ok(());
+        }
+        let Some(dir) = self.path.parent() else {
             return Ok(());
         };
         if !fs::symlink_metadata(dir).is_ok_and(|found| found.uid() == self.directory_owner) {
@@ -94,6 +98,7 @@ impl AdminSocket {
         Ok(())
     }
 
+    /// Returns true if the file at the path is still this socket.
     fn is_at_path(&self) -> bool {
         file_id(&self.path).is_ok_and(|found| found == self.file)
     }
@@ -135,11 +140,19 @@ impl Listen for AdminSocket {
     }
 }
 
-/// The device and the inode of a file.
-type FileId = (u64, u64);
+/// Identifies a file, whatever its path is.
+#[derive(PartialEq, Eq)]
+struct FileId {
+    device: u64,
+    inode: u64,
+}
 
 fn file_id(path: &Path) -> io::Result<FileId> {
-    fs::symlink_metadata(path).map(|found| (found.dev(), found.ino()))
+    let found = fs::symlink_metadata(path)?;
+    Ok(FileId {
+        device: found.dev(),
+        inode: found.ino(),
+    })
 }
 
 /// Creates a socket. A file at this path is only replaced if no process listens there.
@@ -161,7 +174,8 @@ fn listen(path: &Path) -> io::Result<(UnixListener, FileId)> {
 /// Creates a directory if it is missing, and checks that this user, and no other, can create files in it.
 fn create_private(dir: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
-    let (found, user) = (fs::symlink_metadata(dir)?, geteuid().as_raw());
+    let found = fs::symlink_metadata(dir)?;
+    let user = geteuid().as_raw();
     if !found.is_dir() || found.uid() != user || found.mode() & 0o077 != 0 {
         let problem = format!("{} must be a directory that only user {user} can open", dir.display());
         return Err(io::Error::new(io::ErrorKind::PermissionDenied, problem));

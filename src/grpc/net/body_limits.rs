@@ -55,7 +55,8 @@ impl ByteCount {
         self.has_ended_response.store(true, Ordering::Relaxed);
     }
 
-    /// Returns true if a stream that needs `stream_bytes` must end.
+    /// Returns true if a stream that needs `stream_bytes` must end: its address exceeds `address_max`, and both its connection and the
+    /// stream itself use more than their share.
     pub(in crate::grpc) fn is_full(&self, stream_bytes: usize, address_max: usize) -> bool {
         stream_bytes > STREAM_SHARE
             && self.address.load(Ordering::Relaxed) > address_max
@@ -235,20 +236,21 @@ impl http_body::Body for LimitedBody {
             return Poll::Ready(None);
         };
         let frame = ready!(Pin::new(inner).poll_frame(context));
-        let Some(data) = frame.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref()) else {
-            return Poll::Ready(frame);
+        let frame = match frame {
+            Some(Ok(frame)) => frame,
+            end_or_error => return Poll::Ready(end_or_error),
+        };
+        let Some(data) = frame.data_ref() else {
+            return Poll::Ready(Some(Ok(frame)));
         };
         let unread = this.unread.bytes.load(Ordering::Relaxed) + data.len();
-        if this
-            .unread
-            .connection
-            .unread_responses()
-            .is_full(unread, this.unread_max)
-        {
+        let responses = this.unread.connection.unread_responses();
+        if responses.is_full(unread, this.unread_max) {
             let text = "the clients of this address do not read their responses";
             return this.fail(Failure::new(ErrorReason::OutboxFull, text).with("limit", this.unread_max));
         }
-        Poll::Ready(frame.map(|frame| Ok(frame?.map_data(|bytes| UnreadPart::wrap(bytes, &this.unread)))))
+        let counted = frame.map_data(|bytes| UnreadPart::wrap(bytes, &this.unread));
+        Poll::Ready(Some(Ok(counted)))
     }
 
     fn is_end_stream(&self) -> bool {

@@ -58,6 +58,14 @@ struct ClientUsage {
     incomplete_requests: Arc<AtomicUsize>,
 }
 
+/// A limit for the number of connections that a new one exceeds.
+#[derive(Clone, Copy)]
+struct ExceededLimit {
+    limit: usize,
+    /// What the limit counts, for the error message.
+    counted: &'static str,
+}
+
 /// The state of one connection.
 pub struct Connection {
     /// The name of the client for logs: its address, or the id of its user.
@@ -68,8 +76,8 @@ pub struct Connection {
     unread_responses: ByteCount,
     incomplete_requests: ByteCount,
     opened: Time,
-    /// The limit that this connection exceeds, and what it counts.
-    exceeded: Option<(usize, &'static str)>,
+    /// Set if the connection is only open to tell its client that it is refused.
+    exceeded: Option<ExceededLimit>,
     /// The number of received bytes, at most `HANDSHAKE_BYTES`.
     handshake: AtomicUsize,
     /// Time of the last incoming data, in nanoseconds of the server's clock.
@@ -141,15 +149,7 @@ impl Connections {
         let usage = peer
             .ip()
             .map(|address| Arc::clone(&self.clients.entry(address).or_default()));
-        // `clients` and `usage` have a reference, too.
-        let is_address_full = |usage| Arc::strong_count(usage) - 2 >= self.open_max.div_ceil(2);
-        // Operators can always connect.
-        let is_full = self.open.len() >= self.open_max && !matches!(peer, Peer::User(_));
-        let exceeded = if usage.as_ref().is_some_and(is_address_full) {
-            Some((self.open_max.div_ceil(2), "connections from one address"))
-        } else {
-            is_full.then_some((self.open_max, "connections"))
-        };
+        let exceeded = self.exceeded_limit(peer, usage.as_ref());
         if exceeded.is_some() {
             self.telemetry.count_refused_connection();
             if self.refused.len() >= REFUSED_MAX {
@@ -157,7 +157,11 @@ impl Connections {
             }
         }
         let number = self.next_number.fetch_add(1, Ordering::Relaxed);
-        let usage = usage.filter(|_| exceeded.is_none()).unwrap_or_default();
+        // A refused connection does not count for its address.
+        let usage = match usage {
+            Some(usage) if exceeded.is_none() => usage,
+            _ => Arc::default(),
+        };
         let connection = Arc::new(Connection {
             exceeded,
             ..Connection::new(peer, usage, self.keepalive_timeout / 2, self.clock)
@@ -173,6 +177,29 @@ impl Connections {
         })
     }
 
+    /// Returns the limit that a further connection of `peer` would exceed. `usage` belongs to its address, if it has one.
+    fn exceeded_limit(&self, peer: Peer, usage: Option<&Arc<ClientUsage>>) -> Option<ExceededLimit> {
+        if let Some(usage) = usage {
+            // Each connection has a reference, and so have `clients` and the caller.
+            let open_of_address = Arc::strong_count(usage) - 2;
+            let limit = self.open_max.div_ceil(2);
+            if open_of_address >= limit {
+                return Some(ExceededLimit {
+                    limit,
+                    counted: "connections from one address",
+                });
+            }
+        }
+        // Operators can always connect.
+        if self.open.len() >= self.open_max && !matches!(peer, Peer::User(_)) {
+            return Some(ExceededLimit {
+                limit: self.open_max,
+                counted: "connections",
+            });
+        }
+        None
+    }
+
     /// Closes connections that have not started HTTP/2 within the keepalive timeout. After that, the HTTP/2 library closes
     /// connections that do not answer its pings. Never ends.
     pub async fn close_silent(&self) {
@@ -186,11 +213,13 @@ impl Connections {
                     connection.close();
                 }
             }
-            let is_old = |connection: &Connection| now.since(connection.opened) > CLEANUP_INTERVAL;
-            self.refused
-                .iter()
-                .filter(|it| is_old(it.value()))
-                .for_each(|it| it.value().close());
+            for entry in self.refused.iter() {
+                let connection = entry.value();
+                if now.since(connection.opened) > CLEANUP_INTERVAL {
+                    connection.close();
+                }
+            }
+            // Forgets the addresses that have neither connections nor tickets.
             self.clients
                 .retain(|_, usage| Arc::strong_count(usage) > 1 || Arc::strong_count(&usage.tickets) > 1);
         }
@@ -243,7 +272,7 @@ impl Connection {
 
     /// Returns the response to all requests if this connection is over the limit.
     pub(in crate::grpc) fn refusal(&self) -> Option<Failure> {
-        let (limit, counted) = self.exceeded?;
+        let ExceededLimit { limit, counted } = self.exceeded?;
         let text = format!(
             "the limit of {limit} {counted} is reached (--connections-max, or the server's limit of open files)"
         );
@@ -382,7 +411,8 @@ impl AsyncRead for TrackedIo {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         let connection = &this.connection;
-        let (filled, room) = (buffer.filled().len(), buffer.remaining());
+        let filled = buffer.filled().len();
+        let room = buffer.remaining();
         match Pin::new(&mut this.inner).poll_read(context, buffer) {
             Poll::Ready(Ok(())) => {
                 let received = buffer.filled().len() - filled;

@@ -27,7 +27,10 @@ pub(in crate::grpc) struct Deadline {
 impl Deadline {
     /// Returns the deadline of a request that arrives now, if it has one.
     pub(in crate::grpc) fn of(headers: &HeaderMap, clock: Clock, telemetry: &Arc<Telemetry>) -> Option<Self> {
-        let timeout = grpc_timeout(headers).filter(|_| is_grpc(headers))?;
+        let timeout = grpc_timeout(headers)?;
+        if !is_grpc(headers) {
+            return None;
+        }
         let end = clock.now().after(timeout);
         Some(Self {
             passed: Box::pin(async move { clock.sleep_until(end).await }),
@@ -42,12 +45,17 @@ impl Deadline {
     ) -> Result<Response<Body>, Infallible> {
         tokio::select! {
             biased;
-            response = responding => Ok(response?.map(|body| {
-                // An error is sent as headers without a body.
-                if http_body::Body::is_end_stream(&body) { body } else { Body::new(TimedBody(Some((body, self)))) }
-            })),
+            response = responding => Ok(response?.map(|body| self.limit_body(body))),
             () = &mut self.passed => Ok(self.status().into_http()),
         }
+    }
+
+    fn limit_body(self, body: Body) -> Body {
+        // An error is sent as headers without a body.
+        if http_body::Body::is_end_stream(&body) {
+            return body;
+        }
+        Body::new(TimedBody::Open { body, deadline: self })
     }
 
     fn status(&self) -> Status {
@@ -58,14 +66,17 @@ impl Deadline {
 }
 
 /// The body of a response. At its deadline, it is dropped, as if the client had cancelled the call.
-struct TimedBody(Option<(Body, Deadline)>);
+enum TimedBody {
+    Open { body: Body, deadline: Deadline },
+    Expired,
+}
 
 impl http_body::Body for TimedBody {
     type Data = Bytes;
     type Error = Status;
 
     fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let Some((body, deadline)) = &mut self.0 else {
+        let Self::Open { body, deadline } = &mut *self else {
             return Poll::Ready(None);
         };
         if let Poll::Ready(frame) = Pin::new(body).poll_frame(context) {
@@ -74,19 +85,23 @@ impl http_body::Body for TimedBody {
         ready!(deadline.passed.as_mut().poll(context));
         let mut trailers = HeaderMap::new();
         let added = deadline.status().add_header(&mut trailers);
-        self.0 = None;
+        *self = Self::Expired;
         Poll::Ready(Some(added.map(|()| Frame::trailers(trailers))))
     }
 
     fn is_end_stream(&self) -> bool {
-        self.0.as_ref().is_none_or(|(body, _)| body.is_end_stream())
+        match self {
+            Self::Open { body, .. } => body.is_end_stream(),
+            Self::Expired => true,
+        }
     }
 }
 
 /// Returns the time for which a gRPC client waits for the response. An invalid value is ignored.
 fn grpc_timeout(headers: &HeaderMap) -> Option<Duration> {
     let text = headers.get("grpc-timeout")?.to_str().ok()?;
-    let (count, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
+    let unit_at = text.len().checked_sub(1)?;
+    let (count, unit) = text.split_at_checked(unit_at)?;
     let unit = match unit {
         "H" => Duration::from_secs(3600),
         "M" => Duration::from_secs(60),

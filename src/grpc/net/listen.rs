@@ -43,7 +43,10 @@ impl Listen for TcpListener {
 impl Listen for Vec<TcpListener> {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Accepted>> {
         let accepting = self.iter_mut().map(Listen::accept);
-        Box::pin(async { futures_util::future::select_all(accepting).await.0 })
+        Box::pin(async {
+            let (accepted, _index, _others) = futures_util::future::select_all(accepting).await;
+            accepted
+        })
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {

@@ -27,6 +27,7 @@ pub(in crate::grpc) fn is_from_other_site<B>(request: &Request<B>) -> bool {
     let Some((scheme, origin)) = origin.to_str().ok().and_then(|origin| origin.split_once("://")) else {
         return true;
     };
+    // The page belongs to this server if its origin is one of the names under which the request has arrived.
     let items = |name| {
         let values = headers
             .get_all(name)
@@ -38,7 +39,7 @@ pub(in crate::grpc) fn is_from_other_site<B>(request: &Request<B>) -> bool {
         let (name, host) = item.split_once('=')?;
         name.eq_ignore_ascii_case("host").then(|| host.trim_matches('"'))
     });
-    let authority = request.uri().authority().map(|it| it.as_str());
+    let authority = request.uri().authority().map(|authority| authority.as_str());
     let mut hosts = items(HOST)
         .chain(authority)
         .chain(items(FORWARDED_HOST))

@@ -38,7 +38,8 @@ pub(in crate::grpc) fn limit_session(mut body: Body, connection: &Arc<Connection
         end: None,
         waker: None,
     }));
-    let (shared, address_max) = (Arc::clone(&buffer), limits.unread_bytes_per_address_max);
+    let shared = Arc::clone(&buffer);
+    let address_max = limits.unread_bytes_per_address_max;
     let reader = tokio::spawn(async move {
         while shared.lock().end.is_none() {
             let frame = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await;
@@ -71,17 +72,18 @@ struct RequestBuffer {
 }
 
 impl RequestBuffer {
+    /// Adds what the client has sent, and wakes the session. If its address exceeds `address_max`, drops all unread data and ends the
+    /// requests with an error.
     fn push(&mut self, frame: Option<Result<Frame<Bytes>, Status>>, address_max: usize) {
         match frame {
             Some(Ok(frame)) => {
-                let (data, count) = (
-                    frame.into_data().unwrap_or_default(),
-                    self.connection.incomplete_requests(),
-                );
+                let data = frame.into_data().unwrap_or_default();
+                let count = self.connection.incomplete_requests();
                 self.unread.extend_from_slice(&data);
                 count.add(data.len());
                 if count.is_full(self.unread.len(), address_max) {
-                    count.remove(std::mem::take(&mut self.unread).len());
+                    count.remove(self.unread.len());
+                    self.unread = BytesMut::new();
                     self.end = Some(Err(too_many_requests(address_max)));
                 }
             }
@@ -96,13 +98,19 @@ impl RequestBuffer {
     /// Removes the first message if it is complete. Of one that is too long, the decoder only needs the prefix to refuse it.
     fn pop(&mut self, message_bytes_max: usize) -> Option<Bytes> {
         let [_, length @ ..] = *self.unread.first_chunk::<PREFIX_BYTES>()?;
-        let length = usize::try_from(u32::from_be_bytes(length)).ok();
-        let size = PREFIX_BYTES + length.filter(|it| *it <= message_bytes_max).unwrap_or(0);
-        let message = (size <= self.unread.len()).then(|| self.unread.split_to(size))?;
+        let size = match usize::try_from(u32::from_be_bytes(length)) {
+            Ok(length) if length <= message_bytes_max => PREFIX_BYTES + length,
+            _ => PREFIX_BYTES,
+        };
+        if size > self.unread.len() {
+            return None;
+        }
+        let message = self.unread.split_to(size);
         if self.unread.is_empty() {
             // Frees the capacity, which is not counted.
             self.unread = BytesMut::new();
         }
+        // The bytes by which this message exceeds `longest` stay counted, because the buffer of the decoder grows by them.
         self.connection.incomplete_requests().remove(size.min(self.longest));
         self.longest = self.longest.max(size);
         Some(message.freeze())
@@ -126,11 +134,14 @@ impl http_body::Body for BufferedRequests {
         if let Some(message) = buffer.pop(self.message_bytes_max) {
             return Poll::Ready(Some(Ok(Frame::data(message))));
         }
-        if let Some(end) = buffer.end.clone() {
-            return Poll::Ready(end.err().map(Err));
+        match &buffer.end {
+            Some(Ok(())) => Poll::Ready(None),
+            Some(Err(status)) => Poll::Ready(Some(Err(status.clone()))),
+            None => {
+                buffer.waker = Some(context.waker().clone());
+                Poll::Pending
+            }
         }
-        buffer.waker = Some(context.waker().clone());
-        Poll::Pending
     }
 }
 

@@ -90,7 +90,7 @@ impl Tls {
 
     /// Performs the handshake. Returns `None` if it fails.
     pub async fn accept(self: Arc<Self>, io: TrackedIo, clock: Clock) -> Option<TlsStream<TrackedIo>> {
-        let client = io.connect_info().0;
+        let RequestConnection(client) = io.connect_info();
         let acceptor = TlsAcceptor::from(Arc::clone(&self.current.lock()));
         let mut accepted = Err(io::ErrorKind::TimedOut.into());
         let accept = async { accepted = acceptor.accept(io).await };
@@ -119,7 +119,8 @@ fn server_config(files: &TlsFiles) -> Result<Arc<ServerConfig>, TlsError> {
         Some(path) => {
             let mut roots = RootCertStore::empty();
             let authorities = pem::certificates(path).map_err(|error| file_error(path, error))?;
-            if let (_, damaged @ 1..) = roots.add_parsable_certificates(authorities) {
+            let (_added, damaged) = roots.add_parsable_certificates(authorities);
+            if damaged > 0 {
                 tracing::warn!(damaged, "{}: damaged certificates are ignored", path.display());
             }
             let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build()?;
@@ -135,7 +136,8 @@ fn file_error(path: &Path, error: io::Error) -> TlsError {
     TlsError::File(shown_path(path), Error::Io(error))
 }
 
-/// Our own errors name their file. Those of the library quote its content.
+/// Returns the message for a file that cannot be used. An I/O error already names the file. The other errors of the library are not
+/// shown, because they quote the content, which can be a private key.
 fn describe(path: &str, error: &Error) -> String {
     match error {
         Error::Io(error) => error.to_string(),
@@ -155,7 +157,10 @@ impl Connected for ClientIo {
     fn connect_info(&self) -> RequestConnection {
         match self {
             Self::Plain(io) => io.connect_info(),
-            Self::Encrypted(stream) => stream.get_ref().0.connect_info(),
+            Self::Encrypted(stream) => {
+                let (io, _tls) = stream.get_ref();
+                io.connect_info()
+            }
         }
     }
 }

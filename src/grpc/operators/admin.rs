@@ -18,7 +18,7 @@ use super::audit::{AuditLog, AuditedOperation};
 use crate::grpc::convert::admin_requests::{self, OperatorRequest};
 use crate::grpc::convert::requests::revoke_within;
 use crate::grpc::convert::responses;
-use crate::grpc::locks::calls::check_partition;
+use crate::grpc::locks::calls::check_own_key;
 use crate::service::{Clock, Service};
 use crate::status::{ApiError, ErrorReason, Failure};
 use crate::store::StoreError;
@@ -44,7 +44,8 @@ impl AdminApi {
     #[must_use]
     pub fn new(service: Service, telemetry: Arc<Telemetry>, audit_log: AuditLog) -> Self {
         let audit_log = Arc::new(audit_log);
-        let (own_service, own_log) = (service.clone(), Arc::clone(&audit_log));
+        let own_service = service.clone();
+        let own_log = Arc::clone(&audit_log);
         service.enforce_revokes(move |due| revoke_now(own_service.clone(), Arc::clone(&own_log), due));
         Self {
             service,
@@ -60,7 +61,7 @@ impl AdminApi {
     ) -> Result<v1::ForceUnlockResponse, ApiError> {
         let limits = self.service.limits();
         let force = admin_requests::force_request(request.get_ref(), &limits)?;
-        check_partition(&self.service, &force.key, |_, _, _| false)?;
+        check_own_key(&self.service, &force.key)?;
         let within = revoke_within(request.get_ref().within.as_ref(), &limits)?;
         let operation = self
             .audit_log
@@ -78,17 +79,18 @@ impl AdminApi {
             by,
             reason,
         } = admin_requests::cancel_request(request.get_ref(), &self.service.limits())?;
-        check_partition(&self.service, &key, |_, _, _| false)?;
+        check_own_key(&self.service, &key)?;
         let details = json!({ "key": *key, "ticket": ticket.0, "by": *by, "reason": *reason });
         let operation = self.audit_log.start(request, "CancelTicket", details)?;
         let owner = self.service.cancel_ticket(key, ticket, by, reason).await;
         let owner = operation.finish(owner, |owner| json!({ "owner": owner.as_deref() }))?;
         Ok(v1::CancelTicketResponse {
             cancelled: owner.is_some(),
-            owner: owner.map(|it| it.to_string()).unwrap_or_default(),
+            owner: owner.map(|owner| owner.to_string()).unwrap_or_default(),
         })
     }
 
+    /// Copies the store into memory, and returns the stream that sends this copy. Waits while another backup is in progress.
     async fn start_backup(&self, request: &Request<v1::BackupRequest>) -> Result<BackupParts, ApiError> {
         if !self.service.store().is_persistent() {
             let text = format!("the {} store does not support backups", self.service.store().name());
@@ -133,25 +135,29 @@ impl AdminApi {
     }
 }
 
+/// Describes a `ForceUnlock` request for the audit log.
 fn force_details(force: &OperatorRequest<Token>, within: Duration) -> Value {
     let within = within.as_secs_f64();
     json!({ "key": *force.key, "token": force.target.0, "by": *force.by, "reason": *force.reason, "within_seconds": within })
 }
 
+/// Revokes a lock at once, or asks its holder to release it if `within` is not zero. Records the result in the audit log.
 async fn force_unlock(
     service: &Service,
     force: &OperatorRequest<Token>,
     within: Duration,
     operation: AuditedOperation<'_>,
 ) -> Result<v1::ForceUnlockResponse, ApiError> {
-    let (key, by, reason) = (Arc::clone(&force.key), Arc::clone(&force.by), Arc::clone(&force.reason));
+    let key = Arc::clone(&force.key);
+    let by = Arc::clone(&force.by);
+    let reason = Arc::clone(&force.reason);
     let reply = if within.is_zero() {
         service.force_unlock(key, force.target, by, reason, within).await
     } else {
         service.request_revoke(&key, force.target, (by, reason), within).await
     };
     let result = reply.map(|reply| responses::force_response(&reply));
-    operation.finish(result, |it| json!(it.result().as_str_name()))
+    operation.finish(result, |response| json!(response.result().as_str_name()))
 }
 
 /// Revokes a lock that its holder has not released in time. Returns false if this has to be repeated.
@@ -199,8 +205,11 @@ async fn end_if_unread(copy: Weak<Mutex<Option<StoreCopy>>>, clock: Clock) {
         let Some(copy) = copy.upgrade() else { return };
         let mut copy = copy.lock();
         match &*copy {
-            Some(it) if it.sent > sent => sent = it.sent,
-            _ => return *copy = None,
+            Some(current) if current.sent > sent => sent = current.sent,
+            _ => {
+                *copy = None;
+                return;
+            }
         }
     }
 }

@@ -32,7 +32,9 @@ pub struct AuditedOperation<'a> {
 impl AuditLog {
     /// Checks if the file can be written, but does not create it. Without one, the records are part of the normal log.
     pub fn open(path: Option<&Path>) -> io::Result<Self> {
-        path.map(check).transpose()?;
+        if let Some(path) = path {
+            check_writable(path)?;
+        }
         Ok(Self {
             path: path.map(Path::to_owned),
             next_number: AtomicU64::new(1),
@@ -46,14 +48,12 @@ impl AuditLog {
         operation: &str,
         details: Value,
     ) -> Result<AuditedOperation<'_>, Failure> {
-        let connection = request.extensions().get::<RequestConnection>();
+        let client = match request.extensions().get() {
+            Some(RequestConnection(connection)) => connection.address(),
+            None => "unknown",
+        };
         let identity = request.extensions().get().and_then(Caller::identity);
-        self.start_as(
-            connection.map_or("unknown", |it| it.0.address()),
-            identity,
-            operation,
-            details,
-        )
+        self.start_as(client, identity, operation, details)
     }
 
     /// As [`start`](Self::start), for an operation that the server performs itself.
@@ -70,7 +70,7 @@ impl AuditLog {
     ) -> Result<AuditedOperation<'_>, Failure> {
         let number = self.next_number.fetch_add(1, Ordering::Relaxed);
         let mut record = json!({ "number": number, "operation": operation, "client": client, "request": details });
-        if let Some((identity, fields)) = identity.zip(record.as_object_mut()) {
+        if let (Some(identity), Some(fields)) = (identity, record.as_object_mut()) {
             fields.insert("identity".to_owned(), identity.into());
         }
         self.write(record).map_err(|error| {
@@ -93,10 +93,11 @@ impl AuditLog {
     }
 }
 
-fn check(path: &Path) -> io::Result<()> {
+/// Checks that records can be appended to the file, or that it can be created if it is missing.
+fn check_writable(path: &Path) -> io::Result<()> {
     match OpenOptions::new().append(true).open(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            let folder = path.parent().filter(|it| !it.as_os_str().is_empty());
+            let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
             let folder = folder.unwrap_or(Path::new("."));
             Ok(rustix::fs::access(folder, Access::WRITE_OK | Access::EXEC_OK)?)
         }

@@ -24,10 +24,15 @@ const OFFSET_MAX: u32 = 10_000;
 const RUNS_MAX: usize = 10;
 
 impl OperatorApi {
+    /// Describes the server and the permissions of the client. The address of the metrics is only for clients that may inspect all keys.
     fn server_summary<T>(&self, request: &Request<T>) -> v1::GetServerSummaryResponse {
-        let (service, caller) = (&self.admin.service, caller_of(request));
+        let service = &self.admin.service;
+        let caller = caller_of(request);
         let may_know_address = service.config().metrics && caller.check(Permission::Inspect, "").is_ok();
-        let address = self.monitoring.filter(|_| may_know_address);
+        let metrics_address = match self.monitoring {
+            Some(address) if may_know_address => address.to_string(),
+            _ => String::new(),
+        };
         let permissions = caller.prefix_permissions().into_iter();
         v1::GetServerSummaryResponse {
             name: service.options().name.clone(),
@@ -37,23 +42,27 @@ impl OperatorApi {
             partition: service
                 .store()
                 .partition()
-                .map(|it| it.name().to_owned())
+                .map(|partition| partition.name().to_owned())
                 .unwrap_or_default(),
-            metrics_address: address.map(|it| it.to_string()).unwrap_or_default(),
+            metrics_address,
             identity: caller.identity().unwrap_or_default().to_owned(),
             has_access_file: !caller.is_unrestricted(),
             permissions: permissions
-                .map(|(permission, prefix)| v1::PrefixPermission { permission, prefix })
+                .map(|allowed| v1::PrefixPermission {
+                    permission: allowed.name.to_owned(),
+                    prefix: allowed.prefix,
+                })
                 .collect(),
         }
     }
 
+    /// Reads a page of the folders and keys below a prefix.
     async fn browse(&self, request: &Request<v1::BrowseLocksRequest>) -> Result<v1::BrowseLocksResponse, ApiError> {
-        let (fields, service, sources) = (request.get_ref(), &self.admin.service, self.sources(request));
-        let (prefix, offset) = (
-            requests::prefix(&fields.prefix, &service.limits())?,
-            offset(fields.offset)?,
-        );
+        let fields = request.get_ref();
+        let service = &self.admin.service;
+        let sources = self.sources(request);
+        let prefix = requests::prefix(&fields.prefix, &service.limits())?;
+        let offset = offset(fields.offset)?;
         check_prefix(service, &sources.caller, &prefix)?;
         let query = BrowseQuery {
             prefix: &prefix,
@@ -61,6 +70,7 @@ impl OperatorApi {
             client: &fields.client,
             order: order(fields.order)?,
             is_reversed: fields.is_reversed,
+            // One more row than a page shows that there is a next page.
             rows: offset + ROWS_MAX + 1,
         };
         let Listing {
@@ -69,29 +79,32 @@ impl OperatorApi {
             is_partial,
         } = service.browse(&query).await?;
         let rows = found.iter().skip(offset).take(ROWS_MAX).map(|row| async {
-            let row = match row.is_folder {
-                true => WireRow::Folder(folder(&row.name, row.counts)),
-                false => WireRow::Key(sources.read_summary(&row.name).await?),
+            let row = if row.is_folder {
+                WireRow::Folder(folder(&row.name, row.counts))
+            } else {
+                WireRow::Key(sources.read_summary(&row.name).await?)
             };
             Ok::<_, ServiceError>(v1::BrowsedRow { row: Some(row) })
         });
-        let rows = self.shortened(try_join_all(Vec::from_iter(rows)).await?);
-        let next = Some(offset + rows.len()).filter(|it| *it < found.len());
+        let rows = try_join_all(Vec::from_iter(rows)).await?;
+        let rows = self.shortened(rows);
+        let end = offset + rows.len();
+        let next_offset = if end < found.len() { end } else { 0 };
         Ok(v1::BrowseLocksResponse {
             rows,
-            next_offset: next.and_then(|it| u32::try_from(it).ok()).unwrap_or_default(),
+            next_offset: u32::try_from(next_offset).unwrap_or_default(),
             total: Some(folder(&prefix, total)),
             are_counts_exact: !is_partial,
             scope: scope::of_prefix(service, &prefix),
         })
     }
 
+    /// Reads a page of the keys with recorded runs, each with its latest runs.
     async fn read_jobs(&self, request: &Request<v1::ListJobsRequest>) -> Result<v1::ListJobsResponse, ApiError> {
-        let (fields, service) = (request.get_ref(), &self.admin.service);
-        let (prefix, offset) = (
-            requests::prefix(&fields.prefix, &service.limits())?,
-            offset(fields.offset)?,
-        );
+        let fields = request.get_ref();
+        let service = &self.admin.service;
+        let prefix = requests::prefix(&fields.prefix, &service.limits())?;
+        let offset = offset(fields.offset)?;
         check_prefix(service, &caller_of(request), &prefix)?;
         let (jobs, total) = service.jobs(&prefix, offset + ROWS_MAX, RUNS_MAX).await?;
         let jobs = jobs.into_iter().skip(offset).map(|history| v1::JobRuns {

@@ -17,7 +17,7 @@ use crate::access::Action;
 use crate::grpc::convert::admin_requests::operator_text;
 use crate::grpc::convert::{requests, responses};
 use crate::grpc::locks::api::caller_of;
-use crate::grpc::locks::calls::{check_options, check_partition};
+use crate::grpc::locks::calls::{check_options, check_own_key};
 use crate::http_api::FromHttpApi;
 use crate::status::{ApiError, Failure};
 use crate::system::clock::ManualEnd;
@@ -42,12 +42,8 @@ struct ManualRequest {
 impl OperatorApi {
     /// Checks the permission of the client. Returns the name of the operator, which begins with the identity of the token.
     fn authorize<T>(&self, request: &Request<T>, action: Action, key: &str, stated: &str) -> Result<String, Failure> {
-        self.authorize_prefix(
-            request,
-            action,
-            &requests::key(key, &self.admin.service.limits())?,
-            stated,
-        )
+        let key = requests::key(key, &self.admin.service.limits())?;
+        self.authorize_prefix(request, action, &key, stated)
     }
 
     /// As [`authorize`](Self::authorize), for all keys with a prefix that is valid.
@@ -69,12 +65,17 @@ impl OperatorApi {
         })
     }
 
-    fn manual_request<T>(&self, request: &Request<T>, [key, reason, by]: [&str; 3]) -> Result<ManualRequest, ApiError> {
-        let (by, limits) = (
-            self.authorize(request, Action::Hold, key, by)?,
-            self.admin.service.limits(),
-        );
-        check_partition(&self.admin.service, key, |_, _, _| false)?;
+    /// Checks that the client may hold the key by hand on this server, and validates the texts of its request.
+    fn manual_request<T>(
+        &self,
+        request: &Request<T>,
+        key: &str,
+        by: &str,
+        reason: &str,
+    ) -> Result<ManualRequest, ApiError> {
+        let by = self.authorize(request, Action::Hold, key, by)?;
+        let limits = self.admin.service.limits();
+        check_own_key(&self.admin.service, key)?;
         Ok(ManualRequest {
             key: key.into(),
             by: operator_text("by", &by, 0, &limits)?,
@@ -97,10 +98,12 @@ impl OperatorApi {
         self.admin.remove_ticket(&request).await
     }
 
+    /// Requests a lock for an operator. The response tells whether it is held already, or still waits.
     async fn take_by_hand(&self, request: &Request<v1::HoldRequest>) -> Result<v1::HoldResponse, ApiError> {
-        let (fields, service) = (request.get_ref(), &self.admin.service);
+        let fields = request.get_ref();
+        let service = &self.admin.service;
         let ManualRequest { key, by, reason } =
-            self.manual_request(request, [&fields.key, &fields.reason, &fields.by])?;
+            self.manual_request(request, &fields.key, &fields.by, &fields.reason)?;
         let end = manual_end(fields.duration.as_ref())?;
         let mut options = RequestOptions::default();
         options.is_manual = true;
@@ -109,18 +112,18 @@ impl OperatorApi {
         let operation = self.admin.audit_log.start(request, "Hold", details)?;
         let ticket = service.hold(Arc::clone(&key), &by, &reason, end, options).await;
         let ticket = operation.finish(ticket, |ticket| json!({ "ticket": ticket.0 }))?;
-        // An error would hide that the request exists.
+        // If this read fails, the response is sent anyway, because the operator must learn that the request exists.
         let view = service.get(&key, 0, None).await.unwrap_or_default();
         Ok(v1::HoldResponse {
             ticket: ticket.0,
-            is_held: view.holders.iter().any(|it| it.ticket == ticket),
+            is_held: view.holders.iter().any(|holder| holder.ticket == ticket),
             until: Some(responses::timestamp(end.unix_seconds)),
         })
     }
 
     async fn extend(&self, request: &Request<v1::ExtendHoldRequest>) -> Result<v1::ExtendHoldResponse, ApiError> {
         let fields = request.get_ref();
-        let manual = self.manual_request(request, [&fields.key, &fields.reason, &fields.by])?;
+        let manual = self.manual_request(request, &fields.key, &fields.by, &fields.reason)?;
         let end = manual_end(fields.duration.as_ref())?;
         let is_found = self.change(request, manual, fields.ticket, Some(end)).await?;
         let until = is_found.then(|| responses::timestamp(end.unix_seconds));
@@ -129,11 +132,13 @@ impl OperatorApi {
 
     async fn release(&self, request: &Request<v1::ReleaseHoldRequest>) -> Result<v1::ReleaseHoldResponse, ApiError> {
         let fields = request.get_ref();
-        let manual = self.manual_request(request, [&fields.key, &fields.reason, &fields.by])?;
+        let manual = self.manual_request(request, &fields.key, &fields.by, &fields.reason)?;
         let released = self.change(request, manual, fields.ticket, None).await?;
         Ok(v1::ReleaseHoldResponse { released })
     }
 
+    /// Gives a manual hold a new end, or releases it if `end` is `None`. The ticket 0 means that the request names none. Returns false
+    /// if there is no such hold.
     async fn change<T: Sync>(
         &self,
         request: &Request<T>,
@@ -159,6 +164,7 @@ impl OperatorApi {
     }
 }
 
+/// Validates the duration of a manual hold or a freeze, and returns when it ends if it begins now.
 pub(super) fn manual_end(duration: Option<&prost_types::Duration>) -> Result<ManualEnd, Failure> {
     let range = Duration::from_secs(1)..=Duration::from_secs(30 * 24 * 60 * 60);
     requests::required_duration("duration", duration, &range).map(ManualEnd::after)

@@ -16,7 +16,7 @@ use ticketlock_proto::v1;
 
 use crate::access::{Action, Caller, Permission};
 use crate::grpc::convert::{requests, responses};
-use crate::grpc::locks::calls::{REPLY_OVERHEAD_BYTES, check_prefix};
+use crate::grpc::locks::calls::{REPLY_OVERHEAD_BYTES, check_key, check_prefix};
 use crate::grpc::locks::scope;
 use crate::service::{HistoryFilter, Service, ServiceError, is_failure};
 use crate::status::ApiError;
@@ -36,49 +36,64 @@ const LOSS_SECONDS: u64 = 15 * 60;
 /// Failed jobs are shown for this time.
 const FAILURE_SECONDS: u64 = 24 * 60 * 60;
 
+/// Builds the reports for one client, from the state of the shards and from the statistics.
 pub(super) struct ReportSources<'a> {
     pub service: &'a Service,
     pub telemetry: &'a Telemetry,
     pub caller: Caller,
 }
 
+/// A key, and for how long it has been held or waited for.
+type TimedKey = (Duration, Arc<str>);
+
+/// What one shard contributes to an overview.
+struct ShardSurvey {
+    survey: Survey,
+    /// The keys that are held for longer than usual.
+    unusual: Vec<TimedKey>,
+}
+
 impl ReportSources<'_> {
+    /// Returns what needs attention below a prefix, such as long holds, deadlocks and failed jobs, and a page of all its keys.
     pub(super) async fn overview(&self, request: &v1::GetOverviewRequest) -> Result<v1::GetOverviewResponse, ApiError> {
         let limits = self.service.limits();
         let prefix = requests::prefix(&request.prefix, &limits)?;
         check_prefix(self.service, &self.caller, &prefix)?;
         let after = requests::page_token(&request.page_token, &limits)?;
-        let (surveys, unusual): (Vec<Survey>, Vec<_>) = self.survey(&prefix).await?.into_iter().unzip();
-        let mut manual: Vec<_> = surveys.iter().flat_map(|it| &it.manual).collect();
+        let shards = self.survey(&prefix).await?;
+        let surveys = || shards.iter().map(|shard| &shard.survey);
+        let mut manual: Vec<_> = surveys().flat_map(|survey| &survey.manual).collect();
         manual.sort_unstable();
         manual.dedup();
         let (unusual, manual, longest_holds, longest_waits, page) = tokio::try_join!(
             biased;
-            self.summaries(longest(unusual.iter().flatten())),
+            self.summaries(longest(shards.iter().flat_map(|shard| &shard.unusual))),
             self.summaries(manual),
-            self.summaries(longest(surveys.iter().flat_map(|it| &it.holds))),
-            self.summaries(longest(surveys.iter().flat_map(|it| &it.waits))),
+            self.summaries(longest(surveys().flat_map(|survey| &survey.holds))),
+            self.summaries(longest(surveys().flat_map(|survey| &survey.waits))),
             self.page(&prefix, after.as_deref()),
         )?;
         let (deadlocks, failed_jobs) = tokio::try_join!(biased; self.deadlocks(&prefix), self.failed_jobs(&prefix))?;
-        // They are unknown for a moment after a move, when the other lists are known already.
+        // The freezes are unknown for a moment after a prefix was moved. The other lists are still useful then.
         let freezes = self
             .service
             .freezes(&Scope::new(&*prefix, false))
             .await
             .unwrap_or_default();
-        let activity = self.telemetry.activity().into_iter().filter(|_| prefix.is_empty());
-        let mut losses = self
-            .telemetry
-            .statistics
-            .losses(&prefix, unix_seconds().saturating_sub(LOSS_SECONDS));
+        // The activity is only measured for the whole server.
+        let mut activity = Vec::new();
+        if prefix.is_empty() {
+            activity = self.telemetry.activity().into_iter().map(activity_interval).collect();
+        }
+        let losses_since = unix_seconds().saturating_sub(LOSS_SECONDS);
+        let mut losses = self.telemetry.statistics.losses(&prefix, losses_since);
         losses.truncate(ROWS_MAX);
         let response = v1::GetOverviewResponse {
             viewer: Some(self.viewer(&prefix)),
-            holders_total: surveys.iter().map(|it| it.totals.holders).sum(),
-            waiters_total: surveys.iter().map(|it| it.totals.waiters).sum(),
-            are_totals_exact: surveys.iter().all(|it| it.are_totals_exact),
-            are_lists_exact: surveys.iter().all(|it| it.are_lists_exact),
+            holders_total: surveys().map(|survey| survey.totals.holders).sum(),
+            waiters_total: surveys().map(|survey| survey.totals.waiters).sum(),
+            are_totals_exact: surveys().all(|survey| survey.are_totals_exact),
+            are_lists_exact: surveys().all(|survey| survey.are_lists_exact),
             unusual,
             manual,
             longest_holds,
@@ -88,7 +103,7 @@ impl ReportSources<'_> {
             deadlocks,
             failed_jobs,
             freezes: freezes.iter().take(ROWS_MAX).map(responses::details::freeze).collect(),
-            activity: activity.map(activity_interval).collect(),
+            activity,
             next_page_token: String::new(),
             scope: scope::of_prefix(self.service, &prefix),
         };
@@ -96,55 +111,62 @@ impl ReportSources<'_> {
     }
 
     /// Returns the survey of each shard, and its unusual holds.
-    async fn survey(&self, prefix: &str) -> Result<Vec<(Survey, Vec<(Duration, Arc<str>)>)>, ServiceError> {
+    async fn survey(&self, prefix: &str) -> Result<Vec<ShardSurvey>, ServiceError> {
         let shards = self.service.shards();
+        // For each shard, the keys whose longest usual hold is known, each with this duration.
         let mut limits: HashMap<u32, Vec<_>> = HashMap::new();
         for (key, limit) in self.telemetry.statistics.limits(prefix) {
             limits.entry(shards.shard_of(&key)).or_default().push((key, limit));
         }
         let keys_max = (KEYS_MAX / shards.get() as usize).max(ROWS_MAX);
         let found = self.service.read_shards(|shard, rules, now| {
-            let unusual = limits.get(&shard).into_iter().flatten().filter_map(|(key, limit)| {
-                let held = rules.held_for(key, now).filter(|held| held > limit)?;
-                Some((held, Arc::clone(key)))
-            });
-            (rules.survey(prefix, ROWS_MAX, keys_max, now), unusual.collect())
+            let survey = rules.survey(prefix, ROWS_MAX, keys_max, now);
+            let mut unusual = Vec::new();
+            for (key, limit) in limits.get(&shard).into_iter().flatten() {
+                if let Some(held) = rules.held_for(key, now)
+                    && held > *limit
+                {
+                    unusual.push((held, Arc::clone(key)));
+                }
+            }
+            ShardSurvey { survey, unusual }
         });
         found.await
     }
 
+    /// Reads the keys after `after`. There is one more than fits on a page if there is a next page.
     async fn page(&self, prefix: &str, after: Option<&str>) -> Result<Vec<v1::KeySummary>, ServiceError> {
         let views = self.service.list(prefix, after, ROWS_MAX + 1, 0).await?;
-        try_join_all(Vec::from_iter(views.iter().map(|it| self.read_summary(&it.key)))).await
+        let reads = Vec::from_iter(views.iter().map(|view| self.read_summary(&view.key)));
+        try_join_all(reads).await
     }
 
-    /// Leaves out cycles with a key that the client may not inspect.
+    /// Returns the deadlocks that involve a key with the prefix. Leaves out those with a key that the client may not inspect.
     async fn deadlocks(&self, prefix: &str) -> Result<Vec<v1::KeyCycle>, ServiceError> {
         let is_visible = |key: &Arc<str>| self.caller.check(Permission::Inspect, key).is_ok();
         let mut cycles = self.service.deadlocks().await?;
-        cycles.retain(|keys| keys.iter().any(|it| it.starts_with(prefix)) && keys.iter().all(is_visible));
+        cycles.retain(|keys| keys.iter().any(|key| key.starts_with(prefix)) && keys.iter().all(is_visible));
         let cycles = cycles.iter().map(|keys| v1::KeyCycle {
             keys: keys.iter().map(ToString::to_string).collect(),
         });
         Ok(cycles.collect())
     }
 
+    /// Returns the latest run of each job if it has failed recently. Leaves out permanent keys.
     async fn failed_jobs(&self, prefix: &str) -> Result<Vec<v1::PastEvent>, ServiceError> {
-        let (mut jobs, _) = self.service.jobs(prefix, ROWS_MAX, 1).await?;
-        jobs.retain(|job| {
-            !job.events
-                .iter()
-                .any(|(it, _)| self.service.options().is_permanent(&it.spec.key))
-        });
+        let (jobs, _total) = self.service.jobs(prefix, ROWS_MAX, 1).await?;
         let since = unix_seconds().saturating_sub(FAILURE_SECONDS);
-        let failed = jobs.into_iter().filter(|job| {
-            job.events
-                .iter()
-                .all(|(it, _)| is_failure(&it.end) && it.unix_seconds >= since)
-        });
-        Ok(failed
-            .flat_map(|it| responses::full_history(it, usize::MAX).events)
-            .collect())
+        let mut failed = Vec::new();
+        for job in jobs {
+            let is_shown = job.events.iter().all(|(run, _)| {
+                let is_permanent = self.service.options().is_permanent(&run.spec.key);
+                !is_permanent && is_failure(&run.end) && run.unix_seconds >= since
+            });
+            if is_shown {
+                failed.extend(responses::full_history(job, usize::MAX).events);
+            }
+        }
+        Ok(failed)
     }
 
     pub(super) async fn read_summary(&self, key: &str) -> Result<v1::KeySummary, ServiceError> {
@@ -153,21 +175,25 @@ impl ReportSources<'_> {
         Ok(self.summary(&view, &details))
     }
 
-    /// Leaves out keys that have become free in the meantime.
+    /// Reads the summaries of the first keys. Leaves out those that have become free in the meantime.
     async fn summaries(&self, keys: Vec<&Arc<str>>) -> Result<Vec<v1::KeySummary>, ServiceError> {
         let reads = keys.into_iter().take(ROWS_MAX).map(|key| self.read_summary(key));
         let mut summaries = try_join_all(Vec::from_iter(reads)).await?;
-        summaries.retain(|it| it.holders_total + it.waiters_total > 0);
+        summaries.retain(|summary| summary.holders_total + summary.waiters_total > 0);
         Ok(summaries)
     }
 
     fn summary(&self, view: &KeyView, details: &KeyDetails) -> v1::KeySummary {
-        let usual = self.telemetry.statistics.read(&view.key, |it| it.usual).flatten();
-        let of_client = view.holders.first().filter(|it| !it.spec.stored_options().is_manual);
+        let usual = self.telemetry.statistics.read(&view.key, |past| past.usual).flatten();
+        let is_unusual = match (view.holders.first(), usual) {
+            // A manual hold may last for any time.
+            (Some(holder), Some(usual)) => !holder.spec.stored_options().is_manual && holder.held > usual.limit,
+            _ => false,
+        };
         let permits = view
             .holders
             .iter()
-            .map(|it| u64::from(responses::permits(it.spec.mode)));
+            .map(|holder| u64::from(responses::permits(holder.spec.mode)));
         v1::KeySummary {
             key: view.key.to_string(),
             holder: view.holders.first().cloned().map(responses::holder),
@@ -177,19 +203,22 @@ impl ReportSources<'_> {
             permits_in_use: permits.sum(),
             capacity: view.capacity.unwrap_or_default(),
             lock_delay_left: view.lock_delay_left.map(responses::proto_duration),
-            usual_hold: usual.map(|it| responses::proto_duration(it.median)),
-            is_unusual: of_client
-                .zip(usual)
-                .is_some_and(|(holder, usual)| holder.held > usual.limit),
+            usual_hold: usual.map(|usual| responses::proto_duration(usual.median)),
+            is_unusual,
             freeze: details.freeze.as_ref().map(responses::details::freeze),
         }
     }
 
+    /// Returns the holders and waiters of a key, its recent holds and waits, and its pending revokes.
     pub(super) async fn key_report(&self, key: &str) -> Result<v1::GetKeyReportResponse, ApiError> {
         let limits = self.service.limits();
         let key = requests::key(key, &limits)?;
-        crate::grpc::locks::calls::check_key(self.service, &self.caller, Permission::Inspect, &key)?;
-        let ((mut view, details), revokes) = tokio::try_join!(biased; self.service.get_with_details(&key, TICKETS_MAX, None), self.service.pending_revokes(&key))?;
+        check_key(self.service, &self.caller, Permission::Inspect, &key)?;
+        let ((mut view, details), revokes) = tokio::try_join!(
+            biased;
+            self.service.get_with_details(&key, TICKETS_MAX, None),
+            self.service.pending_revokes(&key),
+        )?;
         self.service.pace_reads(view.holders.len() + view.waiters.len()).await;
         // The history also has the waits without a grant, older runs, and short holds that the statistics have left out.
         let filter = HistoryFilter {
@@ -200,10 +229,9 @@ impl ReportSources<'_> {
             only_runs: false,
         };
         let history = self.service.full_history(&filter).await?.events;
-        history
-            .iter()
-            .rev()
-            .for_each(|(past, _)| self.telemetry.statistics.add(past));
+        for (past, _job) in history.iter().rev() {
+            self.telemetry.statistics.add(past);
+        }
         let past = self.telemetry.statistics.read(&key, Clone::clone).unwrap_or_default();
         let summary = self.summary(&view, &details);
         view.holders.truncate(TICKETS_MAX);
@@ -211,9 +239,13 @@ impl ReportSources<'_> {
             viewer: Some(self.viewer(&key)),
             summary: Some(summary),
             lock: None,
-            holds: past.holds.into_iter().map(|it| span(it, true)).collect(),
-            waits: past.waits.into_iter().map(|it| span(it, false)).collect(),
-            revokes: revokes.iter().take(TICKETS_MAX).map(|it| self.revoke(it)).collect(),
+            holds: past.holds.into_iter().map(|hold| span(hold, SpanKind::Hold)).collect(),
+            waits: past.waits.into_iter().map(|wait| span(wait, SpanKind::Wait)).collect(),
+            revokes: revokes
+                .iter()
+                .take(TICKETS_MAX)
+                .map(|pending| self.revoke(pending))
+                .collect(),
         };
         let bytes_left = limits
             .reply_bytes_max
@@ -230,20 +262,21 @@ impl ReportSources<'_> {
         }
     }
 
+    /// Describes the client, with the actions that it may perform on all keys with the prefix.
     fn viewer(&self, prefix: &str) -> v1::Viewer {
         let allowed = Action::ALL
             .into_iter()
-            .filter(|it| self.caller.check_action(*it, prefix).is_ok());
+            .filter(|action| self.caller.check_action(*action, prefix).is_ok());
         v1::Viewer {
             identity: self.caller.identity().unwrap_or_default().to_owned(),
             has_access_file: !self.caller.is_unrestricted(),
-            permissions: allowed.map(|it| it.name().to_owned()).collect(),
+            permissions: allowed.map(|action| action.name().to_owned()).collect(),
         }
     }
 }
 
 /// Returns the keys with the longest times, each once.
-fn longest<'a>(keys: impl Iterator<Item = &'a (Duration, Arc<str>)>) -> Vec<&'a Arc<str>> {
+fn longest<'a>(keys: impl Iterator<Item = &'a TimedKey>) -> Vec<&'a Arc<str>> {
     let mut keys: Vec<_> = keys.collect();
     keys.sort_unstable_by_key(|(time, key)| (Reverse(time), key));
     keys.dedup();
@@ -252,18 +285,14 @@ fn longest<'a>(keys: impl Iterator<Item = &'a (Duration, Arc<str>)>) -> Vec<&'a 
 
 /// Shortens all lists until the response fits, and sets the token for the next page.
 fn shorten(mut response: v1::GetOverviewResponse, bytes_max: usize) -> v1::GetOverviewResponse {
-    let (read_keys, mut rows) = (response.keys.len(), ROWS_MAX);
+    let read_keys = response.keys.len();
+    let mut rows = ROWS_MAX;
     loop {
-        let it = &mut response;
-        for list in [
-            &mut it.unusual,
-            &mut it.manual,
-            &mut it.longest_holds,
-            &mut it.longest_waits,
-            &mut it.keys,
-        ] {
-            list.truncate(rows);
-        }
+        response.unusual.truncate(rows);
+        response.manual.truncate(rows);
+        response.longest_holds.truncate(rows);
+        response.longest_waits.truncate(rows);
+        response.keys.truncate(rows);
         response.losses.truncate(rows);
         response.deadlocks.truncate(rows);
         response.failed_jobs.truncate(rows);
@@ -273,13 +302,16 @@ fn shorten(mut response: v1::GetOverviewResponse, bytes_max: usize) -> v1::GetOv
         }
         rows /= 2;
     }
-    if let Some(last) = response.keys.last().filter(|_| read_keys > rows) {
+    if read_keys > rows
+        && let Some(last) = response.keys.last()
+    {
         response.next_page_token = requests::to_page_token(&last.key);
     }
     response
 }
 
 fn activity_interval((length, counts): (Duration, Counts)) -> v1::ActivityInterval {
+    // Without holds, this is no number, and so there is no mean.
     let mean = Duration::try_from_secs_f64(counts.held_seconds / counts.holds as f64);
     v1::ActivityInterval {
         length: responses::duration_field(length),
@@ -289,7 +321,13 @@ fn activity_interval((length, counts): (Duration, Counts)) -> v1::ActivityInterv
     }
 }
 
-fn span(past: PastSpan, is_hold: bool) -> v1::PastSpan {
+enum SpanKind {
+    Hold,
+    Wait,
+}
+
+/// Converts a hold or a wait that has ended, with the way in which it has ended.
+fn span(past: PastSpan, kind: SpanKind) -> v1::PastSpan {
     let mut span = v1::PastSpan {
         time: Some(responses::timestamp(past.unix_seconds)),
         lasted: responses::duration_field(past.end.lasted),
@@ -300,7 +338,11 @@ fn span(past: PastSpan, is_hold: bool) -> v1::PastSpan {
     match past.end.reason {
         Some(EndReason::Lost(reason)) => span.lost = Some(responses::lost(Token::default(), &reason)),
         Some(EndReason::Refused(reason)) => span.refused = Some(responses::refused(reason, None, &Caller::default())),
-        None => span.outcome = is_hold.then(|| responses::outcome(past.end.outcome)),
+        None => match kind {
+            SpanKind::Hold => span.outcome = Some(responses::outcome(past.end.outcome)),
+            // The wait has ended with a grant.
+            SpanKind::Wait => {}
+        },
     }
     span
 }

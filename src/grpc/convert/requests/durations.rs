@@ -8,64 +8,58 @@ use crate::config::limits::Limits;
 use crate::status::{ErrorReason, Failure};
 
 pub(super) fn ttl(value: Option<&prost_types::Duration>, limits: &Limits) -> Result<Option<Duration>, Failure> {
+    let Some(value) = value else { return Ok(None) };
     let range = limits.ttl_min..=limits.ttl_max;
-    value
-        .map(|value| duration_in_range(ErrorReason::InvalidTtl, "ttl", value, &range))
-        .transpose()
+    duration_in_range(ErrorReason::InvalidTtl, "ttl", value, &range).map(Some)
 }
 
 /// Accepts any duration that is not negative.
 pub(super) fn wait_timeout(value: Option<&prost_types::Duration>) -> Result<Option<Duration>, Failure> {
+    let Some(value) = value else { return Ok(None) };
     let range = Duration::ZERO..=Duration::MAX;
-    value
-        .map(|value| duration_in_range(ErrorReason::InvalidWaitTimeout, "wait_timeout", value, &range))
-        .transpose()
+    duration_in_range(ErrorReason::InvalidWaitTimeout, "wait_timeout", value, &range).map(Some)
 }
 
 pub(super) fn lock_delay(value: Option<&prost_types::Duration>, limits: &Limits) -> Result<Duration, Failure> {
+    let Some(value) = value else { return Ok(Duration::ZERO) };
     let range = Duration::ZERO..=limits.lock_delay_max;
-    let delay = value.map(|value| duration_in_range(ErrorReason::InvalidLockDelay, "lock_delay", value, &range));
-    Ok(delay.transpose()?.unwrap_or_default())
+    duration_in_range(ErrorReason::InvalidLockDelay, "lock_delay", value, &range)
 }
 
 pub(super) fn max_hold(value: Option<&prost_types::Duration>, limits: &Limits) -> Result<Option<Duration>, Failure> {
+    let Some(value) = value else { return Ok(None) };
     let range = limits.ttl_min..=limits.ttl_max;
-    value
-        .map(|value| duration_in_range(ErrorReason::InvalidMaxHold, "max_hold", value, &range))
-        .transpose()
+    duration_in_range(ErrorReason::InvalidMaxHold, "max_hold", value, &range).map(Some)
 }
 
 pub(super) fn min_hold(value: Option<&prost_types::Duration>, limits: &Limits) -> Result<Duration, Failure> {
+    let Some(value) = value else { return Ok(Duration::ZERO) };
     let range = Duration::ZERO..=limits.ttl_max;
-    let least = value.map(|value| duration_in_range(ErrorReason::InvalidMinHold, "min_hold", value, &range));
-    Ok(least.transpose()?.unwrap_or_default())
+    duration_in_range(ErrorReason::InvalidMinHold, "min_hold", value, &range)
 }
 
 /// Validates `Hello.ack_patience`, and shortens it to the longest lease.
 pub(in crate::grpc) fn ack_patience(value: &prost_types::Duration, limits: &Limits) -> Result<Duration, Failure> {
     let range = Duration::ZERO..=Duration::MAX;
-    Ok(duration_in_range(ErrorReason::InvalidSession, "hello.ack_patience", value, &range)?.min(limits.ttl_max))
+    let patience = duration_in_range(ErrorReason::InvalidSession, "hello.ack_patience", value, &range)?;
+    Ok(patience.min(limits.ttl_max))
 }
 
 /// Validates the time that a holder has to release its lock.
 pub fn revoke_within(value: Option<&prost_types::Duration>, limits: &Limits) -> Result<Duration, Failure> {
+    let Some(value) = value else { return Ok(Duration::ZERO) };
     let range = Duration::ZERO..=limits.ttl_max;
-    let within = value.map(|value| duration_in_range(ErrorReason::InvalidGrace, "within", value, &range));
-    Ok(within.transpose()?.unwrap_or_default())
+    duration_in_range(ErrorReason::InvalidGrace, "within", value, &range)
 }
 
-/// Validates the length of a manual hold. A missing one counts as zero.
+/// Validates the length of a manual hold or a freeze. A missing one counts as zero.
 pub(in crate::grpc) fn required_duration(
     field: &'static str,
     value: Option<&prost_types::Duration>,
     range: &std::ops::RangeInclusive<Duration>,
 ) -> Result<Duration, Failure> {
-    duration_in_range(
-        ErrorReason::InvalidTtl,
-        field,
-        &value.copied().unwrap_or_default(),
-        range,
-    )
+    let value = value.copied().unwrap_or_default();
+    duration_in_range(ErrorReason::InvalidTtl, field, &value, range)
 }
 
 /// Validates a duration: it must be in `range`, and its nanoseconds must be less than a second, as `google.protobuf.Duration`

@@ -151,7 +151,8 @@ fn permits() {
             if capacity == 1 { "permits" } else { "capacity" },
             |request| {
                 request.mode = v1::LockMode::Permits.into();
-                (request.permits, request.capacity) = (permits, capacity);
+                request.permits = permits;
+                request.capacity = capacity;
             },
         );
     }

@@ -5,7 +5,7 @@ use ticketlock_core::control::{ActiveFreeze, Promotion};
 use ticketlock_core::output::{EffectDetails, KeyDetails, KeyView, MemberView, PoolView};
 use ticketlock_proto::v1;
 
-use super::{already_done, holder, lock_info, timestamp};
+use super::{already_done, holder, list_bytes, lock_info, timestamp};
 use crate::access::{Caller, Permission};
 
 /// Reserved in a reply for the name of a member.
@@ -31,20 +31,22 @@ pub(in crate::grpc) fn promotion(promotion: &Promotion) -> v1::Promotion {
     }
 }
 
-/// Completes the position of a waiter, and returns what is sent with it.
+/// Marks a waiter as frozen if a freeze stops it. Returns the freeze and the promotion that explain its position. The owner of the
+/// promoted ticket is left out unless the client may inspect the key.
 pub(in crate::grpc) fn add_to_queued(
     queued: &mut v1::Queued,
     details: &EffectDetails,
     caller: &Caller,
 ) -> Box<v1::WaitDetails> {
     if details.freeze.is_some() {
-        (queued.reason, queued.eta) = (v1::WaitReason::Frozen.into(), None);
+        queued.reason = v1::WaitReason::Frozen.into();
+        queued.eta = None;
     }
-    let visible = |it: &Promotion| match caller.check(Permission::Inspect, &it.key) {
-        Ok(()) => promotion(it),
+    let visible = |promoted: &Promotion| match caller.check(Permission::Inspect, &promoted.key) {
+        Ok(()) => promotion(promoted),
         Err(_) => v1::Promotion {
             owner: String::new(),
-            ..promotion(it)
+            ..promotion(promoted)
         },
     };
     Box::new(v1::WaitDetails {
@@ -53,10 +55,12 @@ pub(in crate::grpc) fn add_to_queued(
     })
 }
 
+/// Names the member of the pool that the holder has got, if the key has a pool.
 pub(in crate::grpc) fn add_to_granted(granted: &mut v1::Granted, details: &EffectDetails) {
     granted.member = details.member.as_deref().unwrap_or_default().to_owned();
 }
 
+/// Makes a refusal say that the job has already succeeded, or which freeze is in the way.
 pub(in crate::grpc) fn add_to_refused(refused: &mut v1::Refused, details: &EffectDetails) {
     if details.is_done {
         *refused = already_done();
@@ -73,49 +77,62 @@ pub(in crate::grpc) fn add_to_refused(refused: &mut v1::Refused, details: &Effec
             ),
         };
         let kind = Some(v1::obstacle::Kind::Operator(operator));
-        (refused.obstacle, refused.freeze) = (Some(v1::Obstacle { kind }), Some(Box::new(freeze(active))));
+        refused.obstacle = Some(v1::Obstacle { kind });
+        refused.freeze = Some(Box::new(freeze(active)));
     }
 }
 
-/// As [`lock_info`], with the details of the key.
+/// As [`lock_info`], with the details of the key. The promotions get at most a quarter of `bytes_max`, and at most half is reserved for
+/// the names of members.
 pub(in crate::grpc) fn detailed_lock_info(view: KeyView, details: &KeyDetails, bytes_max: usize) -> v1::LockInfo {
-    let mut promotions = Vec::from_iter(details.promotions.iter().map(|it| promotion(it)));
-    let members = details.pool.as_ref().map_or(0, |_| view.holders.len() * MEMBER_BYTES);
-    let reserved = |all: &[v1::Promotion]| all.iter().map(|it| it.encoded_len() + 8).sum::<usize>();
-    while reserved(&promotions) > bytes_max / 4 {
+    let mut promotions = Vec::from_iter(details.promotions.iter().map(|promoted| promotion(promoted)));
+    while list_bytes(&promotions) > bytes_max / 4 {
         promotions.truncate(promotions.len() / 2);
     }
-    let freeze = details.freeze.as_ref().map(|it| Box::new(freeze(it)));
-    let reserved =
-        members.min(bytes_max / 2) + reserved(&promotions) + freeze.as_ref().map_or(0, |it| it.encoded_len());
-    let mut info = lock_info(view, bytes_max.saturating_sub(reserved));
-    for holder in &mut info.holders {
-        let member = details
-            .pool
-            .as_ref()
-            .zip(holder.slot)
-            .and_then(|(pool, slot)| pool.member_at(slot));
-        holder.member = member.map(|it| it.name.to_string()).unwrap_or_default();
+    let mut reserved = list_bytes(&promotions);
+    let freeze = details.freeze.as_ref().map(|active| Box::new(freeze(active)));
+    if let Some(freeze) = &freeze {
+        reserved += freeze.encoded_len();
     }
-    (info.freeze, info.promotions, info.has_pool) = (freeze, promotions, details.pool.is_some());
+    if details.pool.is_some() {
+        reserved += (view.holders.len() * MEMBER_BYTES).min(bytes_max / 2);
+    }
+
+    let mut info = lock_info(view, bytes_max.saturating_sub(reserved));
+    if let Some(pool) = &details.pool {
+        for holder in &mut info.holders {
+            if let Some(member) = holder.slot.and_then(|slot| pool.member_at(slot)) {
+                holder.member = member.name.to_string();
+            }
+        }
+    }
+    info.freeze = freeze;
+    info.promotions = promotions;
+    info.has_pool = details.pool.is_some();
     info
 }
 
 pub(in crate::grpc) fn pool(view: PoolView) -> v1::Pool {
-    let (pool, count) = (&view.pool, |count: usize| u32::try_from(count).unwrap_or(u32::MAX));
+    let pool = &view.pool;
+    let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
     v1::Pool {
         key: pool.key.to_string(),
         capacity: count(pool.present_members().count()),
         is_numbered: pool.is_numbered,
         free_total: count(view.free),
-        out_total: count(pool.members.iter().filter(|it| it.out.is_some()).count()),
+        out_total: count(pool.members.iter().filter(|member| member.out.is_some()).count()),
         holders_total: view.key.holders_total,
         waiters_total: view.key.waiters_total,
         members: view.members.into_iter().map(member).collect(),
         members_total: count(view.members_total),
         by: pool.notice.by.to_string(),
         reason: pool.notice.reason.to_string(),
-        waiters: view.key.waiters.iter().map(|it| it.spec.owner.to_string()).collect(),
+        waiters: view
+            .key
+            .waiters
+            .iter()
+            .map(|waiter| waiter.spec.owner.to_string())
+            .collect(),
         freeze: view.freeze.as_ref().map(freeze),
     }
 }
@@ -125,14 +142,14 @@ pub(in crate::grpc) fn member(view: MemberView) -> v1::PoolMember {
     v1::PoolMember {
         slot: view.member.slot,
         is_blocked: view.is_taken && view.holder.is_none(),
-        holder: view.holder.map(|it| v1::Holder {
+        holder: view.holder.map(|holder_view| v1::Holder {
             member: name.clone(),
-            ..holder(it)
+            ..holder(holder_view)
         }),
         name,
-        out: view.member.out.map(|it| v1::Operator {
-            by: it.by.to_string(),
-            message: it.reason.to_string(),
+        out: view.member.out.map(|notice| v1::Operator {
+            by: notice.by.to_string(),
+            message: notice.reason.to_string(),
         }),
         is_removed: view.member.is_removed,
     }
