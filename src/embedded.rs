@@ -75,7 +75,8 @@ impl Embedded {
     /// # Errors
     /// Returns an error if the server cannot be started.
     pub async fn memory() -> Result<Self, EmbeddedError> {
-        let (config, ids) = (config(), IdSource::system());
+        let config = config();
+        let ids = IdSource::system();
         let store = MemoryStore::new(ids.draw_id(), config.shards, unix_seconds());
         Self::start(Arc::new(store), config, ids, std::future::pending()).await
     }
@@ -86,7 +87,8 @@ impl Embedded {
     /// # Errors
     /// Returns an error if the directory cannot be used, or if the server cannot be started.
     pub async fn file(dir: &Path) -> Result<Self, EmbeddedError> {
-        let (config, ids) = (config(), IdSource::system());
+        let config = config();
+        let ids = IdSource::system();
         let store = file::open(dir, config.shards, Clock::new(), &ids).await?;
         let failed = store.failed();
         Self::start(Arc::new(store), config, ids, failed).await
@@ -135,11 +137,17 @@ impl Embedded {
         let control = Arc::new(ServerControl { stop, stopped });
         let keeps_running = Arc::clone(&control);
         let dial: Dial = Arc::new(move |_, _| {
+            // Each client has this function, and keeps the server running through its reference to `control`.
             let _keeps_running = &keeps_running;
             let (client_end, server_end) = tokio::io::duplex(PIPE_BYTES);
-            let connected = connect.send(server_end).map(|()| Box::new(client_end) as Box<dyn Io>);
-            let ended = |_| io::Error::new(io::ErrorKind::ConnectionRefused, "the embedded server has stopped");
-            Box::pin(std::future::ready(connected.map_err(ended)))
+            let connected = match connect.send(server_end) {
+                Ok(()) => Ok(Box::new(client_end) as Box<dyn Io>),
+                Err(_) => Err(io::Error::new(
+                    io::ErrorKind::ConnectionRefused,
+                    "the embedded server has stopped",
+                )),
+            };
+            Box::pin(std::future::ready(connected))
         });
         Ok(Self { dial, control })
     }

@@ -101,6 +101,7 @@ impl HttpServer {
     }
 }
 
+/// Serves each connection in a task of its own. Never ends.
 async fn accept(listener: TcpListener, router: Router, clock: Clock) {
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(IDLE_MAX);
@@ -163,7 +164,9 @@ async fn metrics(State(state): State<HttpState>) -> impl IntoResponse {
 /// store with its durability.
 async fn readiness(State(state): State<HttpState>) -> impl IntoResponse {
     let store = state.service.store();
-    let partition = store.partition().map(|it| format!("partition {}\n", it.name()));
+    let partition = store
+        .partition()
+        .map(|partition| format!("partition {}\n", partition.name()));
     let partition = partition.unwrap_or_default();
     let store = format!("{partition}store {}: {}\n", store.name(), store.durability());
     match state.service.ready() {

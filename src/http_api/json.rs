@@ -4,6 +4,7 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use prost_reflect::{DynamicMessage, Kind, MessageDescriptor};
 use serde_json::{Map, Value};
 
+/// Returns the fields of the JSON object in a body. An empty body has none. The error is a message for the client.
 pub(super) fn parse_body(body: &[u8]) -> Result<Map<String, Value>, String> {
     let text = ticketlock_input::decode(body).map_err(|error| format!("the body: {error}"))?;
     if text.trim().is_empty() {
@@ -18,9 +19,11 @@ pub(super) fn parse_body(body: &[u8]) -> Result<Map<String, Value>, String> {
 /// Converts a request id that is a UUID, with or without hyphens. As Base64, neither form would have the required 16 bytes.
 pub(super) fn convert_uuid(fields: &mut Map<String, Value>) {
     for name in ["request_id", "requestId"] {
-        if let Some(Value::String(id)) = fields.get_mut(name)
-            && let digits = id.trim().replace('-', "")
-            && digits.len() == 32
+        let Some(Value::String(id)) = fields.get_mut(name) else {
+            continue;
+        };
+        let digits = id.trim().replace('-', "");
+        if digits.len() == 32
             && let Ok(number) = u128::from_str_radix(&digits, 16)
         {
             *id = BASE64_STANDARD.encode(number.to_be_bytes());
@@ -28,36 +31,59 @@ pub(super) fn convert_uuid(fields: &mut Map<String, Value>) {
     }
 }
 
-/// Finds the field that cannot be converted, and returns its name and the problem. The error of the conversion does not name it.
-pub(super) fn find_invalid(message: &MessageDescriptor, fields: &Map<String, Value>) -> Option<(String, String)> {
-    fields.iter().find_map(|(name, value)| {
-        let only = Value::Object(Map::from_iter([(name.clone(), value.clone())]));
-        let error = DynamicMessage::deserialize(message.clone(), &only).err()?;
+/// A field whose value cannot be converted.
+pub(super) struct InvalidField {
+    /// For a field of a nested message, the names are joined with dots.
+    pub name: String,
+    pub problem: String,
+}
+
+/// Finds the first field that cannot be converted, by converting each one alone. The error for the whole message does not name it.
+pub(super) fn find_invalid(message: &MessageDescriptor, fields: &Map<String, Value>) -> Option<InvalidField> {
+    for (name, value) in fields {
+        let alone = Value::Object(Map::from_iter([(name.clone(), value.clone())]));
+        let Err(error) = DynamicMessage::deserialize(message.clone(), &alone) else {
+            continue;
+        };
         let field = message.get_field_by_name(name);
         let field = field.or_else(|| message.get_field_by_json_name(name));
-        let number = |maximum: u64| Some((name.clone(), format!("must be a whole number from 0 to {maximum}")));
-        let inner = match field.map(|field| field.kind()) {
-            Some(Kind::Uint32) => return number(u32::MAX.into()),
-            Some(Kind::Bytes) => return Some((name.clone(), "must be a UUID, or 16 bytes in Base64".to_owned())),
-            Some(Kind::Uint64) => return number(u64::MAX),
+        let library_problem = || ticketlock_input::without_values(&error.to_string());
+        let problem = match field.map(|field| field.kind()) {
+            Some(Kind::Uint32) => format!("must be a whole number from 0 to {}", u32::MAX),
+            Some(Kind::Uint64) => format!("must be a whole number from 0 to {}", u64::MAX),
+            Some(Kind::Bytes) => "must be a UUID, or 16 bytes in Base64".to_owned(),
             Some(Kind::Message(kind)) if kind.full_name() == "google.protobuf.Duration" => {
-                let problem = "must be a duration in seconds, such as \"30s\" or \"0.5s\"";
-                return Some((name.clone(), problem.to_owned()));
+                "must be a duration in seconds, such as \"30s\" or \"0.5s\"".to_owned()
             }
             Some(Kind::Enum(kind)) => {
                 let names: Vec<String> = kind.values().map(|value| value.name().to_owned()).collect();
-                return Some((name.clone(), format!("must be {}", names.join(" or "))));
+                format!("must be {}", names.join(" or "))
             }
             Some(Kind::Message(kind)) if !kind.is_map_entry() => {
-                let values = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
-                let mut objects = values.iter().filter_map(Value::as_object);
-                objects.find_map(|fields| find_invalid(&kind, fields))
+                if let Some(inner) = find_invalid_nested(&kind, value) {
+                    return Some(InvalidField {
+                        name: format!("{name}.{}", inner.name),
+                        problem: inner.problem,
+                    });
+                }
+                library_problem()
             }
-            _ => None,
+            _ => library_problem(),
         };
-        Some(match inner {
-            Some((inner, problem)) => (format!("{name}.{inner}"), problem),
-            None => (name.clone(), ticketlock_input::without_values(&error.to_string())),
-        })
-    })
+        return Some(InvalidField {
+            name: name.clone(),
+            problem,
+        });
+    }
+    None
+}
+
+/// As [`find_invalid`], for a value that is one message or a list of messages.
+fn find_invalid_nested(message: &MessageDescriptor, value: &Value) -> Option<InvalidField> {
+    let values = match value {
+        Value::Array(values) => values.as_slice(),
+        single => std::slice::from_ref(single),
+    };
+    let mut objects = values.iter().filter_map(Value::as_object);
+    objects.find_map(|fields| find_invalid(message, fields))
 }

@@ -34,7 +34,7 @@ use tonic::service::Routes;
 use crate::status::{ErrorReason, Failure};
 use crate::text::printable_json;
 use codec::DynamicCodec;
-use json::{convert_uuid, find_invalid, parse_body};
+use json::{InvalidField, convert_uuid, find_invalid, parse_body};
 pub(crate) use problem::HttpRefusal;
 use problem::Problem;
 
@@ -112,6 +112,15 @@ struct HttpApi {
     types: DescriptorPool,
 }
 
+/// How the messages of a call reach the client.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Delivery {
+    /// The response only contains the result. A lock has to outlast it, so it is kept by its lease unless the request says otherwise.
+    Result,
+    /// The response stays open, and each message is a server-sent event.
+    Events,
+}
+
 /// Returns the routes of the HTTP API and the web page. Their requests are passed to `grpc`.
 pub fn router(grpc: Routes) -> Result<Router, DescriptorError> {
     let types = DescriptorPool::decode(ticketlock_proto::FILE_DESCRIPTOR_SET)?;
@@ -148,7 +157,7 @@ pub fn is_http_api(path: &str) -> bool {
 #[must_use]
 pub fn is_grpc(headers: &HeaderMap) -> bool {
     let content_type = headers.get(header::CONTENT_TYPE);
-    content_type.is_some_and(|it| it.as_bytes().starts_with(b"application/grpc"))
+    content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
 }
 
 /// Converts an error that occurs before the request is converted.
@@ -159,7 +168,8 @@ pub fn error_response(status: Status) -> http::Response<tonic::body::Body> {
 
 /// Reads the rest of a request that is refused. Some versions of curl lose a response that arrives before they have sent everything.
 pub async fn read_rest(body: Body) {
-    let (mut data, mut left) = (body.into_data_stream(), BODY_BYTES_MAX);
+    let mut data = body.into_data_stream();
+    let mut left = BODY_BYTES_MAX;
     while let Some(Ok(bytes)) = data.next().await
         && bytes.len() <= left
     {
@@ -197,7 +207,10 @@ async fn original_lock(State(api): State<HttpApi>, request: Request) -> Response
 async fn original_unlock(State(api): State<HttpApi>, request: Request) -> Response {
     let answer = match api.last_message("Unlock", request).await {
         Ok(message) => {
-            json!({ "released": message.get("result").is_some_and(|it| it == "UNLOCK_RESULT_RELEASED"), "error": "" })
+            let is_released = message
+                .get("result")
+                .is_some_and(|result| result == "UNLOCK_RESULT_RELEASED");
+            json!({ "released": is_released, "error": "" })
         }
         Err(problem) => {
             let answer = json!({ "released": false, "error": problem.detail });
@@ -208,8 +221,12 @@ async fn original_unlock(State(api): State<HttpApi>, request: Request) -> Respon
 }
 
 impl HttpApi {
+    /// Passes a request to the gRPC method `call`, and returns its result as JSON, or its messages as events.
     async fn call(&self, call: &str, request: Request) -> Result<Response, Problem> {
-        let accept = request.headers().get(header::ACCEPT).and_then(|it| it.to_str().ok());
+        let accept = request
+            .headers()
+            .get(header::ACCEPT)
+            .and_then(|value| value.to_str().ok());
         let wants_events = accept.is_some_and(|accept| accept.contains("text/event-stream"));
         if call == "WatchLocks" || (call == "Lock" && wants_events) {
             return self.stream_events(call, request).await;
@@ -227,16 +244,19 @@ impl HttpApi {
 
     /// Sends each message of the gRPC response as one server-sent event.
     async fn stream_events(&self, call: &str, request: Request) -> Result<Response, Problem> {
-        let (method, message) = self.convert(call, request, false).await?;
+        let (method, message) = self.convert(call, request, Delivery::Events).await?;
         let responses = self.start(&method, message).await?;
         let events = responses.map(|message| {
             let event = match message {
                 // The stream was quiet, and proxies would end it.
                 Ok(message) if message.fields().next().is_none() => Event::DEFAULT_KEEP_ALIVE,
                 Ok(message) => Event::default().data(printable_json(&to_json(&message).to_string())),
-                Err(status) => Event::default()
-                    .event("error")
-                    .data(printable_json(&Problem::from(status).to_json().to_string())),
+                Err(status) => {
+                    let problem = Problem::from(status).to_json();
+                    Event::default()
+                        .event("error")
+                        .data(printable_json(&problem.to_string()))
+                }
             };
             Ok::<_, Infallible>(event)
         });
@@ -246,48 +266,50 @@ impl HttpApi {
 
     /// Returns the response, or with `Lock` the first message that contains the result.
     async fn last_message(&self, call: &str, request: Request) -> Result<Value, Problem> {
-        let (method, message) = self.convert(call, request, true).await?;
+        let (method, message) = self.convert(call, request, Delivery::Result).await?;
         let mut responses = self.start(&method, message).await?;
         while let Some(message) = responses.next().await.transpose().map_err(Problem::of_stream)? {
             let message = to_json(&message);
-            if !method.is_server_streaming() || message.get("granted").or(message.get("refused")).is_some() {
+            let is_lock_result = message.get("granted").is_some() || message.get("refused").is_some();
+            if !method.is_server_streaming() || is_lock_result {
                 return Ok(message);
             }
         }
         Err(Status::unavailable("the server has ended the request without a result").into())
     }
 
-    /// Converts a request with JSON into one with a message. With `keeps_lock`, a lock stays after the response.
+    /// Converts a request with JSON into one with a message. Its fields come from the query, the path and the body, and later ones
+    /// replace earlier ones.
     async fn convert(
         &self,
         call: &str,
         request: Request,
-        keeps_lock: bool,
+        delivery: Delivery,
     ) -> Result<(MethodDescriptor, tonic::Request<DynamicMessage>), Problem> {
         let method = find_method(&self.types, call);
         let method = method.ok_or_else(|| Status::unimplemented("this server does not support the call"))?;
         let (mut parts, body) = request.into_parts();
         let malformed = |error: String| Problem::from(Status::invalid_argument(error));
         let mut fields = Map::new();
-        let query: Query<HashMap<String, String>> =
+        let Query(query): Query<HashMap<String, String>> =
             Query::try_from_uri(&parts.uri).map_err(|error| malformed(error.to_string()))?;
         let path = RawPathParams::from_request_parts(&mut parts, &()).await;
         let path = path.map_err(|error| malformed(error.to_string()))?;
         let from_path = path.iter().map(|(name, value)| (name.to_owned(), value.to_owned()));
-        fields.extend(query.0.into_iter().chain(from_path).map(|(name, value)| {
+        for (name, value) in query.into_iter().chain(from_path) {
             // JSON accepts texts for numbers, but not for truth values.
             let kind = method.input().get_field_by_name(&name).map(|field| field.kind());
             let value = match value.parse() {
                 Ok(value) if kind == Some(Kind::Bool) => Value::Bool(value),
                 _ => value.into(),
             };
-            (name, value)
-        }));
+            fields.insert(name, value);
+        }
         let body = axum::body::to_bytes(body, BODY_BYTES_MAX).await;
         let body = body.map_err(|_| Problem::too_large(BODY_BYTES_MAX))?;
         fields.extend(parse_body(&body).map_err(malformed)?);
         convert_uuid(&mut fields);
-        if call == "Lock" && keeps_lock && !fields.contains_key("onDisconnect") {
+        if call == "Lock" && delivery == Delivery::Result && !fields.contains_key("onDisconnect") {
             fields
                 .entry("on_disconnect")
                 .or_insert_with(|| "ON_DISCONNECT_LEASE".into());
@@ -296,25 +318,15 @@ impl HttpApi {
             fields.entry("keepalive").or_insert(true.into());
         }
         let fields = Value::Object(fields);
-        let message = DynamicMessage::deserialize(method.input(), &fields).map_err(|error| {
-            let invalid = fields
-                .as_object()
-                .and_then(|fields| find_invalid(&method.input(), fields));
-            let Some((field, problem)) = invalid else {
-                return Status::invalid_argument(error.to_string());
-            };
-            let text = format!("{field}: {problem}");
-            Failure::new(ErrorReason::MalformedRequest, text)
-                .with("field", field)
-                .into()
-        });
+        let message = to_message(&method, &fields)?;
         parts.extensions.insert(FromHttpApi);
         parts.headers.remove(header::CONTENT_LENGTH);
         // The extensions contain the connection and the identity of the client.
         let metadata = MetadataMap::from_headers(parts.headers);
-        Ok((method, tonic::Request::from_parts(metadata, parts.extensions, message?)))
+        Ok((method, tonic::Request::from_parts(metadata, parts.extensions, message)))
     }
 
+    /// Calls the gRPC service within this process. A unary call is treated as a stream with one response.
     async fn start(
         &self,
         method: &MethodDescriptor,
@@ -328,6 +340,22 @@ impl HttpApi {
             .await?;
         Ok(responses.into_inner())
     }
+}
+
+/// Converts JSON into the request of a method. If possible, the error names the field that is wrong.
+fn to_message(method: &MethodDescriptor, json: &Value) -> Result<DynamicMessage, Status> {
+    let error = match DynamicMessage::deserialize(method.input(), json) {
+        Ok(message) => return Ok(message),
+        Err(error) => error,
+    };
+    let invalid = json
+        .as_object()
+        .and_then(|fields| find_invalid(&method.input(), fields));
+    let Some(InvalidField { name, problem }) = invalid else {
+        return Err(Status::invalid_argument(error.to_string()));
+    };
+    let failure = Failure::new(ErrorReason::MalformedRequest, format!("{name}: {problem}"));
+    Err(failure.with("field", name).into())
 }
 
 fn find_method(types: &DescriptorPool, call: &str) -> Option<MethodDescriptor> {

@@ -8,9 +8,17 @@ use serde_json::{Map, Value, json};
 
 use super::{ROUTES, Route, find_method};
 
+/// Whether a message is described as clients send it or as they receive it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Direction {
+    Request,
+    Response,
+}
+
 /// Returns the description of all routes.
 pub(super) fn describe(types: &DescriptorPool) -> Value {
-    let (mut paths, mut schemas) = (Map::new(), Map::new());
+    let mut paths = Map::new();
+    let mut schemas = Map::new();
     for route in ROUTES {
         let Some(method) = &find_method(types, route.call) else {
             continue;
@@ -21,11 +29,11 @@ pub(super) fn describe(types: &DescriptorPool) -> Value {
             "post"
         };
         paths.insert(route.path.replace("{*", "{"), json!({ name: operation(route, method) }));
-        add_schema(&method.output(), false, &mut schemas);
+        add_schema(&method.output(), Direction::Response, &mut schemas);
     }
     // A message that occurs in both directions is described as a request, which requires fewer fields.
     for method in ROUTES.iter().filter_map(|route| find_method(types, route.call)) {
-        add_schema(&method.input(), true, &mut schemas);
+        add_schema(&method.input(), Direction::Request, &mut schemas);
     }
     schemas.insert("Problem".to_owned(), problem_schema());
     json!({
@@ -46,6 +54,7 @@ pub(super) fn describe(types: &DescriptorPool) -> Value {
     })
 }
 
+/// Describes one route: its parameters or its body, and its responses.
 fn operation(route: &Route, method: &MethodDescriptor) -> Value {
     let result = json!({ "schema": reference(&method.output()) });
     let has_events = method.is_server_streaming();
@@ -106,8 +115,13 @@ fn parameter(route: &Route, field: &FieldDescriptor) -> Value {
 
 /// Returns a request that the server accepts.
 fn example(request: &MessageDescriptor) -> Value {
-    let named = |field: FieldDescriptor| Some((field.name().to_owned(), field_example(&field)?));
-    request.fields().filter_map(named).collect::<Map<_, _>>().into()
+    let mut fields = Map::new();
+    for field in request.fields() {
+        if let Some(value) = field_example(&field) {
+            fields.insert(field.name().to_owned(), value);
+        }
+    }
+    fields.into()
 }
 
 /// Returns a value for each required field, and for the few others that most requests need.
@@ -141,19 +155,21 @@ fn field_comment(field: &FieldDescriptor) -> String {
 }
 
 /// Adds the schema of a message, and those of its fields. A response contains all fields for which zero is the same as no value.
-fn add_schema(message: &MessageDescriptor, is_request: bool, schemas: &mut Map<String, Value>) {
-    let (mut properties, mut required) = (Map::new(), Vec::new());
+fn add_schema(message: &MessageDescriptor, direction: Direction, schemas: &mut Map<String, Value>) {
+    let mut properties = Map::new();
+    let mut required = Vec::new();
     for field in message.fields() {
         let mut schema = field_schema(&field);
         schema["description"] = field_comment(&field).into();
         properties.insert(field.name().to_owned(), schema);
-        if is_required(&field) || !(is_request || field.supports_presence()) {
+        let is_always_sent = direction == Direction::Response && !field.supports_presence();
+        if is_required(&field) || is_always_sent {
             required.push(field.name().to_owned());
         }
         if let Kind::Message(inner) = field.kind()
             && !(is_well_known(&inner) || inner.is_map_entry())
         {
-            add_schema(&inner, is_request, schemas);
+            add_schema(&inner, direction, schemas);
         }
     }
     let schema = json!({
@@ -181,7 +197,10 @@ fn field_schema(field: &FieldDescriptor) -> Value {
         // JavaScript and others cannot represent all of them as numbers.
         Kind::Uint64 | Kind::Int64 => json!({ "type": "string", "pattern": "^[0-9]{1,19}$" }),
         Kind::Uint32 => json!({ "type": "integer", "minimum": 0, "maximum": u32::MAX }),
-        Kind::Enum(values) => json!({ "enum": values.values().map(|it| it.name().to_owned()).collect::<Vec<_>>() }),
+        Kind::Enum(kind) => {
+            let names: Vec<String> = kind.values().map(|value| value.name().to_owned()).collect();
+            json!({ "enum": names })
+        }
         Kind::Message(message) if message.name() == "Timestamp" => json!({ "type": "string", "format": "date-time" }),
         Kind::Message(message) if is_well_known(&message) => {
             json!({ "type": "string", "pattern": "^[0-9]{1,9}(\\.[0-9]{1,9})?s$", "examples": ["30s"] })
@@ -233,7 +252,8 @@ mod tests {
     #[test]
     fn the_file_is_up_to_date() {
         let types = DescriptorPool::decode(ticketlock_proto::FILE_DESCRIPTOR_SET).expect("valid");
-        let (mut description, path) = (describe(&types), Path::new("docs/openapi.json"));
+        let mut description = describe(&types);
+        let path = Path::new("docs/openapi.json");
         // Tools that read a file need a complete address.
         description["servers"] = json!([{ "url": "http://localhost:8476" }]);
         if env::var_os("UPDATE_GENERATED").is_some() {

@@ -9,7 +9,7 @@ use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
 
 use super::ROUTES;
-use crate::status::{ErrorReason, REASON_TRAILER};
+use crate::status::{ErrorReason, REASON_TRAILER, Reason};
 use crate::text::printable_json;
 
 /// Response extension: the request was refused, and this is not in the log yet.
@@ -88,7 +88,9 @@ impl Problem {
     pub(super) fn with_body(&self, body: impl IntoResponse) -> Response {
         let challenge = (self.status == StatusCode::UNAUTHORIZED)
             .then_some([(header::WWW_AUTHENTICATE, "Bearer realm=\"ticketlock\"")]);
-        let retry = self.retry_after.map(|it| [(header::RETRY_AFTER, it.to_string())]);
+        let retry = self
+            .retry_after
+            .map(|seconds| [(header::RETRY_AFTER, seconds.to_string())]);
         let reason = [(REASON_TRAILER, self.reason.as_str())];
         let refusal = (!self.is_logged).then(|| {
             Extension(HttpRefusal {
@@ -109,19 +111,21 @@ impl Problem {
 impl From<Status> for Problem {
     fn from(status: Status) -> Self {
         let details = status.get_details_error_info();
-        let delay = status.get_details_retry_info().and_then(|it| it.retry_delay);
+        let delay = status.get_details_retry_info().and_then(|info| info.retry_delay);
         let reason = details
             .as_ref()
-            .map_or(ErrorReason::MalformedRequest.name(), |it| &it.reason);
+            .map_or(ErrorReason::MalformedRequest.name(), |info| &info.reason);
+        let status_code = if reason == Reason::WrongPartition.name() {
+            StatusCode::MISDIRECTED_REQUEST
+        } else {
+            http_status(status.code())
+        };
         Self {
-            status: match reason {
-                "WRONG_PARTITION" => StatusCode::MISDIRECTED_REQUEST,
-                _ => http_status(status.code()),
-            },
+            status: status_code,
             reason: reason.to_owned(),
             detail: status.message().to_owned(),
-            metadata: json!(details.as_ref().map(|it| &it.metadata)),
-            retry_after: delay.map(|it| it.as_millis().div_ceil(1_000)),
+            metadata: json!(details.as_ref().map(|info| &info.metadata)),
+            retry_after: delay.map(|delay| delay.as_millis().div_ceil(1_000)),
             is_logged: false,
         }
     }

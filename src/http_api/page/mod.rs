@@ -32,8 +32,13 @@ const SCRIPT: &str = concat!(
     include_str!("main.js"),
 );
 
-/// The document, and the policy that only allows its own script and style.
-static PAGE: LazyLock<(String, String)> = LazyLock::new(|| {
+struct Page {
+    document: String,
+    /// The content security policy, which only allows the script and the style of the document.
+    policy: String,
+}
+
+static PAGE: LazyLock<Page> = LazyLock::new(|| {
     // Browsers convert line ends before they compute the hash.
     let style = STYLE.replace("\r\n", "\n");
     let script = without_imports(SCRIPT);
@@ -44,8 +49,10 @@ static PAGE: LazyLock<(String, String)> = LazyLock::new(|| {
         hash(&style),
         hash(&script)
     );
-    let document = include_str!("page.html").replace("/* style */", &style);
-    (document.replace("/* script */", &script), policy)
+    let document = include_str!("page.html")
+        .replace("/* style */", &style)
+        .replace("/* script */", &script);
+    Page { document, policy }
 });
 
 /// Removes the imports from a script. An import can have several lines, and its last one ends with a semicolon.
@@ -63,7 +70,7 @@ fn without_imports(script: &str) -> String {
 }
 
 pub(super) async fn respond() -> impl IntoResponse {
-    let (document, policy) = &*PAGE;
+    let Page { document, policy } = &*PAGE;
     let headers = [
         (header::CONTENT_SECURITY_POLICY, policy.as_str()),
         (header::CACHE_CONTROL, "no-cache"),
