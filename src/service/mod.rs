@@ -38,7 +38,7 @@ use std::time::Duration;
 use arc_swap::Guard;
 use ticketlock_core::command::{ForceReply, LockRequest, Renew, Reply, TryReply, Unlock, UnlockReply};
 use ticketlock_core::options::WithOptions;
-use ticketlock_core::output::{EffectDetails, KeyView, Obstacle, TokenView};
+use ticketlock_core::output::{EffectDetails, KeyDetails, KeyView, Obstacle, TokenView};
 use ticketlock_core::shard::Totals;
 use ticketlock_core::sharding::ShardCount;
 use ticketlock_core::types::{RefusedReason, TicketId, Time, Token};
@@ -252,6 +252,21 @@ impl Service {
             .await
     }
 
+    /// As [`get`](Self::get), with the facts about freezes, pools and promotions.
+    pub(crate) async fn get_with_details(
+        &self,
+        key: &str,
+        waiters_limit: usize,
+        caller: Option<&str>,
+    ) -> Result<(KeyView, KeyDetails), ServiceError> {
+        let read = self.read(key, 0, |rules, now| {
+            let view = rules.get(key, waiters_limit, caller, now);
+            let details = rules.details_of_view(&view);
+            (view, details)
+        });
+        read.await
+    }
+
     /// Returns the state of a fencing token of a key.
     pub async fn check_token(&self, key: &str, token: Token) -> Result<TokenView, ServiceError> {
         self.read(key, shard::RESERVED_STEPS, |rules, now| {
@@ -329,6 +344,15 @@ impl Service {
         is_visible: impl Fn(&str) -> bool,
     ) -> Result<Explanation, ServiceError> {
         Ok(self.explain_with_details(key, is_visible).await?.0)
+    }
+
+    /// As [`explain_wait`](Self::explain_wait), with the details of the key of each step.
+    pub(crate) async fn explain_with_details(
+        &self,
+        key: &str,
+        is_visible: impl Fn(&str) -> bool,
+    ) -> Result<(Explanation, Vec<KeyDetails>), ServiceError> {
+        shard::explain(&self.shards, key, is_visible).await
     }
 
     /// Watches keys that begin with `prefix`: first a snapshot of each shard, then its changes.

@@ -7,10 +7,10 @@ mod moves;
 use std::sync::Arc;
 
 use ticketlock_core::control::{Member, Notice, PoolChange, PoolRefusal, Promotion, Scope};
-use ticketlock_core::output::{KeyDetails, KeyView, PoolView};
+use ticketlock_core::output::PoolView;
 use ticketlock_core::types::TicketId;
 
-use super::{Explanation, Service, ServiceError, shard};
+use super::{Service, ServiceError};
 
 pub(crate) use freezes::FREEZES_MAX;
 
@@ -37,30 +37,6 @@ impl From<ServiceError> for ControlError {
 }
 
 impl Service {
-    /// As [`get`](Self::get), with the facts about freezes, pools and promotions.
-    pub(crate) async fn get_with_details(
-        &self,
-        key: &str,
-        waiters_limit: usize,
-        caller: Option<&str>,
-    ) -> Result<(KeyView, KeyDetails), ServiceError> {
-        let read = self.read(key, 0, |rules, now| {
-            let view = rules.get(key, waiters_limit, caller, now);
-            let details = rules.details_of_view(&view);
-            (view, details)
-        });
-        read.await
-    }
-
-    /// As [`explain_wait`](Self::explain_wait), with the details of the key of each step.
-    pub(crate) async fn explain_with_details(
-        &self,
-        key: &str,
-        is_visible: impl Fn(&str) -> bool,
-    ) -> Result<(Explanation, Vec<KeyDetails>), ServiceError> {
-        shard::explain(&self.shards, key, is_visible).await
-    }
-
     /// Returns the promotion, and true if the ticket holds the lock. Returns `None` if it does not wait.
     pub(crate) async fn promote(
         &self,
