@@ -6,7 +6,8 @@ use ticketlock_core::Shard as Rules;
 use ticketlock_core::shard::scan::KeyRef;
 use ticketlock_core::types::LockSpec;
 
-use super::{Service, ServiceError, shard};
+use super::shard::{self, ScanStep};
+use super::{Service, ServiceError};
 
 /// Bound: holders and waiters of one key that a search compares.
 const SEARCHED_TICKETS_MAX: usize = 1_000;
@@ -46,7 +47,9 @@ pub(crate) struct Counts {
 
 /// A key, or the keys of a folder.
 pub(crate) struct Row {
-    rank: (u64, Box<str>),
+    /// The parts of its [`Rank`].
+    rank_number: u64,
+    rank_text: Box<str>,
     /// A key, or the prefix of a folder.
     pub name: Box<str>,
     pub is_folder: bool,
@@ -62,9 +65,17 @@ pub(crate) struct Listing {
     pub is_partial: bool,
 }
 
+/// Rows are sorted by this, and then by their names.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank<'a> {
+    number: u64,
+    text: &'a str,
+}
+
 /// The progress through the folders of a shard.
 #[derive(Default)]
 struct FolderWalk {
+    /// The walk continues after this key.
     after: Option<String>,
     /// A lower bound for the rows that were passed.
     rows: usize,
@@ -73,29 +84,40 @@ struct FolderWalk {
 impl Service {
     /// Returns the first rows. The keys are only combined into folders if they are sorted by name, without a search.
     pub(crate) async fn browse(&self, query: &BrowseQuery<'_>) -> Result<Listing, ServiceError> {
-        let (mut listing, mut walk, shards) = (Listing::default(), None, u64::from(self.shards().get()));
+        let mut listing = Listing::default();
+        let mut walk = None;
+        let shards = u64::from(self.shards().get());
         let scan = shard::scan(&self.shards, |rules, step| {
-            let Some(step) = step.checked_sub(1) else {
+            // The first step adds all keys of a shard if there are few. Otherwise it only decides how the further steps read them.
+            if step == 0 {
                 let keys = rules.scan_in_order(query.prefix, None, KEYS_AT_ONCE);
                 if keys.len() < KEYS_AT_ONCE {
-                    return (listing.add(query, keys), false);
+                    return ScanStep::last(listing.add(query, keys));
                 }
                 let is_large = rules.totals().keys * shards > COUNTED_KEYS_MAX;
-                walk = (is_large && query.has_folders() && !query.is_reversed).then(FolderWalk::default);
-                return (keys.len(), true);
-            };
+                walk = if is_large && query.has_folders() && !query.is_reversed {
+                    Some(FolderWalk::default())
+                } else {
+                    None
+                };
+                return ScanStep::more(keys.len());
+            }
             if let Some(walk) = &mut walk {
                 return listing.walk_folders(query, rules, walk);
             }
-            let keys = rules.scan(step * KEYS_AT_ONCE..(step + 1) * KEYS_AT_ONCE);
-            keys.map_or((0, false), |keys| (listing.add(query, keys), true))
+            let start = (step - 1) * KEYS_AT_ONCE;
+            match rules.scan(start..start + KEYS_AT_ONCE) {
+                Some(keys) => ScanStep::more(listing.add(query, keys)),
+                None => ScanStep::last(0),
+            }
         });
-        scan.await.map(|()| listing)
+        scan.await?;
+        Ok(listing)
     }
 }
 
 impl Listing {
-    /// Returns the number of keys and tickets that were compared.
+    /// Adds the keys that match the query. Returns the number of keys and tickets that were compared.
     fn add<'a>(&mut self, query: &BrowseQuery<'_>, keys: impl IntoIterator<Item = KeyRef<'a>>) -> usize {
         let mut compared = 0;
         for key in keys {
@@ -108,21 +130,34 @@ impl Listing {
         compared
     }
 
-    /// Adds the next few keys. If all of them are in one folder, it skips the rest of that.
-    fn walk_folders(&mut self, query: &BrowseQuery<'_>, rules: &Rules, walk: &mut FolderWalk) -> (usize, bool) {
+    /// Adds the next few keys. If all of them are in one folder, it skips the rest of that folder.
+    fn walk_folders(&mut self, query: &BrowseQuery<'_>, rules: &Rules, walk: &mut FolderWalk) -> ScanStep {
         self.is_partial = true;
         let keys = rules.scan_in_order(query.prefix, walk.after.as_deref(), FOLDER_KEYS);
-        let mut names = Vec::from_iter(keys.iter().map(|it| query.folder_of(it.name()).unwrap_or(it.name())));
-        names.dedup();
-        let Some(last) = keys.last().map(|it| it.name().to_string()) else {
-            return (0, false);
+        let Some(last) = keys.last().map(|key| key.name().to_string()) else {
+            return ScanStep::last(0);
         };
-        let folder = query.folder_of(&last).filter(|_| names.len() == 1);
-        let end_of_folder = folder.map(|it| format!("{it}{}", char::MAX)).filter(|it| *it > last);
-        // Otherwise, the last row can continue in the next step.
-        walk.rows += names.len() - usize::from(end_of_folder.is_none());
-        walk.after = end_of_folder.or(Some(last));
-        (self.add(query, keys), walk.rows < query.rows)
+        let mut row_names: Vec<&str> = keys
+            .iter()
+            .map(|key| query.folder_of(key.name()).unwrap_or(key.name()))
+            .collect();
+        row_names.dedup();
+        let end_of_folder = query.folder_of(&last).map(|folder| format!("{folder}{}", char::MAX));
+        match end_of_folder {
+            Some(end) if row_names.len() == 1 && end > last => {
+                walk.rows += 1;
+                walk.after = Some(end);
+            }
+            _ => {
+                // The last row can continue in the next step, so it does not count yet.
+                walk.rows += row_names.len() - 1;
+                walk.after = Some(last);
+            }
+        }
+        ScanStep {
+            compared: self.add(query, keys),
+            has_more: walk.rows < query.rows,
+        }
     }
 }
 
@@ -135,57 +170,88 @@ impl BrowseQuery<'_> {
         self.order == Order::Key && !self.has_filter()
     }
 
+    /// Returns true if a key matches the search and the client. Adds the number of tickets that it has checked to `compared`.
     fn matches(&self, key: KeyRef<'_>, compared: &mut usize) -> bool {
-        let has_name = !self.has_filter() || key.name().contains(self.search);
-        if has_name && self.client.is_empty() {
+        let is_key_found = !self.has_filter() || key.name().contains(self.search);
+        if is_key_found && self.client.is_empty() {
             return true;
         }
-        let tickets = key.holders().chain(key.waiters()).take(SEARCHED_TICKETS_MAX);
-        tickets.inspect(|_| *compared += 1).any(|(spec, _)| {
-            let names = [Some(&*spec.owner), host_of(spec)].into_iter().flatten();
-            (self.client.is_empty() || names.clone().any(|it| it == self.client))
-                && (has_name || names.clone().any(|it| it.contains(self.search)))
-        })
+        for (spec, _) in key.holders().chain(key.waiters()).take(SEARCHED_TICKETS_MAX) {
+            *compared += 1;
+            let names = [Some(&*spec.owner), host_of(spec)];
+            let is_client = self.client.is_empty() || names.contains(&Some(self.client));
+            if is_client && (is_key_found || names.iter().flatten().any(|name| name.contains(self.search))) {
+                return true;
+            }
+        }
+        false
     }
 
-    /// Rows are sorted by this, and then by their names.
-    fn rank_of<'a>(&self, key: KeyRef<'a>) -> (u64, &'a str) {
-        let first = || key.holders().next();
+    /// Returns the rank of a key in the requested order. In the orders by holder, keys without one come last.
+    fn rank_of<'a>(&self, key: KeyRef<'a>) -> Rank<'a> {
+        let by_number = |number| Rank { number, text: "" };
         match self.order {
-            Order::Key => (0, ""),
-            Order::Holder => first().map_or((1, ""), |(spec, _)| (0, &spec.owner)),
-            Order::LongestHeld => (first().map_or(u64::MAX, |(_, since)| since.0), ""),
-            Order::MostWaiters => (u64::MAX - key.waiters_total(), ""),
+            Order::Key => by_number(0),
+            Order::Holder => match key.holders().next() {
+                Some((spec, _)) => Rank {
+                    number: 0,
+                    text: &spec.owner,
+                },
+                None => by_number(1),
+            },
+            Order::LongestHeld => match key.holders().next() {
+                Some((_, since)) => by_number(since.0),
+                None => by_number(u64::MAX),
+            },
+            Order::MostWaiters => by_number(u64::MAX - key.waiters_total()),
         }
     }
 
+    /// Returns the key up to and including the first `/` after the prefix, or `None` if the key gets a row of its own.
     fn folder_of<'a>(&self, key: &'a str) -> Option<&'a str> {
-        let rest = key.get(self.prefix.len()..).filter(|_| self.has_folders())?;
-        key.get(..=self.prefix.len() + rest.bytes().position(|byte| byte == b'/')?)
+        if !self.has_folders() {
+            return None;
+        }
+        let rest = key.get(self.prefix.len()..)?;
+        let slash = rest.bytes().position(|byte| byte == b'/')?;
+        key.get(..=self.prefix.len() + slash)
     }
 
+    /// Counts a key in its row or in that of its folder. `rows` stays sorted, and only keeps the first rows.
+    ///
     /// A row that was pushed out never returns, so the counts of the remaining folders are complete.
     fn add_row(&self, rows: &mut VecDeque<Row>, key: KeyRef<'_>) {
-        let (rank, folder) = (self.rank_of(key), self.folder_of(key.name()));
-        let (name, is_folder) = (folder.unwrap_or(key.name()), folder.is_some());
+        let rank = self.rank_of(key);
+        let folder = self.folder_of(key.name());
+        let name = folder.unwrap_or(key.name());
         let compare = |row: &Row| {
-            let order = ((row.rank.0, &*row.rank.1), &*row.name).cmp(&(rank, name));
+            let row_rank = Rank {
+                number: row.rank_number,
+                text: &row.rank_text,
+            };
+            let order = (row_rank, &*row.name).cmp(&(rank, name));
             if self.is_reversed { order.reverse() } else { order }
         };
         if rows.len() >= self.rows && rows.back().is_some_and(|last| compare(last).is_lt()) {
             return;
         }
-        let at = rows.binary_search_by(compare).unwrap_or_else(|at| {
-            let row = Row {
-                rank: (rank.0, rank.1.into()),
-                name: name.into(),
-                is_folder,
-                counts: Counts::default(),
-            };
-            rows.insert(at, row);
-            at
-        });
-        rows.get_mut(at).into_iter().for_each(|row| row.counts.add(key));
+        let at = match rows.binary_search_by(compare) {
+            Ok(at) => at,
+            Err(at) => {
+                let row = Row {
+                    rank_number: rank.number,
+                    rank_text: rank.text.into(),
+                    name: name.into(),
+                    is_folder: folder.is_some(),
+                    counts: Counts::default(),
+                };
+                rows.insert(at, row);
+                at
+            }
+        };
+        if let Some(row) = rows.get_mut(at) {
+            row.counts.add(key);
+        }
         rows.truncate(self.rows);
     }
 }
@@ -199,5 +265,6 @@ impl Counts {
 }
 
 fn host_of(spec: &LockSpec) -> Option<&str> {
-    spec.metadata.iter().find(|(name, _)| name == "host").map(|it| &*it.1)
+    let (_, host) = spec.metadata.iter().find(|(name, _)| name == "host")?;
+    Some(host)
 }

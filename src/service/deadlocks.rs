@@ -39,41 +39,62 @@ impl Service {
     }
 }
 
+/// Returns the owners of a key that can be part of a deadlock, or `None` if it has no such holder or no such waiter.
 fn contended(key: KeyRef<'_>, now: Time) -> Option<Contended> {
-    // Any of several holders of permits can make room, so none of them is the cause.
-    let is_cause = |mode| key.holders_total() == 1 || mode == Mode::Shared;
-    let holders = key.holders().take(TICKETS_MAX).filter(|it| is_cause(it.0.mode));
-    let waiters = key.waiters().take(TICKETS_MAX).filter(|it| now.since(it.1) >= WAIT_MIN);
-    let found = Contended {
+    let mut holders = Vec::new();
+    for (spec, _) in key.holders().take(TICKETS_MAX) {
+        // Any of several holders of permits can make room, so none of them is the cause.
+        if key.holders_total() == 1 || spec.mode == Mode::Shared {
+            holders.push(Arc::clone(&spec.owner));
+        }
+    }
+    let mut waiters = Vec::new();
+    for (spec, since) in key.waiters().take(TICKETS_MAX) {
+        if now.since(since) >= WAIT_MIN {
+            waiters.push(Arc::clone(&spec.owner));
+        }
+    }
+    if holders.is_empty() || waiters.is_empty() {
+        return None;
+    }
+    Some(Contended {
         key: Arc::clone(key.name()),
-        holders: holders.map(|it| Arc::clone(&it.0.owner)).collect(),
-        waiters: waiters.map(|it| Arc::clone(&it.0.owner)).collect(),
-    };
-    Some(found).filter(|it| !it.holders.is_empty() && !it.waiters.is_empty())
+        holders,
+        waiters,
+    })
 }
 
+/// Finds the cycles with a depth-first search, which goes from each key to the keys for which its holders wait.
 fn cycles(keys: &[Contended]) -> Vec<Vec<Arc<str>>> {
+    // The keys for which each owner waits.
     let mut awaited: BTreeMap<&str, Vec<&Contended>> = BTreeMap::new();
     for key in keys {
         // An owner that waits for its own key is a program with several tasks.
-        for waiter in key.waiters.iter().filter(|it| !key.holders.contains(it)) {
+        for waiter in key.waiters.iter().filter(|waiter| !key.holders.contains(waiter)) {
             let of_owner = awaited.entry(waiter).or_default();
-            of_owner.extend(Some(key).filter(|_| of_owner.len() < TICKETS_MAX));
+            if of_owner.len() < TICKETS_MAX {
+                of_owner.push(key);
+            }
         }
     }
-    let (mut seen, mut cycles) = (BTreeSet::new(), Vec::new());
+    let mut seen = BTreeSet::new();
+    let mut cycles = Vec::new();
     for first in keys {
-        let (mut open, mut path) = (vec![(first, 0)], Vec::new());
-        while let Some((next, depth)) = open.pop() {
+        let mut to_visit = vec![(first, 0)];
+        let mut path = Vec::new();
+        while let Some((next, depth)) = to_visit.pop() {
             path.truncate(depth);
-            if let Some(start) = path.iter().position(|it| *it == next.key) {
+            if let Some(start) = path.iter().position(|earlier| *earlier == next.key) {
                 cycles.push(path.split_off(start));
                 break;
             }
             if depth < CYCLE_MAX && seen.insert(&next.key) {
                 path.push(Arc::clone(&next.key));
-                let following = next.holders.iter().filter_map(|it| awaited.get(&**it)).flatten();
-                open.extend(following.map(|it| (*it, depth + 1)));
+                for holder in &next.holders {
+                    if let Some(following) = awaited.get(&**holder) {
+                        to_visit.extend(following.iter().map(|key| (*key, depth + 1)));
+                    }
+                }
             }
         }
     }

@@ -7,9 +7,10 @@ use std::sync::Arc;
 use ticketlock_core::Shard as Rules;
 use ticketlock_core::job::{Job, Run};
 use ticketlock_core::record::{EndReason, TicketEnd};
-use ticketlock_core::types::{LostReason, OutcomeStatus};
+use ticketlock_core::types::{LostReason, OutcomeStatus, Token};
 
-use super::{Service, ServiceError, shard};
+use super::shard::Priority;
+use super::{Service, ServiceError};
 use crate::store::{HistoryQuery, PastTicket};
 
 pub(crate) struct HistoryFilter {
@@ -27,6 +28,7 @@ pub(crate) struct History {
     pub events: Vec<(PastTicket, Option<Arc<Job>>)>,
     /// True if the limit has cut off older events.
     pub has_more: bool,
+    /// True if runs that match may have been dropped for lack of room.
     pub may_lack_runs: bool,
 }
 
@@ -57,6 +59,7 @@ impl Service {
     pub(crate) async fn full_history(&self, filter: &HistoryFilter) -> Result<History, ServiceError> {
         let mut recent = Vec::new();
         if !filter.only_runs {
+            // The store cannot select failures. Otherwise, one more than the limit shows if there are older events.
             let limit = if filter.only_failures {
                 usize::MAX
             } else {
@@ -68,25 +71,28 @@ impl Service {
         }
         let found = match &filter.key {
             Some(key) => {
-                let read = self.read(key, shard::RESERVED_STEPS, |rules, _| self.find_runs(rules, filter));
+                let read = self.read(key, Priority::High, |rules, _| self.find_runs(rules, filter));
                 vec![read.await?]
             }
             None => self.read_shards(|_, rules, _| self.find_runs(rules, filter)).await?,
         };
-        let may_lack_runs = found.iter().any(|it| it.may_lack_runs);
-        self.pace_reads(found.iter().map(|it| it.searched / 16).sum()).await;
-        let runs = found.into_iter().flat_map(|it| it.runs);
-        let mut runs = BTreeMap::from_iter(runs.map(|run| ((run.ticket, Arc::clone(&run.spec.key)), run)));
-        let mut events = Vec::new();
-        for past in recent.into_iter().filter(|it| filter.matches(&it.end)) {
-            let run = runs.remove(&(past.ticket, Arc::clone(&past.spec.key)));
-            events.push((past, run.map(|it| Arc::clone(&it.job))));
+        let may_lack_runs = found.iter().any(|of_shard| of_shard.may_lack_runs);
+        let work = found.iter().map(|of_shard| of_shard.searched / 16).sum();
+        self.pace_reads(work).await;
+        let mut runs = BTreeMap::new();
+        for run in found.into_iter().flat_map(|of_shard| of_shard.runs) {
+            runs.insert((run.ticket, Arc::clone(&run.spec.key)), run);
         }
-        events.extend(
-            runs.values()
-                .rev()
-                .map(|run| (past_ticket(run), Some(Arc::clone(&run.job)))),
-        );
+        // A recent hold that is also a recorded run appears only once.
+        let mut events = Vec::new();
+        for past in recent.into_iter().filter(|past| filter.matches(&past.end)) {
+            let run = runs.remove(&(past.ticket, Arc::clone(&past.spec.key)));
+            let job = run.map(|run| Arc::clone(&run.job));
+            events.push((past, job));
+        }
+        for run in runs.values().rev() {
+            events.push(event_of_run(run));
+        }
         events.sort_by_key(|(past, _)| Reverse(past.unix_seconds));
         let has_more = events.len() > filter.limit;
         events.truncate(filter.limit);
@@ -105,58 +111,68 @@ impl Service {
         limit: usize,
         runs_max: usize,
     ) -> Result<(Vec<History>, usize), ServiceError> {
-        let found = self.read_shards(|_, rules, _| {
-            let rank = |runs: &[Arc<Run>]| {
-                let failure = runs.iter().rev().take(runs_max).position(|it| is_failure(&it.end));
-                let latest = runs.last().map(|it| (it.unix_seconds, it.token));
-                (failure.map_or(2, |at| at.min(1)), Reverse(latest))
-            };
-            let mut keys = Vec::from_iter(self.own_runs(rules.runs_below(prefix)).map(|it| (rank(it), it)));
-            let total = keys.len();
-            keys.sort_unstable_by_key(|it| it.0);
-            let latest = |runs: &[Arc<Run>]| Vec::from_iter(runs.iter().rev().take(runs_max).cloned());
-            (
-                Vec::from_iter(keys.iter().take(limit).map(|it| (it.0, latest(it.1)))),
-                total,
-            )
-        });
-        let (keys, totals): (Vec<_>, Vec<usize>) = found.await?.into_iter().unzip();
-        let (mut keys, total) = (Vec::from_iter(keys.into_iter().flatten()), totals.iter().sum::<usize>());
+        let found = self.read_shards(|_, rules, _| self.find_jobs(rules, prefix, limit, runs_max));
+        let mut jobs = Vec::new();
+        let mut total = 0;
+        for of_shard in found.await? {
+            jobs.extend(of_shard.first);
+            total += of_shard.total;
+        }
         self.pace_reads(total / 8).await;
-        keys.sort_by_key(|it| it.0);
-        let jobs = keys.iter().take(limit).map(|(_, runs)| History {
-            events: runs
-                .iter()
-                .map(|run| (past_ticket(run), Some(Arc::clone(&run.job))))
-                .collect(),
+        jobs.sort_by_key(|job| job.rank);
+        let histories = jobs.iter().take(limit).map(|job| History {
+            events: job.latest_runs.iter().map(|run| event_of_run(run)).collect(),
             ..History::default()
         });
-        Ok((jobs.collect(), total))
+        Ok((histories.collect(), total))
     }
 
+    /// Returns the part of one shard in the result of [`jobs`](Self::jobs).
+    fn find_jobs(&self, rules: &Rules, prefix: &str, limit: usize, runs_max: usize) -> FoundJobs {
+        let keys = self.own_runs(rules.runs_below(prefix));
+        let mut ranked: Vec<_> = keys.map(|runs| (JobRank::of(runs, runs_max), runs)).collect();
+        let total = ranked.len();
+        ranked.sort_unstable_by_key(|(rank, _)| *rank);
+        let first = ranked.into_iter().take(limit).map(|(rank, runs)| RankedJob {
+            rank,
+            latest_runs: runs.iter().rev().take(runs_max).cloned().collect(),
+        });
+        FoundJobs {
+            first: first.collect(),
+            total,
+        }
+    }
+
+    /// Leaves out the keys that belong to another partition. Each item has the runs of one key.
+    ///
     /// A partition keeps the runs of keys that it has handed over, until others push them out.
     fn own_runs<'a>(&self, keys: impl Iterator<Item = &'a [Arc<Run>]>) -> impl Iterator<Item = &'a [Arc<Run>]> {
-        let partition = self.store().partition().map(|it| (it.name(), it.known()));
-        let is_own = move |run: &Arc<Run>| {
-            partition
-                .as_ref()
-                .is_none_or(|(name, it)| it.assignment.owns(name, &run.spec.key))
+        let partition = self
+            .store()
+            .partition()
+            .map(|partition| (partition.name(), partition.known()));
+        let is_own = move |run: &Arc<Run>| match &partition {
+            Some((name, known)) => known.assignment.owns(name, &run.spec.key),
+            None => true,
         };
         keys.filter(move |runs| runs.first().is_some_and(&is_own))
     }
 
-    /// Returns one run more than the limit, if there are so many.
+    /// Returns the latest runs of one shard that match the filter, in any order. It returns one more than the limit if there are so many.
     fn find_runs(&self, rules: &Rules, filter: &HistoryFilter) -> FoundRuns {
         let of_keys = match &filter.key {
             Some(key) => vec![rules.runs_of(key)],
             None => rules.runs_below(&filter.prefix).collect(),
         };
         let mut runs = Vec::from_iter(self.own_runs(of_keys.into_iter()).flatten());
-        let (searched, is_known_key) = (runs.len(), filter.key.is_some() && !runs.is_empty());
-        let may_lack_runs = runs.iter().any(|it| it.follows_gap) || !is_known_key && rules.may_have_forgotten_keys();
-        runs.retain(|it| filter.matches(&it.end));
+        let searched = runs.len();
+        let is_known_key = filter.key.is_some() && !runs.is_empty();
+        let has_gap = runs.iter().any(|run| run.follows_gap);
+        let may_lack_runs = has_gap || (!is_known_key && rules.may_have_forgotten_keys());
+        runs.retain(|run| filter.matches(&run.end));
         if runs.len() > filter.limit {
-            runs.select_nth_unstable_by_key(filter.limit, |it| Reverse((it.unix_seconds, it.token)));
+            // Moves the latest runs to the front.
+            runs.select_nth_unstable_by_key(filter.limit, |run| Reverse((run.unix_seconds, run.token)));
         }
         FoundRuns {
             runs: runs.into_iter().take(filter.limit + 1).cloned().collect(),
@@ -166,10 +182,56 @@ impl Service {
     }
 }
 
+/// The runs that were found in one shard.
 struct FoundRuns {
     runs: Vec<Arc<Run>>,
+    /// The number of runs that were compared with the filter.
     searched: usize,
     may_lack_runs: bool,
+}
+
+/// The keys with recorded runs that were found in one shard.
+struct FoundJobs {
+    first: Vec<RankedJob>,
+    /// The number of keys before the limit was applied.
+    total: usize,
+}
+
+struct RankedJob {
+    rank: JobRank,
+    latest_runs: Vec<Arc<Run>>,
+}
+
+/// The position of a key in the list of jobs. The smallest comes first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct JobRank {
+    failure: JobFailure,
+    /// The end of the latest run in seconds since 1970, and its token.
+    latest: Reverse<Option<(u64, Token)>>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum JobFailure {
+    InLatestRun,
+    InEarlierRun,
+    None,
+}
+
+impl JobRank {
+    /// `runs` are those of one key, the oldest first. Only the latest `runs_max` count.
+    fn of(runs: &[Arc<Run>], runs_max: usize) -> Self {
+        let mut latest_first = runs.iter().rev().take(runs_max);
+        let failure = match latest_first.position(|run| is_failure(&run.end)) {
+            Some(0) => JobFailure::InLatestRun,
+            Some(_) => JobFailure::InEarlierRun,
+            None => JobFailure::None,
+        };
+        let latest = runs.last().map(|run| (run.unix_seconds, run.token));
+        Self {
+            failure,
+            latest: Reverse(latest),
+        }
+    }
 }
 
 impl HistoryFilter {
@@ -178,6 +240,7 @@ impl HistoryFilter {
     }
 }
 
+/// Returns true if a holder has reported a failure or has lost its lock. A grant that was never acknowledged does not count.
 pub(crate) fn is_failure(end: &TicketEnd) -> bool {
     match &end.reason {
         None => end.outcome.status == OutcomeStatus::Failure,
@@ -186,12 +249,14 @@ pub(crate) fn is_failure(end: &TicketEnd) -> bool {
     }
 }
 
-fn past_ticket(run: &Run) -> PastTicket {
-    PastTicket {
+/// Converts a run into an item of [`History::events`].
+fn event_of_run(run: &Run) -> (PastTicket, Option<Arc<Job>>) {
+    let past = PastTicket {
         unix_seconds: run.unix_seconds,
         ticket: run.ticket,
         token: Some(run.token),
         spec: Arc::clone(&run.spec),
         end: run.end.clone(),
-    }
+    };
+    (past, Some(Arc::clone(&run.job)))
 }

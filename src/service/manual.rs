@@ -11,7 +11,7 @@ use super::{Service, ServiceError};
 use crate::system::clock::{ManualEnd, UNTIL_METADATA};
 
 impl Service {
-    /// Returns the ticket, which may have to wait. The options include `is_manual`.
+    /// Requests a lock for the operator `by`, and returns its ticket, which may have to wait. The options must include `is_manual`.
     pub(crate) async fn hold(
         &self,
         key: Arc<str>,
@@ -26,21 +26,17 @@ impl Service {
             metadata: metadata(reason, end),
             ..LockSpec::exclusive(key, format!("{by} (by hand)"))
         };
-        let (shard, request) = (
-            self.shards.for_key(&spec.key),
-            LockRequest::new(spec, end.left).with(options),
-        );
-        match shard
-            .call_and_wait(request.map(|it| Command::Lock(Box::new(it))))
-            .await?
-        {
+        let shard = self.shards.for_key(&spec.key);
+        let request = LockRequest::new(spec, end.left).with(options);
+        let command = request.map(|request| Command::Lock(Box::new(request)));
+        match shard.call_and_wait(command).await? {
             Reply::Lock(Ok(Some(ticket))) => Ok(ticket),
             Reply::Lock(Err(refusal)) => Err(ServiceError::Refused(refusal)),
             _ => Err(ServiceError::Bug),
         }
     }
 
-    /// Sets a new end, or releases the lock if there is none. Returns false if the lock was not found.
+    /// Sets a new end of a manual hold, or releases it if `end` is `None`. Returns false if the lock was not found.
     pub(crate) async fn change_hold(
         &self,
         key: &str,
@@ -59,6 +55,7 @@ impl Service {
     }
 }
 
+/// Returns the metadata of a manual hold. A recovery reads the end from it.
 fn metadata(reason: &str, end: ManualEnd) -> Box<[(String, String)]> {
     [
         ("reason".to_owned(), reason.to_owned()),

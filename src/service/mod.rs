@@ -58,7 +58,7 @@ pub use shard::{CallReply, Explanation, HeartbeatResult, SessionItem, WatchEvent
 pub use streams::{DetachProbe, LockItem, LockStream, Session, WatchStream};
 
 use context::Context;
-use shard::Shards;
+use shard::{Priority, Shards};
 use streams::Sessions;
 
 /// The running service. Clones share it. It runs until [`Service::shutdown`].
@@ -87,13 +87,13 @@ impl Service {
 
     pub(crate) async fn start_with(
         store: Arc<dyn Store>,
-        config: (Arc<ServerConfig>, ServerOptions),
+        (config, options): (Arc<ServerConfig>, ServerOptions),
         clock: Clock,
         ids: IdSource,
         observer: Arc<dyn Observer>,
     ) -> Result<Self, ServiceError> {
         let boot_id = ids.draw_id();
-        let context = Arc::new(Context::new(store, config, clock, ids, observer));
+        let context = Arc::new(Context::new(store, config, options, clock, ids, observer));
         let shards = Arc::new(Shards::new(Arc::clone(&context)));
         for shard in shards.iter() {
             if context.is_shared {
@@ -154,7 +154,8 @@ impl Service {
 
     /// Acquires the lock if that is possible at once. Otherwise the reply contains the obstacle, for example the holder.
     pub async fn try_lock(&self, request: LockRequest) -> Result<TryReply, ServiceError> {
-        Ok(self.try_lock_with_options(request.into()).await?.0)
+        let (reply, _details) = self.try_lock_with_options(request.into()).await?;
+        Ok(reply)
     }
 
     pub(crate) async fn try_lock_with_options(
@@ -185,9 +186,11 @@ impl Service {
         for renew in renewals {
             let (sender, reply) = oneshot::channel();
             // A restored journal can contain locks that another partition may grant.
-            let partition = self.store().partition();
-            if partition.is_some_and(|it| !it.known().assignment.owns(it.name(), &renew.key)) {
-                drop(sender.send(self.check_active().map(|()| Reply::Renew(None))));
+            if let Some(partition) = self.store().partition()
+                && !partition.known().assignment.owns(partition.name(), &renew.key)
+            {
+                let not_held = self.check_active().map(|()| Reply::Renew(None));
+                drop(sender.send(not_held));
             } else {
                 let shard = self.shards.for_key(&renew.key);
                 shard.call(Command::Renew(renew), |result| drop(sender.send(result)));
@@ -248,8 +251,10 @@ impl Service {
 
     /// Returns the state of a key, with at most `waiters_limit` waiters. If there is a `caller`, the result contains if it holds the key.
     pub async fn get(&self, key: &str, waiters_limit: usize, caller: Option<&str>) -> Result<KeyView, ServiceError> {
-        self.read(key, 0, |rules, now| rules.get(key, waiters_limit, caller, now))
-            .await
+        self.read(key, Priority::Normal, |rules, now| {
+            rules.get(key, waiters_limit, caller, now)
+        })
+        .await
     }
 
     /// As [`get`](Self::get), with the facts about freezes, pools and promotions.
@@ -259,7 +264,7 @@ impl Service {
         waiters_limit: usize,
         caller: Option<&str>,
     ) -> Result<(KeyView, KeyDetails), ServiceError> {
-        let read = self.read(key, 0, |rules, now| {
+        let read = self.read(key, Priority::Normal, |rules, now| {
             let view = rules.get(key, waiters_limit, caller, now);
             let details = rules.details_of_view(&view);
             (view, details)
@@ -269,19 +274,18 @@ impl Service {
 
     /// Returns the state of a fencing token of a key.
     pub async fn check_token(&self, key: &str, token: Token) -> Result<TokenView, ServiceError> {
-        self.read(key, shard::RESERVED_STEPS, |rules, now| {
-            rules.check_token(key, token, now)
-        })
-        .await
+        self.read(key, Priority::High, |rules, now| rules.check_token(key, token, now))
+            .await
     }
 
+    /// Calls `read` with the state of the shard of `key`, and returns its result after that state is committed.
     async fn read<T: Send + 'static>(
         &self,
         key: &str,
-        reserved: usize,
+        priority: Priority,
         read: impl FnOnce(&Rules, Time) -> T,
     ) -> Result<T, ServiceError> {
-        self.shards.for_key(key).read_and_wait(reserved, read).await
+        self.shards.for_key(key).read_and_wait(priority, read).await
     }
 
     /// Calls `read` with the number and the state of each shard. The shards wait for their commits at the same time.
@@ -293,7 +297,7 @@ impl Service {
         for shard in self.shards.iter() {
             let (sender, reply) = oneshot::channel();
             shard.read_for_client(
-                shard::RESERVED_STEPS,
+                Priority::High,
                 |rules, now| read(shard.number, rules, now),
                 |result| drop(sender.send(result)),
             );
@@ -310,8 +314,7 @@ impl Service {
 
     /// Call this after some keys, holders and waiters were read. It waits if such reads take too much of the server's time.
     pub(crate) async fn pace_reads(&self, count: usize) {
-        let context = &self.shards.context;
-        context.clock.sleep_until(context.next_read(count)).await;
+        self.shards.context.pace_reads(count).await;
     }
 
     /// Returns at most `limit` keys that begin with `prefix` and come after `after`, in byte order over all shards, each with at
@@ -343,7 +346,8 @@ impl Service {
         key: &str,
         is_visible: impl Fn(&str) -> bool,
     ) -> Result<Explanation, ServiceError> {
-        Ok(self.explain_with_details(key, is_visible).await?.0)
+        let (explanation, _details) = self.explain_with_details(key, is_visible).await?;
+        Ok(explanation)
     }
 
     /// As [`explain_wait`](Self::explain_wait), with the details of the key of each step.
@@ -395,12 +399,16 @@ impl Service {
             reasons.push(ServiceError::StoreFull.to_string());
         }
         if let Some(Role::Standby { active_address }) = self.role() {
-            let standby = ServiceError::NotActive(active_address).to_string();
-            return Err(std::iter::once(standby).chain(self.store().problem()).collect());
+            let mut reasons = vec![ServiceError::NotActive(active_address).to_string()];
+            if let Some(problem) = self.store().problem() {
+                reasons.push(problem);
+            }
+            return Err(reasons);
         }
         for shard in self.shards.iter() {
-            let problem = shard.problem();
-            reasons.extend(problem.map(|problem| format!("shard {}: {problem}", shard.number)));
+            if let Some(problem) = shard.problem() {
+                reasons.push(format!("shard {}: {problem}", shard.number));
+            }
         }
         if reasons.is_empty() { Ok(()) } else { Err(reasons) }
     }
@@ -485,8 +493,14 @@ impl Service {
     /// The duration of the longest current hold and of the longest current wait, except below the permanent prefixes. Zero if there is none.
     #[must_use]
     pub fn longest_hold_and_wait(&self) -> (Duration, Duration) {
-        let durations = self.shards.iter().map(|shard| shard.longest_hold_and_wait());
-        durations.fold(Default::default(), |max, next| (max.0.max(next.0), max.1.max(next.1)))
+        let mut longest_hold = Duration::ZERO;
+        let mut longest_wait = Duration::ZERO;
+        for shard in self.shards.iter() {
+            let (hold, wait) = shard.longest_hold_and_wait();
+            longest_hold = longest_hold.max(hold);
+            longest_wait = longest_wait.max(wait);
+        }
+        (longest_hold, longest_wait)
     }
 
     /// The number of open lock streams.

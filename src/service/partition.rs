@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ticketlock_core::job::Run;
-use ticketlock_core::partition::{Assignment, PrefixOwner};
+use ticketlock_core::partition::Assignment;
 use ticketlock_core::record::Extra;
 
 use super::context::error::PREFIX_MOVING;
@@ -21,95 +21,130 @@ const RUNS_AT_ONCE: usize = 128;
 pub(super) type AnyError = Box<dyn std::error::Error + Send + Sync>;
 
 impl Service {
+    /// Reads the assignment in intervals and acts on its changes, until the service is closed.
     pub(super) async fn follow_assignment(self) {
-        // The versions for which the changes were handled, and the keys of other partitions were searched.
-        let (mut handled, mut searched) = (None::<Arc<AssignmentVersion>>, None);
+        let Some(partition) = self.store().partition() else {
+            return;
+        };
+        // The latest version for which watches were ended and moves were logged.
+        let mut handled: Option<Arc<AssignmentVersion>> = None;
+        // The latest version for which the shards were searched for the keys of other partitions.
+        let mut searched: Option<Arc<AssignmentVersion>> = None;
         let mut has_warned = false;
-        while let Some(partition) = self.store().partition().filter(|_| !self.shards.context.is_closed()) {
+        while !self.shards.context.is_closed() {
             let is_active = self.check_active().is_ok();
             if is_active {
-                let error = self.hand_over_unused(partition).await.err();
-                let lasting = error.as_ref().and_then(|it| it.downcast_ref());
-                let is_lasting = matches!(lasting, Some(DriverError::Failed(_) | DriverError::Damaged(_)));
-                match (error, std::mem::replace(&mut has_warned, is_lasting)) {
-                    (Some(error), false) if is_lasting => {
-                        tracing::warn!(%error, "the assignment of the partitions cannot be read")
+                match self.hand_over_unused(partition).await {
+                    Ok(()) => has_warned = false,
+                    Err(error) => {
+                        let is_lasting = matches!(
+                            error.downcast_ref(),
+                            Some(DriverError::Failed(_) | DriverError::Damaged(_))
+                        );
+                        if is_lasting && !has_warned {
+                            tracing::warn!(%error, "the assignment of the partitions cannot be read");
+                        } else {
+                            tracing::debug!(%error, "the assignment of the partitions is read again later");
+                        }
+                        has_warned = is_lasting;
                     }
-                    (Some(error), _) => tracing::debug!(%error, "the assignment of the partitions is read again later"),
-                    (None, _) => {}
                 }
             }
             let known = Arc::clone(&partition.known());
-            let (own, assignment) = (partition.name(), &known.assignment);
-            let is_new = |earlier: &Option<Arc<_>>| earlier.as_ref().is_none_or(|it| !Arc::ptr_eq(it, &known));
-            if is_new(&handled) {
-                let is_moved = |prefix: &str| !prefix.is_empty() && !assignment.has_keys(own, prefix);
-                // Each shard knows all watches.
-                self.shards
-                    .get(0)
-                    .end_watches(is_moved, &ServiceError::limit(PREFIX_MOVING, 0));
-                log_moves(own, handled.as_ref().map(|it| &it.assignment), assignment);
+            if has_changed(handled.as_ref(), &known) {
+                self.end_moved_watches(partition.name(), &known.assignment);
+                let earlier = handled.as_ref().map(|version| &version.assignment);
+                log_moves(partition.name(), earlier, &known.assignment);
                 handled = Some(Arc::clone(&known));
             }
-            if is_active && is_new(&searched) && self.end_foreign_locks(partition).await.is_ok() {
-                searched = Some(Arc::clone(&known));
+            if is_active && has_changed(searched.as_ref(), &known) {
+                let ended = self.end_foreign_locks(partition).await;
+                if ended.is_ok() {
+                    searched = Some(Arc::clone(&known));
+                }
             }
             self.clock().sleep(READ_INTERVAL).await;
         }
     }
 
-    /// Runs beside [`follow_assignment`](Self::follow_assignment), because reading another journal can take long.
+    /// Ends the watches of prefixes below which the partition `own` has no keys.
+    fn end_moved_watches(&self, own: &str, assignment: &Assignment) {
+        let is_moved = |prefix: &str| !prefix.is_empty() && !assignment.has_keys(own, prefix);
+        // Each shard knows all watches.
+        let shard = self.shards.get(0);
+        shard.end_watches(is_moved, &ServiceError::limit(PREFIX_MOVING, 0));
+    }
+
+    /// Copies the runs of the prefixes that this partition receives, until the service is closed. It runs beside
+    /// [`follow_assignment`](Self::follow_assignment), because reading another journal can take long.
     pub(super) async fn follow_run_transfers(self) {
+        let Some(partition) = self.store().partition() else {
+            return;
+        };
         let mut failures = 0_u32;
-        while let Some(partition) = self.store().partition().filter(|_| !self.shards.context.is_closed()) {
+        while !self.shards.context.is_closed() {
             match self.copy_runs(partition).await {
                 Ok(()) => failures = 0,
                 Err(error) => {
                     failures += 1;
+                    // A few failures are normal, and a lasting one must not fill the log.
                     if failures % 100 == 10 {
                         tracing::warn!(%error, "the runs of a moved prefix cannot be copied, so its jobs with once or sequence wait");
                     }
                 }
             }
-            self.clock()
-                .sleep(READ_INTERVAL / if failures == 0 { 4 } else { 1 })
-                .await;
+            let pause = if failures == 0 {
+                READ_INTERVAL / 4
+            } else {
+                READ_INTERVAL
+            };
+            self.clock().sleep(pause).await;
         }
     }
 
-    /// Copies the runs from one earlier owner (P4). Order: a transfer only ends if the assignment has not changed since before its runs were
-    /// read, because the prefix may have been there again.
+    /// Copies the runs from one earlier owner (P4).
+    ///
+    /// Order: a transfer only ends if the assignment has not changed since before its runs were read. Otherwise the prefix may have
+    /// returned to the earlier owner in the meantime.
     async fn copy_runs(&self, partition: &Partition) -> Result<(), AnyError> {
-        let (known, own) = (Arc::clone(&partition.known()), partition.name());
-        let first = known.assignment.run_transfers.iter().find(|it| it.to == own);
-        let Some(first) = first.filter(|_| self.check_active().is_ok()) else {
+        let known = Arc::clone(&partition.known());
+        let own = partition.name();
+        let transfers = &known.assignment.run_transfers;
+        let Some(first) = transfers.iter().find(|transfer| transfer.to == own) else {
             return Ok(());
         };
+        if self.check_active().is_err() {
+            return Ok(());
+        }
         let mut next = known.assignment.clone();
-        let ending: BTreeSet<_>;
-        (ending, next.run_transfers) = next
+        let (ending, remaining): (BTreeSet<_>, _) = next
             .run_transfers
             .into_iter()
-            .partition(|it| it.to == own && it.from == first.from);
-        let extras = partition.extras_of(&first.from).await?.into_iter();
-        let mut runs = Vec::from_iter(extras.filter_map(|it| match it {
-            Extra::PutRun(run) => Some(run),
-            _ => None,
-        }));
-        runs.retain(|run| {
-            next.owns(own, &run.spec.key) && ending.iter().any(|it| run.spec.key.starts_with(&it.prefix))
-        });
+            .partition(|transfer| transfer.to == own && transfer.from == first.from);
+        next.run_transfers = remaining;
+        let is_transferred = |key: &str| ending.iter().any(|transfer| key.starts_with(&transfer.prefix));
+        let mut runs = Vec::new();
+        for extra in partition.extras_of(&first.from).await? {
+            if let Extra::PutRun(run) = extra
+                && next.owns(own, &run.spec.key)
+                && is_transferred(&run.spec.key)
+            {
+                runs.push(run);
+            }
+        }
         let shard_of = |run: &Arc<Run>| self.shards().shard_of(&run.spec.key);
         runs.sort_by_cached_key(|run| (shard_of(run), run.token));
         for of_shard in runs.chunk_by(|one, other| shard_of(one) == shard_of(other)) {
-            for (runs, first) in of_shard.chunks(RUNS_AT_ONCE).zip(of_shard) {
-                let shard = self.shards.for_key(&first.spec.key);
+            let Some(first_run) = of_shard.first() else { continue };
+            let shard = self.shards.for_key(&first_run.spec.key);
+            for runs in of_shard.chunks(RUNS_AT_ONCE) {
                 shard
                     .change_and_wait(|rules, now, steps| rules.import_runs(runs, now, steps))
                     .await?;
             }
         }
-        Ok(partition.replace(&known, next).await?)
+        partition.replace(&known, next).await?;
+        Ok(())
     }
 
     /// Warns about locks on the keys of other partitions, which a restore or a replaced assignment can leave. Those with a stream are ended,
@@ -117,13 +152,15 @@ impl Service {
     async fn end_foreign_locks(&self, partition: &Partition) -> Result<(), ServiceError> {
         let found = self.read_shards(|_, rules, now| {
             let assignment = &partition.known().assignment;
-            let foreign = assignment
-                .prefixes
-                .iter()
-                .filter(|(_, it)| it.partition != partition.name());
-            let keys = foreign.flat_map(|(prefix, _)| assignment.keys_in_use(prefix, rules));
-            keys.map(|key| rules.get(key, usize::MAX, None, now))
-                .collect::<Vec<_>>()
+            let mut views = Vec::new();
+            for (prefix, owner) in &assignment.prefixes {
+                if owner.partition != partition.name() {
+                    for key in assignment.keys_in_use(prefix, rules) {
+                        views.push(rules.get(key, usize::MAX, None, now));
+                    }
+                }
+            }
+            views
         });
         let views = found.await?.concat();
         let Some(first) = views.first() else { return Ok(()) };
@@ -132,36 +169,50 @@ impl Service {
             first = &*first.key,
             "this partition has locks on keys that belong to another one, which can grant them again; they are not renewed"
         );
-        let (by, message): (Arc<str>, Arc<str>) = ("server".into(), "the key belongs to another partition".into());
+        let by: Arc<str> = "server".into();
+        let message: Arc<str> = "the key belongs to another partition".into();
         for view in views {
-            let texts = || (Arc::clone(&view.key), Arc::clone(&by), Arc::clone(&message));
-            // Order: the end of a hold would grant the next ticket.
-            for waiter in view.waiters.iter().filter(|it| it.connected && !it.spec.is_manual()) {
-                let (key, by, message) = texts();
-                self.cancel_ticket(key, waiter.ticket, by, message).await?;
+            // Order: waiters come first, because the end of a hold would grant the next ticket.
+            for waiter in &view.waiters {
+                if waiter.connected && !waiter.spec.is_manual() {
+                    let key = Arc::clone(&view.key);
+                    self.cancel_ticket(key, waiter.ticket, Arc::clone(&by), Arc::clone(&message))
+                        .await?;
+                }
             }
-            for holder in view.holders.iter().filter(|it| it.connected && !it.spec.is_manual()) {
-                let (key, by, message) = texts();
-                self.force_unlock(key, holder.token, by, message, Duration::ZERO)
-                    .await?;
+            for holder in &view.holders {
+                if holder.connected && !holder.spec.is_manual() {
+                    let key = Arc::clone(&view.key);
+                    self.force_unlock(key, holder.token, Arc::clone(&by), Arc::clone(&message), Duration::ZERO)
+                        .await?;
+                }
             }
         }
         Ok(())
     }
 
+    /// Reads the assignment, and completes the moves of those prefixes of this partition that are not in use any more.
+    ///
     /// Order: the shards refuse new tickets as soon as the move was read, and are checked after that. The hand-over fails if the assignment
     /// has changed in the meantime, for example because the move was cancelled, or another server has taken over (P2).
     async fn hand_over_unused(&self, partition: &Partition) -> Result<(), AnyError> {
         let read = partition.read().await?;
-        let (mut next, mut moved) = (read.assignment.clone(), Vec::new());
+        let mut next = read.assignment.clone();
+        let mut moved = Vec::new();
         for (prefix, owner) in &read.assignment.prefixes {
-            let Some(target) = owner.moving_to.as_ref().filter(|_| owner.partition == partition.name()) else {
+            let Some(target) = &owner.moving_to else { continue };
+            if owner.partition != partition.name() {
                 continue;
-            };
-            let shards =
-                self.read_shards(|_, rules, _| (read.assignment.is_in_use(prefix, rules), rules.last_number()));
-            // A pair with `true` is greater than all others.
-            if let Some((false, last_token)) = shards.await?.into_iter().max() {
+            }
+            let usages = self.read_shards(|_, rules, _| PrefixUsage {
+                is_in_use: read.assignment.is_in_use(prefix, rules),
+                last_number: rules.last_number(),
+            });
+            let usages = usages.await?;
+            if usages.iter().any(|usage| usage.is_in_use) {
+                continue;
+            }
+            if let Some(last_token) = usages.iter().map(|usage| usage.last_number).max() {
                 next.hand_over(prefix, last_token);
                 moved.push((prefix, target));
             }
@@ -180,12 +231,24 @@ impl Service {
     }
 }
 
+/// What one shard knows about a prefix that is being moved.
+struct PrefixUsage {
+    is_in_use: bool,
+    /// No ticket or token of the shard is greater than this number.
+    last_number: u64,
+}
+
+/// Returns true if `known` is another version than `earlier`, or if there is no earlier one.
+pub(super) fn has_changed(earlier: Option<&Arc<AssignmentVersion>>, known: &Arc<AssignmentVersion>) -> bool {
+    earlier.is_none_or(|earlier| !Arc::ptr_eq(earlier, known))
+}
+
 /// Logs the moves from and to a partition that have started, have changed their target, or were cancelled.
 fn log_moves(own: &str, earlier: Option<&Assignment>, assignment: &Assignment) {
     for (prefix, owner) in &assignment.prefixes {
         if let Some(target) = &owner.moving_to
-            && [&owner.partition, target].iter().any(|it| *it == own)
-            && earlier.is_none_or(|it| it.prefixes.get(prefix) != Some(owner))
+            && (owner.partition == own || target == own)
+            && earlier.is_none_or(|earlier| earlier.prefixes.get(prefix) != Some(owner))
         {
             tracing::info!(
                 prefix,
@@ -195,9 +258,13 @@ fn log_moves(own: &str, earlier: Option<&Assignment>, assignment: &Assignment) {
             );
         }
     }
-    for (prefix, before) in earlier.iter().flat_map(|it| &it.prefixes) {
-        let is_settled = |(_, it): (_, &PrefixOwner)| it.partition == own && it.moving_to.is_none();
-        if before.moving_to.is_some() && assignment.find(prefix).is_some_and(is_settled) {
+    let Some(earlier) = earlier else { return };
+    for (prefix, before) in &earlier.prefixes {
+        if before.moving_to.is_some()
+            && let Some((_, owner)) = assignment.find(prefix)
+            && owner.partition == own
+            && owner.moving_to.is_none()
+        {
             tracing::info!(
                 prefix,
                 was_cancelled = before.partition == own,

@@ -8,6 +8,7 @@ use ticketlock_core::output::PendingRevoke;
 use ticketlock_core::record::Revoke;
 use ticketlock_core::types::{Time, Token};
 
+use super::shard::Priority;
 use super::{Service, ServiceError};
 use crate::system::clock::unix_time;
 
@@ -24,20 +25,26 @@ impl Service {
         within: Duration,
     ) -> Result<ForceReply, ServiceError> {
         let mut revoke = Revoke::default();
-        (revoke.token, revoke.by, revoke.message) = (token, by, message);
-        (revoke.within, revoke.unix_time) = (within, unix_time());
+        revoke.token = token;
+        revoke.by = by;
+        revoke.message = message;
+        revoke.within = within;
+        revoke.unix_time = unix_time();
         let shard = self.shards.for_key(key);
         let requested = shard.change_and_wait(|rules, now, steps| {
-            // Order: the task can only read the shard after this step, and does so even if the caller has stopped waiting.
+            // Order: the task of `enforce_revokes` can only read the shard after this step, and does so even if the caller has
+            // stopped waiting.
             self.shards.context.revoke_added.notify_one();
             rules.request_revoke(key, revoke, now, steps)
         });
         requested.await
     }
 
+    /// Returns the revokes of a key whose holders have not released it yet.
     pub(crate) async fn pending_revokes(&self, key: &str) -> Result<Vec<PendingRevoke>, ServiceError> {
-        self.read(key, 0, |rules, _| {
-            rules.pending_revokes().filter(|it| *it.key == *key).cloned().collect()
+        self.read(key, Priority::Normal, |rules, _| {
+            let of_key = rules.pending_revokes().filter(|pending| *pending.key == *key);
+            of_key.cloned().collect()
         })
         .await
     }
@@ -49,13 +56,18 @@ impl Service {
     {
         let shards = Arc::clone(&self.shards);
         self.shards.context.spawn(async move {
-            let (context, mut closed) = (&shards.context, shards.context.closed.subscribe());
+            let context = &shards.context;
+            let mut closed = context.closed.subscribe();
             loop {
                 let mut due = Vec::new();
-                let deadlines = shards.iter().map(|shard| shard.find_due_revokes(&mut due));
-                let mut next = deadlines.min().unwrap_or(Time::NEVER);
-                let ending: Vec<F> = due.into_iter().map(&end_hold).collect();
-                if futures_util::future::join_all(ending).await.contains(&false) {
+                let mut next = Time::NEVER;
+                for shard in shards.iter() {
+                    let deadline = shard.find_due_revokes(&mut due);
+                    next = next.min(deadline);
+                }
+                let attempts: Vec<F> = due.into_iter().map(&end_hold).collect();
+                let have_ended = futures_util::future::join_all(attempts).await;
+                if have_ended.contains(&false) {
                     next = next.min(context.clock.now().after(RETRY_PAUSE));
                 }
                 tokio::select! {

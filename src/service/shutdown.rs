@@ -28,14 +28,19 @@ pub(super) async fn shutdown(shards: &Shards, sessions: &Sessions, timeout: Dura
     if keeps_tickets {
         streams_timeout = streams_timeout.min(PERSISTENT_STREAMS_TIMEOUT);
     }
-    let (streams_end, end) = (now.after(streams_timeout), now.after(timeout));
+    let streams_end = now.after(streams_timeout);
+    let end = now.after(timeout);
     sessions.for_each(|queue| queue.push_reply(0, CallReply::Draining(streams_timeout)));
-    shards.iter().for_each(|shard| shard.drain(keeps_tickets));
+    for shard in shards.iter() {
+        shard.drain(keeps_tickets);
+    }
     context
         .clock
         .run_until(streams_end, until_streams_have_ended(shards))
         .await;
-    shards.iter().for_each(|shard| shard.stop_streams());
+    for shard in shards.iter() {
+        shard.stop_streams();
+    }
     sessions.for_each(|queue| queue.stop(ServiceError::Draining));
     let committed = async {
         for shard in shards.iter() {
@@ -67,8 +72,12 @@ async fn until_streams_have_ended(shards: &Shards) {
 
 /// Closes all shards, and then the store.
 async fn close_shards(shards: &Shards, end: Time) {
-    shards.iter().for_each(|shard| shard.close());
-    if !shards.context.clock.run_until(end, shards.context.store.close()).await {
+    for shard in shards.iter() {
+        shard.close();
+    }
+    let context = &shards.context;
+    let is_closed = context.clock.run_until(end, context.store.close()).await;
+    if !is_closed {
         tracing::warn!("the store was not closed in time");
     }
 }

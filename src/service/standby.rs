@@ -19,15 +19,20 @@ pub(super) async fn follow_role(shards: Arc<Shards>, sessions: Arc<Sessions>, mu
     let mut closed = shards.context.closed.subscribe();
     loop {
         let current = role.borrow_and_update().clone();
-        let active_since = (current == Role::Active).then(|| shards.context.clock.now());
-        *shards.context.active_since.lock() = active_since;
-        if active_since.is_some() {
-            shards.context.observer.became_active();
-        }
-        if let Role::Standby { active_address } = current {
-            let error = ServiceError::NotActive(active_address);
-            shards.iter().for_each(|shard| shard.suspend(&error));
-            sessions.for_each(|queue| queue.stop(error.clone()));
+        match current {
+            Role::Active => {
+                let now = shards.context.clock.now();
+                *shards.context.active_since.lock() = Some(now);
+                shards.context.observer.became_active();
+            }
+            Role::Standby { active_address } => {
+                *shards.context.active_since.lock() = None;
+                let error = ServiceError::NotActive(active_address);
+                for shard in shards.iter() {
+                    shard.suspend(&error);
+                }
+                sessions.for_each(|queue| queue.stop(error.clone()));
+            }
         }
         tokio::select! {
             biased;
@@ -41,7 +46,9 @@ pub(super) async fn follow_role(shards: Arc<Shards>, sessions: Arc<Sessions>, mu
 pub(super) async fn send_heartbeats(shards: Arc<Shards>) {
     let context = &shards.context;
     while !context.is_closed() {
-        shards.iter().for_each(|shard| shard.check_responsive());
+        for shard in shards.iter() {
+            shard.check_responsive();
+        }
         context.store.heartbeat();
         context.clock.sleep(HEARTBEAT_INTERVAL).await;
     }

@@ -62,7 +62,10 @@ impl LatestRequests {
 impl Drop for LatestRequestGuard {
     fn drop(&mut self) {
         let by_owner = &mut self.latest.requests.lock().by_owner;
-        if by_owner.get(&self.owner).is_some_and(|it| it.number == self.number) {
+        if by_owner
+            .get(&self.owner)
+            .is_some_and(|latest| latest.number == self.number)
+        {
             by_owner.remove(&self.owner);
         }
     }

@@ -64,14 +64,18 @@ impl Context {
     /// Must be called within a tokio runtime.
     pub(in crate::service) fn new(
         store: Arc<dyn Store>,
-        (config, options): (Arc<ServerConfig>, ServerOptions),
+        config: Arc<ServerConfig>,
+        options: ServerOptions,
         clock: Clock,
         ids: IdSource,
         observer: Arc<dyn Observer>,
     ) -> Self {
+        let is_shared = store.role().is_some();
+        // A server with a shared store starts as a standby.
+        let active_since = if is_shared { None } else { Some(clock.now()) };
         Self {
-            is_shared: store.role().is_some(),
-            active_since: Mutex::new(store.role().is_none().then(|| clock.now())),
+            is_shared,
+            active_since: Mutex::new(active_since),
             store,
             limits: ArcSwap::from_pointee(config.limits.clone()),
             config,
@@ -84,7 +88,7 @@ impl Context {
             revoke_added: Notify::new(),
             definitions: AsyncMutex::new(()),
             freezes_changed: Notify::new(),
-            closed: watch::channel(false).0,
+            closed: watch::Sender::new(false),
             latest_requests: Arc::default(),
             last_id: AtomicU64::new(0),
             reading_until: Mutex::default(),
@@ -104,6 +108,11 @@ impl Context {
         let begin = self.clock.now().max(*reading_until);
         *reading_until = begin.after(READ_TIME * u32::try_from(count).unwrap_or(u32::MAX));
         Time(begin.0.saturating_sub(READ_BURST_NANOS))
+    }
+
+    /// Call this after `count` keys, holders and waiters were read for a client. Waits until its next read is allowed.
+    pub(in crate::service) async fn pace_reads(&self, count: usize) {
+        self.clock.sleep_until(self.next_read(count)).await;
     }
 
     /// Runs a task that must be completed even if its client has disconnected.

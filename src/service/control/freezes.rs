@@ -10,6 +10,7 @@ use futures_util::future::try_join_all;
 use ticketlock_core::control::{ActiveFreeze, Freeze, Notice, Scope};
 
 use super::ControlError;
+use crate::service::shard::Priority;
 use crate::service::{Service, ServiceError};
 use crate::system::clock::unix_time;
 
@@ -28,16 +29,22 @@ impl Service {
     ) -> Result<ActiveFreeze, ControlError> {
         let work = async {
             let mut freeze = Freeze::default();
-            (freeze.scope, freeze.notice) = (scope.clone(), notice);
+            freeze.scope = scope.clone();
+            freeze.notice = notice;
+            freeze.duration = duration;
             let start = unix_time();
-            (freeze.duration, freeze.unix_time) = (duration, start);
+            freeze.unix_time = start;
             let added = ActiveFreeze::new(Arc::new(freeze), start, self.clock().now());
-            let has_room = self.edit_freezes(|all| {
-                let has_room = all.len() < FREEZES_MAX || all.iter().any(|it| it.freeze.scope == *scope);
-                all.extend(has_room.then(|| added.clone()));
-                has_room
+            let edited = self.edit_freezes(|all| {
+                let has_room = all.len() < FREEZES_MAX || all.iter().any(|active| active.freeze.scope == *scope);
+                if !has_room {
+                    return Err(ControlError::TooManyFreezes);
+                }
+                // Of two freezes of the same scope, the shards keep the later one in the list.
+                all.push(added.clone());
+                Ok(added)
             });
-            has_room.await?.then_some(added).ok_or(ControlError::TooManyFreezes)
+            edited.await?
         };
         self.change_definitions(scope, work).await
     }
@@ -45,7 +52,9 @@ impl Service {
     /// Ends the freeze of a scope. Returns true if there was one, and the other freezes that overlap the scope.
     pub(crate) async fn thaw(&self, scope: &Scope) -> Result<(bool, Vec<ActiveFreeze>), ControlError> {
         let thawed = self.edit_freezes(|all| {
-            let is_found = all.extract_if(.., |it| it.freeze.scope == *scope).count() > 0;
+            let count_before = all.len();
+            all.retain(|active| active.freeze.scope != *scope);
+            let is_found = all.len() < count_before;
             (is_found, self.relevant_freezes(all.clone(), scope))
         });
         self.change_definitions(scope, async { Ok(thawed.await?) }).await
@@ -54,17 +63,16 @@ impl Service {
     /// Returns the freezes that overlap a scope, in the order of their scopes.
     pub(crate) async fn freezes(&self, scope: &Scope) -> Result<Vec<ActiveFreeze>, ServiceError> {
         self.check_definitions_present(scope)?;
-        let read = self
-            .shards
-            .get(0)
-            .read_and_wait(0, |rules, _| Vec::from_iter(rules.freezes().cloned()));
+        let first_shard = self.shards.get(0);
+        let read = first_shard.read_and_wait(Priority::Normal, |rules, _| Vec::from_iter(rules.freezes().cloned()));
         let all = read.await?;
         self.pace_reads(all.len() / 16).await;
         Ok(self.relevant_freezes(all, scope))
     }
 
+    /// Keeps the freezes that overlap the scope and apply to some keys of this partition.
     fn relevant_freezes(&self, mut all: Vec<ActiveFreeze>, scope: &Scope) -> Vec<ActiveFreeze> {
-        all.retain(|it| it.freeze.scope.overlaps(scope) && self.owns_any(&it.freeze.scope));
+        all.retain(|active| active.freeze.scope.overlaps(scope) && self.owns_any(&active.freeze.scope));
         all
     }
 
@@ -78,9 +86,10 @@ impl Service {
         self.edit_and_copy(edit).await
     }
 
+    /// Lets `edit` change the freezes of the first shard that have not ended, and then copies the result to all other shards.
     async fn edit_and_copy<T>(&self, edit: impl FnOnce(&mut Vec<ActiveFreeze>) -> T) -> Result<T, ServiceError> {
         let edited = self.shards.get(0).change_and_wait(|rules, now, steps| {
-            let mut all = Vec::from_iter(rules.freezes().filter(|it| it.end > now).cloned());
+            let mut all = Vec::from_iter(rules.freezes().filter(|active| active.end > now).cloned());
             let result = edit(&mut all);
             rules.set_freezes(&all, now, steps);
             (all, result)
@@ -94,7 +103,8 @@ impl Service {
 
     /// Makes the copies after a failed change, and after a shard with freezes was opened. Runs until the service is closed.
     pub(in crate::service) async fn keep_freezes_equal(self) {
-        let (context, mut closed) = (&self.shards.context, self.shards.context.closed.subscribe());
+        let context = &self.shards.context;
+        let mut closed = context.closed.subscribe();
         loop {
             tokio::select! {
                 biased;
@@ -107,19 +117,17 @@ impl Service {
         }
     }
 
+    /// Copies the freezes of the first shard to all others, unless all have the same ones already.
     async fn copy_if_different(&self) -> Result<(), ServiceError> {
         let _turn = self.shards.context.definitions.lock().await;
-        let first = self
-            .shards
-            .get(0)
-            .peek(|rules| Vec::from_iter(rules.freezes().cloned()))?;
+        let first_shard = self.shards.get(0);
+        let originals = first_shard.peek(|rules| Vec::from_iter(rules.freezes().cloned()))?;
         for shard in self.shards.iter() {
-            if !shard.peek(|rules| {
-                rules
-                    .freezes()
-                    .map(|it| &it.freeze)
-                    .eq(first.iter().map(|it| &it.freeze))
-            })? {
+            let is_equal = shard.peek(|rules| {
+                let copies = rules.freezes().map(|active| &active.freeze);
+                copies.eq(originals.iter().map(|active| &active.freeze))
+            })?;
+            if !is_equal {
                 return self.edit_and_copy(|_| ()).await;
             }
         }

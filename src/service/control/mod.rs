@@ -10,6 +10,7 @@ use ticketlock_core::control::{Member, Notice, PoolChange, PoolRefusal, Promotio
 use ticketlock_core::output::PoolView;
 use ticketlock_core::types::TicketId;
 
+use super::shard::Priority;
 use super::{Service, ServiceError};
 
 pub(crate) use freezes::FREEZES_MAX;
@@ -37,6 +38,8 @@ impl From<ServiceError> for ControlError {
 }
 
 impl Service {
+    /// Promotes a waiting ticket in its queue (Q7).
+    ///
     /// Returns the promotion, and true if the ticket holds the lock. Returns `None` if it does not wait.
     pub(crate) async fn promote(
         &self,
@@ -51,7 +54,7 @@ impl Service {
         promoted.await
     }
 
-    /// Returns the pool after the change, with the members that `is_wanted` selects.
+    /// Changes the pool of a key. Returns the pool after the change, with the members that `is_wanted` selects.
     pub(crate) async fn change_pool(
         &self,
         key: &Arc<str>,
@@ -71,26 +74,30 @@ impl Service {
         self.change_definitions(&Scope::new(Arc::clone(key), true), work).await
     }
 
-    /// A pool can always shrink, even if a move has exceeded the limits.
+    /// Fails if the server has no room for a pool with `size` members at this key. A pool can always shrink, even if a move has
+    /// exceeded the limits.
     fn check_room_for_pool(&self, key: &str, size: usize) -> Result<(), ControlError> {
-        let present = self
-            .shards
-            .for_key(key)
-            .peek(|it| it.pool(key).map(|it| it.present_members().count()))?;
-        if present.is_some_and(|it| it >= size) {
+        let present_size = self.shards.for_key(key).peek(|rules| {
+            let pool = rules.pool(key)?;
+            Some(pool.present_members().count())
+        })?;
+        if present_size.is_some_and(|present_size| present_size >= size) {
             return Ok(());
         }
-        let (mut pools, mut members) = (1, size);
+        let mut pools = 1;
+        let mut members = size;
         for shard in self.shards.iter() {
             shard.peek(|rules| {
-                for other in rules.pools().filter(|it| *it.key != *key) {
-                    (pools, members) = (pools + 1, members + other.members.len());
+                for other in rules.pools().filter(|pool| *pool.key != *key) {
+                    pools += 1;
+                    members += other.members.len();
                 }
             })?;
         }
         if pools > POOLS_MAX || members > MEMBERS_TOTAL_MAX {
             return Err(ControlError::TooManyPools);
-        } else if self.store().is_full() {
+        }
+        if self.store().is_full() {
             return Err(ServiceError::StoreFull.into());
         }
         Ok(())
@@ -103,9 +110,13 @@ impl Service {
         is_wanted: impl Fn(usize, &Member) -> bool,
     ) -> Result<Option<PoolView>, ServiceError> {
         self.check_definitions_present(&Scope::new(key, true))?;
-        let view = self.read(key, 0, |rules, now| rules.pool_view(key, is_wanted, POOL_WAITERS, now));
+        let view = self.read(key, Priority::Normal, |rules, now| {
+            rules.pool_view(key, is_wanted, POOL_WAITERS, now)
+        });
         let view = view.await?;
-        let work = view.as_ref().map_or(0, |it| it.members.len() + it.members_total / 64);
+        let work = view
+            .as_ref()
+            .map_or(0, |view| view.members.len() + view.members_total / 64);
         self.pace_reads(work).await;
         Ok(view)
     }
@@ -114,8 +125,8 @@ impl Service {
     pub(crate) async fn keys_with_pools(&self, prefix: &str) -> Result<Vec<Arc<str>>, ServiceError> {
         self.check_definitions_present(&Scope::new(prefix, false))?;
         let found = self.read_shards(|_, rules, _| {
-            let keys = rules.pools().map(|it| &it.key);
-            Vec::from_iter(keys.filter(|it| it.starts_with(prefix)).cloned())
+            let keys = rules.pools().map(|pool| &pool.key);
+            Vec::from_iter(keys.filter(|key| key.starts_with(prefix)).cloned())
         });
         let mut keys = found.await?.concat();
         keys.retain(|key| self.owns_any(&Scope::new(Arc::clone(key), true)));

@@ -1,6 +1,7 @@
 //! Lets freezes and pools follow their keys to another partition (rule P5 of `ticketlock-core`).
 //!
-//! The new owner copies them from the journal of their keeper, and records that in the assignment. Only then does the keeper delete them.
+//! Freezes and pools are called definitions, and the partition whose journal has them is their keeper. The new owner copies them from
+//! that journal, and records this in the assignment. Only then does the keeper delete them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,7 +12,7 @@ use ticketlock_core::record::Extra;
 
 use super::ControlError;
 use crate::service::context::error::PREFIX_MOVING;
-use crate::service::partition::{AnyError, READ_INTERVAL};
+use crate::service::partition::{AnyError, READ_INTERVAL, has_changed};
 use crate::service::{Service, ServiceError};
 use crate::store::journal::{AssignmentVersion, DriverError, Partition};
 use crate::system::clock::unix_time;
@@ -39,7 +40,7 @@ impl Service {
         };
         let unavailable = |_| ServiceError::StoreUnavailable;
         announce_definitions(partition).await.map_err(unavailable)?;
-        let (own, before) = (partition.name(), Arc::clone(&partition.known()));
+        let before = Arc::clone(&partition.known());
         self.check_definitions_present(scope)?;
         if !self.owns_any(scope) {
             return Err(moving().into());
@@ -48,8 +49,9 @@ impl Service {
         let after = partition.read().await.map_err(unavailable)?;
         let foreign_prefixes = |version: &AssignmentVersion| {
             let owners = version.assignment.owners(scope);
-            let foreign = owners.filter(|(_, it)| it.partition != own || it.definitions_at.is_some());
-            Vec::from_iter(foreign.map(|it| it.0.to_owned()))
+            let foreign =
+                owners.filter(|(_, owner)| owner.partition != partition.name() || owner.definitions_at.is_some());
+            Vec::from_iter(foreign.map(|(prefix, _)| prefix.to_owned()))
         };
         if foreign_prefixes(&before) != foreign_prefixes(&after) {
             return Err(moving().into());
@@ -63,60 +65,83 @@ impl Service {
             return Ok(());
         };
         let assignment = &partition.known().assignment;
-        let mut own = assignment
-            .owners(scope)
-            .filter(|(_, it)| it.partition == partition.name());
-        own.all(|(_, it)| it.definitions_at.is_none())
-            .then_some(())
-            .ok_or_else(moving)
+        for (_, owner) in assignment.owners(scope) {
+            if owner.partition == partition.name() && owner.definitions_at.is_some() {
+                return Err(moving());
+            }
+        }
+        Ok(())
     }
 
     /// Returns false if all keys of the scope belong to other partitions.
     pub(super) fn owns_any(&self, scope: &Scope) -> bool {
-        self.store().partition().is_none_or(|partition| {
-            let assignment = &partition.known().assignment;
-            assignment.owners(scope).any(|(_, it)| it.partition == partition.name())
-        })
+        let Some(partition) = self.store().partition() else {
+            return true;
+        };
+        let assignment = &partition.known().assignment;
+        assignment
+            .owners(scope)
+            .any(|(_, owner)| owner.partition == partition.name())
     }
 
     /// Copies and deletes definitions after each change of the assignment, which includes each take-over.
     pub(in crate::service) async fn follow_definitions(self) {
-        let (mut settled, mut failures) = (None::<Arc<AssignmentVersion>>, 0_u32);
-        while let Some(partition) = self.store().partition().filter(|_| !self.shards.context.is_closed()) {
+        let Some(partition) = self.store().partition() else {
+            return;
+        };
+        // The latest version for which all definitions were copied and deleted.
+        let mut settled: Option<Arc<AssignmentVersion>> = None;
+        let mut failures = 0_u32;
+        while !self.shards.context.is_closed() {
             let known = Arc::clone(&partition.known());
-            if self.check_active().is_ok() && settled.as_ref().is_none_or(|it| !Arc::ptr_eq(it, &known)) {
+            if self.check_active().is_ok() && has_changed(settled.as_ref(), &known) {
                 match self.settle_definitions(partition, &known).await {
-                    Ok(()) => (settled, failures) = (Some(known), 0),
+                    Ok(()) => {
+                        settled = Some(known);
+                        failures = 0;
+                    }
                     Err(error) => {
                         failures += 1;
+                        // A few failures are normal, and a lasting one must not fill the log.
                         if failures % 100 == 20 {
                             tracing::warn!(%error, "freezes and pools cannot be copied, so a moved prefix may take no locks");
                         }
                     }
                 }
             }
-            self.clock()
-                .sleep(READ_INTERVAL / if failures == 0 { 4 } else { 1 })
-                .await;
+            let pause = if failures == 0 {
+                READ_INTERVAL / 4
+            } else {
+                READ_INTERVAL
+            };
+            self.clock().sleep(pause).await;
         }
     }
 
+    /// Makes the definitions of this partition agree with a version of the assignment. It copies those of the prefixes that it has
+    /// received, deletes those that another partition keeps, and then records in the assignment that the copies exist.
     async fn settle_definitions(&self, partition: &Partition, known: &Arc<AssignmentVersion>) -> Result<(), AnyError> {
-        let (own, assignment) = (partition.name(), &known.assignment);
-        let awaited = assignment.prefixes.values().filter(|it| it.partition == own);
-        let sources = BTreeSet::from_iter(awaited.filter_map(|it| it.definitions_at.as_deref()));
+        let own = partition.name();
+        let assignment = &known.assignment;
+        let own_prefixes = assignment.prefixes.values().filter(|owner| owner.partition == own);
+        let sources: BTreeSet<&str> = own_prefixes
+            .filter_map(|owner| owner.definitions_at.as_deref())
+            .collect();
         let mut incoming = Incoming::default();
         for source in &sources {
-            incoming.add(partition.extras_of(source).await?, source, own, assignment);
+            let extras = partition.extras_of(source).await?;
+            incoming.add(extras, source, own, assignment);
         }
         let _turn = self.shards.context.definitions.lock().await;
-        let (mut pools, has_freezes) = (Vec::new(), self.shards.get(0).peek(|it| it.freezes().len() > 0)?);
+        let has_freezes = self.shards.get(0).peek(|rules| rules.freezes().len() > 0)?;
+        let mut pool_keys = Vec::new();
         for shard in self.shards.iter() {
-            shard.peek(|rules| pools.extend(rules.pools().map(|it| Arc::clone(&it.key))))?;
+            shard.peek(|rules| pool_keys.extend(rules.pools().map(|pool| Arc::clone(&pool.key))))?;
         }
-        if sources.is_empty() && pools.is_empty() && !has_freezes {
+        if sources.is_empty() && pool_keys.is_empty() && !has_freezes {
             return Ok(());
-        } else if !assignment.has_definitions {
+        }
+        if !assignment.has_definitions {
             // A restore or an earlier version has replaced the assignment.
             return Ok(announce_definitions(partition).await?);
         }
@@ -124,14 +149,14 @@ impl Service {
         if !Arc::ptr_eq(&partition.read().await?, known) {
             return Err(DriverError::Taken.into());
         }
-        let is_kept = |scope: &Scope| assignment.owners(scope).any(|(_, it)| it.keeper() == own);
-        pools.retain(|key| !is_kept(&Scope::new(Arc::clone(key), true)));
-        pools.sort_unstable();
-        let removals = pools.into_iter().map(|key| (key, PoolChange::Remove));
+        let is_kept = |scope: &Scope| assignment.owners(scope).any(|(_, owner)| owner.keeper() == own);
+        pool_keys.retain(|key| !is_kept(&Scope::new(Arc::clone(key), true)));
+        pool_keys.sort_unstable();
+        let removals = pool_keys.into_iter().map(|key| (key, PoolChange::Remove));
         let imports = incoming
             .pools
             .into_iter()
-            .map(|it| (Arc::clone(&it.key), PoolChange::Import(it)));
+            .map(|pool| (Arc::clone(&pool.key), PoolChange::Import(pool)));
         let changes = removals.chain(imports).map(|(key, change)| async move {
             let shard = self.shards.for_key(&key);
             // A pool stays if a restore has left requests for it.
@@ -139,17 +164,15 @@ impl Service {
             changed.await.map(drop)
         });
         futures_util::future::try_join_all(Vec::from_iter(changes)).await?;
-        let (unix_time, now) = (unix_time(), self.clock().now());
+        let unix_time = unix_time();
+        let now = self.clock().now();
         let edited = self.edit_freezes(|all| {
-            all.retain(|it| is_kept(&it.freeze.scope));
-            all.extend(
-                incoming
-                    .freezes
-                    .into_iter()
-                    .map(|it| ActiveFreeze::new(it, unix_time, now)),
-            );
+            all.retain(|active| is_kept(&active.freeze.scope));
+            for freeze in incoming.freezes {
+                all.push(ActiveFreeze::new(freeze, unix_time, now));
+            }
             // Of two freezes of the same scope, the one that ends later stays.
-            all.sort_by_key(|it| it.end);
+            all.sort_by_key(|active| active.end);
         });
         edited.await?;
         if !sources.is_empty() {
@@ -164,18 +187,21 @@ impl Service {
 impl Incoming {
     /// Adds the definitions that `source` keeps for the keys of `own`. A freeze of further keys is limited to the prefixes that have moved.
     fn add(&mut self, extras: Vec<Extra>, source: &str, own: &str, assignment: &Assignment) {
-        let moved = |scope: &Scope| {
+        let moved_prefixes = |scope: &Scope| {
             let owners = assignment.owners(scope);
-            let moved = owners.filter(|(_, it)| it.partition == own && it.keeper() == source);
-            Vec::from_iter(moved.map(|it| it.0.to_owned()))
+            let moved = owners.filter(|(_, owner)| owner.partition == own && owner.keeper() == source);
+            Vec::from_iter(moved.map(|(prefix, _)| prefix.to_owned()))
         };
         for extra in extras {
             match extra {
-                Extra::PutPool(_, pool) if !moved(&Scope::new(Arc::clone(&pool.key), true)).is_empty() => {
-                    self.pools.push(pool);
+                Extra::PutPool(_, pool) => {
+                    let scope = Scope::new(Arc::clone(&pool.key), true);
+                    if !moved_prefixes(&scope).is_empty() {
+                        self.pools.push(pool);
+                    }
                 }
                 Extra::PutFreeze(_, freeze) => {
-                    for prefix in moved(&freeze.scope) {
+                    for prefix in moved_prefixes(&freeze.scope) {
                         let mut copy = Freeze::clone(&freeze);
                         if prefix.len() > copy.scope.prefix.len() {
                             copy.scope.prefix = prefix.into();
@@ -189,7 +215,7 @@ impl Incoming {
     }
 }
 
-/// Makes all further moves wait for the definitions.
+/// Records in the assignment that freezes or pools may exist. From then on, the new owner of a prefix copies them before it grants locks.
 async fn announce_definitions(partition: &Partition) -> Result<(), DriverError> {
     if partition.known().assignment.has_definitions {
         return Ok(());

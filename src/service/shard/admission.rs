@@ -7,16 +7,33 @@ use ticketlock_core::command::LockRequest;
 use ticketlock_core::job::Job;
 use ticketlock_core::types::LockSpec;
 
-use super::RESERVED_STEPS;
 use super::state::{Rules, Shard, ShardState};
 use crate::service::context::error::{PREFIX_MOVING, ServiceError};
 use crate::store::journal::Partition;
 
 const SHARD_BUSY: &str = "SHARD_BUSY";
 
+/// Bound: further steps that may wait for their commit, for calls with [`Priority::High`].
+const RESERVED_STEPS: usize = 100_000;
+
+/// Decides how many steps may wait for their commit before a call is refused.
+#[derive(Clone, Copy)]
+pub(in crate::service) enum Priority {
+    /// The limit `held_per_shard_max` applies.
+    Normal,
+    /// The limit is [`RESERVED_STEPS`] higher. This is for the calls that protect holders or reduce the load, and for operators.
+    High,
+}
+
 impl Shard {
-    /// Bound: steps that wait for their commit, with `reserved` more than the limit. Detaches, heartbeats and timers ignore it.
-    pub(super) fn admit(&self, state: &mut ShardState, reserved: usize) -> Result<(), ServiceError> {
+    /// Refuses a call if the shard is not open, or if too many steps wait for their commit.
+    ///
+    /// Bound: steps that wait for their commit. Detaches, heartbeats and timers ignore it.
+    pub(super) fn admit(&self, state: &mut ShardState, priority: Priority) -> Result<(), ServiceError> {
+        let reserved = match priority {
+            Priority::Normal => 0,
+            Priority::High => RESERVED_STEPS,
+        };
         let limit = self.context.limits.load().held_per_shard_max.saturating_add(reserved);
         if state.open()?.queue.steps.len() >= limit {
             return Err(ServiceError::limit(SHARD_BUSY, limit));
@@ -24,21 +41,30 @@ impl Shard {
         Ok(())
     }
 
+    /// Refuses a request for a lock if the server shuts down, the key is being moved, or a limit is reached. A request that adds no
+    /// ticket passes the limits, and a manual hold passes an overload.
     pub(super) fn admit_lock(
         &self,
         state: &mut ShardState,
         request: &LockRequest,
         job: Option<&Job>,
     ) -> Result<(), ServiceError> {
-        let (open, limits, store) = (state.open()?, self.context.limits.load(), &self.context.store);
+        let open = state.open()?;
+        let limits = self.context.limits.load();
+        let store = &self.context.store;
         if self.context.is_draining() {
             return Err(ServiceError::Draining);
         }
-        // This request and the counter itself have a reference, too.
-        let tickets = request.client_tickets.as_ref();
-        let tickets = tickets.map_or(0, |it| Arc::strong_count(it).saturating_sub(2));
-        let (spec, partition) = (&*request.spec, store.partition());
-        let refusal = if partition.is_some_and(|it| !prepare_key(it, spec, job, &mut open.rules)) {
+        // Each ticket of the client has a reference to this counter. This request and the counter itself have one, too.
+        let tickets = match &request.client_tickets {
+            Some(counter) => Arc::strong_count(counter).saturating_sub(2),
+            None => 0,
+        };
+        let spec = &*request.spec;
+        let partition = store.partition();
+        let refusal = if let Some(partition) = partition
+            && !prepare_key(partition, spec, job, &mut open.rules)
+        {
             ServiceError::limit(PREFIX_MOVING, 0)
         } else if store.is_full() {
             ServiceError::StoreFull
@@ -53,13 +79,13 @@ impl Shard {
         };
         let is_admitted = if open.rules.has_ticket(spec) {
             // A client that reconnects keeps its lock or its position, unless the key belongs to another partition.
-            partition.is_none_or(|it| it.known().assignment.owns(it.name(), &spec.key))
+            partition.is_none_or(|partition| partition.known().assignment.owns(partition.name(), &spec.key))
         } else {
             let is_overload = matches!(refusal, ServiceError::LimitReached { reason: SHARD_BUSY, .. });
-            request.attach_only || is_overload && spec.is_manual()
+            request.attach_only || (is_overload && spec.is_manual())
         };
         if is_admitted {
-            self.admit(state, RESERVED_STEPS)
+            self.admit(state, Priority::High)
         } else {
             Err(refusal)
         }
@@ -74,8 +100,11 @@ fn prepare_key(partition: &Partition, spec: &LockSpec, job: Option<&Job>, rules:
     if job.is_some_and(Job::has_conditions) && assignment.lacks_runs(partition.name(), &spec.key) {
         return false;
     }
-    let own = assignment
-        .find(&spec.key)
-        .filter(|(_, it)| it.partition == partition.name() && it.definitions_at.is_none());
-    own.is_some_and(|(_, it)| it.moving_to.is_none() || rules.is_reentry(spec))
+    let Some((_, owner)) = assignment.find(&spec.key) else {
+        return false;
+    };
+    if owner.partition != partition.name() || owner.definitions_at.is_some() {
+        return false;
+    }
+    owner.moving_to.is_none() || rules.is_reentry(spec)
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::commit_queue::{CommitContent, highest_mark};
-use super::state::{Shard, ShardFailure, ShardPhase, ShardState, panic_message};
+use super::state::{CommitResult, Shard, ShardFailure, ShardPhase, ShardState, panic_message};
 use crate::store::{CommitCallback, StoreError, WakeFn};
 use crate::sync::MutexGuard;
 
@@ -27,10 +27,14 @@ impl Shard {
         let ShardPhase::Open(open) = &mut state.phase else {
             return false;
         };
-        let (store, queue, epoch) = (&*self.context.store, &mut open.queue, open.position.epoch);
-        let (steps, changes) = (queue.steps.len(), queue.output.changes.len());
+        let store = &*self.context.store;
+        let epoch = open.position.epoch;
+        let queue = &mut open.queue;
+        let steps = queue.steps.len();
+        let changes = queue.output.changes.len();
         if changes == 0 && !self.context.is_shared {
-            // These steps only wait for earlier ones. But another server may have taken over a shared store (J1).
+            // Steps without changes only wait for earlier ones. With a shared store, they need a commit, too, because another server
+            // may have taken over (J1).
             if !queue.join_latest_commit() {
                 self.release_steps(state, steps);
             }
@@ -42,16 +46,18 @@ impl Shard {
             }
             self.release_steps(state, steps);
         } else if (!queue.is_committing() || store.keeps_commit_order())
-            && let Some(changes) = queue.begin_commit(state.last_commit + 1, store.limits(), self.context.clock)
+            && let Some(content) = queue.begin_commit(state.last_commit + 1, store.limits(), self.context.clock)
         {
             state.last_commit += 1;
-            self.start_commit(state.last_commit, epoch, changes);
+            self.start_commit(state.last_commit, epoch, content);
             return true;
         }
         false
     }
 
-    fn start_commit(self: &Arc<Self>, number: u64, epoch: u64, (changes, extras): CommitContent) {
+    /// Passes a commit to the store, which reports its result to [`add_result`](Self::add_result).
+    fn start_commit(self: &Arc<Self>, number: u64, epoch: u64, content: CommitContent) {
+        let CommitContent { changes, extras } = content;
         let shard = Arc::clone(self);
         // If the store panics, the callback is dropped, which reports an unknown result.
         let callback = CommitCallback::with_wake(move |result| shard.add_result(number, result));
@@ -68,7 +74,11 @@ impl Shard {
     /// Adds the result of a commit to the list. For the first one, it returns the function that starts the task that empties the list.
     fn add_result(self: Arc<Self>, number: u64, result: Result<(), StoreError>) -> Option<WakeFn> {
         let mut results = self.commit_results.lock();
-        results.push((Arc::downgrade(&self), number, result));
+        results.push(CommitResult {
+            shard: Arc::downgrade(&self),
+            number,
+            result,
+        });
         if results.len() > 1 {
             return None;
         }
@@ -76,8 +86,10 @@ impl Shard {
         let results = Arc::clone(&self.commit_results);
         let end_commits = async move {
             let results = std::mem::take(&mut *results.lock());
-            for (shard, number, result) in results {
-                shard.upgrade().inspect(|shard| shard.end_commit(number, result));
+            for CommitResult { shard, number, result } in results {
+                if let Some(shard) = shard.upgrade() {
+                    shard.end_commit(number, result);
+                }
             }
         };
         Some(Box::new(move || self.context.spawn(end_commits)))
@@ -86,7 +98,8 @@ impl Shard {
     /// Releases the steps of a commit and of all earlier ones, or fails the shard.
     fn end_commit(self: &Arc<Self>, number: u64, result: Result<(), StoreError>) {
         let mut state = self.state.lock();
-        // Otherwise the commit is released already, or the shard has failed, and its steps have received an error.
+        // An error only counts while its commit is in progress. Otherwise the commit is released already, or the shard has failed,
+        // and its steps have received an error.
         if let Err(error) = result
             && state.open().is_ok_and(|open| open.queue.has_commit(number))
         {
@@ -100,8 +113,10 @@ impl Shard {
         self.advance(state);
     }
 
+    /// Call this after a successful commit. `mark` is the highest value of the counter of tickets and tokens that it has stored.
     fn record_commit(&self, state: &mut ShardState, mark: u64, took: Duration, changes: usize) {
-        (state.failures, state.seen.mark) = (0, state.seen.mark.max(mark));
+        state.failures = 0;
+        state.seen.mark = state.seen.mark.max(mark);
         self.context.observer.committed(self.number, took, changes);
     }
 }

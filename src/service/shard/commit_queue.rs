@@ -17,8 +17,11 @@ use crate::system::clock::Clock;
 /// A reply that was released after its commit, with the position of the shard at that time.
 pub(in crate::service) type CommittedReply<T> = Result<(T, HistoryPosition), ServiceError>;
 
-/// The changes of a commit, and their extras.
-pub(super) type CommitContent = (Vec<Change>, Vec<(usize, Extra)>);
+pub(super) struct CommitContent {
+    pub(super) changes: Vec<Change>,
+    /// Each extra has the index of its change.
+    pub(super) extras: Vec<(usize, Extra)>,
+}
 
 /// The remaining work after a step was committed and its events were sent. The shard is locked at that time.
 pub(in crate::service) enum AfterCommit {
@@ -26,6 +29,7 @@ pub(in crate::service) enum AfterCommit {
     Reply(Box<dyn FnOnce(CommittedReply<Reply>) + Send>),
     /// Report to this call of a client if its lock request was refused. Otherwise the events of the step contain the result.
     ReportRefusal(Arc<EventQueue>, u64),
+    /// Report the result of an unlock to this call of a client.
     ReportUnlock(Arc<EventQueue>, u64),
     /// Remove the subscriber of a stream that has ended.
     RemoveSubscriber(StreamId),
@@ -37,6 +41,7 @@ impl AfterCommit {
         Self::Reply(Box::new(reply))
     }
 
+    /// Reports an error to the client that waits for the step, if there is one.
     pub(super) fn fail(self, error: ServiceError) {
         match self {
             Self::Reply(reply) => reply(Err(error)),
@@ -60,8 +65,9 @@ pub(super) struct CommitQueue {
     pub(super) steps: VecDeque<QueuedStep>,
     /// The events of all steps, and the changes that the store does not have yet.
     pub(super) output: Step,
-    /// The commits in progress, which contain the first steps, and their total size.
+    /// The commits in progress, which contain the first steps.
     commits: VecDeque<Commit>,
+    /// The total size of `commits`.
     in_progress: CommitSize,
 }
 
@@ -75,6 +81,7 @@ pub(super) struct CommitSize {
 pub(super) struct Commit {
     number: u64,
     pub(super) size: CommitSize,
+    /// The result of [`highest_mark`] for its changes.
     pub(super) mark: u64,
     pub(super) began: Time,
 }
@@ -99,13 +106,17 @@ impl CommitQueue {
         true
     }
 
-    /// Starts a commit, and returns its changes. Bound: all commits in progress fit into `limits`, but a step is never split.
+    /// Starts a commit with the next steps, and returns their changes. Returns `None` if there is no step, or no room for one.
+    ///
+    /// Bound: all commits in progress fit into `limits`, but a step is never split.
     pub(super) fn begin_commit(&mut self, number: u64, limits: CommitLimits, clock: Clock) -> Option<CommitContent> {
-        let (mut size, mut changes) = (CommitSize::default(), self.output.changes.iter());
+        let mut size = CommitSize::default();
+        let mut changes = self.output.changes.iter();
         let mut extras = self.output.extras().iter().peekable();
         for step in self.steps.range(self.in_progress.steps..) {
             let mut bytes: usize = changes.by_ref().take(step.changes).map(change_bytes).sum();
-            while let Some((_, extra)) = extras.next_if(|it| it.0 < size.changes + step.changes) {
+            let end_of_step = size.changes + step.changes;
+            while let Some((_, extra)) = extras.next_if(|(index, _)| *index < end_of_step) {
                 bytes += extra_bytes(extra);
             }
             let all = self.in_progress;
@@ -116,19 +127,25 @@ impl CommitQueue {
             size.add_step(step.changes, bytes);
             self.in_progress.add_step(step.changes, bytes);
         }
-        let (changes, extras) = (size.steps > 0).then(|| self.output.take_changes(size.changes))?;
+        if size.steps == 0 {
+            return None;
+        }
+        let (changes, extras) = self.output.take_changes(size.changes);
         self.commits.push_back(Commit {
             number,
             size,
             mark: highest_mark(&changes),
             began: clock.now(),
         });
-        Some((changes, extras))
+        Some(CommitContent { changes, extras })
     }
 
-    /// Removes the oldest commit if it is durable.
+    /// Removes the oldest commit if it is durable. That is true for all commits up to the number `durable`.
     pub(super) fn end_commit(&mut self, durable: u64) -> Option<Commit> {
-        self.commits.front().filter(|it| it.number <= durable)?;
+        let oldest = self.commits.front()?;
+        if oldest.number > durable {
+            return None;
+        }
         let commit = self.commits.pop_front()?;
         self.in_progress.steps -= commit.size.steps;
         self.in_progress.changes -= commit.size.changes;
@@ -145,7 +162,13 @@ impl CommitSize {
     }
 }
 
+/// Returns the highest value of the counter of tickets and tokens that the changes store, or zero if they store none.
 pub(super) fn highest_mark(changes: &[Change]) -> u64 {
-    let mark = |change: &Change| if let Change::Mark(mark) = change { *mark } else { 0 };
-    changes.iter().map(mark).max().unwrap_or(0)
+    let mut highest = 0;
+    for change in changes {
+        if let Change::Mark(mark) = change {
+            highest = highest.max(*mark);
+        }
+    }
+    highest
 }

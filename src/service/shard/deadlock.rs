@@ -19,9 +19,10 @@ impl Shards {
         let requests = &self.context.latest_requests;
         let Some(latest) = requests.get(owner) else { return };
         let graph = WaitGraph::collect(owner, |owner| {
-            let request = requests.get(owner).filter(|it| it.number <= latest.number)?;
+            let request = requests.get(owner).filter(|request| request.number <= latest.number)?;
             let mut state = self.for_key(&request.key).state.lock();
-            state.open().ok()?.rules.blocked_request(&request.key, request.ticket)
+            let open = state.open().ok()?;
+            open.rules.blocked_request(&request.key, request.ticket)
         });
         if let Some(cycle) = graph.deadlock_of(owner) {
             let command = Command::CancelTicket {

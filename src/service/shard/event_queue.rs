@@ -92,6 +92,7 @@ pub(in crate::service) type ItemDetails = BTreeMap<usize, EffectDetails>;
 
 #[derive(Default)]
 struct UnreadItems {
+    /// Each item has the number of its call.
     items: Vec<(u64, SessionItem)>,
     details: ItemDetails,
     /// Increases whenever the client has taken all items.
@@ -105,24 +106,58 @@ struct UnreadItems {
     waker: Option<Waker>,
 }
 
-/// The round in which an event was added, and its index in `items`. In later rounds, the position is invalid.
-type ItemPosition = (u32, u32);
+impl UnreadItems {
+    /// Returns the item at `position` if it is still unread, and is an event of the same lock and the same kind as `event`.
+    #[inline]
+    fn replaceable(
+        &mut self,
+        position: ItemPosition,
+        call: u64,
+        ticket: TicketId,
+        event: &Event,
+    ) -> Option<&mut SessionItem> {
+        if position.round != self.round {
+            return None;
+        }
+        let (old_call, old_item) = self.items.get_mut(position.index as usize)?;
+        let SessionItem::Lock {
+            event: old_event,
+            ticket: old_ticket,
+            ..
+        } = &*old_item
+        else {
+            return None;
+        };
+        if *old_call != call || *old_ticket != ticket || discriminant(old_event) != discriminant(event) {
+            return None;
+        }
+        Some(old_item)
+    }
+}
+
+/// The position of an event in [`UnreadItems::items`].
+#[derive(Clone, Copy, Debug, Default)]
+struct ItemPosition {
+    /// The round in which the event was added. In later rounds, the position is invalid.
+    round: u32,
+    index: u32,
+}
 
 /// The positions of the latest events of a lock. If an event is still unread, a newer one of the same kind replaces it.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct LatestEvents {
-    /// One position each for `Contended` and `Expiring`, and one for all other events. Those only replace their direct
-    /// predecessor.
-    positions: [ItemPosition; 3],
+    contended: ItemPosition,
+    expiring: ItemPosition,
+    /// All other kinds share one position, so such an event only replaces its direct predecessor.
+    others: ItemPosition,
 }
 
 impl LatestEvents {
     fn position_of(&mut self, event: &Event) -> &mut ItemPosition {
-        let [contended, expiring, others] = &mut self.positions;
         match event {
-            Event::Contended { .. } => contended,
-            Event::Expiring { .. } => expiring,
-            _ => others,
+            Event::Contended { .. } => &mut self.contended,
+            Event::Expiring { .. } => &mut self.expiring,
+            _ => &mut self.others,
         }
     }
 }
@@ -153,35 +188,32 @@ impl EventQueue {
         let SessionItem::Lock { event, ticket, .. } = &item else {
             return;
         };
-        let latest = latest.position_of(event);
-        let (waker, is_full) = {
-            let mut unread = self.unread.lock();
-            let round = unread.round;
-            let index = usize::try_from(latest.1).unwrap_or(usize::MAX);
-            let stale = unread.items.get_mut(index).filter(|_| latest.0 == round);
-            let replaces = |stale: &mut &mut (u64, SessionItem)| {
-                matches!(&stale.1, SessionItem::Lock { event: old, ticket: of, .. }
-                    if discriminant(old) == discriminant(event) && of == ticket)
+        let position = latest.position_of(event);
+        let mut unread = self.unread.lock();
+        if let Some(stale) = unread.replaceable(*position, call, *ticket, event) {
+            *stale = item;
+            unread.details.remove(&(position.index as usize));
+        } else {
+            *position = ItemPosition {
+                round: unread.round,
+                index: u32::try_from(unread.items.len()).unwrap_or(u32::MAX),
             };
-            if let Some(stale) = stale.filter(|stale| stale.0 == call).take_if(replaces) {
-                stale.1 = item;
-                unread.details.remove(&index);
-            } else {
-                *latest = (round, u32::try_from(unread.items.len()).unwrap_or(u32::MAX));
-                unread.items.push((call, item));
-                unread.events += 1;
-            }
-            if let Some(details) = details {
-                unread.details.insert(latest.1 as usize, details.clone());
-            }
-            let is_full = unread.events > self.events_max && !unread.is_full;
-            unread.is_full |= is_full;
-            (unread.waker.take(), is_full)
-        };
+            unread.items.push((call, item));
+            unread.events += 1;
+        }
+        if let Some(details) = details {
+            unread.details.insert(position.index as usize, details.clone());
+        }
+        let has_become_full = unread.events > self.events_max && !unread.is_full;
+        if has_become_full {
+            unread.is_full = true;
+        }
+        let waker = unread.waker.take();
+        drop(unread);
         if let Some(waker) = waker {
             waker.wake();
         }
-        if is_full {
+        if has_become_full {
             (self.on_full)(self);
         }
     }
@@ -196,6 +228,7 @@ impl EventQueue {
         self.change(|unread| unread.stop_error = Some(error));
     }
 
+    /// Changes the unread items, and wakes the stream after they are unlocked.
     fn change(&self, change: impl FnOnce(&mut UnreadItems)) {
         let waker = {
             let mut unread = self.unread.lock();
@@ -246,11 +279,13 @@ impl EventQueue {
         *details = std::mem::take(&mut unread.details);
         unread.round = unread.round.wrapping_add(1);
         unread.events = 0;
-        Poll::Ready(if unread.is_full {
-            Err(ServiceError::limit("OUTBOX_FULL", self.events_max * EVENT_BYTES))
-        } else {
-            unread.stop_error.clone().map_or(Ok(()), Err)
-        })
+        if unread.is_full {
+            return Poll::Ready(Err(ServiceError::limit("OUTBOX_FULL", self.events_max * EVENT_BYTES)));
+        }
+        match &unread.stop_error {
+            Some(error) => Poll::Ready(Err(error.clone())),
+            None => Poll::Ready(Ok(())),
+        }
     }
 }
 

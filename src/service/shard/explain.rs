@@ -34,6 +34,13 @@ pub struct Explanation {
     pub cycle: Vec<Arc<str>>,
 }
 
+/// A key that the search has yet to visit. `owner` and `depth` are those of its [`WaitStep`].
+struct KeyToVisit {
+    key: Arc<str>,
+    owner: Option<Arc<str>>,
+    depth: usize,
+}
+
 /// Follows the holders of `key` to all keys for which they wait. Leaves out keys that are not visible to the client. Also returns the
 /// details of the key of each step.
 pub(in crate::service) async fn explain(
@@ -43,11 +50,15 @@ pub(in crate::service) async fn explain(
 ) -> Result<(Explanation, Vec<KeyDetails>), ServiceError> {
     let mut reads = Reads::default();
     let awaited = awaited_keys(shards, &mut reads).await?;
-    let (mut result, mut details) = (Explanation::default(), Vec::new());
+    let mut result = Explanation::default();
+    let mut details = Vec::new();
     let mut path: Vec<Arc<str>> = Vec::new();
-    let mut open: Vec<(Arc<str>, Option<Arc<str>>)> = vec![(key.into(), None)];
-    let mut depths = vec![0];
-    while let (Some((key, owner)), Some(depth)) = (open.pop(), depths.pop()) {
+    let mut to_visit = vec![KeyToVisit {
+        key: key.into(),
+        owner: None,
+        depth: 0,
+    }];
+    while let Some(KeyToVisit { key, owner, depth }) = to_visit.pop() {
         path.truncate(depth);
         if let Some(start) = path.iter().position(|earlier| *earlier == key) {
             // Requests of the same owner may wait for each other.
@@ -68,14 +79,18 @@ pub(in crate::service) async fn explain(
         let view = view.await?;
         for holder in view.holders.iter().map(|holder| &holder.spec.owner) {
             for awaited in awaited.get(holder).into_iter().flatten() {
-                open.push((Arc::clone(awaited), Some(Arc::clone(holder))));
-                depths.push(depth + 1);
+                to_visit.push(KeyToVisit {
+                    key: Arc::clone(awaited),
+                    owner: Some(Arc::clone(holder)),
+                    depth: depth + 1,
+                });
             }
         }
         path.push(key);
         result.steps.push(WaitStep { view, owner, depth });
     }
-    reads.confirm().await.map(|()| (result, details))
+    reads.confirm().await?;
+    Ok((result, details))
 }
 
 /// Returns the keys for which each owner waits.
@@ -85,10 +100,9 @@ async fn awaited_keys(shards: &Shards, reads: &mut Reads) -> Result<HashMap<Arc<
         let mut next = Some(0);
         while let Some(cursor) = next {
             let read = reads.read(shard, |rules, _| rules.waiting_owners(cursor, KEYS_AT_ONCE));
-            let waiting;
-            (waiting, next) = read.await?;
-            let context = &shards.context;
-            context.clock.sleep_until(context.next_read(waiting.len())).await;
+            let (waiting, next_cursor) = read.await?;
+            next = next_cursor;
+            shards.context.pace_reads(waiting.len()).await;
             for (owner, key) in waiting {
                 let keys = awaited.entry(owner).or_default();
                 // The waiters of a key are consecutive.

@@ -39,16 +39,44 @@ struct ShardKeys {
     has_more: bool,
 }
 
+/// The result of one step of a [`scan`].
+pub(in crate::service) struct ScanStep {
+    /// The number of keys and tickets that the step has compared.
+    pub(in crate::service) compared: usize,
+    /// True if the shard needs a further step.
+    pub(in crate::service) has_more: bool,
+}
+
+impl ScanStep {
+    pub(in crate::service) fn more(compared: usize) -> Self {
+        Self {
+            compared,
+            has_more: true,
+        }
+    }
+
+    pub(in crate::service) fn last(compared: usize) -> Self {
+        Self {
+            compared,
+            has_more: false,
+        }
+    }
+}
+
 /// Returns one page of keys.
 pub(in crate::service) async fn list(shards: &Shards, query: &ListQuery<'_>) -> Result<Vec<KeyView>, ServiceError> {
-    let chunk = (2 * query.limit / shards.iter().len().max(1))
-        .max(CHUNK_MIN)
-        .min(query.limit.max(1));
-    let (mut sources, mut reads) = (Vec::new(), Reads::default());
+    // Twice the average share of a shard, so that one read of each shard is usually enough.
+    let chunk = 2 * query.limit / shards.iter().len().max(1);
+    let chunk = chunk.max(CHUNK_MIN).min(query.limit.max(1));
+    let mut sources = Vec::new();
+    let mut reads = Reads::default();
+    // The next key of each source, with its index in `sources`. The smallest key is on top.
     let mut heads = BinaryHeap::new();
     for (index, shard) in shards.iter().enumerate() {
         let source = fetch(&mut reads, shard, query, query.after, chunk).await?;
-        heads.extend(source.views.front().map(|view| Reverse((Arc::clone(&view.key), index))));
+        if let Some(next) = source.views.front() {
+            heads.push(Reverse((Arc::clone(&next.key), index)));
+        }
         sources.push((shard, source));
     }
     let mut page = Vec::new();
@@ -59,15 +87,19 @@ pub(in crate::service) async fn list(shards: &Shards, query: &ListQuery<'_>) -> 
         let Some((shard, source)) = sources.get_mut(index) else {
             break;
         };
-        page.extend(source.views.pop_front());
+        if let Some(view) = source.views.pop_front() {
+            page.push(view);
+        }
         if source.views.is_empty() && source.has_more {
             *source = fetch(&mut reads, shard, query, Some(&key), chunk).await?;
         }
-        heads.extend(source.views.front().map(|view| Reverse((Arc::clone(&view.key), index))));
+        if let Some(next) = source.views.front() {
+            heads.push(Reverse((Arc::clone(&next.key), index)));
+        }
     }
-    let context = &shards.context;
-    context.clock.sleep_until(context.next_read(count_of(&page))).await;
-    reads.confirm().await.map(|()| page)
+    shards.context.pace_reads(count_of(&page)).await;
+    reads.confirm().await?;
+    Ok(page)
 }
 
 /// Returns the keys with the most waiters, at most `limit`, in this order.
@@ -76,18 +108,16 @@ pub(in crate::service) async fn most_contended(
     prefix: &str,
     limit: usize,
 ) -> Result<Vec<Arc<str>>, ServiceError> {
-    let context = &shards.context;
-    let (mut longest, mut reads) = (BinaryHeap::new(), Reads::default());
+    // The longest queues so far. The top is the one to drop first: it has the fewest waiters, and among those the last key.
+    let mut longest = BinaryHeap::new();
+    let mut reads = Reads::default();
     for shard in shards.iter() {
         let mut next = Some(0);
         while let Some(cursor) = next {
             let read = reads.read(shard, |rules, _| rules.contended_keys(cursor, CONTENDED_AT_ONCE));
-            let keys;
-            (keys, next) = read.await?;
-            context
-                .clock
-                .sleep_until(context.next_read(keys.len() / KEYS_PER_READ))
-                .await;
+            let (keys, next_cursor) = read.await?;
+            next = next_cursor;
+            shards.context.pace_reads(keys.len() / KEYS_PER_READ).await;
             for (waiters, key) in keys.into_iter().filter(|(_, key)| key.starts_with(prefix)) {
                 longest.push(Reverse((waiters, Reverse(key))));
                 if longest.len() > limit {
@@ -101,20 +131,16 @@ pub(in crate::service) async fn most_contended(
     Ok(sorted.map(|Reverse((_, Reverse(key)))| key).collect())
 }
 
-/// Calls `read` for each shard with the steps 0, 1 and so on, and lets other clients use the shard in between. It returns how many keys and
-/// tickets it has compared, and whether it needs a further step.
+/// Calls `read` for each shard with the steps 0, 1 and so on, until it needs no further one. Other clients can use the shard in between.
 pub(in crate::service) async fn scan(
     shards: &Shards,
-    mut read: impl FnMut(&Rules, usize) -> (usize, bool),
+    mut read: impl FnMut(&Rules, usize) -> ScanStep,
 ) -> Result<(), ServiceError> {
-    let (context, mut reads) = (&shards.context, Reads::default());
+    let mut reads = Reads::default();
     for shard in shards.iter() {
         for step in 0.. {
-            let (compared, has_more) = reads.read(shard, |rules, _| read(rules, step)).await?;
-            context
-                .clock
-                .sleep_until(context.next_read(compared / KEYS_PER_READ))
-                .await;
+            let ScanStep { compared, has_more } = reads.read(shard, |rules, _| read(rules, step)).await?;
+            shards.context.pace_reads(compared / KEYS_PER_READ).await;
             tokio::task::yield_now().await;
             if !has_more {
                 break;

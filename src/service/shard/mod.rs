@@ -47,12 +47,13 @@ use commit_queue::{CommittedReply, QueuedStep};
 use state::{OpenShard, Rules, ShardFailure, ShardPhase, ShardState, panic_message};
 use subscriber::Subscriber;
 
+pub(super) use admission::Priority;
 pub(super) use commit_queue::AfterCommit;
 pub use event_queue::{CallReply, HeartbeatResult, SessionItem};
 pub(super) use event_queue::{EventQueue, ItemDetails, PendingHeartbeat};
 pub use explain::Explanation;
 pub(in crate::service) use explain::explain;
-pub(super) use list::{ListQuery, count_of, list, most_contended, scan};
+pub(super) use list::{ListQuery, ScanStep, count_of, list, most_contended, scan};
 pub(super) use state::Shard;
 pub(super) use subscriber::is_last;
 pub(super) use watcher::{SNAPSHOT_PAGE_KEYS, Watcher, WatcherPoll};
@@ -61,11 +62,12 @@ pub use watcher::{WatchEvent, WatchKind};
 /// Bound: streams that are detached before other tasks can run.
 pub(super) const DETACHES_AT_ONCE: usize = 64;
 
-/// Bound: further steps that may wait for their commit, for the calls that protect holders or reduce the load.
-pub(super) const RESERVED_STEPS: usize = 100_000;
-
-/// The shard and the stream of a lock.
-pub(super) type LockAddress = (u32, StreamId);
+/// Identifies a lock of a session within the server.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct LockAddress {
+    pub(super) shard: u32,
+    pub(super) stream: StreamId,
+}
 
 /// All shards of a server.
 pub(super) struct Shards {
@@ -111,19 +113,18 @@ impl Shard {
         command: impl Into<WithOptions<Command>>,
         reply: impl FnOnce(Result<Reply, ServiceError>) + Send + 'static,
     ) {
-        self.execute(
-            command.into(),
-            AfterCommit::reply(|result| reply(result.map(|it| it.0))),
-        );
+        let then = AfterCommit::reply(|result| reply(result.map(|(value, _position)| value)));
+        self.execute(command.into(), then);
     }
 
+    /// Executes a command of a client, unless the shard refuses it. `then` receives the reply or the error.
     pub(super) fn execute(self: &Arc<Self>, command: WithOptions<Command>, then: AfterCommit) {
         let mut state = self.state.lock();
         let admitted = match &command.request {
             Command::Lock(request) | Command::TryLock(request) => {
                 self.admit_lock(&mut state, request, command.options.job.as_deref())
             }
-            _ => self.admit(&mut state, RESERVED_STEPS),
+            _ => self.admit(&mut state, Priority::High),
         };
         if let Err(error) = admitted {
             return then.fail(error);
@@ -147,7 +148,7 @@ impl Shard {
         self: &Arc<Self>,
         change: impl FnOnce(&mut Rules, Time, &mut Step) -> T,
     ) -> Result<T, ServiceError> {
-        self.admit_and_change(|state| self.admit(state, RESERVED_STEPS), change)
+        self.admit_and_change(|state| self.admit(state, Priority::High), change)
             .await
     }
 
@@ -161,12 +162,14 @@ impl Shard {
         tried.await?.map_err(ServiceError::Refused)
     }
 
+    /// Lets `change` append a step if `admit` accepts the call. Returns the result of `change` after the commit.
     async fn admit_and_change<T>(
         self: &Arc<Self>,
         admit: impl FnOnce(&mut ShardState) -> Result<(), ServiceError>,
         change: impl FnOnce(&mut Rules, Time, &mut Step) -> T,
     ) -> Result<T, ServiceError> {
-        let ((sender, committed), mut value) = (oneshot::channel(), None);
+        let (sender, committed) = oneshot::channel();
+        let mut value = None;
         let run = |rules: &mut Rules, now, steps: &mut Step| {
             value = Some(change(rules, now, steps));
             Reply::Done
@@ -217,12 +220,17 @@ impl Shard {
         let Some(subscriber) = state.subscribers.get_mut(&stream) else {
             return;
         };
-        let ticket = subscriber.ticket.filter(|_| !keeps_tickets);
-        let Some(ticket) = ticket else {
-            state.subscribers.remove(&stream);
-            return self.notify_stream_ended();
+        let ticket = match subscriber.ticket {
+            Some(ticket) if !keeps_tickets => ticket,
+            // The request has ended already, or its ticket stays for the next server.
+            _ => {
+                state.subscribers.remove(&stream);
+                return self.notify_stream_ended();
+            }
         };
-        if subscriber.detached.replace(cause).is_some() {
+        let was_detached = subscriber.detached.is_some();
+        subscriber.detached = Some(cause);
+        if was_detached {
             return;
         }
         let command = subscriber.detach(ticket, cause);
@@ -235,14 +243,17 @@ impl Shard {
     pub(super) async fn detach_client(self: &Arc<Self>, queue: &Arc<EventQueue>) {
         let mut streams: Vec<StreamId> = {
             let state = self.state.lock();
-            let found = state.subscribers.iter().filter(|(_, it)| it.belongs_to(queue));
+            let found = state
+                .subscribers
+                .iter()
+                .filter(|(_, subscriber)| subscriber.belongs_to(queue));
             found.map(|(stream, _)| *stream).collect()
         };
         streams.sort_unstable();
-        for streams in streams.chunks(DETACHES_AT_ONCE) {
-            streams
-                .iter()
-                .for_each(|stream| self.detach(*stream, DetachCause::Unreachable));
+        for chunk in streams.chunks(DETACHES_AT_ONCE) {
+            for stream in chunk {
+                self.detach(*stream, DetachCause::Unreachable);
+            }
             tokio::task::yield_now().await;
         }
     }
@@ -250,14 +261,17 @@ impl Shard {
     /// Renews the locks of a session that it holds.
     pub(super) fn heartbeat(self: &Arc<Self>, locks: &[LockAddress], heartbeat: Arc<PendingHeartbeat>) {
         let mut state = self.state.lock();
-        let (mut calls, mut renewals) = (Vec::new(), Vec::new());
-        for subscriber in locks.iter().filter_map(|(_, stream)| state.subscribers.get(stream)) {
-            if let Some((token, known_ttl, spec)) = subscriber.renewable() {
-                calls.push((subscriber.call, known_ttl));
+        let mut calls = Vec::new();
+        let mut renewals = Vec::new();
+        for lock in locks {
+            if let Some(subscriber) = state.subscribers.get(&lock.stream)
+                && let Some((hold, spec)) = subscriber.renewable()
+            {
+                calls.push((subscriber.call, hold.ttl));
                 renewals.push(Renew {
                     key: Arc::clone(&spec.key),
                     owner: Arc::clone(&spec.owner),
-                    token,
+                    token: hold.token,
                     ttl: None,
                 });
             }
@@ -268,28 +282,26 @@ impl Shard {
         let reply = move |result: CommittedReply<Reply>| {
             let mut leases = match result {
                 Ok((Reply::Heartbeat(leases), _)) => leases.into_iter(),
+                // After an error, all locks count as not renewed.
                 _ => Vec::new().into_iter(),
             };
             for (call, known_ttl) in calls {
                 heartbeat.add_result(call, known_ttl, leases.next().flatten());
             }
         };
-        self.apply(
-            &mut state,
-            Command::Heartbeat(renewals).into(),
-            AfterCommit::reply(reply),
-        );
+        let command = Command::Heartbeat(renewals).into();
+        self.apply(&mut state, command, AfterCommit::reply(reply));
         self.advance(state);
     }
 
-    /// As [`read`](Self::read), but refuses the call of a client if too many are waiting, with `reserved` more than usual.
+    /// As [`read`](Self::read), but refuses the call of a client if too many steps wait for their commit.
     pub(super) fn read_for_client<T: Send + 'static>(
         self: &Arc<Self>,
-        reserved: usize,
+        priority: Priority,
         read: impl FnOnce(&Rules, Time) -> T,
         reply: impl FnOnce(Result<T, ServiceError>) + Send + 'static,
     ) {
-        let accepted = self.admit(&mut self.state.lock(), reserved);
+        let accepted = self.admit(&mut self.state.lock(), priority);
         match accepted {
             Ok(()) => self.read(read, |result| reply(result.map(|(value, _)| value))),
             Err(error) => reply(Err(error)),
@@ -299,11 +311,11 @@ impl Shard {
     /// As [`read_for_client`](Self::read_for_client), but waits for the result.
     pub(super) async fn read_and_wait<T: Send + 'static>(
         self: &Arc<Self>,
-        reserved: usize,
+        priority: Priority,
         read: impl FnOnce(&Rules, Time) -> T,
     ) -> Result<T, ServiceError> {
         let (sender, value) = oneshot::channel();
-        self.read_for_client(reserved, read, |result| drop(sender.send(result)));
+        self.read_for_client(priority, read, |result| drop(sender.send(result)));
         value.await.unwrap_or(Err(ServiceError::StoreUnavailable))
     }
 
@@ -320,8 +332,11 @@ impl Shard {
         };
         let value = read(&open.rules, self.context.clock.now());
         let then = AfterCommit::reply(move |result| reply(result.map(|(_, position)| (value, position))));
-        let (reply, changes) = (None, 0);
-        open.queue.steps.push_back(QueuedStep { reply, changes, then });
+        open.queue.steps.push_back(QueuedStep {
+            reply: None,
+            changes: 0,
+            then,
+        });
         self.advance(state);
     }
 
@@ -340,6 +355,7 @@ impl Shard {
         )
     }
 
+    /// As [`apply`](Self::apply), but `run` calls the rules.
     fn add_step<'a>(
         self: &Arc<Self>,
         state: &'a mut ShardState,
@@ -354,13 +370,14 @@ impl Shard {
             }
         };
         // Order: the clock is read while the shard is locked, so the rules never see a time before that of an earlier step.
-        let (now, earlier) = (self.context.clock.now(), queue.output.changes.len());
+        let now = self.context.clock.now();
+        let changes_before = queue.output.changes.len();
         if rules.has_jobs() {
             rules.set_unix_seconds(unix_seconds());
         }
         match catch_unwind(AssertUnwindSafe(|| Some(run(rules, now, &mut queue.output)))) {
             Ok(reply) => {
-                let changes = queue.output.changes.len() - earlier;
+                let changes = queue.output.changes.len() - changes_before;
                 queue.steps.push_back(QueuedStep { reply, changes, then });
             }
             Err(panic) => {
@@ -369,7 +386,10 @@ impl Shard {
             }
         }
         self.record_grants(state);
-        state.open().ok()?.queue.steps.back()?.reply.as_ref()
+        // After a panic, the shard is not open.
+        let open = state.open().ok()?;
+        let step = open.queue.steps.back()?;
+        step.reply.as_ref()
     }
 
     /// Calls [`Subscriber::record_grant`] for the grants of the latest step, if another server can take over.
@@ -379,7 +399,9 @@ impl Shard {
             && let ShardPhase::Open(open) = &state.phase
         {
             for stream in open.queue.output.granted_streams() {
-                state.subscribers.entry(stream).and_modify(|it| it.record_grant());
+                if let Some(subscriber) = state.subscribers.get_mut(&stream) {
+                    subscriber.record_grant();
+                }
             }
         }
     }
@@ -398,12 +420,17 @@ impl Shard {
         self.state.lock().watchers.remove(watcher);
     }
 
+    /// Ends the watches for whose prefix `ends` returns true.
     pub(super) fn end_watches(&self, ends: impl Fn(&str) -> bool, error: &ServiceError) {
         let state = self.state.lock();
-        let ending = state.watchers.iter().filter(|it| ends(&it.prefix));
-        ending.for_each(|it| it.end(error.clone()));
+        for watcher in state.watchers.iter() {
+            if ends(&watcher.prefix) {
+                watcher.end(error.clone());
+            }
+        }
     }
 
+    /// Wakes a shutdown that waits for the end of all streams.
     fn notify_stream_ended(&self) {
         if self.context.is_draining() {
             self.context.stream_ended.notify_waiters();
@@ -430,8 +457,11 @@ impl Shard {
 
     /// Adds the revokes that are due, also if they are not committed yet, and returns the earliest deadline of the others.
     pub(super) fn find_due_revokes(&self, due: &mut Vec<PendingRevoke>) -> Time {
-        let (mut state, now, mut next) = (self.state.lock(), self.context.clock.now(), Time::NEVER);
-        for pending in state.open().into_iter().flat_map(|it| it.rules.pending_revokes()) {
+        let mut state = self.state.lock();
+        let now = self.context.clock.now();
+        let Ok(open) = state.open() else { return Time::NEVER };
+        let mut next = Time::NEVER;
+        for pending in open.rules.pending_revokes() {
             if pending.deadline <= now {
                 due.push(pending.clone());
             } else {
@@ -445,19 +475,21 @@ impl Shard {
     pub(super) fn longest_hold_and_wait(&self) -> (Duration, Duration) {
         /// Bound: keys that are checked while the shard is locked.
         const KEYS_AT_ONCE: usize = 1_024;
-        let (mut held, mut waited) = (Duration::ZERO, Duration::ZERO);
-        let counts = |key: &str| !self.context.options.is_permanent(key);
+        let mut longest_hold = Duration::ZERO;
+        let mut longest_wait = Duration::ZERO;
+        let is_counted = |key: &str| !self.context.options.is_permanent(key);
         for first in (0..).step_by(KEYS_AT_ONCE) {
             let mut state = self.state.lock();
             let now = self.context.clock.now();
-            let longest = state.open().ok().and_then(|open| {
-                open.rules
-                    .longest_hold_and_wait_of(first..first + KEYS_AT_ONCE, counts, now)
-            });
-            let Some(longest) = longest else { break };
-            (held, waited) = (held.max(longest.0), waited.max(longest.1));
+            let Ok(open) = state.open() else { break };
+            let keys = first..first + KEYS_AT_ONCE;
+            let Some((hold, wait)) = open.rules.longest_hold_and_wait_of(keys, is_counted, now) else {
+                break;
+            };
+            longest_hold = longest_hold.max(hold);
+            longest_wait = longest_wait.max(wait);
         }
-        (held, waited)
+        (longest_hold, longest_wait)
     }
 
     pub(super) fn live_streams(&self) -> usize {

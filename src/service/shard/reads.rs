@@ -11,7 +11,10 @@ use crate::sync::oneshot;
 /// Invariant: nothing that was read is sent before [`confirm`](Self::confirm) has succeeded (G1).
 #[derive(Default)]
 #[must_use]
-pub(super) struct Reads(Vec<oneshot::Receiver<Result<(), ServiceError>>>);
+pub(super) struct Reads {
+    /// For each read, the result of the commit of what it has found.
+    commits: Vec<oneshot::Receiver<Result<(), ServiceError>>>,
+}
 
 impl Reads {
     /// Returns what `read` finds in a shard now, although that may not be committed yet.
@@ -20,14 +23,15 @@ impl Reads {
         shard: &Arc<Shard>,
         read: impl FnOnce(&Rules, Time) -> T,
     ) -> Result<T, ServiceError> {
-        let ((sender, committed), mut value) = (oneshot::channel(), None);
+        let (sender, committed) = oneshot::channel();
+        let mut value = None;
         shard.read(
             |rules, now| value = Some(read(rules, now)),
             |result| drop(sender.send(result.map(drop))),
         );
-        self.0.push(committed);
+        self.commits.push(committed);
         if value.is_none() {
-            // The shard has replied with its error.
+            // The shard is not open and has replied with its error, which `confirm` returns.
             std::mem::take(self).confirm().await?;
         }
         value.ok_or(ServiceError::Bug)
@@ -35,7 +39,7 @@ impl Reads {
 
     /// Waits until all that was read is committed.
     pub(super) async fn confirm(self) -> Result<(), ServiceError> {
-        for committed in self.0 {
+        for committed in self.commits {
             committed.await.unwrap_or(Err(ServiceError::StoreUnavailable))?;
         }
         Ok(())

@@ -78,7 +78,8 @@ impl Shard {
             return Duration::ZERO;
         }
         let config = &self.context.config;
-        let delay = config.shard_retry_min.saturating_mul(1 << (failures - 2).min(16));
+        let doublings = (failures - 2).min(16);
+        let delay = config.shard_retry_min.saturating_mul(1 << doublings);
         self.context.ids.jitter(delay.min(config.shard_retry_max))
     }
 
@@ -93,7 +94,8 @@ impl Shard {
         let mut config = self.context.config.core.clone();
         config.hash_seed = self.context.ids.draw();
         let limits = self.context.limits.load();
-        (config.waiters_max, config.claims_max) = (limits.waiters_per_key_max, limits.claims_per_hold_max);
+        config.waiters_max = limits.waiters_per_key_max;
+        config.claims_max = limits.claims_per_hold_max;
         let recovered = catch_unwind(AssertUnwindSafe(|| Rules::recover(config, acquired.records, now)));
         let mut rules = recovered.map_err(|panic| {
             let message = panic_message(&*panic);
@@ -106,10 +108,8 @@ impl Shard {
         let shards = self.context.config.shards.get() as usize;
         rules.set_run_limits(self.context.options.runs.for_one_of(shards));
         let earlier = std::mem::take(&mut state.earlier_extras);
-        rules.restore_extras(
-            self.context.store.take_extras(self.number).unwrap_or(earlier),
-            unix_time(),
-        );
+        let extras = self.context.store.take_extras(self.number).unwrap_or(earlier);
+        rules.restore_extras(extras, unix_time());
         rules.restore_manual_ends(time_left_by_wall_clock);
         if rules.pending_revokes().next().is_some() {
             self.context.revoke_added.notify_one();
@@ -117,9 +117,12 @@ impl Shard {
         if rules.freezes().len() > 0 {
             self.context.freezes_changed.notify_one();
         }
-        for ended in rules.freezes().filter(|it| self.number == 0 && it.end <= now) {
-            let prefix = &*ended.freeze.scope.prefix;
-            tracing::warn!(prefix, "a freeze ends, because the wall clock has passed its end");
+        // All shards have the same freezes, so only the first one logs them.
+        if self.number == 0 {
+            for ended in rules.freezes().filter(|active| active.end <= now) {
+                let prefix = &*ended.freeze.scope.prefix;
+                tracing::warn!(prefix, "a freeze ends, because the wall clock has passed its end");
+            }
         }
         state.phase = ShardPhase::Open(Box::new(OpenShard {
             rules,
@@ -174,23 +177,19 @@ impl Shard {
             let Some(subscriber) = state.subscribers.get(&stream) else {
                 continue;
             };
-            let (Some(ticket), detached) = (subscriber.ticket, subscriber.detached) else {
+            let Some(ticket) = subscriber.ticket else {
                 continue;
             };
-            let detach = detached.map(|cause| subscriber.detach(ticket, cause));
+            let detach = subscriber.detached.map(|cause| subscriber.detach(ticket, cause));
             let command = subscriber.reattach(ticket);
             let Some(reply) = self.apply(state, command, AfterCommit::Nothing) else {
                 return;
             };
             let has_ticket = *reply == Reply::Reattach(true);
-            match detach {
-                Some(detach) => _ = self.apply(state, detach, AfterCommit::RemoveSubscriber(stream)),
-                None if has_ticket => {}
-                None => {
-                    if let Some(subscriber) = state.subscribers.remove(&stream) {
-                        subscriber.fail(ServiceError::StoreUnavailable);
-                    }
-                }
+            if let Some(detach) = detach {
+                self.apply(state, detach, AfterCommit::RemoveSubscriber(stream));
+            } else if !has_ticket && let Some(subscriber) = state.subscribers.remove(&stream) {
+                subscriber.fail(ServiceError::StoreUnavailable);
             }
         }
     }
@@ -230,7 +229,9 @@ impl Shard {
         state
             .subscribers
             .retain(|_, subscriber| !subscriber.abandon_unconfirmed());
-        open.queue.steps.into_iter().for_each(|it| it.then.fail(error.clone()));
+        for step in open.queue.steps {
+            step.then.fail(error.clone());
+        }
         if matches!(failure, ShardFailure::Closing) {
             state.phase = ShardPhase::Closed;
         } else {
@@ -248,6 +249,7 @@ impl Shard {
         });
     }
 
+    /// Ends the streams that `ends` selects with an error. Their tickets are not detached.
     fn end_streams(&self, state: &mut ShardState, error: &ServiceError, ends: impl Fn(&Subscriber) -> bool) {
         let found = state.subscribers.iter().filter(|(_, subscriber)| ends(subscriber));
         let mut streams: Vec<StreamId> = found.map(|(stream, _)| *stream).collect();
@@ -273,7 +275,7 @@ impl Shard {
         }
     }
 
-    /// Checks that the shard is not blocked.
+    /// Returns as soon as the shard can be locked. So the caller is blocked for as long as the shard is.
     pub(in crate::service) fn check_responsive(&self) {
         drop(self.state.lock());
     }
@@ -291,7 +293,11 @@ impl Shard {
     pub(in crate::service) async fn until_committed(&self) {
         loop {
             let committed = self.committed.notified();
-            if !matches!(&self.state.lock().phase, ShardPhase::Open(open) if open.queue.is_committing()) {
+            let is_committing = match &self.state.lock().phase {
+                ShardPhase::Open(open) => open.queue.is_committing(),
+                ShardPhase::Recovering { .. } | ShardPhase::Closed => false,
+            };
+            if !is_committing {
                 return;
             }
             committed.await;
@@ -309,7 +315,9 @@ impl Shard {
 
 /// Returns the time until the end of a manual hold. The log shows what the wall clock decides, because it may be wrong.
 fn time_left_by_wall_clock(spec: &LockSpec) -> Option<Duration> {
-    let (key, owner, left) = (&*spec.key, &*spec.owner, ManualEnd::time_left(&spec.metadata)?);
+    let left = ManualEnd::time_left(&spec.metadata)?;
+    let key = &*spec.key;
+    let owner = &*spec.owner;
     if left.is_zero() {
         tracing::warn!(
             key,

@@ -12,18 +12,7 @@ use super::state::{OpenShard, Shard, ShardFailure, ShardPhase, ShardState, panic
 use crate::service::context::error::ServiceError;
 
 impl Shard {
-    fn observe(&self, details: &EffectDetails) {
-        let (observer, options) = (&self.context.observer, &self.context.options);
-        if let Some(run) = details.run.as_ref().filter(|it| !options.is_permanent(&it.spec.key)) {
-            observer.run_ended(run);
-        }
-        details
-            .forgotten_keys
-            .iter()
-            .for_each(|key| observer.key_forgotten(key));
-    }
-
-    /// Sends the events and replies of the first steps.
+    /// Sends the events and replies of the first `count` steps, which must be committed, and removes them from the queue.
     pub(super) fn release_steps(self: &Arc<Self>, state: &mut ShardState, count: usize) {
         let ShardPhase::Open(open) = &mut state.phase else {
             return;
@@ -31,15 +20,19 @@ impl Shard {
         let OpenShard {
             rules, position, queue, ..
         } = &mut **open;
-        let (subscribers, watchers) = (&mut state.subscribers, &state.watchers);
+        let subscribers = &mut state.subscribers;
+        let watchers = &state.watchers;
         for _ in 0..count {
             let Some(QueuedStep { reply, then, .. }) = queue.steps.pop_front() else {
                 break;
             };
             let send = |effect, details: Option<&EffectDetails>| match effect {
                 Effect::Push { stream, ticket, event } => {
-                    let subscriber = subscribers.get_mut(&stream);
-                    if subscriber.is_some_and(|it| it.send(self.number, ticket, event, details)) {
+                    let Some(subscriber) = subscribers.get_mut(&stream) else {
+                        return;
+                    };
+                    let is_last = subscriber.send(self.number, ticket, event, details);
+                    if is_last {
                         subscribers.remove(&stream);
                         self.notify_stream_ended();
                     }
@@ -47,14 +40,18 @@ impl Shard {
                 Effect::Publish(ref key_event) => {
                     position.revision += 1;
                     self.context.observer.key_changed(self.number, key_event);
-                    details.inspect(|it| self.observe(it));
+                    if let Some(details) = details {
+                        self.observe_runs(details);
+                    }
                     if !watchers.is_empty() {
-                        let watching = watchers.watching(&key_event.spec.key);
-                        watching.for_each(|watcher| watcher.key_changed(self.number, *position, key_event));
+                        for watcher in watchers.watching(&key_event.spec.key) {
+                            watcher.key_changed(self.number, *position, key_event);
+                        }
                     }
                 }
             };
             let release = || rules.release_with_details(&mut queue.output, || self.context.clock.now(), send);
+            // A read has no reply of the rules, and no events.
             if reply.is_some()
                 && let Err(panic) = catch_unwind(AssertUnwindSafe(release))
             {
@@ -79,6 +76,19 @@ impl Shard {
         // Frees the memory of a burst.
         if queue.steps.is_empty() && queue.steps.capacity() > 64 {
             *queue = CommitQueue::default();
+        }
+    }
+
+    /// Reports to the observer that a run has ended, and the keys whose runs were dropped.
+    fn observe_runs(&self, details: &EffectDetails) {
+        let observer = &self.context.observer;
+        if let Some(run) = &details.run
+            && !self.context.options.is_permanent(&run.spec.key)
+        {
+            observer.run_ended(run);
+        }
+        for key in details.forgotten_keys.iter() {
+            observer.key_forgotten(key);
         }
     }
 }

@@ -19,8 +19,15 @@ use crate::sync::{Mutex, Notify};
 /// The lock rules of one shard, from `ticketlock-core`. [`Shard`] adds storage, timers and streams.
 pub(super) type Rules = ticketlock_core::Shard;
 
-/// The results that the store has reported, with the shard and the number of each commit.
-pub(super) type CommitResults = Mutex<Vec<(Weak<Shard>, u64, Result<(), StoreError>)>>;
+/// The results that the store has reported, and that the shards have not handled yet.
+pub(super) type CommitResults = Mutex<Vec<CommitResult>>;
+
+pub(super) struct CommitResult {
+    pub(super) shard: Weak<Shard>,
+    /// The number of the commit within its shard.
+    pub(super) number: u64,
+    pub(super) result: Result<(), StoreError>,
+}
 
 pub(in crate::service) struct Shard {
     pub(in crate::service) number: u32,
@@ -79,6 +86,7 @@ pub(super) struct OpenShard {
 }
 
 impl ShardState {
+    /// Returns the open shard, or the error for commands while it is not open.
     pub(super) fn open(&mut self) -> Result<&mut OpenShard, ServiceError> {
         match &mut self.phase {
             ShardPhase::Open(open) => Ok(open),
@@ -127,7 +135,11 @@ pub(super) enum ShardFailure {
 }
 
 pub(super) fn panic_message(panic: &(dyn Any + Send)) -> String {
-    let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
-    text.or_else(|| panic.downcast_ref::<String>().cloned())
-        .unwrap_or_else(|| "no message".to_owned())
+    if let Some(text) = panic.downcast_ref::<&str>() {
+        (*text).to_owned()
+    } else if let Some(text) = panic.downcast_ref::<String>() {
+        text.clone()
+    } else {
+        "no message".to_owned()
+    }
 }

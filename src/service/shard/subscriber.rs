@@ -28,12 +28,19 @@ pub(super) struct Subscriber {
     granted_as_of: Option<u64>,
     /// An event was sent to the client, so the request is committed.
     is_confirmed: bool,
-    /// The token and lease that were sent to the client, if it holds the lock.
-    hold: Option<(Token, Duration)>,
+    /// Set if the client was told that it holds the lock.
+    hold: Option<SentHold>,
     /// The stream has ended, but the detach is not committed yet. Recovery must repeat it.
     pub(super) detached: Option<DetachCause>,
     /// Set if the client wants deadlocks to be detected.
     pub(super) latest_request: Option<LatestRequestGuard>,
+}
+
+/// The token and the lease that were sent to a client.
+#[derive(Clone, Copy)]
+pub(super) struct SentHold {
+    pub(super) token: Token,
+    pub(super) ttl: Duration,
 }
 
 impl Subscriber {
@@ -59,15 +66,18 @@ impl Subscriber {
     #[inline]
     pub(super) fn send(&mut self, shard: u32, ticket: TicketId, event: Event, details: Option<&EffectDetails>) -> bool {
         self.is_confirmed = true;
+        let mut as_of = None;
         match &event {
-            Event::Granted(granted) => self.hold = Some((granted.token, granted.ttl)),
+            Event::Granted(granted) => {
+                self.hold = Some(SentHold {
+                    token: granted.token,
+                    ttl: granted.ttl,
+                });
+                as_of = self.granted_as_of.take();
+            }
             Event::Queued(_) => self.hold = None,
             _ => {}
         }
-        let as_of = match &event {
-            Event::Granted(_) => self.granted_as_of.take(),
-            _ => None,
-        };
         let is_last = is_last(&event);
         let item = SessionItem::Lock {
             shard,
@@ -100,11 +110,14 @@ impl Subscriber {
         self.hold.is_some()
     }
 
-    /// Returns what a heartbeat needs to renew the hold: the token, the lease that the client knows, and the request.
-    pub(super) fn renewable(&self) -> Option<(Token, Duration, &LockSpec)> {
-        let (token, ttl) = self.hold?;
+    /// Returns the hold and its request if a heartbeat may renew it.
+    pub(super) fn renewable(&self) -> Option<(SentHold, &LockSpec)> {
+        let hold = self.hold?;
         // With the policy LEASE, only explicit renewals extend the lease.
-        (self.spec.on_disconnect != OnDisconnect::Lease).then_some((token, ttl, &*self.spec))
+        if self.spec.on_disconnect == OnDisconnect::Lease {
+            return None;
+        }
+        Some((hold, &self.spec))
     }
 
     /// Call this if a commit has failed. If the lock request was part of this commit, the client receives an error. Returns true
@@ -132,6 +145,7 @@ impl Subscriber {
         command
     }
 
+    /// The command that tells the rules that the stream has ended.
     pub(super) fn detach(&self, ticket: TicketId, cause: DetachCause) -> WithOptions<Command> {
         WithOptions::from(Command::Detach {
             key: Arc::clone(&self.spec.key),

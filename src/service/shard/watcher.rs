@@ -184,10 +184,11 @@ impl Watcher {
             return;
         }
         let is_first = matches!(progress.stage, SnapshotStage::Requested);
-        let last_key = views
-            .last()
-            .filter(|_| views.len() >= SNAPSHOT_PAGE_KEYS)
-            .map(|view| Arc::clone(&view.key));
+        // Only a full page can be followed by another one.
+        let last_key = match views.last() {
+            Some(last) if views.len() >= SNAPSHOT_PAGE_KEYS => Some(Arc::clone(&last.key)),
+            _ => None,
+        };
         let resync = is_first && progress.has_sent_keys;
         progress.has_sent_keys = true;
         progress.stage = match &last_key {

@@ -37,6 +37,7 @@ impl WatcherIndex {
 
     /// Returns the watches whose prefix `key` begins with, the longest prefix first.
     pub(super) fn watching<'a>(&'a self, key: &'a str) -> impl Iterator<Item = &'a Arc<Watcher>> {
+        // The search goes backwards through the sorted prefixes, from `end` on.
         let mut end = Bound::Included(key);
         let next_prefix = move || loop {
             let (prefix, watchers) = self.by_prefix.range::<str, _>((Bound::Unbounded, end)).next_back()?;
@@ -78,14 +79,18 @@ mod tests {
             .zip(0..)
             .map(|(prefix, id)| Watcher::new(id, prefix.into(), 1, 1))
             .collect();
-        watchers.iter().for_each(|watcher| index.insert(watcher));
+        for watcher in &watchers {
+            index.insert(watcher);
+        }
         for key in prefixes.iter().copied().chain(["abcd", "ab/éy", "ac", "c", "ab/d/e"]) {
             let mut found: Vec<u64> = index.watching(key).map(|it| it.id).collect();
             found.sort_unstable();
             let matches = watchers.iter().filter(|it| key.starts_with(&*it.prefix));
             assert_eq!(found, matches.map(|it| it.id).collect::<Vec<_>>(), "{key}");
         }
-        watchers.iter().for_each(|watcher| index.remove(watcher));
+        for watcher in &watchers {
+            index.remove(watcher);
+        }
         assert!(index.by_prefix.is_empty());
     }
 }

@@ -33,14 +33,17 @@ pub enum LockItem {
     },
 }
 
-type UnreadItem = (Result<LockItem, ServiceError>, Option<Box<EffectDetails>>);
+struct UnreadItem {
+    item: Result<LockItem, ServiceError>,
+    details: Option<Box<EffectDetails>>,
+}
 
 /// The events of one lock. The stream ends after the last event or an error. If it is dropped before, the ticket is detached.
 #[must_use = "the ticket is detached if the stream is dropped"]
 pub struct LockStream {
     session: Session,
     unread: VecDeque<UnreadItem>,
-    /// Those of the item that was returned last.
+    /// The details of the item that was returned last.
     details: Option<Box<EffectDetails>>,
     /// Reused to avoid an allocation per event.
     items: Vec<(u64, SessionItem)>,
@@ -91,7 +94,7 @@ impl LockStream {
 
     fn poll_item(&mut self, context: &Context<'_>) -> Poll<Option<Result<LockItem, ServiceError>>> {
         loop {
-            if let Some((item, details)) = self.unread.pop_front() {
+            if let Some(UnreadItem { item, details }) = self.unread.pop_front() {
                 self.details = details;
                 return Poll::Ready(Some(item));
             }
@@ -103,26 +106,37 @@ impl LockStream {
         }
     }
 
+    /// Moves the items that the session has returned to `unread`, followed by the error with which the session has ended, if any.
     fn take_items(&mut self, result: Result<(), ServiceError>) {
-        let items = self.items.drain(..).map(|(_, item)| match item {
-            SessionItem::Lock { ticket, event, .. } => Some(Ok(LockItem::Event { ticket, event })),
-            SessionItem::Reply(CallReply::Draining(left)) => Some(Ok(LockItem::Draining { left })),
-            SessionItem::Reply(CallReply::Refused(error) | CallReply::Ended(error)) => Some(Err(error)),
-            SessionItem::Reply(_) => None,
-        });
-        for (index, item) in items.chain([result.err().map(Err)]).enumerate() {
-            let Some(item) = item else { continue };
-            if self.has_ended {
-                return;
-            }
-            self.has_ended = match &item {
-                Ok(LockItem::Event { event, .. }) => is_last(event),
-                Ok(LockItem::Draining { .. }) => false,
-                Err(_) => true,
+        let mut items = std::mem::take(&mut self.items);
+        let count = items.len();
+        for (index, (_call, item)) in items.drain(..).enumerate() {
+            let item = match item {
+                SessionItem::Lock { ticket, event, .. } => Ok(LockItem::Event { ticket, event }),
+                SessionItem::Reply(CallReply::Draining(left)) => Ok(LockItem::Draining { left }),
+                SessionItem::Reply(CallReply::Refused(error) | CallReply::Ended(error)) => Err(error),
+                SessionItem::Reply(_) => continue,
             };
-            self.unread
-                .push_back((item, self.session.take_details(index).map(Box::new)));
+            self.add_unread(index, item);
         }
+        self.items = items;
+        if let Err(error) = result {
+            self.add_unread(count, Err(error));
+        }
+    }
+
+    /// Adds an item, unless the last one was added already. `index` is its position among the items that the session has returned.
+    fn add_unread(&mut self, index: usize, item: Result<LockItem, ServiceError>) {
+        if self.has_ended {
+            return;
+        }
+        self.has_ended = match &item {
+            Ok(LockItem::Event { event, .. }) => is_last(event),
+            Ok(LockItem::Draining { .. }) => false,
+            Err(_) => true,
+        };
+        let details = self.session.take_details(index).map(Box::new);
+        self.unread.push_back(UnreadItem { item, details });
     }
 }
 

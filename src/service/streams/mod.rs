@@ -40,6 +40,8 @@ impl Sessions {
     }
 
     pub(super) fn for_each(&self, notify: impl Fn(&EventQueue)) {
-        self.open.iter().for_each(|entry| notify(entry.value()));
+        for entry in self.open.iter() {
+            notify(entry.value());
+        }
     }
 }

@@ -17,7 +17,7 @@ use super::{DetachProbe, Sessions};
 use crate::service::context::error::ServiceError;
 use crate::service::shard::{
     AfterCommit, CallReply, DETACHES_AT_ONCE, EventQueue, ItemDetails, ListQuery, LockAddress, PendingHeartbeat,
-    SessionItem, is_last, list,
+    Priority, SessionItem, is_last, list,
 };
 use crate::store::shrink_if_sparse;
 
@@ -26,7 +26,7 @@ pub struct Session {
     sessions: Arc<Sessions>,
     id: u64,
     queue: Arc<EventQueue>,
-    /// Those of the items that were polled last.
+    /// The details of the items that were polled last.
     details: ItemDetails,
     /// The locks by the numbers of their calls.
     locks: HashMap<u64, SessionLock, foldhash::fast::FixedState>,
@@ -36,8 +36,7 @@ pub struct Session {
     unanswered: usize,
     /// The client has requested a heartbeat that has not begun yet. A single one answers several requests.
     is_heartbeat_due: bool,
-    /// The heartbeat that is in progress, and the locks that it has not renewed yet.
-    heartbeat: Option<(Vec<LockAddress>, Arc<PendingHeartbeat>)>,
+    heartbeat: Option<HeartbeatInProgress>,
     probe: DetachProbe,
 }
 
@@ -48,9 +47,14 @@ const UNANSWERED_MAX: usize = 256;
 /// The same while the session catches up with its client.
 const CATCHING_UP_MAX: usize = 8_192;
 
+struct HeartbeatInProgress {
+    /// The locks that are not renewed yet, sorted by their shards.
+    remaining: Vec<LockAddress>,
+    result: Arc<PendingHeartbeat>,
+}
+
 struct SessionLock {
-    shard: u32,
-    stream: StreamId,
+    address: LockAddress,
     is_holding: bool,
     /// An event was sent to the client.
     is_answered: bool,
@@ -60,9 +64,10 @@ impl Session {
     pub(in crate::service) fn open(sessions: &Arc<Sessions>, probe: DetachProbe) -> Self {
         let context = &sessions.shards.context;
         let shards = Arc::clone(&sessions.shards);
-        // This needs a task, because a shard is locked when the function is called.
+        // Detaches all locks if the client does not read its events. This needs a task, because a shard is locked during the call.
         let on_full = move |queue: &Arc<EventQueue>| {
-            let (all, queue) = (Arc::clone(&shards), Arc::clone(queue));
+            let all = Arc::clone(&shards);
+            let queue = Arc::clone(queue);
             shards.context.spawn(async move {
                 for shard in all.iter() {
                     shard.detach_client(&queue).await;
@@ -109,8 +114,8 @@ impl Session {
         self.must_wait(false)
     }
 
-    /// As [`is_busy`](Self::is_busy), but a session with locks that `is_behind` goes on. Otherwise its heartbeats would wait behind
-    /// all requests for new locks that it has not read yet.
+    /// As [`is_busy`](Self::is_busy), but with a higher limit if the session holds locks and `is_behind` with the messages of its client.
+    /// Otherwise its heartbeats would wait behind all requests for new locks that it has not read yet.
     pub(crate) fn must_wait(&self, is_behind: bool) -> bool {
         let limit = if is_behind && self.holding > 0 {
             CATCHING_UP_MAX
@@ -139,8 +144,10 @@ impl Session {
         let shard = shards.for_key(&request.spec.key);
         // Order (Q3): add the lock first. So if the session is dropped, the lock is always detached.
         let lock = SessionLock {
-            shard: shard.number,
-            stream,
+            address: LockAddress {
+                shard: shard.number,
+                stream,
+            },
             is_holding: false,
             is_answered: false,
         };
@@ -167,7 +174,8 @@ impl Session {
     /// Renews a lease, which also acknowledges the grant.
     pub fn renew(&mut self, call: u64, renew: Renew) {
         self.unanswered += 1;
-        let (queue, as_of) = (Arc::clone(&self.queue), self.queue.as_of());
+        let queue = Arc::clone(&self.queue);
+        let as_of = self.queue.as_of();
         let shard = self.sessions.shards.for_key(&renew.key);
         shard.call(Command::Renew(renew), move |reply| {
             let result = reply.and_then(|reply| match reply {
@@ -185,23 +193,30 @@ impl Session {
 
     /// Renews the next locks, at most `limit`, if a heartbeat was requested. Returns their number.
     pub fn renew_next(&mut self, limit: usize) -> usize {
-        if self.heartbeat.is_none() && std::mem::take(&mut self.is_heartbeat_due) {
-            self.heartbeat = Some((self.locks_by_shard(), PendingHeartbeat::new(&self.queue)));
+        if self.heartbeat.is_none() && self.is_heartbeat_due {
+            self.is_heartbeat_due = false;
+            self.heartbeat = Some(HeartbeatInProgress {
+                remaining: self.locks_by_shard(),
+                result: PendingHeartbeat::new(&self.queue),
+            });
         }
-        let Some((locks, heartbeat)) = &mut self.heartbeat else {
+        let Some(HeartbeatInProgress { remaining, result }) = &mut self.heartbeat else {
             return 0;
         };
-        let next = locks.split_off(locks.len().saturating_sub(limit));
-        for locks in next.chunk_by(|a, b| a.0 == b.0) {
-            let shard = self.sessions.shards.get(locks.first().map_or(0, |it| it.0));
-            shard.heartbeat(locks, Arc::clone(heartbeat));
+        let next = remaining.split_off(remaining.len().saturating_sub(limit));
+        for of_shard in next.chunk_by(|one, other| one.shard == other.shard) {
+            let Some(first) = of_shard.first() else { continue };
+            let shard = self.sessions.shards.get(first.shard);
+            shard.heartbeat(of_shard, Arc::clone(result));
         }
-        self.heartbeat.take_if(|(locks, _)| locks.is_empty());
+        if remaining.is_empty() {
+            self.heartbeat = None;
+        }
         next.len()
     }
 
     fn locks_by_shard(&self) -> Vec<LockAddress> {
-        let mut locks: Vec<_> = self.locks.values().map(|it| (it.shard, it.stream)).collect();
+        let mut locks: Vec<_> = self.locks.values().map(|lock| lock.address).collect();
         locks.sort_unstable();
         locks
     }
@@ -214,21 +229,25 @@ impl Session {
 
     /// Reads the state of a key for an owner.
     pub fn get(&self, call: u64, key: &str, waiters_limit: usize, owner: &str) {
-        let (reader, queue) = (&self.queue, Arc::clone(&self.queue));
+        let queue = Arc::clone(&self.queue);
         let read = |rules: &Rules, now| {
             let view = rules.get(key, waiters_limit, Some(owner), now);
-            let reservation = reader.reserve(1 + view.holders.len() + view.waiters.len());
+            let reservation = self.queue.reserve(1 + view.holders.len() + view.waiters.len());
             Box::new((view, reservation))
         };
         let reply = move |result| queue.push_reply(call, CallReply::Get(result));
-        self.sessions.shards.for_key(key).read_for_client(0, read, reply);
+        self.sessions
+            .shards
+            .for_key(key)
+            .read_for_client(Priority::Normal, read, reply);
     }
 
     /// Reads a page of at most `limit` keys. The reply contains one more key if there is a next page. The session is busy until it
     /// was taken, so it prepares one page at a time.
     pub fn list(&self, call: u64, prefix: Arc<str>, after: Option<Arc<str>>, limit: usize, waiters_limit: usize) {
         let reservation = self.queue.reserve(PREPARED_MAX);
-        let (shards, queue) = (Arc::clone(&self.sessions.shards), Arc::clone(&self.queue));
+        let shards = Arc::clone(&self.sessions.shards);
+        let queue = Arc::clone(&self.queue);
         self.sessions.shards.context.spawn(async move {
             let query = ListQuery {
                 prefix: &prefix,
@@ -236,7 +255,8 @@ impl Session {
                 limit: limit + 1,
                 waiters_limit,
             };
-            queue.push_reply(call, CallReply::List(limit, list(&shards, &query).await, reservation));
+            let page = list(&shards, &query).await;
+            queue.push_reply(call, CallReply::List(limit, page, reservation));
         });
     }
 
@@ -269,25 +289,37 @@ impl Session {
         }
     }
 
+    /// Updates the counts of held locks and unanswered calls for an event that the client reads.
     fn on_event(&mut self, call: u64, event: &Event) {
         if is_last(event) {
             return self.forget(call);
         }
         let Some(lock) = self.locks.get_mut(&call) else { return };
-        self.unanswered -= usize::from(!std::mem::replace(&mut lock.is_answered, true));
-        let is_holding = match event {
-            Event::Granted(_) => true,
-            Event::Queued(_) => false,
-            _ => return,
-        };
-        self.holding = self.holding + usize::from(is_holding) - usize::from(lock.is_holding);
-        lock.is_holding = is_holding;
+        if !lock.is_answered {
+            lock.is_answered = true;
+            self.unanswered -= 1;
+        }
+        match event {
+            Event::Granted(_) if !lock.is_holding => {
+                lock.is_holding = true;
+                self.holding += 1;
+            }
+            Event::Queued(_) if lock.is_holding => {
+                lock.is_holding = false;
+                self.holding -= 1;
+            }
+            _ => {}
+        }
     }
 
+    /// Removes a lock that has ended.
     fn forget(&mut self, call: u64) {
-        if let Some(lock) = self.locks.remove(&call) {
-            self.holding -= usize::from(lock.is_holding);
-            self.unanswered -= usize::from(!lock.is_answered);
+        let Some(lock) = self.locks.remove(&call) else { return };
+        if lock.is_holding {
+            self.holding -= 1;
+        }
+        if !lock.is_answered {
+            self.unanswered -= 1;
         }
     }
 
@@ -299,6 +331,7 @@ impl Session {
 }
 
 impl Drop for Session {
+    /// Detaches the first few locks at once, and the others in a task, so that a large session does not block its thread.
     fn drop(&mut self) {
         self.sessions.open.remove(&self.id);
         if self.locks.is_empty() {
@@ -307,8 +340,10 @@ impl Drop for Session {
         let cause = (self.probe)();
         let mut locks = self.locks_by_shard().into_iter();
         let shards = Arc::clone(&self.sessions.shards);
-        let detach = move |(shard, stream)| shards.get(shard).detach(stream, cause);
-        locks.by_ref().take(DETACHES_AT_ONCE).for_each(&detach);
+        let detach = move |lock: LockAddress| shards.get(lock.shard).detach(lock.stream, cause);
+        for lock in locks.by_ref().take(DETACHES_AT_ONCE) {
+            detach(lock);
+        }
         if locks.len() > 0 {
             self.sessions.shards.context.spawn(async move {
                 for (lock, nth) in locks.zip(1_usize..) {

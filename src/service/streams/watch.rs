@@ -24,7 +24,9 @@ impl WatchStream {
         let context = &shards.context;
         let events_max = context.limits.load().watch_events_max;
         let watcher = Watcher::new(context.next_id(), prefix, events_max, shards.iter().len());
-        shards.iter().for_each(|shard| shard.add_watcher(&watcher));
+        for shard in shards.iter() {
+            shard.add_watcher(&watcher);
+        }
         Self {
             shards: Arc::clone(shards),
             watcher,
@@ -39,8 +41,13 @@ impl WatchStream {
 
     fn poll_event(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<WatchEvent, ServiceError>>> {
         loop {
-            self.pause.take_if(|pause| pause.as_mut().poll(context).is_ready());
-            match self.watcher.poll(context, self.pause.is_none()) {
+            if let Some(pause) = &mut self.pause
+                && pause.as_mut().poll(context).is_ready()
+            {
+                self.pause = None;
+            }
+            let may_read = self.pause.is_none();
+            match self.watcher.poll(context, may_read) {
                 WatcherPoll::Item(item) => return Poll::Ready(item),
                 WatcherPoll::Pending => return Poll::Pending,
                 WatcherPoll::RequestPage {
@@ -52,8 +59,10 @@ impl WatchStream {
         }
     }
 
+    /// Reads the next page of a snapshot, which the watcher receives after its commit. Starts a pause if reads take too much time.
     fn request_page(&mut self, shard: u32, snapshot_number: u64, after: Option<&str>) {
-        let (watcher, mut count) = (Arc::clone(&self.watcher), 0);
+        let watcher = Arc::clone(&self.watcher);
+        let mut count = 0;
         self.shards.get(shard).read(
             |rules, now| {
                 let page = rules.list(&self.watcher.prefix, after, SNAPSHOT_PAGE_KEYS, WAITERS_MAX, now);
@@ -67,7 +76,8 @@ impl WatchStream {
                 }
             },
         );
-        let (clock, next_read) = (self.shards.context.clock, self.shards.context.next_read(count));
+        let clock = self.shards.context.clock;
+        let next_read = self.shards.context.next_read(count);
         if next_read > clock.now() {
             self.pause = Some(Box::pin(async move { clock.sleep_until(next_read).await }));
         }
@@ -84,6 +94,8 @@ impl futures_core::Stream for WatchStream {
 
 impl Drop for WatchStream {
     fn drop(&mut self) {
-        self.shards.iter().for_each(|shard| shard.remove_watcher(&self.watcher));
+        for shard in self.shards.iter() {
+            shard.remove_watcher(&self.watcher);
+        }
     }
 }
