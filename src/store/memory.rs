@@ -54,6 +54,7 @@ impl MemoryStore {
         self.apply(shard, epoch, &mut changes, extras)
     }
 
+    /// Commits the changes, and removes them from `changes`, so that the caller can reuse its memory.
     fn apply(
         &self,
         shard: u32,
@@ -74,7 +75,8 @@ impl MemoryStore {
         let (of_tickets, records) = split_extras(extras);
         let mut of_tickets = of_tickets.into_iter().peekable();
         for (index, change) in changes.drain(..).enumerate() {
-            let extras = of_tickets.next_if(|it| it.0 == index).map(|it| Box::new(it.1));
+            let extras = of_tickets.next_if(|(change_index, _)| *change_index == index);
+            let extras = extras.map(|(_, extras)| Box::new(extras));
             stored.records.apply(change, extras, unix_seconds);
         }
         for record in records {
@@ -116,8 +118,10 @@ impl Store for MemoryStore {
         Box::pin(async move {
             let mut stored = self.shard(shard)?.lock();
             stored.epoch += 1;
-            let (epoch, records) = (stored.epoch, stored.records.to_records());
-            Ok(AcquiredShard { epoch, records })
+            Ok(AcquiredShard {
+                epoch: stored.epoch,
+                records: stored.records.to_records(),
+            })
         })
     }
 
@@ -130,11 +134,15 @@ impl Store for MemoryStore {
     }
 
     fn take_extras(&self, shard: u32) -> Option<ShardExtras> {
-        let (records, mut extras) = (&self.shard(shard).ok()?.lock().records, ShardExtras::default());
-        let tickets = records.ticket_tags();
-        let tickets = tickets.filter_map(|(ticket, it)| Some((ticket, it.as_deref()?.clone())));
-        (extras.tickets, extras.records) = (tickets.collect(), records.extras().cloned().collect());
-        Some(extras)
+        let stored = self.shard(shard).ok()?.lock();
+        let mut all = ShardExtras::default();
+        for (ticket, tag) in stored.records.ticket_tags() {
+            if let Some(extras) = tag.as_deref() {
+                all.tickets.push((ticket, extras.clone()));
+            }
+        }
+        all.records = stored.records.extras().cloned().collect();
+        Some(all)
     }
 
     fn commit(&self, shard: u32, epoch: u64, changes: Vec<Change>, callback: CommitCallback) {
@@ -157,11 +165,13 @@ impl Store for MemoryStore {
     }
 
     fn history(&self, query: HistoryQuery) -> BoxFuture<'_, Result<Vec<PastTicket>, StoreError>> {
-        let shards = (0..)
-            .zip(&self.shards)
-            .filter(|(shard, _)| query.shard.is_none_or(|it| it == *shard));
-        let found = shards.flat_map(|(_, stored)| stored.lock().records.history(&query));
-        let found = query.merge(found.collect());
+        let mut found = Vec::new();
+        for (shard, stored) in (0..).zip(&self.shards) {
+            if query.includes_shard(shard) {
+                found.extend(stored.lock().records.history(&query));
+            }
+        }
+        let found = query.merge(found);
         Box::pin(std::future::ready(Ok(found)))
     }
 }

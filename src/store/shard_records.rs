@@ -59,8 +59,29 @@ pub(super) enum RecordChange {
     Extra(Extra),
 }
 
-/// The key of the record that a change has written, and the tag of its earlier version.
-pub(super) type Applied<Tag> = (Option<RecordKey>, Option<Tag>);
+/// The result of a change.
+pub(super) struct Applied<Tag> {
+    /// The key of the record that was written, or `None` if the change deletes one.
+    pub(super) written: Option<RecordKey>,
+    /// The tag of the earlier version of the record, if there was one.
+    pub(super) earlier: Option<Tag>,
+}
+
+impl<Tag> Applied<Tag> {
+    fn put<Record>(key: RecordKey, earlier: Option<Tagged<Record, Tag>>) -> Self {
+        Self {
+            written: Some(key),
+            earlier: earlier.map(|earlier| earlier.tag),
+        }
+    }
+
+    fn deleted<Record>(earlier: Option<Tagged<Record, Tag>>) -> Self {
+        Self {
+            written: None,
+            earlier: earlier.map(|earlier| earlier.tag),
+        }
+    }
+}
 
 impl<Tag: Clone + Default> ShardRecords<Tag> {
     /// Creates a shard whose counter starts at `base`.
@@ -82,7 +103,10 @@ impl<Tag: Clone + Default> ShardRecords<Tag> {
     }
 
     pub(super) fn holders(&self) -> usize {
-        self.tickets.values().filter(|it| it.record.hold.is_some()).count()
+        self.tickets
+            .values()
+            .filter(|stored| stored.record.hold.is_some())
+            .count()
     }
 
     pub(super) fn mark(&self) -> u64 {
@@ -91,8 +115,8 @@ impl<Tag: Clone + Default> ShardRecords<Tag> {
 
     /// Returns the key of each ticket and lock delay.
     pub(super) fn keys_in_use(&self) -> impl Iterator<Item = &Arc<str>> {
-        let of_tickets = self.tickets.values().map(|it| &it.record.spec.key);
-        of_tickets.chain(self.delays.values().map(|it| &it.record.key))
+        let of_tickets = self.tickets.values().map(|stored| &stored.record.spec.key);
+        of_tickets.chain(self.delays.values().map(|stored| &stored.record.key))
     }
 
     /// Returns the tag of a ticket if it had the same hold as in `newer`, or has waited in both.
@@ -109,67 +133,75 @@ impl<Tag: Clone + Default> ShardRecords<Tag> {
     }
 
     pub(super) fn delay_tags(&self) -> impl Iterator<Item = (&DelayRecord, &Tag)> {
-        self.delays.values().map(|it| (&it.record, &it.tag))
+        self.delays.values().map(|stored| (&stored.record, &stored.tag))
     }
 
     pub(super) fn extras(&self) -> impl Iterator<Item = &Extra> {
-        self.extras.values().map(|it| &it.record)
+        self.extras.values().map(|stored| &stored.record)
     }
 
     pub(super) fn has_definitions(&self) -> bool {
         self.definitions > 0
     }
 
+    /// Writes or deletes an extra that has a record of its own, such as a run, a freeze or a pool.
     pub(super) fn apply_extra(&mut self, record: Extra, tag: Tag) -> Applied<Tag> {
-        self.definitions += usize::from(record.is_definition());
-        let (key, earlier) = match (record.inserted_number(), record) {
-            (Some(key), record) => (
-                Some(RecordKey::Extra(key)),
-                self.extras.insert(key, Tagged { record, tag }),
-            ),
-            (None, Extra::Delete(number)) => (None, self.extras.remove(&number)),
+        if record.is_definition() {
+            self.definitions += 1;
+        }
+        let inserted_number = record.inserted_number();
+        let earlier = match (inserted_number, record) {
+            (Some(number), record) => self.extras.insert(number, Tagged { record, tag }),
+            (None, Extra::Delete(number)) => self.extras.remove(&number),
             (None, extra) => unreachable!("{extra:?} has no record of its own"),
         };
-        self.definitions -= usize::from(earlier.as_ref().is_some_and(|it| it.record.is_definition()));
-        (key, earlier.map(|it| it.tag))
+        if earlier.as_ref().is_some_and(|earlier| earlier.record.is_definition()) {
+            self.definitions -= 1;
+        }
+        match inserted_number {
+            Some(number) => Applied::put(RecordKey::Extra(number), earlier),
+            None => Applied::deleted(earlier),
+        }
     }
 
     pub(super) fn ticket_tags(&self) -> impl Iterator<Item = (TicketId, &Tag)> {
-        self.tickets.iter().map(|(ticket, it)| (*ticket, &it.tag))
+        self.tickets.iter().map(|(ticket, stored)| (*ticket, &stored.tag))
     }
 
     /// Applies a change, which was committed at the time `unix_seconds`.
     pub(super) fn apply(&mut self, change: Change, tag: Tag, unix_seconds: impl Fn() -> u64) -> Applied<Tag> {
-        fn put<K: Ord, R, T>(records: &mut BTreeMap<K, Tagged<R, T>>, key: K, record: R, tag: T) -> Option<T> {
-            records.insert(key, Tagged { record, tag }).map(|earlier| earlier.tag)
-        }
         match change {
             Change::Mark(mark) => {
                 let record = self.mark.record.max(mark);
                 let earlier = std::mem::replace(&mut self.mark, Tagged { record, tag });
-                (Some(RecordKey::Mark), Some(earlier.tag))
+                Applied::put(RecordKey::Mark, Some(earlier))
             }
             Change::PutTicket(record) => {
                 let key = record.ticket;
                 let earlier = self.tickets.insert(key, Tagged { record, tag });
-                (Some(RecordKey::Ticket(key)), earlier.map(|it| it.tag))
+                Applied::put(RecordKey::Ticket(key), earlier)
             }
             Change::PutEnd(record) => {
                 let key = record.number;
-                (Some(RecordKey::End(key)), put(&mut self.ends, key, record, tag))
+                let earlier = self.ends.insert(key, Tagged { record, tag });
+                Applied::put(RecordKey::End(key), earlier)
             }
             Change::PutOutcome(record) => {
                 let key = Arc::clone(&record.key);
-                let earlier = put(&mut self.outcomes, Arc::clone(&key), record, tag);
-                (Some(RecordKey::Outcome(key)), earlier)
+                let earlier = self.outcomes.insert(Arc::clone(&key), Tagged { record, tag });
+                Applied::put(RecordKey::Outcome(key), earlier)
             }
             Change::PutDelay(record) => {
                 let key = record.token;
-                (Some(RecordKey::Delay(key)), put(&mut self.delays, key, record, tag))
+                let earlier = self.delays.insert(key, Tagged { record, tag });
+                Applied::put(RecordKey::Delay(key), earlier)
             }
             Change::DeleteTicket(ticket, end) => {
                 let Some(Tagged { record, tag }) = self.tickets.remove(&ticket) else {
-                    return (None, None);
+                    return Applied {
+                        written: None,
+                        earlier: None,
+                    };
                 };
                 shrink_if_sparse(&mut self.tickets);
                 if self.past.len() >= PAST_TICKETS_MAX {
@@ -182,11 +214,14 @@ impl<Tag: Clone + Default> ShardRecords<Tag> {
                     spec: record.spec,
                     end,
                 });
-                (None, Some(tag))
+                Applied {
+                    written: None,
+                    earlier: Some(tag),
+                }
             }
-            Change::DeleteEnd(number) => (None, self.ends.remove(&number).map(|it| it.tag)),
-            Change::DeleteOutcome(key) => (None, self.outcomes.remove(&key).map(|it| it.tag)),
-            Change::DeleteDelay(token) => (None, self.delays.remove(&token).map(|it| it.tag)),
+            Change::DeleteEnd(number) => Applied::deleted(self.ends.remove(&number)),
+            Change::DeleteOutcome(key) => Applied::deleted(self.outcomes.remove(&key)),
+            Change::DeleteDelay(token) => Applied::deleted(self.delays.remove(&token)),
         }
     }
 
@@ -200,25 +235,25 @@ impl<Tag: Clone + Default> ShardRecords<Tag> {
     pub(super) fn get(&self, key: &RecordKey) -> Option<(&Tag, RecordChange)> {
         let (tag, change) = match key {
             RecordKey::Extra(key) => {
-                let it = self.extras.get(key)?;
-                return Some((&it.tag, RecordChange::Extra(it.record.clone())));
+                let stored = self.extras.get(key)?;
+                return Some((&stored.tag, RecordChange::Extra(stored.record.clone())));
             }
             RecordKey::Mark => (&self.mark.tag, Change::Mark(self.mark.record)),
             RecordKey::Ticket(key) => {
-                let it = self.tickets.get(key)?;
-                (&it.tag, Change::PutTicket(it.record.clone()))
+                let stored = self.tickets.get(key)?;
+                (&stored.tag, Change::PutTicket(stored.record.clone()))
             }
             RecordKey::End(key) => {
-                let it = self.ends.get(key)?;
-                (&it.tag, Change::PutEnd(it.record.clone()))
+                let stored = self.ends.get(key)?;
+                (&stored.tag, Change::PutEnd(stored.record.clone()))
             }
             RecordKey::Outcome(key) => {
-                let it = self.outcomes.get(key)?;
-                (&it.tag, Change::PutOutcome(it.record.clone()))
+                let stored = self.outcomes.get(key)?;
+                (&stored.tag, Change::PutOutcome(stored.record.clone()))
             }
             RecordKey::Delay(key) => {
-                let it = self.delays.get(key)?;
-                (&it.tag, Change::PutDelay(it.record.clone()))
+                let stored = self.delays.get(key)?;
+                (&stored.tag, Change::PutDelay(stored.record.clone()))
             }
         };
         Some((tag, RecordChange::Plain(change)))
@@ -241,15 +276,15 @@ impl<Tag: Clone + Default> ShardRecords<Tag> {
 
     /// Returns a copy of all records, for the recovery of the shard.
     pub(super) fn to_records(&self) -> Records {
-        let mut tickets: Vec<_> = self.tickets.values().map(|it| (*it.record).clone()).collect();
+        let mut tickets: Vec<_> = self.tickets.values().map(|stored| (*stored.record).clone()).collect();
         tickets.sort_unstable_by_key(|record| record.ticket);
         Records {
             mark: self.mark.record,
             base: self.base,
             tickets,
-            ends: self.ends.values().map(|it| it.record.clone()).collect(),
-            outcomes: self.outcomes.values().map(|it| it.record.clone()).collect(),
-            delays: self.delays.values().map(|it| it.record.clone()).collect(),
+            ends: self.ends.values().map(|stored| stored.record.clone()).collect(),
+            outcomes: self.outcomes.values().map(|stored| stored.record.clone()).collect(),
+            delays: self.delays.values().map(|stored| stored.record.clone()).collect(),
             periods: Vec::new(),
         }
     }
@@ -264,7 +299,8 @@ pub(crate) fn shrink_if_sparse<K: Eq + Hash, V>(map: &mut HashMap<K, V, FixedSta
 
 /// Divides the extras of a commit into those of its tickets, by the index of their change, and those with a record of their own.
 pub(super) fn split_extras(extras: Vec<(usize, Extra)>) -> (Vec<(usize, TicketExtras)>, Vec<Extra>) {
-    let (mut of_tickets, mut records) = (Vec::new(), Vec::new());
+    let mut of_tickets = Vec::new();
+    let mut records = Vec::new();
     for (index, extra) in extras {
         match extra {
             Extra::Ticket(extras) => of_tickets.push((index, extras)),

@@ -49,6 +49,10 @@ pub struct HistoryQuery {
 }
 
 impl HistoryQuery {
+    pub(super) fn includes_shard(&self, shard: u32) -> bool {
+        self.shard.is_none_or(|wanted| wanted == shard)
+    }
+
     pub(super) fn matches(&self, key: &str) -> bool {
         match &self.key {
             Some(wanted) => **wanted == *key,
@@ -112,10 +116,8 @@ impl CommitCallback {
     pub fn channel() -> (Self, impl Future<Output = Result<(), StoreError>> + Send + 'static) {
         let (sender, result) = oneshot::channel();
         let callback = Self::new(|result| drop(sender.send(result)));
-        (
-            callback,
-            async move { result.await.unwrap_or_else(|_| Err(unreported())) },
-        )
+        let reported = async move { result.await.unwrap_or_else(|_| Err(unreported())) };
+        (callback, reported)
     }
 
     pub fn report(self, result: Result<(), StoreError>) {
@@ -127,13 +129,15 @@ impl CommitCallback {
     /// Lets a store report several results before their receiver runs, so that it sends their events together.
     #[must_use = "the receiver has to be woken after the last result"]
     pub(crate) fn report_without_wake(mut self, result: Result<(), StoreError>) -> Option<WakeFn> {
-        self.0.take()?(result)
+        let report = self.0.take()?;
+        report(result)
     }
 }
 
 impl Drop for CommitCallback {
     fn drop(&mut self) {
-        if let Some(wake) = self.0.take().and_then(|report| report(Err(unreported()))) {
+        let Some(report) = self.0.take() else { return };
+        if let Some(wake) = report(Err(unreported())) {
             wake();
         }
     }
@@ -194,8 +198,12 @@ pub fn change_bytes(change: &Change) -> usize {
         Change::DeleteTicket(_, end) => end_bytes(end),
         Change::PutTicket(ticket) => {
             // Each re-entry has its own request.
-            let reentries = ticket.claims.iter().filter(|it| !Arc::ptr_eq(&it.spec, &ticket.spec));
-            let requests = spec_bytes(&ticket.spec) + reentries.map(|it| spec_bytes(&it.spec)).sum::<usize>();
+            let reentries = ticket
+                .claims
+                .iter()
+                .filter(|claim| !Arc::ptr_eq(&claim.spec, &ticket.spec));
+            let reentry_bytes: usize = reentries.map(|claim| spec_bytes(&claim.spec)).sum();
+            let requests = spec_bytes(&ticket.spec) + reentry_bytes;
             let note = ticket.hold.as_ref().map_or(0, |hold| hold.previous_outcome.note.len());
             requests + note + ticket.claims.len() * CLAIM_BYTES
         }
@@ -207,23 +215,27 @@ pub fn change_bytes(change: &Change) -> usize {
     RECORD_OVERHEAD + text
 }
 
-/// As [`change_bytes`].
+/// The estimated size of an extra in a store, as in [`change_bytes`].
 pub(crate) fn extra_bytes(extra: &Extra) -> usize {
     let job_bytes = |job: &Job| job.once.as_deref().map_or(0, str::len);
     let notice_bytes = |notice: &Notice| notice.by.len() + notice.reason.len();
     let text = match extra {
-        Extra::Ticket(it) => {
-            let revoke = it.revoke.as_ref().map_or(0, |it| it.by.len() + it.message.len());
-            let promotion = it
-                .promotion
-                .as_ref()
-                .map_or(0, |it| it.key.len() + it.owner.len() + notice_bytes(&it.notice));
-            revoke + promotion + it.job.as_deref().map_or(0, job_bytes)
+        Extra::Ticket(extras) => {
+            let mut bytes = extras.job.as_deref().map_or(0, job_bytes);
+            if let Some(revoke) = &extras.revoke {
+                bytes += revoke.by.len() + revoke.message.len();
+            }
+            if let Some(promotion) = &extras.promotion {
+                bytes += promotion.key.len() + promotion.owner.len() + notice_bytes(&promotion.notice);
+            }
+            bytes
         }
         Extra::PutRun(run) => spec_bytes(&run.spec) + job_bytes(&run.job) + end_bytes(&run.end),
-        Extra::PutFreeze(_, it) => it.scope.prefix.len() + notice_bytes(&it.notice),
-        Extra::PutPool(_, it) => it.key.len() + notice_bytes(&it.notice) + it.text_bytes() + 24 * it.members.len(),
-        Extra::PutRelease(_, it) => it.key.len(),
+        Extra::PutFreeze(_, freeze) => freeze.scope.prefix.len() + notice_bytes(&freeze.notice),
+        Extra::PutPool(_, pool) => {
+            pool.key.len() + notice_bytes(&pool.notice) + pool.text_bytes() + 24 * pool.members.len()
+        }
+        Extra::PutRelease(_, release) => release.key.len(),
         _ => 0,
     };
     RECORD_OVERHEAD + text

@@ -76,8 +76,10 @@ pub async fn create(url: &str, first_entry: &[u8]) -> Result<(), DriverError> {
 
 #[doc(hidden)]
 pub fn database(url: &str) -> Result<Database<impl Journals + use<>>, DriverError> {
-    let (url, partition) = (url.to_owned(), EtcdDriver::new(url)?.partition);
-    Ok(Database(Prefixes { url, partition }))
+    Ok(Database(Prefixes {
+        url: url.to_owned(),
+        partition: EtcdDriver::new(url)?.partition,
+    }))
 }
 
 /// Reads the store in a cluster.
@@ -98,10 +100,12 @@ pub struct EtcdDriver {
     prefix: String,
     /// Empty if there are no partitions.
     partition: String,
+    /// False if only the operator may compact the history of the cluster.
     compacts: bool,
     client: Mutex<Option<Client>>,
-    /// The revision of the last compaction, and the size of the entries since then.
+    /// The revision of the last compaction.
     compacted: AtomicU64,
+    /// The size of the entries since the last compaction.
     bytes: AtomicU64,
     reserve: Reserve,
 }
@@ -134,6 +138,7 @@ impl EtcdDriver {
         })
     }
 
+    /// Returns the client, and creates it at the first call.
     fn client(&self) -> Result<Client, DriverError> {
         let mut client = self.client.lock();
         match &*client {
@@ -226,8 +231,12 @@ impl EtcdDriver {
     /// Returns the operations that add an entry. If it is long, its parts are written before, and its own value is empty.
     async fn put_entry(&self, id: EntryId, entry: &[u8]) -> Result<Vec<RequestOp>, DriverError> {
         let put = |key, value: &[u8]| {
-            let (value, lease) = (value.to_vec(), 0);
-            Operation::Put(PutRequest { key, value, lease }).into()
+            let request = PutRequest {
+                key,
+                value: value.to_vec(),
+                lease: 0,
+            };
+            Operation::Put(request).into()
         };
         let mut value = entry;
         if entry.len() > PART_BYTES_MAX {
@@ -249,12 +258,15 @@ impl EtcdDriver {
         ])
     }
 
-    /// Returns the parts of a long entry.
+    /// Reads the parts of a long entry, and joins them.
     async fn read_parts(&self, entry_key: &[u8]) -> Result<Vec<u8>, DriverError> {
-        let (entries, parts) = (self.keys(KeyKind::Entry), self.keys(KeyKind::Part));
-        let id = entry_key.strip_prefix(entries.as_bytes()).unwrap_or_default();
-        let start = [parts.as_bytes(), id].concat();
-        let (mut next, end) = ([&start, &b"/"[..]].concat(), [&start, &b"0"[..]].concat());
+        let entry_keys = self.keys(KeyKind::Entry);
+        let part_keys = self.keys(KeyKind::Part);
+        let id = entry_key.strip_prefix(entry_keys.as_bytes()).unwrap_or_default();
+        let start = [part_keys.as_bytes(), id].concat();
+        let mut next = [&start, &b"/"[..]].concat();
+        // `0` is the character after `/`.
+        let end = [&start, &b"0"[..]].concat();
         let mut entry = Vec::new();
         loop {
             let parts = self.range(next, end.clone(), READ_COUNT).await?;
@@ -262,10 +274,13 @@ impl EtcdDriver {
                 return Ok(entry);
             };
             next = [last, &b"\0"[..]].concat();
-            parts.into_iter().for_each(|(_, part)| entry.extend(part));
+            for (_, part) in parts {
+                entry.extend(part);
+            }
         }
     }
 
+    /// Returns at most `limit` keys from `key` up to `range_end`, each with its value. An empty `range_end` selects only `key`.
     async fn range(
         &self,
         key: Vec<u8>,
@@ -310,14 +325,12 @@ impl EtcdDriver {
     /// Appends an entry. If the cluster is full, nothing was written.
     async fn add_entry(&self, id: EntryId, entry: &[u8], after: EntryId) -> Result<(), DriverError> {
         let own = self.key(KeyKind::Entry, id);
-        let same_number = (
-            self.keys_of(KeyKind::Entry, id.number),
-            self.keys_of(KeyKind::Entry, id.number + 1),
-        );
+        let same_number = self.keys_of(KeyKind::Entry, id.number);
+        let next_number = self.keys_of(KeyKind::Entry, id.number + 1);
         let request = TxnRequest {
             compare: vec![
                 exists(self.key(KeyKind::Entry, after)),
-                no_keys(same_number.0.into(), same_number.1.into()),
+                no_keys(same_number.into(), next_number.into()),
             ],
             success: self.put_entry(id, entry).await?,
             failure: Vec::new(),
@@ -383,11 +396,12 @@ impl JournalDriver for EtcdDriver {
         let end = self.keys_of(KeyKind::Entry, u64::MAX);
         let mut entries = Vec::new();
         for (key, value) in self.range(start.into(), end.into(), READ_COUNT).await? {
-            entries.push(if value.is_empty() {
-                self.read_parts(&key).await?
+            // A long entry has an empty value, and is stored in parts.
+            if value.is_empty() {
+                entries.push(self.read_parts(&key).await?);
             } else {
-                value
-            });
+                entries.push(value);
+            }
         }
         Ok(entries)
     }
@@ -395,7 +409,8 @@ impl JournalDriver for EtcdDriver {
     async fn trim(&self, low: u64, because: EntryId) {
         let Ok(client) = self.client() else { return };
         let delete = |kind| {
-            let (key, range_end) = (self.keys_of(kind, 0).into(), self.keys_of(kind, low).into());
+            let key = self.keys_of(kind, 0).into();
+            let range_end = self.keys_of(kind, low).into();
             Operation::DeleteRange(DeleteRangeRequest { key, range_end }).into()
         };
         let request = TxnRequest {

@@ -33,22 +33,29 @@ impl Journals for Prefixes {
     }
 
     async fn names(&self) -> Result<Vec<String>, DriverError> {
-        let (root, mut names) = (self.driver("")?, Vec::new());
+        let root = self.driver("")?;
         let start = format!("{}partition/", root.prefix);
         // `0` is the character after `/`.
-        let (mut next, end) = (start.clone(), format!("{}partition0", root.prefix));
+        let end = format!("{}partition0", root.prefix);
+        let mut candidates = Vec::new();
+        let mut next = start.clone();
+        // Reads the first key of each partition, and skips its other keys.
         while let Some((key, _)) = root.range(next.into(), end.clone().into(), 1).await?.pop() {
             let rest = String::from_utf8_lossy(key.get(start.len()..).unwrap_or_default());
             let name = rest.split('/').next().unwrap_or_default();
             next = format!("{start}{name}0");
-            names.extend(Partition::check_name(name).is_ok().then(|| name.to_owned()));
+            if Partition::check_name(name).is_ok() {
+                candidates.push(name.to_owned());
+            }
         }
+        candidates.push(DEFAULT_PARTITION.to_owned());
+        candidates.push(ASSIGNMENT_MARK.to_owned());
         let mut existing = Vec::new();
-        for name in names
-            .into_iter()
-            .chain([DEFAULT_PARTITION, ASSIGNMENT_MARK].map(str::to_owned))
-        {
-            existing.extend(self.driver(&name)?.read_newest().await?.map(|_| name));
+        for name in candidates {
+            let newest = self.driver(&name)?.read_newest().await?;
+            if newest.is_some() {
+                existing.push(name);
+            }
         }
         Ok(existing)
     }

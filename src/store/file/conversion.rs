@@ -54,11 +54,18 @@ pub struct Conversion {
 impl Conversion {
     /// Locks the directory. It may already be converted, completely or in part.
     pub fn begin(dir: &Path) -> Result<Self, OpenError> {
-        let converted = dir.join(DATABASE).exists().then_some(CONVERTED_DATABASE);
-        let mut files = [OLD_DATABASE].into_iter().chain(converted).map(|name| dir.join(name));
-        let missing = || io_error(dir, io::Error::other("it contains no store of version 0.1"));
+        let original = dir.join(OLD_DATABASE);
+        let converted = dir.join(CONVERTED_DATABASE);
+        let has_journal = dir.join(DATABASE).exists();
+        let old_database = if has_content(&original) {
+            original
+        } else if has_journal && has_content(&converted) {
+            converted
+        } else {
+            return Err(io_error(dir, io::Error::other("it contains no store of version 0.1")));
+        };
         Ok(Self {
-            old_database: files.find(|path| has_content(path)).ok_or_else(missing)?,
+            old_database,
             directory: Directory::lock(dir)?,
         })
     }
@@ -84,9 +91,11 @@ impl Conversion {
         }
         // The space that version 0.1 has reserved.
         let _ = std::fs::remove_file(dir.join("ballast"));
-        std::fs::rename(&self.old_database, dir.join(CONVERTED_DATABASE))
-            .and_then(|()| private_file().open(dir.join(OLD_DATABASE)))
-            .and_then(|_| std::fs::File::open(&dir)?.sync_all())
-            .map_err(|error| io_error(&dir, error))
+        let io_failed = |error| io_error(&dir, error);
+        std::fs::rename(&self.old_database, dir.join(CONVERTED_DATABASE)).map_err(io_failed)?;
+        // An empty file takes its place, so that version 0.1 refuses to start.
+        private_file().open(dir.join(OLD_DATABASE)).map_err(io_failed)?;
+        let directory = std::fs::File::open(&dir).map_err(io_failed)?;
+        directory.sync_all().map_err(io_failed)
     }
 }

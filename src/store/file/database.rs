@@ -109,12 +109,11 @@ impl FileDriver {
     /// Moves the write-ahead log into the database after every few megabytes. SQLite can do this itself, but would ignore errors.
     fn checkpoint(&self, added_bytes: usize) -> Result<(), DriverError> {
         let log_bytes = self.log_bytes.load(Ordering::Relaxed) + added_bytes as u64 + PAGE_BYTES;
-        let is_due = log_bytes >= LOG_BYTES_MAX;
-        self.log_bytes
-            .store(if is_due { 0 } else { log_bytes }, Ordering::Relaxed);
-        if !is_due {
+        if log_bytes < LOG_BYTES_MAX {
+            self.log_bytes.store(log_bytes, Ordering::Relaxed);
             return Ok(());
         }
+        self.log_bytes.store(0, Ordering::Relaxed);
         let connection = self.connection.lock();
         match connection.query_row("pragma wal_checkpoint(passive)", [], |_| Ok(())) {
             // The log grows until there is space again.
@@ -137,6 +136,7 @@ impl FileDriver {
         }
     }
 
+    /// Adds an entry, and deletes those that `trim` has given up since the last call. The caller has to sync the log.
     fn insert(&self, number: u64, entry: &[u8]) -> rusqlite::Result<()> {
         let mut connection = self.connection.lock();
         let trim_below = self.trim_below.load(Ordering::Relaxed);
@@ -195,7 +195,8 @@ impl JournalDriver for FileDriver {
             let mut statement =
                 connection.prepare_cached("select data from journal where number >= ?1 order by number")?;
             let mut rows = statement.query([from])?;
-            let (mut entries, mut bytes) = (Vec::new(), 0);
+            let mut entries = Vec::new();
+            let mut bytes = 0;
             while bytes < READ_BYTES
                 && let Some(row) = rows.next()?
             {
@@ -276,7 +277,8 @@ fn newest_entry(connection: &Connection) -> Result<EntryHeader, DriverError> {
         .optional()
         .map_err(|error| driver_error(&error))?
         .ok_or_else(|| DriverError::Damaged("it contains no entries".to_owned()))?;
-    Ok(EntryHeader::decode(&newest)?.0)
+    let (header, _) = EntryHeader::decode(&newest)?;
+    Ok(header)
 }
 
 /// Overwrites a file with its own content, so that the next sync stores all of it.
@@ -299,26 +301,30 @@ fn is_out_of_space(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
+/// Returns true if a statement has failed because the disk is full or a quota is reached.
+///
 /// Order: call this directly after the failed statement. SQLite reports a reached quota like any failed write, so only `errno` tells.
 fn is_full(error: &rusqlite::Error) -> bool {
     let is_quota = io::Error::last_os_error().kind() == io::ErrorKind::QuotaExceeded;
-    error.sqlite_error().is_some_and(|it| {
-        it.code == ErrorCode::DiskFull || is_quota && it.extended_code == rusqlite::ffi::SQLITE_IOERR_WRITE
-    })
+    let Some(error) = error.sqlite_error() else {
+        return false;
+    };
+    error.code == ErrorCode::DiskFull || (is_quota && error.extended_code == rusqlite::ffi::SQLITE_IOERR_WRITE)
 }
 
 fn driver_error(error: &rusqlite::Error) -> DriverError {
+    if is_full(error) {
+        return DriverError::Full;
+    }
     match error.sqlite_error_code() {
-        _ if is_full(error) => DriverError::Full,
         // `Unknown` means that the table is missing, and `None` that a value has the wrong type.
         Some(ErrorCode::DatabaseCorrupt | ErrorCode::NotADatabase | ErrorCode::Unknown) | None => {
             DriverError::Damaged(error.to_string())
         }
-        _ => DriverError::Failed(
-            error
-                .sqlite_error()
-                .map_or_else(|| error.to_string(), ToString::to_string),
-        ),
+        _ => match error.sqlite_error() {
+            Some(sqlite_error) => DriverError::Failed(sqlite_error.to_string()),
+            None => DriverError::Failed(error.to_string()),
+        },
     }
 }
 

@@ -38,9 +38,8 @@ impl Directory {
     /// Creates the directory if necessary, and locks it for this process.
     pub(super) fn lock(path: &Path) -> Result<Self, OpenError> {
         let failed = |error: io::Error| io_error(path, error);
-        create_directory(path)
-            .and_then(|()| check_owner(path))
-            .map_err(failed)?;
+        create_directory(path).map_err(failed)?;
+        check_owner(path).map_err(failed)?;
         let open = |file: &str| private_file().truncate(false).open(path.join(file)).map_err(failed);
         let mut lock = open("lock")?;
         if let Err(error) = rustix::fs::flock(&lock, FlockOperation::NonBlockingLockExclusive) {
@@ -91,6 +90,7 @@ impl Directory {
             .write_all_at(&encode_number(milliseconds), NUMBER_BYTES as u64)
     }
 
+    /// Reads a number at this offset of the file `progress`. Returns 0 if it is missing, or if its checksum is wrong.
     fn read_number(&self, offset: usize) -> io::Result<u64> {
         let mut bytes = [0; NUMBER_BYTES];
         if let Err(error) = self.progress.read_exact_at(&mut bytes, offset as u64) {
@@ -114,7 +114,7 @@ impl Directory {
     /// store would switch between full and not full with each entry.
     pub(super) fn reserve(&self) -> io::Result<()> {
         let path = self.reserve_path();
-        if std::fs::metadata(&path).is_ok_and(|it| it.blocks() * 512 >= RESERVE_BYTES) {
+        if std::fs::metadata(&path).is_ok_and(|file| file.blocks() * 512 >= RESERVE_BYTES) {
             return Ok(());
         }
         if self.free_bytes()? < 2 * RESERVE_BYTES {
@@ -143,7 +143,8 @@ impl Directory {
             opened => opened?,
         };
         let receiver = OpenOptions::new().write(true).open(self.path.join(name))?;
-        let (mut left, mut end) = (reserve.metadata()?.len(), receiver.metadata()?.len());
+        let mut left = reserve.metadata()?.len();
+        let mut end = receiver.metadata()?.len();
         while left > 0 {
             left = left.saturating_sub(PIECE_BYTES);
             reserve.set_len(left)?;
@@ -199,7 +200,8 @@ pub(super) fn private_file() -> OpenOptions {
 
 /// Refuses a directory in which another user can replace files. The root user can do that everywhere.
 fn check_owner(path: &Path) -> io::Result<()> {
-    let (owner, user) = (std::fs::metadata(path)?.uid(), rustix::process::geteuid().as_raw());
+    let owner = std::fs::metadata(path)?.uid();
+    let user = rustix::process::geteuid().as_raw();
     if owner == user || owner == 0 {
         return Ok(());
     }
@@ -209,7 +211,7 @@ fn check_owner(path: &Path) -> io::Result<()> {
 
 /// Creates a directory and its parents if necessary, and makes their names durable.
 fn create_directory(path: &Path) -> io::Result<()> {
-    let missing: Vec<&Path> = path.ancestors().take_while(|it| !it.exists()).collect();
+    let missing: Vec<&Path> = path.ancestors().take_while(|dir| !dir.exists()).collect();
     std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path)?;
     for parent in missing.into_iter().filter_map(Path::parent) {
         let is_current = parent.as_os_str().is_empty();

@@ -10,7 +10,7 @@ use super::database::DATABASE;
 pub fn exists(dir: &Path) -> bool {
     [DATABASE, OLD_DATABASE, "progress"]
         .iter()
-        .any(|name| dir.join(name).metadata().is_ok_and(|it| it.len() > 0))
+        .any(|name| dir.join(name).metadata().is_ok_and(|file| file.len() > 0))
 }
 
 /// Returns the directory that a setting means: the literal one if it contains a store, and otherwise the one without spaces around it.
@@ -20,15 +20,21 @@ pub fn resolve(dir: &Path) -> Result<PathBuf, &'static str> {
     if trimmed.as_os_str().is_empty() && !exists(dir) {
         return Err("the directory is missing: expected file:DIR");
     }
-    match [dir, trimmed].into_iter().find(|dir| exists(dir)) {
-        Some(dir) => Ok(dir.to_owned()),
-        None => find_mistake(trimmed).map_or(Ok(trimmed.to_owned()), Err),
+    if exists(dir) {
+        return Ok(dir.to_owned());
     }
+    if !exists(trimmed)
+        && let Some(mistake) = find_mistake(trimmed)
+    {
+        return Err(mistake);
+    }
+    Ok(trimmed.to_owned())
 }
 
+/// Returns an explanation if a path looks as if a shell or a configuration file has not done what its author expected.
 pub(super) fn find_mistake(dir: &Path) -> Option<&'static str> {
     let text = dir.to_str()?;
-    let starts_name = |rest: &str| rest.starts_with(|it: char| it.is_alphabetic() || "_{(".contains(it));
+    let starts_name = |rest: &str| rest.starts_with(|first: char| first.is_alphabetic() || "_{(".contains(first));
     if text.trim() != text {
         Some("the path starts or ends with a space or a line end")
     } else if text.starts_with('~') {

@@ -32,13 +32,17 @@ impl<'a> Backup<'a> {
         let (header, changes) = check_entry(backup)?;
         let mut records = LiveRecords::new(&header);
         records.load_entry(backup)?;
-        let (partition, assignment) = origin_of(backup)?.map(|it| (it.partition, it.assignment)).unzip();
-        let assignment = assignment
-            .flatten()
-            .map(|it| AssignmentVersion::decode(&it))
-            .transpose()?;
-        let of_earlier_owners = assignment.as_ref().map_or(0, |it| it.assignment.last_token);
-        let (highest, now) = (records.highest_mark().max(of_earlier_owners), unix_time());
+        let mut partition = None;
+        let mut assignment = None;
+        if let Some(origin) = origin_of(backup)? {
+            partition = Some(origin.partition);
+            if let Some(entry) = origin.assignment {
+                assignment = Some(AssignmentVersion::decode(&entry)?);
+            }
+        }
+        let of_earlier_owners = assignment.as_ref().map_or(0, |version| version.assignment.last_token);
+        let highest = records.highest_mark().max(of_earlier_owners);
+        let now = unix_time();
         Ok(Self {
             partition,
             tokens_above: after_restore(highest, header.unix_seconds, number_at(now)),
@@ -63,25 +67,27 @@ impl<'a> Backup<'a> {
     /// Returns true if some keys belonged to another partition than that of the backup.
     #[must_use]
     pub fn is_partial(&self) -> bool {
-        let mut owners = self.assignment.iter().flat_map(|it| it.assignment.prefixes.values());
+        let Some(version) = &self.assignment else { return false };
+        let mut owners = version.assignment.prefixes.values();
         owners.any(|owner| Some(&owner.partition) != self.partition.as_ref())
     }
 
     /// Returns the first entry of a new journal. The store gets a new id, because its history differs from that of the original from now on.
     #[must_use]
     pub fn first_entry(&self, ids: &IdSource) -> Vec<u8> {
-        let (mut header, mut changes, mut entry) = (self.header.clone(), self.changes.to_vec(), Vec::new());
-        (header.id, header.low, header.is_shutdown) = (EntryId::default(), 0, true);
+        let mut header = self.header.clone();
+        header.id = EntryId::default();
+        header.low = 0;
+        header.is_shutdown = true;
+        header.store.store_id = ids.draw_id();
         // The first take-over must not add the age of the backup to the counters again.
-        (header.store.store_id, header.unix_seconds) = (ids.draw_id(), unix_time().as_secs());
+        header.unix_seconds = unix_time().as_secs();
+        let mut changes = self.changes.to_vec();
+        let mark = Change::Mark(self.tokens_above);
         for shard in 0..self.shards() {
-            encode_change(
-                shard,
-                &Change::Mark(self.tokens_above),
-                &TicketNotes::default(),
-                &mut changes,
-            );
+            encode_change(shard, &mark, &TicketNotes::default(), &mut changes);
         }
+        let mut entry = Vec::new();
         header.encode(&changes, &mut entry);
         entry
     }

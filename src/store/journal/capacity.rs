@@ -16,7 +16,9 @@ pub(super) const FIRST_BACKLOG_BYTES: usize = 256 * 1024;
 pub(super) const CHANGE_BYTES: usize = 128;
 
 pub(super) struct Capacity {
+    /// The writer adds no further commit to an entry of this size.
     pub(super) entry_bytes: usize,
+    /// New locks are refused while changes of this size wait.
     pub(super) backlog_bytes: usize,
 }
 

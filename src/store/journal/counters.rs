@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use crate::system::random::IdSource;
 
+/// The numbers that a counter has for each second of the wall clock.
 const SECOND: u64 = 1 << 20;
 /// Added to a counter if the clock cannot tell how many numbers may be lost. A random part of the same size follows.
 const JUMP: u64 = 16 * SECOND;
@@ -25,15 +26,23 @@ pub(super) fn number_at(unix_time: Duration) -> u64 {
     unix_time.as_secs().saturating_mul(SECOND).saturating_add(fraction)
 }
 
-/// Returns the start of a counter after a take-over. `written_at` is the second in which the newest entry was written, or zero.
+/// Returns the start of a counter after a take-over. `mark` is its stored value, and `now` the result of [`number_at`] for the present
+/// time. `written_at` is the second in which the newest entry was written, or zero.
 pub(super) fn after_take_over(mark: u64, written_at: u64, now: u64, ids: &IdSource) -> u64 {
     let written = written_at.saturating_mul(SECOND);
     let was_ahead = written_at > 0 && mark > written.saturating_add(SECOND);
     let jump = JUMP + ids.draw() % JUMP;
     match now.checked_sub(written) {
-        Some(passed) if was_ahead => now.max(mark + passed.saturating_sub(SECOND).clamp(STEP_MIN, jump)),
+        // The clock does not cover the numbers of lost entries, so the counter advances by the time that has passed.
+        Some(passed) if was_ahead => {
+            let step = passed.saturating_sub(SECOND).clamp(STEP_MIN, jump);
+            now.max(mark + step)
+        }
+        // This is the usual case: the counter has fallen behind the clock.
         _ if mark <= now => now,
+        // The counter is only slightly ahead, or the time of the newest entry is unknown.
         Some(_) => mark + SECOND,
+        // The clock has gone back.
         None => mark + jump,
     }
 }
@@ -41,7 +50,8 @@ pub(super) fn after_take_over(mark: u64, written_at: u64, now: u64, ids: &IdSour
 /// Returns the start of all counters after a restore. It grows with the age of the backup, so that this can be restored several times.
 pub(super) fn after_restore(highest: u64, written_at: u64, now: u64) -> u64 {
     let written = written_at.saturating_mul(SECOND);
-    let age = now.checked_sub(written).filter(|_| written_at > 0).unwrap_or(0);
+    let age = if written_at > 0 { now.saturating_sub(written) } else { 0 };
+    // The counters of the original store may have reached this number since the backup.
     let of_original = highest.max(written).saturating_add(age.min(AGE_MAX));
     now.max(of_original).saturating_add(RESTORE_MARGIN)
 }
@@ -87,7 +97,8 @@ mod tests {
     /// Goal: a counter that is ahead of the clock passes the numbers of lost entries.
     #[test]
     fn a_counter_ahead_of_the_clock_passes_lost_numbers() {
-        let (mark, ids) = (START + HOUR, IdSource::seeded(1));
+        let mark = START + HOUR;
+        let ids = IdSource::seeded(1);
         assert!(after_take_over(mark, START / SECOND, START + 3 * SECOND, &ids) >= mark + 2 * SECOND);
         assert!(after_take_over(mark, START / SECOND, START - SECOND, &ids) >= mark + JUMP);
     }

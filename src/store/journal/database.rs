@@ -58,7 +58,8 @@ impl<J: Journals> Database<J> {
     /// standby until an operator has created it again.
     pub async fn partition_for_server(&self, ids: &IdSource) -> Result<Partition, DriverError> {
         let mut partition = self.partition()?;
-        partition.was_lost = !self.ensure_assignment(ids).await?;
+        let has_assignment = self.ensure_assignment(ids).await?;
+        partition.was_lost = !has_assignment;
         let journals = self.0.clone();
         partition.read_extras = Some(Box::new(move |name| Box::pin(Self(journals.clone()).extras_of(name))));
         Ok(partition)
@@ -94,7 +95,8 @@ impl<J: Journals> Database<J> {
         owners: BTreeMap<String, String>,
         ids: &IdSource,
     ) -> Result<(), DriverError> {
-        let (mut assignment, names) = (Assignment::initial(), self.0.names().await?);
+        let mut assignment = Assignment::initial();
+        let names = self.0.names().await?;
         if names.iter().all(|name| name == DEFAULT_PARTITION) {
             return Err(refusal(
                 "the database has no partitions whose assignment could be lost".to_owned(),
@@ -122,19 +124,16 @@ impl<J: Journals> Database<J> {
         if names.iter().any(|name| name == ASSIGNMENT_MARK) {
             return Err(exists());
         }
-        let (assignment, mut journals) = (&mut first.assignment, Vec::new());
+        let assignment = &mut first.assignment;
+        let mut journals = Vec::new();
         for name in names {
             let Some(journal) = self.load_if_silent(name).await? else {
                 return Err(refusal(format!(
                     "the partition {name} has an active server: stop all servers first"
                 )));
             };
-            if let Some(key) = journal
-                .records
-                .keys_in_use()
-                .iter()
-                .find(|key| !assignment.owns(name, key))
-            {
+            let keys = journal.records.keys_in_use();
+            if let Some(key) = keys.iter().find(|key| !assignment.owns(name, key)) {
                 return Err(refusal(format!(
                     "the partition {name} has a lock on {key:?}, but would not own this key"
                 )));
@@ -145,17 +144,19 @@ impl<J: Journals> Database<J> {
             journals.push((name, journal));
         }
         for (name, journal) in journals {
-            assignment.last_token = assignment.last_token.max(journal.fence(name, ids).await?);
+            let last_token = journal.fence(name, ids).await?;
+            assignment.last_token = assignment.last_token.max(last_token);
         }
         let is_created = self.0.create(ASSIGNMENT_MARK, &first.encode()).await?;
-        is_created.then_some(()).ok_or_else(exists)
+        if is_created { Ok(()) } else { Err(exists()) }
     }
 
     /// Creates the journal that the URL names from a backup, and the assignment if it is missing. It may raise `backup.tokens_above`.
     pub async fn restore(&self, backup: &mut Backup<'_>, ids: &IdSource) -> Result<(), DriverError> {
-        let (own, names) = (self.0.partition(), self.0.names().await?);
+        let own = self.0.partition();
+        let names = self.0.names().await?;
         if let Some(origin) = &backup.partition
-            && (or_default(origin) != or_default(own) || own.is_empty() && backup.is_partial())
+            && (or_default(origin) != or_default(own) || (own.is_empty() && backup.is_partial()))
         {
             let origin = or_default(origin);
             return Err(refusal(format!(
@@ -166,16 +167,18 @@ impl<J: Journals> Database<J> {
             return Err(store_exists());
         }
         if !own.is_empty() {
-            match &backup.assignment {
-                Some(saved) => self.restore_assignment(saved, &names, ids).await?,
-                None if self.ensure_assignment(ids).await? => {}
-                None => return Err(refusal(ASSIGNMENT_LOST.to_owned())),
+            if let Some(saved) = &backup.assignment {
+                self.restore_assignment(saved, &names, ids).await?;
+            } else if !self.ensure_assignment(ids).await? {
+                return Err(refusal(ASSIGNMENT_LOST.to_owned()));
             }
             self.share_tokens(backup).await?;
         }
         self.create(&backup.first_entry(ids)).await
     }
 
+    /// Raises the start of the tokens of a restored partition if necessary, and records it in the assignment.
+    ///
     /// Keys may have moved between any partitions since a backup, and have taken their tokens along. So each partition starts above the
     /// tokens of all backups, and above the latest hand-over in a database that is in use.
     async fn share_tokens(&self, backup: &mut Backup<'_>) -> Result<(), DriverError> {
@@ -193,12 +196,16 @@ impl<J: Journals> Database<J> {
 
     /// Creates the journal that the URL names. Only the servers of its partition can use it.
     pub(in crate::store) async fn create(&self, first_entry: &[u8]) -> Result<(), DriverError> {
-        let ((header, changes), mut entry) = (check_entry(first_entry)?, Vec::new());
+        let (header, changes) = check_entry(first_entry)?;
+        let mut entry = Vec::new();
         header.encode_for(self.0.partition(), changes, &mut entry);
         let is_created = self.0.create(self.0.partition(), &entry).await?;
-        is_created.then_some(()).ok_or_else(store_exists)
+        if is_created { Ok(()) } else { Err(store_exists()) }
     }
 
+    /// Creates or updates the assignment of the database from the one in a backup. If it cannot be replaced any more, this only checks
+    /// that the partition still owns the prefixes that it had in the backup.
+    ///
     /// Backups of several partitions can contain different versions. The newest one counts, whatever the order of the restores is.
     async fn restore_assignment(
         &self,
@@ -206,18 +213,22 @@ impl<J: Journals> Database<J> {
         names: &[String],
         ids: &IdSource,
     ) -> Result<(), DriverError> {
-        let (mut restored, origin) = (saved.assignment.clone(), saved.id());
+        let mut restored = saved.assignment.clone();
+        let origin = saved.id();
         // Clients must not be sent to the servers of the original.
-        restored.addresses.values_mut().for_each(Vec::clear);
+        for addresses in restored.addresses.values_mut() {
+            addresses.clear();
+        }
         if !names.iter().any(|name| name == ASSIGNMENT_MARK) {
             let mut first = AssignmentVersion::first(restored, ids);
             first.restored_from = Some(origin);
             return self.create_assignment(first, names, ids).await;
         }
-        let (own, partition) = (self.0.partition(), self.partition()?);
+        let own = self.0.partition();
+        let partition = self.partition()?;
         let mut present = AssignmentVersion::clone(&*partition.read().await?);
-        let includes_saved = |it: &VersionId| it.journal == origin.journal && it.number >= origin.number;
-        if present.restored_from.iter().chain([&present.id()]).any(includes_saved) {
+        let includes_saved = |version: &VersionId| version.journal == origin.journal && version.number >= origin.number;
+        if present.restored_from.as_ref().is_some_and(includes_saved) || includes_saved(&present.id()) {
             return Ok(());
         }
         // The restore of a backup without an assignment creates the initial one.
@@ -231,7 +242,7 @@ impl<J: Journals> Database<J> {
             return partition.replace(&present, restored).await;
         }
         let mut prefixes = restored.prefixes.keys().chain(present.assignment.prefixes.keys());
-        match prefixes.find(|it| restored.owns(own, it) && !present.assignment.owns(own, it)) {
+        match prefixes.find(|prefix| restored.owns(own, prefix) && !present.assignment.owns(own, prefix)) {
             None => Ok(()),
             Some(prefix) => Err(refusal(format!(
                 "the backup has the keys of the prefix {prefix:?}, but in this database they belong to another partition. Restore all \
@@ -242,8 +253,12 @@ impl<J: Journals> Database<J> {
 
     /// Returns the keys of a prefix that have a holder, a waiter or a lock delay in the journal of their owner.
     pub async fn keys_in_use(&self, assignment: &Assignment, prefix: &str) -> Result<Vec<Arc<str>>, DriverError> {
-        let owner = assignment.find(prefix).map_or(DEFAULT_PARTITION, |it| &it.1.partition);
-        Ok(keys_of(prefix, assignment, &self.load(owner).await?))
+        let partition = match assignment.find(prefix) {
+            Some((_, owner)) => &owner.partition,
+            None => DEFAULT_PARTITION,
+        };
+        let records = self.load(partition).await?;
+        Ok(keys_of(prefix, assignment, &records))
     }
 
     /// Returns true if a server of this partition appends an entry before a standby would have taken over.
@@ -258,18 +273,26 @@ impl<J: Journals> Database<J> {
     pub async fn hand_over_without_server(&self, prefix: &str, ids: &IdSource) -> Result<bool, DriverError> {
         let partition = self.partition()?;
         let read = partition.read().await?;
-        let Some(owner) = read.assignment.prefixes.get(prefix).filter(|it| it.moving_to.is_some()) else {
+        let Some(owner) = read.assignment.prefixes.get(prefix) else {
             return Ok(false);
         };
-        let journal = self.load_if_silent(&owner.partition).await?;
-        let Some(journal) = journal.filter(|it| keys_of(prefix, &read.assignment, &it.records).is_empty()) else {
+        if owner.moving_to.is_none() {
+            return Ok(false);
+        }
+        let Some(journal) = self.load_if_silent(&owner.partition).await? else {
             return Ok(false);
         };
+        if !keys_of(prefix, &read.assignment, &journal.records).is_empty() {
+            return Ok(false);
+        }
+        let last_token = journal.fence(&owner.partition, ids).await?;
         let mut next = read.assignment.clone();
-        next.hand_over(prefix, journal.fence(&owner.partition, ids).await?);
-        partition.replace(&read, next).await.map(|()| true)
+        next.hand_over(prefix, last_token);
+        partition.replace(&read, next).await?;
+        Ok(true)
     }
 
+    /// Reads the journal of a partition, or returns `None` if it has an active server.
     async fn load_if_silent(&self, name: &str) -> Result<Option<SilentJournal<J::Driver>>, DriverError> {
         let driver = self.0.driver(name)?;
         let Some(newest) = newest_if_silent(&driver).await? else {
@@ -306,28 +329,30 @@ impl<D: JournalDriver> SilentJournal<D> {
     /// Appends an entry, after which each server has to take over before it writes. Fails if one has written since the records were read.
     /// Returns a number that no token of the journal exceeds, even if the database has lost entries (J5).
     async fn fence(self, partition: &str, ids: &IdSource) -> Result<u64, DriverError> {
-        let (number, writer) = (self.newest.id.number + 1, ids.draw_id());
-        let (mut fence, mut entry) = (self.newest.clone(), Vec::new());
-        (fence.id, fence.is_shutdown) = (EntryId { number, writer }, true);
+        let mut fence = self.newest.clone();
+        fence.id = EntryId {
+            number: self.newest.id.number + 1,
+            writer: ids.draw_id(),
+        };
+        fence.is_shutdown = true;
+        let mut entry = Vec::new();
         fence.encode_for(partition, &[], &mut entry);
         self.driver.append(fence.id, &entry, self.newest.id).await?;
-        Ok(after_take_over(
-            self.records.highest_mark(),
-            fence.unix_seconds,
-            number_at(unix_time()),
-            ids,
-        ))
+        let mark = self.records.highest_mark();
+        let now = number_at(unix_time());
+        Ok(after_take_over(mark, fence.unix_seconds, now, ids))
     }
 }
 
 /// Returns true if a server has started with this assignment.
 fn was_used(assignment: &Assignment) -> bool {
-    assignment.addresses.values().any(|it| !it.is_empty())
+    assignment.addresses.values().any(|addresses| !addresses.is_empty())
 }
 
 /// Returns the newest entry if no server appends another one.
 async fn newest_if_silent(driver: &impl JournalDriver) -> Result<Option<EntryHeader>, DriverError> {
-    let (first, clock) = (driver.newest().await?, Clock::new());
+    let first = driver.newest().await?;
+    let clock = Clock::new();
     while clock.uptime() < SILENCE_MAX + TAKE_OVER_TIME {
         clock.sleep(CHECK_INTERVAL).await;
         if driver.newest().await?.id != first.id {
@@ -337,10 +362,10 @@ async fn newest_if_silent(driver: &impl JournalDriver) -> Result<Option<EntryHea
     Ok(Some(first))
 }
 
+/// Returns the keys in use that belong to this prefix of the assignment, and not to a longer one.
 fn keys_of(prefix: &str, assignment: &Assignment, records: &LiveRecords) -> Vec<Arc<str>> {
-    let keys = records.keys_in_use().into_iter();
-    keys.filter(|key| assignment.find(key).is_some_and(|it| it.0 == prefix))
-        .collect()
+    let has_prefix = |key: &Arc<str>| assignment.find(key).is_some_and(|(found, _)| found == prefix);
+    records.keys_in_use().into_iter().filter(has_prefix).collect()
 }
 
 /// A store without partitions has the journal of `default`.

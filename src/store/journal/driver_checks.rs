@@ -112,15 +112,17 @@ async fn append_concurrently(
     zero: &EntryHeader,
     newest: EntryId,
 ) -> Result<(EntryId, Vec<u8>), String> {
-    let ids = (next(newest, 1), next(newest, 2));
-    let entries = (encode(zero, ids.0, b"changes"), encode(zero, ids.1, b"changes"));
+    let first_id = next(newest, 1);
+    let second_id = next(newest, 2);
+    let first_entry = encode(zero, first_id, b"changes");
+    let second_entry = encode(zero, second_id, b"changes");
     let appended = tokio::join!(
-        driver.append(ids.0, &entries.0, newest),
-        driver.append(ids.1, &entries.1, newest)
+        driver.append(first_id, &first_entry, newest),
+        driver.append(second_id, &second_entry, newest)
     );
     match appended {
-        (Ok(()), Err(DriverError::Taken)) => Ok((ids.0, entries.0)),
-        (Err(DriverError::Taken), Ok(())) => Ok((ids.1, entries.1)),
+        (Ok(()), Err(DriverError::Taken)) => Ok((first_id, first_entry)),
+        (Err(DriverError::Taken), Ok(())) => Ok((second_id, second_entry)),
         other => Err(format!("one of two concurrent entries must be refused: {other:?}")),
     }
 }

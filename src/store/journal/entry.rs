@@ -149,18 +149,19 @@ impl EntryHeader {
         } else {
             format_of(partition)
         };
-        self.encode_with((format, partition), None, changes, entry);
+        self.encode_with(format, partition, None, changes, entry);
     }
 
     pub(super) fn encode_backup(&self, origin: BackupOrigin, changes: &[u8]) -> Vec<u8> {
         let mut backup = Vec::new();
-        self.encode_with((FORMAT, ""), Some(origin), changes, &mut backup);
+        self.encode_with(FORMAT, "", Some(origin), changes, &mut backup);
         backup
     }
 
     fn encode_with(
         &self,
-        (format, partition): (u32, &str),
+        format: u32,
+        partition: &str,
         origin: Option<BackupOrigin>,
         changes: &[u8],
         entry: &mut Vec<u8>,
@@ -205,6 +206,7 @@ impl EntryHeader {
         )))
     }
 
+    /// As [`decode`](Self::decode), but also returns the name of the partition that has written the entry, which may be empty.
     pub(in crate::store) fn decode_with_partition(mut entry: &[u8]) -> Result<(Self, String, &[u8]), Unreadable> {
         let header = WireHeader::decode_length_delimited(&mut entry).map_err(Unreadable::new)?;
         let found = header.format;
@@ -240,9 +242,8 @@ impl EntryHeader {
 
 /// Returns `None` for the backups of versions that did not record their origin.
 pub(super) fn origin_of(backup: &[u8]) -> Result<Option<BackupOrigin>, Unreadable> {
-    Ok(WireHeader::decode_length_delimited(backup)
-        .map_err(Unreadable::new)?
-        .origin)
+    let header = WireHeader::decode_length_delimited(backup).map_err(Unreadable::new)?;
+    Ok(header.origin)
 }
 
 fn format_of(partition: &str) -> u32 {

@@ -31,6 +31,7 @@ pub(super) enum WriterRequest {
 }
 
 impl WriterRequest {
+    /// Returns the size of the changes that the request adds to an entry.
     pub(super) fn bytes(&self) -> usize {
         match self {
             Self::Commit { changes, .. } => changes.bytes.len(),
@@ -56,8 +57,9 @@ pub(super) struct Inbox {
     pub(super) ended: watch::Sender<bool>,
     /// True if there is no space for new locks.
     is_full: AtomicBool,
-    /// The size of the changes that are not written yet, and the size from which the store is overloaded.
+    /// The size of the changes that are not written yet.
     backlog: AtomicUsize,
+    /// The backlog from which the store is overloaded.
     pub(super) backlog_max: AtomicUsize,
     /// The size of the journal.
     pub(super) used_bytes: AtomicU64,
@@ -76,15 +78,14 @@ impl Inbox {
         Self {
             state: Mutex::default(),
             added: Notify::new(),
-            failure: watch::channel(None).0,
-            role: watch::channel(Role::Standby {
+            failure: watch::Sender::new(None),
+            role: watch::Sender::new(Role::Standby {
                 active_address: "".into(),
-            })
-            .0,
+            }),
             problem: Mutex::default(),
             ages: Mutex::default(),
             extras: Mutex::default(),
-            ended: watch::channel(false).0,
+            ended: watch::Sender::new(false),
             is_full: AtomicBool::new(false),
             backlog: AtomicUsize::new(0),
             backlog_max: AtomicUsize::new(FIRST_BACKLOG_BYTES),
@@ -147,16 +148,21 @@ impl Inbox {
 
     /// Changes the role, and notifies the service only if it differs.
     pub(super) fn set_role(&self, role: Role) {
-        self.role
-            .send_if_modified(|current| std::mem::replace(current, role.clone()) != role);
+        self.role.send_if_modified(|current| {
+            let is_modified = *current != role;
+            *current = role;
+            is_modified
+        });
     }
 
     /// Records the result of a standby server's attempt to use the journal, and logs it if it has changed.
     pub(super) fn set_problem(&self, error: Option<&DriverError>) {
         let problem = error.map(ToString::to_string);
         let earlier = std::mem::replace(&mut *self.problem.lock(), problem.clone());
+        if earlier == problem {
+            return;
+        }
         match error {
-            _ if earlier == problem => {}
             Some(error) => tracing::warn!(%error, "a standby server cannot read the journal"),
             None => tracing::info!("the store responds again"),
         }
@@ -167,8 +173,10 @@ impl Inbox {
         self.backlog.fetch_sub(bytes, Ordering::Relaxed);
     }
 
+    /// Returns true if the backlog is too large, together with `unsent` changes that a shard has not passed to the store yet.
     pub(super) fn is_overloaded(&self, unsent: usize) -> bool {
-        self.backlog.load(Ordering::Relaxed) + unsent * CHANGE_BYTES >= self.backlog_max.load(Ordering::Relaxed)
+        let backlog = self.backlog.load(Ordering::Relaxed) + unsent * CHANGE_BYTES;
+        backlog >= self.backlog_max.load(Ordering::Relaxed)
     }
 
     pub(super) fn is_full(&self) -> bool {

@@ -13,7 +13,7 @@ use ticketlock_core::types::TicketId;
 use super::encode::{EncodedChanges, encode_change, encode_record};
 use super::entry::{EntryHeader, check_entry};
 use super::record_format::{TicketNotes, Unreadable, decode_change, period_to_wire};
-use crate::store::shard_records::{RecordChange, RecordKey, ShardRecords};
+use crate::store::shard_records::{Applied, RecordChange, RecordKey, ShardRecords};
 use crate::store::types::{HistoryQuery, PastTicket};
 
 /// The journal may be this much larger than twice the current records.
@@ -35,6 +35,7 @@ pub(super) struct Location {
 struct EntryContent {
     number: u64,
     bytes: u64,
+    /// The shard and the key of each record.
     records: Vec<(u32, RecordKey)>,
 }
 
@@ -95,7 +96,8 @@ impl LiveRecords {
 
     /// Starts an entry. The following changes belong to it.
     pub(super) fn start_entry(&mut self, number: u64, unix_seconds: u64, active_time: Duration) {
-        (self.unix_seconds, self.active_time) = (unix_seconds, period_to_wire(ActivePeriod(active_time)));
+        self.unix_seconds = unix_seconds;
+        self.active_time = period_to_wire(ActivePeriod(active_time));
         self.entries.push_back(EntryContent {
             number,
             bytes: 0,
@@ -105,17 +107,19 @@ impl LiveRecords {
 
     /// Applies the changes of a commit, and adds them to the current entry.
     pub(super) fn add(&mut self, shard: u32, commit: EncodedChanges, entry: &mut Vec<u8>) {
-        let (mut encoded, mut extras) = (commit.bytes.as_slice(), commit.ticket_extras.into_iter().peekable());
+        let mut encoded = commit.bytes.as_slice();
+        let mut ticket_extras = commit.ticket_extras.into_iter().peekable();
         for (index, change) in commit.changes.into_iter().enumerate() {
             let own = take_message(&mut encoded);
+            let extras = ticket_extras.next_if(|(change_index, _)| *change_index == index);
             let notes = TicketNotes {
                 since: self.start_of(shard, &change),
                 times_since: self.start_of_times(shard, &change),
-                extras: extras.next_if(|it| it.0 == index).map(|it| Box::new(it.1)),
+                extras: extras.map(|(_, extras)| Box::new(extras)),
             };
             // An earlier start has to be repeated, because the entry with the earlier version will be deleted.
             let is_start_implied = (notes.since == 0 || u64::from(notes.since) == self.unix_seconds)
-                && notes.times_since.is_none_or(|it| it == self.active_time);
+                && notes.times_since.is_none_or(|start| start == self.active_time);
             let bytes = if is_start_implied && notes.extras.is_none() {
                 entry.extend_from_slice(own);
                 own.len()
@@ -131,13 +135,15 @@ impl LiveRecords {
         }
     }
 
-    /// As [`start_of`](Self::start_of), for the times from which a recovery deducts the active time (T4). An entry is written after the
-    /// decisions in it, so never too much is deducted.
+    /// Returns the active time at which the times of a record have started, such as a wait timeout or a lock delay, or `None` if it has
+    /// none. A recovery deducts the active time since then (T4). An entry is written after the decisions in it, so never too much is
+    /// deducted.
     fn start_of_times(&self, shard: u32, change: &Change) -> Option<u64> {
         match change {
             Change::PutTicket(record) if record.has_running_time() => {
                 let earlier = self.shards.get(shard as usize)?.tag_of_same_times(record);
-                earlier.and_then(|it| it.notes.times_since).or(Some(self.active_time))
+                let earlier_start = earlier.and_then(|location| location.notes.times_since);
+                Some(earlier_start.unwrap_or(self.active_time))
             }
             Change::PutDelay(_) => Some(self.active_time),
             _ => None,
@@ -147,29 +153,35 @@ impl LiveRecords {
     /// Returns the start of the hold or wait that a change of the current entry begins or continues, and zero for other changes.
     fn start_of(&self, shard: u32, change: &Change) -> u32 {
         let Change::PutTicket(record) = change else { return 0 };
-        let earlier = self
-            .shards
-            .get(shard as usize)
-            .and_then(|it| it.tag_of_same_phase(record));
-        earlier.map_or(u32::try_from(self.unix_seconds).unwrap_or(0), |it| it.notes.since)
+        let records = self.shards.get(shard as usize);
+        match records.and_then(|records| records.tag_of_same_phase(record)) {
+            Some(earlier) => earlier.notes.since,
+            None => u32::try_from(self.unix_seconds).unwrap_or(0),
+        }
     }
 
+    /// Applies a change to the records of a shard, and notes that the current entry contains it with this size.
     #[inline]
     fn apply(&mut self, shard: u32, change: RecordChange, notes: TicketNotes, bytes: usize) {
         let Some(content) = self.entries.back_mut() else { return };
-        let Some(records) = usize::try_from(shard).ok().and_then(|it| self.shards.get_mut(it)) else {
+        let Some(records) = self.shards.get_mut(shard as usize) else {
             return;
         };
-        let (entry, bytes) = (content.number, u32::try_from(bytes).unwrap_or(u32::MAX));
+        let entry = content.number;
+        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
         let location = Location { entry, bytes, notes };
-        let (written, earlier) = match change {
+        let Applied { written, earlier } = match change {
             RecordChange::Plain(change) => records.apply(change, location, || self.unix_seconds),
             RecordChange::Extra(extra) => {
-                self.last_with_definitions = extra.is_definition().then_some(entry).or(self.last_with_definitions);
+                if extra.is_definition() {
+                    self.last_with_definitions = Some(entry);
+                }
                 records.apply_extra(extra, location)
             }
         };
-        self.live_bytes -= earlier.map_or(0, |earlier| u64::from(earlier.bytes));
+        if let Some(earlier) = earlier {
+            self.live_bytes -= u64::from(earlier.bytes);
+        }
         if let Some(key) = written {
             self.live_bytes += u64::from(bytes);
             content.records.push((shard, key));
@@ -180,10 +192,14 @@ impl LiveRecords {
     ///
     /// Bound: the work is proportional to the size of the entry so far, so that no entry takes much longer than others.
     pub(super) fn compact(&mut self, entry: &mut Vec<u8>) {
-        let work_min = REWRITE_BYTES_MIN * if self.has_obsolete_format() { 4 } else { 1 };
-        let (mut work, work_max) = (0, work_min.max(2 * entry.len() as u64));
-        let is_too_large = |live: &Self| live.journal_bytes > 2 * live.live_bytes + GARBAGE_BYTES_MAX;
-        while work < work_max && self.entries.len() > 1 && (is_too_large(self) || self.has_obsolete_format()) {
+        let work_min = if self.has_obsolete_format() {
+            4 * REWRITE_BYTES_MIN
+        } else {
+            REWRITE_BYTES_MIN
+        };
+        let work_max = work_min.max(2 * entry.len() as u64);
+        let mut work = 0;
+        while work < work_max && self.entries.len() > 1 && self.needs_compaction() {
             let Some(oldest) = self.entries.front_mut() else { return };
             let Some((shard, key)) = oldest.records.pop() else {
                 self.journal_bytes -= oldest.bytes;
@@ -191,9 +207,10 @@ impl LiveRecords {
                 continue;
             };
             let number = oldest.number;
-            let records = usize::try_from(shard).ok().and_then(|it| self.shards.get(it));
             work += OUTDATED_BYTES;
-            if let Some((location, change)) = records.and_then(|it| it.get(&key))
+            // The record is only repeated if no later entry has replaced or deleted it.
+            if let Some(records) = self.shards.get(shard as usize)
+                && let Some((location, change)) = records.get(&key)
                 && location.entry == number
             {
                 work += u64::from(location.bytes);
@@ -201,6 +218,11 @@ impl LiveRecords {
                 self.apply(shard, change, location.notes.clone(), bytes);
             }
         }
+    }
+
+    fn needs_compaction(&self) -> bool {
+        let is_too_large = self.journal_bytes > 2 * self.live_bytes + GARBAGE_BYTES_MAX;
+        is_too_large || self.has_obsolete_format()
     }
 
     /// Removes the current entry, to which nothing was written.
@@ -211,7 +233,7 @@ impl LiveRecords {
     /// Ends the current entry, whose total size is now known.
     pub(super) fn finish_entry(&mut self, bytes: usize) {
         if self.has_definitions() {
-            self.last_with_definitions = self.entries.back().map(|it| it.number);
+            self.last_with_definitions = self.entries.back().map(|entry| entry.number);
         }
         if let Some(entry) = self.entries.back_mut() {
             entry.bytes = bytes as u64;
@@ -231,9 +253,9 @@ impl LiveRecords {
 
     /// Raises the counters of all shards to the value that `next_mark` returns for the current one.
     pub(super) fn raise_marks(&mut self, mut next_mark: impl FnMut(u64) -> u64) {
-        self.shards
-            .iter_mut()
-            .for_each(|shard| shard.raise_mark(&mut next_mark));
+        for shard in &mut self.shards {
+            shard.raise_mark(&mut next_mark);
+        }
     }
 
     /// Writes all records into one entry, for a backup.
@@ -249,10 +271,13 @@ impl LiveRecords {
 
     /// Returns the latest holds and waits that have ended.
     pub(super) fn history(&self, query: &HistoryQuery) -> Vec<PastTicket> {
-        let shards = (0..)
-            .zip(&self.shards)
-            .filter(|(shard, _)| query.shard.is_none_or(|it| it == *shard));
-        query.merge(shards.flat_map(|(_, records)| records.history(query)).collect())
+        let mut found = Vec::new();
+        for (shard, records) in (0..).zip(&self.shards) {
+            if query.includes_shard(shard) {
+                found.extend(records.history(query));
+            }
+        }
+        query.merge(found)
     }
 
     /// Returns the ages of the tickets of a shard at the time of the current entry.
@@ -264,22 +289,27 @@ impl LiveRecords {
 
     /// Returns the extras of a shard at the time of the current entry.
     pub(super) fn extras(&self, shard: u32) -> ShardExtras {
-        // Both times were rounded down to a millisecond.
+        // The active time since the times of a record have started. Both values were rounded down to a millisecond, so their
+        // difference can be one too large.
         let spent = |notes: &TicketNotes| {
             let millis = self.active_time.saturating_sub(notes.times_since?);
             Some(Duration::from_millis(millis.saturating_sub(1)))
         };
         let mut all = ShardExtras::default();
         for (ticket, notes) in self.notes(shard) {
-            all.tickets
-                .extend(notes.extras.as_deref().map(|it| (ticket, it.clone())));
-            all.spent_by_tickets.extend(spent(notes).map(|it| (ticket, it)));
+            if let Some(extras) = notes.extras.as_deref() {
+                all.tickets.push((ticket, extras.clone()));
+            }
+            if let Some(spent) = spent(notes) {
+                all.spent_by_tickets.push((ticket, spent));
+            }
         }
         if let Some(records) = self.shards.get(shard as usize) {
             all.records.extend(records.extras().cloned());
             for (delay, location) in records.delay_tags() {
-                let spent = spent(&location.notes).map(|it| (Arc::clone(&delay.key), delay.token, it));
-                all.spent_by_delays.extend(spent);
+                if let Some(spent) = spent(&location.notes) {
+                    all.spent_by_delays.push((Arc::clone(&delay.key), delay.token, spent));
+                }
             }
         }
         all
@@ -287,10 +317,9 @@ impl LiveRecords {
 
     /// Returns the extras of all shards that have a record of their own. Of the copies of the freezes, those of the first shard count.
     pub(super) fn records_of_extras(&self) -> impl Iterator<Item = &Extra> {
-        let shards = self.shards.iter().enumerate();
-        shards.flat_map(|(shard, it)| {
-            it.extras()
-                .filter(move |it| shard == 0 || !matches!(it, Extra::PutFreeze(..)))
+        self.shards.iter().enumerate().flat_map(|(shard, records)| {
+            let is_copy = move |extra: &Extra| shard > 0 && matches!(extra, Extra::PutFreeze(..));
+            records.extras().filter(move |extra| !is_copy(extra))
         })
     }
 
@@ -301,14 +330,15 @@ impl LiveRecords {
 
     /// Returns true if the last definition was deleted, but entries are still needed that earlier versions cannot read.
     pub(super) fn has_obsolete_format(&self) -> bool {
-        self.last_with_definitions.is_some_and(|it| it >= self.low()) && !self.has_definitions()
+        self.last_with_definitions.is_some_and(|number| number >= self.low()) && !self.has_definitions()
     }
 
+    /// Returns the notes of each ticket of a shard.
     fn notes(&self, shard: u32) -> impl Iterator<Item = (TicketId, &TicketNotes)> {
         let records = self.shards.get(shard as usize).into_iter();
         records
             .flat_map(ShardRecords::ticket_tags)
-            .map(|(ticket, it)| (ticket, &it.notes))
+            .map(|(ticket, location)| (ticket, &location.notes))
     }
 
     /// No ticket or token in the journal is greater than this number.
@@ -351,7 +381,8 @@ mod tests {
     use super::*;
 
     fn put(ticket: u64) -> Change {
-        let (mut spec, ttl) = (LockSpec::exclusive("k".repeat(100_000), "ann"), Duration::from_secs(30));
+        let mut spec = LockSpec::exclusive("k".repeat(100_000), "ann");
+        let ttl = Duration::from_secs(30);
         spec.wait_timeout = Some(ttl);
         let spec = Arc::new(spec);
         Change::PutTicket(Box::new(TicketRecord {
@@ -387,7 +418,8 @@ mod tests {
             periods: Vec::new(),
             unix_seconds: 0,
         };
-        let (mut live, mut journal) = (LiveRecords::new(&header), Vec::new());
+        let mut live = LiveRecords::new(&header);
+        let mut journal = Vec::new();
         let mut extras = TicketExtras::default();
         extras.outcome_last_ticket = Some(7);
         let mut run = Run::new(
@@ -395,21 +427,24 @@ mod tests {
             Arc::default(),
             TicketEnd::default(),
         );
-        (run.number, run.unix_seconds, run.follows_gap) = (5, 6, true);
+        run.number = 5;
+        run.unix_seconds = 6;
+        run.follows_gap = true;
         let run = Arc::new(run);
         for number in 0..=40 {
             header.active_time = Duration::from_secs(2 * number);
-            (header.id.number, header.unix_seconds) = (number, 1_000 + number);
+            header.id.number = number;
+            header.unix_seconds = 1_000 + number;
             live.start_entry(number, header.unix_seconds, header.active_time);
             let change = put(if number == 0 { 1 } else { 2 });
-            let (mut changes, mut entry) = Default::default();
-            let of_first = [Extra::Ticket(extras.clone()), Extra::PutRun(Arc::clone(&run))];
-            let of_first = of_first.into_iter().filter(|_| number == 0).map(|it| (0, it));
-            live.add(
-                0,
-                EncodedChanges::new(0, vec![change], Vec::from_iter(of_first)),
-                &mut changes,
-            );
+            let mut change_extras = Vec::new();
+            if number == 0 {
+                change_extras.push((0, Extra::Ticket(extras.clone())));
+                change_extras.push((0, Extra::PutRun(Arc::clone(&run))));
+            }
+            let mut changes = Vec::new();
+            let mut entry = Vec::new();
+            live.add(0, EncodedChanges::new(0, vec![change], change_extras), &mut changes);
             live.compact(&mut changes);
             header.encode(&changes, &mut entry);
             live.finish_entry(entry.len());
@@ -424,10 +459,8 @@ mod tests {
         found.spent_by_tickets.sort_unstable();
         let spent = [(1, 79_999), (2, 77_999)].map(|(ticket, spent)| (TicketId(ticket), Duration::from_millis(spent)));
         assert_eq!(found.spent_by_tickets, spent);
-        assert_eq!(
-            (found.tickets, found.records),
-            (vec![(TicketId(1), extras)], vec![Extra::PutRun(run)])
-        );
+        assert_eq!(found.tickets, [(TicketId(1), extras)]);
+        assert_eq!(found.records, [Extra::PutRun(run)]);
         let mut ages = loaded.ages(0);
         ages.sort_unstable();
         assert_eq!(

@@ -56,7 +56,7 @@ pub use writer::JournalOptions;
 /// A durable store on top of a [`JournalDriver`].
 pub struct JournalStore {
     options: JournalOptions,
-    /// Begins with that of the options, and follows the database.
+    /// The text for operators. It starts as that of the options, and changes if the database gains or loses replicas.
     pub(super) durability: Arc<Mutex<&'static str>>,
     identity: StoreIdentity,
     inbox: Arc<Inbox>,
@@ -78,7 +78,8 @@ impl JournalStore {
         Self::start_in(None, driver, options, clock, ids).await
     }
 
-    /// As [`start`](Self::start), but the journal only contains the keys of a partition, unless its name is empty.
+    /// As [`start`](Self::start), but the journal only contains the keys of the partition `assignment`. If the name of that is empty, the
+    /// journal has all keys, and a new one is refused if the database has partitions.
     #[doc(hidden)]
     pub async fn start_in(
         assignment: Option<Arc<Partition>>,
@@ -87,30 +88,35 @@ impl JournalStore {
         clock: Clock,
         ids: IdSource,
     ) -> Result<Self, DriverError> {
-        let (driver, inbox) = (Arc::new(driver), Arc::new(Inbox::new()));
+        let driver = Arc::new(driver);
+        let inbox = Arc::new(Inbox::new());
+        let partition = assignment.clone().filter(|partition| !partition.name().is_empty());
         let (sender, started) = oneshot::channel();
-        let (writer_driver, writer_inbox) = (Arc::clone(&driver), Arc::clone(&inbox));
-        let partition = assignment.clone().filter(|it| !it.name().is_empty());
-        let (writer_options, writer_partition) = (options.clone(), partition.clone());
+        let writer_driver = Arc::clone(&driver);
+        let writer_inbox = Arc::clone(&inbox);
+        let writer_options = options.clone();
+        let writer_partition = partition.clone();
         let run = async move {
             let newest = match writer_driver.newest().await {
                 Ok(newest) => newest,
                 Err(error) => return drop(sender.send(Err(error))),
             };
-            let (identity, is_shared) = (newest.store, writer_driver.is_shared());
+            let is_shared = writer_driver.is_shared();
             let mut writer =
                 JournalWriter::new(writer_driver, writer_inbox, clock, ids, &writer_options, newest.clone());
             writer.partition = writer_partition;
             let started = match assignment {
-                Some(it) if it.name().is_empty() && newest.id.number == 0 => it.check_unused().await,
+                Some(unnamed) if unnamed.name().is_empty() && newest.id.number == 0 => unnamed.check_unused().await,
+                // The writer starts as a standby, and takes over later.
                 _ if is_shared => Ok(()),
                 _ => writer.take_over(&newest).await,
             };
             if let Err(error) = started {
                 return drop(sender.send(Err(error)));
             }
-            let _ = sender.send(Ok(identity));
-            writer.run(!is_shared).await;
+            let _ = sender.send(Ok(newest.store));
+            let is_active = !is_shared;
+            writer.run(is_active).await;
         };
         let writer = if options.has_thread {
             let thread = thread::Builder::new().name("journal".to_owned());
@@ -122,7 +128,9 @@ impl JournalStore {
         };
         let ended = || DriverError::Failed("the writer of the journal has panicked".to_owned());
         let identity = started.await.unwrap_or_else(|_| Err(ended()))?;
-        let (is_shared, driver) = (driver.is_shared(), Arc::downgrade(&driver));
+        let is_shared = driver.is_shared();
+        // Only the writer keeps the driver, so that its end releases the store.
+        let driver = Arc::downgrade(&driver);
         Ok(Self {
             durability: Arc::new(Mutex::new(options.durability)),
             options,
@@ -151,31 +159,34 @@ impl JournalStore {
     pub(super) async fn start_partition(
         partition: Option<Partition>,
         driver: impl JournalDriver,
-        properties: (&'static str, &'static str),
+        (name, durability): (&'static str, &'static str),
         address: String,
         shards: ShardCount,
         clock: Clock,
         ids: &IdSource,
     ) -> Result<Self, DriverError> {
         let options = JournalOptions {
-            name: properties.0,
-            durability: properties.1,
+            name,
+            durability,
             address,
             unix_seconds,
             has_thread: true,
         };
         let store = Self::start_in(partition.map(Arc::new), driver, options, clock, ids.clone()).await?;
         let recorded = store.identity.shards;
-        if recorded == shards {
-            if let Some(partition) = store.partition.as_ref().filter(|it| !it.was_lost) {
-                partition.add_server(&store.options.address, false).await?;
-            }
-            return Ok(store);
+        if recorded != shards {
+            let recorded = recorded.get();
+            return Err(DriverError::Failed(format!(
+                "the journal was created with {recorded} shards: the number cannot be changed, so start with --shards {recorded}"
+            )));
         }
-        let recorded = recorded.get();
-        Err(DriverError::Failed(format!(
-            "the journal was created with {recorded} shards: the number cannot be changed, so start with --shards {recorded}"
-        )))
+        if let Some(partition) = &store.partition
+            && !partition.was_lost
+        {
+            let is_active = false;
+            partition.add_server(&store.options.address, is_active).await?;
+        }
+        Ok(store)
     }
 
     #[must_use]
@@ -222,7 +233,8 @@ pub fn first_entry(store: StoreIdentity, changes: &[u8]) -> Vec<u8> {
 /// The store gets a new id, because its history differs from that of the original from now on.
 pub fn restored_entry(backup: &[u8], ids: &IdSource) -> Result<(StoreIdentity, Vec<u8>), Unreadable> {
     let entry = Backup::read(backup)?.first_entry(ids);
-    Ok((EntryHeader::decode(&entry)?.0.store, entry))
+    let (header, _) = EntryHeader::decode(&entry)?;
+    Ok((header.store, entry))
 }
 
 /// The content of a journal that no server uses.

@@ -87,11 +87,11 @@ impl Partition {
     pub(in crate::store) fn check_name(name: &str) -> Result<(), &'static str> {
         let is_plain = name
             .bytes()
-            .all(|it| matches!(it, b'a'..=b'z' | b'0'..=b'9' | b'_' | b'-'));
-        let is_valid = is_plain && (1..=24).contains(&name.len());
-        is_valid
-            .then_some(())
-            .ok_or("partition must have 1 to 24 of the characters a-z, 0-9, - and _")
+            .all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_' | b'-'));
+        if !is_plain || !(1..=24).contains(&name.len()) {
+            return Err("partition must have 1 to 24 of the characters a-z, 0-9, - and _");
+        }
+        Ok(())
     }
 
     #[must_use]
@@ -136,7 +136,9 @@ impl Partition {
     /// Stores a new version if `before` is still the newest one. Otherwise the error is [`DriverError::Taken`].
     pub(crate) async fn replace(&self, before: &AssignmentVersion, assignment: Assignment) -> Result<(), DriverError> {
         let mut header = before.header.clone();
-        (header.low, header.id.number) = (header.id.number + 1, header.id.number + 1);
+        header.id.number += 1;
+        // Each entry has the whole assignment, so no earlier one is needed.
+        header.low = header.id.number;
         header.id.writer = self.ids.draw_id();
         let restored_from = before.restored_from.clone();
         let next = AssignmentVersion {
@@ -149,9 +151,10 @@ impl Partition {
 
     /// Returns the runs, freezes and pools that another partition has stored.
     pub(crate) async fn extras_of(&self, other: &str) -> Result<Vec<Extra>, DriverError> {
-        let read = self.read_extras.as_ref();
-        read.ok_or_else(|| DriverError::Failed("only a server reads other journals".to_owned()))?(other.to_owned())
-            .await
+        let Some(read_extras) = &self.read_extras else {
+            return Err(DriverError::Failed("only a server reads other journals".to_owned()));
+        };
+        read_extras(other.to_owned()).await
     }
 
     /// Records the address of a server that has started, or has taken over.
@@ -193,6 +196,8 @@ impl Partition {
     }
 }
 
+/// Waits for a request, and stores its result in `known`.
+///
 /// Invariant: a late response never replaces a newer version. Otherwise, a lower number means that the database has lost entries.
 async fn make_known(known: &ArcSwap<AssignmentVersion>, request: VersionFuture<'_>) -> VersionResult {
     let at_start = known.load_full();
@@ -293,8 +298,10 @@ impl AssignmentVersion {
     }
 
     pub(super) fn id(&self) -> VersionId {
-        let (journal, number) = (self.header.store.store_id.to_vec(), self.header.id.number);
-        VersionId { journal, number }
+        VersionId {
+            journal: self.header.store.store_id.to_vec(),
+            number: self.header.id.number,
+        }
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
@@ -333,11 +340,16 @@ impl AssignmentVersion {
             owner.definitions_at = wire.definitions_at;
             assignment.prefixes.insert(wire.prefix, owner);
         }
-        assignment.addresses = wire.partitions.into_iter().map(|it| (it.name, it.addresses)).collect();
-        (assignment.last_token, assignment.has_definitions) = (wire.last_token, wire.has_definitions);
+        for partition in wire.partitions {
+            assignment.addresses.insert(partition.name, partition.addresses);
+        }
+        assignment.last_token = wire.last_token;
+        assignment.has_definitions = wire.has_definitions;
         for wire in wire.run_transfers {
             let mut transfer = RunTransfer::default();
-            (transfer.to, transfer.from, transfer.prefix) = (wire.to, wire.from, wire.prefix);
+            transfer.to = wire.to;
+            transfer.from = wire.from;
+            transfer.prefix = wire.prefix;
             assignment.run_transfers.insert(transfer);
         }
         Ok(Self {

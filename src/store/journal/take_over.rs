@@ -2,6 +2,7 @@
 //!
 //! A file store has no other servers, so it is taken over immediately.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use ticketlock_core::record::ActivePeriod;
@@ -40,7 +41,7 @@ impl<D: JournalDriver> JournalWriter<D> {
                         0 if newest.id.number == 0 => tracing::info!("new store"),
                         locks => tracing::info!(locks, "existing store"),
                     }
-                    let partition = self.partition.as_ref().map(|it| it.name());
+                    let partition = self.partition.as_ref().map(|partition| partition.name());
                     tracing::info!(?took, previous = newest.address, partition, "this server is active now");
                     self.active_since = self.clock.now();
                     self.inbox.set_role(Role::Active);
@@ -57,20 +58,25 @@ impl<D: JournalDriver> JournalWriter<D> {
 
     /// Waits until the active server has shut down, or has not appended an entry for [`SILENCE_MAX`]. Returns the newest entry.
     async fn stand_by(&mut self) -> Result<EntryHeader, Stop> {
-        let is_short = self.clock.now().since(self.active_since) < SHORT_PERIOD && self.active_since > Time::default();
-        let silence = if is_short && !self.has_given_up {
+        let has_been_active = self.active_since > Time::default();
+        let was_short = has_been_active && self.clock.now().since(self.active_since) < SHORT_PERIOD;
+        let silence = if was_short && !self.has_given_up {
             SILENCE_MAX * 2
         } else {
             SILENCE_MAX
         };
+        // The newest entry, and the time at which this server has first seen it.
         let mut unchanged: Option<(EntryId, Time)> = None;
         let timeout = self.driver.newest_timeout();
         loop {
             let mut newest = Err(DriverError::Unknown(format!("no response within {timeout:?}")));
             let check = async { newest = self.driver.newest().await };
             self.clock.run_until(self.clock.now().after(timeout), check).await;
-            if let Some(partition) = self.partition.as_ref().filter(|_| newest.is_ok()) {
-                newest = partition.check_exists().await.and(newest);
+            if newest.is_ok()
+                && let Some(partition) = &self.partition
+                && let Err(error) = partition.check_exists().await
+            {
+                newest = Err(error);
             }
             let now = self.clock.now();
             self.inbox.set_problem(newest.as_ref().err());
@@ -78,9 +84,10 @@ impl<D: JournalDriver> JournalWriter<D> {
                 Ok(newest) => {
                     let active_address = newest.address.as_str().into();
                     self.inbox.set_role(Role::Standby { active_address });
-                    let since = unchanged
-                        .filter(|(id, _)| *id == newest.id)
-                        .map_or(now, |(_, since)| since);
+                    let since = match unchanged {
+                        Some((id, since)) if id == newest.id => since,
+                        _ => now,
+                    };
                     unchanged = Some((newest.id, since));
                     // If the newest entry is its own, this server has only lost its connection to the database.
                     let is_own = self.has_given_up && newest.id.writer == self.newest.id.writer;
@@ -134,27 +141,32 @@ impl<D: JournalDriver> JournalWriter<D> {
         };
         self.append_empty(before.id).await?;
         self.live = self.load().await?;
-        // The clock of the options only has whole seconds.
-        let (seconds, exact) = (Duration::from_secs((self.unix_seconds)()), unix_time());
-        let now = number_at(if exact.as_secs() == seconds.as_secs() {
+        // The clock of the options only has whole seconds. The system clock adds the fraction if both agree.
+        let seconds = Duration::from_secs((self.unix_seconds)());
+        let exact = unix_time();
+        let wall_clock = if exact.as_secs() == seconds.as_secs() {
             exact
         } else {
             seconds
-        });
+        };
+        let now = number_at(wall_clock);
         self.live
             .raise_marks(|mark| after_take_over(mark, before.unix_seconds, now, &self.ids));
         self.epochs = vec![0; self.newest.store.shards.get() as usize];
-        self.inbox.set_full(!self.driver.reserve_space());
+        let has_reserve = self.driver.reserve_space();
+        self.inbox.set_full(!has_reserve);
         Ok(())
     }
 
     /// Loads the assignment and the journal. Continues to append entries, so that no other server takes over in the meantime.
     async fn load(&mut self) -> Result<LiveRecords, DriverError> {
-        let (driver, newest) = (std::sync::Arc::clone(&self.driver), self.newest.clone());
+        let driver = Arc::clone(&self.driver);
+        let newest = self.newest.clone();
         let partition = self.partition.clone();
         let mut load = std::pin::pin!(async {
             if let Some(partition) = partition {
-                partition.add_server(&newest.address, true).await?;
+                let is_active = true;
+                partition.add_server(&newest.address, is_active).await?;
             }
             load_records(&*driver, &newest).await
         });
@@ -167,7 +179,8 @@ impl<D: JournalDriver> JournalWriter<D> {
             }
             let after = self.newest.id;
             self.newest.id.number += 1;
-            appended.push((self.newest.id.number, self.append_empty(after).await?));
+            let bytes = self.append_empty(after).await?;
+            appended.push((self.newest.id.number, bytes));
         };
         for (number, bytes) in appended {
             live.start_entry(number, newest.unix_seconds, newest.active_time);
@@ -190,12 +203,11 @@ impl<D: JournalDriver> JournalWriter<D> {
             };
             let append = async { appended = self.driver.append(self.newest.id, &entry, after).await };
             self.clock.run_until(deadline, append).await;
-            self.inbox.set_problem(
-                appended
-                    .as_ref()
-                    .err()
-                    .filter(|it| matches!(it, DriverError::Unknown(_))),
-            );
+            let problem = match &appended {
+                Err(error @ DriverError::Unknown(_)) => Some(error),
+                _ => None,
+            };
+            self.inbox.set_problem(problem);
             match appended {
                 Ok(()) => return Ok(entry.len()),
                 // The same entry can be repeated until the result is known.

@@ -62,6 +62,7 @@ enum PendingReply {
 }
 
 impl PendingReply {
+    /// Reports a success. The caller has to call the returned function after it has sent all replies of the entry.
     fn send(self) -> Option<WakeFn> {
         match self {
             Self::Commit(callback) => callback.report_without_wake(Ok(())),
@@ -192,9 +193,15 @@ impl<D: JournalDriver> JournalWriter<D> {
                     self.inbox.set_full(false);
                 }
             }
-            let (mut count, mut bytes) = (0, 0);
-            while let Some(request) = requests.get(count).filter(|_| bytes < self.capacity.entry_bytes) {
-                (count, bytes) = (count + 1, bytes + request.bytes());
+            // The entry takes the first requests, until it has reached its size.
+            let mut count = 0;
+            let mut bytes = 0;
+            for request in &requests {
+                if bytes >= self.capacity.entry_bytes {
+                    break;
+                }
+                count += 1;
+                bytes += request.bytes();
             }
             let later = requests.split_off(count);
             let written = self.write_entry(&mut requests, !is_open).await;
@@ -218,24 +225,28 @@ impl<D: JournalDriver> JournalWriter<D> {
             ..self.newest.id
         };
         // Order: everything before this entry is durable, so the history contains nothing that may still fail.
-        for request in requests.extract_if(.., |it| matches!(it, WriterRequest::History(..))) {
+        for request in requests.extract_if(.., |request| matches!(request, WriterRequest::History(..))) {
             if let WriterRequest::History(query, reply) = request {
                 drop(reply.send(self.live.history(&query)));
             }
         }
-        let (unix_seconds, active_time) = ((self.unix_seconds)(), self.active_time());
+        let unix_seconds = (self.unix_seconds)();
+        let active_time = self.active_time();
         self.live.start_entry(id.number, unix_seconds, active_time);
         self.changes.clear();
         let mut replies = Vec::with_capacity(requests.len());
-        let mut is_heartbeat = requests.iter().any(|it| matches!(it, WriterRequest::Heartbeat));
-        if is_heartbeat && !self.driver.is_shared() {
+        let mut needs_entry = requests
+            .iter()
+            .any(|request| matches!(request, WriterRequest::Heartbeat));
+        if needs_entry && !self.driver.is_shared() {
+            // No standby waits for entries, so a heartbeat only writes one if the compaction has to replace an obsolete format.
             self.driver.set_active_time(active_time);
-            is_heartbeat = self.live.has_obsolete_format();
+            needs_entry = self.live.has_obsolete_format();
         }
         for request in requests.drain(..) {
             self.add(request, id.number, &mut replies);
         }
-        if replies.is_empty() && !is_heartbeat && !is_shutdown {
+        if replies.is_empty() && !needs_entry && !is_shutdown {
             self.live.cancel_entry();
             return Ok(());
         }
@@ -248,11 +259,14 @@ impl<D: JournalDriver> JournalWriter<D> {
             unix_seconds,
             ..self.newest.clone()
         };
-        let (partition, has_definitions) = (name_of(self.partition.as_ref()), self.live.has_definitions());
+        let partition = name_of(self.partition.as_ref());
+        let has_definitions = self.live.has_definitions();
         header.encode_current(partition, has_definitions, &self.changes, &mut self.entry);
         self.live.finish_entry(self.entry.len());
         self.untrimmed_bytes += self.entry.len();
-        let (earlier_low, bytes, started) = (self.newest.low, self.entry.len(), self.clock.now());
+        let earlier_low = self.newest.low;
+        let bytes = self.entry.len();
+        let started = self.clock.now();
         if let Err(stop) = self.append_and_confirm(header).await {
             // Clients must not take the errors for a result of their requests.
             self.inbox.set_role(Role::Standby {
@@ -267,13 +281,16 @@ impl<D: JournalDriver> JournalWriter<D> {
         self.inbox
             .backlog_max
             .store(self.capacity.backlog_bytes, Ordering::Relaxed);
-        if replies.iter().any(|it| matches!(it, PendingReply::Acquire(..))) {
+        if replies.iter().any(|reply| matches!(reply, PendingReply::Acquire(..))) {
             self.serving_since = self.clock.now();
             // The active time has just gone back, and an older, greater value would be deducted from the times that start now.
             self.driver.set_active_time(self.active_time());
         }
+        // Order: all results are reported before their receivers are woken, so that those send their events together.
         let wakes: Vec<_> = replies.into_iter().filter_map(PendingReply::send).collect();
-        wakes.into_iter().for_each(|wake| wake());
+        for wake in wakes {
+            wake();
+        }
         let used_bytes = self.live.journal_bytes();
         self.inbox.used_bytes.store(used_bytes, Ordering::Relaxed);
         if self.newest.low > earlier_low && (self.untrimmed_bytes > TRIM_BYTES || self.inbox.is_full()) {
@@ -289,6 +306,7 @@ impl<D: JournalDriver> JournalWriter<D> {
         start + self.clock.now().since(self.serving_since)
     }
 
+    /// Handles a request for the entry with this number. If its reply has to wait until the entry is durable, it is added to `replies`.
     fn add(&mut self, request: WriterRequest, number: u64, replies: &mut Vec<PendingReply>) {
         match request {
             WriterRequest::Commit {
@@ -297,7 +315,7 @@ impl<D: JournalDriver> JournalWriter<D> {
                 changes,
                 callback,
             } => {
-                let current = usize::try_from(shard).ok().and_then(|it| self.epochs.get(it));
+                let current = self.epochs.get(shard as usize);
                 if current != Some(&epoch) {
                     return callback.report(Err(StoreError::Fenced));
                 }
@@ -305,7 +323,7 @@ impl<D: JournalDriver> JournalWriter<D> {
                 replies.push(PendingReply::Commit(callback));
             }
             WriterRequest::Acquire { shard, reply } => {
-                let epoch = usize::try_from(shard).ok().and_then(|it| self.epochs.get_mut(it));
+                let epoch = self.epochs.get_mut(shard as usize);
                 let (Some(epoch), Some(mut records)) = (epoch, self.live.records(shard)) else {
                     let error = StoreError::Unavailable(format!("there is no shard {shard}"));
                     return drop(reply.send(Err(error)));
@@ -323,9 +341,10 @@ impl<D: JournalDriver> JournalWriter<D> {
             WriterRequest::Backup(reply) => {
                 let origin = BackupOrigin {
                     partition: name_of(self.partition.as_ref()).to_owned(),
-                    assignment: self.partition.as_ref().map(|it| it.known().encode()),
+                    assignment: self.partition.as_ref().map(|partition| partition.known().encode()),
                 };
-                drop(reply.send(self.newest.encode_backup(origin, &self.live.encode_all())));
+                let backup = self.newest.encode_backup(origin, &self.live.encode_all());
+                drop(reply.send(backup));
             }
         }
     }
@@ -338,12 +357,8 @@ impl<D: JournalDriver> JournalWriter<D> {
         while is_repeated {
             let mut next = self.newest.clone();
             next.id.number += 1;
-            next.encode_current(
-                name_of(self.partition.as_ref()),
-                self.live.has_definitions(),
-                &[],
-                &mut self.entry,
-            );
+            let partition = name_of(self.partition.as_ref());
+            next.encode_current(partition, self.live.has_definitions(), &[], &mut self.entry);
             self.live
                 .start_entry(next.id.number, next.unix_seconds, next.active_time);
             self.live.finish_entry(self.entry.len());
@@ -368,22 +383,19 @@ impl<D: JournalDriver> JournalWriter<D> {
             let append = async { appended = self.driver.append(id, &self.entry, self.newest.id).await };
             self.clock.run_until(deadline, append).await;
             let is_full = appended == Err(DriverError::Full) || !self.driver.has_reserve();
-            if is_full && !self.inbox.set_full(true) {
-                tracing::error!("the store is full: no new locks are accepted until there is free space");
+            if is_full {
+                let was_full = self.inbox.set_full(true);
+                if !was_full {
+                    tracing::error!("the store is full: no new locks are accepted until there is free space");
+                }
             }
             match appended {
                 Ok(()) => break,
-                Err(error @ (DriverError::Unknown(_) | DriverError::Full)) if self.clock.now() < deadline => {
-                    if error != DriverError::Full {
-                        is_repeated = true;
-                        self.inbox.repeated_writes.fetch_add(1, Ordering::Relaxed);
-                    }
-                    let pause = if error == DriverError::Full {
-                        SPACE_CHECK_INTERVAL
-                    } else {
-                        RETRY_INTERVAL
-                    };
-                    self.clock.sleep(pause).await;
+                Err(DriverError::Full) if self.clock.now() < deadline => self.clock.sleep(SPACE_CHECK_INTERVAL).await,
+                Err(DriverError::Unknown(_)) if self.clock.now() < deadline => {
+                    is_repeated = true;
+                    self.inbox.repeated_writes.fetch_add(1, Ordering::Relaxed);
+                    self.clock.sleep(RETRY_INTERVAL).await;
                 }
                 Err(error) if self.driver.is_shared() => {
                     return Err(Stop::Inactive {
@@ -399,6 +411,7 @@ impl<D: JournalDriver> JournalWriter<D> {
     }
 }
 
+/// Returns the name of a partition for the header of an entry. It is empty if there are no partitions.
 pub(super) fn name_of(partition: Option<&Arc<Partition>>) -> &str {
-    partition.map_or("", |it| it.name())
+    partition.map_or("", |partition| partition.name())
 }

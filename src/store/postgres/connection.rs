@@ -30,17 +30,19 @@ impl DatabaseUrl {
         settings.read_environment();
         settings.set_default("application_name", "ticketlock");
         let prefix = settings.text("prefix").unwrap_or_default();
-        let is_plain = |name: &str| name.bytes().all(|it| matches!(it, b'a'..=b'z' | b'0'..=b'9' | b'_'));
+        let is_plain = |name: &str| {
+            name.bytes()
+                .all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_'))
+        };
         if prefix.starts_with('.') || !prefix.splitn(2, '.').all(is_plain) {
             return Err(invalid_url(
                 "prefix may only contain a-z, 0-9 and _, and a dot after a schema",
             ));
         }
         let partition = settings.text("partition");
-        partition
-            .as_deref()
-            .map_or(Ok(()), Partition::check_name)
-            .map_err(invalid_url)?;
+        if let Some(name) = &partition {
+            Partition::check_name(name).map_err(invalid_url)?;
+        }
         let connector = Connector::new(&settings).map_err(invalid_url)?;
         // A URL is parsed for each table, and for each attempt to open the store.
         static WARNED: Once = Once::new();
@@ -69,8 +71,14 @@ impl DatabaseUrl {
 
 /// Returns true if the database has sent a warning, in any language, since the last call.
 pub(super) fn has_warning(connection: &mut Connection) -> bool {
-    std::iter::from_fn(|| connection.messages.try_recv().ok())
-        .any(|message| matches!(message, AsyncMessage::Notice(it) if it.parsed_severity() == Some(Severity::Warning)))
+    while let Ok(message) = connection.messages.try_recv() {
+        if let AsyncMessage::Notice(notice) = message
+            && notice.parsed_severity() == Some(Severity::Warning)
+        {
+            return true;
+        }
+    }
+    false
 }
 
 fn invalid_url(problem: impl std::fmt::Display) -> DriverError {

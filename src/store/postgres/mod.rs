@@ -50,10 +50,12 @@ pub async fn open(
     clock: Clock,
     ids: &IdSource,
 ) -> Result<JournalStore, DriverError> {
-    let (database, driver) = (database(url)?, PostgresDriver::new(url)?);
+    let database = database(url)?;
+    let driver = PostgresDriver::new(url)?;
     let partition = database.partition_for_server(ids).await?;
     let first = first_entry(StoreIdentity::new(shards, ids), &[]);
-    database.0.create(database.0.partition(), &first).await?;
+    let Database(tables) = &database;
+    tables.create(tables.partition(), &first).await?;
     let observer = PostgresDriver::new(url)?;
     let properties = ("postgres", observer.durability().await?);
     let store = JournalStore::start_partition(Some(partition), driver, properties, address, shards, clock, ids).await?;
@@ -73,8 +75,10 @@ pub async fn create(url: &str, first_entry: &[u8]) -> Result<(), DriverError> {
 
 #[doc(hidden)]
 pub fn database(url: &str) -> Result<Database<impl Journals + use<>>, DriverError> {
-    let (url, parsed) = (url.to_owned(), Arc::new(DatabaseUrl::parse(url)?));
-    Ok(Database(Tables { url, parsed }))
+    Ok(Database(Tables {
+        url: url.to_owned(),
+        parsed: Arc::new(DatabaseUrl::parse(url)?),
+    }))
 }
 
 /// Reads the store in a database. A server may use it at the same time.
@@ -112,7 +116,9 @@ impl PostgresDriver {
     /// `partition` replaces the one in the URL.
     fn of(url: &str, partition: Option<&str>) -> Result<Self, DriverError> {
         let mut database = DatabaseUrl::parse(url)?;
-        database.partition = partition.unwrap_or(&database.partition).to_owned();
+        if let Some(partition) = partition {
+            partition.clone_into(&mut database.partition);
+        }
         Ok(Self {
             table: match database.partition.as_str() {
                 "" | DEFAULT_PARTITION => format!("{}journal", database.prefix),
@@ -165,7 +171,9 @@ impl PostgresDriver {
         let row = connection.client.query_one(query, &[]).await;
         let row = row.map_err(|error| driver_error(&error))?;
         *self.reads.lock() = Some(connection);
-        Ok(match (row.get(0), row.get(1)) {
+        let has_fsync: bool = row.get(0);
+        let has_asynchronous_replica: bool = row.get(1);
+        Ok(match (has_fsync, has_asynchronous_replica) {
             (false, _) => "may lose the last changes if the machine of the database fails (fsync=off)",
             (true, true) => "may lose what a replica has not received (asynchronous replication)",
             (true, false) => "synchronous",
@@ -176,10 +184,12 @@ impl PostgresDriver {
     async fn follow_durability(self, reported: Weak<Mutex<&'static str>>, clock: Clock) {
         while reported.strong_count() > 0 {
             clock.sleep(DURABILITY_INTERVAL).await;
-            if let Ok(Ok(durability)) = tokio::time::timeout(START_TIMEOUT, self.durability()).await
-                && let Some(reported) = reported.upgrade()
-                && std::mem::replace(&mut *reported.lock(), durability) != durability
-            {
+            let Ok(Ok(durability)) = tokio::time::timeout(START_TIMEOUT, self.durability()).await else {
+                continue;
+            };
+            let Some(reported) = reported.upgrade() else { return };
+            let earlier = std::mem::replace(&mut *reported.lock(), durability);
+            if earlier != durability {
                 tracing::warn!(durability, "the durability of the store has changed");
             }
         }
@@ -187,18 +197,18 @@ impl PostgresDriver {
 
     /// Returns the start of the newest entry.
     async fn newest_entry(&self) -> Result<Vec<u8>, DriverError> {
-        let (table, header) = (&self.table, format!("substring(data for {HEADER_BYTES_MAX})"));
-        let newest = self
-            .query(&header, 0, "number desc limit 1", HEADER_TIMEOUT)
-            .await?
-            .pop();
-        newest.ok_or_else(|| DriverError::Damaged(format!("the table {table} is empty")))
+        let header = format!("substring(data for {HEADER_BYTES_MAX})");
+        let mut rows = self.query(&header, 0, "number desc limit 1", HEADER_TIMEOUT).await?;
+        rows.pop()
+            .ok_or_else(|| DriverError::Damaged(format!("the table {} is empty", self.table)))
     }
 
     /// Returns the connection for reads. The caller has to put it back after a success.
     async fn reader(&self, timeout: Duration) -> Result<Arc<Connection>, DriverError> {
-        let open = self.reads.lock().take().filter(|it| !it.client.is_closed());
-        if let Some(connection) = open {
+        let open = self.reads.lock().take();
+        if let Some(connection) = open
+            && !connection.client.is_closed()
+        {
             return Ok(connection);
         }
         let mut connection = self.database.connect(timeout).await?;
@@ -257,19 +267,25 @@ impl JournalDriver for PostgresDriver {
     }
 
     async fn newest(&self) -> Result<EntryHeader, DriverError> {
-        if self.is_unconfirmed.swap(false, Ordering::Relaxed) {
+        let was_unconfirmed = self.is_unconfirmed.swap(false, Ordering::Relaxed);
+        if was_unconfirmed {
+            // Another host may be the primary now.
             *self.reads.lock() = None;
         }
-        Ok(EntryHeader::decode_for(
-            &self.database.partition,
-            &self.newest_entry().await?,
-        )?)
+        let entry = self.newest_entry().await?;
+        Ok(EntryHeader::decode_for(&self.database.partition, &entry)?)
     }
 
     async fn append(&self, id: EntryId, entry: &[u8], after: EntryId) -> Result<(), DriverError> {
         let mut open = self.writes.lock().take();
-        let was_closed = open.take_if(|(it, _)| it.client.is_closed()).is_some();
-        if self.is_unconfirmed.swap(true, Ordering::Relaxed) || was_closed {
+        let was_closed = open
+            .as_ref()
+            .is_some_and(|(connection, _)| connection.client.is_closed());
+        if was_closed {
+            open = None;
+        }
+        let was_unconfirmed = self.is_unconfirmed.swap(true, Ordering::Relaxed);
+        if was_unconfirmed || was_closed {
             // Another host may be the primary now.
             *self.reads.lock() = None;
         }
@@ -278,7 +294,8 @@ impl JournalDriver for PostgresDriver {
             None => self.writer().await?,
         };
         let number = i64::try_from(id.number).unwrap_or(i64::MAX);
-        let (writer, predecessor) = (id.writer.as_slice(), after.writer.as_slice());
+        let writer = id.writer.as_slice();
+        let predecessor = after.writer.as_slice();
         let inserted = connection
             .client
             .execute(&statement, &[&number, &writer, &entry, &predecessor])
@@ -321,11 +338,10 @@ impl JournalDriver for PostgresDriver {
             let delete = format!(
                 "delete from {table} where number < $1 and exists (select from {table} where number = $2 and writer = $3)"
             );
-            let numbers = [low, because.number].map(|it| i64::try_from(it).unwrap_or(i64::MAX));
-            let deleted = connection
-                .client
-                .execute(&delete, &[&numbers[0], &numbers[1], &because.writer.as_slice()])
-                .await;
+            let low = i64::try_from(low).unwrap_or(i64::MAX);
+            let number = i64::try_from(because.number).unwrap_or(i64::MAX);
+            let writer = because.writer.as_slice();
+            let deleted = connection.client.execute(&delete, &[&low, &number, &writer]).await;
             if let Err(error) = deleted {
                 tracing::debug!(%error, "old entries were not deleted yet");
             }

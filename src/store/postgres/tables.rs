@@ -37,7 +37,9 @@ impl Journals for Tables {
     }
 
     async fn names(&self) -> Result<Vec<String>, DriverError> {
-        let (prefix, connection) = (&self.parsed.prefix, self.parsed.connect(START_TIMEOUT).await?);
+        let connection = self.parsed.connect(START_TIMEOUT).await?;
+        let prefix = &self.parsed.prefix;
+        // The schema includes its dot, and is empty if the prefix has none.
         let (schema, start) = prefix.split_at(prefix.find('.').map_or(0, |dot| dot + 1));
         // One statement sees all tables at the same time.
         let query = "select substr(relname, length($2) + 1) from pg_class \
@@ -49,24 +51,30 @@ impl Journals for Tables {
             .await;
         let mut names = Vec::new();
         for table in tables.map_err(|error| driver_error(&error))? {
-            names.extend(match table.get(0) {
-                "journal" => Some(DEFAULT_PARTITION.to_owned()),
-                "journal_partitions" => Some(ASSIGNMENT_MARK.to_owned()),
-                table => self.partition_in(table).await?,
-            });
+            match table.get(0) {
+                "journal" => names.push(DEFAULT_PARTITION.to_owned()),
+                "journal_partitions" => names.push(ASSIGNMENT_MARK.to_owned()),
+                table => {
+                    if let Some(name) = self.partition_in(table).await? {
+                        names.push(name);
+                    }
+                }
+            }
         }
         Ok(names)
     }
 }
 
 impl Tables {
-    /// Returns the partition whose journal is in this table. Its name cannot tell `-` from `_`, nor a partition from another prefix.
+    /// Returns the partition whose journal is in this table, or `None` if the table belongs to a store with another prefix. The name of
+    /// the table does not show that, and has `_` in the place of `-`, so this reads the newest entry.
     async fn partition_in(&self, table: &str) -> Result<Option<String>, DriverError> {
         let name = table
             .strip_prefix("partition_")
-            .and_then(|it| it.strip_suffix("_journal"));
+            .and_then(|rest| rest.strip_suffix("_journal"));
         let newest = self.driver(name.unwrap_or_default())?.newest_entry().await?;
         let (_, found, _) = EntryHeader::decode_with_partition(&newest)?;
-        Ok(Some(found).filter(|found| Some(&*found.replace('-', "_")) == name))
+        let is_own_table = name == Some(found.replace('-', "_").as_str());
+        Ok(is_own_table.then_some(found))
     }
 }
