@@ -135,7 +135,7 @@ impl Server {
         let clock = Clock::new();
         let telemetry = Telemetry::new(clock, config.metrics);
         let observer = Arc::clone(&telemetry);
-        let service = Service::start_with(store, (Arc::new(config), options), clock, ids, observer).await?;
+        let service = Service::start_with(store, Arc::new(config), options, clock, ids, observer).await?;
         let totals = service.totals();
         let holders: u64 = totals.iter().map(|shard| shard.holders).sum();
         let waiters: u64 = totals.iter().map(|shard| shard.waiters).sum();

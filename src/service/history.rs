@@ -22,10 +22,17 @@ pub(crate) struct HistoryFilter {
     pub only_runs: bool,
 }
 
+/// A hold or a wait that has ended.
+pub(crate) struct HistoryEvent {
+    pub past: PastTicket,
+    /// Only a recorded run has a job.
+    pub job: Option<Arc<Job>>,
+}
+
 #[derive(Default)]
 pub(crate) struct History {
-    /// The latest first. Recorded runs have their job.
-    pub events: Vec<(PastTicket, Option<Arc<Job>>)>,
+    /// The latest first.
+    pub events: Vec<HistoryEvent>,
     /// True if the limit has cut off older events.
     pub has_more: bool,
     /// True if runs that match may have been dropped for lack of room.
@@ -88,12 +95,12 @@ impl Service {
         for past in recent.into_iter().filter(|past| filter.matches(&past.end)) {
             let run = runs.remove(&(past.ticket, Arc::clone(&past.spec.key)));
             let job = run.map(|run| Arc::clone(&run.job));
-            events.push((past, job));
+            events.push(HistoryEvent { past, job });
         }
         for run in runs.values().rev() {
             events.push(event_of_run(run));
         }
-        events.sort_by_key(|(past, _)| Reverse(past.unix_seconds));
+        events.sort_by_key(|event| Reverse(event.past.unix_seconds));
         let has_more = events.len() > filter.limit;
         events.truncate(filter.limit);
         Ok(History {
@@ -250,7 +257,7 @@ pub(crate) fn is_failure(end: &TicketEnd) -> bool {
 }
 
 /// Converts a run into an item of [`History::events`].
-fn event_of_run(run: &Run) -> (PastTicket, Option<Arc<Job>>) {
+fn event_of_run(run: &Run) -> HistoryEvent {
     let past = PastTicket {
         unix_seconds: run.unix_seconds,
         ticket: run.ticket,
@@ -258,5 +265,8 @@ fn event_of_run(run: &Run) -> (PastTicket, Option<Arc<Job>>) {
         spec: Arc::clone(&run.spec),
         end: run.end.clone(),
     };
-    (past, Some(Arc::clone(&run.job)))
+    HistoryEvent {
+        past,
+        job: Some(Arc::clone(&run.job)),
+    }
 }

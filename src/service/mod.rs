@@ -53,7 +53,7 @@ pub use crate::system::clock::{Clock, unix_seconds};
 pub use crate::system::random::IdSource;
 pub use context::error::ServiceError;
 pub use context::observer::{NoObserver, Observer};
-pub(crate) use history::{History, HistoryFilter, is_failure};
+pub(crate) use history::{History, HistoryEvent, HistoryFilter, is_failure};
 pub use shard::{CallReply, Explanation, HeartbeatResult, SessionItem, WatchEvent, WatchKind};
 pub use streams::{DetachProbe, LockItem, LockStream, Session, WatchStream};
 
@@ -82,12 +82,13 @@ impl Service {
         ids: IdSource,
         observer: Arc<dyn Observer>,
     ) -> Result<Self, ServiceError> {
-        Self::start_with(store, (config, ServerOptions::default()), clock, ids, observer).await
+        Self::start_with(store, config, ServerOptions::default(), clock, ids, observer).await
     }
 
     pub(crate) async fn start_with(
         store: Arc<dyn Store>,
-        (config, options): (Arc<ServerConfig>, ServerOptions),
+        config: Arc<ServerConfig>,
+        options: ServerOptions,
         clock: Clock,
         ids: IdSource,
         observer: Arc<dyn Observer>,

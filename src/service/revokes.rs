@@ -21,7 +21,8 @@ impl Service {
         &self,
         key: &str,
         token: Token,
-        (by, message): (Arc<str>, Arc<str>),
+        by: Arc<str>,
+        message: Arc<str>,
         within: Duration,
     ) -> Result<ForceReply, ServiceError> {
         let mut revoke = Revoke::default();

@@ -20,7 +20,7 @@ use ticketlock_proto::v1;
 use ticketlock_proto::v1::lock_response::Event as LockResponseEvent;
 
 use crate::access::{Caller, Permission};
-use crate::service::{Explanation, History, LockItem, WatchEvent, WatchKind};
+use crate::service::{Explanation, History, HistoryEvent, LockItem, WatchEvent, WatchKind};
 use crate::store::PastTicket;
 
 /// Reserved for the tag and the length that precede a message inside of another one.
@@ -406,7 +406,7 @@ fn key_change(key_event: &KeyEvent) -> v1::LockEvent {
 #[must_use]
 pub fn history(past: Vec<PastTicket>, bytes_max: usize) -> v1::GetHistoryResponse {
     let without_jobs = History {
-        events: past.into_iter().map(|ticket| (ticket, None)).collect(),
+        events: past.into_iter().map(|past| HistoryEvent { past, job: None }).collect(),
         ..History::default()
     };
     full_history(without_jobs, bytes_max)
@@ -417,7 +417,7 @@ pub(in crate::grpc) fn full_history(history: History, bytes_max: usize) -> v1::G
     let mut has_more = history.has_more;
     let mut events = Vec::new();
     let mut bytes = 0;
-    for (past, job) in history.events {
+    for HistoryEvent { past, job } in history.events {
         let event = past_event(past, job);
         bytes += event.encoded_len() + FIELD_OVERHEAD_BYTES;
         if bytes > bytes_max {

@@ -154,7 +154,7 @@ async fn force_unlock(
     let reply = if within.is_zero() {
         service.force_unlock(key, force.target, by, reason, within).await
     } else {
-        service.request_revoke(&key, force.target, (by, reason), within).await
+        service.request_revoke(&key, force.target, by, reason, within).await
     };
     let result = reply.map(|reply| responses::force_response(&reply));
     operation.finish(result, |response| json!(response.result().as_str_name()))

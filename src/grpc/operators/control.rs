@@ -125,10 +125,10 @@ impl OperatorApi {
         let described = json!({ "prefix": *scope.prefix, "is_exact": scope.is_exact });
         let operation = self.record(request, "Thaw", &notice, described)?;
         let thawed = service.thaw(&scope).await;
-        let (thawed, remaining) = operation.finish(thawed, |(is_found, _)| json!({ "found": is_found }))?;
+        let thawed = operation.finish(thawed, |thawed| json!({ "found": thawed.is_found }))?;
         Ok(v1::ThawResponse {
-            thawed,
-            remaining: remaining.iter().take(FEW_MAX).map(details::freeze).collect(),
+            thawed: thawed.is_found,
+            remaining: thawed.remaining.iter().take(FEW_MAX).map(details::freeze).collect(),
             scope: self.partitions_of(&scope),
         })
     }
@@ -277,12 +277,12 @@ impl OperatorApi {
         )?;
         let promoted = self.admin.service.promote(&scope.prefix, ticket, notice).await;
         let promoted = operation.finish(promoted, |found| json!({ "found": found.is_some() }))?;
-        let Some((promotion, is_held)) = promoted else {
+        let Some(promoted) = promoted else {
             return Ok(v1::PromoteResponse::default());
         };
         Ok(v1::PromoteResponse {
-            promotion: Some(details::promotion(&promotion)),
-            is_held,
+            promotion: Some(details::promotion(&promoted.promotion)),
+            is_held: promoted.is_held,
         })
     }
 

@@ -158,7 +158,8 @@ impl ReportSources<'_> {
         let since = unix_seconds().saturating_sub(FAILURE_SECONDS);
         let mut failed = Vec::new();
         for job in jobs {
-            let is_shown = job.events.iter().all(|(run, _)| {
+            let is_shown = job.events.iter().all(|event| {
+                let run = &event.past;
                 let is_permanent = self.service.options().is_permanent(&run.spec.key);
                 !is_permanent && is_failure(&run.end) && run.unix_seconds >= since
             });
@@ -229,8 +230,8 @@ impl ReportSources<'_> {
             only_runs: false,
         };
         let history = self.service.full_history(&filter).await?.events;
-        for (past, _job) in history.iter().rev() {
-            self.telemetry.statistics.add(past);
+        for event in history.iter().rev() {
+            self.telemetry.statistics.add(&event.past);
         }
         let past = self.telemetry.statistics.read(&key, Clone::clone).unwrap_or_default();
         let summary = self.summary(&view, &details);

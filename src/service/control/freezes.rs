@@ -19,6 +19,14 @@ pub(crate) const FREEZES_MAX: usize = 1_000;
 /// The pause before the copies are made again, if a shard was not available.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
+/// The result of [`Service::thaw`].
+pub(crate) struct Thawed {
+    /// True if the scope had a freeze.
+    pub is_found: bool,
+    /// The other freezes that overlap the scope.
+    pub remaining: Vec<ActiveFreeze>,
+}
+
 impl Service {
     /// Freezes a scope from now on, instead of an earlier freeze of the same one.
     pub(crate) async fn freeze(
@@ -49,13 +57,15 @@ impl Service {
         self.change_definitions(scope, work).await
     }
 
-    /// Ends the freeze of a scope. Returns true if there was one, and the other freezes that overlap the scope.
-    pub(crate) async fn thaw(&self, scope: &Scope) -> Result<(bool, Vec<ActiveFreeze>), ControlError> {
+    /// Ends the freeze of a scope.
+    pub(crate) async fn thaw(&self, scope: &Scope) -> Result<Thawed, ControlError> {
         let thawed = self.edit_freezes(|all| {
             let count_before = all.len();
             all.retain(|active| active.freeze.scope != *scope);
-            let is_found = all.len() < count_before;
-            (is_found, self.relevant_freezes(all.clone(), scope))
+            Thawed {
+                is_found: all.len() < count_before,
+                remaining: self.relevant_freezes(all.clone(), scope),
+            }
         });
         self.change_definitions(scope, async { Ok(thawed.await?) }).await
     }

@@ -37,19 +37,27 @@ impl From<ServiceError> for ControlError {
     }
 }
 
+/// The result of [`Service::promote`].
+pub(crate) struct Promoted {
+    pub promotion: Arc<Promotion>,
+    /// True if the ticket was granted the lock at once.
+    pub is_held: bool,
+}
+
 impl Service {
-    /// Promotes a waiting ticket in its queue (Q7).
-    ///
-    /// Returns the promotion, and true if the ticket holds the lock. Returns `None` if it does not wait.
+    /// Promotes a waiting ticket in its queue (Q7). Returns `None` if it does not wait.
     pub(crate) async fn promote(
         &self,
         key: &str,
         ticket: TicketId,
         notice: Notice,
-    ) -> Result<Option<(Arc<Promotion>, bool)>, ServiceError> {
+    ) -> Result<Option<Promoted>, ServiceError> {
         let promoted = self.shards.for_key(key).change_and_wait(|rules, now, steps| {
             let promotion = rules.promote(key, ticket, notice, now, steps)?;
-            Some((promotion, !rules.is_waiting(key, ticket)))
+            Some(Promoted {
+                promotion,
+                is_held: !rules.is_waiting(key, ticket),
+            })
         });
         promoted.await
     }
