@@ -177,10 +177,17 @@ def write(program: Path, samples: Path) -> None:
 
 
 def pack(folder: Path, archive: Path) -> None:
+    """Archives the files that contain a store, without the names of their user and group."""
+
+    def without_owner(member: tarfile.TarInfo) -> tarfile.TarInfo:
+        member.uid = member.gid = 0
+        member.uname = member.gname = ""
+        return member
+
     with tarfile.open(archive, "w:gz") as tar:
         for path in sorted(folder.iterdir()):
             if path.name not in ("reserve", "ballast", "admin.sock"):
-                tar.add(path, path.name)
+                tar.add(path, path.name, filter=without_owner)
 
 
 def check(store: Path, samples: Path, *, is_restored: bool = False) -> None:

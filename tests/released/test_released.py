@@ -1,55 +1,85 @@
 """Programs and data of the releases work with this version. A failure is a break: fix the product, never the samples."""
 
 import json
-import sys
 import tempfile
 import unittest
 from pathlib import Path
 
 import client_programs
 import interface
+import stored_extras
 import stored_locks
+import stored_partitions
 from stubs import lock_pb2 as api
-from versions import HERE, PRESENT, ROOT, TARGET, Server, output_of
+from versions import BUF, HERE, PRESENT, PROTO_MODULES, ROOT, TARGET, Server, output_of
 
-SAMPLES = HERE / "0.2"
+# The stores of 0.1 need a conversion, so test_migration.py checks them.
+RELEASES = ["0.2", "43d8861", "0.3"]
+RELEASES_AFTER_0_2 = RELEASES[1:]
+RELEASES_WITH_INTERFACE = ["0.2", "0.3"]
+
+
+class StoredDataTest(unittest.TestCase):
+    def unpack(self, archive: Path) -> Path:
+        folder = self.enterContext(tempfile.TemporaryDirectory())
+        output_of("tar", "-xf", archive, "-C", folder)
+        return Path(folder)
+
+    def restore(self, backup: Path) -> Path:
+        folder = self.enterContext(tempfile.TemporaryDirectory())
+        output_of(PRESENT, "restore", backup, folder)
+        return Path(folder)
+
+    def test_locks_are_kept(self) -> None:
+        for version in RELEASES:
+            samples = HERE / version
+            for name in ("killed.tar.gz", "stopped.tar.gz"):
+                with self.subTest(f"{version}/{name}"):
+                    stored_locks.check(self.unpack(samples / name), samples)
+            with self.subTest(f"{version}/locks.backup"):
+                store = self.restore(samples / "locks.backup")
+                stored_locks.check(store, samples, is_restored=True)
+
+    def test_manual_holds_ages_runs_freezes_pools_and_promotions_are_kept(self) -> None:
+        for version in RELEASES_AFTER_0_2:
+            samples = HERE / version
+            for name in ("extras-killed.tar.gz", "extras-stopped.tar.gz"):
+                with self.subTest(f"{version}/{name}"):
+                    stored_extras.check(self.unpack(samples / name), samples)
+            with self.subTest(f"{version}/extras.backup"):
+                stored_extras.check(self.restore(samples / "extras.backup"), samples)
+
+    def test_partitions_keep_their_keys(self) -> None:
+        for version in RELEASES_AFTER_0_2:
+            for database in stored_partitions.DATABASES:
+                with self.subTest(f"{version} on {database}"):
+                    stored_partitions.check_dump(database, HERE / version)
+            with self.subTest(f"{version} from backups"):
+                stored_partitions.check_backups(HERE / version)
 
 
 class ReleasedTest(unittest.TestCase):
     def test_the_samples_are_unchanged(self) -> None:
-        for version in ("0.1", "0.2"):
+        for version in ["0.1", *RELEASES]:
             output_of(
                 "sha256sum", "--check", "--quiet", "SHA256SUMS", cwd=HERE / version
             )
 
     def test_the_messages_are_compatible(self) -> None:
-        for name, module in [("api", "proto"), ("refcount", "crates/content/proto")]:
-            output_of(
-                Path(sys.executable).with_name("buf"),
-                "breaking",
-                module,
-                "--against",
-                SAMPLES / f"{name}.binpb",
-                cwd=ROOT,
-            )
+        for version in RELEASES_WITH_INTERFACE:
+            for name, module in PROTO_MODULES.items():
+                image = HERE / version / f"{name}.binpb"
+                output_of(BUF, "breaking", module, "--against", image, cwd=ROOT)
 
     def test_options_output_paths_and_metrics_are_kept(self) -> None:
-        missing = interface.missing(
-            SAMPLES / "interface.txt", interface.describe(PRESENT, PRESENT, ROOT)
-        )
-        assert not missing, "\n".join(["no longer true:", *missing])
+        present = interface.describe(PRESENT, PRESENT, ROOT)
+        for version in RELEASES_WITH_INTERFACE:
+            with self.subTest(version):
+                missing = interface.missing(HERE / version / "interface.txt", present)
+                assert not missing, "\n".join(["no longer true:", *missing])
 
     def test_programs_for_the_clients_work(self) -> None:
         client_programs.check(ROOT, TARGET / "clients/java", PRESENT)
-
-    def test_stores_and_backups_open(self) -> None:
-        for archive in ("killed.tar.gz", "stopped.tar.gz"):
-            with tempfile.TemporaryDirectory() as folder:
-                output_of("tar", "-xf", SAMPLES / archive, "-C", folder)
-                stored_locks.check(Path(folder), SAMPLES)
-        with tempfile.TemporaryDirectory() as folder:
-            output_of(PRESENT, "restore", SAMPLES / "locks.backup", folder)
-            stored_locks.check(Path(folder), SAMPLES, is_restored=True)
 
     def test_names_of_the_first_release_work(self) -> None:
         with tempfile.TemporaryDirectory() as folder:

@@ -4,6 +4,8 @@ import os
 import re
 import shutil
 import subprocess
+import sys
+import time
 from pathlib import Path
 
 import grpc
@@ -14,6 +16,9 @@ HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
 TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
 PRESENT = Path(binary("TICKETLOCK_BIN"))
+BUF = Path(sys.executable).with_name("buf")
+# The folders with .proto files, by the names of their images among the samples.
+PROTO_MODULES = {"api": "proto", "refcount": "crates/content/proto"}
 
 
 def run(*command: object, **options: object) -> subprocess.CompletedProcess[str]:
@@ -43,7 +48,8 @@ def source_tree(version: str) -> Path:
 
 def cargo_test_in_release(version: str, name: str, **variables: object) -> None:
     """Builds a test program of this package with the crates of a release, and runs it."""
-    tree, target = release(version).parent, TARGET / "releases/build"
+    tree = release(version).parent
+    target = TARGET / "releases/build"
     # Later releases have their own version of this package, which is replaced.
     members = tree / ("tests" if (tree / "tests/released").exists() else "crates")
     for package in (HERE, HERE.with_name("support")):
@@ -66,11 +72,29 @@ def cargo_test_in_release(version: str, name: str, **variables: object) -> None:
     subprocess.run(command, cwd=tree, env=os.environ | variables, check=True)
 
 
-class Server(Child):
-    """A server of any version on free ports."""
+def with_wall_clock(unix_seconds: int) -> list[str]:
+    """Returns the arguments that start a program with its wall clock at this time."""
+    libraries = list(Path("/usr/lib").glob("*/faketime/libfaketime.so.1"))
+    assert libraries, "libfaketime is missing: run `scripts/prepare.sh test`"
+    start = time.strftime("%Y-%m-%d %H:%M:%S", time.gmtime(unix_seconds))
+    return [
+        "env",
+        f"LD_PRELOAD={libraries[0]}",
+        f"FAKETIME=@{start}",
+        "FAKETIME_DONT_FAKE_MONOTONIC=1",
+        "TZ=UTC",
+    ]
 
-    def __init__(self, program: Path, store: str, *options: str) -> None:
+
+class Server(Child):
+    """A server of any version on free ports. With `unix_seconds`, its wall clock starts at that time."""
+
+    def __init__(
+        self, program: Path, store: str, *options: str, unix_seconds: int | None = None
+    ) -> None:
+        prefix = [] if unix_seconds is None else with_wall_clock(unix_seconds)
         super().__init__(
+            *prefix,
             program,
             "serve",
             "--listen=127.0.0.1:0",
@@ -85,7 +109,8 @@ class Server(Child):
             self.stop()
             raise
         address, monitoring = re.findall(r"127\.0\.0\.1:\d+", line)
-        self.url, self.monitoring = f"http://{address}", f"http://{monitoring}"
+        self.url = f"http://{address}"
+        self.monitoring = f"http://{monitoring}"
         self.environment = {"PATH": os.environ["PATH"], "TICKETLOCK_ENDPOINT": self.url}
         self.channel = grpc.insecure_channel(address)
         self.locks = service_pb2_grpc.LockServiceStub(self.channel)
