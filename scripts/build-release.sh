@@ -1,6 +1,8 @@
 #!/usr/bin/env bash
-# Unpacks a release from the history into target/releases/VERSION, and builds its program there as `ticketlock`, unless the second
-# argument is --unpack.
+# Unpacks a release from the history into target/releases/VERSION, and builds its program there as `ticketlock`.
+#
+# With --unpack, it builds nothing, and unpacks into target/releases/VERSION-source. That is another folder because tests add packages to
+# the first one.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 case ${1:-} in
@@ -13,6 +15,7 @@ case ${1:-} in
 esac
 releases=$(realpath -m "${CARGO_TARGET_DIR:-target}/releases")
 folder=$releases/$1
+if [ "${2:-}" = --unpack ]; then folder+=-source; fi
 if [ -x "$folder/ticketlock" ]; then exit; fi
 if ! git cat-file -e "$commit^{commit}"; then
   echo "build-release: the commit $commit is missing. Get the whole history with: git fetch --unshallow" >&2
@@ -25,6 +28,10 @@ git archive "$commit" | tar -x --touch -C "$folder"
 # The profiles of this tree build several times as fast.
 sed -i '/^\[profile/,$d' "$folder/Cargo.toml"
 sed -n '/^\[profile/,$p' Cargo.toml >>"$folder/Cargo.toml"
-if [ "${2:-}" = --unpack ]; then exit; fi
+if [ "${2:-}" = --unpack ]; then
+  # With the same settings, the release can share the built dependencies of this tree.
+  cp -r .cargo "$folder"
+  exit
+fi
 cargo build --locked --manifest-path "$folder/Cargo.toml" --target-dir "$releases/build" --bin ticketlock
 cp "$releases/build/debug/ticketlock" "$folder"

@@ -2,8 +2,6 @@
 
 import json
 import os
-import re
-import shutil
 import subprocess
 import tempfile
 import unittest
@@ -11,6 +9,7 @@ from pathlib import Path
 
 import client_programs
 import interface
+import stored_extras
 import stored_locks
 from agents import PROGRAMS
 from processes import Child
@@ -23,90 +22,10 @@ from versions import (
     output_of,
     release,
     run,
-    source_tree,
 )
 
 # The packages and features of `make test`, so that nothing is built again.
 CARGO_TEST = "cargo test --locked --workspace"
-# Generated messages gain fields and variants: see docs/updates.md.
-ALLOWED = {
-    "ticketlock_proto": {"constructible_struct_adds_field", "enum_variant_added"}
-}
-
-
-def describe_crates(tree: Path, folder: Path) -> None:
-    """Writes the rustdoc JSON of all published crates. cargo-semver-checks would build the dependencies again for each of them."""
-    target = TARGET / "releases/doc"
-    packages = json.loads(
-        output_of("cargo", "metadata", "--no-deps", "--format-version=1", cwd=tree)
-    )["packages"]
-    packages = [
-        package
-        for package in packages
-        if package["publish"] is None and package["name"] != "ticketlock-migrate"
-    ]
-    features = [
-        f"-F{it['name']}/{name}"
-        for it in packages
-        for name in it["features"]
-        if name not in ("jemalloc", "shuttle", "generate")
-    ]
-    selection = [
-        "--target-dir",
-        target,
-        *(f"-p{package['name']}" for package in packages),
-    ]
-    flags = "-Zunstable-options --output-format=json --document-private-items --document-hidden-items --cap-lints=allow"
-    options = {
-        "cwd": tree,
-        "env": os.environ | {"RUSTC_BOOTSTRAP": "1", "RUSTDOCFLAGS": flags},
-        "check": True,
-    }
-    # Cargo does not distinguish the crates of two trees if they have the same version.
-    subprocess.run(["cargo", "clean", *selection], **options)
-    subprocess.run(
-        ["cargo", "doc", "--lib", "--no-deps", *selection, *features], **options
-    )
-    shutil.move(target / "doc", folder)
-
-
-class PublicItemsTest(unittest.TestCase):
-    def test_those_of_0_2_are_kept(self) -> None:
-        self.compare("0.2", published_crates=11)
-
-    def test_those_of_the_latest_release_are_kept(self) -> None:
-        self.compare("43d8861", published_crates=13)
-
-    def compare(self, version: str, published_crates: int) -> None:
-        released = (
-            TARGET
-            / f"releases/rustdoc-{version}-{output_of('rustc', '--version').split()[1]}"
-        )
-        if not released.exists():
-            describe_crates(source_tree(version), released)
-        present = Path(self.enterContext(tempfile.TemporaryDirectory())) / "doc"
-        describe_crates(ROOT, present)
-        crates = sorted(released.glob("*.json"))
-        self.assertEqual(len(crates), published_crates)
-        for crate in crates:
-            files = [
-                "--baseline-rustdoc",
-                crate,
-                "--current-rustdoc",
-                present / crate.name,
-            ]
-            done = run(
-                TARGET / "tools/bin/cargo-semver-checks",
-                "semver-checks",
-                "--release-type=minor",
-                *files,
-                timeout=None,
-            )
-            failures = set(re.findall(r"--- failure (\w+)", done.stdout))
-            with self.subTest(crate.stem):
-                assert done.returncode == 0 or set() < failures <= ALLOWED.get(
-                    crate.stem, set()
-                ), done.stdout + done.stderr
 
 
 class MixedVersionsTest(unittest.TestCase):
@@ -174,41 +93,6 @@ class MixedVersionsTest(unittest.TestCase):
             check=True,
         )
 
-    def test_the_release_opens_runs_and_refuses_jobs(self) -> None:
-        jobs = [["--once", "monday"], ["--newest", "--sequence", "1"]]
-        for program, status in [(PRESENT, 0), (self.old, 64), (PRESENT, 0)]:
-            with Server(program, f"file:{self.folder}") as server:
-                for options in jobs:
-                    done = run(
-                        PRESENT, "lock", "job", *options, "true", env=server.environment
-                    )
-                    self.assertEqual(
-                        (done.returncode, "too old" in done.stderr),
-                        (status, status != 0),
-                        done.stderr,
-                    )
-                self.assertEqual(
-                    run(
-                        PRESENT, "lock", "job", "true", env=server.environment
-                    ).returncode,
-                    0,
-                )
-
-    def test_the_release_refuses_freezes_and_pools_until_they_are_removed(self) -> None:
-        for change, removal in [
-            ("freeze a --for 1h --reason test", "thaw a"),
-            ("pool set a --capacity 2", "pool remove a"),
-        ]:
-            for line, is_readable in [(change, False), (removal, True)]:
-                with Server(PRESENT, f"file:{self.folder}") as server:
-                    output_of(PRESENT, *line.split(), env=server.environment)
-                done = run(self.old, "inspect", f"file:{self.folder}")
-                self.assertEqual(
-                    (done.returncode == 0, "format 3" in done.stderr),
-                    (is_readable, not is_readable),
-                    done.stderr,
-                )
-
     def test_the_release_opens_a_directory_of_this_version(self) -> None:
         stored_locks.write(PRESENT, self.folder)
         output_of("tar", "-xf", "killed.tar.gz", cwd=self.folder)
@@ -223,11 +107,60 @@ class MixedWith43d8861Test(MixedVersionsTest):
     version = "43d8861"
 
 
+class MixedWithLatestReleaseTest(MixedVersionsTest):
+    version = "0.3"
+
+    def test_the_release_opens_runs_freezes_and_pools_of_this_version(self) -> None:
+        stored_extras.write(PRESENT, self.folder)
+        output_of("tar", "-xf", "extras-killed.tar.gz", cwd=self.folder)
+        stored_extras.check(self.folder, self.folder, server_program=self.old)
+
+
 class EarlyReleasesTest(unittest.TestCase):
-    """Tests that only concern one release."""
+    """Tests of the releases that lack features of this version."""
 
     def setUp(self) -> None:
         self.folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
+
+    def test_releases_before_0_3_open_runs_and_refuse_jobs(self) -> None:
+        for version in ("0.2", "43d8861"):
+            with self.subTest(version):
+                store = f"file:{self.folder}/{version}"
+                self.check_jobs(PRESENT, store, status=0)
+                self.check_jobs(release(version), store, status=64)
+                self.check_jobs(PRESENT, store, status=0)
+
+    def check_jobs(self, program: Path, store: str, status: int) -> None:
+        """With the server of this program, jobs end with `status`, and a plain lock works."""
+        with Server(program, store) as server:
+            for options in (["--once", "monday"], ["--newest", "--sequence", "1"]):
+                done = run(
+                    PRESENT, "lock", "job", *options, "true", env=server.environment
+                )
+                self.assertEqual(done.returncode, status, done.stderr)
+                self.assertEqual("too old" in done.stderr, status != 0, done.stderr)
+            output_of(PRESENT, "lock", "job", "true", env=server.environment)
+
+    def test_releases_before_0_3_refuse_a_store_with_freezes_or_pools(self) -> None:
+        store = f"file:{self.folder}"
+
+        def change_store(line: str) -> None:
+            with Server(PRESENT, store) as server:
+                output_of(PRESENT, *line.split(), env=server.environment)
+
+        releases = [release("0.2"), release("43d8861")]
+        for definition, removal in [
+            ("freeze a --for 1h --reason test", "thaw a"),
+            ("pool set a --capacity 2", "pool remove a"),
+        ]:
+            change_store(definition)
+            for old in releases:
+                done = run(old, "inspect", store)
+                self.assertNotEqual(done.returncode, 0, old)
+                self.assertIn("format 3", done.stderr)
+            change_store(removal)
+            for old in releases:
+                output_of(old, "inspect", store)
 
     def test_a_server_without_partitions_leaves_them_alone(self) -> None:
         variables = os.environ | {"RELEASE_BIN": release("0.2")}

@@ -40,12 +40,6 @@ def release(version: str) -> Path:
     return TARGET / "releases" / version / "ticketlock"
 
 
-def source_tree(version: str) -> Path:
-    """Unpacks a release from the history."""
-    subprocess.run([ROOT / "scripts/build-release.sh", version, "--unpack"], check=True)
-    return TARGET / "releases" / version
-
-
 def cargo_test_in_release(version: str, name: str, **variables: object) -> None:
     """Builds a test program of this package with the crates of a release, and runs it."""
     tree = release(version).parent
