@@ -9,7 +9,7 @@
 #   test-integration runs the tests that need root, databases or other languages, and opens the stored data of all releases.
 #   test-long        runs load, series of faults, journeys and a few seeds of the simulation.
 #   test-chart       checks the Helm chart, and starts servers with its arguments and files. Needs helm or micromamba.
-#   test-crates      compares the public items of the crates with those of the latest release.
+#   test-crates      compares the public items of the crates with those of the latest release. Needs the whole history.
 #
 # Before a release:
 #   release-checks   runs all of the following, which takes several hours. Needs micromamba.
@@ -87,6 +87,11 @@ test-programs:
 	command -v python3 >/dev/null || scripts/prepare.sh test
 	scripts/prepare.sh test & scripts/run_tests.py --build; wait $$!
 
+test-crates:
+	scripts/prepare.sh crates
+	cd tests/released && python3 -B -m unittest --verbose public_items.LatestReleaseTest
+	@echo "make test-crates: passed"
+
 release-checks:
 	$(MAKE) --keep-going $(RELEASE_CHECKS)
 	@echo "make release-checks: passed"
@@ -102,8 +107,9 @@ models:
 
 RELEASED = cd tests/released && TICKETLOCK_BIN=$(TARGET)/debug/ticketlock PYTHONPATH=../python $(TARGET)/venv/bin/python -B
 compatibility: test-programs
+	scripts/prepare.sh crates
 	scripts/prepare.sh compatibility
-	$(RELEASED) -m unittest --verbose $(addprefix -k ,$(ONLY)) mixed_versions
+	$(RELEASED) -m unittest --verbose $(addprefix -k ,$(ONLY)) public_items.EarlierReleasesTest mixed_versions
 	@echo "make compatibility: passed"
 
 samples: test-programs
