@@ -1,17 +1,17 @@
 //! The connections to the server. The pool uses one endpoint of an ordered list at a time, and opens as many channels
-//! to it as the locks need.
+//! to it as the locks need. It also notices if the current server becomes silent, and leaves it for another one.
 //!
 //! The pool fails over to the next endpoint itself, because tonic's balanced channel would treat a dead endpoint as ready.
 
-mod silence;
-
 use std::collections::VecDeque;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use ticketlock_proto::v1;
+use ticketlock_proto::v1::lock_service_client::LockServiceClient;
 use tokio::time::{sleep, timeout};
 
 use crate::connector::{KnownServer, TransportOptions, server, servers};
@@ -28,6 +28,10 @@ const SEARCH_PAUSE: Duration = Duration::from_millis(100);
 const REDIRECTS_MAX: usize = 3;
 /// Bound: the number of times that a call is repeated at once because it has reached a standby.
 const STANDBY_RETRIES_MAX: usize = 8;
+/// The time between two checks of the current server.
+const CHECK_PAUSE: Duration = Duration::from_secs(2);
+/// A server that does not respond to a check within this time is silent.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The endpoints, and the channels to the current one.
 pub(crate) struct Pool {
@@ -353,6 +357,70 @@ impl Pool {
             search.unasked.retain(|index| *index != active);
             search.unasked.push_front(active);
         }
+    }
+
+    /// Checks the current server while there are others. A server that hangs closes no connections, but its clients must continue
+    /// with the next active one before their leases end. The same applies to a network that has forgotten a connection.
+    pub(crate) async fn watch_server(pool: Weak<Self>) {
+        let mut pause = CHECK_PAUSE;
+        loop {
+            sleep(pause).await;
+            let Some(pool) = pool.upgrade() else { return };
+            pause = if pool.replace_silent_server().await {
+                SEARCH_PAUSE
+            } else {
+                CHECK_PAUSE
+            };
+        }
+    }
+
+    /// Opens new connections, or changes to another active server, if the current connection is silent. Returns true if it is.
+    async fn replace_silent_server(&self) -> bool {
+        let (servers, current, generation, store) = {
+            let state = self.state();
+            let store = state.store.as_ref().map(|(id, _)| id.clone());
+            (state.servers.clone(), state.index, state.generation, store)
+        };
+        let address = servers.get(current).and_then(KnownServer::address);
+        let Some((channel, _)) = self
+            .unary_channel()
+            .ok()
+            .filter(|_| servers.len() > 1 || address.is_some())
+        else {
+            return false;
+        };
+        let mut service = LockServiceClient::new(channel);
+        let mut reply = pin!(service.get_server_info(v1::GetServerInfoRequest {}));
+        // An error is an answer, too. Those who use the connection handle it.
+        if timeout(ANSWER_TIMEOUT, &mut reply).await.is_ok() {
+            return false;
+        }
+        let probes = servers.into_iter().enumerate().map(|(index, server)| async move {
+            let answer = probe(&server, &self.transport).await;
+            (index, server, answer)
+        });
+        let mut probes: FuturesUnordered<_> = probes.collect();
+        while let Ok(Some((index, server, answer))) = timeout(ANSWER_TIMEOUT, probes.next()).await {
+            match answer {
+                // The server responds. Only close the old connections if they are dead: it may also have been paused.
+                Ok(answer) if index == current && answer.server.address() == address => {
+                    if timeout(ANSWER_TIMEOUT, &mut reply).await.is_ok() {
+                        return false;
+                    }
+                    server.close_connections();
+                }
+                // A server with another store cannot replace this one.
+                Ok(answer) if answer.info.active && store.as_ref().is_none_or(|id| *id == answer.info.store_id) => {
+                    let has_switched = self.state().switch_to(generation, index, answer).is_ok();
+                    // The addresses of one endpoint are closed together. The new connection is then opened again.
+                    if has_switched && index == current {
+                        server.close_connections();
+                    }
+                }
+                _ => {}
+            }
+        }
+        true
     }
 
     /// The URL of the current endpoint.
