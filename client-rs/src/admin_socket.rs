@@ -21,7 +21,8 @@ impl ClientState {
     /// connection, which only embedded servers accept.
     pub(crate) async fn admin_channel(&self, info: &v1::GetServerInfoResponse) -> Result<Channel, Error> {
         if info.admin_socket.is_empty() {
-            return Ok(self.pool.unary_channel()?.0);
+            let (channel, _) = self.pool.unary_channel()?;
+            return Ok(channel);
         }
         let failed = |problem: String| {
             Error::Connect(vec![ConnectFailure {
@@ -33,7 +34,7 @@ impl ClientState {
         let dial = dial_once(info.admin_socket.clone());
         let socket = server("http://localhost:80", &self.transport, Some(&dial))?;
         let channel = socket.connect().await.map_err(|error| failed(root_cause(&error)))?;
-        // The server knows the user.
+        // No token is necessary, because the socket tells the server which user has connected.
         let channel = Channel::new(channel, None);
         let request = self.with_timeout(v1::GetServerInfoRequest {});
         let boot_id = match LockServiceClient::new(channel.clone()).get_server_info(request).await {
@@ -56,8 +57,10 @@ impl ClientState {
 fn dial_once(path: String) -> Dial {
     let is_used = AtomicBool::new(false);
     Arc::new(move |_, _| {
-        let path = (!is_used.swap(true, Ordering::Relaxed)).then(|| path.clone());
-        Box::pin(async move { connect(path.ok_or(io::ErrorKind::ConnectionAborted)?).await })
+        if is_used.swap(true, Ordering::Relaxed) {
+            return Box::pin(async { Err(io::ErrorKind::ConnectionAborted.into()) });
+        }
+        Box::pin(connect(path.clone()))
     })
 }
 

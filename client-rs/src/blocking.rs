@@ -66,7 +66,8 @@ impl Client {
         key: impl Into<String>,
         options: impl FnOnce(LockBuilder) -> LockBuilder,
     ) -> Result<Guard, Error> {
-        let guard = self.runtime.block_on(options(self.client.lock(key)).into_future())?;
+        let request = options(self.client.lock(key));
+        let guard = self.runtime.block_on(request.into_future())?;
         Ok(self.guard(guard))
     }
 
@@ -79,9 +80,8 @@ impl Client {
         key: impl Into<String>,
         options: impl FnOnce(TryLockBuilder) -> TryLockBuilder,
     ) -> Result<Guard, Error> {
-        let guard = self
-            .runtime
-            .block_on(options(self.client.try_lock(key)).into_future())?;
+        let request = options(self.client.try_lock(key));
+        let guard = self.runtime.block_on(request.into_future())?;
         Ok(self.guard(guard))
     }
 

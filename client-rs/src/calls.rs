@@ -57,7 +57,8 @@ impl ClientState {
             items: vec![item],
         };
         let call = |channel, request| async move { LockServiceClient::new(channel).renew(request).await };
-        convert::renew(self.unary(request, call).await?.results.first().copied())
+        let response = self.unary(request, call).await?;
+        convert::renew(response.results.first().copied())
     }
 }
 
@@ -179,7 +180,8 @@ impl Client {
     /// # Errors
     /// An error if the key is malformed or the server does not respond.
     pub async fn get(&self, key: &str) -> Result<LockInfo, Error> {
-        Ok(self.get_with_details(key).await?.0)
+        let (info, _) = self.get_with_details(key).await?;
+        Ok(info)
     }
 
     /// As [`get`](Self::get), with the freeze, the pool and the promotions of the key.
@@ -227,7 +229,8 @@ impl Client {
     /// # Errors
     /// An error if the server does not respond to the request for one of the pages.
     pub async fn list(&self, prefix: &str) -> Result<Vec<LockInfo>, Error> {
-        Ok(self.list_with_scope(prefix).await?.0)
+        let (locks, _) = self.list_with_scope(prefix).await?;
+        Ok(locks)
     }
 
     /// As [`list`](Self::list). If the store has partitions, the list only covers one of them, so this also returns whose keys are missing.
@@ -294,7 +297,10 @@ impl Client {
     /// An error if the server does not respond.
     pub async fn partition(&self) -> Result<Option<String>, Error> {
         let info = self.run(|inner| async move { inner.get_server_info().await }).await?;
-        Ok(Some(info.partition).filter(|name| !name.is_empty()))
+        if info.partition.is_empty() {
+            return Ok(None);
+        }
+        Ok(Some(info.partition))
     }
 
     /// Returns a copy of the server's store at one point in time. Its parts form a file for `ticketlock restore`.
@@ -347,13 +353,16 @@ impl Client {
     }
 }
 
-/// Reads with the default limit of servers. If this server has a lower one, its error contains it.
+/// Calls `read` with the largest page size that servers allow by default. If this server has a lower limit, its error contains that
+/// limit, and `read` is called again with it.
 async fn with_largest_page<T, F: Future<Output = Result<T, Error>>>(read: impl Fn(u32) -> F) -> Result<T, Error> {
     let limit = match read(1_000).await {
         Err(Error::Failed(failure)) if failure.reason == "INVALID_PAGE" => failure.metadata.get("limit").cloned(),
         result => return result,
     };
-    read(limit.and_then(|limit| limit.parse().ok()).unwrap_or_default()).await
+    // The size 0 lets the server choose.
+    let page_size = limit.and_then(|limit| limit.parse().ok()).unwrap_or(0);
+    read(page_size).await
 }
 
 /// A copy of the server's store, which is read in parts.

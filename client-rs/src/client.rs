@@ -106,7 +106,9 @@ impl Client {
     /// [`close`](Self::close) and [`flush`](Self::flush) of one client do not affect the other.
     #[must_use]
     pub fn on_behalf_of(&self, owner: impl Into<String>) -> Self {
-        let inner = Arc::new(self.inner.sibling(Arc::clone(&self.inner.pool), owner.into(), true));
+        let pool = Arc::clone(&self.inner.pool);
+        let plain_streams = true;
+        let inner = Arc::new(self.inner.sibling(pool, owner.into(), plain_streams));
         Self { inner }
     }
 

@@ -208,7 +208,8 @@ impl ClientBuilder {
     #[doc(hidden)]
     #[must_use]
     pub fn dial(mut self, dial: Dial) -> Self {
-        (self.dial, self.transport.resolve) = (Some(dial), None);
+        self.dial = Some(dial);
+        self.transport.resolve = None;
         self
     }
 
@@ -243,7 +244,8 @@ impl ClientBuilder {
         let owner = self.owner.unwrap_or_else(|| default_owner(self.random.as_ref()));
         check_owner(&owner)?;
         self.transport.tls.check_files()?;
-        let (transport, dial) = (self.transport.clone(), self.dial.clone());
+        let transport = self.transport.clone();
+        let dial = self.dial.clone();
         let retry_for = self.retry_for;
         let connecting = async move {
             let deadline = sleep(retry_for);
@@ -254,6 +256,7 @@ impl ClientBuilder {
                     pool = Pool::connect(&urls, &transport, dial.clone()).await;
                 }
             };
+            // The deadline only interrupts the retries, so the first attempt always completes.
             select(pin!(retries), pin!(deadline)).await;
             pool
         };

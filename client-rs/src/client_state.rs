@@ -65,6 +65,7 @@ impl ClientState {
         }
     }
 
+    /// Returns a new random id for a lock request.
     pub(crate) fn request_id(&self) -> [u8; 16] {
         let mut unused_request_ids = self.unused_request_ids.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(id) = unused_request_ids.pop() {
@@ -102,15 +103,14 @@ impl ClientState {
             let (channel, generation) = self.pool.unary_channel()?;
             let message = self.with_timeout(request.clone());
             // The server applies the timeout in the message. This one covers a server that ignores it.
-            let error = match answer_within(self.call_timeout + self.call_timeout / 4, call(channel, message)).await {
+            let limit = self.call_timeout + self.call_timeout / 4;
+            let error = match answer_within(limit, call(channel, message)).await {
                 Ok(answer) => return Ok(answer),
                 Err(error) => error,
             };
-            // Not the error of a failed search, because the server may have processed the request.
-            if !matches!(
-                self.pool.prepare_retry(&error, generation, &mut retries).await,
-                Ok(true)
-            ) {
+            // If the search for a server fails, return the error of the call, because the server may have processed the request.
+            let retry = self.pool.prepare_retry(&error, generation, &mut retries).await;
+            if !matches!(retry, Ok(true)) {
                 return Err(error);
             }
         }
@@ -131,9 +131,13 @@ impl ClientState {
                     self.pool.set_error(None);
                     return Ok((stream, reserved));
                 }
-                // If the search fails, its error is more useful.
-                Err(error) if self.pool.prepare_retry(&error, generation, &mut retries).await? => {}
-                Err(error) => return Err(error),
+                Err(error) => {
+                    // If the search for a server fails, its error is more useful than that of the call.
+                    let should_retry = self.pool.prepare_retry(&error, generation, &mut retries).await?;
+                    if !should_retry {
+                        return Err(error);
+                    }
+                }
             }
         }
     }
@@ -155,6 +159,8 @@ async fn answer_within<A>(
     limit: Duration,
     call: impl Future<Output = Result<Response<A>, Status>>,
 ) -> Result<A, Error> {
-    let late = |_| Status::deadline_exceeded("the server did not respond in time");
-    Ok(tokio::time::timeout(limit, call).await.map_err(late)??.into_inner())
+    let Ok(response) = tokio::time::timeout(limit, call).await else {
+        return Err(Status::deadline_exceeded("the server did not respond in time").into());
+    };
+    Ok(response?.into_inner())
 }

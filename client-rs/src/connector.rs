@@ -75,16 +75,20 @@ impl KnownServer {
             _ => Vec::new(),
         };
         addresses.dedup();
+        // `false` sorts first, so this moves the address in use to the front.
         addresses.sort_by_key(|address| Some(*address) != self.address());
-        let at = |address| {
+        let with_address = |address| {
             let mut server = self.clone();
             server.connector.address = address;
             server
         };
         if addresses.len() < 2 {
-            return vec![at(None)];
+            return vec![with_address(None)];
         }
-        addresses.into_iter().map(Some).map(at).collect()
+        addresses
+            .into_iter()
+            .map(|address| with_address(Some(address)))
+            .collect()
     }
 
     /// The address in use, if the host name has several.
@@ -100,7 +104,7 @@ impl KnownServer {
         self.new_endpoint().connect_with_connector_lazy(self.connector.clone())
     }
 
-    /// Each channel gets a task of its own.
+    /// Returns the endpoint for a new channel, with an executor that runs all background work of that channel in one task.
     fn new_endpoint(&self) -> Endpoint {
         self.endpoint.clone().executor(TaskGroup::default())
     }
@@ -160,12 +164,10 @@ pub(crate) fn server(url: &str, transport: &TransportOptions, dial: Option<&Dial
         .keep_alive_while_idle(true)
         .initial_connection_window_size(WINDOW_BYTES)
         .initial_stream_window_size(1024 * 1024);
+    // The URL appears in messages, so it must not contain a password or a query.
+    let may_contain_secrets = url.contains(['@', '?']);
     Ok(KnownServer {
-        url: if url.contains(['@', '?']) {
-            shown
-        } else {
-            url.to_owned()
-        },
+        url: if may_contain_secrets { shown } else { url.to_owned() },
         endpoint,
         connector: transport.connector(url, dial),
     })
@@ -210,11 +212,13 @@ impl Service<Uri> for Connector {
 
     fn call(&mut self, uri: Uri) -> Self::Future {
         let host = uri.host().unwrap_or_default().to_owned();
-        let address = self.address.map(|address| match address {
-            IpAddr::V4(address) => address.to_string(),
-            IpAddr::V6(address) => format!("[{address}]"),
-        });
-        let dialed = (self.dial)(address.unwrap_or_else(|| host.clone()), uri.port_u16().unwrap_or(80));
+        let address = match self.address {
+            Some(IpAddr::V4(address)) => address.to_string(),
+            Some(IpAddr::V6(address)) => format!("[{address}]"),
+            None => host.clone(),
+        };
+        let port = uri.port_u16().unwrap_or(80);
+        let dialed = (self.dial)(address, port);
         let tls = self.tls.clone();
         let mut closing = self.closing.subscribe();
         Box::pin(async move {
@@ -222,10 +226,11 @@ impl Service<Uri> for Connector {
                 io: dialed.await?,
                 closed: Box::pin(async move { drop(closing.changed().await) }.fuse()),
             });
-            Ok(TokioIo::new(match tls {
+            let io = match tls {
                 Some(tls) => tls.connect(&host, io).await?,
                 None => io,
-            }))
+            };
+            Ok(TokioIo::new(io))
         })
     }
 }

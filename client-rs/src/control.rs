@@ -12,12 +12,12 @@ use crate::token::Channel;
 use crate::types::PartitionScope;
 use crate::{Error, convert};
 
-const FREEZE: CallPaths = ["/ticketlock.v1.ControlService/Freeze"; 2];
-const THAW: CallPaths = ["/ticketlock.v1.ControlService/Thaw"; 2];
-const SET_POOL: CallPaths = ["/ticketlock.v1.ControlService/SetPool"; 2];
-const SET_MEMBER: CallPaths = ["/ticketlock.v1.ControlService/SetMember"; 2];
-const REMOVE_POOL: CallPaths = ["/ticketlock.v1.ControlService/RemovePool"; 2];
-const PROMOTE: CallPaths = ["/ticketlock.v1.ControlService/Promote"; 2];
+const FREEZE: CallPaths = CallPaths::same("/ticketlock.v1.ControlService/Freeze");
+const THAW: CallPaths = CallPaths::same("/ticketlock.v1.ControlService/Thaw");
+const SET_POOL: CallPaths = CallPaths::same("/ticketlock.v1.ControlService/SetPool");
+const SET_MEMBER: CallPaths = CallPaths::same("/ticketlock.v1.ControlService/SetMember");
+const REMOVE_POOL: CallPaths = CallPaths::same("/ticketlock.v1.ControlService/RemovePool");
+const PROMOTE: CallPaths = CallPaths::same("/ticketlock.v1.ControlService/Promote");
 
 impl Client {
     /// Stops all grants in a scope for `duration` from now, at most 30 days. Holders keep their locks, and waiting clients see `reason` and
@@ -39,11 +39,9 @@ impl Client {
             reason: reason.to_owned(),
             by: by.to_owned(),
         };
-        let answer: v1::FreezeResponse = self.operate(FREEZE, scope.text(), request, None).await?;
-        Ok((
-            Freeze::new(answer.freeze.unwrap_or_default()),
-            answer.scope.map(convert::scope),
-        ))
+        let answer: v1::FreezeResponse = self.operate(FREEZE, scope.text(), request).await?;
+        let freeze = Freeze::new(answer.freeze.unwrap_or_default());
+        Ok((freeze, answer.scope.map(convert::scope)))
     }
 
     /// Ends the freeze of exactly this scope.
@@ -57,7 +55,7 @@ impl Client {
             reason: reason.to_owned(),
             by: by.to_owned(),
         };
-        let answer: v1::ThawResponse = self.operate(THAW, scope.text(), request, None).await?;
+        let answer: v1::ThawResponse = self.operate(THAW, scope.text(), request).await?;
         Ok(Thawed {
             was_frozen: answer.thawed,
             remaining: answer.remaining.into_iter().map(Freeze::new).collect(),
@@ -102,7 +100,7 @@ impl Client {
             reason: reason.to_owned(),
             by: by.to_owned(),
         };
-        let answer: v1::SetPoolResponse = self.operate(SET_POOL, key, request, None).await?;
+        let answer: v1::SetPoolResponse = self.operate(SET_POOL, key, request).await?;
         Ok(Pool::new(answer.pool.unwrap_or_default()))
     }
 
@@ -125,7 +123,7 @@ impl Client {
             reason: reason.to_owned(),
             by: by.to_owned(),
         };
-        let answer: v1::SetMemberResponse = self.operate(SET_MEMBER, key, request, None).await?;
+        let answer: v1::SetMemberResponse = self.operate(SET_MEMBER, key, request).await?;
         Ok(answer.member.map(PoolMember::new))
     }
 
@@ -139,7 +137,7 @@ impl Client {
             reason: reason.to_owned(),
             by: by.to_owned(),
         };
-        let answer: v1::RemovePoolResponse = self.operate(REMOVE_POOL, key, request, None).await?;
+        let answer: v1::RemovePoolResponse = self.operate(REMOVE_POOL, key, request).await?;
         Ok(answer.removed)
     }
 
@@ -204,16 +202,20 @@ impl Client {
             reason: reason.to_owned(),
             by: by.to_owned(),
         };
-        let answer: v1::PromoteResponse = self.operate(PROMOTE, key, request, None).await?;
-        Ok(answer.promotion.map(|it| (Promotion::new(it), answer.is_held)))
+        let answer: v1::PromoteResponse = self.operate(PROMOTE, key, request).await?;
+        Ok(answer.promotion.map(|wire| (Promotion::new(wire), answer.is_held)))
     }
 }
 
+/// Returns the offset of the page that follows the items that were read so far.
 fn offset_after<T>(items: &[T]) -> u32 {
     u32::try_from(items.len()).unwrap_or(u32::MAX)
 }
 
-/// A list can become shorter while it is read, so an empty page also ends it.
+/// Returns true if no page follows the one that was read at `offset` and appended to `items`. A list can become shorter while it is
+/// read, so an empty page also ends it.
 fn is_complete<T>(items: &[T], offset: u32, total: u32) -> bool {
-    offset_after(items) >= total || offset_after(items) == offset
+    let next_offset = offset_after(items);
+    let was_page_empty = next_offset == offset;
+    next_offset >= total || was_page_empty
 }

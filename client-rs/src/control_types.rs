@@ -44,12 +44,12 @@ pub struct Freeze {
 impl Freeze {
     pub(crate) fn new(wire: v1::Freeze) -> Self {
         let scope = if wire.is_exact {
-            FreezeScope::Key
+            FreezeScope::Key(wire.prefix)
         } else {
-            FreezeScope::Prefix
+            FreezeScope::Prefix(wire.prefix)
         };
         Self {
-            scope: scope(wire.prefix),
+            scope,
             by: wire.by,
             reason: wire.reason,
             until: convert::time(wire.until),
@@ -84,19 +84,12 @@ pub struct Promotion {
 }
 
 impl Promotion {
-    pub(crate) fn new(
-        v1::Promotion {
-            ticket,
-            owner,
-            by,
-            reason,
-        }: v1::Promotion,
-    ) -> Self {
+    pub(crate) fn new(wire: v1::Promotion) -> Self {
         Self {
-            ticket,
-            owner,
-            by,
-            reason,
+            ticket: wire.ticket,
+            owner: wire.owner,
+            by: wire.by,
+            reason: wire.reason,
         }
     }
 }
@@ -136,11 +129,11 @@ pub struct LockDetails {
 
 impl LockDetails {
     pub(crate) fn new(wire: &v1::LockInfo) -> Self {
-        let holders = wire.holders.iter().filter(|it| !it.member.is_empty());
+        let holders = wire.holders.iter().filter(|holder| !holder.member.is_empty());
         Self {
             freeze: wire.freeze.as_deref().cloned().map(Freeze::new),
             has_pool: wire.has_pool,
-            members: holders.map(|it| (it.ticket, it.member.clone())).collect(),
+            members: holders.map(|holder| (holder.ticket, holder.member.clone())).collect(),
             promotions: wire.promotions.iter().cloned().map(Promotion::new).collect(),
         }
     }
@@ -216,9 +209,11 @@ impl PoolMember {
         Self {
             name: wire.name,
             slot: wire.slot,
-            holder: wire.holder.map(|it| convert::holder(it, 0)),
+            holder: wire
+                .holder
+                .map(|holder| convert::holder(holder, convert::UNKNOWN_CAPACITY)),
             is_blocked: wire.is_blocked,
-            out: wire.out.map(|it| (it.by, it.message)),
+            out: wire.out.map(|operator| (operator.by, operator.message)),
             is_removed: wire.is_removed,
         }
     }

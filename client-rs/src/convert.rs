@@ -16,6 +16,8 @@ use crate::watch_events::{EventEnd, LockEvent, LockEventKind, PastEvent, Recorde
 
 /// The server's limit for the note of an outcome.
 const NOTE_BYTES_MAX: usize = 256;
+/// The capacity in [`Mode::Permits`] if the message of the server does not contain it.
+pub(crate) const UNKNOWN_CAPACITY: u32 = 0;
 
 /// Negative durations are not valid in the protocol, and count as zero.
 pub(crate) fn duration(wire: prost_types::Duration) -> Duration {
@@ -166,23 +168,28 @@ pub(crate) fn refused(wire: v1::Refused) -> crate::Error {
 
 fn refusal(wire: v1::Refused) -> (RefusedReason, Option<Obstacle>) {
     let reason = refused_reason(wire.reason());
-    let obstacle = wire.obstacle.and_then(|it| it.kind).map(|kind| match kind {
-        v1::obstacle::Kind::Holder(it) => Obstacle::Holder(Box::new(holder(it, 0))),
-        v1::obstacle::Kind::Waiter(it) => Obstacle::Waiter(Box::new(waiter(it, 0))),
-        v1::obstacle::Kind::LockDelayLeft(it) => Obstacle::LockDelay(duration(it)),
-        v1::obstacle::Kind::Operator(it) => Obstacle::Operator {
-            by: it.by,
-            message: it.message,
+    let kind = wire.obstacle.and_then(|obstacle| obstacle.kind);
+    (reason, kind.map(obstacle))
+}
+
+fn obstacle(kind: v1::obstacle::Kind) -> Obstacle {
+    use v1::obstacle::Kind;
+    match kind {
+        Kind::Holder(wire) => Obstacle::Holder(Box::new(holder(wire, UNKNOWN_CAPACITY))),
+        Kind::Waiter(wire) => Obstacle::Waiter(Box::new(waiter(wire, UNKNOWN_CAPACITY))),
+        Kind::LockDelayLeft(left) => Obstacle::LockDelay(duration(left)),
+        Kind::Operator(operator) => Obstacle::Operator {
+            by: operator.by,
+            message: operator.message,
         },
-        v1::obstacle::Kind::Deadlock(it) => {
-            let step = |it: v1::DeadlockStep| DeadlockStep {
-                owner: it.owner,
-                key: it.key,
-            };
-            Obstacle::Deadlock(it.steps.into_iter().map(step).collect())
+        Kind::Deadlock(deadlock) => {
+            let steps = deadlock.steps.into_iter().map(|step| DeadlockStep {
+                owner: step.owner,
+                key: step.key,
+            });
+            Obstacle::Deadlock(steps.collect())
         }
-    });
-    (reason, obstacle)
+    }
 }
 
 pub(crate) fn unlock(wire: v1::UnlockResponse) -> Result<UnlockResult, crate::Error> {
@@ -296,12 +303,12 @@ pub(crate) fn lock_info(wire: v1::LockInfo) -> LockInfo {
     let capacity = wire.capacity;
     LockInfo {
         key: wire.key,
-        holders: wire.holders.into_iter().map(|it| holder(it, capacity)).collect(),
-        waiters: wire.waiters.into_iter().map(|it| waiter(it, capacity)).collect(),
+        holders: wire.holders.into_iter().map(|wire| holder(wire, capacity)).collect(),
+        waiters: wire.waiters.into_iter().map(|wire| waiter(wire, capacity)).collect(),
         holders_total: wire.holders_total,
         waiters_total: wire.waiters_total,
         capacity,
-        lock_delay_left: wire.lock_delay_left.map(duration).filter(|it| !it.is_zero()),
+        lock_delay_left: wire.lock_delay_left.map(duration).filter(|left| !left.is_zero()),
         lock_delay_token: (wire.lock_delay_token != 0).then_some(wire.lock_delay_token),
         pending_outcome: wire.pending_outcome.map(outcome),
     }
@@ -346,12 +353,16 @@ fn lock_event(wire: v1::LockEvent) -> LockEvent {
         v1::LockEventKind::Left => LockEventKind::Left,
         v1::LockEventKind::Withdrawn => LockEventKind::Withdrawn,
     };
-    let mode = mode(wire.mode(), wire.permits, 0);
-    let end = match (wire.outcome, wire.lost, wire.refused) {
-        (Some(it), ..) => Some(EventEnd::Released(outcome(it))),
-        (_, Some(it), _) => Some(EventEnd::Lost(lost(it))),
-        (.., Some(it)) => Some(refusal(it)).map(|(reason, by)| EventEnd::Refused(reason, by)),
-        (None, None, None) => None,
+    let mode = mode(wire.mode(), wire.permits, UNKNOWN_CAPACITY);
+    let end = if let Some(reported) = wire.outcome {
+        Some(EventEnd::Released(outcome(reported)))
+    } else if let Some(loss) = wire.lost {
+        Some(EventEnd::Lost(lost(loss)))
+    } else if let Some(refused) = wire.refused {
+        let (reason, obstacle) = refusal(refused);
+        Some(EventEnd::Refused(reason, obstacle))
+    } else {
+        None
     };
     LockEvent {
         kind,

@@ -15,7 +15,7 @@ use crate::types::LostReason;
 #[non_exhaustive]
 pub enum Error {
     /// The server did not grant the lock. This is an expected result, not a failure.
-    #[error("not acquired: {reason}{}", obstacle.as_ref().map(|it| format!(" ({it})")).unwrap_or_default())]
+    #[error("not acquired: {reason}{}", in_parentheses(obstacle.as_ref()))]
     NotAcquired {
         /// The reason that the request ended.
         reason: RefusedReason,
@@ -50,8 +50,18 @@ pub struct ConnectFailure {
     pub is_retryable: bool,
 }
 
+/// Formats an obstacle for the end of a message. Returns an empty text if there is none.
+fn in_parentheses(obstacle: Option<&Obstacle>) -> String {
+    match obstacle {
+        Some(obstacle) => format!(" ({obstacle})"),
+        None => String::new(),
+    }
+}
+
 fn join_failures(failures: &[ConnectFailure]) -> String {
-    let texts = failures.iter().map(|it| format!("{}: {}", it.endpoint, it.message));
+    let texts = failures
+        .iter()
+        .map(|failure| format!("{}: {}", failure.endpoint, failure.message));
     texts.collect::<Vec<_>>().join("; ")
 }
 
@@ -146,7 +156,7 @@ impl Error {
                     // The same message would be too large again.
                     || (failure.kind == FailureKind::Exhausted && failure.reason != "MESSAGE_TOO_LARGE")
             }
-            Self::Connect(failures) => failures.iter().any(|it| it.is_retryable),
+            Self::Connect(failures) => failures.iter().any(|failure| failure.is_retryable),
             Self::Argument(_) | Self::Closed | Self::Lost(_) => false,
         }
     }
@@ -317,7 +327,7 @@ impl From<Status> for Error {
         };
         // Ignore details that cannot be decoded, because the code alone still describes the error.
         let details = RpcStatus::decode(status.details())
-            .map(|it| it.details)
+            .map(|decoded| decoded.details)
             .unwrap_or_default();
         for detail in details {
             if detail.type_url.ends_with("/google.rpc.ErrorInfo") {

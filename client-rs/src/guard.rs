@@ -92,7 +92,8 @@ impl Guard {
     /// For a key with a pool: the name of a member that no other holder has.
     #[must_use]
     pub fn member(&self) -> Option<&str> {
-        Some(self.grant.member.as_str()).filter(|it| !it.is_empty())
+        let member = self.grant.member.as_str();
+        if member.is_empty() { None } else { Some(member) }
     }
 
     /// The outcome that the previous holder reported.
@@ -157,12 +158,14 @@ impl Guard {
     pub async fn confirmed(&self) -> Result<(), LostReason> {
         // After a pause, the lease in an answer can be over when the answer is read.
         let has_lease = |status: &LockStatus| status.is_confirmed && !self.lease_left(status).is_zero();
-        let status = self
-            .handle
-            .status
-            .wait_for(|it| it.lost_reason.is_some() || has_lease(it))
-            .await;
-        status.map_or(Err(LostReason::Closed), |it| it.lost_reason.clone().map_or(Ok(()), Err))
+        let is_decided = |status: &LockStatus| status.lost_reason.is_some() || has_lease(status);
+        let Ok(status) = self.handle.status.wait_for(is_decided).await else {
+            return Err(LostReason::Closed);
+        };
+        match status.lost_reason {
+            Some(reason) => Err(reason),
+            None => Ok(()),
+        }
     }
 
     /// Waits until the lock is lost, and returns the reason. The future does not borrow the guard. It never completes
@@ -170,7 +173,8 @@ impl Guard {
     pub fn lost(&self) -> impl Future<Output = LostReason> + Send + 'static {
         let status = self.handle.status.clone();
         async move {
-            match status.wait_for(|it| it.lost_reason.is_some() || it.is_unlocked).await {
+            let has_ended = |status: &LockStatus| status.lost_reason.is_some() || status.is_unlocked;
+            match status.wait_for(has_ended).await {
                 Ok(LockStatus {
                     lost_reason: Some(reason),
                     ..
@@ -300,6 +304,7 @@ impl GuardEvents {
         }
     }
 
+    /// Compares the status with what was reported so far, and returns the event for the first difference.
     fn next_change(&mut self) -> Option<GuardEvent> {
         let status = self.status.read();
         if let Some(reason) = &status.lost_reason {

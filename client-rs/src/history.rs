@@ -77,13 +77,13 @@ impl Client {
     ///
     /// # Errors
     /// An error if the query is malformed, or if the server does not respond or is too old for it.
-    pub async fn search_history(&self, HistoryQuery(request): HistoryQuery) -> Result<History, Error> {
-        let (keys, has_filter) = (
-            format!("{}{}", request.key, request.prefix),
-            request.only_failures || request.only_runs,
-        );
+    pub async fn search_history(&self, query: HistoryQuery) -> Result<History, Error> {
+        let HistoryQuery(request) = query;
+        // Only one of the two is set. It selects the partition.
+        let key_or_prefix = format!("{}{}", request.key, request.prefix);
+        let has_filter = request.only_failures || request.only_runs;
         let call = |channel, request| async move { LockServiceClient::new(channel).get_history(request).await };
-        let answer: v1::GetHistoryResponse = self.unary(&keys, request, call).await?;
+        let answer: v1::GetHistoryResponse = self.unary(&key_or_prefix, request, call).await?;
         if has_filter && !answer.knows_runs {
             return Err(Error::too_old_for("a history of only failures or runs"));
         }

@@ -28,8 +28,10 @@ fn new_options(inner: &ClientState, key: String) -> LockOptions {
 }
 
 fn check_options(inner: &ClientState, options: &LockOptions) -> Result<(), Error> {
-    if options.newest || !options.min_hold.is_zero() {
-        inner.check_server_knows(if options.newest { "newest" } else { "min_hold" })?;
+    if options.newest {
+        inner.check_server_knows("newest")?;
+    } else if !options.min_hold.is_zero() {
+        inner.check_server_knows("min_hold")?;
     }
     if options.depends_on_runs() && options.mode != Mode::Exclusive {
         let problem =
@@ -295,7 +297,9 @@ where
         let began = inner.clock.now();
         let attempt = |client: Arc<ClientState>| {
             let mut options = LockOptions::clone(&options);
-            if let Some(wait) = options.wait.filter(|wait| !wait.is_zero()) {
+            if let Some(wait) = options.wait
+                && !wait.is_zero()
+            {
                 options.deadline = Some(began.saturating_add(wait));
                 options.set_wait_from(client.clock.now());
             }
@@ -307,7 +311,8 @@ where
 
 /// Repeats a request with a new id.
 fn request_again(handle: LockHandle) -> LockHandle {
-    let (inner, mut options) = (Arc::clone(&handle.inner), LockOptions::clone(&handle.options));
+    let inner = Arc::clone(&handle.inner);
+    let mut options = LockOptions::clone(&handle.options);
     drop(handle);
     options.request_id = inner.request_id();
     options.set_wait_from(inner.clock.now());
@@ -334,7 +339,8 @@ async fn wait_for_grant(handle: &LockHandle) -> Result<Grant, Error> {
     let Some(wait) = handle.options.wait else {
         return handle.status.grant().await;
     };
-    let (inner, status) = (&handle.inner, handle.status.clone());
+    let inner = &handle.inner;
+    let status = handle.status.clone();
     // A request that must not wait still needs time to find a server.
     let limit = if wait.is_zero() {
         inner.transport.connect_timeout
@@ -342,19 +348,26 @@ async fn wait_for_grant(handle: &LockHandle) -> Result<Grant, Error> {
         wait
     };
     // The timeout runs in the client's own runtime, because the caller's runtime may not have timers.
-    let answer = async move { Ok(tokio::time::timeout(limit.saturating_add(ANSWER_TIMEOUT), status.grant()).await) };
+    let timeout = limit.saturating_add(ANSWER_TIMEOUT);
+    let waiting = async move { Ok(tokio::time::timeout(timeout, status.grant()).await) };
     // Boxed, because the future of each lock would otherwise have room for it.
-    let answer = Box::pin(inner.background.run(answer)).await?;
-    answer.unwrap_or_else(|_| {
-        Err(match inner.pool.last_error() {
-            // The server has responded, for example with a limit.
-            Some(error) if !error.is_unavailable() => error,
-            Some(error) => Error::no_answer(error.to_string()),
-            None if handle.status.read().was_disconnected => Error::NotAcquired {
-                reason: RefusedReason::WaitTimeout,
-                obstacle: None,
-            },
-            None => Error::no_answer(format!("{} did not respond within {limit:.1?}", inner.pool.url())),
-        })
-    })
+    match Box::pin(inner.background.run(waiting)).await? {
+        Ok(answer) => answer,
+        Err(_) => Err(timeout_error(handle, limit)),
+    }
+}
+
+/// Returns the error that best explains why a request got no response within `limit`.
+fn timeout_error(handle: &LockHandle, limit: Duration) -> Error {
+    let pool = &handle.inner.pool;
+    match pool.last_error() {
+        // The server has responded, for example with a limit.
+        Some(error) if !error.is_unavailable() => error,
+        Some(error) => Error::no_answer(error.to_string()),
+        None if handle.status.read().was_disconnected => Error::NotAcquired {
+            reason: RefusedReason::WaitTimeout,
+            obstacle: None,
+        },
+        None => Error::no_answer(format!("{} did not respond within {limit:.1?}", pool.url())),
+    }
 }

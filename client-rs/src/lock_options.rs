@@ -80,6 +80,7 @@ impl LockOptions {
         has_times || has_events || is_job || *newest || *detect_deadlock || !metadata.is_empty()
     }
 
+    /// Returns true if the server's record of earlier runs of the job decides whether the request is granted.
     pub(crate) fn depends_on_runs(&self) -> bool {
         self.once.is_some() || self.sequence.is_some()
     }
@@ -93,7 +94,8 @@ impl LockOptions {
     /// Rejects a request that does not fit into a message, because it would end the stream that all locks share.
     pub(crate) fn check_size(&self, owner: &str) -> Result<(), Error> {
         let metadata: usize = self.metadata.iter().map(|(name, value)| name.len() + value.len()).sum();
-        let bytes = self.key.len() + owner.len() + metadata + self.once.as_ref().map_or(0, String::len);
+        let once = self.once.as_ref().map_or(0, String::len);
+        let bytes = self.key.len() + owner.len() + metadata + once;
         if bytes > TEXT_BYTES_MAX {
             let problem = format!("key, owner and metadata: {bytes} bytes, the limit is {TEXT_BYTES_MAX} bytes");
             return Err(Error::Argument(problem));
@@ -101,7 +103,8 @@ impl LockOptions {
         Ok(())
     }
 
-    /// Shortens `wait` to what is left of it for an attempt at the time `at`. It stays above zero, which means not to wait.
+    /// Shortens `wait` to what is left of it for an attempt at the time `at`. It stays above zero, because zero would mean not to wait
+    /// at all.
     pub(crate) fn set_wait_from(&mut self, at: Duration) {
         let left = |deadline: Duration| deadline.saturating_sub(at).max(Duration::from_millis(1));
         self.wait = self.deadline.map(left);

@@ -166,9 +166,12 @@ impl Drop for StatusWriter {
     fn drop(&mut self) {
         let mut slots = self.0.slots();
         slots.is_closed = true;
-        let (caller, is_watched) = (slots.caller.take(), slots.is_watched);
+        let caller = slots.caller.take();
+        let is_watched = slots.is_watched;
         drop(slots);
-        caller.into_iter().for_each(Waker::wake);
+        if let Some(caller) = caller {
+            caller.wake();
+        }
         if is_watched {
             self.0.changed.notify_waiters();
         }
@@ -190,6 +193,7 @@ impl StatusReader {
         self.next_answer(|slots| slots.unlock_result.take().map(Some), || None)
     }
 
+    /// Waits until `take` finds an answer. Returns the result of `if_closed` if the writer was dropped without one.
     fn next_answer<T>(
         &self,
         take: impl Fn(&mut StatusSlots) -> Option<T>,
@@ -217,10 +221,18 @@ impl StatusReader {
     /// Waits until the status has changed since the last call. Cancel-safe.
     pub(crate) async fn changed(&mut self) -> Result<(), WriterDropped> {
         let seen = self.seen_version;
-        self.seen_version = self.watch(|slots| Some(slots.version).filter(|it| *it != seen)).await?;
+        let new_version = |slots: &StatusSlots| {
+            if slots.version == seen {
+                None
+            } else {
+                Some(slots.version)
+            }
+        };
+        self.seen_version = self.watch(new_version).await?;
         Ok(())
     }
 
+    /// Calls `find` at once and after each change of the status, until it returns a value.
     async fn watch<T>(&self, find: impl Fn(&StatusSlots) -> Option<T>) -> Result<T, WriterDropped> {
         loop {
             // Order: register for notifications first. Otherwise, a change after the check would be missed.

@@ -35,51 +35,81 @@ pub struct PendingRevoke {
     pub left: Duration,
 }
 
-/// The paths of a call on the socket and on the port for clients. Servers up to 0.2 only have the first one.
-pub(crate) type CallPaths = [&'static str; 2];
+/// The gRPC paths of a call for operators.
+#[derive(Clone, Copy)]
+pub(crate) struct CallPaths {
+    /// The path on the unix socket. Servers up to 0.2 only have this one.
+    socket: &'static str,
+    /// The path on the port for clients.
+    port: &'static str,
+}
 
-const FORCE_UNLOCK: CallPaths = [
-    "/ticketlock.v1.AdminService/ForceUnlock",
-    "/ticketlock.v1.OperatorService/ForceUnlock",
-];
-const CANCEL_TICKET: CallPaths = [
-    "/ticketlock.v1.AdminService/CancelTicket",
-    "/ticketlock.v1.OperatorService/CancelTicket",
-];
-const HOLD: CallPaths = ["/ticketlock.v1.OperatorService/Hold"; 2];
-const EXTEND_HOLD: CallPaths = ["/ticketlock.v1.OperatorService/ExtendHold"; 2];
-const RELEASE_HOLD: CallPaths = ["/ticketlock.v1.OperatorService/ReleaseHold"; 2];
+impl CallPaths {
+    /// For a call that has the same path on the socket and on the port.
+    pub(crate) const fn same(path: &'static str) -> Self {
+        Self {
+            socket: path,
+            port: path,
+        }
+    }
+}
+
+const FORCE_UNLOCK: CallPaths = CallPaths {
+    socket: "/ticketlock.v1.AdminService/ForceUnlock",
+    port: "/ticketlock.v1.OperatorService/ForceUnlock",
+};
+const CANCEL_TICKET: CallPaths = CallPaths {
+    socket: "/ticketlock.v1.AdminService/CancelTicket",
+    port: "/ticketlock.v1.OperatorService/CancelTicket",
+};
+const HOLD: CallPaths = CallPaths::same("/ticketlock.v1.OperatorService/Hold");
+const EXTEND_HOLD: CallPaths = CallPaths::same("/ticketlock.v1.OperatorService/ExtendHold");
+const RELEASE_HOLD: CallPaths = CallPaths::same("/ticketlock.v1.OperatorService/ReleaseHold");
 
 impl ClientState {
-    /// Sends a call that takes effect at most once. `option` is refused if the server would ignore it.
-    async fn operate<Q, A>(&self, [local, remote]: CallPaths, request: Q, option: Option<&str>) -> Result<A, Error>
+    /// Sends a call that takes effect at most once. It uses the unix socket, or the port for clients if the socket cannot take the call
+    /// and the client has a token. `option` is refused if the server would ignore it.
+    async fn operate<Q, A>(&self, paths: CallPaths, request: Q, option: Option<&str>) -> Result<A, Error>
     where
         Q: Message + Clone + 'static,
         A: Message + Default + 'static,
     {
         let info = self.get_server_info().await?;
-        option.map(|option| self.check_server_knows(option)).transpose()?;
-        let error = match self.admin_channel(&info).await {
-            Ok(channel) => match channel
-                .unary(local, self.with_timeout(request.clone()))
-                .await
-                .map_err(Error::from)
-            {
-                Err(error) if error.reason() == "UNIMPLEMENTED" => error,
-                answer => return Ok(answer?.into_inner()),
-            },
+        if let Some(option) = option {
+            self.check_server_knows(option)?;
+        }
+        let socket_error = match self.admin_channel(&info).await {
+            Ok(channel) => {
+                let response = channel.unary(paths.socket, self.with_timeout(request.clone())).await;
+                match response.map_err(Error::from) {
+                    Ok(response) => return Ok(response.into_inner()),
+                    Err(error) if error.reason() == "UNIMPLEMENTED" => error,
+                    Err(error) => return Err(error),
+                }
+            }
             Err(error) => error,
         };
         if self.transport.token.is_none() {
-            return Err(error);
+            return Err(socket_error);
         }
         let (channel, _) = self.pool.unary_channel()?;
-        Ok(channel.unary(remote, self.with_timeout(request)).await?.into_inner())
+        let response = channel.unary(paths.port, self.with_timeout(request)).await?;
+        Ok(response.into_inner())
     }
 }
 
 impl Client {
-    pub(crate) async fn operate<Q, A>(
+    /// Sends a call of an operator to the partition of a key or a prefix.
+    pub(crate) async fn operate<Q, A>(&self, paths: CallPaths, key: &str, request: Q) -> Result<A, Error>
+    where
+        Q: Message + Clone + 'static,
+        A: Message + Default + 'static,
+    {
+        self.operate_with_option(paths, key, request, None).await
+    }
+
+    /// As [`operate`](Self::operate). `option` names an option of the request that a server of version 0.1 would ignore.
+    async fn operate_with_option<Q, A>(
         &self,
         paths: CallPaths,
         key: &str,
@@ -108,7 +138,7 @@ impl Client {
             reason: reason.to_owned(),
             by: by.to_owned(),
         };
-        let answer: v1::CancelTicketResponse = self.operate(CANCEL_TICKET, key, request, None).await?;
+        let answer: v1::CancelTicketResponse = self.operate(CANCEL_TICKET, key, request).await?;
         Ok(answer.cancelled.then_some(answer.owner))
     }
 
@@ -147,8 +177,8 @@ impl Client {
             by: by.to_owned(),
             within: Some(convert::duration_to_wire(within)),
         };
-        let option = (!within.is_zero()).then_some("revoke");
-        convert::force_unlock(self.operate(FORCE_UNLOCK, key, request, option).await?)
+        let option = if within.is_zero() { None } else { Some("revoke") };
+        convert::force_unlock(self.operate_with_option(FORCE_UNLOCK, key, request, option).await?)
     }
 
     /// Returns the deadlines that [`revoke`](Self::revoke) has set for the first 100 holders of a key.
@@ -159,10 +189,10 @@ impl Client {
         let request = v1::GetKeyReportRequest { key: key.to_owned() };
         let call = |channel: Channel, request| channel.unary("/ticketlock.v1.OperatorService/GetKeyReport", request);
         let report: v1::GetKeyReportResponse = self.unary(key, request, call).await?;
-        let pending = report.revokes.into_iter().map(|it| PendingRevoke {
-            fencing_token: it.fencing_token,
-            by: it.by,
-            left: it.left.map(convert::duration).unwrap_or_default(),
+        let pending = report.revokes.into_iter().map(|revoke| PendingRevoke {
+            fencing_token: revoke.fencing_token,
+            by: revoke.by,
+            left: revoke.left.map(convert::duration).unwrap_or_default(),
         });
         Ok(pending.collect())
     }
@@ -179,7 +209,7 @@ impl Client {
             reason: reason.to_owned(),
             by: by.to_owned(),
         };
-        let answer: v1::HoldResponse = self.operate(HOLD, key, request, None).await?;
+        let answer: v1::HoldResponse = self.operate(HOLD, key, request).await?;
         Ok(ManualHold {
             ticket: answer.ticket,
             is_held: answer.is_held,
@@ -207,8 +237,8 @@ impl Client {
             reason: reason.to_owned(),
             by: by.to_owned(),
         };
-        let answer: v1::ExtendHoldResponse = self.operate(EXTEND_HOLD, key, request, None).await?;
-        Ok(answer.until.map(Some).map(convert::time))
+        let answer: v1::ExtendHoldResponse = self.operate(EXTEND_HOLD, key, request).await?;
+        Ok(answer.until.map(|until| convert::time(Some(until))))
     }
 
     /// Releases a lock that was taken by hand, or removes it from the queue. Without a ticket, it must be the only one of the key. Returns
@@ -223,7 +253,7 @@ impl Client {
             reason: reason.to_owned(),
             by: by.to_owned(),
         };
-        let answer: v1::ReleaseHoldResponse = self.operate(RELEASE_HOLD, key, request, None).await?;
+        let answer: v1::ReleaseHoldResponse = self.operate(RELEASE_HOLD, key, request).await?;
         Ok(answer.released)
     }
 }

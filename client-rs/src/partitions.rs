@@ -22,20 +22,19 @@ impl ClientState {
         call: impl Fn(Arc<Self>) -> F,
     ) -> Result<T, Error> {
         let known = self.routes().and_then(|routes| routes.find(key).cloned());
-        let (mut client, mut hops) = (known.unwrap_or_else(|| Arc::clone(self)), 0);
+        let mut client = known.unwrap_or_else(|| Arc::clone(self));
+        let mut hops = 0;
         loop {
             let error = match call(client).await {
                 Err(error) if self.routes.is_some() && error.reason() == "WRONG_PARTITION" && hops < HOPS_MAX => error,
                 result => return result,
             };
-            let Some(endpoints) = error.metadata("endpoints").filter(|it| !it.is_empty()) else {
+            let Some(endpoints) = error.metadata("endpoints").filter(|list| !list.is_empty()) else {
                 return Err(error);
             };
             let pause = if hops == 0 { Duration::ZERO } else { HOP_PAUSE };
-            client = self
-                .background
-                .run(Arc::clone(self).client_for(endpoints.to_owned(), pause))
-                .await?;
+            let connecting = Arc::clone(self).client_for(endpoints.to_owned(), pause);
+            client = self.background.run(connecting).await?;
             if let Some(mut routes) = self.routes() {
                 routes.add(key, error.metadata("prefix").unwrap_or(key), Arc::clone(&client));
             }
@@ -46,8 +45,11 @@ impl ClientState {
     /// Unlocks all locks in all partitions, and rejects new requests.
     pub(crate) fn unlock_all(self: &Arc<Self>) {
         session::unlock_all(self);
-        self.routes()
-            .inspect(|routes| routes.clients.values().for_each(session::unlock_all));
+        if let Some(routes) = self.routes() {
+            for client in routes.clients.values() {
+                session::unlock_all(client);
+            }
+        }
     }
 
     /// Returns the client for these endpoints, and connects it if it is new.
@@ -66,7 +68,9 @@ impl ClientState {
         let pool = Arc::new(Pool::connect(&urls, &self.transport, self.dial.clone()).await?);
         self.background.spawn(Pool::watch_server(Arc::downgrade(&pool)));
         let mut client = self.sibling(pool, self.owner.clone(), self.plain_streams);
-        (client.routes, client.unfinished_unlocks) = (None, self.unfinished_unlocks.clone());
+        // Only the first client follows keys to other partitions, and its `flush` waits for the unlocks of all.
+        client.routes = None;
+        client.unfinished_unlocks = self.unfinished_unlocks.clone();
         let mut routes = self.routes().ok_or(Error::Closed)?;
         let client = routes.clients.entry(endpoints).or_insert_with(|| Arc::new(client));
         // Order: the routes are locked. If the client is closed later, it finds the new one there.

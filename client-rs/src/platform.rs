@@ -42,8 +42,10 @@ pub type Resolve = fn(String) -> Pin<Box<dyn Future<Output = Vec<IpAddr>> + Send
 /// Asks the operating system.
 pub const RESOLVE: Resolve = |host| {
     Box::pin(async move {
-        let found = tokio::net::lookup_host((host, 0)).await;
-        found.into_iter().flatten().map(|address| address.ip()).collect()
+        match tokio::net::lookup_host((host, 0)).await {
+            Ok(addresses) => addresses.map(|address| address.ip()).collect(),
+            Err(_) => Vec::new(),
+        }
     })
 };
 

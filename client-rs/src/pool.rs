@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 use crate::connector::{KnownServer, TransportOptions, server, servers};
 use crate::error::{ConnectFailure, Error};
 use crate::platform::Dial;
-use crate::probe::{ASK_NEXT_AFTER, Answer, probe};
+use crate::probe::{ASK_NEXT_AFTER, Answer, Problem, probe};
 use crate::token::Channel;
 
 /// Bound: locks on one connection. Proxies allow 100 streams, and renewals and unlocks need some of them.
@@ -58,9 +58,16 @@ struct PoolState {
     /// True for a short time after a failed search. Until then, other callers get the same error, because many calls that are repeated
     /// would otherwise cause as many searches.
     is_pausing: bool,
-    /// The id of the store, and the URL of the endpoint at which it was last seen.
-    store: Option<(Vec<u8>, String)>,
+    store: Option<KnownStore>,
+    /// The current server has version 0.1.
     is_first_release: bool,
+}
+
+/// The store that the client's servers use.
+struct KnownStore {
+    id: Vec<u8>,
+    /// The URL of the endpoint at which it was last seen.
+    url: String,
 }
 
 /// Each clone reserves capacity for the stream of one lock, until it is dropped.
@@ -99,43 +106,41 @@ impl Search {
         }
     }
 
-    fn add_failure(&mut self, index: usize, message: String, is_retryable: bool) {
-        self.failures
-            .extend(self.servers.get(index).map(|server| ConnectFailure {
+    /// Records why the server with this index cannot be used.
+    fn add_failure(&mut self, index: usize, problem: Problem) {
+        if let Some(server) = self.servers.get(index) {
+            self.failures.push(ConnectFailure {
                 endpoint: server.url.clone(),
-                message,
-                is_retryable,
-            }));
+                message: problem.message,
+                is_retryable: problem.is_retryable,
+            });
+        }
     }
 }
 
 impl PoolState {
     /// Makes an endpoint the current one. Returns an error if the endpoint leads to a second store, because both stores
     /// could grant the same lock. If another store appears at the same endpoint, it has replaced the earlier one.
-    fn switch_to(
-        &mut self,
-        generation: u64,
-        index: usize,
-        Answer { server, channel, info }: Answer,
-    ) -> Result<(), String> {
+    fn switch_to(&mut self, generation: u64, index: usize, answer: Answer) -> Result<(), String> {
+        let Answer { server, channel, info } = answer;
         if generation != self.generation {
             // The endpoints were replaced during the search, so its result does not matter.
             return Ok(());
         }
         let url = server.url.clone();
-        if let Some((known, known_url)) = &self.store
-            && *known != info.store_id
-            && *known_url != url
+        if let Some(known) = &self.store
+            && known.id != info.store_id
+            && known.url != url
         {
-            tracing::warn!(
-                endpoint = url,
-                "ignored, because it uses a different store than {known_url}"
-            );
-            return Err(format!("ignored, because it uses a different store than {known_url}"));
+            let message = format!("ignored, because it uses a different store than {}", known.url);
+            tracing::warn!(endpoint = url, "{message}");
+            return Err(message);
         }
-        self.store = Some((info.store_id, url));
+        self.store = Some(KnownStore { id: info.store_id, url });
         self.is_first_release = info.version.starts_with("0.1.");
-        if let Some(before) = self.servers.get(self.index).filter(|_| self.index != index) {
+        if self.index != index
+            && let Some(before) = self.servers.get(self.index)
+        {
             before.close_connections();
         }
         if let Some(known) = self.servers.get_mut(index) {
@@ -189,11 +194,12 @@ impl Pool {
     pub(crate) fn reserve_channel(&self) -> Result<(PooledChannel, u64), Error> {
         let mut state = self.state();
         // The pool itself has one clone, so the count is one more than the number of locks.
-        let has_room = |it: &&PooledChannel| Arc::strong_count(&it.usage) <= LOCKS_PER_CHANNEL;
+        let has_room = |pooled: &&PooledChannel| Arc::strong_count(&pooled.usage) <= LOCKS_PER_CHANNEL;
         if let Some(pooled) = state.channels.iter().find(has_room) {
             return Ok((pooled.clone(), state.generation));
         }
-        let pooled = self.lazy_channel(state.servers.get(state.index).ok_or(Error::Closed)?);
+        let server = state.servers.get(state.index).ok_or(Error::Closed)?;
+        let pooled = self.lazy_channel(server);
         state.channels.push(pooled.clone());
         Ok((pooled, state.generation))
     }
@@ -206,15 +212,23 @@ impl Pool {
         // `search_lock` locked.
         let search = tokio::spawn(async move {
             let found = pool.find_server_after(seen_generation).await;
-            if found.is_err() && !std::mem::replace(&mut pool.state().is_pausing, true) {
-                tokio::spawn(async move {
-                    sleep(SEARCH_PAUSE).await;
-                    pool.state().is_pausing = false;
-                });
+            if found.is_err() {
+                pool.pause_searches();
             }
             found
         });
         search.await.unwrap_or(Err(Error::Closed))
+    }
+
+    /// Lets callers get the error of the last search for a short time, instead of starting another search.
+    fn pause_searches(self: Arc<Self>) {
+        let was_pausing = std::mem::replace(&mut self.state().is_pausing, true);
+        if !was_pausing {
+            tokio::spawn(async move {
+                sleep(SEARCH_PAUSE).await;
+                self.state().is_pausing = false;
+            });
+        }
     }
 
     /// Fails over after `error` on a connection of `generation`. Returns true if the call should be sent again, and an error if no
@@ -227,7 +241,8 @@ impl Pool {
     ) -> Result<bool, Error> {
         *retries += 1;
         if *retries == 1 && error.is_transport() {
-            return self.fail_over(generation).await.map(|()| true);
+            self.fail_over(generation).await?;
+            return Ok(true);
         }
         // The active server has just responded on this connection, so a load balancer chooses a server for each request.
         Ok(error.reason() == "NOT_ACTIVE" && *retries <= STANDBY_RETRIES_MAX)
@@ -241,10 +256,13 @@ impl Pool {
     /// Uses a new connection to the current endpoint for further calls. Open streams continue.
     pub(crate) fn renew_channels(&self) {
         let mut state = self.state();
-        let server = state.servers.get(state.index);
-        state.channels = server.map(|server| self.lazy_channel(server)).into_iter().collect();
+        state.channels = match state.servers.get(state.index) {
+            Some(server) => vec![self.lazy_channel(server)],
+            None => Vec::new(),
+        };
     }
 
+    /// Returns a channel that only connects when it is first used.
     fn lazy_channel(&self, server: &KnownServer) -> PooledChannel {
         PooledChannel {
             channel: Channel::new(server.connect_lazily(), self.transport.token.clone()),
@@ -252,6 +270,8 @@ impl Pool {
         }
     }
 
+    /// Searches for a server, starting with the endpoint after the current one. If another caller has just finished a search, this
+    /// returns the result of that search instead.
     async fn find_server_after(&self, seen_generation: u64) -> Result<(), Error> {
         let finished_searches = self.state().finished_searches;
         let _guard = self.search_lock.lock().await;
@@ -260,9 +280,8 @@ impl Pool {
             if state.generation != seen_generation {
                 return Ok(());
             }
-            if (state.is_pausing || state.finished_searches != finished_searches)
-                && let Some(error) = &state.last_error
-            {
+            let has_just_searched = state.is_pausing || state.finished_searches != finished_searches;
+            if has_just_searched && let Some(error) = &state.last_error {
                 return Err(error.clone());
             }
             state.index + 1
@@ -279,11 +298,16 @@ impl Pool {
             let mut search = Search::new(&self.state(), from);
             let is_in_time = tokio::select! {
                 biased;
-                is_found = self.ask_servers(&mut search) => if is_found { return Ok(()) } else { true },
+                is_found = self.ask_servers(&mut search) => {
+                    if is_found {
+                        return Ok(());
+                    }
+                    true
+                }
                 () = &mut deadline => false,
             };
             for index in std::mem::take(&mut search.unanswered) {
-                search.add_failure(index, "no answer in time".to_owned(), true);
+                search.add_failure(index, Problem::retryable("no answer in time".to_owned()));
             }
             // A round that the deadline has cut short says less than the one before.
             if is_in_time || failures.is_empty() {
@@ -314,20 +338,22 @@ impl Pool {
                 Err(_) if !search.unasked.is_empty() || !search.has_standby => continue,
                 _ => return false,
             };
-            search.unanswered.retain(|it| *it != index);
+            search.unanswered.retain(|other| *other != index);
             match answer {
                 Ok(Answer { server, info, .. }) if !info.active && !self.transport.accepts_standby => {
                     // The servers may have a restored store now, in which another one is active.
-                    if let Some((known, _)) = self.state().store.as_mut().filter(|it| it.1 == server.url) {
-                        *known = info.store_id;
+                    if let Some(known) = &mut self.state().store
+                        && known.url == server.url
+                    {
+                        known.id = info.store_id;
                     }
                     self.on_standby(search, index, &info.active_server);
                 }
                 Ok(answer) => match self.state().switch_to(search.generation, index, answer) {
                     Ok(()) => return true,
-                    Err(message) => search.add_failure(index, message, true),
+                    Err(message) => search.add_failure(index, Problem::retryable(message)),
                 },
-                Err((message, is_retryable)) => search.add_failure(index, message, is_retryable),
+                Err(problem) => search.add_failure(index, problem),
             }
         }
     }
@@ -338,7 +364,7 @@ impl Pool {
             "" => ", and no server is active; their store may be unavailable",
             _ => "",
         };
-        search.add_failure(standby, format!("this is a standby server{detail}"), true);
+        search.add_failure(standby, Problem::retryable(format!("this is a standby server{detail}")));
         search.has_standby = true;
         let known = search.servers.iter().position(|server| server.url == active_url);
         let active = known.unwrap_or(search.servers.len());
@@ -366,29 +392,28 @@ impl Pool {
         loop {
             sleep(pause).await;
             let Some(pool) = pool.upgrade() else { return };
-            pause = if pool.replace_silent_server().await {
-                SEARCH_PAUSE
-            } else {
-                CHECK_PAUSE
-            };
+            let is_silent = pool.replace_silent_server().await;
+            pause = if is_silent { SEARCH_PAUSE } else { CHECK_PAUSE };
         }
     }
 
     /// Opens new connections, or changes to another active server, if the current connection is silent. Returns true if it is.
     async fn replace_silent_server(&self) -> bool {
-        let (servers, current, generation, store) = {
+        let (servers, current, generation, store_id) = {
             let state = self.state();
-            let store = state.store.as_ref().map(|(id, _)| id.clone());
-            (state.servers.clone(), state.index, state.generation, store)
+            let store_id = state.store.as_ref().map(|store| store.id.clone());
+            (state.servers.clone(), state.index, state.generation, store_id)
         };
         let address = servers.get(current).and_then(KnownServer::address);
-        let Some((channel, _)) = self
-            .unary_channel()
-            .ok()
-            .filter(|_| servers.len() > 1 || address.is_some())
-        else {
+        // A server only has an address of its own if its host name has several.
+        let has_other_servers = servers.len() > 1 || address.is_some();
+        if !has_other_servers {
+            return false;
+        }
+        let Ok((channel, _)) = self.unary_channel() else {
             return false;
         };
+        let has_same_store = |answer: &Answer| store_id.as_ref().is_none_or(|id| *id == answer.info.store_id);
         let mut service = LockServiceClient::new(channel);
         let mut reply = pin!(service.get_server_info(v1::GetServerInfoRequest {}));
         // An error is an answer, too. Those who use the connection handle it.
@@ -410,7 +435,7 @@ impl Pool {
                     server.close_connections();
                 }
                 // A server with another store cannot replace this one.
-                Ok(answer) if answer.info.active && store.as_ref().is_none_or(|id| *id == answer.info.store_id) => {
+                Ok(answer) if answer.info.active && has_same_store(&answer) => {
                     let has_switched = self.state().switch_to(generation, index, answer).is_ok();
                     // The addresses of one endpoint are closed together. The new connection is then opened again.
                     if has_switched && index == current {
@@ -447,11 +472,10 @@ impl Pool {
     /// Returns the error of a search that has just failed.
     pub(crate) fn check_reachable(&self) -> Result<(), Error> {
         let state = self.state();
-        state
-            .last_error
-            .clone()
-            .filter(|_| state.is_pausing)
-            .map_or(Ok(()), Err)
+        match &state.last_error {
+            Some(error) if state.is_pausing => Err(error.clone()),
+            _ => Ok(()),
+        }
     }
 
     /// The URLs of the endpoints, as given by the user.
@@ -464,22 +488,23 @@ impl Pool {
         let mut servers = servers(urls, &self.transport, self.dial.as_ref())?;
         let mut state = self.state();
         let before = state.servers.get(state.index).cloned();
-        let kept = servers
-            .iter_mut()
-            .enumerate()
-            .find(|(_, server)| before.as_ref().is_some_and(|it| it.url == server.url));
-        state.index = kept.as_ref().map_or(0, |(index, _)| *index);
-        match (kept, before) {
-            (Some((_, server)), Some(before)) => *server = before,
-            (_, before) => {
-                // The user has chosen other servers on purpose, so they may have another store.
-                state.store = None;
-                state.channels = servers
-                    .first()
-                    .map(|server| self.lazy_channel(server))
-                    .into_iter()
-                    .collect();
-                before.iter().for_each(KnownServer::close_connections);
+        let is_current = |server: &KnownServer| before.as_ref().is_some_and(|before| before.url == server.url);
+        if let Some(index) = servers.iter().position(is_current) {
+            state.index = index;
+            // The old value controls the connections that are open.
+            if let (Some(server), Some(before)) = (servers.get_mut(index), before) {
+                *server = before;
+            }
+        } else {
+            state.index = 0;
+            // The user has chosen other servers on purpose, so they may have another store.
+            state.store = None;
+            state.channels = match servers.first() {
+                Some(server) => vec![self.lazy_channel(server)],
+                None => Vec::new(),
+            };
+            if let Some(before) = before {
+                before.close_connections();
             }
         }
         state.servers = servers;

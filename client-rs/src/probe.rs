@@ -23,31 +23,58 @@ pub(crate) struct Answer {
     pub info: v1::GetServerInfoResponse,
 }
 
-/// The message of an error, and true if a retry can help.
-type Problem = (String, bool);
+/// The reason that an endpoint or one of its addresses cannot be used.
+#[derive(PartialEq)]
+pub(crate) struct Problem {
+    pub message: String,
+    /// True if a retry can help.
+    pub is_retryable: bool,
+}
+
+impl Problem {
+    pub(crate) fn retryable(message: String) -> Self {
+        Self {
+            message,
+            is_retryable: true,
+        }
+    }
+}
 
 /// Asks the addresses of an endpoint until one belongs to the active server. Otherwise, returns the answer of a standby.
 pub(crate) async fn probe(server: &KnownServer, transport: &TransportOptions) -> Result<Answer, Problem> {
     let mut unasked = server.for_each_address(transport.resolve).await.into_iter();
-    let (mut probes, mut standby, mut problems) = (FuturesUnordered::new(), None, Vec::<Problem>::new());
+    let mut probes = FuturesUnordered::new();
+    let mut standby = None;
+    let mut problems: Vec<Problem> = Vec::new();
     loop {
-        probes.extend(unasked.next().map(|server| probe_address(server, transport)));
+        if let Some(server) = unasked.next() {
+            probes.push(probe_address(server, transport));
+        }
         match timeout(ASK_NEXT_AFTER, probes.next()).await {
             Ok(Some(Ok(answer))) if answer.info.active || transport.accepts_standby => return Ok(answer),
             Ok(Some(Ok(answer))) => standby = Some(answer),
             Ok(Some(Err(problem))) if problems.contains(&problem) => {}
             Ok(Some(Err(problem))) => problems.push(problem),
+            // After a timeout, keep waiting, unless all addresses were asked and a standby has answered.
             Err(_) if unasked.len() > 0 || standby.is_none() => {}
             Ok(None) | Err(_) => break,
         }
     }
-    let (messages, retryable): (Vec<_>, Vec<_>) = problems.into_iter().unzip();
-    standby.ok_or_else(|| (messages.join("; at another address: "), !retryable.contains(&false)))
+    if let Some(standby) = standby {
+        return Ok(standby);
+    }
+    let is_retryable = problems.iter().all(|problem| problem.is_retryable);
+    let messages: Vec<String> = problems.into_iter().map(|problem| problem.message).collect();
+    Err(Problem {
+        message: messages.join("; at another address: "),
+        is_retryable,
+    })
 }
 
 /// Opens a new connection, and proves that it leads to a Ticketlock server.
 async fn probe_address(server: KnownServer, transport: &TransportOptions) -> Result<Answer, Problem> {
-    let channel = server.connect().await.map_err(|error| (root_cause(&error), true))?;
+    let connected = server.connect().await;
+    let channel = connected.map_err(|error| Problem::retryable(root_cause(&error)))?;
     let channel = Channel::new(channel, transport.token.clone());
     let status = match server_info(channel.clone(), Request::new(v1::GetServerInfoRequest {})).await {
         Ok(info) => {
@@ -59,6 +86,7 @@ async fn probe_address(server: KnownServer, transport: &TransportOptions) -> Res
         }
         Err(status) => status,
     };
+    // A status only has a source if the connection has failed.
     let has_responded = std::error::Error::source(&status).is_none();
     let error = Error::from(status);
     let message = if !error.reason().is_empty() {
@@ -77,7 +105,10 @@ async fn probe_address(server: KnownServer, transport: &TransportOptions) -> Res
         // Usually, the connection is closed without a reason.
         format!("{error}. The server may require a certificate of the client")
     };
-    Err((message, error.is_retryable()))
+    Err(Problem {
+        message,
+        is_retryable: error.is_retryable(),
+    })
 }
 
 /// Calls `GetServerInfo`, which version 0.1 has in another service.

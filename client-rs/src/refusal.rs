@@ -116,22 +116,22 @@ impl fmt::Display for Obstacle {
             Self::Operator { by, message } if message.is_empty() => f.write_str(by),
             Self::Operator { by, message } => write!(f, "{by}: {message}"),
             Self::Deadlock(steps) => {
+                // The owner of the next step holds the key. For the last step, that is the owner of the first one.
                 let holders = steps.iter().cycle().skip(1);
                 for (number, (step, holder)) in steps.iter().zip(holders).enumerate() {
                     let separator = if number == 0 { "" } else { "; " };
-                    let name = |name: &str, unknown: &str| if name.is_empty() { unknown } else { name }.to_owned();
-                    let (owner, holder) = (
-                        name(&step.owner, "another client"),
-                        name(&holder.owner, "another client"),
-                    );
-                    write!(
-                        f,
-                        "{separator}{owner} waits for {}, held by {holder}",
-                        name(&step.key, "another key")
-                    )?;
+                    let owner = name_or(&step.owner, "another client");
+                    let key = name_or(&step.key, "another key");
+                    let holder = name_or(&holder.owner, "another client");
+                    write!(f, "{separator}{owner} waits for {key}, held by {holder}")?;
                 }
                 Ok(())
             }
         }
     }
+}
+
+/// Returns `name`, or `placeholder` if the server has hidden the name from this client.
+fn name_or<'a>(name: &'a str, placeholder: &'a str) -> &'a str {
+    if name.is_empty() { placeholder } else { name }
 }

@@ -34,8 +34,8 @@ impl<C> Routes<C> {
     /// Records that `key` belongs to `client`, like other keys with this prefix. Longer prefixes of the key are out of date.
     pub(crate) fn add(&mut self, key: &str, prefix: &str, client: C) {
         let prefix = if key.starts_with(prefix) { prefix } else { key };
-        self.prefixes
-            .retain(|(known, _)| !key.starts_with(known) || known.len() < prefix.len());
+        let is_outdated = |known: &str| key.starts_with(known) && known.len() >= prefix.len();
+        self.prefixes.retain(|(known, _)| !is_outdated(known));
         if self.prefixes.len() >= PREFIXES_MAX {
             self.prefixes.pop_front();
         }

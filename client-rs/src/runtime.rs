@@ -71,17 +71,22 @@ impl Background {
 }
 
 /// The endpoints, and everything else that is necessary to connect to them.
-pub(crate) type ConnectOptions = (Vec<String>, TransportOptions, Option<Dial>);
+#[derive(Clone)]
+pub(crate) struct ConnectOptions {
+    pub urls: Vec<String>,
+    pub transport: TransportOptions,
+    pub dial: Option<Dial>,
+}
 
 /// Sends unlock requests from a new thread. This is the last resort if the client's runtime is shut down while it still
 /// has locks. An injected [`Dial`] stops working together with its runtime, so this function does nothing if there is
 /// one.
-pub(crate) fn unlock_detached((urls, transport, dial): ConnectOptions, requests: Vec<UnlockRequest>) {
-    if dial.is_some() {
+pub(crate) fn unlock_detached(options: ConnectOptions, requests: Vec<UnlockRequest>) {
+    if options.dial.is_some() {
         return;
     }
     let unlock = async move {
-        let Ok(pool) = Pool::connect(&urls, &transport, None).await else {
+        let Ok(pool) = Pool::connect(&options.urls, &options.transport, None).await else {
             return;
         };
         for request in requests {

@@ -27,7 +27,14 @@ use crate::platform::Io;
 #[derive(Clone, Default)]
 pub struct ClientTls {
     ca_file: Option<PathBuf>,
-    identity: Option<(PathBuf, PathBuf)>,
+    identity: Option<IdentityFiles>,
+}
+
+/// The PEM files with which the client proves who it is.
+#[derive(Clone)]
+struct IdentityFiles {
+    certificate: PathBuf,
+    key: PathBuf,
 }
 
 impl std::fmt::Debug for ClientTls {
@@ -35,7 +42,7 @@ impl std::fmt::Debug for ClientTls {
         let identity = self
             .identity
             .as_ref()
-            .map(|(chain, key)| (shown_path(chain), shown_path(key)));
+            .map(|files| (shown_path(&files.certificate), shown_path(&files.key)));
         f.debug_struct("ClientTls")
             .field("ca_file", &self.ca_file.as_deref().map(shown_path))
             .field("identity", &identity)
@@ -60,7 +67,10 @@ impl ClientTls {
     /// Sends a client certificate. Both arguments are PEM files.
     #[must_use]
     pub fn certificate(mut self, certificate: impl Into<PathBuf>, key: impl Into<PathBuf>) -> Self {
-        self.identity = Some((certificate.into(), key.into()));
+        self.identity = Some(IdentityFiles {
+            certificate: certificate.into(),
+            key: key.into(),
+        });
         self
     }
 
@@ -68,21 +78,19 @@ impl ClientTls {
         self.identity.is_some()
     }
 
-    /// A server that refuses an expired certificate often closes the connection without a reason.
+    /// Returns a message if the client's certificate has expired. A server that refuses it often closes the connection without a reason.
     pub(crate) fn find_expired(&self) -> Option<String> {
-        let (path, _) = self.identity.as_ref()?;
-        pem::find_expired(path, &pem::certificates(path).ok()?)
+        let path = &self.identity.as_ref()?.certificate;
+        let chain = pem::certificates(path).ok()?;
+        pem::find_expired(path, &chain)
     }
 
     /// Reads the files, to report problems before the first connection.
     pub(crate) fn check_files(&self) -> Result<(), Error> {
-        match (&self.ca_file, &self.identity) {
-            (None, None) => Ok(()),
-            _ => self
-                .config()
-                .map(drop)
-                .map_err(|error| Error::Argument(error.to_string())),
+        if self.ca_file.is_some() || self.identity.is_some() {
+            self.config().map_err(|error| Error::Argument(error.to_string()))?;
         }
+        Ok(())
     }
 
     /// Encrypts a connection, and checks that the certificate of the server is valid for `host`.
@@ -90,21 +98,8 @@ impl ClientTls {
         let name = host.trim_start_matches('[').trim_end_matches(']').to_owned();
         let name = ServerName::try_from(name).map_err(io::Error::other)?;
         let connector = TlsConnector::from(Arc::new(self.config()?));
-        let connected = connector.connect(name, io).await;
-        Ok(Box::new(connected.map_err(
-            |error| match error.get_ref().and_then(|cause| cause.downcast_ref()) {
-                Some(rustls::Error::InvalidMessage(_)) => io::Error::other("the server does not use TLS: try http"),
-                // The signature is wrong if another authority has the same name, such as `localhost`.
-                Some(rustls::Error::InvalidCertificate(
-                    CertificateError::UnknownIssuer
-                    | CertificateError::BadSignature
-                    | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. },
-                )) => io::Error::other(
-                    "invalid peer certificate: UnknownIssuer. Name the file of its certificate authority (--ca)",
-                ),
-                _ => error,
-            },
-        )?))
+        let stream = connector.connect(name, io).await.map_err(add_advice)?;
+        Ok(Box::new(stream))
     }
 
     #[expect(
@@ -123,12 +118,28 @@ impl ClientTls {
         let config = config.map_err(io::Error::other)?.with_root_certificates(roots);
         let mut config = match &self.identity {
             None => config.with_no_client_auth(),
-            Some((certificate, key)) => {
-                let (chain, key) = pem::identity(certificate, key, &provider)?;
+            Some(files) => {
+                let (chain, key) = pem::identity(&files.certificate, &files.key, &provider)?;
                 config.with_client_auth_cert(chain, key).map_err(io::Error::other)?
             }
         };
         config.alpn_protocols = vec![b"h2".to_vec()];
         Ok(config)
+    }
+}
+
+/// Replaces the usual errors of a handshake by messages that tell the user what to change.
+fn add_advice(error: io::Error) -> io::Error {
+    match error.get_ref().and_then(|cause| cause.downcast_ref()) {
+        Some(rustls::Error::InvalidMessage(_)) => io::Error::other("the server does not use TLS: try http"),
+        // The signature is wrong if another authority has the same name, such as `localhost`.
+        Some(rustls::Error::InvalidCertificate(
+            CertificateError::UnknownIssuer
+            | CertificateError::BadSignature
+            | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. },
+        )) => io::Error::other(
+            "invalid peer certificate: UnknownIssuer. Name the file of its certificate authority (--ca)",
+        ),
+        _ => error,
     }
 }

@@ -31,8 +31,14 @@ const FILE_READ_INTERVAL: Duration = Duration::from_millis(100);
 /// A token, or a file that contains it.
 pub(crate) struct ClientToken {
     file: Option<PathBuf>,
-    /// The header for the requests, and the time at which the file was read.
-    header: Mutex<(HeaderValue, Duration)>,
+    header: Mutex<CachedHeader>,
+}
+
+/// The `authorization` header for the requests.
+struct CachedHeader {
+    value: HeaderValue,
+    /// The time at which the file was last read, on [`BootClock`].
+    read_at: Duration,
 }
 
 impl std::fmt::Debug for ClientToken {
@@ -47,46 +53,56 @@ impl ClientToken {
     pub(crate) fn new(token: &str) -> Result<Arc<Self>, Error> {
         Ok(Arc::new(Self {
             file: None,
-            header: Mutex::new((header(token)?, Duration::ZERO)),
+            header: Mutex::new(CachedHeader {
+                value: header(token)?,
+                read_at: Duration::ZERO,
+            }),
         }))
     }
 
     pub(crate) fn from_file(path: PathBuf) -> Result<Arc<Self>, Error> {
         let token = read_text(&path).map_err(|error| Error::Argument(error.to_string()));
-        let header = token
+        let value = token
             .and_then(|token| header(&token))
             .map_err(|error| Error::Argument(format!("token file {}: {error}", shown_path(&path))))?;
         Ok(Arc::new(Self {
             file: Some(path),
-            header: Mutex::new((header, BootClock.now())),
+            header: Mutex::new(CachedHeader {
+                value,
+                read_at: BootClock.now(),
+            }),
         }))
     }
 
     /// Lets the next request read the file, because the server has refused the token.
     pub(crate) fn expire(&self) {
-        self.header.lock().unwrap_or_else(PoisonError::into_inner).1 = Duration::ZERO;
+        self.header.lock().unwrap_or_else(PoisonError::into_inner).read_at = Duration::ZERO;
     }
 
-    /// Returns the header. A file that has changed is used within a second; if it is missing or invalid, the earlier token.
+    /// Returns the header. A file that has changed is used within a second. If it is missing or invalid, the earlier token
+    /// remains in use.
     fn header(&self) -> HeaderValue {
         let mut current = self.header.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(path) = &self.file
-            && BootClock.now() - current.1 > FILE_READ_INTERVAL
+            && BootClock.now() - current.read_at > FILE_READ_INTERVAL
         {
-            current.1 = BootClock.now();
+            current.read_at = BootClock.now();
             // A file is empty for a moment while it is overwritten.
-            let token = read_text(path).ok().filter(|token| !token.trim().is_empty());
-            if let Some(changed) = token.and_then(|token| header(&token).ok()) {
-                current.0 = changed;
+            if let Ok(token) = read_text(path)
+                && !token.trim().is_empty()
+                && let Ok(changed) = header(&token)
+            {
+                current.value = changed;
             }
         }
-        current.0.clone()
+        current.value.clone()
     }
 }
 
 fn header(token: &str) -> Result<HeaderValue, Error> {
-    let value = HeaderValue::from_str(&format!("Bearer {}", token.trim_start_matches('\u{feff}').trim()));
-    let mut value = value
+    // Some editors start a file with a byte order mark.
+    let token = token.trim_start_matches('\u{feff}').trim();
+    let mut value = HeaderValue::from_str(&format!("Bearer {token}"))
         .map_err(|_| Error::Argument("the token contains invalid characters: it must be a single line".to_owned()))?;
     value.set_sensitive(true);
     Ok(value)
@@ -152,7 +168,8 @@ impl Service<Request<Body>> for Channel {
 /// Replaces the web page of a proxy by an error. The gRPC library would take it for the start of a stream, and try to decode it.
 fn require_grpc(response: Response<Body>) -> Response<Body> {
     let content_type = response.headers().get(CONTENT_TYPE);
-    if response.status().is_success() && content_type.is_some_and(|it| it.as_bytes().starts_with(b"application/grpc")) {
+    let is_grpc = content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"));
+    if response.status().is_success() && is_grpc {
         return response;
     }
     Status::unavailable(format!("HTTP {} from a proxy or another service", response.status())).into_http()

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use prost::Message as _;
 use ticketlock_proto::fields::Fields;
 use ticketlock_proto::v1;
 
@@ -27,14 +26,19 @@ impl<C: LockObserver> SessionState<C> {
         if self.is_welcomed {
             fields = self.outbox.take_calls();
         }
+        // The calls are encoded already, so only the other fields are appended to them.
+        let heartbeat = self.is_welcomed && self.is_heartbeat_due;
+        if heartbeat {
+            self.is_heartbeat_due = false;
+        }
         let rest = v1::SessionRequest {
             number: self.record_sent_message(now),
             seen: self.last_received,
             hello: self.hello.take(),
-            heartbeat: self.is_welcomed && std::mem::take(&mut self.is_heartbeat_due),
+            heartbeat,
             calls: Vec::new(),
         };
-        rest.encode_raw(&mut fields.0);
+        fields.merge(&rest);
         Some(fields)
     }
 
@@ -49,42 +53,65 @@ impl<C: LockObserver> SessionState<C> {
 
     /// Does all work that is due at `now`, and returns the time of the next work.
     pub(super) fn tick(&mut self, now: Duration) -> Duration {
-        while let Some(lock_id) = self.pop_due_renewal(now) {
-            let entry = self.locks.get(&lock_id).filter(|entry| !entry.is_unlocking);
-            // Include this deadline, because the next check of all locks may be later.
-            let give_up_at = entry.and_then(|entry| entry.give_up_at);
-            let is_active = entry.is_some();
-            self.next_expiry = self.next_expiry.into_iter().chain(give_up_at).min();
-            if is_active && self.is_welcomed {
-                self.send_renewal(lock_id);
-            } else if is_active {
-                self.schedule_renewal(lock_id, now + CHECK_INTERVAL);
-            }
-        }
-        while let Some((at, id)) = self.retries.first().copied().filter(|(at, _)| *at <= now) {
-            self.retries.remove(&(at, id));
-            if let Some(PendingCall::Unlock(unlock)) = self.pending_calls.remove(&id) {
-                self.send_unlock(id, &unlock);
-                self.pending_calls.insert(id, PendingCall::Unlock(unlock));
-            } else if let Some(entry) = self.locks.get_mut(&id).filter(|entry| !entry.is_unlocking) {
-                entry.is_backing_off = false;
-                let is_held = matches!(entry.phase, Phase::Held { .. });
-                self.send_lock_request(id, is_held);
-            }
-        }
+        self.send_due_renewals(now);
+        self.send_due_retries(now);
         let has_expired = self.next_expiry.is_some_and(|at| at <= now);
         if self.next_heartbeat.is_none_or(|at| at <= now) || has_expired || !self.is_welcomed {
             // A single lock has no heartbeats to spread, and a random number costs a system call.
             let fraction = if self.is_plain { 0.0 } else { self.random_fraction() };
             self.check_deadlines(now, 1.0 - 0.1 * fraction);
         }
-        let next = self.next_heartbeat.unwrap_or(now + PAUSE_MAX);
-        let planned = [self.next_renewal(), self.retries.first().copied()];
-        let planned = planned.into_iter().flatten().map(|(at, _)| at).chain(self.next_expiry);
-        planned.fold(next, Duration::min).max(now + Duration::from_millis(1))
+        let mut next = self.next_heartbeat.unwrap_or(now + PAUSE_MAX);
+        if let Some((at, _)) = self.next_renewal() {
+            next = next.min(at);
+        }
+        if let Some(&(at, _)) = self.retries.first() {
+            next = next.min(at);
+        }
+        if let Some(at) = self.next_expiry {
+            next = next.min(at);
+        }
+        next.max(now + Duration::from_millis(1))
     }
 
-    /// Requests a heartbeat, and gives up locks and unlocks that the server did not confirm in time.
+    /// Sends the `renew` calls that are due. While there is no stream, it postpones them.
+    fn send_due_renewals(&mut self, now: Duration) {
+        while let Some(lock_id) = self.pop_due_renewal(now) {
+            let Some(entry) = self.locks.get(&lock_id).filter(|entry| !entry.is_unlocking) else {
+                continue;
+            };
+            // Include this deadline, because the next check of all locks may be later.
+            if let Some(give_up_at) = entry.give_up_at {
+                keep_minimum(&mut self.next_expiry, give_up_at);
+            }
+            if self.is_welcomed {
+                self.send_renewal(lock_id);
+            } else {
+                self.schedule_renewal(lock_id, now + CHECK_INTERVAL);
+            }
+        }
+    }
+
+    /// Repeats the unlocks and lock requests whose pause is over.
+    fn send_due_retries(&mut self, now: Duration) {
+        while let Some(&(at, id)) = self.retries.first()
+            && at <= now
+        {
+            self.retries.remove(&(at, id));
+            if let Some(PendingCall::Unlock(unlock)) = self.pending_calls.remove(&id) {
+                self.send_unlock(id, &unlock);
+                self.pending_calls.insert(id, PendingCall::Unlock(unlock));
+            } else if let Some(entry) = self.locks.get_mut(&id)
+                && !entry.is_unlocking
+            {
+                entry.is_backing_off = false;
+                self.send_lock_request(id);
+            }
+        }
+    }
+
+    /// Requests a heartbeat, and gives up locks and unlocks that the server did not confirm in time. The pause until the next
+    /// heartbeat is multiplied by `jitter`.
     fn check_deadlines(&mut self, now: Duration, jitter: f64) {
         let mut shortest_ttl = None;
         let mut expired_ids = Vec::new();
@@ -94,28 +121,26 @@ impl<C: LockObserver> SessionState<C> {
                 continue;
             };
             if !entry.needs_renew_calls {
-                shortest_ttl = Some(shortest_ttl.map_or(ttl, |other: Duration| other.min(ttl)));
+                keep_minimum(&mut shortest_ttl, ttl);
             }
             // A grant that is not reported yet cannot be lost. It is reported once it is confirmed.
-            let is_reported = !entry.is_unanswered && !entry.is_unlocking;
-            match entry.give_up_at.filter(|_| is_reported) {
-                Some(until) if until <= now => {
-                    entry.has_expired = true;
-                    let is_max_hold = entry.is_last_lease
-                        && entry.options.max_hold.is_some()
-                        && entry.status.release_request.is_none();
-                    expired_ids.push((
-                        *id,
-                        if is_max_hold {
-                            LostReason::MaxHold
-                        } else {
-                            LostReason::Unconfirmed
-                        },
-                    ));
-                }
-                Some(until) => self.next_expiry = Some(self.next_expiry.map_or(until, |next| next.min(until))),
-                None => {}
+            if entry.is_unanswered || entry.is_unlocking {
+                continue;
             }
+            let Some(give_up_at) = entry.give_up_at else { continue };
+            if give_up_at > now {
+                keep_minimum(&mut self.next_expiry, give_up_at);
+                continue;
+            }
+            entry.has_expired = true;
+            let is_max_hold =
+                entry.is_last_lease && entry.options.max_hold.is_some() && entry.status.release_request.is_none();
+            let reason = if is_max_hold {
+                LostReason::MaxHold
+            } else {
+                LostReason::Unconfirmed
+            };
+            expired_ids.push((*id, reason));
         }
         for (id, reason) in expired_ids {
             // The server may still hold the lock.
@@ -126,7 +151,10 @@ impl<C: LockObserver> SessionState<C> {
         // Frees the memory of a burst.
         self.locks.shrink_to(4 * self.locks.len() + 64);
         self.pending_calls.shrink_to(4 * self.pending_calls.len() + 64);
-        let pause = shortest_ttl.map_or(self.heartbeat_interval, |ttl| (ttl / 3).min(self.heartbeat_interval));
+        let pause = match shortest_ttl {
+            Some(ttl) => (ttl / 3).min(self.heartbeat_interval),
+            None => self.heartbeat_interval,
+        };
         let pause = pause.max(CHECK_INTERVAL).mul_f64(jitter);
         self.next_heartbeat = Some(now + pause);
         self.is_heartbeat_due = self.is_welcomed;
@@ -138,7 +166,7 @@ impl<C: LockObserver> SessionState<C> {
     pub(super) fn should_replace_stream(&self, now: Duration) -> bool {
         let survives = |entry: &LockEntry<C>| match entry.options.on_disconnect {
             None | Some(OnDisconnect::Grace(_)) => true,
-            Some(OnDisconnect::Lease) => matches!(entry.phase, Phase::Held { .. }),
+            Some(OnDisconnect::Lease) => entry.is_held(),
             Some(OnDisconnect::Release) => false,
         };
         let is_silent = self.unanswered_since.is_some_and(|since| since + SILENT_AFTER <= now);
@@ -161,5 +189,12 @@ impl<C: LockObserver> SessionState<C> {
             }
             self.report_refusal(id, error.clone());
         }
+    }
+}
+
+/// Sets `minimum` to `value`, unless it already contains a smaller one.
+fn keep_minimum(minimum: &mut Option<Duration>, value: Duration) {
+    if minimum.is_none_or(|smallest| value < smallest) {
+        *minimum = Some(value);
     }
 }

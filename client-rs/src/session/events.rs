@@ -24,7 +24,11 @@ const FIRST_RENEWAL_PAUSE: Duration = Duration::from_millis(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// The callback of a caller with its arguments. The session calls it after it has released the state.
-pub(super) type QueuedCallback = (OnQueued, Queued, WaitDetails);
+pub(super) struct QueuedCallback {
+    pub callback: OnQueued,
+    pub position: Queued,
+    pub details: WaitDetails,
+}
 
 impl<C: LockObserver> SessionState<C> {
     /// Handles a message of the current stream. Returns callbacks to call after the state is released.
@@ -38,7 +42,11 @@ impl<C: LockObserver> SessionState<C> {
         }
         for event in message.events.drain(..) {
             match event.event {
-                Some(Event::Queued(wire)) => callbacks.extend(self.on_queued(event.id, wire, event.wait_details, now)),
+                Some(Event::Queued(wire)) => {
+                    if let Some(callback) = self.on_queued(event.id, wire, event.wait_details, now) {
+                        callbacks.push(callback);
+                    }
+                }
                 Some(content) => self.on_event(event.id, event.as_of, content, now),
                 None => {}
             }
@@ -67,8 +75,7 @@ impl<C: LockObserver> SessionState<C> {
         if !self.replace_store_id(store_id) {
             return;
         }
-        let is_held = |entry: &LockEntry<C>| matches!(entry.phase, Phase::Held { .. });
-        for id in ids_in_order(&self.locks, is_held) {
+        for id in ids_in_order(&self.locks, LockEntry::is_held) {
             self.report_loss(id, LostReason::StoreChanged);
         }
     }
@@ -82,7 +89,6 @@ impl<C: LockObserver> SessionState<C> {
         self.is_heartbeat_due = true;
         for id in ids_in_order(&self.locks, |entry| !entry.is_unlocking) {
             let Some(entry) = self.locks.get_mut(&id) else { continue };
-            let is_held = matches!(entry.phase, Phase::Held { .. });
             if is_new_store && entry.was_sent {
                 self.report_loss(id, LostReason::StoreChanged);
                 continue;
@@ -91,7 +97,7 @@ impl<C: LockObserver> SessionState<C> {
             if let Phase::Waiting { is_queued } = &mut entry.phase {
                 *is_queued = false;
             }
-            self.send_lock_request(id, is_held);
+            self.send_lock_request(id);
         }
         for id in ids_in_order(&self.pending_calls, |_| true) {
             if let Some(PendingCall::Unlock(unlock)) = self.pending_calls.remove(&id) {
@@ -101,6 +107,8 @@ impl<C: LockObserver> SessionState<C> {
         }
     }
 
+    /// Handles an event of the lock or the call with this id. `as_of` is the number of the latest message of the client that the server
+    /// had received.
     fn on_event(&mut self, id: u64, as_of: u64, event: Event, now: Duration) {
         match event {
             Event::Granted(wire) => self.on_granted(id, as_of, wire, now),
@@ -144,6 +152,7 @@ impl<C: LockObserver> SessionState<C> {
         self.locks.get(&id).is_some_and(|entry| entry.has_had_ticket)
     }
 
+    /// Handles a queue position. Returns the callback that reports it, if the caller has set one.
     fn on_queued(
         &mut self,
         id: u64,
@@ -164,14 +173,20 @@ impl<C: LockObserver> SessionState<C> {
         entry.grant = None;
         entry.has_had_ticket = true;
         entry.phase = Phase::Waiting { is_queued: true };
-        let details = details.map(|it| WaitDetails::new(*it)).unwrap_or_default();
-        Some((entry.options.on_queued.clone()?, convert::queued(wire), details))
+        let details = details.map(|wire| WaitDetails::new(*wire)).unwrap_or_default();
+        let callback = entry.options.on_queued.clone()?;
+        Some(QueuedCallback {
+            callback,
+            position: convert::queued(wire),
+            details,
+        })
     }
 
     /// Unlocks a lock on the server that no caller needs any more.
     pub(super) fn abandon(&mut self, id: u64, now: Duration) {
         let Some(entry) = self.locks.get_mut(&id) else { return };
-        if !std::mem::replace(&mut entry.is_unlocking, true) {
+        if !entry.is_unlocking {
+            entry.is_unlocking = true;
             self.start_unlock(PendingUnlock {
                 lock_id: id,
                 outcome: Outcome::default(),
@@ -182,6 +197,7 @@ impl<C: LockObserver> SessionState<C> {
         }
     }
 
+    /// Handles a grant. It starts the lease and its renewals, and reports the grant to the caller if the lease is guaranteed.
     fn on_granted(&mut self, id: u64, as_of: u64, wire: v1::Granted, now: Duration) {
         let sent = self.sent_at(as_of);
         let ack_timeout = self.ack_timeout;
@@ -197,7 +213,8 @@ impl<C: LockObserver> SessionState<C> {
             // The lock was lost and granted again in the meantime. No caller knows about the new grant.
             *token = wire.fencing_token;
             self.abandon(id, now);
-            return self.report_loss(id, LostReason::Disconnected);
+            self.report_loss(id, LostReason::Disconnected);
+            return;
         }
         entry.granted_as_of = Some(as_of);
         entry.has_had_ticket = true;
@@ -206,7 +223,7 @@ impl<C: LockObserver> SessionState<C> {
         let is_immediate = matches!(entry.phase, Phase::Waiting { is_queued: false }) && !entry.is_resumed;
         // A request that was repeated on another connection may have been granted earlier, so the lease does not count
         // from this message.
-        let sent = sent.filter(|_| is_immediate || !self.is_plain);
+        let sent = if self.is_plain && !is_immediate { None } else { sent };
         entry.phase = Phase::Held {
             token: wire.fencing_token,
             ttl,
@@ -219,17 +236,22 @@ impl<C: LockObserver> SessionState<C> {
             .max_hold_left
             .is_some_and(|left| convert::duration(left) <= ttl.min(ack_timeout));
         entry.give_up_at = entry.give_up_at.max(Some(now + ttl));
-        Self::extend_lease(entry, sent, if is_immediate { ttl } else { ttl.min(ack_timeout) });
+        let guaranteed = if is_immediate { ttl } else { ttl.min(ack_timeout) };
+        Self::extend_lease(entry, sent, guaranteed);
         if entry.is_unanswered {
             entry.grant = Some(Grant::new(wire, ttl));
         }
         if self.is_plain {
-            entry.update_status(|status| (status.lacks_required_stream, status.is_disconnected) = (false, false));
+            entry.update_status(|status| {
+                status.lacks_required_stream = false;
+                status.is_disconnected = false;
+            });
             entry.report_grant(&mut self.answered_callers);
         } else {
             entry.report_grant_if_held(now, &mut self.answered_callers);
         }
-        self.schedule_lease_renewal(id, if sent.is_some() { ttl / 3 } else { FIRST_RENEWAL_PAUSE }, now);
+        let pause = if sent.is_some() { ttl / 3 } else { FIRST_RENEWAL_PAUSE };
+        self.schedule_lease_renewal(id, pause, now);
         if !is_immediate && !self.is_plain {
             self.unacked_grants.push(id);
         }
@@ -239,9 +261,8 @@ impl<C: LockObserver> SessionState<C> {
     fn schedule_lease_renewal(&mut self, id: u64, pause: Duration, now: Duration) {
         let Some(entry) = self.locks.get(&id) else { return };
         if entry.needs_renew_calls {
-            return self.schedule_renewal(id, now + pause);
-        }
-        if self.next_heartbeat.is_none_or(|next| now + pause < next) {
+            self.schedule_renewal(id, now + pause);
+        } else if self.next_heartbeat.is_none_or(|next| now + pause < next) {
             self.next_heartbeat = Some(now + pause);
             self.has_earlier_deadline = true;
         }
@@ -276,6 +297,7 @@ impl<C: LockObserver> SessionState<C> {
         }
     }
 
+    /// Extends the leases of all locks that the server has renewed for a heartbeat.
     fn on_heartbeat_done(&mut self, heartbeat: &v1::HeartbeatDone, now: Duration) {
         let sent = self.sent_at(heartbeat.as_of);
         let mut shorter = BTreeMap::new();
@@ -309,7 +331,9 @@ impl<C: LockObserver> SessionState<C> {
 
     /// Completes an unlock, which was successful or has failed.
     pub(super) fn finish_unlock(&mut self, unlock: PendingUnlock<C>, answer: Result<UnlockResult, Error>) {
-        self.finished_unlocks.extend(unlock.unfinished);
+        if let Some(unfinished) = unlock.unfinished {
+            self.finished_unlocks.push(unfinished);
+        }
         let Some(entry) = &mut self.locks.remove(&unlock.lock_id) else {
             return;
         };
@@ -323,13 +347,16 @@ impl<C: LockObserver> SessionState<C> {
             UnlockResult::Released { .. } | UnlockResult::Cancelled => Ok(Unlocked::Unlocked),
             // An earlier attempt has probably released the lock, and its response was lost. But the server gives the same answer if
             // another program has released it, or if the store was restored from an older backup.
-            UnlockResult::AlreadyReleased { ended_by: None } if was_held => match (is_repeated, needs_record) {
-                (false, _) => Ok(LostReason::Unlocked.into()),
-                (true, false) => Ok(Unlocked::Unlocked),
-                (true, true) => Err(Error::no_answer(
-                    "the lock has ended, but no server has confirmed the success of its job".to_owned(),
-                )),
-            },
+            UnlockResult::AlreadyReleased { ended_by: None } if was_held => {
+                if !is_repeated {
+                    Ok(LostReason::Unlocked.into())
+                } else if needs_record {
+                    let message = "the lock has ended, but no server has confirmed the success of its job";
+                    Err(Error::no_answer(message.to_owned()))
+                } else {
+                    Ok(Unlocked::Unlocked)
+                }
+            }
             // There never was a ticket.
             UnlockResult::NotFound if was_waiting => Ok(Unlocked::Unlocked),
             UnlockResult::AlreadyReleased { ended_by } => Ok(ended_by.unwrap_or(LostReason::Unknown).into()),
@@ -342,9 +369,12 @@ impl<C: LockObserver> SessionState<C> {
             Ok(Unlocked::AlreadyLost(reason)) => status.lost_reason = Some(reason.clone()),
             Err(_) => status.lost_reason = Some(LostReason::Unconfirmed),
         });
-        self.answered_callers.extend(entry.observer.on_unlocked(answer));
+        if let Some(caller) = entry.observer.on_unlocked(answer) {
+            self.answered_callers.push(caller);
+        }
     }
 
+    /// Handles an error in response to the call with this id, which is an unlock, a renewal or a lock request.
     pub(super) fn on_error(&mut self, id: u64, error: Error, now: Duration) {
         match self.pending_calls.remove(&id) {
             Some(PendingCall::Unlock(mut unlock)) => {
@@ -382,7 +412,7 @@ impl<C: LockObserver> SessionState<C> {
         let Some(entry) = self.locks.get(&id).filter(|entry| !entry.is_unlocking) else {
             return;
         };
-        let is_held = matches!(entry.phase, Phase::Held { .. });
+        let is_held = entry.is_held();
         match error.recovery() {
             Recovery::RetryElsewhere if self.is_plain => {
                 self.has_to_reconnect = true;
@@ -408,7 +438,8 @@ impl<C: LockObserver> SessionState<C> {
     /// 50 % longer than requested, so that the clients do not come back together.
     fn back_off(&mut self, id: u64, error: Error, now: Duration) {
         let delay = error.retry_after().unwrap_or(RETRY_PAUSE);
-        let at = now.saturating_add(delay.saturating_add((delay / 2).mul_f64(self.random_fraction())));
+        let jitter = (delay / 2).mul_f64(self.random_fraction());
+        let at = now.saturating_add(delay.saturating_add(jitter));
         let Some(entry) = self.locks.get_mut(&id) else { return };
         // The refused attempt has changed nothing, but the server may know an earlier one.
         entry.was_sent = entry.is_resumed;
@@ -426,11 +457,12 @@ impl<C: LockObserver> SessionState<C> {
 
     /// Schedules a call to be sent again after a pause.
     fn schedule_retry(&mut self, id: u64, error: &Error, now: Duration) {
-        self.retries
-            .insert((now + error.retry_after().unwrap_or(RETRY_PAUSE), id));
+        let pause = error.retry_after().unwrap_or(RETRY_PAUSE);
+        self.retries.insert((now + pause, id));
         self.has_earlier_deadline = true;
     }
 
+    /// Reports `error` to a caller that still waits, or `reason` to one that has a guard.
     fn report_refusal_or_loss(&mut self, id: u64, error: Error, reason: LostReason) {
         if self.locks.get(&id).is_some_and(|entry| entry.is_unanswered) {
             self.report_refusal(id, error);

@@ -25,8 +25,9 @@ impl LockHandle {
     /// Lets the next unlock report that `max_hold` has ended the work.
     pub(crate) fn set_max_hold_reached(&self) {
         self.session.update(|state| {
-            let entry = state.locks.get_mut(&self.id);
-            entry.into_iter().for_each(|it| it.is_max_hold_reached = true);
+            if let Some(entry) = state.locks.get_mut(&self.id) {
+                entry.is_max_hold_reached = true;
+            }
         });
     }
 
@@ -50,10 +51,12 @@ fn session_for_lock(inner: &Arc<ClientState>) -> Arc<Session> {
     if !inner.plain_streams {
         return Arc::clone(&inner.session);
     }
-    let session = Session::new(Arc::clone(&inner.clock), Arc::clone(&inner.random), true);
+    let is_plain = true;
+    let session = Session::new(Arc::clone(&inner.clock), Arc::clone(&inner.random), is_plain);
     let mut all = inner.plain_sessions();
+    // Remove ended sessions only if the list is full, and then leave room for as many again, so that few requests pay for this.
     if all.len() == all.capacity() {
-        all.retain(|it| it.strong_count() > 0);
+        all.retain(|session| session.strong_count() > 0);
         let room = all.len() + 16;
         all.reserve(room);
     }

@@ -38,6 +38,7 @@ impl UnfinishedUnlock {
     pub(crate) fn new(inner: &Arc<ClientState>) -> Self {
         inner.unfinished_unlocks.send_if_modified(|count| {
             *count += 1;
+            // Nobody waits for a higher count, so nobody is notified.
             false
         });
         Self(Arc::clone(inner))
@@ -112,15 +113,13 @@ impl Session {
         let mut shared = self.shared();
         let state = &mut shared.state;
         let result = change(state);
-        let (has_earlier_deadline, has_to_reconnect) = (
-            std::mem::take(&mut state.has_earlier_deadline),
-            std::mem::take(&mut state.has_to_reconnect),
-        );
+        let has_earlier_deadline = std::mem::take(&mut state.has_earlier_deadline);
+        let has_to_reconnect = std::mem::take(&mut state.has_to_reconnect);
         // Order: drop these after the mutex is released. One of them may hold the last reference to the client, and
         // dropping the client locks the mutex again.
-        let finished_unlocks = (!state.finished_unlocks.is_empty()).then(|| state.finished_unlocks.split_off(0));
+        let finished_unlocks = take_items(&mut state.finished_unlocks);
         // Order: the same for the callers, whose next calls would have to wait for the mutex.
-        let callers = (!state.answered_callers.is_empty()).then(|| state.answered_callers.split_off(0));
+        let callers = take_items(&mut state.answered_callers);
         state.answers_since_sent += callers.as_ref().map_or(0, Vec::len);
         let waker = if state.has_to_send() || state.is_finished() {
             shared.request_waker.take()
@@ -129,7 +128,9 @@ impl Session {
         };
         drop(shared);
         if let Some(callers) = callers {
-            callers.into_iter().for_each(Waker::wake);
+            for caller in callers {
+                caller.wake();
+            }
         }
         if let Some(waker) = waker {
             waker.wake();
@@ -178,6 +179,14 @@ impl Session {
     pub(crate) fn detach(&self, id: u64) -> bool {
         self.update(|state| state.detach(id))
     }
+}
+
+/// Moves all items out of `list`, which keeps its capacity for the next ones. Returns `None` if it is empty.
+fn take_items<T>(list: &mut Vec<T>) -> Option<Vec<T>> {
+    if list.is_empty() {
+        return None;
+    }
+    Some(list.split_off(0))
 }
 
 /// Unlocks all locks of a client, and rejects new requests.

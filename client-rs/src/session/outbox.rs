@@ -17,9 +17,35 @@ const CALLS_MAX: usize = 1_000;
 /// Bound: a message of this size gets no further call. A call has less than 16 KiB, and the server accepts 64 KiB.
 const FULL_BYTES: usize = 44 * 1024;
 
-/// The field `calls` of the next messages, each with its number of calls.
+/// The tag of the field `lock` in `SessionCall`.
+const LOCK_TAG: u64 = 2;
+/// The tag of the field `unlock` in `SessionCall`.
+const UNLOCK_TAG: u64 = 3;
+/// The tag of the field `renew` in `SessionCall`.
+const RENEW_TAG: u64 = 4;
+/// The tag of the field `calls` in `SessionRequest`.
+const CALLS_TAG: u64 = 5;
+
+/// The calls that are not sent yet, grouped into messages.
 #[derive(Default)]
-pub(super) struct Outbox(VecDeque<(Fields, usize)>);
+pub(super) struct Outbox {
+    batches: VecDeque<Batch>,
+}
+
+/// The calls of one `SessionRequest`.
+#[derive(Default)]
+struct Batch {
+    /// The encoded field `calls`.
+    fields: Fields,
+    call_count: usize,
+}
+
+impl Batch {
+    fn is_full(&self) -> bool {
+        let Fields(bytes) = &self.fields;
+        self.call_count >= CALLS_MAX || bytes.len() >= FULL_BYTES
+    }
+}
 
 /// The fields of an unlock that are not part of its lock request.
 pub(super) struct UnlockCall {
@@ -32,12 +58,12 @@ pub(super) struct UnlockCall {
 
 impl Outbox {
     pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.batches.is_empty()
     }
 
     /// Removes the calls for one `SessionRequest`.
     pub(super) fn take_calls(&mut self) -> Fields {
-        self.0.pop_front().unwrap_or_default().0
+        self.batches.pop_front().unwrap_or_default().fields
     }
 
     /// Adds a `LockRequest`, which requests the lock or resumes an earlier request.
@@ -49,31 +75,36 @@ impl Outbox {
         let policy = options.on_disconnect.map(convert::on_disconnect_to_wire);
         let (on_disconnect, grace) = policy.unwrap_or((v1::OnDisconnect::Grace.into(), None));
         let client_renews = true;
-        self.add(id, 2, |it| {
-            it.text(1, &options.key).bytes(3, Some(&options.request_id));
-            it.message(4, |it| it.signed(2, i32::from(attach)));
-            it.signed(5, mode).number(6, permits).number(7, capacity);
-            it.duration(8, options.ttl.map(convert::duration_to_wire));
-            it.duration(9, options.wait.map(convert::duration_to_wire));
-            it.signed(10, on_disconnect).duration(11, grace);
-            it.signed(12, convert::same_owner_to_wire(options.same_owner));
-            it.number(20, client_renews);
-            match options.has_further_options() {
-                true => it.merge(&further_options(options)),
-                false => it,
+        self.add(id, LOCK_TAG, |request| {
+            request.text(1, &options.key);
+            request.bytes(3, Some(&options.request_id));
+            request.message(4, |nested| nested.signed(2, i32::from(attach)));
+            request.signed(5, mode);
+            request.number(6, permits);
+            request.number(7, capacity);
+            request.duration(8, options.ttl.map(convert::duration_to_wire));
+            request.duration(9, options.wait.map(convert::duration_to_wire));
+            request.signed(10, on_disconnect);
+            request.duration(11, grace);
+            request.signed(12, convert::same_owner_to_wire(options.same_owner));
+            request.number(20, client_renews);
+            if options.has_further_options() {
+                request.merge(&further_options(options));
             }
+            request
         });
     }
 
     /// Adds an `UnlockRequest`. Its request id identifies both a waiting ticket and a hold.
     pub(super) fn unlock(&mut self, id: u64, options: &LockOptions, call: &UnlockCall) {
-        self.add(id, 3, |it| {
-            it.text(1, &options.key).number(3, call.fencing_token);
-            it.bytes(4, Some(&options.request_id));
+        self.add(id, UNLOCK_TAG, |request| {
+            request.text(1, &options.key);
+            request.number(3, call.fencing_token);
+            request.bytes(4, Some(&options.request_id));
             if call.outcome.is_none() && !call.abandoned {
-                return it;
+                return request;
             }
-            it.merge(&v1::UnlockRequest {
+            request.merge(&v1::UnlockRequest {
                 outcome: call.outcome.clone(),
                 abandoned: call.abandoned,
                 max_hold_reached: call.max_hold_reached,
@@ -84,18 +115,22 @@ impl Outbox {
 
     /// Adds a `RenewItem` that keeps the length of the lease.
     pub(super) fn renew(&mut self, id: u64, key: &str, fencing_token: u64) {
-        self.add(id, 4, |it| it.text(1, key).number(2, fencing_token));
+        self.add(id, RENEW_TAG, |item| item.text(1, key).number(2, fencing_token));
     }
 
     /// Adds a `SessionCall`, whose field with this tag is the request.
     fn add(&mut self, id: u64, tag: u64, request: impl FnOnce(&mut Fields) -> &mut Fields) {
-        let is_full = |(fields, calls): &(Fields, usize)| *calls >= CALLS_MAX || fields.0.len() >= FULL_BYTES;
-        if self.0.back().is_none_or(is_full) {
-            self.0.push_back((Fields(Vec::with_capacity(1_000)), 0));
+        if self.batches.back().is_none_or(Batch::is_full) {
+            self.batches.push_back(Batch {
+                fields: Fields(Vec::with_capacity(1_000)),
+                call_count: 0,
+            });
         }
-        if let Some((fields, calls)) = self.0.back_mut() {
-            fields.message(5, |it| it.number(1, id).message(tag, request));
-            *calls += 1;
+        if let Some(batch) = self.batches.back_mut() {
+            batch
+                .fields
+                .message(CALLS_TAG, |call| call.number(1, id).message(tag, request));
+            batch.call_count += 1;
         }
     }
 }
@@ -123,8 +158,9 @@ fn further_options(options: &LockOptions) -> v1::LockRequest {
     }
 }
 
-/// Converts the fields of a `SessionRequest`, for those who need its single calls.
+/// Decodes a `SessionRequest` again. Plain streams need this, because they send each call separately.
 pub(super) fn decode(request: &Fields) -> v1::SessionRequest {
+    let Fields(bytes) = request;
     // Never fails, because this module has encoded it.
-    prost::Message::decode(request.0.as_slice()).unwrap_or_default()
+    prost::Message::decode(bytes.as_slice()).unwrap_or_default()
 }

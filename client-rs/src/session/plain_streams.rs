@@ -46,8 +46,16 @@ type OpenFuture = Pin<Box<dyn Future<Output = Result<LockReply, Error>> + Send>>
 /// The result of a call, or `None` if the state machine does not need it.
 type CallAnswer = Option<Result<Event, Error>>;
 
-/// A call in progress. It returns the id of the call, the number of its message, and its result.
-type CallFuture = Pin<Box<dyn Future<Output = (u64, u64, CallAnswer)> + Send>>;
+/// Identifies a call of the state machine.
+#[derive(Clone, Copy, Default)]
+struct CallOrigin {
+    id: u64,
+    /// The number of the message that contained the call. A lease in the answer counts from the time when that message was sent.
+    message_number: u64,
+}
+
+/// A call in progress.
+type CallFuture = Pin<Box<dyn Future<Output = (CallOrigin, CallAnswer)> + Send>>;
 
 /// The connection between the state machine of a single lock and the server.
 pub(super) struct PlainTransport {
@@ -55,11 +63,11 @@ pub(super) struct PlainTransport {
     requests: RequestStream,
     /// Calls that are not sent yet, each with the number of its message.
     unsent: VecDeque<(u64, v1::SessionCall)>,
-    /// The id of the lock request, and the number of its message.
-    lock_call: (u64, u64),
+    lock_call: CallOrigin,
+    /// The lock request, until the server responds to it.
     opening: Option<OpenFuture>,
     stream: Option<LockStream>,
-    /// Those of the response that is being converted.
+    /// The details of the latest response on the stream, until they are passed on with its event.
     wait_details: Option<Box<v1::WaitDetails>>,
     /// The end of the stream is not an error, because the lock has ended or is being unlocked.
     may_end: bool,
@@ -77,7 +85,7 @@ impl PlainTransport {
                 has_yielded: false,
             },
             unsent: VecDeque::new(),
-            lock_call: (0, 0),
+            lock_call: CallOrigin::default(),
             opening: None,
             stream: None,
             wait_details: None,
@@ -96,12 +104,16 @@ impl PlainTransport {
             {
                 self.send(number, call);
             }
-            let (id, as_of, answer) = tokio::select! {
+            let (origin, answer) = tokio::select! {
                 biased;
                 // Order: read the stream first. It contains the reason of a loss, while the response to a renewal does
                 // not.
-                response = next_response(&mut self.stream) => (self.lock_call.0, 0, self.on_response(response)?),
-                reply = next_reply(&mut self.opening) => (self.lock_call.0, self.lock_call.1, self.on_reply(reply)?),
+                response = next_response(&mut self.stream) => {
+                    // No message has the number 0, so an event on the stream guarantees no lease.
+                    let origin = CallOrigin { id: self.lock_call.id, message_number: 0 };
+                    (origin, self.on_response(response)?)
+                }
+                reply = next_reply(&mut self.opening) => (self.lock_call, self.on_reply(reply)?),
                 answer = next_answer(&mut self.calls) => answer,
                 request = self.requests.next(), if self.opening.is_none() => match request {
                     Some(request) => {
@@ -114,12 +126,11 @@ impl PlainTransport {
             };
             match answer {
                 Some(Ok(event)) => {
-                    let event = Some(event);
                     return Ok(Some(v1::SessionResponse {
                         events: vec![v1::SessionEvent {
-                            id,
-                            as_of,
-                            event,
+                            id: origin.id,
+                            as_of: origin.message_number,
+                            event: Some(event),
                             wait_details: self.wait_details.take(),
                         }],
                         ..v1::SessionResponse::default()
@@ -127,7 +138,9 @@ impl PlainTransport {
                 }
                 Some(Err(error)) => {
                     let now = self.inner.clock.now();
-                    self.requests.session.update(|state| state.on_error(id, error, now));
+                    self.requests
+                        .session
+                        .update(|state| state.on_error(origin.id, error, now));
                 }
                 None => {}
             }
@@ -143,12 +156,17 @@ impl PlainTransport {
         }
     }
 
-    fn send(&mut self, number: u64, v1::SessionCall { id, call }: v1::SessionCall) {
+    /// Starts a call of the state machine as a gRPC call of its own. [`next`](Self::next) returns the answer.
+    fn send(&mut self, message_number: u64, call: v1::SessionCall) {
+        let origin = CallOrigin {
+            id: call.id,
+            message_number,
+        };
         let inner = Arc::clone(&self.inner);
         let owner = inner.owner.clone();
-        match call {
+        match call.call {
             Some(Call::Lock(request)) => {
-                self.lock_call = (id, number);
+                self.lock_call = origin;
                 self.may_end = false;
                 self.opening = Some(Box::pin(open(inner, v1::LockRequest { owner, ..request })));
             }
@@ -162,7 +180,7 @@ impl PlainTransport {
                         Ok(()) => inner.unary(request, call).await,
                         Err(error) => Err(error),
                     };
-                    (id, number, Some(answer.map(Event::Unlock)))
+                    (origin, Some(answer.map(Event::Unlock)))
                 }));
             }
             Some(Call::Renew(item)) => {
@@ -171,8 +189,11 @@ impl PlainTransport {
                 self.calls.push(Box::pin(async move {
                     let call = |channel, request| async move { LockServiceClient::new(channel).renew(request).await };
                     let answer = inner.unary(request, call).await;
-                    let first = |it: v1::RenewResponse| Event::Renew(it.results.first().copied().unwrap_or_default());
-                    (id, number, Some(answer.map(first)))
+                    let first = |response: v1::RenewResponse| {
+                        let result = response.results.first().copied().unwrap_or_default();
+                        Event::Renew(result)
+                    };
+                    (origin, Some(answer.map(first)))
                 }));
             }
             // The state machine does not send other calls.
@@ -194,6 +215,7 @@ impl PlainTransport {
         }
     }
 
+    /// Converts a response on the `Lock` stream to an event of a session. An error ends this transport.
     fn on_response(&mut self, response: Result<Option<v1::LockResponse>, Status>) -> Result<CallAnswer, Error> {
         let response = match response {
             Ok(Some(response)) => response,
@@ -213,12 +235,12 @@ impl PlainTransport {
         }
         self.wait_details = response.wait_details;
         let event = match response.event {
-            Some(lock_response::Event::Queued(it)) => Event::Queued(it),
-            Some(lock_response::Event::Granted(it)) => Event::Granted(it),
-            Some(lock_response::Event::Contended(it)) => Event::Contended(it),
-            Some(lock_response::Event::RevokeRequested(it)) => Event::RevokeRequested(it),
-            Some(lock_response::Event::Lost(it)) => Event::Lost(it),
-            Some(lock_response::Event::Refused(it)) => Event::Refused(it),
+            Some(lock_response::Event::Queued(queued)) => Event::Queued(queued),
+            Some(lock_response::Event::Granted(granted)) => Event::Granted(granted),
+            Some(lock_response::Event::Contended(contended)) => Event::Contended(contended),
+            Some(lock_response::Event::RevokeRequested(request)) => Event::RevokeRequested(request),
+            Some(lock_response::Event::Lost(lost)) => Event::Lost(lost),
+            Some(lock_response::Event::Refused(refused)) => Event::Refused(refused),
             _ => return Ok(None),
         };
         self.may_end |= matches!(event, Event::Lost(_) | Event::Refused(_));
@@ -236,7 +258,7 @@ fn answer_or_disconnect(error: Error) -> Result<CallAnswer, Error> {
 }
 
 /// Waits for the first call that completes.
-async fn next_answer(calls: &mut Vec<CallFuture>) -> (u64, u64, CallAnswer) {
+async fn next_answer(calls: &mut Vec<CallFuture>) -> (CallOrigin, CallAnswer) {
     poll_fn(|context| {
         for (index, call) in calls.iter_mut().enumerate() {
             if let Poll::Ready(answer) = call.as_mut().poll(context) {
@@ -249,6 +271,7 @@ async fn next_answer(calls: &mut Vec<CallFuture>) -> (u64, u64, CallAnswer) {
     .await
 }
 
+/// Waits for the next response on the stream. Never completes if there is no stream.
 async fn next_response(stream: &mut Option<LockStream>) -> Result<Option<v1::LockResponse>, Status> {
     match stream {
         Some(stream) => stream.events.message().await,
@@ -256,6 +279,7 @@ async fn next_response(stream: &mut Option<LockStream>) -> Result<Option<v1::Loc
     }
 }
 
+/// Waits for the response to the lock request. Never completes if no request is in progress.
 async fn next_reply(opening: &mut Option<OpenFuture>) -> Result<LockReply, Error> {
     match opening {
         Some(opening) => opening.await,
@@ -265,8 +289,10 @@ async fn next_reply(opening: &mut Option<OpenFuture>) -> Result<LockReply, Error
 
 /// Requests a lock on a new stream, or without one if it needs none.
 async fn open(inner: Arc<ClientState>, request: v1::LockRequest) -> Result<LockReply, Error> {
-    let mode = request.attach.map(|it| it.mode());
-    let does_not_wait = request.wait_timeout.is_some_and(|it| convert::duration(it).is_zero());
+    let mode = request.attach.map(|attach| attach.mode());
+    let does_not_wait = request
+        .wait_timeout
+        .is_some_and(|wait| convert::duration(wait).is_zero());
     if does_not_wait
         && request.sequence.is_none()
         && request.on_disconnect() == v1::OnDisconnect::Lease
@@ -307,8 +333,8 @@ async fn try_lock(inner: &Arc<ClientState>, request: v1::LockRequest) -> Result<
     let call = |channel, request| async move { LockServiceClient::new(channel).try_lock(request).await };
     let answer: v1::TryLockResponse = inner.unary(request, call).await?;
     match answer.result {
-        Some(try_lock_response::Result::Granted(it)) => Ok(Event::Granted(it)),
-        Some(try_lock_response::Result::Refused(it)) => Ok(Event::Refused(it)),
+        Some(try_lock_response::Result::Granted(granted)) => Ok(Event::Granted(granted)),
+        Some(try_lock_response::Result::Refused(refused)) => Ok(Event::Refused(refused)),
         None => Err(convert::unknown_answer("TryLockResponse")),
     }
 }

@@ -36,6 +36,7 @@ pub(super) trait LockObserver {
     /// Called after each change of the lock's status.
     fn on_status_changed(&mut self, status: &LockStatus);
 
+    /// Called with the result of the unlock. Returns the waker of the caller, if it waits.
     #[must_use]
     fn on_unlocked(&mut self, answer: Result<Unlocked, Error>) -> Option<Waker>;
 }
@@ -45,7 +46,8 @@ pub(super) type ById<T> = HashMap<u64, T, FixedState>;
 
 /// Returns the ids of the matching items, in the order in which they were created.
 pub(super) fn ids_in_order<T>(items: &ById<T>, matches: impl Fn(&T) -> bool) -> Vec<u64> {
-    let mut ids: Vec<u64> = items.iter().filter(|it| matches(it.1)).map(|it| *it.0).collect();
+    let matching = items.iter().filter(|(_, item)| matches(item));
+    let mut ids: Vec<u64> = matching.map(|(id, _)| *id).collect();
     ids.sort_unstable();
     ids
 }
@@ -221,7 +223,7 @@ impl<C: LockObserver> SessionState<C> {
         }
         let id = self.next_id();
         self.locks.insert(id, LockEntry::new(options, observer, self.is_plain));
-        self.send_lock_request(id, false);
+        self.send_lock_request(id);
         Some(id)
     }
 
@@ -263,8 +265,12 @@ impl<C: LockObserver> SessionState<C> {
     /// Removes a hold without an unlock, so that it remains until its lease ends. Returns false if it had already
     /// ended.
     pub(super) fn detach(&mut self, id: u64) -> bool {
-        let is_held = |entry: &LockEntry<C>| !entry.is_unlocking && entry.status.lost_reason.is_none();
-        self.locks.get(&id).is_some_and(is_held) && self.locks.remove(&id).is_some()
+        let Some(entry) = self.locks.get(&id) else { return false };
+        if entry.is_unlocking || entry.status.lost_reason.is_some() {
+            return false;
+        }
+        self.locks.remove(&id);
+        true
     }
 
     /// Returns a random number from 0 to 1.
@@ -291,12 +297,15 @@ impl<C: LockObserver> SessionState<C> {
 
     /// Removes the next scheduled `renew` call if it is due, and returns the id of its lock.
     pub(super) fn pop_due_renewal(&mut self, now: Duration) -> Option<u64> {
-        let due = self.next_renewal().filter(|(at, _)| *at <= now)?;
-        self.renewals.remove(&due);
-        if let Some(entry) = self.locks.get_mut(&due.1) {
+        let (at, id) = self.next_renewal()?;
+        if at > now {
+            return None;
+        }
+        self.renewals.remove(&(at, id));
+        if let Some(entry) = self.locks.get_mut(&id) {
             entry.next_renewal = None;
         }
-        Some(due.1)
+        Some(id)
     }
 
     /// Returns true if the session has nothing left to do, and gets no new locks.
@@ -314,14 +323,14 @@ impl<C: LockObserver> SessionState<C> {
         self.hello.is_some() || (self.is_welcomed && (self.is_heartbeat_due || !self.outbox.is_empty()))
     }
 
-    /// Returns true if it is no use to wait for the calls of other callers.
+    /// Returns true if no other caller is about to add a call to the next message, so that there is no reason to delay it.
     pub(super) fn is_single_caller_running(&self) -> bool {
         self.is_plain || self.answers_since_sent == 1
     }
 
-    /// Sends a lock request, for the first time or again. If `must_exist` is set, the server does not create a new
-    /// ticket.
-    pub(super) fn send_lock_request(&mut self, id: u64, must_exist: bool) {
+    /// Sends a lock request, for the first time or again. The server must not create a new ticket for a lock that is
+    /// held, or for a request that would then count as the newest one again.
+    pub(super) fn send_lock_request(&mut self, id: u64) {
         if !self.is_welcomed {
             // All requests are sent as soon as the server has sent `Welcome`.
             return;
@@ -330,7 +339,8 @@ impl<C: LockObserver> SessionState<C> {
             return;
         };
         entry.was_sent = true;
-        let mode = if must_exist || (entry.has_had_ticket && entry.options.depends_on_arrival()) {
+        let must_exist = entry.is_held() || (entry.has_had_ticket && entry.options.depends_on_arrival());
+        let mode = if must_exist {
             v1::AttachMode::Only
         } else {
             v1::AttachMode::OrCreate
@@ -340,17 +350,11 @@ impl<C: LockObserver> SessionState<C> {
 
     /// Sends a `renew` call for a lock, which also acknowledges its grant.
     pub(super) fn send_renewal(&mut self, lock_id: u64) {
-        let Some(LockEntry {
-            options,
-            phase: Phase::Held { token, .. },
-            ..
-        }) = self.locks.get(&lock_id)
-        else {
-            return;
-        };
+        let Some(entry) = self.locks.get(&lock_id) else { return };
+        let Phase::Held { token, .. } = entry.phase else { return };
         self.last_id += 1;
         let id = self.last_id;
-        self.outbox.renew(id, &options.key, *token);
+        self.outbox.renew(id, &entry.options.key, token);
         self.pending_calls.insert(id, PendingCall::Renew(lock_id));
     }
 
@@ -399,7 +403,9 @@ impl<C: LockObserver> SessionState<C> {
         self.stream_number += 1;
         for (id, pending) in std::mem::take(&mut self.pending_calls) {
             match pending {
-                PendingCall::Unlock(_) => drop(self.pending_calls.insert(id, pending)),
+                PendingCall::Unlock(_) => {
+                    self.pending_calls.insert(id, pending);
+                }
                 // Renewals go on even if the server refuses the next stream.
                 PendingCall::Renew(lock_id) if self.is_plain => self.schedule_renewal(lock_id, Duration::ZERO),
                 PendingCall::Renew(_) => {}
@@ -409,8 +415,12 @@ impl<C: LockObserver> SessionState<C> {
         for entry in self.locks.values_mut() {
             entry.granted_as_of = None;
             let is_waiting = matches!(entry.phase, Phase::Waiting { .. });
-            if is_waiting && !entry.is_unlocking && !entry.status.is_disconnected {
-                callbacks.extend(entry.options.on_suspended.clone());
+            if is_waiting
+                && !entry.is_unlocking
+                && !entry.status.is_disconnected
+                && let Some(callback) = &entry.options.on_suspended
+            {
+                callbacks.push(Arc::clone(callback));
             }
             let lacks_required_stream = !is_waiting && entry.options.on_disconnect == Some(OnDisconnect::Release);
             entry.update_status(|status| {
@@ -466,10 +476,12 @@ impl<C: LockObserver> SessionState<C> {
     /// Reports to the caller that a request has failed. Removes the request, unless an unlock is in progress.
     pub(super) fn report_refusal(&mut self, id: u64, error: Error) {
         let Some(entry) = self.locks.get_mut(&id) else { return };
-        entry.report_error(match error.reason() {
+        // A server that does not know jobs refuses the mode in which they are requested.
+        let error = match error.reason() {
             "INVALID_MODE" if entry.options.depends_on_runs() => Error::too_old_for("once and sequence"),
             _ => error,
-        });
+        };
+        entry.report_error(error);
         if !entry.is_unlocking {
             self.locks.remove(&id);
         }
@@ -501,20 +513,32 @@ impl<C: LockObserver> LockEntry<C> {
         }
     }
 
+    /// Returns true if the server has granted the lock, even if the caller does not know this yet.
+    pub(super) fn is_held(&self) -> bool {
+        matches!(self.phase, Phase::Held { .. })
+    }
+
     /// Changes the status that the guard reads.
     pub(super) fn update_status(&mut self, change: impl FnOnce(&mut LockStatus)) {
         change(&mut self.status);
         self.observer.on_status_changed(&self.status);
     }
 
+    /// Tells the guard that the lock is lost. If it was lost before, the first reason remains.
     pub(super) fn mark_lost(&mut self, reason: LostReason) {
-        self.update_status(|status| status.lost_reason = status.lost_reason.take().or(Some(reason)));
+        self.update_status(|status| {
+            status.lost_reason.get_or_insert(reason);
+        });
     }
 
     /// Answers the request with an error, unless it was answered before.
     pub(super) fn report_error(&mut self, error: Error) {
-        if std::mem::take(&mut self.is_unanswered) {
-            self.observer.on_answer(Err(error)).into_iter().for_each(Waker::wake);
+        if !self.is_unanswered {
+            return;
+        }
+        self.is_unanswered = false;
+        if let Some(caller) = self.observer.on_answer(Err(error)) {
+            caller.wake();
         }
     }
 
@@ -526,12 +550,16 @@ impl<C: LockObserver> LockEntry<C> {
         }
     }
 
-    /// Reports the grant to the caller.
+    /// Reports the grant to the caller, unless the request was answered before. If the caller waits, it is added to `callers`, who are
+    /// woken after the state is released.
     pub(super) fn report_grant(&mut self, callers: &mut Vec<Waker>) {
         if let Some(grant) = self.grant.take()
-            && std::mem::take(&mut self.is_unanswered)
+            && self.is_unanswered
         {
-            callers.extend(self.observer.on_answer(Ok(grant)));
+            self.is_unanswered = false;
+            if let Some(caller) = self.observer.on_answer(Ok(grant)) {
+                callers.push(caller);
+            }
         }
     }
 }

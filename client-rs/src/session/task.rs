@@ -33,7 +33,11 @@ pub(super) fn start(inner: &Arc<ClientState>, session: &Arc<Session>) {
     let task = SessionTask {
         session: Arc::clone(session),
         inner: Arc::downgrade(inner),
-        connect_options: (inner.pool.urls(), inner.transport.clone(), inner.dial.clone()),
+        connect_options: runtime::ConnectOptions {
+            urls: inner.pool.urls(),
+            transport: inner.transport.clone(),
+            dial: inner.dial.clone(),
+        },
         owner: inner.owner.clone(),
         has_finished: false,
     };
@@ -58,6 +62,13 @@ impl ResponseStream {
     }
 }
 
+/// Describes how a stream has ended.
+struct StreamEnd {
+    /// The server has responded, on this stream or on a new connection.
+    has_received: bool,
+    error: Option<Error>,
+}
+
 struct SessionTask {
     session: Arc<Session>,
     /// Dropped with the last client, guard and unfinished unlock.
@@ -69,6 +80,7 @@ struct SessionTask {
 }
 
 impl SessionTask {
+    /// Opens one stream after the other until the session ends. The pause between them grows while the server does not respond.
     async fn run(mut self) {
         let mut pause = PAUSE_MIN;
         loop {
@@ -78,30 +90,11 @@ impl SessionTask {
             };
             match opened {
                 Ok(responses) => {
-                    let (has_received, error) = self.read_responses(responses).await;
-                    if has_received {
+                    let end = self.read_responses(responses).await;
+                    if end.has_received {
                         pause = PAUSE_MIN;
-                    } else if let Some(inner) = self.inner.upgrade().filter(|inner| !inner.plain_streams) {
-                        // A proxy may have answered. The next connection can lead to another one.
-                        inner.pool.renew_channels();
                     }
-                    if error.as_ref().is_some_and(|it| it.reason() == "UNAUTHENTICATED")
-                        && let Some(token) = self.inner.upgrade().and_then(|it| it.transport.token.clone())
-                    {
-                        token.expire();
-                    }
-                    self.session.on_stream_lost();
-                    // The token was replaced, or a proxy has cut off a message. Neither affects the next stream.
-                    let is_temporary = |error: &Error| {
-                        has_received && ["UNAUTHENTICATED", "MALFORMED_REQUEST"].contains(&error.reason())
-                    };
-                    // Otherwise, the same request would fail in the same way forever.
-                    let is_final = |error: &Error| {
-                        matches!(error, Error::Connect(_)) || !(error.is_retryable() || is_temporary(error))
-                    };
-                    if let Some(error) = error.filter(is_final) {
-                        self.give_up_waiting(&error);
-                    }
+                    self.on_stream_end(end);
                 }
                 Err(error) => self.give_up_waiting(&error),
             }
@@ -113,13 +106,38 @@ impl SessionTask {
         self.has_finished = true;
     }
 
+    /// Prepares the next stream, and fails the waiting requests if another stream cannot help them.
+    fn on_stream_end(&self, end: StreamEnd) {
+        if !end.has_received
+            && let Some(inner) = self.inner.upgrade()
+            && !inner.plain_streams
+        {
+            // A proxy may have answered. The next connection can lead to another one.
+            inner.pool.renew_channels();
+        }
+        if let Some(error) = &end.error
+            && error.reason() == "UNAUTHENTICATED"
+            && let Some(inner) = self.inner.upgrade()
+            && let Some(token) = &inner.transport.token
+        {
+            token.expire();
+        }
+        self.session.on_stream_lost();
+        let Some(error) = end.error else { return };
+        // The token was replaced, or a proxy has cut off a message. Neither affects the next stream.
+        let is_temporary = end.has_received && matches!(error.reason(), "UNAUTHENTICATED" | "MALFORMED_REQUEST");
+        // Otherwise, the same request would fail in the same way forever.
+        let can_recover = error.is_retryable() || is_temporary;
+        if matches!(error, Error::Connect(_)) || !can_recover {
+            self.give_up_waiting(&error);
+        }
+    }
+
     /// Opens a stream, and does the work that becomes due in the meantime.
     async fn open(&self, inner: &Arc<ClientState>) -> Result<ResponseStream, Error> {
         if inner.plain_streams {
-            return Ok(ResponseStream::Plain(Box::new(PlainTransport::new(
-                inner,
-                &self.session,
-            ))));
+            let transport = PlainTransport::new(inner, &self.session);
+            return Ok(ResponseStream::Plain(Box::new(transport)));
         }
         // Boxed, because the task would keep its memory as long as it runs.
         let mut opening = Box::pin(open(inner, &self.session));
@@ -127,7 +145,7 @@ impl SessionTask {
         loop {
             tokio::select! {
                 biased;
-                opened = &mut opening => return opened.map(|it| ResponseStream::Session(Box::new(it))),
+                opened = &mut opening => return opened.map(|stream| ResponseStream::Session(Box::new(stream))),
                 () = sleep(left) => left = self.run_due_work(),
             }
         }
@@ -158,14 +176,12 @@ impl SessionTask {
     /// Does the work that is due while there is no stream. Returns the time until the next check.
     fn run_due_work(&self) -> Duration {
         let now = self.session.clock.now();
-        self.session
-            .tick(now)
-            .saturating_sub(now)
-            .min(super::deadlines::CHECK_INTERVAL)
+        let next = self.session.tick(now);
+        next.saturating_sub(now).min(super::deadlines::CHECK_INTERVAL)
     }
 
-    /// Reads a stream to its end. Returns true if the server has sent anything, and the error that ended the stream.
-    async fn read_responses(&self, mut responses: ResponseStream) -> (bool, Option<Error>) {
+    /// Reads a stream to its end. Meanwhile, it does the work that becomes due, and searches for a server if the stream is silent.
+    async fn read_responses(&self, mut responses: ResponseStream) -> StreamEnd {
         let mut has_received = false;
         let mut search = std::pin::pin!(Fuse::terminated());
         let mut timer = std::pin::pin!(Fuse::terminated());
@@ -200,12 +216,16 @@ impl SessionTask {
                         if let ResponseStream::Plain(plain) = responses {
                             plain.drain().await;
                         }
-                        return (has_received, None);
+                        return StreamEnd { has_received, error: None };
                     }
-                    Err(error) => return (has_received, Some(error)),
+                    Err(error) => return StreamEnd { has_received, error: Some(error) },
                 },
-                () = self.session.reconnect_requested.notified() => return (has_received, None),
-                is_found = &mut search => if is_found { return (true, None) },
+                () = self.session.reconnect_requested.notified() => return StreamEnd { has_received, error: None },
+                is_found = &mut search => {
+                    if is_found {
+                        return StreamEnd { has_received: true, error: None };
+                    }
+                }
                 () = self.session.deadline_changed.notified() => {}
                 () = &mut timer => {}
             }
@@ -279,8 +299,13 @@ async fn open(inner: &Arc<ClientState>, session: &Arc<Session>) -> Result<Stream
             has_yielded: false,
         })
     };
-    let opened = inner.open_stream(inner.transport.connect_timeout, call).await;
-    Ok(opened.inspect_err(|error| inner.pool.set_error(Some(error.clone())))?.0)
+    match inner.open_stream(inner.transport.connect_timeout, call).await {
+        Ok((responses, _)) => Ok(responses),
+        Err(error) => {
+            inner.pool.set_error(Some(error.clone()));
+            Err(error)
+        }
+    }
 }
 
 /// The stream of messages for the server. Each message contains everything that is ready.
@@ -304,7 +329,8 @@ impl Stream for RequestStream {
         // A message of the server often wakes many callers, and the first of them wakes this stream. Let the others run before,
         // so that one message contains the calls of all.
         let expects_others = shared.state.has_to_send() && !shared.state.is_single_caller_running();
-        if expects_others && !std::mem::replace(&mut this.has_yielded, true) {
+        if expects_others && !this.has_yielded {
+            this.has_yielded = true;
             yield_turn(context);
             return Poll::Pending;
         }
@@ -326,8 +352,8 @@ impl Session {
     /// Handles a message of the current stream.
     pub(super) fn on_message(&self, message: v1::SessionResponse) {
         let now = self.clock.now();
-        for (callback, position, details) in self.update(|state| state.on_message(message, now)) {
-            callback(position, details);
+        for queued in self.update(|state| state.on_message(message, now)) {
+            (queued.callback)(queued.position, queued.details);
         }
     }
 

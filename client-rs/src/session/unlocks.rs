@@ -19,6 +19,7 @@ pub(super) struct PendingUnlock<C: LockObserver> {
     /// The id of the lock.
     pub lock_id: u64,
     pub outcome: Outcome,
+    /// Keeps `flush` waiting. `None` if no caller waits for this unlock.
     pub unfinished: Option<C::Unlock>,
     /// The time of the first attempt, on the client's clock.
     pub started: Duration,
@@ -27,13 +28,14 @@ pub(super) struct PendingUnlock<C: LockObserver> {
 }
 
 impl<C: LockObserver> SessionState<C> {
-    /// Sends an unlock, and waits for the response.
+    /// Sends an unlock, and keeps it until the response arrives.
     pub(super) fn start_unlock(&mut self, unlock: PendingUnlock<C>) {
         let id = self.next_id();
         self.send_unlock(id, &unlock);
         self.pending_calls.insert(id, PendingCall::Unlock(unlock));
     }
 
+    /// Sends an unlock as the call `id`. Without a stream, it does nothing, because all unlocks are sent again after the next `Welcome`.
     pub(super) fn send_unlock(&mut self, id: u64, unlock: &PendingUnlock<C>) {
         let Some(entry) = self.locks.get_mut(&unlock.lock_id) else {
             return;
@@ -50,24 +52,32 @@ impl<C: LockObserver> SessionState<C> {
     /// restarts would start the lease again.
     pub(super) fn report_late_unlocks(&mut self, now: Duration) {
         let overdue_max = if self.is_plain { PLAIN_UNLOCK_MAX } else { Duration::MAX };
-        let is_late = |unlock: &PendingUnlock<C>| {
-            now.saturating_sub(unlock.started) >= if unlock.is_overdue { overdue_max } else { UNLOCK_TIMEOUT }
+        let is_late = |pending: &PendingCall<C>| {
+            let PendingCall::Unlock(unlock) = pending else {
+                return false;
+            };
+            let limit = if unlock.is_overdue { overdue_max } else { UNLOCK_TIMEOUT };
+            now.saturating_sub(unlock.started) >= limit
         };
-        let is_late = |pending: &PendingCall<C>| matches!(pending, PendingCall::Unlock(unlock) if is_late(unlock));
         for id in ids_in_order(&self.pending_calls, is_late) {
             let Some(PendingCall::Unlock(mut unlock)) = self.pending_calls.remove(&id) else {
                 continue;
             };
             let error = Error::no_answer("the server did not respond in time".to_owned());
-            let entry = self.locks.get_mut(&unlock.lock_id);
-            let Some(entry) = entry.filter(|entry| !unlock.is_overdue && matches!(entry.phase, Phase::Held { .. }))
-            else {
-                self.unlock_failed(unlock, error);
-                continue;
+            let entry = match self.locks.get_mut(&unlock.lock_id) {
+                Some(entry) if entry.is_held() && !unlock.is_overdue => entry,
+                _ => {
+                    self.unlock_failed(unlock, error);
+                    continue;
+                }
             };
             entry.update_status(|status| status.lost_reason = Some(LostReason::Unconfirmed));
-            self.answered_callers.extend(entry.observer.on_unlocked(Err(error)));
-            self.finished_unlocks.extend(unlock.unfinished.take());
+            if let Some(caller) = entry.observer.on_unlocked(Err(error)) {
+                self.answered_callers.push(caller);
+            }
+            if let Some(unfinished) = unlock.unfinished.take() {
+                self.finished_unlocks.push(unfinished);
+            }
             unlock.is_overdue = true;
             self.pending_calls.insert(id, PendingCall::Unlock(unlock));
             // Heartbeats on this stream would keep renewing the lock.
@@ -76,6 +86,7 @@ impl<C: LockObserver> SessionState<C> {
     }
 }
 
+/// Returns the fields that tell the server which lock ends, and how.
 pub(super) fn unlock_call<C>(entry: &LockEntry<C>, outcome: &Outcome) -> UnlockCall {
     let fencing_token = match entry.phase {
         Phase::Held { token, .. } => token,
@@ -87,8 +98,10 @@ pub(super) fn unlock_call<C>(entry: &LockEntry<C>, outcome: &Outcome) -> UnlockC
             status: v1::OutcomeStatus::Lost.into(),
             note: String::new(),
         })
+    } else if *outcome == Outcome::default() {
+        None
     } else {
-        (*outcome != Outcome::default()).then(|| convert::outcome_to_wire(outcome.clone()))
+        Some(convert::outcome_to_wire(outcome.clone()))
     };
     UnlockCall {
         fencing_token,
