@@ -13,7 +13,6 @@
 #![no_std]
 extern crate alloc;
 
-pub mod check;
 mod key_history;
 mod order;
 mod responses;
@@ -23,6 +22,13 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::fmt;
 use core::time::Duration;
+
+/// The checks. Each function looks for violations of one property in the history of one key.
+pub mod check {
+    pub use crate::key_history::KeyHistory;
+    pub use crate::order::{fifo, mutual_exclusion, token_growth};
+    pub use crate::responses::{exactly_once, lease_kept, no_lost_waiter, nothing_lost};
+}
 
 /// Time since an instant that all recorders share.
 pub type Time = Duration;
