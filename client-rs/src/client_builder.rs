@@ -322,5 +322,5 @@ fn host_name() -> String {
     let name = gethostname::gethostname();
     let host = name.to_string_lossy();
     // An owner name must not contain control characters, and its length is limited.
-    host.chars().filter(|it| !it.is_control()).take(64).collect()
+    host.chars().filter(|letter| !letter.is_control()).take(64).collect()
 }

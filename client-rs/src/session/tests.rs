@@ -141,7 +141,7 @@ impl TestSession {
         let error = v1::SessionError {
             code: tonic::Code::ResourceExhausted.into(),
             reason: "SHARD_BUSY".to_owned(),
-            retry_after: delay.map(|it| convert::duration_to_wire(Duration::from_secs(it))),
+            retry_after: delay.map(|seconds| convert::duration_to_wire(Duration::from_secs(seconds))),
             ..v1::SessionError::default()
         };
         self.receive_event(0, Event::Error(error));
@@ -154,7 +154,7 @@ impl TestSession {
         self.session.update(|state| state.tick(now));
         let message = self.session.update(|state| state.next_message(now));
         let calls = outbox::decode(&message.unwrap_or_default()).calls;
-        calls.into_iter().filter_map(|it| it.call).collect()
+        calls.into_iter().filter_map(|call| call.call).collect()
     }
 
     fn error(&self) -> Option<Error> {
@@ -267,7 +267,7 @@ fn a_refused_request_is_repeated_until_its_wait_would_end() {
     let check = |second, left| {
         let calls = client.calls_at(second);
         let left = Some(convert::duration_to_wire(Duration::from_secs(left)));
-        let is_expected = |it: &v1::LockRequest| it.request_id == [1; 16] && it.wait_timeout == left;
+        let is_expected = |request: &v1::LockRequest| request.request_id == [1; 16] && request.wait_timeout == left;
         assert!(matches!(&*calls, [Call::Lock(it)] if is_expected(it)), "{calls:?}");
     };
     client.connect(0);
@@ -311,7 +311,8 @@ fn a_refused_request_is_unlocked_if_the_server_may_know_it() {
 /// The outbox writes the numbers of the fields itself, so compare each of them with the generated types.
 #[test]
 fn calls_contain_all_options() {
-    let (seconds, long) = (Duration::from_secs, "v".repeat(200));
+    let seconds = Duration::from_secs;
+    let long = "v".repeat(200);
     let options = LockOptions {
         mode: Mode::Permits {
             permits: 2,
@@ -366,7 +367,8 @@ fn calls_contain_all_options() {
     };
     let mut outbox = Outbox::default();
     outbox.lock(300, &options, v1::AttachMode::Only);
-    let (id, call) = (300, Some(Call::Lock(lock)));
+    let id = 300;
+    let call = Some(Call::Lock(lock));
     assert_eq!(
         outbox::decode(&outbox.take_calls()).calls,
         [v1::SessionCall { id, call }]
@@ -376,7 +378,8 @@ fn calls_contain_all_options() {
 /// The server ends a session whose message has more than 1,000 calls or 64 KiB.
 #[test]
 fn many_calls_are_split_into_messages() {
-    let (mut outbox, mut ids) = (Outbox::default(), Vec::new());
+    let mut outbox = Outbox::default();
+    let mut ids = Vec::new();
     let unlock = UnlockCall {
         fencing_token: 0,
         outcome: None,

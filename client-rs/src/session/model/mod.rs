@@ -99,13 +99,20 @@ enum ClientMessage {
     End,
 }
 
+/// A message that has not arrived at the server yet.
+struct InTransit {
+    arrives_at: Duration,
+    stream: u64,
+    message: ClientMessage,
+}
+
 struct SimulatedClient {
     number: usize,
     state: SessionState<Rc<RefCell<ObservedLock>>>,
     /// The client's clock runs slower by this amount.
     clock_loss_per_mille: u32,
-    /// Messages to the server, each with its time of arrival and its stream.
-    to_server: Vec<(Duration, u64, ClientMessage)>,
+    to_server: Vec<InTransit>,
+    /// Messages of the server, each with its time of arrival.
     to_client: VecDeque<(Duration, v1::SessionResponse)>,
     is_connected: bool,
     /// Until this time, the client has no stream or its process is suspended.
@@ -121,12 +128,12 @@ impl SimulatedClient {
 
     /// Returns the fencing token of the lock that the client counts as held.
     fn held_token(&self, now: Duration) -> Option<u64> {
-        let observed = self.lock.as_ref()?.1.borrow();
+        let (_, observed) = self.lock.as_ref()?;
+        let observed = observed.borrow();
         let status = &observed.status;
         let is_held = !status.lacks_required_stream && !status.is_unlocked && status.lost_reason.is_none();
-        observed
-            .token
-            .filter(|_| is_held && status.promised_until > Some(self.clock(now)))
+        let has_lease = status.promised_until > Some(self.clock(now));
+        if is_held && has_lease { observed.token } else { None }
     }
 
     /// Breaks the connection. The messages that are in transit may still arrive late, or get lost.
@@ -134,7 +141,7 @@ impl SimulatedClient {
         let stream = self.state.stream_number;
         drop(self.state.on_stream_lost());
         self.to_client.clear();
-        let of_stream = self.to_server.iter().filter(|(_, of, _)| *of == stream).count();
+        let of_stream = self.to_server.iter().filter(|sent| sent.stream == stream).count();
         let lost = random.below(of_stream as u64 + 1) as usize;
         self.to_server.truncate(self.to_server.len() - lost);
         self.send(stream, ClientMessage::End, now + random.millis(2_500));
@@ -143,18 +150,31 @@ impl SimulatedClient {
     }
 
     /// Sends a message that arrives at `at`, but not before earlier messages of the same stream.
-    fn send(&mut self, stream: u64, sent: ClientMessage, at: Duration) {
-        let before = self.to_server.iter().rev().find(|(_, of, _)| *of == stream);
-        let at = before.map_or(at, |(before, ..)| at.max(*before));
-        self.to_server.push((at, stream, sent));
+    fn send(&mut self, stream: u64, message: ClientMessage, at: Duration) {
+        let before = self.to_server.iter().rev().find(|sent| sent.stream == stream);
+        let arrives_at = before.map_or(at, |before| at.max(before.arrives_at));
+        self.to_server.push(InTransit {
+            arrives_at,
+            stream,
+            message,
+        });
+    }
+
+    /// Sends a message from the server, unless the stream has ended.
+    fn send_response(&mut self, stream: u64, response: v1::SessionResponse, now: Duration, random: &mut SeededRandom) {
+        if self.is_connected && stream == self.state.stream_number {
+            let last = self.to_client.back().map_or(now, |(at, _)| *at);
+            self.to_client.push_back((last.max(now) + random.latency(), response));
+        }
     }
 
     /// Removes and returns the next message that has arrived at the server.
-    fn take_arrived_message(&mut self, now: Duration) -> Option<(u64, ClientMessage)> {
-        let next = (0..self.to_server.len()).min_by_key(|index| self.to_server[*index].0)?;
-        (self.to_server[next].0 <= now)
-            .then(|| self.to_server.remove(next))
-            .map(|(_, stream, sent)| (stream, sent))
+    fn take_arrived_message(&mut self, now: Duration) -> Option<InTransit> {
+        let next = (0..self.to_server.len()).min_by_key(|index| self.to_server[*index].arrives_at)?;
+        if self.to_server[next].arrives_at > now {
+            return None;
+        }
+        Some(self.to_server.remove(next))
     }
 
     /// Does the work of the session's background task.
@@ -253,9 +273,9 @@ impl Simulation {
         self.now += pause;
         let now = self.now;
         for client in &mut self.clients {
-            while let Some((stream, sent)) = client.take_arrived_message(now) {
+            while let Some(InTransit { stream, message, .. }) = client.take_arrived_message(now) {
                 let stream_id = (client.number, stream);
-                match sent {
+                match message {
                     ClientMessage::End => self.server.end_stream(stream_id, now),
                     ClientMessage::Request(message) => {
                         let mut response = self.server.receive(stream_id, message, now, self.random.once_in(5));
@@ -283,7 +303,9 @@ impl Simulation {
     fn check_held_locks(&self) {
         for client in &self.clients {
             if let Some(token) = client.held_token(self.now) {
-                let (seed, number, holder_token) = (self.seed, client.number, self.server.holder_token());
+                let seed = self.seed;
+                let number = client.number;
+                let holder_token = self.server.holder_token();
                 assert_eq!(
                     holder_token,
                     Some(token),
@@ -301,7 +323,8 @@ impl Simulation {
             self.advance(pause);
             self.check_held_locks();
             let index = self.random.below(CLIENTS as u64) as usize;
-            let (now, random) = (self.now, &mut self.random);
+            let now = self.now;
+            let random = &mut self.random;
             let client = &mut self.clients[index];
             let is_over = |observed: &ObservedLock| observed.is_refused || observed.status.lost_reason.is_some();
             match &client.lock {
@@ -337,19 +360,9 @@ impl Simulation {
     }
 }
 
-impl SimulatedClient {
-    /// Sends a message from the server, unless the stream has ended.
-    fn send_response(&mut self, stream: u64, response: v1::SessionResponse, now: Duration, random: &mut SeededRandom) {
-        if self.is_connected && stream == self.state.stream_number {
-            let last = self.to_client.back().map_or(now, |(at, _)| *at);
-            self.to_client.push_back((last.max(now) + random.latency(), response));
-        }
-    }
-}
-
 #[test]
 fn a_client_counts_a_lock_as_held_only_while_the_server_does() {
-    let cases = std::env::var("MODEL_CASES").map_or(2_000, |it| it.parse().expect("a number"));
+    let cases = std::env::var("MODEL_CASES").map_or(2_000, |text| text.parse().expect("a number"));
     for seed in 0..cases {
         let mut simulation = Simulation::new(seed);
         simulation.run();

@@ -49,7 +49,7 @@ pub(super) struct SimulatedServer {
 
 impl SimulatedServer {
     pub(super) fn holder_token(&self) -> Option<u64> {
-        self.tickets.iter().map(|it| it.token).find(|token| *token > 0)
+        self.tickets.iter().map(|ticket| ticket.token).find(|token| *token > 0)
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -73,10 +73,10 @@ impl SimulatedServer {
 
     /// Removes expired tickets, and grants the lock if it is free.
     pub(super) fn expire(&mut self, now: Duration) {
-        let is_expired = |it: &mut Ticket| match it.token {
-            0 => it.grace_end.is_some_and(|end| end <= now),
-            _ if it.needs_ack => it.lease_end <= now,
-            _ => it.grace_end.max(Some(it.lease_end)) <= Some(now),
+        let is_expired = |ticket: &mut Ticket| match ticket.token {
+            0 => ticket.grace_end.is_some_and(|end| end <= now),
+            _ if ticket.needs_ack => ticket.lease_end <= now,
+            _ => ticket.grace_end.max(Some(ticket.lease_end)) <= Some(now),
         };
         for ticket in self.tickets.extract_if(.., is_expired).collect::<Vec<_>>() {
             if ticket.needs_ack && ticket.grace_end > Some(now) {
@@ -94,13 +94,15 @@ impl SimulatedServer {
             self.ended_requests.insert(ticket.request_id);
         }
         if self.holder_token().is_none()
-            && let Some(next) = self.tickets.iter_mut().find(|it| it.grace_end.is_none())
+            && let Some(next) = self.tickets.iter_mut().find(|ticket| ticket.grace_end.is_none())
         {
             self.last_token += 1;
             next.token = self.last_token;
             next.needs_ack = true;
             next.lease_end = now + ACK_TIMEOUT;
-            let (stream, call, granted) = (next.stream, next.call, granted(next));
+            let stream = next.stream;
+            let call = next.call;
+            let granted = granted(next);
             self.send_event(stream, call, granted);
         }
     }
@@ -108,7 +110,7 @@ impl SimulatedServer {
     /// Handles the end of a stream.
     pub(super) fn end_stream(&mut self, stream: StreamId, now: Duration) {
         self.last_received.remove(&stream);
-        for ticket in self.tickets.iter_mut().filter(|it| it.stream == stream) {
+        for ticket in self.tickets.iter_mut().filter(|ticket| ticket.stream == stream) {
             ticket.grace_end = Some(if ticket.needs_renew_calls { now } else { now + GRACE });
         }
     }
@@ -129,8 +131,9 @@ impl SimulatedServer {
             ..v1::Welcome::default()
         });
         if message.heartbeat {
-            let renewed =
-                |it: &&mut Ticket| it.stream == stream && it.token > 0 && !it.needs_ack && !it.needs_renew_calls;
+            let renewed = |ticket: &&mut Ticket| {
+                ticket.stream == stream && ticket.token > 0 && !ticket.needs_ack && !ticket.needs_renew_calls
+            };
             for ticket in self.tickets.iter_mut().filter(renewed) {
                 ticket.lease_end = ticket.lease_end.max(now + ticket.ttl);
             }
@@ -165,12 +168,18 @@ impl SimulatedServer {
     }
 
     fn lock(&mut self, stream: StreamId, call: u64, request: &v1::LockRequest, now: Duration) {
-        if let Some(ticket) = self.tickets.iter_mut().find(|it| it.request_id == request.request_id) {
+        if let Some(ticket) = self
+            .tickets
+            .iter_mut()
+            .find(|ticket| ticket.request_id == request.request_id)
+        {
             if ticket.stream.1 > stream.1 {
                 // A later stream has taken over the request.
                 return;
             }
-            (ticket.stream, ticket.call, ticket.grace_end) = (stream, call, None);
+            ticket.stream = stream;
+            ticket.call = call;
+            ticket.grace_end = None;
             if ticket.token > 0 {
                 ticket.lease_end = ticket.lease_end.max(now + ACK_TIMEOUT.min(ticket.ttl));
             }
@@ -181,7 +190,9 @@ impl SimulatedServer {
             };
             return self.send_event(stream, call, event);
         }
-        let is_only = request.attach.is_some_and(|it| it.mode() == v1::AttachMode::Only);
+        let is_only = request
+            .attach
+            .is_some_and(|attach| attach.mode() == v1::AttachMode::Only);
         if is_only || self.ended_requests.contains(&request.request_id) {
             return self.send_event(stream, call, Event::Refused(v1::Refused::default()));
         }
@@ -209,7 +220,10 @@ impl SimulatedServer {
     }
 
     fn unlock(&mut self, stream: StreamId, call: u64, request: v1::UnlockRequest) {
-        let index = self.tickets.iter().position(|it| it.request_id == request.request_id);
+        let index = self
+            .tickets
+            .iter()
+            .position(|ticket| ticket.request_id == request.request_id);
         let result = match index.map(|index| self.tickets.remove(index)) {
             Some(ticket) if ticket.token > 0 => v1::UnlockResult::Released,
             Some(_) => v1::UnlockResult::Cancelled,
@@ -227,7 +241,11 @@ impl SimulatedServer {
     fn renew(&mut self, stream: StreamId, call: u64, item: &v1::RenewItem, now: Duration) {
         let mut result = v1::RenewResult::default();
         result.set_status(v1::RenewStatus::NotHeld);
-        if let Some(ticket) = self.tickets.iter_mut().find(|it| it.token == item.fencing_token) {
+        if let Some(ticket) = self
+            .tickets
+            .iter_mut()
+            .find(|ticket| ticket.token == item.fencing_token)
+        {
             ticket.needs_ack = false;
             ticket.lease_end = ticket.lease_end.max(now + ticket.ttl);
             result.set_status(v1::RenewStatus::Renewed);
