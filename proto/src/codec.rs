@@ -40,15 +40,27 @@ where
     type Decoder = MessageDecoder<U>;
 
     fn encoder(&mut self) -> Self::Encoder {
-        MessageEncoder(|message| (message as &mut dyn Any).downcast_mut().map(encode_response))
+        MessageEncoder(encode_if_session)
     }
 
     fn decoder(&mut self) -> Self::Decoder {
-        MessageDecoder(|message, bytes| match (message as &mut dyn Any).downcast_mut() {
-            Some(request) => decode_request(request, bytes),
-            None => decode_response((message as &mut dyn Any).downcast_mut()?, bytes),
-        })
+        MessageDecoder(decode_if_session)
     }
+}
+
+/// Encodes a `SessionResponse` in the faster way. Returns `None` for all other types.
+fn encode_if_session<T: Any>(message: &mut T) -> Option<Vec<u8>> {
+    let message: &mut dyn Any = message;
+    message.downcast_mut().map(encode_response)
+}
+
+/// Decodes a `SessionRequest` or a `SessionResponse` in the faster way. Returns `None` for all other types, and for invalid bytes.
+fn decode_if_session<U: Any>(message: &mut U, bytes: &[u8]) -> Option<()> {
+    let message: &mut dyn Any = message;
+    if let Some(request) = message.downcast_mut() {
+        return decode_request(request, bytes);
+    }
+    decode_response(message.downcast_mut()?, bytes)
 }
 
 /// Encodes messages. It first tries its function, which only knows those of sessions.
@@ -64,7 +76,8 @@ impl<T: Message> Encoder for MessageEncoder<T> {
     }
 
     fn encode(&mut self, mut message: T, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        let bytes = self.0(&mut message).unwrap_or_else(|| {
+        let Self(encode_faster) = self;
+        let bytes = encode_faster(&mut message).unwrap_or_else(|| {
             let mut bytes = vec![0; message.encoded_len()];
             message.encode_raw(&mut bytes.as_mut_slice());
             bytes
@@ -91,7 +104,8 @@ impl<U: Message + Default> Decoder for MessageDecoder<U> {
         // tonic stores each message in one piece.
         debug_assert_eq!(buffer.chunk().len(), length);
         let mut message = U::default();
-        if self.0(&mut message, buffer.chunk()).is_none() {
+        let Self(decode_faster) = self;
+        if decode_faster(&mut message, buffer.chunk()).is_none() {
             message = U::decode(buffer.chunk()).map_err(|error| Status::invalid_argument(error.to_string()))?;
         }
         buffer.advance(length);

@@ -49,7 +49,9 @@ impl Fields {
     #[inline]
     pub fn duration(&mut self, tag: u64, duration: Option<prost_types::Duration>) -> &mut Self {
         let Some(duration) = duration else { return self };
-        self.message(tag, |it| it.signed(1, duration.seconds).signed(2, duration.nanos))
+        self.message(tag, |nested| {
+            nested.signed(1, duration.seconds).signed(2, duration.nanos)
+        })
     }
 
     /// Appends a nested message with these fields.
@@ -79,6 +81,7 @@ impl Fields {
         self
     }
 
+    /// Replaces the single byte that was reserved at `start` by a length that needs several bytes.
     fn insert_long_length(&mut self, start: usize, length: usize) {
         let mut encoded = Self::default();
         encoded.varint(length as u64);
@@ -94,15 +97,18 @@ impl Fields {
         self
     }
 
-    /// Moves each group of seven bits into its own byte without a loop, because each grant has three long numbers.
+    /// Appends a varint of several bytes. It moves each group of seven bits into its own byte without a loop, because each grant has
+    /// three long numbers.
     #[inline(never)]
     fn long_varint(&mut self, value: u64) {
         if value >> 56 != 0 {
             return encode_varint(value, &mut self.0);
         }
+        // Spread the 56 bits to two groups of 28, then to four of 14, and then to eight of 7.
         let halves = (value & 0x0fff_ffff) | (value >> 28) << 32;
         let quarters = (halves & 0x0000_3fff_0000_3fff) | (halves & 0x0fff_c000_0fff_c000) << 2;
         let bytes = (quarters & 0x007f_007f_007f_007f) | (quarters & 0x3f80_3f80_3f80_3f80) << 1;
+        // All bytes before the last one that is not zero get the continuation bit.
         let last = bytes.ilog2() / 8;
         let continued = 0x8080_8080_8080_8080 & ((1 << (8 * last)) - 1);
         let end = self.0.len() + last as usize + 1;

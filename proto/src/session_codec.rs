@@ -50,63 +50,73 @@ pub fn new_events() -> Vec<SessionEvent> {
     SPARE_EVENTS.take()
 }
 
-/// Returns `None` if the message is invalid.
+/// Decodes a request into the memory of earlier calls. Returns `None` if the message is invalid.
 pub(crate) fn decode_request(request: &mut SessionRequest, bytes: &[u8]) -> Option<()> {
-    let (mut calls, mut count) = (SPARE_CALLS.take(), 0);
+    let mut calls = SPARE_CALLS.take();
+    let mut count = 0;
     merge(request, bytes, |request, field| {
         // A long call is left to `prost`, which appends it to `request.calls`. The following ones must stay behind it.
-        let (Bytes(ITEMS, bytes), []) = (field, &*request.calls) else {
+        let Bytes(ITEMS, bytes) = field else { return None };
+        if !request.calls.is_empty() {
             return None;
-        };
+        }
         if count == calls.len() {
             calls.push(SURPLUS_CALLS.with_borrow_mut(Vec::pop).unwrap_or_default());
         }
         count += 1;
         decode_call(calls.get_mut(count - 1)?, bytes)
     })?;
-    SURPLUS_CALLS.with_borrow_mut(|surplus| surplus.extend(calls.drain(count..).take(SPARE_ITEMS_MAX - surplus.len())));
+    SURPLUS_CALLS.with_borrow_mut(|surplus| {
+        let room = SPARE_ITEMS_MAX - surplus.len();
+        surplus.extend(calls.drain(count..).take(room));
+    });
     calls.append(&mut request.calls);
     request.calls = calls;
     Some(())
 }
 
-/// Replaces an earlier call.
+/// Overwrites an earlier call with a decoded one, which reuses the memory of its key and its request id.
 fn decode_call(call: &mut SessionCall, bytes: &[u8]) -> Option<()> {
     let (mut key, mut request_id) = match &mut call.call {
-        Some(Call::Lock(it)) => (take(&mut it.key), take(&mut it.request_id)),
-        Some(Call::Unlock(it)) => (take(&mut it.key), take(&mut it.request_id)),
+        Some(Call::Lock(lock)) => (take(&mut lock.key), take(&mut lock.request_id)),
+        Some(Call::Unlock(unlock)) => (take(&mut unlock.key), take(&mut unlock.request_id)),
         _ => Default::default(),
     };
     key.clear();
     request_id.clear();
-    (call.id, call.call) = (0, None);
+    call.id = 0;
+    call.call = None;
     merge(call, bytes, |call, field| match (field, &mut call.call) {
         (Number(1, id), _) => {
             call.id = id;
             Some(())
         }
         (Bytes(2, bytes), empty @ None) => {
-            let Call::Lock(it) = empty.insert(Call::Lock(LockRequest::default())) else {
+            let Call::Lock(lock) = empty.insert(Call::Lock(LockRequest::default())) else {
                 return None;
             };
-            (it.key, it.request_id) = (take(&mut key), take(&mut request_id));
-            merge(it, bytes, lock_field)
+            lock.key = take(&mut key);
+            lock.request_id = take(&mut request_id);
+            merge(lock, bytes, lock_field)
         }
         (Bytes(3, bytes), empty @ None) => {
-            let Call::Unlock(it) = empty.insert(Call::Unlock(UnlockRequest::default())) else {
+            let Call::Unlock(unlock) = empty.insert(Call::Unlock(UnlockRequest::default())) else {
                 return None;
             };
-            (it.key, it.request_id) = (take(&mut key), take(&mut request_id));
-            merge(it, bytes, unlock_field)
+            unlock.key = take(&mut key);
+            unlock.request_id = take(&mut request_id);
+            merge(unlock, bytes, unlock_field)
         }
         _ => None,
     })
 }
 
+/// Sets one of the usual fields of a lock request. Returns `None` to leave the field to `prost`.
 fn lock_field(request: &mut LockRequest, field: Field<'_>) -> Option<()> {
     match field {
         Bytes(1, key) => str::from_utf8(key).ok()?.clone_into(&mut request.key),
         Bytes(3, id) => id.clone_into(&mut request.request_id),
+        // An `Attach` that only contains its mode, whose key is 0x10.
         Bytes(4, [0x10, mode @ ..0x80]) => request.attach.get_or_insert_default().mode = (*mode).into(),
         Number(5, mode) => request.mode = mode as i32,
         Number(10, policy) => request.on_disconnect = policy as i32,
@@ -117,6 +127,7 @@ fn lock_field(request: &mut LockRequest, field: Field<'_>) -> Option<()> {
     Some(())
 }
 
+/// Sets one of the usual fields of an unlock. Returns `None` to leave the field to `prost`.
 fn unlock_field(request: &mut UnlockRequest, field: Field<'_>) -> Option<()> {
     match field {
         Bytes(1, key) => str::from_utf8(key).ok()?.clone_into(&mut request.key),
@@ -127,7 +138,7 @@ fn unlock_field(request: &mut UnlockRequest, field: Field<'_>) -> Option<()> {
     Some(())
 }
 
-/// Returns `None` if the message is invalid.
+/// Decodes a response into the memory of earlier events. Returns `None` if the message is invalid.
 pub(crate) fn decode_response(response: &mut SessionResponse, bytes: &[u8]) -> Option<()> {
     response.events = new_events();
     merge(response, bytes, |response, field| match field {
@@ -142,6 +153,7 @@ pub(crate) fn decode_response(response: &mut SessionResponse, bytes: &[u8]) -> O
     })
 }
 
+/// Sets one of the usual fields of an event. Returns `None` to leave the field to `prost`.
 fn event_field(event: &mut SessionEvent, field: Field<'_>) -> Option<()> {
     match (field, &event.event) {
         (Number(1, id), _) => event.id = id,
@@ -157,14 +169,19 @@ fn event_field(event: &mut SessionEvent, field: Field<'_>) -> Option<()> {
     Some(())
 }
 
+/// Sets one of the usual fields of a grant. Returns `None` to leave the field to `prost`.
 fn grant_field(granted: &mut Granted, field: Field<'_>) -> Option<()> {
     match field {
         Number(1, ticket) => granted.ticket = ticket,
         Number(2, token) => granted.fencing_token = token,
         Number(3, token) => granted.lowest_valid = token,
         Number(5, count) => granted.hold_count = count as u32,
-        Bytes(6, []) => _ = granted.waited.get_or_insert_default(),
-        Bytes(7, []) => _ = granted.previous_outcome.get_or_insert_default(),
+        Bytes(6, []) => {
+            granted.waited.get_or_insert_default();
+        }
+        Bytes(7, []) => {
+            granted.previous_outcome.get_or_insert_default();
+        }
         _ => return None,
     }
     Some(())
@@ -221,37 +238,39 @@ fn split_field(bytes: &[u8]) -> Option<(Field<'_>, &[u8])> {
     }
 }
 
-/// Removes the events from the response.
+/// Encodes a response. Its events are removed, so that a later response can reuse their memory.
 pub(crate) fn encode_response(response: &mut SessionResponse) -> Vec<u8> {
     let events = take(&mut response.events);
     let mut fields = Fields(Vec::with_capacity(64 + 48 * events.len()));
     response.encode_raw(&mut fields.0);
     for event in &events {
-        fields.message(ITEMS.into(), |it| encode_event(it, event));
+        fields.message(ITEMS.into(), |nested| encode_event(nested, event));
     }
     reuse_events(events);
     fields.0
 }
 
 fn encode_event<'a>(fields: &'a mut Fields, event: &SessionEvent) -> &'a mut Fields {
-    fields.number(1, event.id).number(2, event.as_of);
+    fields.number(1, event.id);
+    fields.number(2, event.as_of);
     if let Some(details) = &event.wait_details {
-        fields.message(16, |it| it.merge(&**details));
+        fields.message(16, |nested| nested.merge(&**details));
     }
     match &event.event {
-        Some(Event::Granted(granted)) => fields.message(4, |it| encode_grant(it, granted)),
-        Some(Event::Unlocked(Unlocked {})) => fields.message(10, |it| it),
+        Some(Event::Granted(granted)) => fields.message(4, |nested| encode_grant(nested, granted)),
+        Some(Event::Unlocked(Unlocked {})) => fields.message(10, |empty| empty),
         Some(Event::Unlock(UnlockResponse {
             result,
             ended_by,
             hold_count,
-        })) => fields.message(11, |it| {
-            it.signed(1, *result).signed(2, *ended_by).number(3, *hold_count)
+        })) => fields.message(11, |nested| {
+            nested.signed(1, *result).signed(2, *ended_by).number(3, *hold_count)
         }),
-        other => {
-            other.iter().for_each(|event| event.encode(&mut fields.0));
+        Some(other) => {
+            other.encode(&mut fields.0);
             fields
         }
+        None => fields,
     }
 }
 
@@ -269,13 +288,18 @@ fn encode_grant<'a>(fields: &'a mut Fields, granted: &Granted) -> &'a mut Fields
         slot,
         ref member,
     } = granted;
-    fields.number(1, ticket).number(2, fencing_token);
-    fields.number(3, lowest_valid).duration(4, ttl);
-    fields.number(5, hold_count).duration(6, waited);
+    fields.number(1, ticket);
+    fields.number(2, fencing_token);
+    fields.number(3, lowest_valid);
+    fields.duration(4, ttl);
+    fields.number(5, hold_count);
+    fields.duration(6, waited);
     if let Some(Outcome { status, note }) = previous_outcome {
-        fields.message(7, |it| it.signed(1, *status).text(2, note));
+        fields.message(7, |nested| nested.signed(1, *status).text(2, note));
     }
-    fields.duration(8, max_hold_left).optional(9, slot).text(10, member)
+    fields.duration(8, max_hold_left);
+    fields.optional(9, slot);
+    fields.text(10, member)
 }
 
 #[cfg(test)]
@@ -287,7 +311,8 @@ mod tests {
     /// Returns the message with each value of each of its bytes, and cut after each byte.
     fn variants(bytes: &[u8]) -> impl Iterator<Item = Vec<u8>> {
         (0..bytes.len()).flat_map(move |at| {
-            let (before, after) = (bytes.split_at(at).0, bytes.split_at(at + 1).1);
+            let (before, _) = bytes.split_at(at);
+            let (_, after) = bytes.split_at(at + 1);
             (0..=u8::MAX)
                 .map(move |byte| [before, &[byte], after].concat())
                 .chain([before.to_vec()])
@@ -297,11 +322,22 @@ mod tests {
     /// Goal: valid and damaged requests have the same results as with `prost`.
     #[test]
     fn requests_are_decoded_as_by_prost() {
-        let (mut lock, mut unlock) = (LockRequest::default(), UnlockRequest::default());
-        (lock.key, lock.request_id, lock.on_disconnect) = ("é/b".into(), vec![7; 16], 2);
-        (lock.mode, lock.same_owner, lock.client_renews) = (2, 1, true);
-        (unlock.key, unlock.request_id, unlock.fencing_token) = ("a".into(), vec![8; 16], 1 << 50);
-        lock.attach = Some(crate::v1::Attach { number: 0, mode: 1 });
+        let lock = LockRequest {
+            key: "é/b".into(),
+            request_id: vec![7; 16],
+            on_disconnect: 2,
+            mode: 2,
+            same_owner: 1,
+            client_renews: true,
+            attach: Some(crate::v1::Attach { number: 0, mode: 1 }),
+            ..Default::default()
+        };
+        let unlock = UnlockRequest {
+            key: "a".into(),
+            request_id: vec![8; 16],
+            fencing_token: 1 << 50,
+            ..Default::default()
+        };
         let long = LockRequest {
             key: "k".repeat(128),
             ..Default::default()

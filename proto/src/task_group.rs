@@ -51,9 +51,13 @@ impl TaskGroup {
         self.push(ReadyMember::New(Box::pin(future)));
     }
 
+    /// Queues a member for a poll, and wakes the task of the group. A new member starts that task if there is none.
     fn push(&self, item: ReadyMember) {
         let mut queue = self.queue();
-        let needs_task = matches!(item, ReadyMember::New(_)) && !std::mem::replace(&mut queue.has_task, true);
+        let needs_task = matches!(item, ReadyMember::New(_)) && !queue.has_task;
+        if needs_task {
+            queue.has_task = true;
+        }
         queue.items.push_back(item);
         let waker = queue.task_waker.take();
         drop(queue);
@@ -99,11 +103,19 @@ impl Wake for MemberWaker {
     }
 }
 
+/// The place of one future in a group.
+struct Member {
+    /// `None` after the future has ended.
+    future: Option<MemberFuture>,
+    waker: Arc<MemberWaker>,
+}
+
 struct GroupTask {
     /// `None` after the last member has ended.
     group: Option<TaskGroup>,
     /// A new member reuses the place and the waker of an earlier one, so it may be polled once without a reason.
-    members: Vec<(Option<MemberFuture>, Arc<MemberWaker>)>,
+    members: Vec<Member>,
+    /// The indexes of the places whose futures have ended.
     free: Vec<usize>,
 }
 
@@ -111,30 +123,33 @@ impl GroupTask {
     fn add(&mut self, future: MemberFuture, group: &TaskGroup) -> usize {
         let index = self.free.pop().unwrap_or(self.members.len());
         if let Some(member) = self.members.get_mut(index) {
-            member.0 = Some(future);
+            member.future = Some(future);
         } else {
             let waker = MemberWaker {
                 group: group.clone(),
                 index,
                 is_queued: AtomicBool::new(false),
             };
-            self.members.push((Some(future), Arc::new(waker)));
+            self.members.push(Member {
+                future: Some(future),
+                waker: Arc::new(waker),
+            });
         }
         index
     }
 
     fn poll_member(&mut self, index: usize) {
-        let Some((member, waker)) = self.members.get_mut(index) else {
+        let Some(member) = self.members.get_mut(index) else {
             return;
         };
         // Order: reset the flag before the poll, so that no wake-up is lost.
-        waker.is_queued.swap(false, Ordering::AcqRel);
-        let Some(future) = member else { return };
-        let waker = Waker::from(Arc::clone(waker));
+        member.waker.is_queued.swap(false, Ordering::AcqRel);
+        let Some(future) = &mut member.future else { return };
+        let waker = Waker::from(Arc::clone(&member.waker));
         // A panic only ends this member, as it would only end its task.
         let poll = || future.as_mut().poll(&mut Context::from_waker(&waker));
         if !matches!(catch_unwind(AssertUnwindSafe(poll)), Ok(Poll::Pending)) {
-            *member = None;
+            member.future = None;
             self.free.push(index);
         }
     }
@@ -152,7 +167,9 @@ impl Future for GroupTask {
             let mut queue = group.queue();
             let Some(item) = queue.items.pop_front() else {
                 if self.free.len() == self.members.len() {
-                    (queue.has_task, queue.task_waker, self.group) = (false, None, None);
+                    queue.has_task = false;
+                    queue.task_waker = None;
+                    self.group = None;
                     return Poll::Ready(());
                 }
                 queue.task_waker = Some(context.waker().clone());
@@ -195,11 +212,13 @@ mod tests {
     /// Goal: no wake-up from another thread is lost, also while places are reused, and while the task of the group ends and starts.
     #[tokio::test(flavor = "multi_thread")]
     async fn all_members_run_to_their_ends() {
-        let (group, (done, mut results)) = (TaskGroup::default(), mpsc::unbounded_channel());
+        let group = TaskGroup::default();
+        let (done, mut results) = mpsc::unbounded_channel();
         for round in 0..500 {
             let count = round % 300 + 1;
             for _ in 0..count {
-                let ((sender, woken), done) = (oneshot::channel(), done.clone());
+                let (sender, woken) = oneshot::channel();
+                let done = done.clone();
                 group.spawn(async move { done.send(woken.await).expect("the test waits") });
                 tokio::spawn(async move { sender.send(round) });
             }
@@ -212,7 +231,8 @@ mod tests {
     /// Goal: neither a member that panics nor one that is always ready stops other members or tasks.
     #[tokio::test]
     async fn members_do_not_stop_others() {
-        let (group, (sender, done)) = (TaskGroup::default(), oneshot::channel());
+        let group = TaskGroup::default();
+        let (sender, done) = oneshot::channel();
         group.spawn(async { panic!("a bug in one stream") });
         group.spawn(poll_fn(|context| {
             context.waker().wake_by_ref();
@@ -225,7 +245,8 @@ mod tests {
     /// Goal: the sockets of a group are closed with its runtime, although its handles and wakers still exist.
     #[test]
     fn members_are_dropped_with_the_runtime() -> std::io::Result<()> {
-        let (group, members) = (TaskGroup::default(), Arc::new(()));
+        let group = TaskGroup::default();
+        let members = Arc::new(());
         let spawn = || {
             let member = Arc::clone(&members);
             group.spawn(async move {
