@@ -48,6 +48,7 @@ impl<'a> Attempts<'a> {
         }
     }
 
+    /// Repeats the request until it is granted, the caller stops waiting, or the store refuses it or stays unavailable.
     pub async fn run(&mut self) -> Result<Acquisition, NotAcquired> {
         loop {
             let refusal = match self.attempt().await {
@@ -61,7 +62,8 @@ impl<'a> Attempts<'a> {
             if is_cancelled || is_too_late || (is_down && self.deadline.is_none()) {
                 return Err(refusal);
             }
-            if std::mem::take(&mut self.has_to_subscribe) && self.outage_start.is_none() {
+            let has_to_subscribe = std::mem::take(&mut self.has_to_subscribe);
+            if has_to_subscribe && self.outage_start.is_none() {
                 self.changes = self.locks.store.changes(&self.request.key).await;
                 if self.changes.is_some() {
                     // The lock may have been released before the subscription began.
@@ -86,8 +88,11 @@ impl<'a> Attempts<'a> {
         }
     }
 
+    /// Sends the request once, with the time that is left to wait. Records whether the store is unavailable, and whether it may hold the
+    /// lock for this request.
     async fn attempt(&mut self) -> Result<Acquisition, NotAcquired> {
-        let (locks, now) = (self.locks, Instant::now());
+        let locks = self.locks;
+        let now = Instant::now();
         self.request.wait = self.deadline.map(|deadline| deadline.saturating_duration_since(now));
         match locks.store.acquire(&self.request).await {
             Ok(Acquired::Granted(grant)) => {
@@ -132,7 +137,8 @@ impl<'a> Attempts<'a> {
         tokio::select! {
             biased;
             changed = changes.changed() => if changed.is_err() {
-                (self.changes, self.has_to_subscribe) = (None, true);
+                self.changes = None;
+                self.has_to_subscribe = true;
             },
             () = sleep => {}
         }

@@ -12,13 +12,27 @@ use crate::lock_config::LockConfig;
 use crate::locker_config::LockerConfig;
 use crate::{BackendType, EtcdConfig, RedisConfig, SqlConfig, StoresConfig};
 
+/// A duration as a file contains it, such as `10s`.
 #[derive(Deserialize)]
 #[serde(transparent)]
 struct WrittenDuration(#[serde(with = "duration")] Duration);
 
+impl WrittenDuration {
+    fn value(self) -> Duration {
+        self.0
+    }
+}
+
+/// The name of a backend as a file contains it.
 #[derive(Deserialize)]
 #[serde(transparent)]
 struct WrittenBackend(#[serde(with = "name")] BackendType);
+
+impl WrittenBackend {
+    fn value(self) -> BackendType {
+        self.0
+    }
+}
 
 /// Defines a struct with these fields and those of [`StoresConfig`].
 macro_rules! with_stores {
@@ -58,8 +72,12 @@ macro_rules! with_stores {
 
 /// Reads a field that may be missing, but not null: an empty `backend:` or `endpoints:` must not select the default store.
 fn present<'de, D: serde::Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<Option<T>, D::Error> {
-    let empty = || serde::de::Error::custom("the value is missing: add it, or remove the field to use the default");
-    Option::deserialize(deserializer)?.map(Some).ok_or_else(empty)
+    match Option::deserialize(deserializer)? {
+        Some(value) => Ok(Some(value)),
+        None => Err(serde::de::Error::custom(
+            "the value is missing: add it, or remove the field to use the default",
+        )),
+    }
 }
 
 with_stores!(LockerFile {
@@ -77,10 +95,12 @@ impl From<LockerFile> for LockerConfig {
         let default = Self::default();
         Self {
             stores: file.stores(),
-            backend: file.backend.map_or(default.backend, |it| it.0),
+            backend: file.backend.map_or(default.backend, WrittenBackend::value),
             prefix: file.prefix.unwrap_or(default.prefix),
-            default_ttl: file.default_ttl.map_or(default.default_ttl, |it| it.0),
-            retry_interval: file.retry_interval.map_or(default.retry_interval, |it| it.0),
+            default_ttl: file.default_ttl.map_or(default.default_ttl, WrittenDuration::value),
+            retry_interval: file
+                .retry_interval
+                .map_or(default.retry_interval, WrittenDuration::value),
             namespace: file.namespace,
         }
     }
@@ -101,7 +121,8 @@ with_stores!(ProviderFile {
 
 impl From<ProviderFile> for LockConfig {
     fn from(file: ProviderFile) -> Self {
-        let (default, mut stores) = (Self::default(), file.stores());
+        let default = Self::default();
+        let mut stores = file.stores();
         for database in [&mut stores.mysql, &mut stores.postgres] {
             if let Some(name) = &file.table_name
                 && database.table_name == default.stores.mysql.table_name
@@ -113,13 +134,15 @@ impl From<ProviderFile> for LockConfig {
             file.mysql.is_some() || file.postgres.is_some() || file.redis.is_some() || file.etcd.is_some();
         Self {
             provider: match file.provider {
-                Some(provider) => provider.0,
+                Some(provider) => provider.value(),
                 None if !has_database && !stores.endpoints.is_empty() => BackendType::Remote,
                 None => default.provider,
             },
-            default_ttl: file.default_ttl.map_or(default.default_ttl, |it| it.0),
+            default_ttl: file.default_ttl.map_or(default.default_ttl, WrittenDuration::value),
             default_retry_count: file.default_retry_count.unwrap_or(default.default_retry_count),
-            default_retry_delay: file.default_retry_delay.map_or(default.default_retry_delay, |it| it.0),
+            default_retry_delay: file
+                .default_retry_delay
+                .map_or(default.default_retry_delay, WrittenDuration::value),
             stores,
         }
     }

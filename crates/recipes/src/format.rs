@@ -22,7 +22,10 @@ mod parsers {
             let mut json = serde_json::Deserializer::from_str(text);
             let parsed =
                 T::deserialize(Deserializer::new(&mut json, track)).and_then(|value| json.end().map(|()| value));
-            parsed.map_err(|error| (error.line() as u64, error.to_string()))
+            parsed.map_err(|error| ParseError {
+                line: error.line() as u64,
+                message: error.to_string(),
+            })
         })
     }
 
@@ -35,11 +38,9 @@ mod parsers {
         parse("YAML", text, |text, track| {
             let parsed =
                 serde_saphyr::with_deserializer_from_str(text, |yaml| T::deserialize(Deserializer::new(yaml, track)));
-            parsed.map_err(|error| {
-                (
-                    error.location().map_or(1, |it| it.line()),
-                    error.without_snippet().to_string(),
-                )
+            parsed.map_err(|error| ParseError {
+                line: error.location().map_or(1, |location| location.line()),
+                message: error.without_snippet().to_string(),
             })
         })
     }
@@ -55,16 +56,25 @@ mod parsers {
                 toml::Deserializer::parse(text).and_then(|toml| T::deserialize(Deserializer::new(toml, track)));
             parsed.map_err(|error| {
                 let line = ticketlock_input::line_at(text, error.span().unwrap_or_default().start);
-                (line as u64, error.message().to_owned())
+                ParseError {
+                    line: line as u64,
+                    message: error.message().to_owned(),
+                }
             })
         })
     }
 
-    /// An error of `parser` consists of a line and a message.
+    /// An error of a parser. Its message may still contain values of the file.
+    struct ParseError {
+        line: u64,
+        message: String,
+    }
+
+    /// Runs `parser` on `text`. An error names the line and the field, and contains nothing that could be a part of a password.
     fn parse<T>(
         format: &'static str,
         text: &str,
-        parser: impl FnOnce(&str, &mut Track) -> Result<T, (u64, String)>,
+        parser: impl FnOnce(&str, &mut Track) -> Result<T, ParseError>,
     ) -> Result<T, ConfigError> {
         let failed = |problem| ConfigError::Format { format, problem };
         if text.len() > BYTES_MAX {
@@ -72,8 +82,12 @@ mod parsers {
         }
         let mut track = Track::new();
         let parsed = parser(text.trim_start_matches('\u{feff}'), &mut track);
-        parsed.map_err(|(line, message)| {
-            let mut problem = without_values(message.rsplit_once(" at line ").map_or(&message, |it| it.0));
+        parsed.map_err(|ParseError { line, message }| {
+            let without_position = match message.rsplit_once(" at line ") {
+                Some((start, _)) => start,
+                None => &message,
+            };
+            let mut problem = without_values(without_position);
             let mut field = String::new();
             for segment in &track.path() {
                 let Segment::Map { key } = segment else { continue };
@@ -82,7 +96,9 @@ mod parsers {
                     problem = "unknown field: check the spelling, and put texts in quotes".to_owned();
                     break;
                 }
-                field += &format!("{}{key}", if field.is_empty() { ": " } else { "." });
+                let separator = if field.is_empty() { ": " } else { "." };
+                field.push_str(separator);
+                field.push_str(key);
                 if key.eq_ignore_ascii_case("password") && !problem.starts_with("unknown field") {
                     problem = "must be a text in quotes, {file: PATH} or {env: NAME}".to_owned();
                     break;
@@ -139,10 +155,10 @@ pub(crate) mod duration {
         }
 
         fn visit_i64<E: de::Error>(self, nanoseconds: i64) -> Result<Duration, E> {
-            let nanoseconds = u64::try_from(nanoseconds);
-            nanoseconds
-                .map_err(|_| E::custom("a duration cannot be negative"))
-                .and_then(|it| self.visit_u64(it))
+            match u64::try_from(nanoseconds) {
+                Ok(nanoseconds) => self.visit_u64(nanoseconds),
+                Err(_) => Err(E::custom("a duration cannot be negative")),
+            }
         }
     }
 }

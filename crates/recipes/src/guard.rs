@@ -68,7 +68,8 @@ pub enum Released {
 
 impl LockGuard {
     pub(crate) fn new(mut acquired: Acquisition) -> Self {
-        let (locks, ttl) = (acquired.locks.clone(), acquired.ttl);
+        let locks = acquired.locks.clone();
+        let ttl = acquired.ttl;
         let (status_sender, status) = watch::channel(RenewalStatus {
             held_until: acquired.until,
             renewal_error: None,
@@ -159,8 +160,10 @@ impl LockGuard {
     /// If the store did not respond in time. The lock is then released in the background, or expires.
     pub async fn unlock(mut self) -> Result<Released, StoreError> {
         self.is_released = true;
-        let lost = self.status.borrow().lost.clone();
-        let lost = lost.or_else(|| (!self.is_held()).then(|| EXPIRED.to_owned()));
+        let mut lost = self.status.borrow().lost.clone();
+        if lost.is_none() && !self.is_held() {
+            lost = Some(EXPIRED.to_owned());
+        }
         let until = self.locks.now() + self.ttl;
         // Release it even after a loss, because the lease may end later in the store than in this process.
         let released = self.locks.release(self.hold.clone(), until, || {}).await;
@@ -223,9 +226,11 @@ impl Drop for RenewalTask {
     /// Reports a loss if the guard still exists: the runtime has stopped, so the lock is not renewed any more.
     fn drop(&mut self) {
         if self.guard_dropped.has_changed().is_ok() {
-            let reason = || "the runtime that renews it has stopped".to_owned();
-            self.status
-                .send_modify(|status| status.lost = status.lost.take().or_else(|| Some(reason())));
+            self.status.send_modify(|status| {
+                if status.lost.is_none() {
+                    status.lost = Some("the runtime that renews it has stopped".to_owned());
+                }
+            });
         }
     }
 }
@@ -236,16 +241,20 @@ async fn renew(locks: &Locks, hold: &Hold, ttl: Duration, status: &watch::Sender
     let mut pause = regular_pause();
     loop {
         locks.sleep_until(locks.now() + pause).await;
-        let renewed = locks.renew(hold, ttl).await;
-        pause = match &renewed {
+        match locks.renew(hold, ttl).await {
             Ok(None) => return,
-            Ok(Some(_)) => regular_pause(),
-            Err(_) => with_jitter(ttl / 20),
-        };
-        status.send_modify(|status| match renewed {
-            Ok(until) => (status.held_until, status.renewal_error) = (until.unwrap_or_default(), None),
-            Err(error) => status.renewal_error = Some(error),
-        });
+            Ok(Some(until)) => {
+                pause = regular_pause();
+                status.send_modify(|status| {
+                    status.held_until = until;
+                    status.renewal_error = None;
+                });
+            }
+            Err(error) => {
+                pause = with_jitter(ttl / 20);
+                status.send_modify(|status| status.renewal_error = Some(error));
+            }
+        }
     }
 }
 

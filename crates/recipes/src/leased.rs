@@ -272,10 +272,8 @@ impl LockClient {
         if in_time {
             return Ok(());
         }
-        Err(self
-            .shared
-            .locks
-            .unavailable(format!("not every lock was released within {within:?}")))
+        let problem = format!("not every lock was released within {within:?}");
+        Err(self.shared.locks.unavailable(problem))
     }
 }
 

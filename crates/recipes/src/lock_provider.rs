@@ -122,12 +122,10 @@ impl StoreLockProvider {
         let key = key.to_owned();
         match locks.inspect(&key).await {
             Ok(None) => Err(ProviderError::NotFound { key }),
-            Ok(Some(Holder {
-                owner: holder, token, ..
-            })) if holder == owner => Ok(Hold {
+            Ok(Some(holder)) if holder.owner == owner => Ok(Hold {
                 key,
-                owner: holder,
-                token,
+                owner: holder.owner,
+                token: holder.token,
             }),
             Ok(Some(Holder { owner, .. })) => Err(ProviderError::LockByOther { key, owner }),
             Err(error) => Err(ProviderError::Failed { key, error }),
@@ -139,7 +137,8 @@ impl StoreLockProvider {
 impl LockProvider for StoreLockProvider {
     async fn lock(&self, options: ProviderLockOptions) -> Result<(), ProviderError> {
         let locks = self.locks()?;
-        let (key, owner) = (options.lock_key, options.owner);
+        let key = options.lock_key;
+        let owner = options.owner;
         let ttl = if options.ttl.is_zero() {
             self.default_ttl
         } else {
@@ -150,19 +149,15 @@ impl LockProvider for StoreLockProvider {
         // Wait for the cleanup of cancelled calls. It could otherwise release the lock after it was extended here.
         let owner_guard = locks.lock_owner(&request).await;
         // If the owner already holds the lock, only extend it, because it must not be released if this call is cancelled.
-        if let Ok(Some(Holder {
-            owner: holder,
-            token,
-            left,
-        })) = locks.inspect(&key).await
-            && holder == owner
+        if let Ok(Some(holder)) = locks.inspect(&key).await
+            && holder.owner == owner
         {
             let hold = Hold {
                 key: key.clone(),
-                owner: holder,
-                token,
+                owner: holder.owner,
+                token: holder.token,
             };
-            if let Ok(Some(_)) = locks.renew(&hold, ttl.max(left)).await {
+            if let Ok(Some(_)) = locks.renew(&hold, ttl.max(holder.left)).await {
                 return Ok(());
             }
         }
@@ -209,7 +204,8 @@ impl LockProvider for StoreLockProvider {
     async fn is_locked(&self, lock_key: &str) -> Result<(bool, String), ProviderError> {
         let key = lock_key.to_owned();
         match self.locks()?.inspect(lock_key).await {
-            Ok(holder) => Ok(holder.map_or((false, String::new()), |holder| (true, holder.owner))),
+            Ok(Some(holder)) => Ok((true, holder.owner)),
+            Ok(None) => Ok((false, String::new())),
             Err(error) => Err(ProviderError::Failed { key, error }),
         }
     }

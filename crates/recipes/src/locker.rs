@@ -248,7 +248,8 @@ impl StoreLocker {
         let name = self.config.stores.owner.as_deref();
         let ttl = options.ttl.unwrap_or(self.config.default_ttl);
         let mut request = AcquireRequest::unique(key.to_owned(), name, ttl);
-        (request.wait, request.is_renewed) = (wait, options.renew);
+        request.wait = wait;
+        request.is_renewed = options.renew;
         request.mode = options.mode;
         request.on_position.clone_from(&options.on_position);
         let began = tokio::time::Instant::now();
@@ -264,15 +265,17 @@ impl StoreLocker {
     }
 
     async fn acquire_until_deadline(&self, key: &str, options: &LockOptions) -> Result<Acquisition, LockerError> {
-        match (self.acquire(key, options, options.deadline).await, options.deadline) {
-            (Ok(acquired), _) => Ok(acquired),
-            (Err(NotAcquired::Failed { error, .. }), _) => Err(locker_error(key, error)),
-            (Err(NotAcquired::Held(_)), Some(deadline)) => Err(LockerError::DeadlineExceeded {
-                key: key.to_owned(),
-                deadline,
-            }),
-            // Without a deadline, only a cancelled wait ends with `Held`.
-            (Err(NotAcquired::Held(_)), None) => Err(LockerError::Canceled { key: key.to_owned() }),
+        match self.acquire(key, options, options.deadline).await {
+            Ok(acquired) => Ok(acquired),
+            Err(NotAcquired::Failed { error, .. }) => Err(locker_error(key, error)),
+            Err(NotAcquired::Held(_)) => {
+                let key = key.to_owned();
+                match options.deadline {
+                    Some(deadline) => Err(LockerError::DeadlineExceeded { key, deadline }),
+                    // Without a deadline, only a cancelled wait ends with `Held`.
+                    None => Err(LockerError::Canceled { key }),
+                }
+            }
         }
     }
 
@@ -290,11 +293,13 @@ impl StoreLocker {
         // Bound: callers need not unlock a lock that expires, so only the latest expired lock of each key is kept.
         let now = self.locks.now();
         let is_expired = |held: &HeldLock| matches!(held, HeldLock::Leased { until, .. } if *until <= now);
-        let mut expired = locks.iter().filter(|held| is_expired(held)).count();
+        let mut expired_left = locks.iter().filter(|held| is_expired(held)).count();
         locks.retain(|held| {
-            let is_kept = !is_expired(held) || expired == 1;
-            expired -= usize::from(is_expired(held));
-            is_kept
+            if !is_expired(held) {
+                return true;
+            }
+            expired_left -= 1;
+            expired_left == 0
         });
         locks.push_back(held);
     }

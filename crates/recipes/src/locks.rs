@@ -222,7 +222,9 @@ impl Locks {
         let locks = self.clone();
         self.spawn(async move {
             locks.run(request, pause, reply).await;
-            drop((cleanup, task_runs));
+            // The request is cleaned up, which `flush` and the caller may wait for.
+            drop(cleanup);
+            drop(task_runs);
         });
         let mut result = match limit {
             None => response.await.unwrap_or_else(|_| Err(self.runtime_stopped().into())),
@@ -255,7 +257,10 @@ impl Locks {
         let owner_guard = tokio::select! {
             biased;
             owner_guard = self.owner_mutexes.lock(&attempts.request) => owner_guard,
-            () = attempts.wait_for_start_timeout() => return drop(reply.send(Err(NotAcquired::Held(None)))),
+            () = attempts.wait_for_start_timeout() => {
+                let _ = reply.send(Err(NotAcquired::Held(None)));
+                return;
+            }
         };
         let mut result = attempts.run().await;
         if let Ok(acquired) = &mut result {
@@ -273,7 +278,8 @@ impl Locks {
     /// Repeats a request with an unknown outcome until the store responds, and releases the lock if it is granted. Stops at
     /// `until`, because the lease has ended then.
     async fn release_unconfirmed(&self, mut request: AcquireRequest, until: Duration) {
-        (request.wait, request.caller) = (Some(Duration::ZERO), None);
+        request.wait = Some(Duration::ZERO);
+        request.caller = None;
         while self.now() < until {
             match self.store.acquire(&request).await {
                 Ok(Acquired::Granted(grant)) => {
@@ -288,6 +294,7 @@ impl Locks {
         }
     }
 
+    /// Wraps a grant of the store, so that the lock is released if nobody takes it over.
     pub fn new_acquisition(&self, request: &AcquireRequest, grant: Grant) -> Acquisition {
         let hold = Hold {
             key: request.key.clone(),
@@ -309,14 +316,16 @@ impl Locks {
     /// Extends a lease. Returns its new end, or `None` if the token does not hold the lock any more.
     pub async fn renew(&self, hold: &Hold, ttl: Duration) -> Result<Option<Duration>, StoreError> {
         AcquireRequest::check_ttl(ttl)?;
-        let (store, hold) = (Arc::clone(&self.store), hold.clone());
+        let store = Arc::clone(&self.store);
+        let hold = hold.clone();
         let renewed = self.call(async move { store.renew(&hold, ttl).await }).await?;
         Ok(renewed.map(|until| self.with_clock_margin(until)))
     }
 
     /// Returns the current holder of a key.
     pub async fn inspect(&self, key: &str) -> Result<Option<Holder>, StoreError> {
-        let (store, key) = (Arc::clone(&self.store), key.to_owned());
+        let store = Arc::clone(&self.store);
+        let key = key.to_owned();
         self.call(async move { store.inspect(&key).await }).await
     }
 
@@ -329,7 +338,8 @@ impl Locks {
         until: Duration,
         then: impl FnOnce() + Send + 'static,
     ) -> Result<bool, StoreError> {
-        let (locks, pending_release) = (self.clone(), PendingRelease::new(self));
+        let locks = self.clone();
+        let pending_release = PendingRelease::new(self);
         let release = async move {
             let released = locks.release_until(&hold, until).await;
             if released.is_ok() {
@@ -343,12 +353,14 @@ impl Locks {
 
     /// Releases a lock in the background, and then drops `attachments`. They are also dropped if the runtime has stopped.
     pub fn release_later(&self, hold: Hold, until: Duration, attachments: impl Send + 'static) {
-        let (locks, pending_release) = (self.clone(), PendingRelease::new(self));
+        let locks = self.clone();
+        let pending_release = PendingRelease::new(self);
         self.spawn(async move {
             if let Err(error) = locks.release_until(&hold, until).await {
                 tracing::warn!(key = hold.key, %error, "lock not released: it stays held until its lease ends");
             }
-            drop((attachments, pending_release));
+            drop(attachments);
+            drop(pending_release);
         });
     }
 
@@ -388,7 +400,8 @@ impl Locks {
         self.unavailable("the runtime that calls it has stopped".to_owned())
     }
 
+    /// Returns the error for a call that has no response, and may have been executed.
     pub fn unavailable(&self, problem: String) -> StoreError {
-        StoreError::unavailable(self.store.name(), problem, true)
+        StoreError::outcome_unknown(self.store.name(), problem)
     }
 }

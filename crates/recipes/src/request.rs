@@ -143,7 +143,8 @@ impl AcquireRequest {
         let feature = match self.mode {
             Mode::Shared => Some("shared locks"),
             Mode::Permits { .. } => Some("permits"),
-            Mode::Exclusive => self.on_position.as_ref().map(|_| "queue positions"),
+            Mode::Exclusive if self.on_position.is_some() => Some("queue positions"),
+            Mode::Exclusive => None,
         };
         if let Some(feature) = feature {
             let store = store.name().to_owned();
@@ -193,7 +194,7 @@ pub(crate) fn check_text(field: &'static str, text: &str) -> Result<(), StoreErr
 /// Returns the name of an owner, without the id that makes it unique.
 pub(crate) fn owner_name(owner: &str) -> &str {
     match owner.rsplit_once(ID_SEPARATOR) {
-        Some((name, id)) if id.len() == 8 && id.bytes().all(|it| it.is_ascii_hexdigit()) => name,
+        Some((name, id)) if id.len() == 8 && id.bytes().all(|digit| digit.is_ascii_hexdigit()) => name,
         _ => owner,
     }
 }
@@ -209,7 +210,7 @@ pub(crate) fn host_name() -> String {
     let name = gethostname::gethostname().to_string_lossy().into_owned();
     let name: String = name
         .chars()
-        .filter(|it| !it.is_control() && *it != ' ')
+        .filter(|letter| !letter.is_control() && *letter != ' ')
         .take(100)
         .collect();
     if name.is_empty() { "unknown".to_owned() } else { name }

@@ -181,6 +181,23 @@ impl StoreError {
         }
     }
 
+    /// Creates an [`Unavailable`](Self::Unavailable) error for a request that may have been executed.
+    pub(crate) fn outcome_unknown(store: &str, problem: impl Into<String>) -> Self {
+        Self::unavailable(store, problem, true)
+    }
+
+    /// Creates an [`Unavailable`](Self::Unavailable) error for a request that has certainly had no effect.
+    #[cfg(any(
+        feature = "server",
+        feature = "etcd",
+        feature = "mysql",
+        feature = "postgres",
+        feature = "redis"
+    ))]
+    pub(crate) fn not_executed(store: &str, problem: impl Into<String>) -> Self {
+        Self::unavailable(store, problem, false)
+    }
+
     /// Creates a [`Refused`](Self::Refused) error, for a problem that a retry does not solve.
     #[must_use]
     pub fn refused(store: &str, problem: impl Into<String>) -> Self {

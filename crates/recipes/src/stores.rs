@@ -109,7 +109,10 @@ impl From<&str> for BackendType {
             name => name,
         };
         let found = BACKEND_NAMES.into_iter().find(|(_, known)| *known == name);
-        found.map_or_else(|| Self::Custom(name.to_owned()), |(backend, _)| backend)
+        match found {
+            Some((backend, _)) => backend,
+            None => Self::Custom(name.to_owned()),
+        }
     }
 }
 
@@ -176,6 +179,7 @@ impl Stores {
         if let Some(store) = self.added.get(backend.as_str()) {
             return Ok(Arc::clone(store));
         }
+        // Avoids warnings about unused arguments if no feature for a store is enabled.
         let _ = (config, prefix);
         match backend {
             #[cfg(feature = "server")]

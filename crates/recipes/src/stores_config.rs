@@ -157,7 +157,7 @@ impl fmt::Debug for EtcdConfig {
         f.debug_struct("EtcdConfig")
             .field(
                 "endpoints",
-                &Vec::from_iter(self.endpoints.iter().map(|it| printable(it))),
+                &Vec::from_iter(self.endpoints.iter().map(|endpoint| printable(endpoint))),
             )
             .field("username", &self.username)
             .field("password", &self.password)
@@ -191,12 +191,11 @@ impl TlsConfig {
     /// Reads the content of `ca_file`.
     #[cfg(any(feature = "redis", feature = "mysql", feature = "etcd"))]
     pub(crate) fn ca_certificates(&self, section: &str) -> Result<Option<Vec<u8>>, ConfigError> {
-        let read = self
-            .ca_file
-            .as_deref()
-            .map(ticketlock_input::pem::certificates_as_text)
-            .transpose();
-        read.map_err(|error| ConfigError::field(format!("{section}.tls.ca_file"), error.to_string()))
+        let Some(path) = &self.ca_file else { return Ok(None) };
+        match ticketlock_input::pem::certificates_as_text(path) {
+            Ok(text) => Ok(Some(text)),
+            Err(error) => Err(ConfigError::field(format!("{section}.tls.ca_file"), error.to_string())),
+        }
     }
 }
 
@@ -287,23 +286,24 @@ impl Secret {
 
 /// Returns an address, or `***` if it may contain a password.
 fn printable(addr: &str) -> &str {
-    let rest = addr
-        .split_once("://")
-        .filter(|(scheme, _)| !scheme.contains(':'))
-        .map_or(addr, |(_, rest)| rest);
-    let is_bad_port = |host: &str| {
-        let port = host
-            .split_once(':')
-            .filter(|_| !host.starts_with('[') && host.parse::<Ipv6Addr>().is_err());
-        port.is_some_and(|(_, port)| port.parse::<u16>().is_err())
+    let rest = match addr.split_once("://") {
+        Some((scheme, rest)) if !scheme.contains(':') => rest,
+        _ => addr,
+    };
+    // If the `@` is missing, the password stands in the place of the port.
+    let has_bad_port = |host: &str| {
+        let is_ipv6 = host.starts_with('[') || host.parse::<Ipv6Addr>().is_ok();
+        match host.split_once(':') {
+            Some((_, port)) if !is_ipv6 => port.parse::<u16>().is_err(),
+            _ => false,
+        }
     };
     let has_password = match rest.rsplit_once('@') {
         Some((user, _)) => user.contains(':'),
-        None => rest
-            .split(['/', '?'])
-            .take(1)
-            .flat_map(|hosts| hosts.split(','))
-            .any(is_bad_port),
+        None => {
+            let hosts = rest.split(['/', '?']).next().unwrap_or_default();
+            hosts.split(',').any(has_bad_port)
+        }
     };
     let text = addr.to_lowercase().replace(' ', "");
     if has_password || text.contains("password=") || text.contains("pwd=") {
@@ -341,7 +341,8 @@ pub(crate) fn host_and_port(section: &str, addr: &str, default_port: u16) -> Res
 #[cfg(any(feature = "mysql", feature = "postgres"))]
 pub(crate) fn check_table_name(section: &str, name: &str) -> Result<(), ConfigError> {
     let is_plain = |part: &str| {
-        part.chars().all(|it| it.is_ascii_alphanumeric() || it == '_')
+        part.chars()
+            .all(|letter| letter.is_ascii_alphanumeric() || letter == '_')
             && (1..=63).contains(&part.len())
             && !part.starts_with(|first: char| first.is_ascii_digit())
     };

@@ -114,9 +114,13 @@ impl AutoRenewalLock {
     #[must_use]
     pub fn fencing_token(&self) -> Option<u64> {
         let guard = self.shared.guard();
-        guard.as_ref().filter(|it| it.is_held()).map(LockGuard::fencing_token)
+        guard
+            .as_ref()
+            .filter(|guard| guard.is_held())
+            .map(LockGuard::fencing_token)
     }
 
+    /// Returns true if the background task has ended, also if its runtime has stopped.
     pub(super) fn is_closed(&self) -> bool {
         *self.closed.borrow() || self.closed.has_changed().is_err()
     }
@@ -168,7 +172,8 @@ impl AutoRenewalTask {
         loop {
             let mut close_request = self.close_request.clone();
             let mut request = AcquireRequest::unique(self.shared.key.clone(), None, self.lease);
-            (request.wait, request.is_renewed) = (None, true);
+            request.wait = None;
+            request.is_renewed = true;
             let acquired = tokio::select! {
                 biased;
                 _ = close_request.wait_for(|close| *close) => return,

@@ -114,7 +114,8 @@ impl DistributedLock {
     /// Returns the fencing token for the resource that the lock protects, or `None` if it is not certain that the lock is held.
     #[must_use]
     pub fn fencing_token(&self) -> Option<u64> {
-        let (machine, now) = (self.shared.machine(), self.shared.locks.now());
+        let machine = self.shared.machine();
+        let now = self.shared.locks.now();
         machine
             .lease(now)
             .filter(|lease| now < lease.earliest_end)
@@ -132,10 +133,11 @@ impl DistributedLock {
         // After a failed renewal, the store may still hold the lock for this object, which would then wait for itself.
         shared.verify_uncertain_lease().await;
         let number = {
-            let (mut machine, now) = (shared.machine(), shared.locks.now());
+            let mut machine = shared.machine();
+            let now = shared.locks.now();
             let number = machine
                 .begin(Operation::Lock, now)
-                .map_err(|it| shared.refusal_error(it))?;
+                .map_err(|refusal| shared.refusal_error(refusal))?;
             if machine.state(now) == LockState::Locked {
                 machine.end(number, OperationOutcome::Unchanged);
                 return Ok(true);
@@ -192,9 +194,12 @@ impl DistributedLock {
     pub async fn unlock(&self) -> Result<(), LockError> {
         let shared = &*self.shared;
         let (number, lease) = {
-            let (mut machine, now) = (shared.machine(), shared.locks.now());
-            let begun = machine.begin(Operation::Unlock, now);
-            (begun.map_err(|it| shared.refusal_error(it))?, machine.begin_release())
+            let mut machine = shared.machine();
+            let now = shared.locks.now();
+            let number = machine
+                .begin(Operation::Unlock, now)
+                .map_err(|refusal| shared.refusal_error(refusal))?;
+            (number, machine.begin_release())
         };
         shared.operation_changed.notify_waiters();
         let Some(lease) = lease else {
@@ -225,15 +230,17 @@ impl DistributedLock {
         let shared = &*self.shared;
         AcquireRequest::check_ttl(lease).map_err(|error| shared.store_error(error))?;
         let (number, hold) = {
-            let (mut machine, now) = (shared.machine(), shared.locks.now());
+            let mut machine = shared.machine();
+            let now = shared.locks.now();
             let number = machine
                 .begin(Operation::UpdateLease, now)
-                .map_err(|it| shared.refusal_error(it))?;
+                .map_err(|refusal| shared.refusal_error(refusal))?;
             let Some(held) = machine.lease(now) else {
                 return Err(shared.refusal_error(Refusal::NotHeld));
             };
             (number, held.hold.clone())
         };
+        // The margin of 2 % covers the errors of both clocks.
         let earliest_end = shared.locks.now() + lease - lease / 50;
         let unknown = || OperationOutcome::RenewalUnknown {
             earliest_end,
@@ -259,11 +266,12 @@ impl DistributedLock {
                 Err(shared.refusal_error(Refusal::NotHeld))
             }
             Err(error) => {
-                running.end(if error.outcome_is_unknown() {
+                let outcome = if error.outcome_is_unknown() {
                     unknown()
                 } else {
                     OperationOutcome::Unchanged
-                });
+                };
+                running.end(outcome);
                 Err(shared.store_error(error))
             }
         }
@@ -372,13 +380,15 @@ impl DistributedLockInner {
         let Ok(holder) = self.locks.inspect(&self.key).await else {
             return false;
         };
-        let found = match holder.filter(|holder| holder.token == hold.token).map(|it| it.left) {
+        let own_hold = holder.filter(|holder| holder.token == hold.token);
+        let found = match own_hold.map(|holder| holder.left) {
+            None => None,
             // A server only promises a lease in its reply to a renewal. After a restart, it may keep less than a read has shown.
             Some(left) if self.locks.store.is_server() => match self.locks.renew(&hold, left).await {
                 Ok(until) => until.map(|until| self.new_lease(hold, until, left)),
                 Err(_) => return false,
             },
-            left => left.map(|left| self.new_lease(hold, sent + left - left / 50, left)),
+            Some(left) => Some(self.new_lease(hold, sent + left - left / 50, left)),
         };
         self.machine().update_uncertain_lease(number, found);
         true

@@ -71,7 +71,8 @@ impl Election {
     /// If the store refuses the request, or is unavailable for more than 15 seconds.
     pub async fn campaign(&self, name: impl Into<String>) -> Result<Leadership, StoreError> {
         let mut request = AcquireRequest::unique(self.key.clone(), Some(&name.into()), self.ttl);
-        (request.wait, request.is_renewed) = (None, true);
+        request.wait = None;
+        request.is_renewed = true;
         match self.locks.acquire(request, POLL_INTERVAL).await {
             Ok(acquired) => Ok(Leadership {
                 guard: LockGuard::new(acquired),
@@ -156,16 +157,13 @@ impl ElectionObserver {
     /// # Errors
     /// If the store did not respond.
     pub async fn next(&mut self) -> Result<Option<Leader>, StoreError> {
-        let mut is_first_poll = true;
         loop {
-            if !std::mem::take(&mut is_first_poll) {
-                self.wait_for_next_poll().await;
-            }
             let leader = self.election.leader().await?;
             if self.reported.as_ref() != Some(&leader) {
                 self.reported = Some(leader.clone());
                 return Ok(leader);
             }
+            self.wait_for_next_poll().await;
         }
     }
 

@@ -215,10 +215,12 @@ impl StateMachine {
     /// Returns the lease if the caller has to read it from the store because its end is unknown. Also returns the number for
     /// [`update_uncertain_lease`](Self::update_uncertain_lease).
     pub fn uncertain_lease(&self, now: Duration) -> Option<(u64, &Lease)> {
-        let is_idle = self.operation.is_none() && self.is_lease_uncertain && self.state(now) == LockState::Unknown;
-        self.lease(now)
-            .filter(|_| is_idle)
-            .map(|lease| (self.latest_number, lease))
+        let needs_read = self.operation.is_none() && self.is_lease_uncertain && self.state(now) == LockState::Unknown;
+        if !needs_read {
+            return None;
+        }
+        let lease = self.lease(now)?;
+        Some((self.latest_number, lease))
     }
 
     /// Sets the lease that the caller has read from the store, or `None` if the lock is not held any more. Ignored if another

@@ -132,10 +132,11 @@ impl EtcdStore {
         let mut is_free = does_not_exist(entry.directory.clone());
         is_free.range_end = end_of_directory(&entry.directory);
         let created = self.txn(vec![is_free], vec![entry.put()], Vec::new()).await?;
-        Ok(match created.succeeded {
-            true => Acquired::Granted(Grant::new(created.revision().cast_unsigned(), entry.until)),
-            false => Acquired::Held(None),
-        })
+        if !created.succeeded {
+            return Ok(Acquired::Held(None));
+        }
+        let token = created.revision().cast_unsigned();
+        Ok(Acquired::Granted(Grant::new(token, entry.until)))
     }
 
     /// Creates the entry and waits until it is the oldest one.
@@ -151,9 +152,10 @@ impl EtcdStore {
                 vec![find.into()],
             )
             .await?;
-        let token = created
-            .first(0)
-            .map_or(created.revision(), |found| found.create_revision);
+        let token = match created.first(0) {
+            Some(existing) => existing.create_revision,
+            None => created.revision(),
+        };
         loop {
             match self.wait_for_previous_entry(entry, token).await {
                 Err(error) if error.is_retryable() && self.now() < entry.until => tokio::time::sleep(RETRY_PAUSE).await,
@@ -190,7 +192,9 @@ impl EtcdStore {
         let deleted = self
             .client
             .wait_until_deleted(before.key.clone(), response.revision() + 1);
-        let pause = (entry.until.saturating_sub(self.now())).saturating_sub(entry.ttl * 2 / 3);
+        // The lease is renewed when two thirds of it are left.
+        let lease_left = entry.until.saturating_sub(self.now());
+        let pause = lease_left.saturating_sub(entry.ttl * 2 / 3);
         match tokio::time::timeout(pause, deleted).await {
             Ok(deleted) => deleted.map_err(|error| self.error(error))?,
             Err(_) => {
@@ -206,8 +210,11 @@ impl EtcdStore {
     async fn keep_alive(&self, lease: i64, token: i64) -> Result<Acquired, StoreError> {
         let sent = self.now();
         let ttl = self.client.keep_alive(lease).await.map_err(|error| self.error(error))?;
-        let grant = |ttl| Acquired::Granted(Grant::new(token.cast_unsigned(), sent + seconds(ttl)));
-        Ok(ttl.map_or(Acquired::Held(None), grant))
+        let Some(ttl) = ttl else {
+            return Ok(Acquired::Held(None));
+        };
+        let grant = Grant::new(token.cast_unsigned(), sent + seconds(ttl));
+        Ok(Acquired::Granted(grant))
     }
 
     /// Finds the entry of a lock that is held.
@@ -245,15 +252,17 @@ impl EtcdStore {
         match error {
             Error::Refused(_) => StoreError::refused(&self.name, problem),
             // `NotFound` means that the lease has ended. The next attempt creates a new one.
-            Error::Unavailable(_) | Error::NotFound(_) => StoreError::unavailable(&self.name, problem, false),
-            Error::Unknown(_) => StoreError::unavailable(&self.name, problem, true),
+            Error::Unavailable(_) | Error::NotFound(_) => StoreError::not_executed(&self.name, problem),
+            Error::Unknown(_) => StoreError::outcome_unknown(&self.name, problem),
         }
     }
 }
 
 impl Entry {
     fn put(&self) -> RequestOp {
-        let (key, value, lease) = (self.key.clone(), self.owner.clone(), self.lease);
+        let key = self.key.clone();
+        let value = self.owner.clone();
+        let lease = self.lease;
         Operation::Put(PutRequest { key, value, lease }).into()
     }
 }
@@ -297,7 +306,8 @@ impl LockStore for EtcdStore {
     }
 
     async fn acquire(&self, request: &AcquireRequest) -> Result<Acquired, StoreError> {
-        let (directory, owner) = (self.directory(request.key())?, request.owner().as_bytes().to_vec());
+        let directory = self.directory(request.key())?;
+        let owner = request.owner().as_bytes().to_vec();
         if let Some(oldest) = self.find(oldest_entry(&directory)).await?
             && oldest.value == owner
         {
@@ -347,7 +357,8 @@ impl LockStore for EtcdStore {
             create_revision: Some(entry.create_revision),
             ..does_not_exist(entry.key.clone())
         };
-        let (key, value) = (entry.key, entry.value);
+        let key = entry.key;
+        let value = entry.value;
         let put = Operation::Put(PutRequest { key, value, lease }).into();
         if self.txn(vec![exists], vec![put], Vec::new()).await?.succeeded {
             // The entry does not use the old lease any more.
@@ -359,14 +370,11 @@ impl LockStore for EtcdStore {
     }
 
     async fn release(&self, hold: &Hold) -> Result<bool, StoreError> {
-        match self.find_held_entry(hold).await? {
-            Some(entry) => self
-                .client
-                .revoke_lease(entry.lease)
-                .await
-                .map_err(|error| self.error(error)),
-            None => Ok(false),
-        }
+        let Some(entry) = self.find_held_entry(hold).await? else {
+            return Ok(false);
+        };
+        let revoked = self.client.revoke_lease(entry.lease).await;
+        revoked.map_err(|error| self.error(error))
     }
 
     async fn inspect(&self, key: &str) -> Result<Option<Holder>, StoreError> {
@@ -378,7 +386,10 @@ impl LockStore for EtcdStore {
             .lease(oldest.lease)
             .await
             .map_err(|error| self.error(error))?;
-        Ok((lease.ttl > 0).then(|| Holder {
+        if lease.ttl <= 0 {
+            return Ok(None);
+        }
+        Ok(Some(Holder {
             owner: String::from_utf8_lossy(&oldest.value).into_owned(),
             token: oldest.create_revision.cast_unsigned(),
             left: seconds(lease.ttl),

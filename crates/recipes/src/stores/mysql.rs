@@ -63,6 +63,12 @@ alter table {table} convert to character set utf8mb4 collate utf8mb4_bin,
 
 /// The errors of a server that does not accept writes any more: a replica, or a node that has left its Galera cluster.
 const NOT_PRIMARY: [u16; 4] = [1290, 1792, 1836, 1047];
+/// The errors for a table that does not exist, or that the user may not read.
+const TABLE_NOT_READABLE: [u16; 2] = [1146, 1142];
+/// The errors for a row that another client is changing: a lock wait timeout, and a deadlock.
+const ROW_CONFLICT: [u16; 2] = [1205, 1213];
+/// The errors after which a statement may have been executed: a node that is not ready, a shutdown, and an interrupted query.
+const INTERRUPTED: [u16; 3] = [1047, 1053, 1317];
 
 /// The statements of one call, while they run on a connection.
 type Statements<'a, T> = Pin<Box<dyn Future<Output = Result<T, Error>> + Send + 'a>>;
@@ -110,6 +116,7 @@ impl MySqlStore {
             let pool = ReplaceablePool::new(options.clone(), has_galera);
             Self::build(format!("mysql at {address}"), pool, &config.table_name, prefix)
         };
+        // The first pool only finds out if the server supports Galera, whose sessions need another setting.
         let mut store = build(false)?;
         let variable = store.call(|connection| connection.query_first("show variables like 'wsrep_sync_wait'"));
         let variable: Option<mysql_async::Row> = variable.await.map_err(connect_error)?;
@@ -127,12 +134,12 @@ impl MySqlStore {
 
     /// Creates the table if it does not exist.
     async fn prepare_table(self) -> Result<Self, ConfigError> {
-        let [inspect, create] = [INSPECT, CREATE].map(|template| self.shared.table.statement(template));
+        let inspect = self.shared.table.statement(INSPECT);
+        let create = self.shared.table.statement(CREATE);
         let prepare = self.call(|connection| {
             Box::pin(async move {
                 match connection.exec_drop(inspect, params! { "key" => "" }).await {
-                    // There is no such table, or no privilege to read it.
-                    Err(Error::Server(error)) if [1146, 1142].contains(&error.code) => {
+                    Err(Error::Server(error)) if TABLE_NOT_READABLE.contains(&error.code) => {
                         connection.query_drop(create).await
                     }
                     inspected => inspected,
@@ -149,18 +156,20 @@ impl MySqlStore {
         &self,
         statements: impl FnOnce(&mut Conn) -> Statements<'_, T> + Send + 'static,
     ) -> Result<T, StoreError> {
-        let (name, pool) = (&self.shared.name, self.shared.pool.current());
-        let late =
-            |what, was_sent| StoreError::unavailable(name, format!("no {what} within {RESPONSE_TIMEOUT:?}"), was_sent);
-        let connection = timeout(RESPONSE_TIMEOUT, pool.get_conn()).await;
-        let connection = connection.map_err(|_| late("connection", false))?;
+        let name = &self.shared.name;
+        let pool = self.shared.pool.current();
+        let Ok(connection) = timeout(RESPONSE_TIMEOUT, pool.get_conn()).await else {
+            let problem = format!("no connection within {RESPONSE_TIMEOUT:?}");
+            return Err(StoreError::not_executed(name, problem));
+        };
         let mut connection = connection.map_err(|error| self.error(error, false))?;
         let shared = Arc::clone(&self.shared);
         let running = tokio::spawn(async move {
             let response = timeout(RESPONSE_TIMEOUT, statements(&mut connection)).await;
             let is_usable = match &response {
                 Ok(Err(Error::Server(error))) => !NOT_PRIMARY.contains(&error.code),
-                response => matches!(response, Ok(Ok(_))),
+                Ok(Ok(_)) => true,
+                Ok(Err(_)) | Err(_) => false,
             };
             if !is_usable {
                 // New connections may reach the new primary at the same address.
@@ -171,8 +180,11 @@ impl MySqlStore {
         });
         match running.await {
             Ok(Ok(response)) => response.map_err(|error| self.error(error, true)),
-            Ok(Err(_)) => Err(late("response", true)),
-            Err(_) => Err(StoreError::unavailable(name, "the runtime has stopped", true)),
+            Ok(Err(_)) => {
+                let problem = format!("no response within {RESPONSE_TIMEOUT:?}");
+                Err(StoreError::outcome_unknown(name, problem))
+            }
+            Err(_) => Err(StoreError::outcome_unknown(name, "the runtime has stopped")),
         }
     }
 
@@ -190,10 +202,8 @@ impl MySqlStore {
 
     /// Deletes expired rows. Each row has its own statement, because a larger one causes deadlocks with other clients.
     async fn clean_up(&self) -> Result<(), StoreError> {
-        let (expired, age) = (
-            self.shared.table.statement(EXPIRED),
-            milliseconds(EXPIRED_ROW_RETENTION),
-        );
+        let expired = self.shared.table.statement(EXPIRED);
+        let age = milliseconds(EXPIRED_ROW_RETENTION);
         let ids = self.call::<Vec<u64>>(move |connection| connection.exec(expired, params! { "age_ms" => age }));
         for id in ids.await? {
             self.update(CLEAN_UP, params! { "id" => id, "age_ms" => age }).await?;
@@ -201,6 +211,8 @@ impl MySqlStore {
         Ok(())
     }
 
+    /// Converts an error of the driver, and decides whether a retry can help. `was_sent` is true if a statement may have reached the
+    /// server.
     fn error(&self, error: Error, was_sent: bool) -> StoreError {
         let error = match error {
             Error::Server(error) => error,
@@ -217,17 +229,14 @@ impl MySqlStore {
         };
         let problem = format!("{} ({})", error.message, error.code);
         match error.code {
-            1054 if error.message.contains("token") => StoreError::refused(
-                &self.shared.name,
-                format!(
-                    "the table belongs to an older program. To use it, stop that program, and run: {}",
-                    self.shared
-                        .table
-                        .statement(MIGRATE)
-                        .replace("\n  ", " ")
-                        .replace('\n', " ")
-                ),
-            ),
+            1054 if error.message.contains("token") => {
+                let migration = self.shared.table.statement(MIGRATE);
+                let migration = migration.replace("\n  ", " ").replace('\n', " ");
+                let advice = format!(
+                    "the table belongs to an older program. To use it, stop that program, and run: {migration}"
+                );
+                StoreError::refused(&self.shared.name, advice)
+            }
             3159 => StoreError::refused(&self.shared.name, format!("{problem}; set mysql.tls")),
             1665 => StoreError::refused(
                 &self.shared.name,
@@ -239,7 +248,7 @@ impl MySqlStore {
             }
             // After a shutdown or an interrupted query, the outcome is unknown. Other errors, for example a full disk or a
             // deadlock, mean that nothing was written.
-            code => StoreError::unavailable(&self.shared.name, problem, [1047, 1053, 1317].contains(&code)),
+            code => StoreError::unavailable(&self.shared.name, problem, INTERRUPTED.contains(&code)),
         }
     }
 }
@@ -272,15 +281,11 @@ impl LockStore for MySqlStore {
                 }
             });
         }
-        let (acquire, inspect) = (
-            self.shared.table.statement(ACQUIRE),
-            self.shared.table.statement(INSPECT),
-        );
-        let (key, owner, ttl) = (
-            self.shared.table.key(request.key())?,
-            request.owner().to_owned(),
-            milliseconds(request.ttl()),
-        );
+        let acquire = self.shared.table.statement(ACQUIRE);
+        let inspect = self.shared.table.statement(INSPECT);
+        let key = self.shared.table.key(request.key())?;
+        let owner = request.owner().to_owned();
+        let ttl = milliseconds(request.ttl());
         let is_retry = request.is_retry;
         let sent = self.now();
         let statements = self.call(move |connection| {
@@ -296,8 +301,7 @@ impl LockStore for MySqlStore {
                 }
                 let params = params! { "key" => &key, "owner" => &owner, "ttl_ms" => ttl };
                 match connection.exec_drop(acquire, params).await {
-                    // Another client is changing the same row.
-                    Err(Error::Server(error)) if [1205, 1213].contains(&error.code) => {}
+                    Err(Error::Server(error)) if ROW_CONFLICT.contains(&error.code) => {}
                     acquired => acquired?,
                 }
                 connection.exec_first(&inspect, params! { "key" => &key }).await
@@ -320,15 +324,14 @@ impl LockStore for MySqlStore {
     }
 
     async fn release(&self, hold: &Hold) -> Result<bool, StoreError> {
-        self.update(
-            RELEASE,
-            params! { "key" => self.shared.table.key(&hold.key)?, "token" => hold.token },
-        )
-        .await
+        let key = self.shared.table.key(&hold.key)?;
+        let params = params! { "key" => key, "token" => hold.token };
+        self.update(RELEASE, params).await
     }
 
     async fn inspect(&self, key: &str) -> Result<Option<Holder>, StoreError> {
-        let (statement, key) = (self.shared.table.statement(INSPECT), self.shared.table.key(key)?);
+        let statement = self.shared.table.statement(INSPECT);
+        let key = self.shared.table.key(key)?;
         let row = self.call(|connection| connection.exec_first(statement, params! { "key" => key }));
         Ok(row.await?.map(holder))
     }

@@ -33,8 +33,11 @@ impl ReplaceablePool {
     }
 
     pub fn new(options: OptsBuilder, has_galera: bool) -> Self {
-        let setup = SESSION.into_iter().chain(has_galera.then_some(GALERA_SESSION));
-        let options = Opts::from(options.setup(setup.collect()));
+        let mut setup = SESSION.to_vec();
+        if has_galera {
+            setup.push(GALERA_SESSION);
+        }
+        let options = Opts::from(options.setup(setup));
         Self {
             current: Mutex::new(Arc::new(Pool::new(options.clone()))),
             options: Some(options),
@@ -48,7 +51,9 @@ impl ReplaceablePool {
     /// Gives up all connections of a pool, because they lead to the same server as the one that has failed.
     pub fn replace(&self, failed: &Arc<Pool>) {
         let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(options) = self.options.as_ref().filter(|_| Arc::ptr_eq(&current, failed)) {
+        if let Some(options) = &self.options
+            && Arc::ptr_eq(&current, failed)
+        {
             *current = Arc::new(Pool::new(options.clone()));
         }
     }
@@ -68,7 +73,8 @@ pub(super) fn options(config: &SqlConfig) -> Result<(&str, OptsBuilder), ConfigE
             .prefer_socket(false)
     };
     let invalid = |problem| ConfigError::field("mysql.addr", problem);
-    let (mut size, mut checks_name) = (CONNECTIONS_MAX, true);
+    let mut size = CONNECTIONS_MAX;
+    let mut checks_name = true;
     for parameter in parameters.split_terminator('&') {
         match parameter.split_once('=') {
             Some(("pool_max", number)) => size = number.parse::<u16>().map_or(0, usize::from),
@@ -80,8 +86,10 @@ pub(super) fn options(config: &SqlConfig) -> Result<(&str, OptsBuilder), ConfigE
             }
         }
     }
-    let size = PoolConstraints::new(size, size).filter(|_| size > 0);
-    let size = size.ok_or_else(|| invalid("pool_max must be a number from 1 to 65535"))?;
+    let size = match PoolConstraints::new(size, size) {
+        Some(constraints) if size > 0 => constraints,
+        _ => return Err(invalid("pool_max must be a number from 1 to 65535")),
+    };
     let options = options
         .user(Some(config.user.as_deref().unwrap_or("root")))
         .pass(config.password.read("mysql")?)
@@ -93,12 +101,14 @@ pub(super) fn options(config: &SqlConfig) -> Result<(&str, OptsBuilder), ConfigE
     Ok((address, options))
 }
 
+/// Returns the settings for TLS, or `None` for a connection without encryption. Without `checks_name`, the certificate of the server
+/// only has to be signed by the configured authority.
 fn ssl_options(config: &SqlConfig, checks_name: bool) -> Result<Option<SslOpts>, ConfigError> {
-    let tls = config
-        .tls
-        .as_ref()
-        .map(|tls| super::connection::prepare_tls("mysql", tls));
-    let Some(authorities) = tls.transpose()?.flatten() else {
+    let authorities = match &config.tls {
+        Some(tls) => super::connection::prepare_tls("mysql", tls)?,
+        None => None,
+    };
+    let Some(authorities) = authorities else {
         if checks_name {
             return Ok(config.tls.is_some().then(SslOpts::default));
         }

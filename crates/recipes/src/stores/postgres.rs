@@ -157,7 +157,8 @@ impl PostgresStore {
                 let created = self.client().await?.batch_execute(&create).await;
                 created.map_err(|error| self.error(&error))?;
             }
-            let (client, table) = (self.client().await?, &self.shared.table.name);
+            let client = self.client().await?;
+            let table = &self.shared.table.name;
             let check = warn_about_second_table(&client, table, "lock_key", "table_name: SCHEMA.TABLE");
             // If the server does not respond, the next statement reports it.
             let _ = tokio::time::timeout(RESPONSE_TIMEOUT, check).await;
@@ -183,18 +184,16 @@ impl PostgresStore {
         }
         let number = self.shared.statements.fetch_add(1, Ordering::Relaxed);
         let late = || {
-            StoreError::unavailable(
-                &self.shared.name,
-                format!("no connection within {RESPONSE_TIMEOUT:?}"),
-                false,
-            )
+            let problem = format!("no connection within {RESPONSE_TIMEOUT:?}");
+            StoreError::not_executed(&self.shared.name, problem)
         };
         let connection = self.shared.connections.get(number % CONNECTIONS).ok_or_else(late)?;
         let connection = tokio::time::timeout(RESPONSE_TIMEOUT, connection.lock()).await;
         let mut connection = connection.map_err(|_| late())?;
-        match &*connection {
-            Some(client) if !client.is_closed() => return Ok(Arc::clone(client)),
-            _ => {}
+        if let Some(client) = &*connection
+            && !client.is_closed()
+        {
+            return Ok(Arc::clone(client));
         }
         let client = Arc::new(self.open(SESSION).await?.client);
         Ok(Arc::clone(connection.insert(client)))
@@ -203,15 +202,12 @@ impl PostgresStore {
     /// Opens a connection, and runs the statements `setup` on it.
     async fn open(&self, setup: &str) -> Result<Connection, StoreError> {
         let Some(connector) = &self.shared.connector else {
-            return Err(StoreError::unavailable(
-                &self.shared.name,
-                "the connection of the application has failed".to_owned(),
-                false,
-            ));
+            let problem = "the connection of the application has failed";
+            return Err(StoreError::not_executed(&self.shared.name, problem));
         };
         let connected = connector.connect(setup, RESPONSE_TIMEOUT).await;
         connected.map_err(|error| match error.kind {
-            ConnectErrorKind::Unavailable => StoreError::unavailable(&self.shared.name, error.to_string(), false),
+            ConnectErrorKind::Unavailable => StoreError::not_executed(&self.shared.name, error.to_string()),
             _ => StoreError::refused(&self.shared.name, error.to_string()),
         })
     }
@@ -220,17 +216,13 @@ impl PostgresStore {
     async fn query(&self, template: &str, params: &[(&(dyn ToSql + Sync), Type)]) -> Result<Vec<Row>, StoreError> {
         let client = self.client().await?;
         let statement = self.shared.table.statement(template);
-        let late = || {
-            StoreError::unavailable(
-                &self.shared.name,
-                format!("no response within {RESPONSE_TIMEOUT:?}"),
-                true,
-            )
-        };
         let response = match tokio::time::timeout(RESPONSE_TIMEOUT, client.query_typed(&statement, params)).await {
             Ok(Err(error)) if error.code() == Some(&SqlState::READ_ONLY_SQL_TRANSACTION) => Err(self.error(&error)),
             Ok(response) => return response.map_err(|error| self.error(&error)),
-            Err(_) => Err(late()),
+            Err(_) => {
+                let problem = format!("no response within {RESPONSE_TIMEOUT:?}");
+                Err(StoreError::outcome_unknown(&self.shared.name, problem))
+            }
         };
         // The server does not respond, or is a replica now. New connections may reach the new primary.
         if self.shared.connector.is_some() {
@@ -245,48 +237,51 @@ impl PostgresStore {
         response
     }
 
+    /// Deletes rows that expired long ago. An error is only logged, because a later cleanup deletes them.
     async fn clean_up(&self) {
-        match self
-            .query(CLEAN_UP, &[(&milliseconds(EXPIRED_ROW_RETENTION), Type::INT8)])
-            .await
-        {
-            Ok(_) => {}
-            Err(error) => tracing::warn!(%error, "expired locks not deleted"),
+        let retention_ms = milliseconds(EXPIRED_ROW_RETENTION);
+        if let Err(error) = self.query(CLEAN_UP, &[(&retention_ms, Type::INT8)]).await {
+            tracing::warn!(%error, "expired locks not deleted");
         }
     }
 
+    /// Converts an error of the driver, and decides whether a retry can help and whether the statement may have been executed.
     fn error(&self, error: &tokio_postgres::Error) -> StoreError {
         let Some(database) = error.as_db_error() else {
             let cause = std::error::Error::source(error);
-            let problem = format!("{error}{}", cause.map(|cause| format!(": {cause}")).unwrap_or_default());
+            let problem = match cause {
+                Some(cause) => format!("{error}: {cause}"),
+                None => error.to_string(),
+            };
             let io = cause.and_then(|cause| cause.downcast_ref::<std::io::Error>());
             // `InvalidData` means, for example, that the certificate of the server is not trusted.
             if error.is_closed() || io.is_some_and(|io| io.kind() != std::io::ErrorKind::InvalidData) {
-                return StoreError::unavailable(&self.shared.name, problem, true);
+                return StoreError::outcome_unknown(&self.shared.name, problem);
             }
             return StoreError::refused(&self.shared.name, problem);
         };
         let problem = format!("{} ({})", database.message(), database.code().code());
         let code = database.code();
-        if [
+        let conflicts = [
             SqlState::T_R_SERIALIZATION_FAILURE,
             SqlState::T_R_DEADLOCK_DETECTED,
             SqlState::LOCK_NOT_AVAILABLE,
             SqlState::QUERY_CANCELED,
-        ]
-        .contains(code)
-        {
-            return StoreError::unavailable(&self.shared.name, ROW_CONFLICT.to_owned(), false);
+        ];
+        if conflicts.contains(code) {
+            return StoreError::not_executed(&self.shared.name, ROW_CONFLICT);
         }
         if *code == SqlState::READ_ONLY_SQL_TRANSACTION && self.shared.connector.is_some() {
-            return StoreError::unavailable(&self.shared.name, problem, false);
+            return StoreError::not_executed(&self.shared.name, problem);
         }
         // Shutdown, restart, full disk, out of memory, too many connections, or a failed connection behind PgBouncer.
         let is_temporary = ["08", "53", "57P", "58"]
             .iter()
             .any(|class| code.code().starts_with(class));
         if is_temporary {
-            return StoreError::unavailable(&self.shared.name, problem, !code.code().starts_with("53"));
+            // The class 53 is a lack of resources, so nothing was written.
+            let outcome_unknown = !code.code().starts_with("53");
+            return StoreError::unavailable(&self.shared.name, problem, outcome_unknown);
         }
         if *code == SqlState::UNDEFINED_COLUMN && problem.contains("token") {
             return StoreError::refused(
@@ -338,9 +333,9 @@ fn connector(config: &SqlConfig) -> Result<Connector, ConfigError> {
     } else {
         settings.set_default("sslmode", "disable");
     }
-    settings
-        .warning()
-        .inspect(|warning| tracing::warn!("{field}: {warning}"));
+    if let Some(warning) = settings.warning() {
+        tracing::warn!("{field}: {warning}");
+    }
     let mut connector = Connector::new(&settings).map_err(invalid)?;
     if config.tls.is_some() && !connector.requires_tls() {
         return Err(ConfigError::field(
@@ -367,7 +362,8 @@ async fn forward(mut messages: mpsc::UnboundedReceiver<AsyncMessage>, notificati
 
 /// Reads the columns token, owner and left_ms. `first` is the index of the token.
 fn holder(row: &Row, first: usize) -> Holder {
-    let (token, left): (i64, i64) = (row.get(first), row.get(first + 2));
+    let token: i64 = row.get(first);
+    let left: i64 = row.get(first + 2);
     Holder {
         owner: row.get(first + 1),
         token: token.cast_unsigned(),
@@ -386,7 +382,8 @@ impl LockStore for PostgresStore {
             let store = self.clone();
             tokio::spawn(async move { store.clean_up().await });
         }
-        let (key, ttl) = (self.shared.table.key(request.key())?, milliseconds(request.ttl()));
+        let key = self.shared.table.key(request.key())?;
+        let ttl = milliseconds(request.ttl());
         let sent = self.now();
         let params: [(&(dyn ToSql + Sync), Type); 3] =
             [(&key, Type::TEXT), (&request.owner(), Type::TEXT), (&ttl, Type::INT8)];
@@ -400,14 +397,16 @@ impl LockStore for PostgresStore {
             return Ok(Acquired::Held(None));
         };
         let holder = holder(row, 1);
-        Ok(match row.get(0) {
-            true => Acquired::Granted(Grant::new(holder.token, sent + holder.left)),
-            false => Acquired::Held(Some(holder)),
-        })
+        let is_granted: bool = row.get(0);
+        if is_granted {
+            return Ok(Acquired::Granted(Grant::new(holder.token, sent + holder.left)));
+        }
+        Ok(Acquired::Held(Some(holder)))
     }
 
     async fn renew(&self, hold: &Hold, ttl: Duration) -> Result<Option<Duration>, StoreError> {
-        let (key, token) = (self.shared.table.key(&hold.key)?, hold.token.cast_signed());
+        let key = self.shared.table.key(&hold.key)?;
+        let token = hold.token.cast_signed();
         let sent = self.now();
         let params: [(&(dyn ToSql + Sync), Type); 3] = [
             (&key, Type::TEXT),
@@ -419,7 +418,8 @@ impl LockStore for PostgresStore {
     }
 
     async fn release(&self, hold: &Hold) -> Result<bool, StoreError> {
-        let (key, token) = (self.shared.table.key(&hold.key)?, hold.token.cast_signed());
+        let key = self.shared.table.key(&hold.key)?;
+        let token = hold.token.cast_signed();
         let statement = match self.shared.notifications {
             Some(_) => &RELEASE_AND_NOTIFY.replace("{release}", RELEASE),
             None => RELEASE,
@@ -447,6 +447,7 @@ impl LockStore for PostgresStore {
             *listener = Some(connection.client);
         }
         notifications.remove_unused();
-        Some(notifications.subscribe(&key).0)
+        let (receiver, _) = notifications.subscribe(&key);
+        Some(receiver)
     }
 }

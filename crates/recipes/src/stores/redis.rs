@@ -146,13 +146,12 @@ impl RedisStore {
         tokio::time::timeout(RESPONSE_TIMEOUT, self.link.lock()).await.ok()
     }
 
+    /// Returns the connection that all callers share, and opens it if there is none.
     async fn connection(&self) -> Result<Arc<MultiplexedConnection>, StoreError> {
-        let late = || StoreError::unavailable(&self.name, format!("no connection within {RESPONSE_TIMEOUT:?}"), false);
+        let late = || StoreError::not_executed(&self.name, format!("no connection within {RESPONSE_TIMEOUT:?}"));
         let mut link = self.link().await.ok_or_else(late)?;
-        if let RedisLink {
-            nodes: Some(nodes),
-            connection: None,
-        } = &mut *link
+        if link.connection.is_none()
+            && let Some(nodes) = &mut link.nodes
         {
             let connected = nodes.connect().await;
             let connected = connected.map_err(|error| self.error(&error, false))?;
@@ -166,13 +165,12 @@ impl RedisStore {
 
     /// Gives up a connection, unless another caller has done that already.
     async fn disconnect(&self, failed: &Arc<MultiplexedConnection>, error: &RedisError) {
-        if let Some(mut link) = self.link().await
-            && link
-                .connection
-                .take_if(|current| Arc::ptr_eq(current, failed))
-                .is_some()
-            && let Some(nodes) = &mut link.nodes
-        {
+        let Some(mut link) = self.link().await else { return };
+        let was_current = link
+            .connection
+            .take_if(|current| Arc::ptr_eq(current, failed))
+            .is_some();
+        if was_current && let Some(nodes) = &mut link.nodes {
             nodes.follow(error);
             if let Ok(mut subscriber) = self.subscriber.try_lock() {
                 *subscriber = None;
@@ -181,10 +179,11 @@ impl RedisStore {
         }
     }
 
+    /// Runs a script. It follows the redirects of a cluster, and reconnects once if Redis has closed the connection.
     async fn run<T: redis::FromRedisValue>(&self, script: &str, keys: &[&str], args: &[&str]) -> Result<T, StoreError> {
-        let mut is_retry = script == RELEASE;
+        let mut may_repeat = script != RELEASE;
         let script = Script::new(script);
-        let mut redirects = 0..REDIRECTS_MAX;
+        let mut redirects = 0;
         loop {
             let connection = self.connection().await?;
             let mut call = script.prepare_invoke();
@@ -205,12 +204,14 @@ impl RedisStore {
                 || matches!(code, Some("READONLY" | "MOVED" | "MASTERDOWN" | "CLUSTERDOWN"));
             if is_unusable && self.reconnects {
                 self.disconnect(&connection, &error).await;
-                if code == Some("MOVED") && redirects.next().is_some() {
+                if code == Some("MOVED") && redirects < REDIRECTS_MAX {
+                    redirects += 1;
                     continue;
                 }
                 // Redis closes idle connections, and only the next command detects that. Repeat the script once. Every script
                 // except RELEASE returns the same result again.
-                if error.is_connection_dropped() && !std::mem::replace(&mut is_retry, true) {
+                if error.is_connection_dropped() && may_repeat {
+                    may_repeat = false;
                     continue;
                 }
             }
@@ -222,6 +223,7 @@ impl RedisStore {
         database_key(&self.prefix, key)
     }
 
+    /// Converts an error of the driver, and decides whether a retry can help. `was_sent` is true if a script may have reached the server.
     fn error(&self, error: &RedisError, was_sent: bool) -> StoreError {
         let problem = match error.detail() {
             Some(detail) => format!("{} {detail}", error.code().unwrap_or_default())
@@ -232,7 +234,7 @@ impl RedisStore {
         // Redis repeats the arguments of a command that it does not know, even those of AUTH.
         let problem = problem.split(", with args").next().unwrap_or_default();
         match error_code(error) {
-            Some("READONLY" | "MOVED") if self.reconnects => StoreError::unavailable(&self.name, problem, false),
+            Some("READONLY" | "MOVED") if self.reconnects => StoreError::not_executed(&self.name, problem),
             Some("CROSSSLOT") => StoreError::refused(
                 &self.name,
                 format!("{problem}; in a cluster, use a prefix such as {{dlock}}:"),
@@ -241,7 +243,7 @@ impl RedisStore {
                 StoreError::refused(&self.name, problem)
             }
             // For example OOM, MISCONF, NOREPLICAS and LOADING.
-            Some(_) => StoreError::unavailable(&self.name, problem, false),
+            Some(_) => StoreError::not_executed(&self.name, problem),
             None => StoreError::unavailable(&self.name, problem, was_sent),
         }
     }
@@ -256,7 +258,7 @@ fn error_code(error: &RedisError) -> Option<&str> {
         .unwrap_or_default()
         .split(' ')
         .filter_map(|word| word.strip_prefix('-'));
-    let inner = words.find(|word| !word.is_empty() && word.bytes().all(|it| it.is_ascii_uppercase()));
+    let inner = words.find(|word| !word.is_empty() && word.bytes().all(|letter| letter.is_ascii_uppercase()));
     inner.or(error.code())
 }
 
@@ -271,7 +273,8 @@ impl LockStore for RedisStore {
     }
 
     async fn acquire(&self, request: &AcquireRequest) -> Result<Acquired, StoreError> {
-        let (key, ttl) = (self.full_key(request.key())?, request.ttl().as_millis().to_string());
+        let key = self.full_key(request.key())?;
+        let ttl = request.ttl().as_millis().to_string();
         let sent = self.now();
         let response = self
             .run(ACQUIRE, &[&key, &self.prefix], &[request.owner(), &ttl])
@@ -285,7 +288,8 @@ impl LockStore for RedisStore {
     }
 
     async fn renew(&self, hold: &Hold, ttl: Duration) -> Result<Option<Duration>, StoreError> {
-        let (key, token) = (self.full_key(&hold.key)?, hold.token.to_string());
+        let key = self.full_key(&hold.key)?;
+        let token = hold.token.to_string();
         let sent = self.now();
         let renewed: bool = self
             .run(RENEW, &[&key], &[&token, &ttl.as_millis().to_string()])
@@ -323,11 +327,10 @@ impl LockStore for RedisStore {
         {
             let client = self.link().await?.nodes.as_ref()?.client().ok()?;
             let connecting = client.get_async_pubsub();
-            let (sink, mut messages) = tokio::time::timeout(RESPONSE_TIMEOUT, connecting)
-                .await
-                .ok()?
-                .ok()?
-                .split();
+            let Ok(Ok(pubsub)) = tokio::time::timeout(RESPONSE_TIMEOUT, connecting).await else {
+                return None;
+            };
+            let (sink, mut messages) = pubsub.split();
             let notifications = Arc::clone(&self.notifications);
             let reader = tokio::spawn(async move {
                 while let Some(message) = messages.next().await {

@@ -20,8 +20,12 @@ const NODES_MAX: usize = 16;
 /// The time after which the next node is tried, too.
 const HEAD_START: Duration = Duration::from_millis(150);
 
-/// The host and the port of a server.
-type NodeAddress = (String, u16);
+/// The address of a server.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct NodeAddress {
+    host: String,
+    port: u16,
+}
 
 pub(super) struct RedisNodes {
     login: RedisConnectionInfo,
@@ -39,7 +43,8 @@ pub(super) struct RedisNodes {
 impl RedisNodes {
     pub fn new(config: &RedisConfig) -> Result<Self, ConfigError> {
         let (address, parameter) = config.addr.split_once('?').unwrap_or((&config.addr, ""));
-        let configured = host_and_port("redis", address, 6379)?;
+        let (host, port) = host_and_port("redis", address, 6379)?;
+        let configured = NodeAddress { host, port };
         if !["", "eviction=refuse"].contains(&parameter) {
             return Err(ConfigError::field(
                 "redis.addr",
@@ -53,16 +58,16 @@ impl RedisNodes {
         if let Some(password) = config.password.read("redis")? {
             login = login.set_password(password);
         }
-        let tls = config
-            .tls
-            .as_ref()
-            .map(|tls| super::connection::prepare_tls("redis", tls));
+        let tls = match &config.tls {
+            Some(tls) => Some(TlsCertificates {
+                client_tls: None,
+                root_cert: super::connection::prepare_tls("redis", tls)?,
+            }),
+            None => None,
+        };
         let nodes = Self {
             login,
-            tls: tls.transpose()?.map(|root_cert| TlsCertificates {
-                client_tls: None,
-                root_cert,
-            }),
+            tls,
             current: configured.clone(),
             configured,
             others: VecDeque::new(),
@@ -80,7 +85,8 @@ impl RedisNodes {
         self.client_for(self.current.clone())
     }
 
-    fn client_for(&self, (host, port): NodeAddress) -> RedisResult<Client> {
+    fn client_for(&self, node: NodeAddress) -> RedisResult<Client> {
+        let NodeAddress { host, port } = node;
         let address = match self.tls {
             None => ConnectionAddr::Tcp(host, port),
             Some(_) => ConnectionAddr::TcpTls {
@@ -138,15 +144,16 @@ impl RedisNodes {
         Err(failure)
     }
 
+    /// Reads the eviction policy of the current server, and the other nodes of its cluster. Warns about a policy that can delete locks.
     async fn examine(&mut self, connection: &mut MultiplexedConnection) -> RedisResult<()> {
         let earlier = self.policy.take();
         let memory: Option<InfoDict> = ask(connection, "INFO", "memory").await?;
         self.policy = memory.and_then(|memory| memory.get("maxmemory_policy"));
-        if let Some(problem) = self
-            .eviction()
-            .filter(|_| self.policy != earlier && !self.refuses_eviction)
+        if self.policy != earlier
+            && !self.refuses_eviction
+            && let Some(problem) = self.eviction()
         {
-            tracing::warn!("redis at {}:{}: {problem}", self.current.0, self.current.1);
+            tracing::warn!("redis at {}:{}: {problem}", self.current.host, self.current.port);
         }
         // Each range consists of two slot numbers and its nodes, which begin with host and port.
         let ranges: Option<Vec<Vec<Value>>> = ask(connection, "CLUSTER", "SLOTS").await?;
@@ -179,8 +186,10 @@ impl RedisNodes {
 
     /// Returns the reason if the configuration does not allow the server of the latest connection.
     pub fn refusal(&self) -> Option<String> {
+        if !self.refuses_eviction {
+            return None;
+        }
         match self.policy {
-            _ if !self.refuses_eviction => None,
             None => Some("eviction=refuse cannot read the maxmemory-policy; allow the command INFO".to_owned()),
             Some(_) => self.eviction(),
         }
@@ -193,21 +202,29 @@ impl RedisNodes {
             .redirect_node()
             .and_then(|(address, _slot)| address.rsplit_once(':'));
         let moved_to = moved_to.and_then(|(host, port)| Some(self.announced(host, port.parse().ok()?)));
-        let next = self.others.front().filter(|_| error.code() == Some("CLUSTERDOWN"));
-        if let Some(node) = moved_to.or(next.cloned()) {
+        if let Some(node) = moved_to {
             self.select(node);
+        } else if error.code() == Some("CLUSTERDOWN")
+            && let Some(next) = self.others.front()
+        {
+            self.select(next.clone());
         }
     }
 
+    /// Makes `node` the current server. The previous one is tried last.
     fn select(&mut self, node: NodeAddress) {
-        self.others.push_back(std::mem::replace(&mut self.current, node));
+        let previous = std::mem::replace(&mut self.current, node);
+        self.others.push_back(previous);
         self.others.retain(|node| *node != self.current);
     }
 
     /// Returns the address of a node that the current one has named. An empty host means the same one.
     fn announced(&self, host: &str, port: u16) -> NodeAddress {
-        let host = if host.is_empty() { &self.current.0 } else { host };
-        (host.trim_matches(['[', ']']).to_owned(), port)
+        let host = if host.is_empty() { &self.current.host } else { host };
+        NodeAddress {
+            host: host.trim_matches(['[', ']']).to_owned(),
+            port,
+        }
     }
 }
 

@@ -70,11 +70,11 @@ impl ServerStore {
     }
 
     fn lock_builder(&self, client: &Client, request: &AcquireRequest) -> LockBuilder {
-        let builder = client.lock(self.full_key(&request.key));
-        let builder = match request.is_unique {
-            true => builder,
-            false => builder.same_owner(SameOwner::Refuse),
-        };
+        let mut builder = client.lock(self.full_key(&request.key));
+        if !request.is_unique {
+            // The server then reports a lock that this owner already holds, which is extended instead of awaited.
+            builder = builder.same_owner(SameOwner::Refuse);
+        }
         let builder = builder.ttl(request.ttl).on_disconnect(OnDisconnect::Lease);
         let builder = match request.mode {
             Mode::Exclusive => builder,
@@ -93,22 +93,19 @@ impl ServerStore {
 
     /// Extends the lease of a lock that the owner already holds.
     async fn extend_held_lock(&self, request: &AcquireRequest) -> Result<Acquired, StoreError> {
-        let Some(holder) = self
-            .inspect(&request.key)
-            .await?
-            .filter(|it| is_same_owner(&it.owner, request.owner()))
-        else {
-            return Ok(Acquired::Held(None));
+        let holder = match self.inspect(&request.key).await? {
+            Some(holder) if is_same_owner(&holder.owner, request.owner()) => holder,
+            _ => return Ok(Acquired::Held(None)),
         };
         let hold = Hold {
             key: request.key.clone(),
             owner: holder.owner,
             token: holder.token,
         };
-        let until = self.renew(&hold, request.ttl).await?;
-        Ok(until.map_or(Acquired::Held(None), |until| {
-            Acquired::Granted(Grant::new(hold.token, until))
-        }))
+        match self.renew(&hold, request.ttl).await? {
+            Some(until) => Ok(Acquired::Granted(Grant::new(hold.token, until))),
+            None => Ok(Acquired::Held(None)),
+        }
     }
 }
 
@@ -125,13 +122,8 @@ fn lock_mutex<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// Connects to the Ticketlock servers in the configuration.
 pub(super) async fn connect(config: &StoresConfig, prefix: &str) -> Result<Arc<dyn LockStore>, ConfigError> {
-    connect_client(
-        Client::builder().endpoints(config.endpoints.iter().cloned()),
-        "remote",
-        config,
-        prefix,
-    )
-    .await
+    let builder = Client::builder().endpoints(config.endpoints.iter().cloned());
+    connect_client(builder, "remote", config, prefix).await
 }
 
 /// Connects a client, whose owner is the configured one. `name` is the name of the backend, for errors.
@@ -158,9 +150,12 @@ pub(super) async fn connect_client(
 const NAME: &str = "the Ticketlock server";
 
 fn store_error(error: &Error) -> StoreError {
-    match error.is_unavailable() {
-        true => StoreError::unavailable(NAME, error.to_string(), !error.has_no_side_effects()),
-        false => StoreError::refused(NAME, error.to_string()),
+    if !error.is_unavailable() {
+        StoreError::refused(NAME, error.to_string())
+    } else if error.has_no_side_effects() {
+        StoreError::not_executed(NAME, error.to_string())
+    } else {
+        StoreError::outcome_unknown(NAME, error.to_string())
     }
 }
 
@@ -198,10 +193,11 @@ impl LockStore for ServerStore {
                 reason: RefusedReason::WouldWait | RefusedReason::WaitTimeout,
                 obstacle,
             }) => {
-                return Ok(Acquired::Held(match obstacle {
+                let holder = match obstacle {
                     Some(Obstacle::Holder(holder)) => Some((*holder).into()),
                     _ => self.inspect(&request.key).await?,
-                }));
+                };
+                return Ok(Acquired::Held(holder));
             }
             Err(Error::NotAcquired {
                 reason: RefusedReason::Cancelled | RefusedReason::Revoked,
@@ -214,7 +210,7 @@ impl LockStore for ServerStore {
                 reason: reason @ RefusedReason::Disconnected,
                 ..
             }) => {
-                return Err(StoreError::unavailable(NAME, reason.to_string(), false));
+                return Err(StoreError::not_executed(NAME, reason.to_string()));
             }
             Err(error) if error.reason() == "LOCK_BY_SELF" => return self.extend_held_lock(request).await,
             Err(error) => return Err(store_error(&error)),
@@ -223,7 +219,8 @@ impl LockStore for ServerStore {
         if guard.confirmed().await.is_err() {
             return Ok(Acquired::Held(None));
         }
-        let (token, until) = (guard.fencing_token(), self.now() + guard.valid_for());
+        let token = guard.fencing_token();
+        let until = self.now() + guard.valid_for();
         let mut grant = Grant::new(token, until);
         if request.is_renewed {
             let lost = guard.lost();
@@ -276,7 +273,8 @@ impl LockStore for ServerStore {
                 .map_err(|error| store_error(&error))?;
             return Ok(released == Unlocked::Unlocked);
         }
-        let (client, key) = (self.client_for_owner(&hold.owner), self.full_key(&hold.key));
+        let client = self.client_for_owner(&hold.owner);
+        let key = self.full_key(&hold.key);
         let released = client.unlock_token(&key, hold.token, Outcome::default()).await;
         Ok(matches!(
             released.map_err(|error| store_error(&error))?,

@@ -129,7 +129,8 @@ impl Model {
             Step::Wait(seconds) => self.now += Duration::from_secs(*seconds),
             Step::Close => {
                 self.machine.close();
-                (self.is_closed, self.running) = (true, None);
+                self.is_closed = true;
+                self.running = None;
             }
         }
     }
