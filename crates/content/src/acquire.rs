@@ -88,18 +88,16 @@ impl WriterBuilder {
             LockResult::Skipped(why) => return Ok(Writer::skipped(self.node, self.request, why)),
             LockResult::Acquired(guard) => guard,
         };
-        let (id, token) = (self.request.resource_id.clone(), guard.fencing_token());
+        let id = self.request.resource_id.clone();
+        let token = guard.fencing_token();
         let partial = self
             .node
             .run_blocking(move |node| node.shared.directory.create_partial_file(&id, token));
         match partial.await {
             Ok(partial) => Ok(Writer::locked(self.node, self.request, guard, partial)),
             Err(error) => {
-                self.node
-                    .shared
-                    .cluster
-                    .unlock(guard, Outcome::failure(error.to_string()))
-                    .await;
+                let outcome = Outcome::failure(error.to_string());
+                self.node.shared.cluster.unlock(guard, outcome).await;
                 Err(error)
             }
         }
@@ -124,14 +122,13 @@ pub(crate) async fn lock_or_skip(node: &Node, request: &ContentRequest) -> Resul
         });
     }
     let first_request = request.clone();
-    if let Some(why) = node
-        .run_blocking(move |node| skip_if_referenced(node, &first_request))
-        .await?
-    {
+    let first_check = node.run_blocking(move |node| skip_if_referenced(node, &first_request));
+    if let Some(why) = first_check.await? {
         return Ok(LockResult::Skipped(why));
     }
     let guard = node.shared.cluster.lock(&key).await?;
-    let (second_request, previous) = (request.clone(), guard.previous_outcome().clone());
+    let second_request = request.clone();
+    let previous = guard.previous_outcome().clone();
     let token = guard.fencing_token();
     let second_check = node.run_blocking(move |node| {
         // Order: remove the partial files of earlier holders before checking the content, so that they cannot change it
@@ -148,10 +145,8 @@ pub(crate) async fn lock_or_skip(node: &Node, request: &ContentRequest) -> Resul
             Ok(LockResult::Skipped(why))
         }
         Err(error) => {
-            node.shared
-                .cluster
-                .unlock(guard, Outcome::failure(error.to_string()))
-                .await;
+            let outcome = Outcome::failure(error.to_string());
+            node.shared.cluster.unlock(guard, outcome).await;
             Err(error)
         }
     }
@@ -160,7 +155,8 @@ pub(crate) async fn lock_or_skip(node: &Node, request: &ContentRequest) -> Resul
 /// Returns a reason if the counts show that the operation is unnecessary. In this case, this node has added its
 /// reference.
 fn skip_if_referenced(node: &Node, request: &ContentRequest) -> Result<Option<Skipped>, Error> {
-    let (counts, id) = (&node.shared.counts, &request.resource_id);
+    let counts = &node.shared.counts;
+    let id = &request.resource_id;
     counts.can_perform_operation(request.operation, id, node.reference_id())?;
     let Some(reason) = counts.should_skip_operation(request.operation, id)? else {
         return Ok(None);
@@ -190,7 +186,9 @@ fn skip_if_referenced(node: &Node, request: &ContentRequest) -> Result<Option<Sk
     match counts.join(id, node.reference_id()) {
         // The references may belong to nodes that no longer exist. This must not prevent the use of the content.
         Err(refcount::Error::Full { .. }) => Ok(Some(Skipped::Uncounted(reason))),
-        joined => Ok(joined?.map(|_| Skipped::Referenced(reason))),
+        Err(error) => Err(error.into()),
+        Ok(Some(_)) => Ok(Some(Skipped::Referenced(reason))),
+        Ok(None) => Ok(None),
     }
 }
 
@@ -226,7 +224,8 @@ fn skip_if_done(
     let Some(digest) = request.digest.or(reported_digest) else {
         return Ok(None);
     };
-    let (directory, id) = (&node.shared.directory, &request.resource_id);
+    let directory = &node.shared.directory;
+    let id = &request.resource_id;
     if !directory.content_exists(id, request.size)? || !directory.verify(id, digest)? {
         return Ok(None);
     }

@@ -82,7 +82,8 @@ impl Cluster {
                 if !can_reuse_request_id(&error) {
                     request_id = random_id();
                 }
-                sleep(self.config.retry_interval.max(error.retry_after().unwrap_or_default())).await;
+                let requested_pause = error.retry_after().unwrap_or_default();
+                sleep(self.config.retry_interval.max(requested_pause)).await;
             }
         };
         let limit = self.config.request_timeout;
@@ -171,10 +172,11 @@ async fn connect_on_own_thread(builder: ClientBuilder) -> Result<Client, client:
     let thread_error = |error| client::Error::Argument(format!("cannot start the client's thread: {error}"));
     let thread = thread::Builder::new().name("ticketlock-connect".to_owned());
     thread.spawn(connect).map_err(thread_error)?;
-    response
-        .await
-        .map_err(|_| client::Error::Closed)?
-        .map_err(thread_error)?
+    match response.await {
+        Ok(Ok(connected)) => connected,
+        Ok(Err(error)) => Err(thread_error(error)),
+        Err(_) => Err(client::Error::Closed),
+    }
 }
 
 /// Returns true if a retry can succeed without any other change.

@@ -151,7 +151,8 @@ impl RefCountStorage for FileStorage {
             Some(record) if record.resource_id != resource_id => {
                 Err(corrupt(&path, "the record belongs to another resource"))
             }
-            record => Ok(record.map(|it| it.nodes.into_iter().collect()).unwrap_or_default()),
+            Some(record) => Ok(record.nodes.into_iter().collect()),
+            None => Ok(ReferenceCount::new()),
         }
     }
 
@@ -166,7 +167,9 @@ impl RefCountStorage for FileStorage {
                 ids.push(id);
             } else if name.contains('-') {
                 // All other files, such as `lock`, do not contain a dash.
-                ids.extend(read_record(&entry.path())?.map(|record| record.resource_id));
+                if let Some(record) = read_record(&entry.path())? {
+                    ids.push(record.resource_id);
+                }
             }
         }
         Ok(ids)
@@ -207,6 +210,7 @@ fn remove_if_exists(path: &Path) -> io::Result<()> {
     }
 }
 
+/// Returns a function for `map_err` that adds the operation and the path to an I/O error.
 fn failed(what: &str, path: &Path) -> impl FnOnce(io::Error) -> StorageError {
     let what = format!("{what} {}", path.display());
     move |error| StorageError::Failed {

@@ -75,7 +75,8 @@ impl Digest {
 
 impl fmt::Display for Digest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}", self.parts().0, self.hex())
+        let (algorithm, _) = self.parts();
+        write!(f, "{algorithm}:{}", self.hex())
     }
 }
 
@@ -129,10 +130,10 @@ fn resembles_digest(text: &str, follows_name: bool) -> bool {
     };
     // OCI appends the encoding to the algorithm, such as `sha256+b64u`.
     let algorithm = algorithm.split('+').next().unwrap_or_default();
-    ALGORITHMS.iter().any(|known| known.eq_ignore_ascii_case(algorithm))
-        || follows_name
-            && digits.len() >= UNKNOWN_DIGEST_DIGITS_MIN
-            && digits.bytes().all(|digit| digit.is_ascii_hexdigit())
+    let is_known = ALGORITHMS.iter().any(|known| known.eq_ignore_ascii_case(algorithm));
+    let is_long_hex =
+        digits.len() >= UNKNOWN_DIGEST_DIGITS_MIN && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
+    is_known || (follows_name && is_long_hex)
 }
 
 /// Computes the length and the digest of content that arrives in chunks.

@@ -27,6 +27,12 @@ pub(crate) struct Directory {
     partial: PathBuf,
 }
 
+/// The resources that have files in the directory.
+pub(crate) struct ResourceIds {
+    pub with_content: BTreeSet<String>,
+    pub with_partial_files: BTreeSet<String>,
+}
+
 impl Directory {
     /// Creates the subdirectories if they do not exist, and checks that content can be published.
     pub(crate) fn open(root: &Path, needs_id: bool) -> Result<Self, Error> {
@@ -57,16 +63,19 @@ impl Directory {
         // Moving a file that does not exist always fails, but first with another error if the file systems differ. So a
         // killed process leaves no file.
         let missing = format!("check-{}", Digest::of(&random_id()).hex());
-        let [from, to] = [&self.partial, &self.blobs].map(|directory| directory.join(&missing));
+        let from = self.partial.join(&missing);
+        let to = self.blobs.join(&missing);
+        let check_writable =
+            |directory: &Path| access(directory, Access::WRITE_OK | Access::EXEC_OK).map_err(io::Error::from);
         let moved = match fs::rename(&from, &to) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => [&self.partial, &self.blobs]
-                .into_iter()
-                .try_for_each(|directory| access(directory, Access::WRITE_OK | Access::EXEC_OK))
-                .map_err(io::Error::from),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                check_writable(&self.partial).and_then(|()| check_writable(&self.blobs))
+            }
             moved => moved,
         };
         moved.map_err(|error| {
-            let (partial, blobs) = (self.partial.display(), self.blobs.display());
+            let partial = self.partial.display();
+            let blobs = self.blobs.display();
             let problem = format!("cannot move a file from {partial} to {blobs}: {error}");
             Error::argument(
                 "directory",
@@ -108,7 +117,7 @@ impl Directory {
         let mut chunk = vec![0; CHUNK_BYTES];
         loop {
             let read = file.read(&mut chunk).map_err(Error::io("reading", &path))?;
-            let Some(bytes) = chunk.get(..read).filter(|it| !it.is_empty()) else {
+            let Some(bytes) = chunk.get(..read).filter(|bytes| !bytes.is_empty()) else {
                 break;
             };
             hasher.update(bytes);
@@ -126,11 +135,8 @@ impl Directory {
         for (path, owner_token) in self.partial_files(&name)? {
             // Keep the files of later holders: if there is one, this holder has lost its lock, or the tokens come from
             // a different lock server store. In the latter case, a file can also have the token of this holder.
-            let age = path
-                .metadata()
-                .and_then(|it| it.modified())
-                .ok()
-                .and_then(|it| it.elapsed().ok());
+            let modified = path.metadata().and_then(|metadata| metadata.modified());
+            let age = modified.ok().and_then(|time| time.elapsed().ok());
             if owner_token <= token || age > Some(ABANDONED_AFTER) {
                 match fs::remove_file(&path) {
                     Err(error) if error.kind() != io::ErrorKind::NotFound => {
@@ -158,23 +164,27 @@ impl Directory {
     fn partial_files(&self, name: &str) -> Result<Vec<(PathBuf, u64)>, Error> {
         let mut found = Vec::new();
         for file in file_names(&self.partial)? {
-            let token = file
-                .rsplit_once('.')
-                .filter(|(resource_name, _)| *resource_name == name)
-                .and_then(|(_, token)| token.parse().ok());
-            found.extend(token.map(|token| (self.partial.join(&file), token)));
+            if let Some((resource_name, token)) = file.rsplit_once('.')
+                && resource_name == name
+                && let Ok(token) = token.parse()
+            {
+                found.push((self.partial.join(&file), token));
+            }
         }
         Ok(found)
     }
 
     /// Returns the ids of the resources that have content, and of those that have partial files. Ignores resources whose
     /// file name is a hash.
-    pub(crate) fn resource_ids(&self) -> Result<[BTreeSet<String>; 2], Error> {
+    pub(crate) fn resource_ids(&self) -> Result<ResourceIds, Error> {
         let ids = |files: Vec<String>| {
             let names = files.iter().map(|file| file.split('.').next().unwrap_or_default());
             names.filter_map(names::resource_id).collect()
         };
-        Ok([ids(file_names(&self.blobs)?), ids(file_names(&self.partial)?)])
+        Ok(ResourceIds {
+            with_content: ids(file_names(&self.blobs)?),
+            with_partial_files: ids(file_names(&self.partial)?),
+        })
     }
 
     /// Removes the content of a resource if `is_unused` returns true, and returns this result. `token` is that of the
@@ -220,10 +230,14 @@ fn restore(hidden: &Path, path: &Path) -> io::Result<()> {
 
 /// Returns the names of the files in a directory. Ignores names that this crate does not create.
 fn file_names(directory: &Path) -> Result<Vec<String>, Error> {
-    let entries = fs::read_dir(directory).and_then(Iterator::collect::<io::Result<Vec<_>>>);
-    let entries = entries.map_err(Error::io("reading", directory))?;
-    let names = entries.into_iter().map(|entry| entry.file_name().into_string());
-    Ok(names.filter_map(Result::ok).collect())
+    let mut names = Vec::new();
+    for entry in fs::read_dir(directory).map_err(Error::io("reading", directory))? {
+        let entry = entry.map_err(|error| Error::io("reading", directory)(error))?;
+        if let Ok(name) = entry.file_name().into_string() {
+            names.push(name);
+        }
+    }
+    Ok(names)
 }
 
 #[cfg(test)]

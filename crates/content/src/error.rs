@@ -121,6 +121,7 @@ impl Error {
         }
     }
 
+    /// Returns a function for `map_err` that adds the operation and the path to an I/O error.
     pub(crate) fn io(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
         let path = path.to_owned();
         move |source| Self::Io { what, path, source }

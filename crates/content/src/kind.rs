@@ -8,7 +8,9 @@ use crate::{Digest, Error, lock_key, random_id};
 /// The symbolic link whose target is the random id of a directory. A link is created atomically together with its target.
 const ID: &str = "id";
 
+/// The kind of the resources of a node, with which its lock keys begin.
 pub(crate) enum Kind {
+    /// The application has chosen the kind, or it is derived from the id of the directory.
     Fixed(String),
     /// Version 0.1 has created this directory. Its nodes use `layer`, until a node of version 0.2 adds an id.
     WithoutId(Box<Path>),
@@ -30,6 +32,7 @@ impl Kind {
         }
     }
 
+    /// Returns the key of a resource's lock. A directory without an id is checked each time, because another node may have added one.
     pub(crate) fn lock_key(&self, resource_id: &str) -> Result<String, Error> {
         match self {
             Self::Fixed(kind) => lock_key(kind, resource_id),

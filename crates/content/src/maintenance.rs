@@ -27,13 +27,15 @@ impl Node {
         self.run_blocking(move |node| {
             let mut resource_ids = node.shared.storage.resource_ids().map_err(refcount::Error::from)?;
             resource_ids.sort();
-            let (mut changed, mut damaged) = (Vec::new(), DamagedCounts::default());
+            let mut changed = Vec::new();
+            let mut damaged = DamagedCounts::default();
             for resource_id in resource_ids {
                 if damaged.skip(node.remove_references(&resource_id, &node_id))? {
                     changed.push(resource_id);
                 }
             }
-            damaged.report().map(|()| changed)
+            damaged.report()?;
+            Ok(changed)
         })
         .await
     }
@@ -62,7 +64,8 @@ impl Node {
         let actual = self
             .run_blocking(move |node| node.shared.directory.digest(&id, expected))
             .await?;
-        Error::check_digest(expected, actual).map(|()| actual)
+        Error::check_digest(expected, actual)?;
+        Ok(actual)
     }
 
     /// Deletes content without references, and the partial files of writers that have ended. Returns the ids of the
@@ -77,8 +80,9 @@ impl Node {
     /// Damaged counts are reported after all other resources are cleaned up. The content of their resources is kept.
     pub async fn clean_up(&self) -> Result<Vec<String>, Error> {
         let found = self.run_blocking(|node| {
-            let [complete, mut found] = node.shared.directory.resource_ids()?;
-            for id in complete {
+            let ids = node.shared.directory.resource_ids()?;
+            let mut found = ids.with_partial_files;
+            for id in ids.with_content {
                 let references = node.shared.counts.get_ref_count(&id).map_err(Error::from);
                 // If the count is damaged, `clean_up_resource` returns the error again.
                 if DamagedCounts::default().skip(references)?.is_empty() {
@@ -87,14 +91,19 @@ impl Node {
             }
             Ok(found)
         });
-        let (mut deleted, mut damaged) = (Vec::new(), DamagedCounts::default());
+        let mut deleted = Vec::new();
+        let mut damaged = DamagedCounts::default();
         for resource_id in found.await? {
             let node = self.clone();
             // Order: a separate task holds the lock until the cleanup is complete, even if the caller drops the future.
             let cleaning = tokio::spawn(async move { node.clean_up_resource(resource_id).await });
-            deleted.extend(damaged.skip(cleaning.await.unwrap_or(Err(Error::Interrupted)))?);
+            let cleaned = cleaning.await.unwrap_or(Err(Error::Interrupted));
+            if let Some(resource_id) = damaged.skip(cleaned)? {
+                deleted.push(resource_id);
+            }
         }
-        damaged.report().map(|()| deleted)
+        damaged.report()?;
+        Ok(deleted)
     }
 
     /// Removes what nobody uses of a resource. Returns its id if its content was deleted.
@@ -103,9 +112,11 @@ impl Node {
         let Some(guard) = self.shared.cluster.try_lock_once(&key).await? else {
             return Ok(None);
         };
-        let (id, token) = (resource_id.clone(), guard.fencing_token());
+        let id = resource_id.clone();
+        let token = guard.fencing_token();
         let unused = self.run_blocking(move |node| {
-            let (directory, counts) = (&node.shared.directory, &node.shared.counts);
+            let directory = &node.shared.directory;
+            let counts = &node.shared.counts;
             directory.remove_older_partial_files(&id, token)?;
             Ok(counts.get_ref_count(&id)?.is_empty() && directory.content_exists(&id, None)?)
         });
@@ -114,7 +125,8 @@ impl Node {
                 .remove_locked(&guard, resource_id.clone())
                 .await
                 .map(|()| Some(resource_id)),
-            other => other.map(|_| None),
+            Ok(false) => Ok(None),
+            Err(error) => Err(error),
         };
         // The next holder verifies a success, so it may refer to deleted content. Other outcomes are not useful, and the
         // server rejects some of them.
@@ -131,14 +143,16 @@ impl Node {
 
 /// Collects the errors of damaged counts, so that these do not prevent the maintenance of other resources.
 #[derive(Default)]
-struct DamagedCounts(Vec<String>);
+struct DamagedCounts {
+    problems: Vec<String>,
+}
 
 impl DamagedCounts {
     /// Replaces the error of a damaged count with a default value. Returns all other errors.
     fn skip<T: Default>(&mut self, result: Result<T, Error>) -> Result<T, Error> {
         match result {
             Err(Error::Counts(refcount::Error::Storage(StorageError::Corrupt { place, problem }))) => {
-                self.0.push(format!("{place}: {problem}"));
+                self.problems.push(format!("{place}: {problem}"));
                 Ok(T::default())
             }
             result => result,
@@ -147,10 +161,11 @@ impl DamagedCounts {
 
     /// Returns one error for all damaged counts, if there are any.
     fn report(self) -> Result<(), Error> {
-        if self.0.is_empty() {
+        if self.problems.is_empty() {
             return Ok(());
         }
-        let (place, problem) = ("damaged counts".to_owned(), self.0.join("; "));
+        let place = "damaged counts".to_owned();
+        let problem = self.problems.join("; ");
         Err(Error::Counts(StorageError::Corrupt { place, problem }.into()))
     }
 }

@@ -138,7 +138,8 @@ mod tests {
     #[test]
     fn lock_keys_are_unique_and_valid() {
         let mut keys = BTreeSet::new();
-        let (kinds, ids) = (tricky_texts(), tricky_texts());
+        let kinds = tricky_texts();
+        let ids = tricky_texts();
         let kinds: Vec<_> = kinds.iter().filter(|kind| kind.len() <= KIND_BYTES_MAX).collect();
         for kind in &kinds {
             for id in &ids {

@@ -54,12 +54,11 @@ impl PartialFile {
 
     /// Returns true if this file is the published content.
     pub(crate) fn is_published(&self) -> bool {
-        let is_same_file = |(own, published): (std::fs::Metadata, std::fs::Metadata)| {
-            (own.dev(), own.ino()) == (published.dev(), published.ino())
+        let Ok(own) = self.file.metadata() else { return false };
+        let Ok(published) = self.target.metadata() else {
+            return false;
         };
-        let own = self.file.metadata();
-        own.and_then(|own| Ok((own, self.target.metadata()?)))
-            .is_ok_and(is_same_file)
+        own.dev() == published.dev() && own.ino() == published.ino()
     }
 
     /// Removes the partial file if it still exists. If that fails, the next holder of the lock removes it.

@@ -235,12 +235,14 @@ impl Writer {
             WriterState::Skipped(_) | WriterState::Committed(_) => return Ok(()),
             WriterState::Closed => return Err(Error::Closed),
         };
-        let (digest, size) = (work.hasher.digest(), work.hasher.length);
+        let digest = work.hasher.digest();
+        let size = work.hasher.length;
         check_content(&self.request, digest, size)?;
         if !work.is_published {
             work.publish(&self.node).await?;
         }
-        let (operation, id) = (self.request.operation, self.request.resource_id.clone());
+        let operation = self.request.operation;
+        let id = self.request.resource_id.clone();
         let partial = Arc::clone(&work.partial);
         let count = self.node.run_blocking(move |node| {
             let counts = &node.shared.counts;
@@ -261,12 +263,8 @@ impl Writer {
             is_unlock_confirmed: false,
         });
         if let WriterState::Locked(work) = std::mem::replace(&mut self.state, committed) {
-            let is_unlock_confirmed = self
-                .node
-                .shared
-                .cluster
-                .unlock(work.guard, acquire::success_outcome(digest))
-                .await;
+            let outcome = acquire::success_outcome(digest);
+            let is_unlock_confirmed = self.node.shared.cluster.unlock(work.guard, outcome).await;
             if let WriterState::Committed(committed) = &mut self.state {
                 committed.is_unlock_confirmed = is_unlock_confirmed;
             }
@@ -322,15 +320,16 @@ impl ActiveWrite {
         acquire::ensure_held(&self.guard).await?;
         // From here on, a background task may access the file even after the caller has dropped the future.
         self.is_sealed = true;
-        let (partial, length) = (Arc::clone(&self.partial), self.hasher.length);
+        let partial = Arc::clone(&self.partial);
+        let length = self.hasher.length;
         node.run_blocking(move |_| partial.sync(length)).await?;
         acquire::ensure_held(&self.guard).await?;
         let partial = Arc::clone(&self.partial);
         if !node.run_blocking(move |_| partial.publish()).await? {
             // The next holder has removed the partial file: the lock had ended before this process noticed.
-            return Err(acquire::ensure_not_lost(&self.guard)
-                .err()
-                .unwrap_or(Error::Lost { reason: None }));
+            // If the client knows the reason by now, this returns it.
+            acquire::ensure_not_lost(&self.guard)?;
+            return Err(Error::Lost { reason: None });
         }
         self.is_published = true;
         Ok(())

@@ -90,45 +90,10 @@ impl Client {
     /// [`Error::Refused`] if an endpoint is not `HOST:PORT`, or there are no endpoints.
     pub fn new(config: Config) -> Result<Self, Error> {
         let timeout = config.response_timeout.unwrap_or(RESPONSE_TIMEOUT);
-        let connect = |address: &String| {
-            let scheme = if config.tls.is_some() { "https" } else { "http" };
-            if address.starts_with("https://") && config.tls.is_none() {
-                return Err(Error::Refused(
-                    "an endpoint with https:// needs the setting `tls`".to_owned(),
-                ));
-            }
-            let address = address.trim_start_matches("http://").trim_start_matches("https://");
-            // The error does not contain the endpoint, because that could contain a password.
-            let invalid = || Error::Refused("an endpoint is not HOST:PORT".to_owned());
-            if address.is_empty() || address.contains(['/', '@', ' ']) {
-                return Err(invalid());
-            }
-            let port = if address.ends_with(']') || !address.contains(':') {
-                ":2379"
-            } else {
-                ""
-            };
-            let mut endpoint = Endpoint::from_shared(format!("{scheme}://{address}{port}")).map_err(|_| invalid())?;
-            endpoint.uri().port().ok_or_else(invalid)?;
-            if let Some(tls) = &config.tls {
-                let roots = match &tls.ca_certificates {
-                    Some(pem) => ClientTlsConfig::new().ca_certificate(Certificate::from_pem(pem)),
-                    None => ClientTlsConfig::new().with_native_roots(),
-                };
-                endpoint = endpoint
-                    .tls_config(roots)
-                    .map_err(|error| Error::Refused(error_with_causes(&error)))?;
-            }
-            let endpoint = endpoint
-                .connect_timeout(timeout)
-                .http2_keep_alive_interval(PING_INTERVAL);
-            Ok(endpoint.keep_alive_timeout(timeout).connect_lazy())
-        };
-        let members = config
-            .endpoints
-            .iter()
-            .map(connect)
-            .collect::<Result<Vec<_>, Error>>()?;
+        let mut members = Vec::new();
+        for address in &config.endpoints {
+            members.push(lazy_channel(address, config.tls.as_ref(), timeout)?);
+        }
         if members.is_empty() {
             return Err(Error::Refused("there must be at least one endpoint".to_owned()));
         }
@@ -153,7 +118,8 @@ impl Client {
     where
         F: Future<Output = Result<T, Error>>,
     {
-        let (mut problems, mut is_unknown) = (BTreeSet::new(), false);
+        let mut problems = BTreeSet::new();
+        let mut is_unknown = false;
         for _ in &self.shared.members {
             match request().await {
                 // A full cluster has responded.
@@ -248,7 +214,7 @@ impl Client {
         let create = WatchCreateRequest {
             key,
             start_revision: revision,
-            filters: vec![0],
+            filters: vec![NO_PUT],
         };
         let request = WatchRequest { create: Some(create) };
         // The request stream must stay open for the duration of the watch.
@@ -264,6 +230,7 @@ impl Client {
         Ok(())
     }
 
+    /// Sends a request to the current member. It is only repeated if the authentication token has expired.
     async fn unary<I, O>(&self, path: &'static str, message: I) -> Result<O, Error>
     where
         I: Message + Clone + 'static,
@@ -277,11 +244,8 @@ impl Client {
                 Ok(mut member) => {
                     let request = with_token(message.clone(), token);
                     let codec = ProstCodec::<I, O>::default();
-                    with_timeout(
-                        self.shared.timeout,
-                        member.unary(request, PathAndQuery::from_static(path), codec),
-                    )
-                    .await
+                    let call = member.unary(request, PathAndQuery::from_static(path), codec);
+                    with_timeout(self.shared.timeout, call).await
                 }
                 Err(status) => Err(status),
             };
@@ -291,6 +255,7 @@ impl Client {
         }
     }
 
+    /// Opens a stream to the current member. It is only opened again if the authentication token has expired.
     async fn stream<I, O, S>(&self, path: &'static str, requests: impl Fn() -> S + Send) -> Result<Streaming<O>, Error>
     where
         I: Message + 'static,
@@ -305,11 +270,8 @@ impl Client {
                 Ok(mut member) => {
                     let request = with_token(requests(), token);
                     let codec = ProstCodec::<I, O>::default();
-                    with_timeout(
-                        self.shared.timeout,
-                        member.streaming(request, PathAndQuery::from_static(path), codec),
-                    )
-                    .await
+                    let call = member.streaming(request, PathAndQuery::from_static(path), codec);
+                    with_timeout(self.shared.timeout, call).await
                 }
                 Err(status) => Err(status),
             };
@@ -353,7 +315,8 @@ impl Client {
         ];
         let needs_token =
             status.code() == Code::Unauthenticated || texts.iter().any(|text| status.message().contains(text));
-        if needs_token && self.shared.user.is_some() && !std::mem::replace(is_retry, true) {
+        if needs_token && self.shared.user.is_some() && !*is_retry {
+            *is_retry = true;
             self.set_token(None);
             return None;
         }
@@ -372,7 +335,9 @@ impl Client {
         if !failures.contains(&status.code()) {
             return to_error(status);
         }
-        let (current, endpoints) = (&self.shared.current_member, &self.shared.endpoints);
+        let current = &self.shared.current_member;
+        let endpoints = &self.shared.endpoints;
+        // This fails if another request has already changed to the next member.
         let _ = current.compare_exchange(number, number + 1, Ordering::Relaxed, Ordering::Relaxed);
         let endpoint = endpoints.get(number % endpoints.len()).map_or("", String::as_str);
         match to_error(status) {
@@ -410,6 +375,42 @@ impl Client {
     fn set_token(&self, token: Option<MetadataValue<Ascii>>) {
         *self.shared.token.lock().unwrap_or_else(PoisonError::into_inner) = token;
     }
+}
+
+/// Checks the address of a member, and returns a channel that connects when it is first used.
+fn lazy_channel(address: &str, tls: Option<&Tls>, timeout: Duration) -> Result<Channel, Error> {
+    let scheme = if tls.is_some() { "https" } else { "http" };
+    if address.starts_with("https://") && tls.is_none() {
+        return Err(Error::Refused(
+            "an endpoint with https:// needs the setting `tls`".to_owned(),
+        ));
+    }
+    let address = address.trim_start_matches("http://").trim_start_matches("https://");
+    // The error does not contain the endpoint, because that could contain a password.
+    let invalid = || Error::Refused("an endpoint is not HOST:PORT".to_owned());
+    if address.is_empty() || address.contains(['/', '@', ' ']) {
+        return Err(invalid());
+    }
+    let lacks_port = address.ends_with(']') || !address.contains(':');
+    let port = if lacks_port { ":2379" } else { "" };
+    let mut endpoint = Endpoint::from_shared(format!("{scheme}://{address}{port}")).map_err(|_| invalid())?;
+    if endpoint.uri().port().is_none() {
+        return Err(invalid());
+    }
+    if let Some(tls) = tls {
+        let roots = match &tls.ca_certificates {
+            Some(pem) => ClientTlsConfig::new().ca_certificate(Certificate::from_pem(pem)),
+            None => ClientTlsConfig::new().with_native_roots(),
+        };
+        endpoint = endpoint
+            .tls_config(roots)
+            .map_err(|error| Error::Refused(error_with_causes(&error)))?;
+    }
+    let endpoint = endpoint
+        .connect_timeout(timeout)
+        .http2_keep_alive_interval(PING_INTERVAL)
+        .keep_alive_timeout(timeout);
+    Ok(endpoint.connect_lazy())
 }
 
 fn with_token<T>(message: T, token: Option<MetadataValue<Ascii>>) -> Request<T> {

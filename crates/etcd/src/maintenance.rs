@@ -2,7 +2,9 @@
 
 use std::sync::atomic::Ordering;
 
-use crate::messages::{Alarm, AlarmRequest, AlarmResponse, CompactionRequest, Empty, MemberListResponse, NO_SPACE};
+use crate::messages::{
+    Alarm, AlarmRequest, AlarmResponse, CompactionRequest, DEACTIVATE, Empty, MemberListResponse, NO_SPACE,
+};
 use crate::{Client, Error, MemberStatus, TxnRequest};
 
 const ALARM: &str = "/etcdserverpb.Maintenance/Alarm";
@@ -44,9 +46,12 @@ impl Client {
             let _ = current.compare_exchange(number, number + 1, Ordering::Relaxed, Ordering::Relaxed);
         }
         let found: AlarmResponse = self.unary(ALARM, AlarmRequest::default()).await?;
-        for Alarm { member, alarm } in found.alarms.into_iter().filter(|it| it.alarm == NO_SPACE) {
+        for Alarm { member, alarm } in found.alarms {
+            if alarm != NO_SPACE {
+                continue;
+            }
             let end = AlarmRequest {
-                action: 2,
+                action: DEACTIVATE,
                 member,
                 alarm,
             };

@@ -223,7 +223,7 @@ pub(crate) struct CompactionRequest {
 /// Reads the alarms, or ends one of them.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub(crate) struct AlarmRequest {
-    /// 0 reads the alarms, and 2 ends one.
+    /// 0 reads the alarms, and [`DEACTIVATE`] ends one.
     #[prost(int32, tag = "1")]
     pub action: i32,
     #[prost(uint64, tag = "2")]
@@ -246,6 +246,8 @@ pub(crate) struct Alarm {
     pub alarm: i32,
 }
 
+/// A value of [`AlarmRequest::action`].
+pub(crate) const DEACTIVATE: i32 = 2;
 /// A value of [`Alarm::alarm`].
 pub(crate) const NO_SPACE: i32 = 1;
 
@@ -295,10 +297,13 @@ pub(crate) struct WatchCreateRequest {
     pub key: Vec<u8>,
     #[prost(int64, tag = "3")]
     pub start_revision: i64,
-    /// The excluded events. The value 0 excludes writes, so that only deletions are reported.
+    /// The excluded events.
     #[prost(int32, repeated, tag = "5")]
     pub filters: Vec<i32>,
 }
+
+/// A value of [`WatchCreateRequest::filters`]. It excludes writes, so that only deletions are reported.
+pub(crate) const NO_PUT: i32 = 0;
 
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct WatchResponse {

@@ -66,6 +66,13 @@ pub struct FencedFile {
     lock_timeout: Duration,
 }
 
+/// What a request does with existing content that has no record of tokens.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Unguarded {
+    Refuse,
+    Adopt,
+}
+
 impl FencedFile {
     /// Opens a guarded file. The file does not have to exist yet, but its directory does. No files are created before
     /// the first request.
@@ -104,7 +111,7 @@ impl FencedFile {
     /// [`Error::Stale`] if a later holder has accessed the file; [`Error::NoRecord`], [`Error::Corrupt`] or
     /// [`Error::Io`].
     pub fn read(&self, fence: Fence) -> Result<Vec<u8>, Error> {
-        let _lock = self.lock_and_check(fence, false)?;
+        let _lock = self.lock_and_check(fence, Unguarded::Refuse)?;
         match fs::read(&self.path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
             read => read.map_err(failed("read", &self.path)),
@@ -119,7 +126,7 @@ impl FencedFile {
     /// [`Error::Stale`] if a later holder has accessed the file, [`Error::NoRecord`] or [`Error::Corrupt`]: nothing was
     /// written. After [`Error::Io`], the file has either the old or the new content.
     pub fn write(&self, fence: Fence, content: &[u8]) -> Result<(), Error> {
-        let _lock = self.lock_and_check(fence, false)?;
+        let _lock = self.lock_and_check(fence, Unguarded::Refuse)?;
         self.replace(&self.path, content)
     }
 
@@ -129,12 +136,12 @@ impl FencedFile {
     /// # Errors
     /// [`Error::Stale`], [`Error::Corrupt`] or [`Error::Io`].
     pub fn adopt(&self, fence: Fence) -> Result<(), Error> {
-        self.lock_and_check(fence, true).map(drop)
+        self.lock_and_check(fence, Unguarded::Adopt).map(drop)
     }
 
     /// Locks the file for this request, checks the fence, and records it, so that older requests are rejected. The lock
     /// is released when the returned value is dropped.
-    fn lock_and_check(&self, fence: Fence, adopt: bool) -> Result<FileLock, Error> {
+    fn lock_and_check(&self, fence: Fence, unguarded: Unguarded) -> Result<FileLock, Error> {
         let open = |path: &Path| match File::open(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 OpenOptions::new().create(true).append(true).open(path)
@@ -144,7 +151,7 @@ impl FencedFile {
         };
         let lock = FileLock::acquire(&self.lock_path, self.lock_timeout, open);
         let lock = lock.map_err(failed("lock", &self.lock_path))?;
-        let seen = self.read_record(adopt)?;
+        let seen = self.read_record(unguarded)?;
         let raised = fence.admit(seen)?;
         if raised > seen {
             self.replace(&self.record_path, &record::encode(raised))?;
@@ -156,9 +163,9 @@ impl FencedFile {
         Ok(lock)
     }
 
-    /// Returns the value of the record, or 0 if the file has neither content nor a record. With `adopt`, it may have
-    /// content.
-    fn read_record(&self, adopt: bool) -> Result<u64, Error> {
+    /// Returns the value of the record, or 0 if the file has neither content nor a record. Content without a record
+    /// is an error, unless it is adopted.
+    fn read_record(&self, unguarded: Unguarded) -> Result<u64, Error> {
         let resource = || self.path.display().to_string();
         match fs::read(&self.record_path) {
             Ok(bytes) => match record::decode(&bytes) {
@@ -169,7 +176,7 @@ impl FencedFile {
                 // The first write stores its record before its content, so content without a record cannot be the
                 // result of a crash.
                 let has_content = self.path.try_exists().map_err(failed("look for", &self.path))?;
-                if has_content && !adopt {
+                if has_content && unguarded == Unguarded::Refuse {
                     return Err(Error::NoRecord { resource: resource() });
                 }
                 Ok(0)
@@ -206,7 +213,8 @@ impl FencedFile {
             if fchown(&file, None, Some(Gid::from_raw(old.gid()))).is_err() {
                 // The members of the new group were other users of the old file.
                 let mode = permissions.mode();
-                permissions.set_mode(mode & !0o070 | (mode & 0o007) << 3);
+                let of_others = mode & 0o007;
+                permissions.set_mode((mode & !0o070) | (of_others << 3));
             }
             file.set_permissions(permissions)
                 .map_err(failed("set the permissions of", &self.temporary_path))?;
@@ -247,6 +255,7 @@ fn resolve(path: &Path) -> Result<PathBuf, Error> {
     }
 }
 
+/// Returns a function for `map_err` that adds the operation and the path to an I/O error.
 fn failed(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Error {
     let path = path.to_owned();
     move |source| Error::Io {

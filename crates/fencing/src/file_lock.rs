@@ -41,7 +41,9 @@ impl Turn {
     fn wait(path: &Path, timeout: Duration) -> Option<Self> {
         let waited = RETURNED.wait_timeout_while(Self::used_files(), timeout, |used| used.contains(path));
         let (mut used, _) = waited.unwrap_or_else(PoisonError::into_inner);
-        used.insert(path.to_owned()).then(|| Self(path.to_owned()))
+        // After a timeout, the path is still in the set.
+        let is_free = used.insert(path.to_owned());
+        if is_free { Some(Self(path.to_owned())) } else { None }
     }
 }
 
@@ -77,8 +79,11 @@ impl FileLock {
             locked => return locked.map(|()| lock),
         }
         let (reply, response) = mpsc::sync_channel(1);
-        // If the caller has stopped waiting, this drops the lock, which releases it.
-        let wait = move || drop(reply.send(lock.lock(FlockOperation::LockExclusive).map(|()| lock)));
+        let wait = move || {
+            let locked = lock.lock(FlockOperation::LockExclusive).map(|()| lock);
+            // If the caller has stopped waiting, this drops the lock, which releases it.
+            let _ = reply.send(locked);
+        };
         thread::Builder::new().name("file-lock".to_owned()).spawn(wait)?;
         let left = timeout.saturating_sub(start.elapsed());
         response.recv_timeout(left).unwrap_or_else(|_| Err(timed_out()))

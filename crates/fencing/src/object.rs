@@ -125,11 +125,8 @@ impl FencedObject {
             let (version, bytes) = self.get(None).await?;
             let (seen, content) = record::decode(&bytes).unwrap_or((0, &bytes));
             let raised = fence.admit(seen)?;
-            if raised == seen
-                || self
-                    .put_if_unchanged(version, raised, &bytes.slice_ref(content))
-                    .await?
-            {
+            let content = bytes.slice_ref(content);
+            if raised == seen || self.put_if_unchanged(version, raised, &content).await? {
                 return Ok(());
             }
         }

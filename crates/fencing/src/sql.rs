@@ -147,7 +147,8 @@ impl SqlFence {
             .collect::<Result<Vec<_>, _>>()?;
         names.extend([fence.clone(), key.clone()]);
         let values: Vec<String> = (1..=names.len()).map(|nth| self.placeholder(nth)).collect();
-        let (names, values) = (names.join(", "), values.join(", "));
+        let names = names.join(", ");
+        let values = values.join(", ");
         Ok(format!("INSERT INTO {table} ({names}) VALUES ({values})"))
     }
 
@@ -227,13 +228,16 @@ impl SqlFence {
         }
     }
 
+    /// Returns the statement that sets these quoted columns and raises the fence column, unless the token is stale.
     fn guarded_update(&self, columns: &[String]) -> String {
         let Self { table, key, fence, .. } = self;
         let mut set = String::new();
         for (index, column) in columns.iter().enumerate() {
             set.push_str(&format!("{column} = {}, ", self.placeholder(index + 1)));
         }
-        let [lowest_valid, key_value, token] = [1, 2, 3].map(|nth| self.placeholder(columns.len() + nth));
+        let lowest_valid = self.placeholder(columns.len() + 1);
+        let key_value = self.placeholder(columns.len() + 2);
+        let token = self.placeholder(columns.len() + 3);
         let greater = match self.dialect {
             Dialect::Sqlite => "MAX",
             Dialect::MySql | Dialect::Postgres => "GREATEST",

@@ -142,9 +142,9 @@ fn add_request(events: &[&Event], key: &mut KeyHistory) {
                 request.mode = *mode;
                 requested_at.get_or_insert(at);
             }
-            EventKind::Queued => drop(request.queued_at.get_or_insert(at)),
-            EventKind::Leaving => drop(request.leaving_at.get_or_insert(at)),
-            EventKind::Refused => drop(request.refused_at.get_or_insert(at)),
+            EventKind::Queued => keep_first(&mut request.queued_at, at),
+            EventKind::Leaving => keep_first(&mut request.leaving_at, at),
+            EventKind::Refused => keep_first(&mut request.refused_at, at),
             EventKind::Interrupted => request.was_interrupted = true,
             EventKind::Granted { token, valid_until } => {
                 latest = Some(*token);
@@ -184,6 +184,12 @@ fn add_request(events: &[&Event], key: &mut KeyHistory) {
     }
 }
 
+/// Records the time of an event, unless the same event has occurred before.
+fn keep_first(first: &mut Option<Time>, at: Time) {
+    first.get_or_insert(at);
+}
+
+/// Applies an event that follows the grant of `hold`.
 fn update_hold(hold: &mut Hold, at: Time, kind: &EventKind) {
     match kind {
         EventKind::StillHeld { valid_until } => hold.valid_until = hold.valid_until.max(*valid_until),
@@ -192,8 +198,8 @@ fn update_hold(hold: &mut Hold, at: Time, kind: &EventKind) {
             hold.unlock_requests += 1;
         }
         EventKind::Unlocked(answer) => hold.unlock_answers.push((at, *answer)),
-        EventKind::Lost if hold.unlocking_at.is_none() => drop(hold.lost_at.get_or_insert(at)),
-        EventKind::GaveUp => drop(hold.gave_up_at.get_or_insert(at)),
+        EventKind::Lost if hold.unlocking_at.is_none() => keep_first(&mut hold.lost_at, at),
+        EventKind::GaveUp => keep_first(&mut hold.gave_up_at, at),
         _ => {}
     }
 }

@@ -21,7 +21,8 @@ impl Latest {
         }
     }
 
-    fn or(self, other: Self) -> Self {
+    /// Returns the later one of the two.
+    fn later(self, other: Self) -> Self {
         if other.at > self.at { other } else { self }
     }
 }
@@ -36,12 +37,14 @@ fn seconds(at: Time) -> String {
 pub fn mutual_exclusion(key: &KeyHistory) -> Vec<Violation> {
     let mut found = Vec::new();
     // For each mode, the latest time until which a hold with a smaller token certainly lasted.
-    let (mut exclusive, mut shared, mut permits) = (Latest::default(), Latest::default(), Latest::default());
+    let mut exclusive = Latest::default();
+    let mut shared = Latest::default();
+    let mut permits = Latest::default();
     for (request, hold) in key.holds() {
         let incompatible = match request.mode {
-            Mode::Exclusive => exclusive.or(shared).or(permits),
-            Mode::Shared => exclusive.or(permits),
-            Mode::Permits { .. } => exclusive.or(shared),
+            Mode::Exclusive => exclusive.later(shared).later(permits),
+            Mode::Shared => exclusive.later(permits),
+            Mode::Permits { .. } => exclusive.later(shared),
         };
         if hold.granted_at < incompatible.at {
             let text = format!(
@@ -63,10 +66,18 @@ pub fn mutual_exclusion(key: &KeyHistory) -> Vec<Violation> {
     found
 }
 
+/// The beginning or the end of a hold with permits. The order of the fields sorts ends before beginnings at the same instant.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct PermitChange {
+    at: Time,
+    begins: bool,
+    permits: u64,
+    token: u64,
+}
+
 /// The permits that are certainly held at the same time must fit into the smallest requested capacity.
 fn check_capacity(key: &KeyHistory) -> Vec<Violation> {
-    // Time, whether the hold begins, permits, token. At the same instant, ends sort before beginnings.
-    let mut steps: Vec<(Time, bool, u64, u64)> = Vec::new();
+    let mut steps = Vec::new();
     let mut min_capacity = u64::MAX;
     for (request, hold) in key.holds() {
         let Mode::Permits { permits, capacity } = request.mode else {
@@ -74,13 +85,31 @@ fn check_capacity(key: &KeyHistory) -> Vec<Violation> {
         };
         min_capacity = min_capacity.min(u64::from(capacity));
         if hold.granted_at < hold.earliest_end() {
-            steps.push((hold.granted_at, true, u64::from(permits), hold.token));
-            steps.push((hold.earliest_end(), false, u64::from(permits), hold.token));
+            let permits = u64::from(permits);
+            steps.push(PermitChange {
+                at: hold.granted_at,
+                begins: true,
+                permits,
+                token: hold.token,
+            });
+            steps.push(PermitChange {
+                at: hold.earliest_end(),
+                begins: false,
+                permits,
+                token: hold.token,
+            });
         }
     }
     steps.sort_unstable();
-    let (mut taken, mut found) = (0, Vec::new());
-    for (at, begins, permits, token) in steps {
+    let mut taken = 0;
+    let mut found = Vec::new();
+    for PermitChange {
+        at,
+        begins,
+        permits,
+        token,
+    } in steps
+    {
         if !begins {
             taken -= permits;
             continue;
@@ -102,7 +131,9 @@ pub fn token_growth(key: &KeyHistory) -> Vec<Violation> {
     let mut latest_request = Latest::default();
     let mut previous: Option<(&LockAttempt, &Hold)> = None;
     for (request, hold) in key.holds() {
-        if let Some((other, _)) = previous.filter(|(_, previous)| previous.token == hold.token) {
+        if let Some((other, other_hold)) = previous
+            && other_hold.token == hold.token
+        {
             let text = format!(
                 "token {} was granted to requests {} and {}",
                 hold.token, other.id, request.id
@@ -148,6 +179,14 @@ pub fn fifo(key: &KeyHistory) -> Vec<Violation> {
     found
 }
 
+/// The earliest grant among all requests that were sent at `requested_at` or later.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct EarliestGrant {
+    requested_at: Time,
+    granted_at: Time,
+    token: u64,
+}
+
 /// Finds requests that were never granted, and were overtaken before they can have left the queue.
 fn overtaken_waiters(key: &KeyHistory) -> Vec<Violation> {
     let kind = |mode: Mode| core::mem::discriminant(&mode);
@@ -163,18 +202,23 @@ fn overtaken_waiters(key: &KeyHistory) -> Vec<Violation> {
     for waiting_kind in kinds.map(kind) {
         // Shared locks or permits may have been granted together, even if one client has not been notified yet.
         let is_granted_together = |mode: Mode| kind(mode) == waiting_kind && mode != Mode::Exclusive;
-        // Sorted by the time of the request. The other two fields become those of the earliest grant among the requests
-        // that were sent then or later.
-        let mut later: Vec<(Time, Time, u64)> = key
+        let mut later: Vec<EarliestGrant> = key
             .holds()
             .filter(|(request, _)| !is_granted_together(request.mode))
-            .map(|(request, hold)| (request.requested_at, hold.granted_at, hold.token))
+            .map(|(request, hold)| EarliestGrant {
+                requested_at: request.requested_at,
+                granted_at: hold.granted_at,
+                token: hold.token,
+            })
             .collect();
         later.sort_unstable();
+        // Each entry starts with its own grant. Going backwards replaces it if a later request was granted earlier.
         let mut earliest = (Time::MAX, 0);
-        for (_, granted_at, token) in later.iter_mut().rev() {
-            earliest = earliest.min((*granted_at, *token));
-            (*granted_at, *token) = earliest;
+        for entry in later.iter_mut().rev() {
+            earliest = earliest.min((entry.granted_at, entry.token));
+            let (granted_at, token) = earliest;
+            entry.granted_at = granted_at;
+            entry.token = token;
         }
         let waiting = key.requests.iter().filter(|request| kind(request.mode) == waiting_kind);
         found.extend(waiting.filter_map(|request| overtaken_by(key, request, &later)));
@@ -182,14 +226,21 @@ fn overtaken_waiters(key: &KeyHistory) -> Vec<Violation> {
     found
 }
 
-fn overtaken_by(key: &KeyHistory, request: &LockAttempt, later: &[(Time, Time, u64)]) -> Option<Violation> {
+/// Returns a violation if a request that was sent after `request` joined the queue was granted while `request` still waited. `later` is
+/// sorted by the time of the request.
+fn overtaken_by(key: &KeyHistory, request: &LockAttempt, later: &[EarliestGrant]) -> Option<Violation> {
     // If a request was refused although its client did not leave the queue, the time of its end is unknown.
     let is_end_unknown = request.refused_at.is_some() && request.leaving_at.is_none();
-    let is_skipped = request.hold.is_some() || request.was_interrupted || is_end_unknown;
-    let queued_at = request.queued_at.filter(|_| !is_skipped)?;
+    if request.hold.is_some() || request.was_interrupted || is_end_unknown {
+        return None;
+    }
+    let queued_at = request.queued_at?;
     let left_at = request.leaving_at.unwrap_or(Time::MAX);
-    let first = later.partition_point(|(requested_at, ..)| *requested_at <= queued_at);
-    let (_, granted_at, token) = later.get(first).filter(|(_, granted_at, _)| *granted_at < left_at)?;
+    let first = later.partition_point(|entry| entry.requested_at <= queued_at);
+    let EarliestGrant { granted_at, token, .. } = later.get(first)?;
+    if *granted_at >= left_at {
+        return None;
+    }
     let text = format!(
         "request {} has been in the queue since {}, but token {token} was requested later and granted",
         request.id,

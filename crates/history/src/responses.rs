@@ -49,15 +49,18 @@ fn check_reads(key: &KeyHistory) -> Vec<Violation> {
             let index = modes.binary_search_by_key(*token, |(token, _)| *token);
             index.is_ok_and(|index| modes.get(index).is_some_and(|(_, mode)| *mode == Mode::Exclusive))
         };
-        if let Some(token) = read.tokens.iter().find(is_exclusive).filter(|_| read.tokens.len() > 1) {
+        if read.tokens.len() > 1
+            && let Some(token) = read.tokens.iter().find(is_exclusive)
+        {
             let text = format!("a read shows other holders beside token {token}, which is exclusive");
             found.push(key.violation(Property::MutualExclusion, read.received_at, text));
         }
         // The latest hold whose client was notified before the read was sent.
         let granted_before = by_time.partition_point(|hold| hold.granted_at <= read.sent_at);
         let latest = granted_before.checked_sub(1).and_then(|index| by_time.get(index));
-        if let Some(hold) =
-            latest.filter(|hold| read.received_at <= hold.earliest_end() && !read.tokens.contains(&hold.token))
+        if let Some(hold) = latest
+            && read.received_at <= hold.earliest_end()
+            && !read.tokens.contains(&hold.token)
         {
             let text = format!("token {} is held, but a read does not show it", hold.token);
             found.push(key.violation(Property::NothingLost, read.received_at, text));
@@ -77,9 +80,13 @@ pub fn lease_kept(key: &KeyHistory) -> Vec<Violation> {
             continue;
         }
         // If several unlock requests were sent, an earlier one may have released the lock.
-        let (Some(unlocking_at), [(at, answer)], 1) =
-            (hold.unlocking_at, hold.unlock_answers.as_slice(), hold.unlock_requests)
-        else {
+        if hold.unlock_requests != 1 {
+            continue;
+        }
+        let Some(unlocking_at) = hold.unlocking_at else {
+            continue;
+        };
+        let [(at, answer)] = hold.unlock_answers.as_slice() else {
             continue;
         };
         if *answer == UnlockAnswer::AlreadyReleased && *at < hold.valid_until && unlocking_at < hold.valid_until {

@@ -19,5 +19,7 @@ pub const MONTHS: &str = "M means months; write m for minutes";
 /// True if a duration has the unit `M`, which people take for minutes.
 #[must_use]
 pub fn has_months(duration: &str) -> bool {
-    duration.split(|it: char| !it.is_alphabetic()).any(|unit| unit == "M")
+    duration
+        .split(|letter: char| !letter.is_alphabetic())
+        .any(|unit| unit == "M")
 }

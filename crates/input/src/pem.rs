@@ -18,12 +18,12 @@ const KEY: &str = "PRIVATE KEY";
 
 /// Reads all certificates of a file: at least one.
 pub fn certificates(path: &Path) -> io::Result<Vec<CertificateDer<'static>>> {
-    Ok(sections(path, CERTIFICATE)?.0)
+    Ok(sections(path, CERTIFICATE)?.parsed)
 }
 
 /// Reads the same certificates as well-formed PEM, for libraries that parse it themselves.
 pub fn certificates_as_text(path: &Path) -> io::Result<Vec<u8>> {
-    Ok(sections::<CertificateDer<'_>>(path, CERTIFICATE)?.1.into_bytes())
+    Ok(sections::<CertificateDer<'_>>(path, CERTIFICATE)?.repaired.into_bytes())
 }
 
 /// Reads a chain of certificates and the key of the first one.
@@ -33,7 +33,7 @@ pub fn identity(
     provider: &CryptoProvider,
 ) -> io::Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)> {
     let chain = certificates(chain_file)?;
-    let key: PrivateKeyDer<'_> = sections(key_file, KEY)?.0.remove(0);
+    let key: PrivateKeyDer<'_> = sections(key_file, KEY)?.parsed.remove(0);
     let check = |chain: &[CertificateDer<'static>]| CertifiedKey::from_der(chain.to_vec(), key.clone_key(), provider);
     let problem = match check(&chain) {
         Ok(_) => return Ok((chain, key)),
@@ -59,7 +59,8 @@ pub fn identity(
 pub fn find_expired(path: &Path, certificates: &[CertificateDer<'_>]) -> Option<String> {
     certificates.iter().zip(1..).find_map(|(certificate, number)| {
         // The dates are checked before the issuer.
-        let (parsed, nobody) = (ParsedCertificate::try_from(certificate).ok()?, RootCertStore::empty());
+        let parsed = ParsedCertificate::try_from(certificate).ok()?;
+        let nobody = RootCertStore::empty();
         let problem = match verify_server_cert_signed_by_trust_anchor(&parsed, &nobody, &[], UnixTime::now(), &[]) {
             Err(Error::InvalidCertificate(CertificateError::ExpiredContext { .. } | CertificateError::Expired)) => {
                 "has expired: renew it"
@@ -77,30 +78,38 @@ fn invalid(path: &Path, problem: &str) -> io::Error {
     io::Error::other(format!("{}: {problem}", shown_path(path)))
 }
 
-/// Returns the sections of one kind, at least one, and the same sections as well-formed text.
-fn sections<T: PemObject>(path: &Path, kind: &str) -> io::Result<(Vec<T>, String)> {
+/// The sections of one kind in a file.
+struct Sections<T> {
+    /// Contains at least one section.
+    parsed: Vec<T>,
+    /// The same sections as well-formed text.
+    repaired: String,
+}
+
+/// Reads the sections of one kind, such as `CERTIFICATE`. It is an error if there is none.
+fn sections<T: PemObject>(path: &Path, kind: &str) -> io::Result<Sections<T>> {
     let bytes = read(path).map_err(|error| invalid(path, &error.to_string()))?;
     // Comments between the sections can have any encoding.
     let text = decode(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into_owned());
     let lines: Vec<&str> = text.split(['\r', '\n']).filter(|line| !is_comment(line)).collect();
     let text = lines.join("\n").replace("\\n", "\n").replace("\\r", "\n");
-    let (mut found, mut repaired) = (Vec::new(), String::new());
+    let mut found = Vec::new();
+    let mut repaired = String::new();
     for section in text.split("-----BEGIN ").skip(1) {
         let (label, rest) = section.split_once("-----").unwrap_or((kind, ""));
-        if !["", "RSA ", "EC "]
+        let is_of_kind = ["", "RSA ", "EC "]
             .iter()
-            .any(|start| label.strip_prefix(start) == Some(kind))
-        {
+            .any(|start| label.strip_prefix(start) == Some(kind));
+        if !is_of_kind {
             continue;
         }
         if rest.contains("4,ENCRYPTED") {
             break;
         }
         let damaged = |problem| {
-            invalid(
-                path,
-                &format!("{} {} {problem}: copy it again", kind.to_lowercase(), found.len() + 1),
-            )
+            let number = found.len() + 1;
+            let problem = format!("{} {number} {problem}: copy it again", kind.to_lowercase());
+            invalid(path, &problem)
         };
         let (body, _) = rest
             .split_once("-----END ")
@@ -118,7 +127,10 @@ fn sections<T: PemObject>(path: &Path, kind: &str) -> io::Result<(Vec<T>, String
         );
         return Err(invalid(path, &problem));
     }
-    Ok((found, repaired))
+    Ok(Sections {
+        parsed: found,
+        repaired,
+    })
 }
 
 /// True if a line has other text before its first marker. People disable a certificate in this way, so it must not be trusted.
@@ -129,10 +141,11 @@ fn is_comment(line: &str) -> bool {
         .unwrap_or_default()
         .replace("\\n", "")
         .replace("\\r", "");
-    let is_wrapping = |it: char| it.is_whitespace() || "\u{feff}\"'".contains(it);
+    let is_wrapping = |letter: char| letter.is_whitespace() || "\u{feff}\"'".contains(letter);
     line.contains("-----BEGIN ") && !start.chars().all(is_wrapping)
 }
 
+/// Guesses why a file has no usable section of this kind, and tells the user what to do.
 fn explain(bytes: &[u8], text: &str, kind: &str) -> &'static str {
     let is_der = bytes.starts_with(b"0") && str::from_utf8(bytes).is_err();
     match kind {

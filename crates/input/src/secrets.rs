@@ -3,27 +3,25 @@
 use std::path::Path;
 
 const HIDDEN: &str = "***";
+/// A parameter has a secret value if its name ends with one of these words.
+const SECRET_NAMES: [&str; 6] = ["password", "passwd", "pass", "pwd", "secret", "token"];
 
 /// Returns the value of a setting without a token, a key, or the password of a URL, even if that URL is malformed.
 #[must_use]
 pub fn without_secrets(value: &str) -> String {
     let lower = value.to_ascii_lowercase();
-    let parameter = lower.match_indices('=').map(|(at, _)| at).find(|at| {
+    let follows_secret_name = |at: &usize| {
         let name = lower.get(..*at).unwrap_or_default().trim_end();
-        ["password", "passwd", "pass", "pwd", "secret", "token"]
-            .iter()
-            .any(|it| name.ends_with(it))
-    });
+        SECRET_NAMES.iter().any(|secret| name.ends_with(secret))
+    };
+    // Everything after the `=` of the first secret parameter is hidden.
+    let parameter = lower.match_indices('=').map(|(at, _)| at).find(follows_secret_name);
     let (start, end) = value.split_at(parameter.unwrap_or(value.len()));
     if end.contains('@') {
-        // The supposed parameter can be a part of the password before the host.
-        return format!(
-            "{}{HIDDEN}",
-            start
-                .split_inclusive(':')
-                .take(1 + usize::from(start.contains("://")))
-                .collect::<String>()
-        );
+        // The supposed parameter can be a part of the password before the host. Only keep the scheme and the user.
+        let colons = if start.contains("://") { 2 } else { 1 };
+        let kept: String = start.split_inclusive(':').take(colons).collect();
+        return kept + HIDDEN;
     }
     let start = without_login(start);
     let rest = if end.is_empty() { "" } else { "=***" };
@@ -34,17 +32,24 @@ pub fn without_secrets(value: &str) -> String {
     }
 }
 
+/// Hides the password in `SCHEME://USER:PASSWORD@HOST`, also if the scheme or the `@` is missing.
 fn without_login(url: &str) -> String {
-    let scheme = url.split_once("://").filter(|(scheme, _)| !scheme.contains(':'));
-    let (scheme, rest) = url.split_at(scheme.map_or(0, |(scheme, _)| scheme.len() + 3));
-    if let Some((_, address)) = url
-        .rsplit_once('@')
-        .filter(|(start, address)| !start.contains([':', '/']) && address.contains(['/', ':']))
+    let scheme_length = match url.split_once("://") {
+        Some((scheme, _)) if !scheme.contains(':') => scheme.len() + "://".len(),
+        _ => 0,
+    };
+    let (scheme, rest) = url.split_at(scheme_length);
+    if let Some((start, address)) = url.rsplit_once('@')
+        && !start.contains([':', '/'])
+        && address.contains(['/', ':'])
     {
         // The second half of a URL whose password has a space.
         return format!("{HIDDEN}@{address}");
     }
-    let Some((user, after)) = rest.split_once(':').filter(|_| !url.starts_with("file:")) else {
+    if url.starts_with("file:") {
+        return url.to_owned();
+    }
+    let Some((user, after)) = rest.split_once(':') else {
         return url.to_owned();
     };
     if let Some((_, address)) = after.rsplit_once('@') {
@@ -52,7 +57,8 @@ fn without_login(url: &str) -> String {
     }
     // If the `@` is missing, the password stands in the place of the port.
     let port = after.split(['/', ',', '?']).next().unwrap_or_default();
-    if scheme.is_empty() || user.contains('[') || port.trim().trim_end_matches(['"', '\'']).parse::<u16>().is_ok() {
+    let is_port = port.trim().trim_end_matches(['"', '\'']).parse::<u16>().is_ok();
+    if scheme.is_empty() || user.contains('[') || is_port {
         return url.to_owned();
     }
     format!("{scheme}{user}:{HIDDEN}")
@@ -60,16 +66,19 @@ fn without_login(url: &str) -> String {
 
 /// Recognises PEM, our tokens, and long random texts such as Base64, unless they are a part of a URL or of a path that can exist.
 fn is_key_or_token(value: &str) -> bool {
-    let is_random = |word: &str| word.len() >= 20 && word.contains(|it: char| it.is_ascii_digit());
+    let is_pem = value.contains("-----");
+    let has_token = value
+        .split(|letter: char| !letter.is_alphanumeric() && letter != '_')
+        .any(|word| word.starts_with("tl1_"));
+    let is_random = |word: &str| word.len() >= 20 && word.contains(|letter: char| letter.is_ascii_digit());
+    let has_random_word = value
+        .split(|letter: char| !letter.is_ascii_alphanumeric())
+        .any(is_random);
     let path = Path::new(value);
-    let is_place = || value.contains(':') || path.parent().is_some_and(|it| it.parent().is_some() && it.exists());
-    let has_random_word = value.split(|it: char| !it.is_ascii_alphanumeric()).any(is_random);
-    (value.contains("-----")
-        || value
-            .split(|it: char| !it.is_alphanumeric() && it != '_')
-            .any(|word| word.starts_with("tl1_"))
-        || (has_random_word && !is_place()))
-        && !path.exists()
+    let is_existing_folder = |folder: &Path| folder.parent().is_some() && folder.exists();
+    let is_url_or_path = || value.contains(':') || path.parent().is_some_and(is_existing_folder);
+    let looks_secret = is_pem || has_token || (has_random_word && !is_url_or_path());
+    looks_secret && !path.exists()
 }
 
 /// Returns the name of a file for a message. People often give a secret itself instead of the name of its file.
@@ -86,7 +95,10 @@ pub fn shown_path(path: &Path) -> String {
 #[must_use]
 pub fn is_name(word: &str) -> bool {
     let letters = word.strip_suffix("256").unwrap_or(word);
-    word.len() <= 32 && letters.chars().all(|it| it.is_ascii_alphabetic() || "_-".contains(it))
+    word.len() <= 32
+        && letters
+            .chars()
+            .all(|letter| letter.is_ascii_alphabetic() || "_-".contains(letter))
 }
 
 /// Removes the values that an error of serde quotes. The names of fields stay. An error about nesting gets its limit.
@@ -96,23 +108,22 @@ pub fn without_values(message: &str) -> String {
         return "nested too deeply: the limit is 128 levels for JSON, and 80 for TOML".to_owned();
     }
     let quoting = ["invalid type", "invalid value", "unknown ", "duplicate "];
-    let start = message
-        .find(['"', '`'])
-        .filter(|_| quoting.iter().any(|it| message.contains(it)));
-    let Some((start, rest)) = start.map(|at| message.split_at(at)) else {
+    if !quoting.iter().any(|words| message.contains(words)) {
+        return message.to_owned();
+    }
+    let Some(first_quote) = message.find(['"', '`']) else {
         return message.to_owned();
     };
+    let (start, rest) = message.split_at(first_quote);
     // The value can contain quotes itself.
     let end = rest
         .rfind(", expected")
         .or_else(|| rest.rfind(['"', '`']).map(|at| at + 1));
     let (value, end) = rest.split_at(end.unwrap_or(rest.len()));
-    format!(
-        "{start}{}{end}",
-        if is_name(value.trim_matches('`')) {
-            value
-        } else {
-            HIDDEN
-        }
-    )
+    let shown = if is_name(value.trim_matches('`')) {
+        value
+    } else {
+        HIDDEN
+    };
+    format!("{start}{shown}{end}")
 }

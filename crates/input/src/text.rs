@@ -46,10 +46,12 @@ pub fn decode(bytes: &[u8]) -> io::Result<String> {
     let utf16 = |unit: fn([u8; 2]) -> u16| {
         let (pairs, rest) = bytes.as_chunks();
         let text: Result<String, _> = char::decode_utf16(pairs.iter().copied().map(unit)).collect();
-        text.ok()
-            .filter(|_| rest.is_empty())
-            .ok_or_else(|| "not valid UTF-16".to_owned())
+        match text {
+            Ok(text) if rest.is_empty() => Ok(text),
+            _ => Err("not valid UTF-16".to_owned()),
+        }
     };
+    // UTF-16 begins with a byte order mark, or with an ASCII character, one of whose two bytes is zero.
     let text = match bytes {
         [0xff, 0xfe, ..] | [1..=0x7f, 0, ..] => utf16(u16::from_le_bytes),
         [0xfe, 0xff, ..] | [0, 1..=0x7f, ..] => utf16(u16::from_be_bytes),

@@ -38,7 +38,8 @@ fn main() -> anyhow::Result<()> {
         (true, Some(_)) => bail!("{name} is a directory, which is converted in place: leave out the second argument"),
         (false, None) => bail!("{name} is a file. To convert a backup, run: ticketlock-migrate {name} NEW-BACKUP"),
     };
-    let (tickets, shards) = (store.tickets, store.shards);
+    let tickets = store.tickets;
+    let shards = store.shards;
     Ok(writeln!(
         std::io::stdout(),
         "{name} is converted: {tickets} holders and waiters, {shards} shards. Continue with: ticketlock {next}"
@@ -54,14 +55,14 @@ fn convert_directory(dir: &Path) -> anyhow::Result<OldStore> {
     Ok(store)
 }
 
-/// The new file gets its name when it is complete.
+/// Converts a backup into a new file, which only gets its name when it is complete. Succeeds if an earlier run has written the same file.
 fn convert_backup(old: &Path, new: &Path) -> anyhow::Result<OldStore> {
     let store = OldStore::read(old)?;
     if std::fs::read(new).is_ok_and(|content| content == store.entry) {
         return Ok(store);
     }
     let write = || -> std::io::Result<()> {
-        let folder = new.parent().filter(|it| !it.as_os_str().is_empty());
+        let folder = new.parent().filter(|folder| !folder.as_os_str().is_empty());
         let mut file = tempfile::NamedTempFile::new_in(folder.unwrap_or(Path::new(".")))?;
         file.write_all(&store.entry)?;
         file.as_file().sync_all()?;

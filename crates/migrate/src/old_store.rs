@@ -68,7 +68,9 @@ impl OldStore {
         let shards = ShardCount::new(number("shards")?.try_into()?).context("the number of shards is invalid")?;
         let store_id = tables.open_table(IDENTITY)?.get(0)?.context("the id is missing")?;
         let store_id = store_id.value().try_into()?;
-        let (mut changes, mut base, mut tickets) = (Vec::new(), u64::MAX, 0);
+        let mut changes = Vec::new();
+        let mut base = u64::MAX;
+        let mut tickets = 0;
         for shard in 0..shards.get() {
             let row = tables.open_table(SHARDS)?.get(shard)?;
             let (_, mark, start) = row.context("a shard is missing")?.value();
@@ -78,15 +80,19 @@ impl OldStore {
         for (table, kind, field) in [(TICKETS, CHANGE_TICKET, TICKET_NUMBER), (ENDS, CHANGE_END, END_NUMBER)] {
             for row in tables.open_table(table)?.iter()? {
                 let (name, record) = row?;
-                let ((shard, number), mut record) = (name.value(), record.value().to_vec());
+                let (shard, number) = name.value();
+                let mut record = record.value().to_vec();
                 uint64::encode(field, &number, &mut record);
                 add_change(&mut changes, shard, |change| bytes::encode(kind, &record, change));
-                tickets += usize::from(kind == CHANGE_TICKET);
+                if kind == CHANGE_TICKET {
+                    tickets += 1;
+                }
             }
         }
         for row in tables.open_table(OUTCOMES)?.iter()? {
             let (name, record) = row?;
-            let ((shard, key), mut record) = (name.value(), record.value().to_vec());
+            let (shard, key) = name.value();
+            let mut record = record.value().to_vec();
             string::encode(OUTCOME_KEY, &key.to_owned(), &mut record);
             add_change(&mut changes, shard, |change| {
                 bytes::encode(CHANGE_OUTCOME, &record, change)
@@ -108,7 +114,8 @@ impl OldStore {
         if let Some((number, checksum)) = std::fs::read(path)?.split_first_chunk()
             && checksum == fnv1a32(number).to_le_bytes()
         {
-            let (confirmed, last) = (u64::from_le_bytes(*number), self.last_commit);
+            let confirmed = u64::from_le_bytes(*number);
+            let last = self.last_commit;
             ensure!(
                 confirmed <= last,
                 "the store is damaged: commit {confirmed} was confirmed, but its last one is {last}. Convert a backup instead, or \
@@ -120,6 +127,7 @@ impl OldStore {
     }
 }
 
+/// Appends one change of a shard, with its length in front of it. `encode_kind` writes the field that describes the change.
 fn add_change(changes: &mut Vec<u8>, shard: u32, encode_kind: impl FnOnce(&mut Vec<u8>)) {
     let mut change = Vec::new();
     uint32::encode(CHANGE_SHARD, &shard, &mut change);

@@ -51,14 +51,17 @@ impl Connector {
         let hosts = settings.hosts()?;
         let (mode, tls) = crate::tls::configure(settings)?;
         let mut config = Config::new();
-        for name in ["user", "dbname", "options", "application_name"] {
-            let Some(value) = settings.text(name) else { continue };
-            match name {
-                "user" => config.user(value),
-                "dbname" => config.dbname(value),
-                "options" => config.options(value),
-                _ => config.application_name(value),
-            };
+        if let Some(user) = settings.text("user") {
+            config.user(user);
+        }
+        if let Some(database) = settings.text("dbname") {
+            config.dbname(database);
+        }
+        if let Some(options) = settings.text("options") {
+            config.options(options);
+        }
+        if let Some(name) = settings.text("application_name") {
+            config.application_name(name);
         }
         if let Some(path) = settings.get("password_file") {
             let password = read_password(path.as_ref()).map_err(|error| invalid(format!("password_file={error}")))?;
@@ -126,7 +129,8 @@ impl Connector {
     /// If each host has failed, or has not responded within `timeout`.
     pub fn connect<'a>(&'a self, setup: &'a str, timeout: Duration) -> BoxFuture<'a, Result<Connection, ConnectError>> {
         Box::pin(async move {
-            let (first, deadline) = (self.latest.load(Ordering::Relaxed), Instant::now() + timeout);
+            let first = self.latest.load(Ordering::Relaxed);
+            let deadline = Instant::now() + timeout;
             let attempt = |host| self.connect_to_host(host, setup, deadline);
             match first_success(&self.hosts, first, deadline, attempt).await {
                 Ok((number, connection)) => {
@@ -143,19 +147,19 @@ impl Connector {
         })
     }
 
+    /// Connects to the first address of a host that accepts the connection.
     async fn connect_to_host(&self, host: &Host, setup: &str, deadline: Instant) -> Result<Connection, ConnectError> {
         let addresses: Vec<_> = if host.address.is_some() || host.name.starts_with('/') {
             vec![host.address]
         } else {
             let found = tokio::net::lookup_host((host.name.as_str(), host.port)).await;
-            found
-                .map_err(ConnectError::unavailable)?
-                .map(|it| Some(it.ip()))
-                .collect()
+            let found = found.map_err(ConnectError::unavailable)?;
+            found.map(|address| Some(address.ip())).collect()
         };
         let attempt = |address| self.connect_to_address(host, address, setup);
         let connected = first_success(&addresses, 0, deadline, attempt).await;
-        Ok(connected.map_err(ConnectError::join)?.1)
+        let (_, connection) = connected.map_err(ConnectError::join)?;
+        Ok(connection)
     }
 
     /// Connects to an address of the host, or without one to its socket.
@@ -190,6 +194,7 @@ impl Connector {
             }
         });
         client.batch_execute(setup).await?;
+        // Discard the notices of the login and of the setup.
         while messages.try_recv().is_ok() {}
         let host = host.label.clone();
         Ok(Connection { client, host, messages })
@@ -207,6 +212,7 @@ fn warn_about_plain_connection(host: &str, error: &ConnectError) {
     }
 }
 
+/// Returns true if an attempt that has failed with this error is worth repeating without encryption.
 fn may_work_without_tls(error: &tokio_postgres::Error) -> bool {
     let io = std::error::Error::source(error).and_then(|cause| cause.downcast_ref::<std::io::Error>());
     match error.code() {

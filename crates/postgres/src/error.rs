@@ -66,6 +66,8 @@ impl From<tokio_postgres::Error> for ConnectError {
             classes.iter().any(|class| code.starts_with(class))
         };
         let is_broken = error.is_closed() || io.is_some_and(|io| io.kind() != io::ErrorKind::InvalidData);
+        // The SQLSTATE classes of a refusal are authorization (28), an unknown database (3D) and a missing privilege (42501). Those of
+        // an outage are connection (08), resources (53), operator intervention (57) and system errors (58).
         let kind = if is_in(&["28", "3D", "42501"]) {
             ConnectErrorKind::Denied
         } else if is_broken || is_in(&["08", "53", "57", "58"]) {

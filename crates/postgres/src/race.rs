@@ -24,11 +24,11 @@ pub(crate) async fn first_success<'a, C, T, F>(
 where
     F: Future<Output = Result<T, ConnectError>>,
 {
-    let start = |number: usize, candidate: &'a C, is_retry: bool| {
+    let start = |number: usize, candidate: &'a C, pause: Option<Duration>| {
         let attempt = attempt(candidate);
         async move {
-            if is_retry {
-                sleep(INTERVAL).await;
+            if let Some(pause) = pause {
+                sleep(pause).await;
             }
             (number, candidate, attempt.await)
         }
@@ -41,13 +41,13 @@ where
     let head_start = INTERVAL.min(deadline.duration_since(Instant::now()) / shares);
     while errors.iter().any(Option::is_none) && Instant::now() < deadline {
         if let Some((number, candidate)) = untried.next() {
-            running.push(start(number, candidate, false));
+            running.push(start(number, candidate, None));
         }
         match timeout_at(deadline.min(Instant::now() + head_start), running.next()).await {
             Ok(Some((number, _, Ok(success)))) => return Ok((number, success)),
             Ok(Some((number, candidate, Err(error)))) => {
                 if error.kind == ConnectErrorKind::Unavailable {
-                    running.push(start(number, candidate, true));
+                    running.push(start(number, candidate, Some(INTERVAL)));
                 }
                 if let Some(latest) = errors.get_mut(number) {
                     *latest = Some(error);

@@ -68,7 +68,7 @@ impl Settings {
             return Err(invalid("expected postgres://USER@HOST:PORT/DATABASE?NAME=VALUE"));
         };
         let is_known =
-            |name: &str| own.contains(&name) || USED.split(' ').chain(IGNORED.split(' ')).any(|it| it == name);
+            |name: &str| own.contains(&name) || USED.split(' ').chain(IGNORED.split(' ')).any(|known| known == name);
         // A password can contain `/` and `?`, and the value of a parameter can contain `@`.
         let ends_in_query = |text: &str| {
             let first = text.split_once('?').and_then(|(_, query)| query.split_once('='));
@@ -93,8 +93,9 @@ impl Settings {
         Ok(settings)
     }
 
+    /// Reads the parameters after the `?`. An error only names a parameter if that cannot be a part of a password.
     fn parse_query(&mut self, query: &str, is_known: impl Fn(&str) -> bool) -> Result<(), InvalidSetting> {
-        for (parameter, number) in query.split('&').filter(|it| !it.is_empty()).zip(1..) {
+        for (parameter, number) in query.split('&').filter(|part| !part.is_empty()).zip(1..) {
             let Some((name, value)) = parameter.split_once('=') else {
                 return Err(invalid(format!("parameter {number} is not NAME=VALUE; {ENCODING}")));
             };
@@ -169,12 +170,16 @@ impl Settings {
     /// Returns the value of a parameter that must be one of `allowed`. The first one is the default.
     pub(crate) fn choice<'a>(&self, name: &str, allowed: &[&'a str]) -> Result<&'a str, InvalidSetting> {
         let value = self.values.get(name);
-        let found = allowed.iter().find(|it| value.is_none_or(|value| value == **it));
+        let found = match value {
+            Some(value) => allowed.iter().find(|choice| value == **choice),
+            None => allowed.first(),
+        };
         found
             .copied()
             .ok_or_else(|| invalid(format!("{name} must be one of: {}", allowed.join(", "))))
     }
 
+    /// Returns the hosts before the path of the URL and those of the parameters, each with its port and address.
     pub(crate) fn hosts(&self) -> Result<Vec<Host>, InvalidSetting> {
         let list = |name| -> Vec<String> {
             let text = self.text(name).unwrap_or_default();
@@ -197,7 +202,10 @@ impl Settings {
                 "the host is missing: write postgres://USER@HOST/DATABASE, or add host=DIRECTORY for a socket",
             ));
         }
-        if ![0, 1, names.len()].contains(&ports.len()) || ![0, names.len()].contains(&addresses.len()) {
+        // A single port applies to all hosts.
+        let ports_match = ports.len() <= 1 || ports.len() == names.len();
+        let addresses_match = addresses.is_empty() || addresses.len() == names.len();
+        if !ports_match || !addresses_match {
             return Err(invalid("port and hostaddr must have one value for each host"));
         }
         let host = |(index, name): (usize, String)| {
@@ -234,14 +242,21 @@ fn decode(text: &str) -> OsString {
 
 /// Splits `HOST:PORT` or `[ADDRESS]:PORT`. The port can be missing.
 fn split_port(text: &str) -> Result<(String, String), InvalidSetting> {
-    let parts = match text.strip_prefix('[') {
-        _ if text.contains(['@', '&', '=', ' ']) => None,
-        Some(rest) => rest.split_once("]:").or(rest.strip_suffix(']').zip(Some(""))),
-        None => text.split_once(':').or(Some((text, ""))),
+    let malformed = || invalid(format!("a host is not HOST:PORT; {ENCODING}"));
+    if text.contains(['@', '&', '=', ' ']) {
+        return Err(malformed());
+    }
+    let (host, port) = match text.strip_prefix('[') {
+        Some(rest) => match rest.split_once("]:") {
+            Some(parts) => parts,
+            None => (rest.strip_suffix(']').ok_or_else(malformed)?, ""),
+        },
+        None => text.split_once(':').unwrap_or((text, "")),
     };
     // If the `@` is missing, the port is the start of the password, and nothing after it may be quoted.
-    let parts = parts.filter(|(_, port)| port.bytes().all(|it| it.is_ascii_digit()));
-    let (host, port) = parts.ok_or_else(|| invalid(format!("a host is not HOST:PORT; {ENCODING}")))?;
+    if !port.bytes().all(|digit| digit.is_ascii_digit()) {
+        return Err(malformed());
+    }
     Ok((decode(host).to_string_lossy().into_owned(), port.to_owned()))
 }
 

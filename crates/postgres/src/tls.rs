@@ -33,10 +33,13 @@ pub(crate) fn configure(settings: &Settings) -> Result<(SslMode, MakeRustlsConne
         _ => SslMode::Require,
     };
     let provider = crypto_provider();
+    let authorities = if mode == SslMode::Require {
+        Some(Authorities::read(settings)?)
+    } else {
+        None
+    };
     let verifier = Verifier {
-        authorities: (mode == SslMode::Require)
-            .then(|| Authorities::read(settings))
-            .transpose()?,
+        authorities,
         checks_name: name != "verify-ca",
         algorithms: provider.signature_verification_algorithms,
     };
@@ -47,7 +50,9 @@ pub(crate) fn configure(settings: &Settings) -> Result<(SslMode, MakeRustlsConne
     let builder = ClientConfig::builder_with_provider(Arc::clone(&provider)).with_protocol_versions(versions);
     let builder = builder.map_err(|error| invalid(format!("ssl_min_protocol_version: {error}")))?;
     let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
-    let mut config = if let Some(chain) = settings.get("sslcert").filter(|_| mode != SslMode::Disable) {
+    let mut config = if mode != SslMode::Disable
+        && let Some(chain) = settings.get("sslcert")
+    {
         let key = settings
             .get("sslkey")
             .ok_or_else(|| invalid("sslcert needs sslkey=FILE"))?;

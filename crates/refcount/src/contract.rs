@@ -102,7 +102,9 @@ fn expect_conflict(result: Result<(), StorageError>, what: &str) {
 
 /// Checks that a change succeeds exactly if the record is equal to the expected one.
 fn check_compare_and_set(storage: &impl RefCountStorage) {
-    let (none, one, two) = (record(&[]), record(&["x"]), record(&["x", "y"]));
+    let none = record(&[]);
+    let one = record(&["x"]);
+    let two = record(&["x", "y"]);
     expect_record(storage, "cas", &none);
     expect_conflict(storage.set_ref_count("cas", &one, &two), "changing a missing record");
     expect_conflict(storage.delete_ref_count("cas", &one), "removing a missing record");
@@ -161,7 +163,8 @@ fn check_distinct_ids(storage: &impl RefCountStorage) {
 
 /// Checks that each handle returns the changes of the other one.
 fn check_handles_share_records(first: &impl RefCountStorage, second: &impl RefCountStorage) {
-    let (none, one) = (record(&[]), record(&["x"]));
+    let none = record(&[]);
+    let one = record(&["x"]);
     expect_ok(first.set_ref_count("shared", &none, &one), "creating");
     expect_record(second, "shared", &one);
     expect_conflict(
@@ -179,7 +182,8 @@ fn check_handles_share_records(first: &impl RefCountStorage, second: &impl RefCo
 fn check_concurrent_creation<S: RefCountStorage>(open: &(impl Fn() -> S + Sync)) {
     let start = Barrier::new(THREADS);
     let create = |thread: usize| {
-        let (storage, node) = (open(), thread.to_string());
+        let storage = open();
+        let node = thread.to_string();
         start.wait();
         match storage.set_ref_count("race", &record(&[]), &record(&[&node])) {
             Ok(()) => Some(node),
@@ -192,7 +196,7 @@ fn check_concurrent_creation<S: RefCountStorage>(open: &(impl Fn() -> S + Sync))
         let threads: Vec<_> = (0..THREADS).map(|thread| scope.spawn(move || create(thread))).collect();
         threads
             .into_iter()
-            .filter_map(|it| it.join().expect("a thread panicked"))
+            .filter_map(|thread| thread.join().expect("a thread panicked"))
             .collect()
     });
     assert_eq!(
@@ -210,7 +214,8 @@ fn check_concurrent_updates<S: RefCountStorage>(open: &(impl Fn() -> S + Sync)) 
     let start = Barrier::new(THREADS);
     let id = |number: usize| format!("shared-{number}");
     let change_references = |thread: usize| {
-        let (counts, node) = (RefCountManager::new(open()), format!("node-{thread}"));
+        let counts = RefCountManager::new(open());
+        let node = format!("node-{thread}");
         start.wait();
         for number in 0..RESOURCES {
             let added = counts.update_ref_count(Operation::Pull, &id(number), &node, OperationResult::Success);

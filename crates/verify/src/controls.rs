@@ -23,7 +23,29 @@ const MEMBERS: [&str; 4] = ["a", "b", "c", "d"];
 /// The name of the operator, and its reason.
 const NAME: &str = "verify";
 
+/// A guarantee that was violated, with a description.
 type Found = Option<(Property, String)>;
+
+/// What a request asks for.
+#[derive(Clone, Copy)]
+enum Wanted {
+    WholeKey,
+    PoolMember,
+}
+
+/// A lock that a request of a round was granted.
+struct GrantedRequest {
+    /// The time at which the request was sent.
+    sent_at: Duration,
+    guard: Guard,
+}
+
+/// A size that a pool had before it was changed.
+struct EarlierSize {
+    members: usize,
+    /// From this time on, the size has certainly not applied any more.
+    replaced_at: Duration,
+}
 
 /// Performs and checks rounds with freezes and pools.
 pub struct Controls {
@@ -81,8 +103,12 @@ impl Controls {
         };
         let mut report = self.report.lock().unwrap_or_else(PoisonError::into_inner);
         report.grants += round.grants;
-        if let Some((property, text)) = found?.filter(|_| restores == self.restores.load(Ordering::SeqCst)) {
-            let (key, at) = (round.key.into(), self.clock.now().saturating_sub(self.started_at));
+        // A restore during the round may have undone the calls of the operator.
+        if let Some((property, text)) = found?
+            && restores == self.restores.load(Ordering::SeqCst)
+        {
+            let key = round.key.into();
+            let at = self.clock.now().saturating_sub(self.started_at);
             report.violations.push(FoundViolation {
                 violation: Violation {
                     property,
@@ -102,7 +128,8 @@ impl Controls {
     /// The error of the first call that has failed.
     pub async fn remove_pools(client: &Client, prefix: &str) -> Result<(), Error> {
         client.flush().await;
-        for pool in client.pools(&format!("{prefix}control/")).await?.0 {
+        let (pools, _) = client.pools(&format!("{prefix}control/")).await?;
+        for pool in pools {
             client.remove_pool(&pool.key, NAME, NAME).await?;
         }
         Ok(())
@@ -121,32 +148,35 @@ impl Controls {
 
 impl Round<'_> {
     /// Sends a request. Returns its ticket if it has to wait, and `None` if it has ended or was granted at once.
-    async fn request(&mut self, takes_member: bool) -> Option<u64> {
-        let ((sender, mut queued), was_suspended) = (mpsc::unbounded_channel(), Arc::clone(&self.was_suspended));
-        let (lock, ended) = (
-            self.client.lock(&self.key).ttl(self.ttl).wait(self.ttl * 2),
-            sender.clone(),
-        );
-        let lock = if takes_member { lock.member() } else { lock };
-        let lock = lock.on_queued(move |it| _ = sender.send(Some(it.ticket)));
-        let (lock, now) = (
-            lock.on_suspended(move || was_suspended.store(true, Ordering::SeqCst)),
-            self.clock.now(),
-        );
+    async fn request(&mut self, wanted: Wanted) -> Option<u64> {
+        // The first message is the ticket of a request that waits, or `None` if it has ended.
+        let (sender, mut queued) = mpsc::unbounded_channel();
+        let ended = sender.clone();
+        let was_suspended = Arc::clone(&self.was_suspended);
+        let lock = self.client.lock(&self.key).ttl(self.ttl).wait(self.ttl * 2);
+        let lock = match wanted {
+            Wanted::WholeKey => lock,
+            Wanted::PoolMember => lock.member(),
+        };
+        let lock = lock.on_queued(move |position| {
+            let _ = sender.send(Some(position.ticket));
+        });
+        let lock = lock.on_suspended(move || was_suspended.store(true, Ordering::SeqCst));
+        let sent_at = self.clock.now();
         self.requests.spawn(async move {
             let result = lock.await;
             let _ = ended.send(None);
-            (now, result)
+            (sent_at, result)
         });
         queued.recv().await.flatten()
     }
 
-    /// Returns the next grant within this time, with the time of its request.
-    async fn next_grant(&mut self, within: Duration) -> Option<(Duration, Guard)> {
+    /// Returns the next grant within this time.
+    async fn next_grant(&mut self, within: Duration) -> Option<GrantedRequest> {
         while let Ok(Some(ended)) = timeout(within, self.requests.join_next()).await {
             if let Ok((sent_at, Ok(guard))) = ended {
                 self.grants += 1;
-                return Some((sent_at, guard));
+                return Some(GrantedRequest { sent_at, guard });
             }
         }
         None
@@ -154,74 +184,102 @@ impl Round<'_> {
 
     /// Freezes the key, lets requests wait, and promotes two of them. Only those may be granted before the thaw, and they come first.
     async fn freeze(&mut self) -> Result<Found, Error> {
-        let (client, key) = (self.client, self.key.clone());
+        let client = self.client;
+        let key = self.key.clone();
         let scope = if self.random.below(2) == 0 {
-            FreezeScope::Prefix
+            FreezeScope::Prefix(key.clone())
         } else {
-            FreezeScope::Key
+            FreezeScope::Key(key.clone())
         };
-        let (scope, reliable_until) = (scope(key.clone()), self.clock.now() + FREEZE_RELIABLE);
+        let reliable_until = self.clock.now() + FREEZE_RELIABLE;
         client.freeze(&scope, FREEZE_DURATION, NAME, NAME).await?;
         // The key may be moved to another partition while it has no tickets.
         sleep(self.random.duration_below(self.ttl)).await;
         let mut queue = Vec::new();
         for _ in 0..4 {
-            queue.extend(self.request(false).await);
+            if let Some(ticket) = self.request(Wanted::WholeKey).await {
+                queue.push(ticket);
+            }
         }
-        let (mut promoted, mut held) = (Vec::new(), Vec::new());
+        let mut promoted = Vec::new();
+        let mut held = Vec::new();
         for _ in 0..2.min(queue.len()) {
             let ticket = queue.remove(self.random.below(queue.len() as u64) as usize);
             client.promote(&key, ticket, NAME, NAME).await?;
             promoted.push(ticket);
-            held.extend(self.next_grant(self.ttl / 20).await.map(|it| it.1));
+            if let Some(granted) = self.next_grant(self.ttl / 20).await {
+                held.push(granted.guard);
+            }
         }
-        held.extend(self.next_grant(self.ttl / 20).await.map(|it| it.1));
-        let early = held.iter().map(Guard::ticket).find(|it| !promoted.contains(it));
-        if let Some(ticket) = early.filter(|_| self.clock.now() < reliable_until) {
+        if let Some(granted) = self.next_grant(self.ttl / 20).await {
+            held.push(granted.guard);
+        }
+        let early = held.iter().map(Guard::ticket).find(|ticket| !promoted.contains(ticket));
+        if let Some(ticket) = early
+            && self.clock.now() < reliable_until
+        {
             let text = format!("the ticket {ticket} was granted during a freeze, but was not promoted");
             return Ok(Some((Property::NothingLost, text)));
         }
         client.thaw(&scope, NAME, NAME).await?;
-        let mut granted = BTreeMap::from_iter(held.into_iter().map(|it| (it.fencing_token(), it.ticket())));
-        while let Some((_, guard)) = self.next_grant(self.ttl).await {
+        // The tickets by their tokens, which show the order of the grants.
+        let mut granted = BTreeMap::new();
+        for guard in held {
+            granted.insert(guard.fencing_token(), guard.ticket());
+        }
+        while let Some(GrantedRequest { guard, .. }) = self.next_grant(self.ttl).await {
             granted.insert(guard.fencing_token(), guard.ticket());
         }
         let is_exact = !self.was_suspended.load(Ordering::SeqCst) && self.clock.now() < reliable_until;
-        Ok(check_order(&[promoted, queue].concat(), &Vec::from_iter(granted.into_values())).filter(|_| is_exact))
+        if !is_exact {
+            return Ok(None);
+        }
+        let expected = [promoted, queue].concat();
+        let granted: Vec<u64> = granted.into_values().collect();
+        Ok(check_order(&expected, &granted))
     }
 
     /// Changes a pool while its members are taken and released.
     async fn pool(&mut self) -> Result<Found, Error> {
-        let (client, key) = (self.client, self.key.clone());
-        // Each earlier size with the time from which it has certainly not applied any more, and the present one.
-        let (mut sizes, mut size) = (Vec::new(), 0);
-        let mut held: Vec<(Duration, Guard)> = Vec::new();
+        let client = self.client;
+        let key = self.key.clone();
+        let mut earlier_sizes = Vec::new();
+        let mut size = 0;
+        let mut held: Vec<GrantedRequest> = Vec::new();
         for _ in 0..4 {
             let mut names = BTreeSet::from(MEMBERS);
             names.retain(|_| self.random.below(2) == 0);
-            names.extend(MEMBERS.get(self.random.below(4) as usize));
-            let members = PoolSize::Members(names.iter().map(|&it| it.to_owned()).collect());
+            // A pool needs at least one member.
+            if let Some(name) = MEMBERS.get(self.random.below(4) as usize) {
+                names.insert(name);
+            }
+            let members = PoolSize::Members(names.iter().map(|&name| name.to_owned()).collect());
             client.set_pool(&key, members, NAME, NAME).await?;
-            sizes.push((self.clock.now(), std::mem::replace(&mut size, names.len())));
+            earlier_sizes.push(EarlierSize {
+                members: size,
+                replaced_at: self.clock.now(),
+            });
+            size = names.len();
             // The key may be moved to another partition while it has no tickets.
-            sleep(
-                self.random
-                    .duration_below(self.ttl / if held.is_empty() { 2 } else { 100 }),
-            )
-            .await;
+            let pause_max = if held.is_empty() { self.ttl / 2 } else { self.ttl / 100 };
+            sleep(self.random.duration_below(pause_max)).await;
             for _ in 0..2 {
-                self.request(true).await;
+                self.request(Wanted::PoolMember).await;
             }
             while let Some(grant) = self.next_grant(self.ttl / 20).await {
                 held.push(grant);
             }
-            held.retain(|(_, guard)| guard.is_held());
-            let oldest = held.iter().map(|it| it.0).min().unwrap_or_default();
-            let largest = sizes
-                .iter()
-                .filter(|it| it.0 >= oldest)
-                .fold(size, |largest, it| largest.max(it.1));
-            if let Some(found) = check_holders(&Vec::from_iter(held.iter().map(|it| it.1.member())), largest) {
+            held.retain(|granted| granted.guard.is_held());
+            // Each size that has applied since the oldest of these requests may explain their number.
+            let oldest = held.iter().map(|granted| granted.sent_at).min().unwrap_or_default();
+            let mut largest = size;
+            for earlier in &earlier_sizes {
+                if earlier.replaced_at >= oldest {
+                    largest = largest.max(earlier.members);
+                }
+            }
+            let held_members: Vec<_> = held.iter().map(|granted| granted.guard.member()).collect();
+            if let Some(found) = check_holders(&held_members, largest) {
                 return Ok(Some(found));
             }
             held.retain(|_| self.random.below(2) == 0);
@@ -229,29 +287,31 @@ impl Round<'_> {
         self.requests.shutdown().await;
         drop(held);
         sleep(self.ttl / 20).await;
-        client.remove_pool(&key, NAME, NAME).await.map(|_| None)
+        client.remove_pool(&key, NAME, NAME).await?;
+        Ok(None)
     }
 }
 
-/// Requests that have ended or were sent again do not count.
+/// Checks that the tickets were granted in the expected order. Requests that have ended or were sent again do not count.
 fn check_order(expected: &[u64], granted: &[u64]) -> Found {
-    let is_ordered = granted
-        .iter()
-        .filter_map(|it| expected.iter().position(|ticket| ticket == it))
-        .is_sorted();
-    let text = || format!("the tickets were granted in the order {granted:?}, but the queue was {expected:?}");
-    (!is_ordered).then(|| (Property::Fifo, text()))
+    let position_in_queue = |ticket: &u64| expected.iter().position(|queued| queued == ticket);
+    if granted.iter().filter_map(position_in_queue).is_sorted() {
+        return None;
+    }
+    let text = format!("the tickets were granted in the order {granted:?}, but the queue was {expected:?}");
+    Some((Property::Fifo, text))
 }
 
-/// `members` are those of holders at the same time.
+/// Checks the holders of a pool at one moment: each has a member of its own, and there are at most `largest` of them.
 fn check_holders(members: &[Option<&str>], largest: usize) -> Found {
     let distinct = BTreeSet::from_iter(members.iter().flatten());
-    let text = || {
-        format!(
-            "the members {members:?} are held at the same time, and the pool had at most {largest} since their requests"
-        )
-    };
-    (distinct.len() < members.len() || members.len() > largest).then(|| (Property::MutualExclusion, text()))
+    if distinct.len() == members.len() && members.len() <= largest {
+        return None;
+    }
+    let text = format!(
+        "the members {members:?} are held at the same time, and the pool had at most {largest} since their requests"
+    );
+    Some((Property::MutualExclusion, text))
 }
 
 #[cfg(test)]

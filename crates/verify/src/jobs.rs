@@ -44,7 +44,7 @@ struct KeyRuns {
 struct SeenRun {
     once: Option<u64>,
     sequence: Option<u64>,
-    /// `Some(false)` until the server has confirmed the success.
+    /// `None` if the job has failed, and `Some(false)` until the server has confirmed its success.
     success: Option<bool>,
 }
 
@@ -61,7 +61,8 @@ impl Jobs {
     /// Requests one job on one of two keys with this prefix, and lets it succeed or fail. It waits for at most `ttl`.
     pub async fn step(&self, client: &Client, prefix: &str, ttl: Duration, random: &Random) {
         let is_deployment = random.below(2) == 0;
-        let key: Arc<str> = format!("{prefix}{}", if is_deployment { "sequence" } else { "once" }).into();
+        let name = if is_deployment { "sequence" } else { "once" };
+        let key: Arc<str> = format!("{prefix}{name}").into();
         let mut run = self.choose(&key, is_deployment, random);
         let mut lock = client.lock(&*key).ttl(ttl).wait(ttl);
         if let Some(id) = run.once {
@@ -75,7 +76,8 @@ impl Jobs {
             Err(error) if error.reason() == RefusedReason::AlreadyDone.as_str() => return self.check_done(&key, run),
             Err(_) => return,
         };
-        let (token, succeeds) = (guard.fencing_token(), random.below(3) > 0);
+        let token = guard.fencing_token();
+        let succeeds = random.below(3) > 0;
         let restores = self.state().restores;
         tokio::time::sleep(random.duration_below(ttl / 100)).await;
         run.success = succeeds.then_some(false);
@@ -97,7 +99,9 @@ impl Jobs {
     pub fn forget_runs(&self) {
         let mut state = self.state();
         state.restores += 1;
-        state.keys.values_mut().for_each(|it| it.runs.clear());
+        for of_key in state.keys.values_mut() {
+            of_key.runs.clear();
+        }
     }
 
     /// Returns the violations since the last call.
@@ -109,29 +113,37 @@ impl Jobs {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The first lock of a key has no options, and only finds out its token.
+    /// Chooses the id or the number of the next job, which often is one that must be refused. The first lock of a key has no options,
+    /// and only finds out its token.
     fn choose(&self, key: &Arc<str>, is_deployment: bool, random: &Random) -> SeenRun {
-        let (state, mut run) = (self.state(), SeenRun::default());
-        match state.keys.get(key) {
-            Some(it) if is_deployment => run.sequence = Some(it.next_id.saturating_sub(random.below(12))),
-            Some(it) if it.highest_id > 0 && random.below(2) == 0 => run.once = Some(it.highest_id),
-            Some(it) => run.once = Some(it.next_id),
-            None => {}
+        let state = self.state();
+        let mut run = SeenRun::default();
+        let Some(of_key) = state.keys.get(key) else { return run };
+        if is_deployment {
+            run.sequence = Some(of_key.next_id.saturating_sub(random.below(12)));
+        } else if of_key.highest_id > 0 && random.below(2) == 0 {
+            run.once = Some(of_key.highest_id);
+        } else {
+            run.once = Some(of_key.next_id);
         }
         run
     }
 
+    /// Checks a refusal with `ALREADY_DONE`, which is only correct if a client has sent a success for such an id.
     fn check_done(&self, key: &Arc<str>, run: SeenRun) {
         let mut state = self.state();
-        if run.once > state.keys.get(key).map(|it| it.highest_id) {
+        if run.once > state.keys.get(key).map(|of_key| of_key.highest_id) {
             let text = format!("the job {:?} counts as done, but has never succeeded", run.once);
-            self.add_violation(&mut state, key, (Property::ExactlyOnce, text));
+            self.add_violation(&mut state, key, Property::ExactlyOnce, text);
         }
     }
 
+    /// Adds a run and checks the runs of its key. A successful run is recorded before its unlock, and again once it is confirmed.
     fn record(&self, key: &Arc<str>, token: u64, run: SeenRun) {
         let mut state = self.state();
-        state.report.grants += usize::from(run.success != Some(true));
+        if run.success != Some(true) {
+            state.report.grants += 1;
+        }
         let of_key = state.keys.entry(Arc::clone(key)).or_default();
         if run.success.is_some() || of_key.next_id == 0 {
             of_key.next_id = of_key.next_id.max(token);
@@ -143,18 +155,20 @@ impl Jobs {
         if of_key.runs.len() > RUNS_MAX {
             of_key.runs.pop_first();
         }
-        if let Some(found) = find_violation(&of_key.runs) {
-            self.add_violation(&mut state, key, found);
+        if let Some((property, text)) = find_violation(&of_key.runs) {
+            self.add_violation(&mut state, key, property, text);
         }
     }
 
-    fn add_violation(&self, state: &mut JobsState, key: &Arc<str>, (property, text): (Property, String)) {
-        let runs = state.keys.get_mut(key).map(|it| std::mem::take(&mut it.runs));
-        let lines = runs
-            .into_iter()
-            .flatten()
-            .map(|(token, run)| format!("{token} {run:?}\n"));
-        let (key, at) = (Arc::clone(key), self.clock.now().saturating_sub(self.started_at));
+    /// Reports a violation together with the runs of the key. It removes these runs, so that the violation is only reported once.
+    fn add_violation(&self, state: &mut JobsState, key: &Arc<str>, property: Property, text: String) {
+        let runs = match state.keys.get_mut(key) {
+            Some(of_key) => std::mem::take(&mut of_key.runs),
+            None => BTreeMap::new(),
+        };
+        let lines = runs.into_iter().map(|(token, run)| format!("{token} {run:?}\n"));
+        let key = Arc::clone(key);
+        let at = self.clock.now().saturating_sub(self.started_at);
         state.report.violations.push(FoundViolation {
             violation: Violation {
                 property,
@@ -167,22 +181,34 @@ impl Jobs {
     }
 }
 
-/// Only compares with the latest success with an id, and the highest number, because a server may forget all others.
+/// Finds a run that was granted although a confirmed success had made it unnecessary. It only compares with the latest success with an
+/// id, and with the highest number, because a server may forget all others.
 fn find_violation(runs: &BTreeMap<u64, SeenRun>) -> Option<(Property, String)> {
-    let (mut done, mut highest) = (None, None);
+    let mut done = None;
+    let mut highest = None;
     for (token, run) in runs {
-        if let Some(id) = run.once.filter(|id| done == Some(*id)) {
+        if let Some(id) = run.once
+            && done == Some(id)
+        {
             let text = format!("the job {id} has succeeded, but was granted again with the token {token}");
             return Some((Property::ExactlyOnce, text));
         }
-        if let Some((number, higher)) = run.sequence.zip(highest).filter(|(own, higher)| own < higher) {
+        if let Some(number) = run.sequence
+            && let Some(higher) = highest
+            && number < higher
+        {
             let text =
                 format!("the sequence {number} was granted with the token {token}, after {higher} had succeeded");
             return Some((Property::Fifo, text));
         }
-        if let Some(is_confirmed) = run.success {
-            done = run.once.filter(|_| is_confirmed);
-            highest = highest.max(run.sequence.filter(|_| is_confirmed));
+        match run.success {
+            Some(true) => {
+                done = run.once;
+                highest = highest.max(run.sequence);
+            }
+            // The server may have recorded this success instead of the earlier one.
+            Some(false) => done = None,
+            None => {}
         }
     }
     None
@@ -198,7 +224,7 @@ mod tests {
             sequence,
             success,
         });
-        find_violation(&(1..).zip(runs).collect()).map(|it| it.0)
+        find_violation(&(1..).zip(runs).collect()).map(|(property, _)| property)
     }
 
     /// Goal: only a confirmed success forbids later runs.

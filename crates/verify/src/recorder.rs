@@ -70,12 +70,16 @@ impl Recorder {
             .filter(|event| event.request >> CLIENT_SHIFT == u64::from(client))
         {
             match event.kind {
-                EventKind::Requested(_) => drop(open.insert(event.request, Arc::clone(&event.key))),
+                EventKind::Requested(_) => {
+                    open.insert(event.request, Arc::clone(&event.key));
+                }
                 EventKind::Refused
                 | EventKind::Leaving
                 | EventKind::Lost
                 | EventKind::GaveUp
-                | EventKind::Unlocked(_) => drop(open.remove(&event.request)),
+                | EventKind::Unlocked(_) => {
+                    open.remove(&event.request);
+                }
                 _ => {}
             }
         }
@@ -175,6 +179,7 @@ fn format_event(event: &Event) -> String {
 
 /// Returns the events of each key's request with the highest token, and of all requests that still wait or hold a lock.
 fn events_to_keep(events: &[Event]) -> Vec<Event> {
+    // For each key: the highest token, and the request that was granted it.
     let mut highest: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
     let mut holding: BTreeSet<(&str, u64)> = BTreeSet::new();
     let mut waiting: BTreeSet<(&str, u64)> = BTreeSet::new();
@@ -187,9 +192,15 @@ fn events_to_keep(events: &[Event]) -> Vec<Event> {
                 waiting.remove(&id);
                 holding.insert(id);
             }
-            EventKind::Requested(_) => drop(waiting.insert(id)),
-            EventKind::Refused | EventKind::Leaving | EventKind::Interrupted => drop(waiting.remove(&id)),
-            EventKind::Unlocked(_) | EventKind::Lost | EventKind::GaveUp => drop(holding.remove(&id)),
+            EventKind::Requested(_) => {
+                waiting.insert(id);
+            }
+            EventKind::Refused | EventKind::Leaving | EventKind::Interrupted => {
+                waiting.remove(&id);
+            }
+            EventKind::Unlocked(_) | EventKind::Lost | EventKind::GaveUp => {
+                holding.remove(&id);
+            }
             _ => {}
         }
     }
@@ -243,7 +254,8 @@ impl RequestRecorder {
     pub fn record_grant(&self, guard: &Guard) {
         self.record_ticket(guard.ticket());
         let at = self.recorder.now();
-        let (token, valid_until) = (guard.fencing_token(), at + guard.valid_for());
+        let token = guard.fencing_token();
+        let valid_until = at + guard.valid_for();
         self.record_at(at, EventKind::Granted { token, valid_until });
     }
 

@@ -106,7 +106,8 @@ impl Worker {
         };
         let keeps_position =
             self.workload.disconnects_are_recorded && matches!(parameters.on_disconnect, OnDisconnect::Grace(_));
-        let (queued, suspended) = (request.clone(), request.clone());
+        let queued = request.clone();
+        let suspended = request.clone();
         builder
             .on_disconnect(parameters.on_disconnect)
             .on_queued(move |place| queued.record_queued(place.ticket))
@@ -187,12 +188,10 @@ impl Worker {
                     }
                 );
                 // After any other error, the request may be waiting, may hold the lock, or may never have arrived.
-                request.record(if is_refused {
-                    EventKind::Refused
+                if is_refused {
+                    request.record(EventKind::Refused);
                 } else {
-                    EventKind::Interrupted
-                });
-                if !is_refused {
+                    request.record(EventKind::Interrupted);
                     tokio::time::sleep(Duration::from_millis(20)).await;
                 }
             }
@@ -229,7 +228,8 @@ impl Worker {
             request.record_validity(&guard);
         }
         request.record_validity(&guard);
-        let (key, token) = (guard.key().to_owned(), guard.fencing_token());
+        let key = guard.key().to_owned();
+        let token = guard.fencing_token();
         unlock(guard, request).await;
         if self.random.below(10) == 0 {
             self.unlock_again(&key, token, request).await;

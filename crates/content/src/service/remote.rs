@@ -58,7 +58,8 @@ impl RemoteStorage {
     /// # Errors
     /// [`ServiceError::Url`] or [`ServiceError::Thread`].
     pub fn new(url: &str) -> Result<Self, ServiceError> {
-        let is_http = |it: &Endpoint| it.uri().scheme_str() == Some("http") && it.uri().host().is_some();
+        let is_http =
+            |endpoint: &Endpoint| endpoint.uri().scheme_str() == Some("http") && endpoint.uri().host().is_some();
         let endpoint = Endpoint::from_shared(url.to_owned()).ok().filter(is_http);
         let endpoint = endpoint.ok_or_else(|| ServiceError::Url { url: url.to_owned() })?;
         let endpoint = endpoint
