@@ -167,7 +167,9 @@ python() {
 # crate NAME VERSION: builds a program in a separate target folder, which is deleted because nothing else needs its content.
 crate() {
   if [ "$("$tools/bin/$1" --version 2>/dev/null)" = "$1 $2" ]; then return; fi
-  CARGO_PROFILE_DEV_DEBUG=false cargo install "$1" --locked --debug --version "$2" --root "$tools" --target-dir "$tools/build"
+  # A crate can ask for optimised dependencies even in a debug build, which then takes several times as long.
+  cargo install "$1" --locked --debug --version "$2" --root "$tools" --target-dir "$tools/build" \
+    --config profile.dev.debug=false --config 'profile.dev.package."*".opt-level=0'
   rm -rf "$tools/build"
 }
 
