@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use clap_complete::engine::ArgValueCompleter;
 use serde_json::json;
+use ticketlock::config::values::parse_positive;
 use ticketlock_client::{Freeze, FreezeScope, PartitionScope};
 
 use super::action::{as_operator, print_result};
 use crate::cli::args::connection::{ConnectionArgs, ServerArgs};
 use crate::cli::args::key_completion::complete_keys;
-use crate::cli::args::values::parse_positive;
 use crate::cli::client::connect_without_owner;
 use crate::cli::exit;
 use crate::cli::output::{

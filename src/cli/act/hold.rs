@@ -6,11 +6,11 @@ use std::time::Duration;
 use clap_complete::engine::ArgValueCompleter;
 use humantime::format_rfc3339_seconds;
 use serde_json::json;
+use ticketlock::config::values::parse_positive;
 
 use super::action::{as_operator, print_result};
 use crate::cli::args::connection::ConnectionArgs;
 use crate::cli::args::key_completion::complete_keys;
-use crate::cli::args::values::parse_positive;
 use crate::cli::exit;
 use crate::cli::output::{Format, print_message, shell_word};
 

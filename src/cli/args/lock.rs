@@ -7,10 +7,10 @@ use clap::ValueEnum;
 use clap::builder::ArgPredicate;
 use clap_complete::engine::ArgValueCompleter;
 use rustix::process::Signal;
+use ticketlock::config::values::{OnDisconnect, parse_duration, parse_on_disconnect, parse_pair, parse_positive};
 
 use crate::cli::args::connection::ConnectionArgs;
 use crate::cli::args::key_completion::complete_keys;
-use crate::cli::args::values::{OnDisconnect, parse_duration, parse_on_disconnect, parse_pair, parse_positive};
 use crate::cli::exit;
 use crate::cli::output::Format;
 

@@ -6,12 +6,12 @@ pub mod key_completion;
 mod limits;
 mod lock;
 mod serve;
-pub mod values;
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{ArgAction, Parser, Subcommand, ValueEnum};
+use ticketlock::config::values::{StoreUrl, parse_duration, parse_positive, parse_store_or_directory};
 
 use clap_complete::engine::ArgValueCompleter;
 
@@ -23,7 +23,6 @@ use connection::{ConnectionArgs, ServerArgs};
 use key_completion::complete_keys;
 pub use lock::{LockArgs, OnLost};
 pub use serve::{HttpAddress, ListenAddress, ServeArgs};
-use values::{StoreUrl, parse_duration, parse_positive, parse_store_or_directory};
 
 /// Distributed locks with a fair queue: run a command under a lock, or run the lock server.
 #[derive(Debug, Parser)]

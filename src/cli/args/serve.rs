@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use clap::ArgAction;
 use clap::builder::BoolishValueParser;
+use ticketlock::config::values::{StoreUrl, parse_duration, parse_positive, parse_store};
 use ticketlock::telemetry::logging::{LogFilter, LogFormat};
 
 use super::limits::LimitArgs;
-use crate::cli::args::values::{StoreUrl, parse_duration, parse_positive, parse_store};
 
 #[derive(Debug, clap::Args)]
 #[command(

@@ -14,9 +14,9 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use serde_json::json;
+use ticketlock::config::values::parse_positive;
 
 use super::args::connection::ConnectionArgs;
-use super::args::values::parse_positive;
 use super::output::{Format, print_json, table};
 use super::signals::{self, ForwardedSignals};
 use measure::{BenchResult, PhaseResult, Stopwatch};

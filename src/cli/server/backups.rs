@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use serde_json::json;
+use ticketlock::config::values::StoreUrl;
 use ticketlock::service::IdSource;
 use ticketlock::store::journal::{Backup, Database, JournalContent, Journals};
 use ticketlock::store::{etcd, file, postgres};
 
-use super::store_warnings::show_warnings;
-use crate::cli::args::values::StoreUrl;
+use super::show_store_warnings;
 use crate::cli::args::{BackupArgs, InspectArgs, RestoreArgs};
 use crate::cli::client::operator_builder;
 use crate::cli::output::{Format, print_json, print_line, print_message, printable_json, shell_word, short_duration};
@@ -48,7 +48,7 @@ pub async fn backup(args: BackupArgs) -> anyhow::Result<ExitCode> {
 }
 
 pub async fn restore(args: RestoreArgs) -> anyhow::Result<ExitCode> {
-    let _log = show_warnings()?;
+    let _log = show_store_warnings()?;
     let file = args.file.display();
     let backup = std::fs::read(&args.file).with_context(|| format!("cannot read {file}"))?;
     anyhow::ensure!(
@@ -131,7 +131,7 @@ async fn restore_in(database: &Database<impl Journals>, backup: &mut Backup<'_>)
 
 /// Checks a store, and lists its holders and waiters.
 pub async fn inspect(args: InspectArgs) -> anyhow::Result<ExitCode> {
-    let _log = show_warnings()?;
+    let _log = show_store_warnings()?;
     let JournalContent { newest, shards } = match &args.store {
         StoreUrl::File(path) if path.is_file() => anyhow::bail!(
             "{0} is a file. To inspect a backup, restore it first: ticketlock restore {0} NEW-DIRECTORY",

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use serde_json::json;
+use ticketlock::config::values::{StoreUrl, parse_duration, parse_store};
 use ticketlock::service::IdSource;
 use ticketlock::store::journal::{Database, DriverError, Journals, Partition};
 use ticketlock::store::{etcd, postgres};
@@ -13,8 +14,7 @@ use ticketlock_client::Error;
 use ticketlock_core::partition::{Assignment, MoveRefusal, PREFIXES_MAX};
 use tokio::time::{sleep, timeout};
 
-use super::store_warnings::show_warnings;
-use crate::cli::args::values::{StoreUrl, parse_duration, parse_store};
+use super::show_store_warnings;
 use crate::cli::exit;
 use crate::cli::output::{Format, print_json, print_line, print_message, printable};
 
@@ -84,7 +84,7 @@ fn parse_owner(text: &str) -> Result<(String, String), String> {
 }
 
 pub async fn list(args: PartitionsArgs) -> anyhow::Result<ExitCode> {
-    let _log = show_warnings()?;
+    let _log = show_store_warnings()?;
     match &args.database.store {
         StoreUrl::Postgres(url) => list_in(&postgres::database(url)?, &args).await,
         StoreUrl::Etcd(url) => list_in(&etcd::database(url)?, &args).await,
@@ -93,7 +93,7 @@ pub async fn list(args: PartitionsArgs) -> anyhow::Result<ExitCode> {
 }
 
 pub async fn move_prefix(args: MoveArgs) -> anyhow::Result<ExitCode> {
-    let _log = show_warnings()?;
+    let _log = show_store_warnings()?;
     match &args.database.store {
         StoreUrl::Postgres(url) => move_in(&postgres::database(url)?, &args).await,
         StoreUrl::Etcd(url) => move_in(&etcd::database(url)?, &args).await,

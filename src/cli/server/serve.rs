@@ -11,6 +11,7 @@ use anyhow::Context as _;
 use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
 use ticketlock::ServerConfig;
 use ticketlock::access::Access;
+use ticketlock::config::values::StoreUrl;
 use ticketlock::config::{AdminAccess, ServerOptions, TlsFiles};
 use ticketlock::grpc::audit::AuditLog;
 use ticketlock::grpc::tls::Tls;
@@ -23,7 +24,6 @@ use ticketlock::telemetry::logging::{self, FilterHandle};
 use ticketlock_core::sharding::ShardCount;
 use tokio::net::TcpListener;
 
-use crate::cli::args::values::StoreUrl;
 use crate::cli::args::{Command, HttpAddress, ListenAddress, ServeArgs};
 use crate::cli::client::host_name;
 use crate::cli::exit::ConfigurationError;

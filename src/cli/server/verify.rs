@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::json;
+use ticketlock::config::values::{parse_positive, parse_ttl};
 use ticketlock_client::platform::{BootClock, OsRandom, Random as _};
 use ticketlock_client::{Client, Error};
 use ticketlock_verify::{CheckReport, Controls, Jobs, LoadClient, Random, Recorder, Worker, Workload};
@@ -14,7 +15,6 @@ use tokio::task::JoinSet;
 use tokio::time::{Interval, MissedTickBehavior, interval, sleep, timeout};
 
 use crate::cli::args::connection::CredentialArgs;
-use crate::cli::args::values::{parse_positive, parse_ttl};
 use crate::cli::client::{Redirects, is_moving};
 use crate::cli::output::{Format, print_json};
 use crate::cli::signals::{ForwardedSignals, exit_code};

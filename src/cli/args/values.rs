@@ -1,3 +1,0 @@
-//! Parsers for the values of options.
-
-pub use ticketlock::config::values::*;
