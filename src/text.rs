@@ -9,22 +9,37 @@ pub fn printable(text: &str) -> String {
 /// Returns a key as it is, or in quotes and with escapes if it could be taken for another one.
 #[must_use]
 pub fn shown_key(key: &str) -> String {
-    let is_greek_or_cyrillic = |it| ('\u{370}'..='\u{52f}').contains(&it);
-    let is_mixed = |word: &str| word.contains(is_greek_or_cyrillic) && word.contains(|it: char| it.is_ascii());
-    let is_hidden = |it| !is_printable(it) || matches!(it, '\u{200c}'..='\u{2015}' | '\u{fe00}'..='\u{fe0f}');
-    let is_ambiguous = key.split(' ').any(str::is_empty)
-        || key.starts_with('"')
-        || key.contains(is_hidden)
-        || !unicode_normalization::is_nfkc(key)
-        || key.split(|it: char| !it.is_alphabetic()).any(is_mixed);
-    if is_ambiguous {
+    if is_ambiguous(key) {
         format!("\"{}\"", key.escape_default())
     } else {
         key.to_owned()
     }
 }
 
-/// Escapes the same characters in a line of JSON. Its strings keep their content.
+/// Returns true if a reader could confuse this key with another one.
+fn is_ambiguous(key: &str) -> bool {
+    // The key is empty, or has a space at its start or its end, or two in a row.
+    let has_unclear_spaces = key.split(' ').any(str::is_empty);
+    let mut words = key.split(|letter: char| !letter.is_alphabetic());
+    has_unclear_spaces
+        || key.starts_with('"')
+        || key.contains(is_hard_to_see)
+        || !unicode_normalization::is_nfkc(key)
+        || words.any(mixes_alphabets)
+}
+
+/// Returns true for characters that are not printable, and for joiners, variation selectors, and dashes that look like a hyphen.
+fn is_hard_to_see(letter: char) -> bool {
+    !is_printable(letter) || matches!(letter, '\u{200c}'..='\u{2015}' | '\u{fe00}'..='\u{fe0f}')
+}
+
+/// Returns true if a word has both ASCII letters and Greek or Cyrillic ones, many of which look the same.
+fn mixes_alphabets(word: &str) -> bool {
+    let is_greek_or_cyrillic = |letter| ('\u{370}'..='\u{52f}').contains(&letter);
+    word.contains(is_greek_or_cyrillic) && word.contains(|letter: char| letter.is_ascii())
+}
+
+/// Escapes the characters that [`printable`] replaces in a line of JSON. Its strings keep their content.
 #[must_use]
 pub fn printable_json(json: &str) -> String {
     let mut text = String::with_capacity(json.len());

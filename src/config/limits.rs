@@ -132,6 +132,7 @@ impl Limits {
     /// Returns the limits that contradict each other, as messages for people.
     #[must_use]
     pub fn contradictions(&self) -> Vec<String> {
+        // The first limit of each pair must not be greater than the second.
         let pairs = [
             ("ttl_min", "ttl_default"),
             ("ttl_default", "ttl_max"),
@@ -141,13 +142,15 @@ impl Limits {
             ("key_bytes_max", "request_bytes_max"),
             ("request_bytes_max", "reply_bytes_max"),
         ];
-        let pairs = pairs
-            .iter()
-            .filter_map(|(less, more)| Some((less, self.get(less)?, more, self.get(more)?)));
-        let wrong = pairs.filter(|(_, less, _, more)| less.number() > more.number());
-        wrong
-            .map(|(less, low, more, high)| format!("{less} ({low}) must not be greater than {more} ({high})"))
-            .collect()
+        let mut problems = Vec::new();
+        for (less, more) in pairs {
+            if let (Some(low), Some(high)) = (self.get(less), self.get(more))
+                && low.number() > high.number()
+            {
+                problems.push(format!("{less} ({low}) must not be greater than {more} ({high})"));
+            }
+        }
+        problems
     }
 }
 
@@ -158,6 +161,14 @@ impl LimitValue {
         match self {
             Self::Count(count) => count,
             Self::Time(span) => u64::try_from(span.as_millis()).unwrap_or(u64::MAX),
+        }
+    }
+
+    fn count(self) -> Result<u64, InvalidLimit> {
+        match self {
+            Self::Count(0) => Err(InvalidLimit("must be at least 1".to_owned())),
+            Self::Count(count) => Ok(count),
+            Self::Time(_) => Err(InvalidLimit("must be a number".to_owned())),
         }
     }
 }
@@ -214,16 +225,6 @@ impl TryFrom<LimitValue> for Duration {
         match value {
             LimitValue::Time(span) => Ok(span),
             LimitValue::Count(_) => Err(InvalidLimit("must be a duration".to_owned())),
-        }
-    }
-}
-
-impl LimitValue {
-    fn count(self) -> Result<u64, InvalidLimit> {
-        match self {
-            Self::Count(0) => Err(InvalidLimit("must be at least 1".to_owned())),
-            Self::Count(count) => Ok(count),
-            Self::Time(_) => Err(InvalidLimit("must be a number".to_owned())),
         }
     }
 }

@@ -64,7 +64,7 @@ pub struct ServerOptions {
 
 impl ServerOptions {
     pub(crate) fn is_permanent(&self, key: &str) -> bool {
-        self.permanent_prefixes.iter().any(|it| key.starts_with(it))
+        self.permanent_prefixes.iter().any(|prefix| key.starts_with(prefix))
     }
 }
 

@@ -12,9 +12,12 @@ pub type OnDisconnect = ticketlock_client::OnDisconnect;
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let text = text.trim();
     // A number without a unit means seconds.
-    if let Some(seconds) = text.parse().ok().and_then(|it| Duration::try_from_secs_f64(it).ok()) {
-        return Ok(seconds);
+    if let Ok(seconds) = text.parse()
+        && let Ok(duration) = Duration::try_from_secs_f64(seconds)
+    {
+        return Ok(duration);
     }
+    // Units may be in upper case, but `M` means months and must not become minutes.
     if has_months(text) {
         return humantime::parse_duration(text).map_err(|_| format!("not a valid duration: {MONTHS}"));
     }
@@ -23,21 +26,20 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
 }
 
 pub fn parse_positive(text: &str) -> Result<Duration, String> {
-    parse_duration(text).and_then(|it| {
-        if it.is_zero() {
-            Err("must be longer than 0".to_owned())
-        } else {
-            Ok(it)
-        }
-    })
+    let duration = parse_duration(text)?;
+    if duration.is_zero() {
+        return Err("must be longer than 0".to_owned());
+    }
+    Ok(duration)
 }
 
 pub fn parse_ttl(text: &str) -> Result<Duration, String> {
     let limits = Duration::from_millis(100)..=Duration::from_secs(24 * 60 * 60);
-    let is_valid = |ttl: &Duration| limits.contains(ttl);
-    Some(parse_duration(text)?)
-        .filter(is_valid)
-        .ok_or_else(|| "must be 100ms to 24h".to_owned())
+    let ttl = parse_duration(text)?;
+    if !limits.contains(&ttl) {
+        return Err("must be 100ms to 24h".to_owned());
+    }
+    Ok(ttl)
 }
 
 pub fn parse_on_disconnect(text: &str) -> Result<OnDisconnect, String> {

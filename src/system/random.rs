@@ -60,7 +60,9 @@ impl IdSource {
     /// Returns a random id of 128 bits.
     #[must_use]
     pub fn draw_id(&self) -> [u8; 16] {
-        ((u128::from(self.draw()) << 64) | u128::from(self.draw())).to_be_bytes()
+        let high = u128::from(self.draw());
+        let low = u128::from(self.draw());
+        ((high << 64) | low).to_be_bytes()
     }
 
     /// Returns a random duration between half of `duration` and `duration`.

@@ -11,6 +11,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Files, with the content that was seen last.
 pub(crate) struct WatchedFiles {
     paths: Vec<PathBuf>,
+    /// One entry for each path. It is `None` if the file could not be read.
     content: Vec<Option<Vec<u8>>>,
 }
 
@@ -37,7 +38,8 @@ impl WatchedFiles {
         loop {
             clock.sleep(CHECK_INTERVAL).await;
             let content = self.read();
-            if std::mem::replace(&mut self.content, content) != self.content {
+            if content != self.content {
+                self.content = content;
                 return;
             }
         }

@@ -38,16 +38,17 @@ impl Activity {
     /// Returns the length of each interval, and what has happened in it. The last one ends now.
     pub(super) fn intervals(&self, now: Time, counts: Counts) -> Vec<(Duration, Counts)> {
         let ends = self.0.iter().skip(1).copied().chain([(now, counts)]);
-        let intervals = self.0.iter().zip(ends).map(|((start, before), (end, after))| {
+        let mut intervals = Vec::with_capacity(self.0.len());
+        for ((start, before), (end, after)) in self.0.iter().zip(ends) {
             let added = Counts {
                 grants: after.grants.saturating_sub(before.grants),
                 contended: after.contended.saturating_sub(before.contended),
                 holds: after.holds.saturating_sub(before.holds),
                 held_seconds: after.held_seconds - before.held_seconds,
             };
-            (end.since(*start), added)
-        });
-        intervals.collect()
+            intervals.push((end.since(*start), added));
+        }
+        intervals
     }
 }
 
@@ -64,7 +65,9 @@ mod tests {
             ..Counts::default()
         };
         let mut activity = Activity::default();
-        (0..=86_400).for_each(|second| activity.sample(at(second), || counts(2 * second)));
+        for second in 0..=86_400 {
+            activity.sample(at(second), || counts(2 * second));
+        }
         let mut expected = vec![(INTERVAL, counts(60)); INTERVALS_MAX - 1];
         expected.push((Duration::from_secs(5), counts(7)));
         assert_eq!(activity.intervals(at(86_405), counts(172_807)), expected);

@@ -22,6 +22,13 @@ struct Series {
     buckets: Arc<Buckets>,
 }
 
+/// The number and the sum of the values in all series of a histogram.
+#[derive(Default)]
+pub(super) struct Total {
+    pub count: u64,
+    pub sum: f64,
+}
+
 impl Histograms {
     /// Returns the series with these labels, and creates it if necessary. Series of the same metric stay together.
     pub(super) fn series(&self, metric: &'static Metric, bounds: &'static [f64], values: &[&str]) -> Histogram {
@@ -31,35 +38,37 @@ impl Histograms {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let place = (metric.name, &labels);
         let found = all.binary_search_by(|series| (series.metric.name, &series.labels).cmp(&place));
-        let at = found.unwrap_or_else(|at| {
-            let buckets = Arc::new(Buckets::new(bounds));
-            all.insert(
-                at,
-                Series {
-                    metric,
-                    labels,
-                    buckets,
-                },
-            );
-            at
-        });
-        all.get(at).map_or_else(Histogram::noop, |series| {
-            Histogram::from_arc(Arc::clone(&series.buckets))
-        })
+        match found {
+            Ok(index) => match all.get(index) {
+                Some(series) => Histogram::from_arc(Arc::clone(&series.buckets)),
+                None => Histogram::noop(),
+            },
+            Err(index) => {
+                let buckets = Arc::new(Buckets::new(bounds));
+                let histogram = Histogram::from_arc(Arc::clone(&buckets));
+                all.insert(
+                    index,
+                    Series {
+                        metric,
+                        labels,
+                        buckets,
+                    },
+                );
+                histogram
+            }
+        }
     }
 
-    pub(super) fn total(&self, metric: &Metric) -> (u64, f64) {
+    pub(super) fn total(&self, metric: &Metric) -> Total {
         let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let buckets = all
-            .iter()
-            .filter(|it| it.metric.name == metric.name)
-            .map(|it| &it.buckets);
-        let counts = buckets
-            .clone()
-            .flat_map(|it| &it.counts)
-            .map(|it| it.load(Ordering::Relaxed));
-        let sums = buckets.map(|it| f64::from_bits(it.sum.load(Ordering::Relaxed)));
-        (counts.sum(), sums.sum())
+        let mut total = Total::default();
+        for series in all.iter().filter(|series| series.metric.name == metric.name) {
+            for count in &series.buckets.counts {
+                total.count += count.load(Ordering::Relaxed);
+            }
+            total.sum += f64::from_bits(series.buckets.sum.load(Ordering::Relaxed));
+        }
+        total
     }
 
     /// Appends all series in the text format of Prometheus.

@@ -181,20 +181,25 @@ impl Telemetry {
 
     /// Logs a rejected request, unless there are too many of them.
     pub fn log_refusal(&self, client: &str, reason: &str, message: &str) {
-        let (identity, name) = (None, None);
-        self.log_refused_call(&RefusedCall { client, identity, name }, reason, message);
+        let call = RefusedCall {
+            client,
+            identity: None,
+            name: None,
+        };
+        self.log_refused_call(&call, reason, message);
     }
 
     pub(crate) fn log_refused_call(&self, call: &RefusedCall<'_>, reason: &str, message: &str) {
         let denials = [ErrorReason::Unauthenticated, ErrorReason::PermissionDenied];
-        let limit = if denials.iter().any(|it| it.name() == reason) {
+        let limit = if denials.iter().any(|denial| denial.name() == reason) {
             &self.denials_log
         } else {
             &self.refusals_log
         };
         if limit.admits(self.clock.now()) {
             let shorten = |text: &str| text.chars().take(LOGGED_CHARACTERS_MAX).collect::<String>();
-            let (client, identity, problem) = (call.client, call.identity, shorten(message));
+            let RefusedCall { client, identity, .. } = *call;
+            let problem = shorten(message);
             let call = call.name.map(shorten);
             tracing::info!(client, identity, call, reason, problem, "request refused");
         }
@@ -249,7 +254,7 @@ impl Telemetry {
         counter.increment(1);
     }
 
-    /// A grant is sent to its client: records the time since the end of the previous lock, if that made the grant possible.
+    /// Call this when a grant is sent to its client. If the end of another lock made the grant possible, it records the time since then.
     pub fn record_handoff(&self, shard: u32, ticket: TicketId) {
         if let Some(since) = self.handoffs.remove(shard, ticket) {
             self.handoff.record(self.clock.now().since(since));
@@ -274,7 +279,7 @@ impl Telemetry {
         self.connections_refused.increment(1);
     }
 
-    /// Call this twice a second.
+    /// Refills the budgets of the statistics, and takes a sample for the graphs if one is due. Call this twice a second.
     pub(crate) fn tick(&self) {
         self.statistics.refill();
         if self.is_enabled {
@@ -288,12 +293,14 @@ impl Telemetry {
     }
 
     fn counts(&self) -> Counts {
-        let (holds, held_seconds) = self.recorder.histogram_total(&names::HOLD);
+        let holds = self.recorder.histogram_total(&names::HOLD);
+        let grants_by_mode = self.modes().map(|(_, series)| series.granted.load(Ordering::Relaxed));
+        let waits = self.recorder.histogram_total(&names::WAIT);
         Counts {
-            grants: self.modes().iter().map(|it| it.1.granted.load(Ordering::Relaxed)).sum(),
-            contended: self.recorder.histogram_total(&names::WAIT).0,
-            holds,
-            held_seconds,
+            grants: grants_by_mode.iter().sum(),
+            contended: waits.count,
+            holds: holds.count,
+            held_seconds: holds.sum,
         }
     }
 
@@ -314,7 +321,8 @@ impl Telemetry {
 
     /// Renders the series whose labels can change. They get a new recorder each time, because a recorder never drops a series.
     fn render_descriptions(&self, service: &Service) -> String {
-        let (recorder, store) = (Recorder::new(self.is_enabled), service.store());
+        let recorder = Recorder::new(self.is_enabled);
+        let store = service.store();
         recorder
             .gauge(&names::STORE_INFO, &[store.name(), store.durability()])
             .set(1.0);
@@ -327,7 +335,7 @@ impl Telemetry {
         if service.active_for().is_some() {
             let assignment = &partition.known().assignment;
             let prefixes_of = |name: &str| {
-                let server = assignment.addresses.get(name).and_then(|it| it.first());
+                let server = assignment.addresses.get(name).and_then(|addresses| addresses.first());
                 recorder.gauge(&names::PARTITION_PREFIXES, &[name, server.map_or("", String::as_str)])
             };
             prefixes_of(partition.name()).set(0.0);
@@ -348,7 +356,9 @@ impl Telemetry {
             let counter = self.recorder.counter(&names::ACQUISITIONS, &[mode, "granted"]);
             counter.absolute(series.granted.load(Ordering::Relaxed));
         }
-        let (mut keys, mut holders, mut waiters) = (0, 0, 0);
+        let mut keys = 0;
+        let mut holders = 0;
+        let mut waiters = 0;
         for (shard, totals) in service.totals().into_iter().enumerate() {
             let shard = shard.to_string();
             self.recorder

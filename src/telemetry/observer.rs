@@ -43,7 +43,9 @@ impl Observer for Telemetry {
         };
         self.recorder.counter(&names::RUNS, &[outcome]).increment(1);
         if outcome == "failure" && self.losses_log.admits(self.clock.now()) {
-            let (key, owner, note) = (&*run.spec.key, &*run.spec.owner, &*run.end.outcome.note);
+            let key = &*run.spec.key;
+            let owner = &*run.spec.owner;
+            let note = &*run.end.outcome.note;
             let (client, metadata) = client_and_metadata(&run.spec);
             info!(
                 key,
@@ -199,8 +201,9 @@ impl Telemetry {
 }
 
 fn log_key_event(key_event: &KeyEvent) {
-    let (key, owner) = (&*key_event.spec.key, &*key_event.spec.owner);
-    let KeyEvent { waiters, .. } = *key_event;
+    let key = &*key_event.spec.key;
+    let owner = &*key_event.spec.owner;
+    let waiters = key_event.waiters;
     let ticket = key_event.ticket.0;
     let mode = mode_label(key_event.spec.mode);
     let token = key_event.token.unwrap_or_default().0;
@@ -240,12 +243,16 @@ fn log_key_event(key_event: &KeyEvent) {
 
 /// Logs who has revoked a lock, and why, in a warning. Other losses are logged as information.
 fn log_loss(key_event: &KeyEvent, reason: &LostReason, held_ms: u64) {
-    let (key, owner, waiters) = (&*key_event.spec.key, &*key_event.spec.owner, key_event.waiters);
+    let key = &*key_event.spec.key;
+    let owner = &*key_event.spec.owner;
+    let waiters = key_event.waiters;
     let (client, metadata) = client_and_metadata(&key_event.spec);
     let mode = mode_label(key_event.spec.mode);
-    let (ticket, token) = (key_event.ticket.0, key_event.token.unwrap_or_default().0);
+    let ticket = key_event.ticket.0;
+    let token = key_event.token.unwrap_or_default().0;
     if let LostReason::Revoked { by, message } = reason {
-        let (by, reason) = (&**by, &**message);
+        let by: &str = by;
+        let reason: &str = message;
         warn!(
             key,
             owner, client, metadata, mode, ticket, token, by, reason, held_ms, waiters, "lock revoked"

@@ -3,7 +3,7 @@
 use metrics::{Counter, Gauge, Histogram, Key, KeyName, Label, Level, Metadata, Recorder as _};
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
 
-use super::histograms::Histograms;
+use super::histograms::{Histograms, Total};
 use super::names::{self, Metric, MetricKind};
 use crate::status::Reason;
 
@@ -97,9 +97,11 @@ impl Recorder {
         }
     }
 
-    /// Returns the number and the sum of the values in all series of a histogram.
-    pub(super) fn histogram_total(&self, metric: &Metric) -> (u64, f64) {
-        self.0.as_ref().map(|it| it.1.total(metric)).unwrap_or_default()
+    pub(super) fn histogram_total(&self, metric: &Metric) -> Total {
+        match &self.0 {
+            Some((_, histograms)) => histograms.total(metric),
+            None => Total::default(),
+        }
     }
 
     /// Updates the standard `process_*` metrics, which only exist on Linux.
@@ -128,7 +130,9 @@ impl Recorder {
 /// Returns the name and the labels of a series.
 fn key(metric: &Metric, values: &[&str]) -> Key {
     debug_assert_eq!(metric.labels.len(), values.len(), "{}", metric.name);
-    let label = |(&name, &value): (&&'static str, &&str)| Label::new(name, value.to_owned());
-    let labels: Vec<Label> = metric.labels.iter().zip(values).map(label).collect();
+    let pairs = metric.labels.iter().zip(values);
+    let labels: Vec<Label> = pairs
+        .map(|(&name, &value)| Label::new(name, value.to_owned()))
+        .collect();
     Key::from_parts(KeyName::from_const_str(metric.name), labels)
 }

@@ -24,18 +24,35 @@ const HOLDS_PER_KEY: usize = 20;
 const WAITS_PER_KEY: usize = 10;
 const LOSSES_MAX: usize = 128;
 const LOSSES_PER_KEY: usize = 5;
-/// Bound: of the spans that are shorter than each time, this number is recorded between two calls of [`Statistics::refill`].
-const BUDGETS: [(Duration, i32); 2] = [(Duration::from_millis(100), 50), (Duration::from_secs(1), 1_000)];
+/// Bound: short holds and waits that are recorded, so that busy keys cost little time. The first budget that fits applies.
+const BUDGETS: [Budget; 2] = [
+    Budget {
+        shorter_than: Duration::from_millis(100),
+        spans: 50,
+    },
+    Budget {
+        shorter_than: Duration::from_secs(1),
+        spans: 1_000,
+    },
+];
 /// The number of holds from which on their usual length is known.
 const SAMPLES_MIN: usize = 3;
 /// No shorter hold is unusual, because nobody could react to it.
 const UNUSUAL_MIN: Duration = Duration::from_secs(5);
 
+/// The number of spans below some length that are recorded between two calls of [`Statistics::refill`].
+struct Budget {
+    shorter_than: Duration,
+    spans: i32,
+}
+
 pub(crate) struct Statistics {
+    /// The hash of a key selects its set.
     sets: Vec<Mutex<Vec<KeyStatistics>>>,
     /// The latest is the first.
     losses: Mutex<VecDeque<PastTicket>>,
-    budgets: [AtomicI32; 2],
+    /// What is left of each of the [`BUDGETS`].
+    budgets_left: [AtomicI32; 2],
 }
 
 #[derive(Clone, Default)]
@@ -71,33 +88,37 @@ impl Statistics {
         Self {
             sets: (0..SETS).map(|_| Mutex::default()).collect(),
             losses: Mutex::default(),
-            budgets: BUDGETS.map(|(_, count)| count.into()),
+            budgets_left: BUDGETS.map(|budget| AtomicI32::new(budget.spans)),
         }
     }
 
     /// Call this twice a second.
     pub(super) fn refill(&self) {
-        for (budget, (_, count)) in self.budgets.iter().zip(BUDGETS) {
-            budget.store(count, Ordering::Relaxed);
+        for (left, budget) in self.budgets_left.iter().zip(&BUDGETS) {
+            left.store(budget.spans, Ordering::Relaxed);
         }
     }
 
+    /// Records the hold or the wait that an event ends. Short ones are skipped if their budget is used up, but lost locks never are.
     #[inline]
     pub(super) fn key_changed(&self, event: &KeyEvent) {
         let (lasted, reason, outcome) = match &event.kind {
-            KeyEventKind::Released { held, outcome } if self.has_budget(*held) => (*held, None, outcome.clone()),
+            KeyEventKind::Released { held, outcome } if self.take_from_budget(*held) => (*held, None, outcome.clone()),
             KeyEventKind::Lost { held, reason } => (*held, Some(EndReason::Lost(reason.clone())), Outcome::default()),
             KeyEventKind::Granted {
                 waited: Some(waited), ..
-            } if self.has_budget(*waited) => (*waited, None, Outcome::default()),
+            } if self.take_from_budget(*waited) => (*waited, None, Outcome::default()),
             _ => return,
+        };
+        // A grant ends a wait, which is recorded without a token.
+        let token = match event.kind {
+            KeyEventKind::Granted { .. } => None,
+            _ => event.token,
         };
         self.add(&PastTicket {
             unix_seconds: unix_seconds(),
             ticket: event.ticket,
-            token: event
-                .token
-                .filter(|_| !matches!(event.kind, KeyEventKind::Granted { .. })),
+            token,
             spec: Arc::clone(&event.spec),
             end: TicketEnd {
                 lasted,
@@ -107,20 +128,26 @@ impl Statistics {
         });
     }
 
+    /// Counts a span against the budget for its length. Returns false if that budget is used up. Long spans have no limit.
     #[inline]
-    fn has_budget(&self, lasted: Duration) -> bool {
-        let found = self.budgets.iter().zip(BUDGETS).find(|(_, (below, _))| lasted < *below);
-        // Only reads if the budget is used up, so that threads do not compete for it.
-        found.is_none_or(|(budget, _)| budget.load(Ordering::Relaxed) > 0 && budget.fetch_sub(1, Ordering::Relaxed) > 0)
+    fn take_from_budget(&self, lasted: Duration) -> bool {
+        for (left, budget) in self.budgets_left.iter().zip(&BUDGETS) {
+            if lasted < budget.shorter_than {
+                // A budget that is used up is only read, so that threads do not compete for it.
+                return left.load(Ordering::Relaxed) > 0 && left.fetch_sub(1, Ordering::Relaxed) > 0;
+            }
+        }
+        true
     }
 
     /// Adds a hold, or a wait if it has no token. One that is known already is ignored.
     pub(crate) fn add(&self, past: &PastTicket) {
         let Some(set) = self.set_of(&past.spec.key) else { return };
         let mut set = set.lock();
-        if !set.iter().any(|it| it.key == past.spec.key) {
+        if !set.iter().any(|entry| entry.key == past.spec.key) {
             if set.len() >= KEYS_PER_SET {
-                set.sort_unstable_by_key(|it| std::cmp::Reverse(it.rank));
+                // Remove the key with the lowest rank.
+                set.sort_unstable_by_key(|entry| std::cmp::Reverse(entry.rank));
                 set.pop();
             }
             let key = Arc::clone(&past.spec.key);
@@ -129,42 +156,57 @@ impl Statistics {
                 ..KeyStatistics::default()
             });
         }
-        let is_new = set
-            .iter_mut()
-            .find(|it| it.key == past.spec.key)
-            .is_some_and(|it| it.add(past));
+        let Some(entry) = set.iter_mut().find(|entry| entry.key == past.spec.key) else {
+            return;
+        };
+        let is_new = entry.add(past);
         drop(set);
         if is_new && matches!(past.end.reason, Some(EndReason::Lost(_))) {
             self.add_loss(past);
         }
     }
 
+    /// Inserts a lost lock by its time. If its key has too many losses then, removes the oldest of them, and otherwise the oldest of all
+    /// if the list is too long.
     fn add_loss(&self, past: &PastTicket) {
         let mut losses = self.losses.lock();
-        let position = losses.partition_point(|it| it.unix_seconds > past.unix_seconds);
+        let position = losses.partition_point(|loss| loss.unix_seconds > past.unix_seconds);
         losses.insert(position, past.clone());
-        let mut same_key = (0..).zip(&*losses).filter(|(_, it)| it.spec.key == past.spec.key);
-        let surplus = same_key.nth(LOSSES_PER_KEY).map_or(LOSSES_MAX, |(index, _)| index);
-        losses.remove(surplus);
+        let mut same_key = losses
+            .iter()
+            .enumerate()
+            .filter(|(_, loss)| loss.spec.key == past.spec.key);
+        if let Some((index, _)) = same_key.nth(LOSSES_PER_KEY) {
+            losses.remove(index);
+        } else {
+            losses.truncate(LOSSES_MAX);
+        }
     }
 
     /// Returns the locks that were lost since a time of the wall clock, the latest first.
     pub(crate) fn losses(&self, prefix: &str, since: u64) -> Vec<PastTicket> {
-        let is_wanted = |it: &&PastTicket| it.unix_seconds >= since && it.spec.key.starts_with(prefix);
+        let is_wanted = |loss: &&PastTicket| loss.unix_seconds >= since && loss.spec.key.starts_with(prefix);
         self.losses.lock().iter().filter(is_wanted).cloned().collect()
     }
 
+    /// Calls `read` with the statistics of a key, while its set is locked. Returns `None` if the key has none.
     pub(crate) fn read<T>(&self, key: &str, read: impl FnOnce(&KeyStatistics) -> T) -> Option<T> {
-        self.set_of(key)?.lock().iter().find(|it| *it.key == *key).map(read)
+        let set = self.set_of(key)?.lock();
+        let entry = set.iter().find(|entry| *entry.key == *key)?;
+        Some(read(entry))
     }
 
     /// Returns the keys whose usual hold is known, each with the longest usual one.
     pub(crate) fn limits(&self, prefix: &str) -> Vec<(Arc<str>, Duration)> {
         let mut found = Vec::new();
         for set in &self.sets {
-            let set = set.lock();
-            let keys = set.iter().filter(|it| it.key.starts_with(prefix));
-            found.extend(keys.filter_map(|it| Some((Arc::clone(&it.key), it.usual?.limit))));
+            for entry in set.lock().iter() {
+                if entry.key.starts_with(prefix)
+                    && let Some(usual) = entry.usual
+                {
+                    found.push((Arc::clone(&entry.key), usual.limit));
+                }
+            }
         }
         found
     }
@@ -175,13 +217,15 @@ impl Statistics {
 }
 
 impl KeyStatistics {
+    /// Inserts a hold or a wait by its time. Returns false if it is known already, or older than all that are kept in a full list.
     fn add(&mut self, past: &PastTicket) -> bool {
         let (spans, spans_max) = match past.token {
             Some(_) => (&mut self.holds, HOLDS_PER_KEY),
             None => (&mut self.waits, WAITS_PER_KEY),
         };
-        let position = spans.partition_point(|it| (it.unix_seconds, it.ticket) > (past.unix_seconds, past.ticket));
-        if position >= spans_max || spans.iter().any(|it| it.ticket == past.ticket) {
+        let position =
+            spans.partition_point(|span| (span.unix_seconds, span.ticket) > (past.unix_seconds, past.ticket));
+        if position >= spans_max || spans.iter().any(|span| span.ticket == past.ticket) {
             return false;
         }
         let span = PastSpan {
@@ -197,23 +241,31 @@ impl KeyStatistics {
         true
     }
 
+    /// Computes the usual hold and the rank again. Manual holds and lost locks do not count for the usual hold.
     fn update(&mut self, latest: &PastTicket) {
-        let is_normal = |span: &&PastSpan| !span.is_manual && span.end.reason.is_none();
-        let mut lengths: Vec<_> = self.holds.iter().filter(is_normal).map(|it| it.end.lasted).collect();
+        let normal_holds = self
+            .holds
+            .iter()
+            .filter(|span| !span.is_manual && span.end.reason.is_none());
+        let mut lengths: Vec<_> = normal_holds.map(|span| span.end.lasted).collect();
         lengths.sort_unstable();
         let median = lengths.get(lengths.len() / 2).copied();
-        let long = lengths.iter().rev().nth(lengths.len() / 10);
-        self.usual = median
-            .zip(long)
-            .filter(|_| lengths.len() >= SAMPLES_MIN)
-            .map(|(median, long)| UsualHold {
+        let ninetieth_percentile = lengths.iter().rev().nth(lengths.len() / 10);
+        self.usual = match (median, ninetieth_percentile) {
+            (Some(median), Some(&long)) if lengths.len() >= SAMPLES_MIN => Some(UsualHold {
                 median,
-                limit: (median * 3).max(*long).max(UNUSUAL_MIN),
-            });
-        // Twice the length is worth a day without use. A key that is used again is worth a thousand times its length.
-        let doublings = u64::from((median.unwrap_or(latest.end.lasted).as_millis() + 1).ilog2());
-        let days = self.holds.front().map_or(latest.unix_seconds, |it| it.unix_seconds) / 86_400;
-        self.rank = doublings + days + if self.holds.len() > 1 { 10 } else { 0 };
+                limit: (median * 3).max(long).max(UNUSUAL_MIN),
+            }),
+            _ => None,
+        };
+        // The rank gains one point for each doubling of the typical length, and one for each day by which the last hold is more recent.
+        // A key that was held more than once gains ten points, as if its holds were a thousand times as long.
+        let typical_length = median.unwrap_or(latest.end.lasted);
+        let doublings = u64::from((typical_length.as_millis() + 1).ilog2());
+        let last_use = self.holds.front().map_or(latest.unix_seconds, |hold| hold.unix_seconds);
+        let days = last_use / 86_400;
+        let reuse_bonus = if self.holds.len() > 1 { 10 } else { 0 };
+        self.rank = doublings + days + reuse_bonus;
     }
 }
 
@@ -241,14 +293,17 @@ mod tests {
     #[test]
     fn busy_keys_push_out_no_others() {
         let statistics = Statistics::new();
-        (1..=3).for_each(|ticket| statistics.add(&hold("deploy", ticket, 60_000, None)));
+        for ticket in 1..=3 {
+            statistics.add(&hold("deploy", ticket, 60_000, None));
+        }
         statistics.add(&hold("deploy", 4, 3_600_000, Some(LostReason::Expired)));
         for ticket in 0..30_000 {
             statistics.add(&hold(&format!("once/{ticket}"), ticket, 7_200_000, None));
             statistics.add(&hold(&format!("busy/{}", ticket / 3), ticket, 200, None));
             statistics.add(&hold("flaky", ticket, 5, Some(LostReason::Disconnected)));
         }
-        let (median, limit) = (Duration::from_secs(60), Duration::from_secs(180));
+        let median = Duration::from_secs(60);
+        let limit = Duration::from_secs(180);
         assert_eq!(
             statistics.read("deploy", |it| it.usual),
             Some(Some(UsualHold { median, limit }))
@@ -264,8 +319,9 @@ mod tests {
         let statistics = Statistics::new();
         for ticket in 0..40 {
             let past = hold("backup", ticket, if ticket % 5 == 0 { 900_000 } else { 10_000 }, None);
+            statistics.add(&past);
             // The history of the store repeats them.
-            (0..2).for_each(|_| statistics.add(&past));
+            statistics.add(&past);
         }
         assert_eq!(statistics.limits("b"), [("backup".into(), Duration::from_secs(900))]);
         assert_eq!(statistics.read("backup", |it| it.holds.len()), Some(HOLDS_PER_KEY));
