@@ -27,7 +27,9 @@ pub struct OpenRequest {
 impl OpenRequest {
     /// Chooses the id for a new request of `client`.
     pub fn new(client: &Client, credentials: &CredentialArgs, key: &str) -> Self {
-        let (mut endpoints, current) = (client.endpoints(), client.server_url());
+        let mut endpoints = client.endpoints();
+        let current = client.server_url();
+        // Move the current server to the front, so that it is tried first.
         endpoints.sort_by_key(|endpoint| *endpoint != current);
         let mut id = [0; 16];
         OsRandom.fill(&mut id);

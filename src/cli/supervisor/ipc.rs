@@ -105,10 +105,10 @@ pub fn receive(mut socket: &UnixStream) -> Option<(Message, Vec<OwnedFd>)> {
         }
     }
     // The command must not inherit them. macOS has no flag of `recvmsg` for this, and the receiver starts no process meanwhile.
-    files
-        .iter()
-        .try_for_each(|file| fcntl_setfd(file, FdFlags::CLOEXEC))
-        .ok()?;
+    for file in &files {
+        fcntl_setfd(file, FdFlags::CLOEXEC).ok()?;
+    }
+    // `recvmsg` may have returned only the first bytes of the length.
     socket.read_exact(length.get_mut(received.bytes..)?).ok()?;
     let mut json = vec![0; usize::from_ne_bytes(length)];
     socket.read_exact(&mut json).ok()?;

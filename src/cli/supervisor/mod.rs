@@ -47,16 +47,28 @@ enum SupervisorEvent {
     ChildEnded(Pid, WaitStatus),
     Message(Message, Vec<OwnedFd>),
     /// It is known now which processes have received a signal together with `ticketlock lock`.
-    Signal(Signal, SignalSource, Receivers),
+    Signal(ReportedSignal, Receivers),
     /// `ticketlock lock` has exited.
     ParentExited,
 }
 
+/// A signal that has reached `ticketlock lock`, or has ended the command.
+#[derive(Clone, Copy)]
+struct ReportedSignal {
+    signal: Signal,
+    source: SignalSource,
+    /// The time on the boot clock at which this process has learned of it.
+    time: Duration,
+}
+
+/// The processes that a signal has reached.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Receivers {
+    /// Only `ticketlock lock`.
     OnlyParent,
     /// The process group in which the command was started.
     Group,
+    /// All processes, as if a service manager stops a service.
     All,
 }
 
@@ -96,7 +108,7 @@ pub fn main() -> anyhow::Result<ExitCode> {
     })
 }
 
-/// Runs the command in the process group `group`, and reports its exit code.
+/// Runs the command in the process group `group`, and reports its exit code. `files` are those of [`Message::Start`].
 fn supervise(job: Job, files: Vec<OwnedFd>, socket: &UnixStream, group: i32, caught: &CaughtSignals) -> io::Result<()> {
     if group != 0 && setpgid(None, Pid::from_raw(group)).is_err() {
         // The group does not exist any more, so `ticketlock lock` is dead.
@@ -149,60 +161,68 @@ fn start_command(job: &Job, input: Option<OwnedFd>) -> Result<Pid, u8> {
         .envs(job.variables.iter().cloned())
         .stdin(input.map_or_else(Stdio::null, Stdio::from))
         .spawn();
-    started.map(|child| Pid::from_child(&child)).map_err(|error| {
-        let program = program.to_string_lossy();
-        let is_missing = error.kind() == io::ErrorKind::NotFound;
-        let hint = if is_missing && program.contains(['=', ' ']) {
-            "; to run a text with a shell, use -c"
-        } else {
-            ""
-        };
-        // A variable or an argument in the place of the program can be a secret.
-        let name = program.split_once(['=', ' ']).filter(|_| is_missing);
-        let program = name.map_or(program.to_string(), |(name, _)| format!("{name}…"));
-        print_message(&format!("cannot run {program}: {error}{hint}"));
-        if is_missing {
-            exit::NOT_FOUND
-        } else {
-            exit::NOT_EXECUTABLE
-        }
-    })
+    match started {
+        Ok(child) => Ok(Pid::from_child(&child)),
+        Err(error) => Err(report_start_error(&program.to_string_lossy(), &error)),
+    }
+}
+
+/// Prints why a program could not be started, and returns the exit code that a shell would use.
+fn report_start_error(program: &str, error: &io::Error) -> u8 {
+    if error.kind() != io::ErrorKind::NotFound {
+        print_message(&format!("cannot run {program}: {error}"));
+        return exit::NOT_EXECUTABLE;
+    }
+    match program.split_once(['=', ' ']) {
+        // This looks like a line for a shell. Only its start is printed, because a variable or an argument can be a secret.
+        Some((start, _)) => print_message(&format!(
+            "cannot run {start}…: {error}; to run a text with a shell, use -c"
+        )),
+        None => print_message(&format!("cannot run {program}: {error}")),
+    }
+    exit::NOT_FOUND
 }
 
 /// Installs handlers, so that signals do not end this process. The command does not inherit them.
 fn catch_signals() -> io::Result<CaughtSignals> {
     let mut caught = CaughtSignals::new();
-    for signal in signals::FORWARDED
-        .into_iter()
-        .chain([Signal::TSTP, Signal::TTIN, Signal::TTOU, Signal::PIPE])
-    {
+    let others = [Signal::TSTP, Signal::TTIN, Signal::TTOU, Signal::PIPE];
+    for signal in signals::FORWARDED.into_iter().chain(others) {
         if !signals::is_ignored(signal) {
-            signal_hook::flag::register(signal.as_raw(), Arc::clone(caught.entry(signal.as_raw()).or_default()))?;
+            let flag = caught.entry(signal.as_raw()).or_default();
+            signal_hook::flag::register(signal.as_raw(), Arc::clone(flag))?;
         }
     }
     Ok(caught)
 }
 
-/// Starts a thread that takes the signals of `ticketlock lock` with their times, and reports who else has received them.
+/// Starts a thread that finds out which processes a signal has reached, because that blocks for a moment. It answers each signal on the
+/// returned channel with a [`SupervisorEvent::Signal`].
 fn start_signal_thread(
     mut witness: Option<Witness>,
     caught: CaughtSignals,
     events: Sender<SupervisorEvent>,
-) -> io::Result<Sender<(Signal, SignalSource, Duration)>> {
+) -> io::Result<Sender<ReportedSignal>> {
     let (sender, signals) = channel();
     thread::Builder::new().name("signals".to_owned()).spawn(move || {
-        for (signal, source, time) in signals {
-            let has_reached_group = witness.as_mut().is_some_and(|it| it.has_received(signal, time));
-            let has_reached_us = caught
-                .get(&signal.as_raw())
-                .is_some_and(|it| it.swap(false, Ordering::SeqCst));
+        for reported in signals {
+            let ReportedSignal { signal, source, time } = reported;
+            let has_reached_group = match &mut witness {
+                Some(witness) => witness.has_received(signal, time),
+                None => false,
+            };
+            // Reset the flag for the next signal.
+            let has_reached_us = match caught.get(&signal.as_raw()) {
+                Some(flag) => flag.swap(false, Ordering::SeqCst),
+                None => false,
+            };
             let receivers = match (has_reached_group, has_reached_us) {
                 _ if source == SignalSource::Terminal => Receivers::Group,
                 (true, true) => Receivers::All,
                 (true, false) => Receivers::Group,
                 (false, _) => Receivers::OnlyParent,
             };
-            let _ = events.send(SupervisorEvent::Signal(signal, source, receivers));
+            let _ = events.send(SupervisorEvent::Signal(reported, receivers));
         }
     })?;
     Ok(sender)
@@ -227,7 +247,11 @@ fn start_child_thread(events: Sender<SupervisorEvent>) -> io::Result<()> {
     thread::Builder::new().name("children".to_owned()).spawn(move || {
         loop {
             match wait(WaitOptions::empty()) {
-                Ok(Some((pid, status))) if events.send(SupervisorEvent::ChildEnded(pid, status)).is_ok() => {}
+                Ok(Some((pid, status))) => {
+                    if events.send(SupervisorEvent::ChildEnded(pid, status)).is_err() {
+                        return;
+                    }
+                }
                 Err(rustix::io::Errno::INTR) => {}
                 _ => return,
             }
@@ -242,11 +266,11 @@ struct Supervisor<'a> {
     socket: &'a UnixStream,
     job: Job,
     command: Pid,
-    /// A child that does not belong to the command, as long as it runs.
+    /// The process of the [`Witness`] while it runs. It is a child, but does not belong to the command.
     witness: Option<Pid>,
-    /// Each signal returns as an event.
-    signals: Sender<(Signal, SignalSource, Duration)>,
-    /// The number of signals that have not returned yet.
+    /// Channel to the thread of [`start_signal_thread`].
+    signals: Sender<ReportedSignal>,
+    /// The number of signals that this thread has not answered yet.
     unresolved_signals: usize,
     /// Process group in which the command was started.
     group: i32,
@@ -262,7 +286,9 @@ struct Supervisor<'a> {
     asked: HashMap<Pid, Duration>,
     /// True if somebody sent a signal that asks the command to end.
     was_asked_to_end: bool,
+    /// False after `ticketlock lock` has exited.
     has_parent: bool,
+    /// Set when the command has ended.
     exit_code: Option<u8>,
 }
 
@@ -282,7 +308,8 @@ impl Supervisor<'_> {
                 let _ = ipc::send(self.socket, &Message::Expiring, &[]);
                 self.end_processes_by(self.lease_end.unwrap_or(now).saturating_sub(self.job.margin));
             }
-            if self.unresolved_signals == 0 && self.ask_at.take_if(|time| *time <= now).is_some() {
+            if self.unresolved_signals == 0 && self.ask_at.is_some_and(|time| time <= now) {
+                self.ask_at = None;
                 self.ask_to_end();
             }
             let is_killing = self.kill_at.is_some_and(|time| time <= now);
@@ -292,14 +319,15 @@ impl Supervisor<'_> {
             } else {
                 !has_to_wait || self.processes().next().is_none()
             };
-            if let Some(code) = self.exit_code.filter(|_| is_finished) {
+            if is_finished && let Some(code) = self.exit_code {
                 return code;
             }
-            // The end of the last descendant is an event, because it has become a child by then.
-            let next = self.kill_at.or(expiring_at).into_iter().chain(self.ask_at).min();
-            let pause = next.map_or(CHECK_EVERY, |next| {
-                next.saturating_sub(now).clamp(processes::KILL_PAUSE, CHECK_EVERY)
-            });
+            // There is no need to poll for the end of the last descendant. It has become a child by then, so its end is an event.
+            let deadlines = [self.kill_at.or(expiring_at), self.ask_at];
+            let pause = match deadlines.into_iter().flatten().min() {
+                Some(next) => next.saturating_sub(now).clamp(processes::KILL_PAUSE, CHECK_EVERY),
+                None => CHECK_EVERY,
+            };
             if let Ok(event) = self.events.recv_timeout(pause) {
                 self.handle_event(event);
             }
@@ -316,7 +344,7 @@ impl Supervisor<'_> {
         self.wait_while(|this| this.has_parent);
     }
 
-    /// Waits for processes to exit, and sends no more signals.
+    /// Waits as long as `condition` holds. Only the exits of processes are handled, so that no further signals are forwarded.
     fn wait_while(&mut self, condition: impl Fn(&Self) -> bool) {
         while condition(self)
             && let Ok(event) = self.events.recv()
@@ -333,8 +361,10 @@ impl Supervisor<'_> {
                 self.exit_code = Some(exit::code_of_status(ExitStatus::from_raw(status.as_raw())));
                 // The command did not end by itself, so the processes that it left behind are ended, too.
                 let signal = status.terminating_signal().and_then(Signal::from_named_raw);
-                if let Some(signal) = signal.filter(|signal| signals::is_termination(*signal)) {
-                    // `ticketlock lock` may report it much later, or not at all.
+                if let Some(signal) = signal
+                    && signals::is_termination(signal)
+                {
+                    // Find out now who else has received this signal. `ticketlock lock` may report it much later, or not at all.
                     self.resolve_signal(signal, SignalSource::Command);
                     self.end_remaining_processes();
                 } else if self.was_asked_to_end {
@@ -343,7 +373,8 @@ impl Supervisor<'_> {
                     self.end_processes_by(BootClock.now() + self.job.grace);
                 }
             }
-            SupervisorEvent::ChildEnded(pid, _) => self.witness = self.witness.filter(|witness| *witness != pid),
+            SupervisorEvent::ChildEnded(pid, _) if Some(pid) == self.witness => self.witness = None,
+            SupervisorEvent::ChildEnded(..) => {}
             SupervisorEvent::Message(Message::Connection, files) => self._connection = files.into_iter().next(),
             SupervisorEvent::Message(Message::LeaseEnd(time), _) => self.lease_end = Some(time),
             SupervisorEvent::Message(Message::Lost, _) => self.end_processes_by(BootClock.now() + self.job.grace),
@@ -368,18 +399,24 @@ impl Supervisor<'_> {
                 }
             }
             SupervisorEvent::Message(..) => {}
-            SupervisorEvent::Signal(signal, source, receivers) => {
+            SupervisorEvent::Signal(reported, receivers) => {
                 self.unresolved_signals -= 1;
-                self.forward_signal(signal, source, receivers);
+                self.forward_signal(reported.signal, reported.source, receivers);
             }
-            // Order: all processes must be dead before the lock is released.
-            SupervisorEvent::ParentExited => (self.has_parent, self.kill_at) = (false, Some(Duration::ZERO)),
+            SupervisorEvent::ParentExited => {
+                self.has_parent = false;
+                // Order: kill all processes at once, because they must be dead before the lock is released.
+                self.kill_at = Some(Duration::ZERO);
+            }
         }
     }
 
     /// Finds out in the background which processes have just received a signal.
     fn resolve_signal(&mut self, signal: Signal, source: SignalSource) {
-        self.unresolved_signals += usize::from(self.signals.send((signal, source, BootClock.now())).is_ok());
+        let time = BootClock.now();
+        if self.signals.send(ReportedSignal { signal, source, time }).is_ok() {
+            self.unresolved_signals += 1;
+        }
     }
 
     /// Returns the living processes of the command.
@@ -391,7 +428,9 @@ impl Supervisor<'_> {
 
     /// Remembers if a signal asks the command to end. If it has ended, and `--tree` waits for its descendants, ends them, too.
     fn note_request(&mut self, signal: Signal) {
-        self.was_asked_to_end |= signals::is_termination(signal);
+        if signals::is_termination(signal) {
+            self.was_asked_to_end = true;
+        }
         if self.was_asked_to_end && self.exit_code.is_some() {
             self.end_remaining_processes();
         }
@@ -410,36 +449,37 @@ impl Supervisor<'_> {
     fn end_remaining_processes(&mut self) {
         if self.kill_at.is_none() {
             let now = BootClock.now();
-            (self.ask_at, self.kill_at) = (Some(now + SENDING_TIME), Some(now + self.job.grace));
+            self.ask_at = Some(now + SENDING_TIME);
+            self.kill_at = Some(now + self.job.grace);
         }
     }
 
     /// Sends the signal of `--signal` to all processes that have not just been asked to end.
     fn ask_to_end(&self) {
-        let is_ending = |pid| {
-            self.asked
-                .get(&pid)
-                .is_some_and(|time| *time + self.job.grace > BootClock.now())
-        };
-        for process in self.processes().filter(|_| !self.job.grace.is_zero()) {
-            if !is_ending(process.pid) {
-                let _ = kill_process(
-                    process.pid,
-                    Signal::from_named_raw(self.job.signal).unwrap_or(Signal::TERM),
-                );
+        // Without a grace period, the processes are only killed.
+        if self.job.grace.is_zero() {
+            return;
+        }
+        let signal = Signal::from_named_raw(self.job.signal).unwrap_or(Signal::TERM);
+        for process in self.processes() {
+            let asked_at = self.asked.get(&process.pid);
+            let is_ending = asked_at.is_some_and(|time| *time + self.job.grace > BootClock.now());
+            if !is_ending {
+                let _ = kill_process(process.pid, signal);
             }
             // A stopped process handles the signal only after it continues.
             let _ = kill_process(process.pid, Signal::CONT);
         }
     }
 
-    /// Sends a signal to those processes in the group of the command that have not received it yet.
+    /// Sends a signal to those processes in the group of the command that have not received it yet. If it asks them to end, remembers
+    /// whom it has reached, so that [`ask_to_end`](Self::ask_to_end) does not send them a second one.
     fn forward_signal(&mut self, signal: Signal, source: SignalSource, receivers: Receivers) {
         let is_forwarded = source != SignalSource::Command && self.exit_code.is_none();
-        let group = processes::group_of(self.command).filter(|_| is_forwarded);
+        let command_group = processes::group_of(self.command);
         let mut asked = HashMap::new();
         for process in self.processes() {
-            let is_target = Some(process.group) == group;
+            let is_target = is_forwarded && Some(process.group) == command_group;
             let has_received =
                 receivers == Receivers::All || (receivers == Receivers::Group && process.group == self.group);
             if is_target && !has_received {

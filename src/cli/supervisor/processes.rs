@@ -16,6 +16,8 @@ const WALKS_MAX: usize = 4;
 #[derive(Clone, Copy, Debug)]
 pub struct Process {
     pub pid: Pid,
+    /// Id of its parent process.
+    parent: i32,
     /// Id of its process group.
     pub group: i32,
 }
@@ -61,9 +63,12 @@ pub fn descendants() -> Vec<Process> {
     // A list of children is only reliable if nobody exits while it is read, and orphans move to the list of this process.
     for _ in 0..WALKS_MAX {
         let Some(own) = children_of(getpid()) else { break };
-        let (mut found, mut unread) = (Vec::new(), VecDeque::from(own.clone()));
+        let mut found = Vec::new();
+        let mut unread = VecDeque::from(own.clone());
         while let Some(pid) = unread.pop_front() {
-            found.extend(read_process(pid).map(|(process, _)| process));
+            if let Some(process) = read_process(pid) {
+                found.push(process);
+            }
             unread.extend(children_of(pid).unwrap_or_default());
         }
         if children_of(getpid()) == Some(own) {
@@ -85,11 +90,11 @@ fn children_of(pid: Pid) -> Option<Vec<Pid>> {
         .collect()
 }
 
-/// Finds the descendants among all processes. If a thousand commands do this at once, the machine stalls.
+/// Finds the descendants by reading all processes. This is the last resort: if a thousand commands do it at once, the machine stalls.
 fn search_descendants() -> Vec<Process> {
     let mut children: HashMap<i32, Vec<Process>> = HashMap::new();
-    for (process, parent) in list_processes() {
-        children.entry(parent).or_default().push(process);
+    for process in list_processes() {
+        children.entry(process.parent).or_default().push(process);
     }
     let mut found = children.remove(&getpid().as_raw_nonzero().get()).unwrap_or_default();
     let mut next = 0;
@@ -109,15 +114,25 @@ pub fn is_descendant(pid: i32) -> bool {
 
 /// Returns true if this process is a descendant of `pid`.
 pub fn is_ancestor(pid: i32) -> bool {
-    let parent_of = |child: &i32| Some(read_process(Pid::from_raw(*child)?)?.1).filter(|parent| *parent > 0);
+    let mut current = getpid();
     // Bound: process ids can be reused while they are read, which could form a circle.
-    let ancestors = std::iter::successors(Some(getpid().as_raw_nonzero().get()), parent_of);
-    ancestors.skip(1).take(1_000).any(|it| it == pid)
+    for _ in 0..1_000 {
+        let Some(process) = read_process(current) else { break };
+        // The parent of the first process is 0, which is no valid id.
+        let Some(parent) = Pid::from_raw(process.parent) else {
+            break;
+        };
+        if process.parent == pid {
+            return true;
+        }
+        current = parent;
+    }
+    false
 }
 
 /// Returns the process group of a living process. It is 0 if the group was created outside of this PID namespace.
 pub fn group_of(pid: Pid) -> Option<i32> {
-    read_process(pid).map(|(process, _)| process.group)
+    read_process(pid).map(|process| process.group)
 }
 
 /// Kills all descendants. Returns true if there were none. Call it until then, because a process can start another one before it
@@ -130,46 +145,55 @@ pub fn kill_all() -> bool {
     alive.is_empty()
 }
 
-/// Returns all living processes, each with the id of its parent.
+/// Returns all living processes.
 #[cfg(target_os = "linux")]
-fn list_processes() -> Vec<(Process, i32)> {
-    let processes = std::fs::read_dir("/proc").into_iter().flatten().flatten();
-    let pids = processes.filter_map(|entry| Pid::from_raw(entry.file_name().to_str()?.parse().ok()?));
-    pids.filter_map(read_process).collect()
+fn list_processes() -> Vec<Process> {
+    let Ok(entries) = std::fs::read_dir("/proc") else {
+        return Vec::new();
+    };
+    let pid_of = |entry: std::fs::DirEntry| {
+        let number = entry.file_name().to_str()?.parse().ok()?;
+        Pid::from_raw(number)
+    };
+    entries.flatten().filter_map(pid_of).filter_map(read_process).collect()
 }
 
-/// Returns a process and the id of its parent, if it is alive.
+/// Returns a process if it is alive.
 #[cfg(target_os = "linux")]
-fn read_process(pid: Pid) -> Option<(Process, i32)> {
+fn read_process(pid: Pid) -> Option<Process> {
     let text = std::fs::read(format!("/proc/{}/stat", pid.as_raw_nonzero())).ok()?;
     let text = String::from_utf8_lossy(&text);
     // Split after the program name, which can contain spaces and parentheses.
-    let mut fields = text.rsplit_once(") ")?.1.split(' ');
-    let (state, parent, group) = (
-        fields.next()?,
-        fields.next()?.parse().ok()?,
-        fields.next()?.parse().ok()?,
-    );
-    (!["Z", "X"].contains(&state)).then_some((Process { pid, group }, parent))
+    let (_, after_name) = text.rsplit_once(") ")?;
+    let mut fields = after_name.split(' ');
+    let state = fields.next()?;
+    let parent = fields.next()?.parse().ok()?;
+    let group = fields.next()?.parse().ok()?;
+    let has_exited = state == "Z" || state == "X";
+    if has_exited {
+        return None;
+    }
+    Some(Process { pid, parent, group })
 }
 
 #[cfg(not(target_os = "linux"))]
-fn read_process(pid: Pid) -> Option<(Process, i32)> {
-    list_processes().into_iter().find(|(process, _)| process.pid == pid)
+fn read_process(pid: Pid) -> Option<Process> {
+    list_processes().into_iter().find(|process| process.pid == pid)
 }
 
 #[cfg(not(target_os = "linux"))]
-fn list_processes() -> Vec<(Process, i32)> {
+fn list_processes() -> Vec<Process> {
     let output = std::process::Command::new("ps")
         .args(["-axo", "pid=,ppid=,pgid="])
         .output();
     let text = output.map(|output| output.stdout).unwrap_or_default();
     let text = String::from_utf8_lossy(&text);
-    let line = |line: &str| {
+    let parse_line = |line: &str| {
         let mut numbers = line.split_whitespace().map(str::parse::<i32>);
-        let (pid, parent, group) = (numbers.next()?.ok()?, numbers.next()?.ok()?, numbers.next()?.ok()?);
-        let pid = Pid::from_raw(pid)?;
-        Some((Process { pid, group }, parent))
+        let pid = Pid::from_raw(numbers.next()?.ok()?)?;
+        let parent = numbers.next()?.ok()?;
+        let group = numbers.next()?.ok()?;
+        Some(Process { pid, parent, group })
     };
-    text.lines().filter_map(line).collect()
+    text.lines().filter_map(parse_line).collect()
 }

@@ -29,20 +29,36 @@ while :; do s=; if read -r line; then echo; elif [ -z "$s" ]; then exit; fi; don
 pub struct Witness {
     pub pid: Pid,
     socket: UnixStream,
-    /// The lines of the witness with their times. `None` is an empty line.
-    reports: Receiver<(Option<i32>, Duration)>,
+    reports: Receiver<Report>,
     /// For each reported signal, the time until which it counts as the one that `ticketlock lock` has received.
     valid_until: HashMap<i32, Duration>,
+}
+
+/// A line that the witness has printed.
+enum Report {
+    /// It has received the signal with this number. `time` is when the line was read, on the boot clock.
+    Signal { number: i32, time: Duration },
+    /// It has answered a line of its input, so it has reported all earlier signals.
+    Answer,
 }
 
 impl Witness {
     /// Starts the witness in the current process group. Fails on a system without a shell.
     pub fn start() -> io::Result<Self> {
         let (socket, theirs) = UnixStream::pair()?;
-        let (lines, (sender, reports)) = (BufReader::new(socket.try_clone()?).lines(), channel());
+        let reader = BufReader::new(socket.try_clone()?);
+        let (sender, reports) = channel();
         std::thread::Builder::new().name("witness".to_owned()).spawn(move || {
-            let mut lines = lines.map_while(Result::ok);
-            lines.try_for_each(|line| sender.send((line.parse().ok(), BootClock.now())))
+            for line in reader.lines().map_while(Result::ok) {
+                let time = BootClock.now();
+                let report = match line.parse() {
+                    Ok(number) => Report::Signal { number, time },
+                    Err(_) => Report::Answer,
+                };
+                if sender.send(report).is_err() {
+                    return;
+                }
+            }
         })?;
         // The script is not an argument, so that it does not fill the output of `ps`.
         let child = Command::new("/bin/sh")
@@ -64,6 +80,7 @@ impl Witness {
 
     /// Returns true if the witness has also received the signal that `ticketlock lock` has received at `time`. Blocks until that is known.
     pub fn has_received(&mut self, signal: Signal, time: Duration) -> bool {
+        // Give the sender the time to reach the witness, too. A late answer to an earlier question must not end this wait.
         while self.read_reports(time + SENDING_TIME) {}
         // A shell handles its signals before it answers, however long it had to wait for the processor.
         if self.socket.write_all(b"\n").is_ok() {
@@ -75,11 +92,13 @@ impl Witness {
         time <= *until
     }
 
-    /// Reads reports until `deadline`, or until an empty line. Returns true in the second case.
+    /// Reads reports until `deadline`, or until a [`Report::Answer`]. Returns true in the second case.
     fn read_reports(&mut self, deadline: Duration) -> bool {
-        while let Ok((signal, time)) = self.reports.recv_timeout(deadline.saturating_sub(BootClock.now())) {
-            let Some(signal) = signal else { return true };
-            self.valid_until.insert(signal, time + REPORTING_TIME);
+        while let Ok(report) = self.reports.recv_timeout(deadline.saturating_sub(BootClock.now())) {
+            let Report::Signal { number, time } = report else {
+                return true;
+            };
+            self.valid_until.insert(number, time + REPORTING_TIME);
         }
         false
     }
