@@ -57,14 +57,19 @@ impl CredentialArgs {
     }
 
     pub fn has_token(&self) -> bool {
-        self.token_file.is_some() || std::env::var_os(TOKEN_VARIABLE).is_some_and(|it| !it.is_empty())
+        self.token_file.is_some() || std::env::var_os(TOKEN_VARIABLE).is_some_and(|token| !token.is_empty())
     }
 
     /// Adds only the settings for encrypted connections.
     pub fn apply_tls(&self, builder: ClientBuilder) -> ClientBuilder {
-        let tls = self.ca.iter().fold(ClientTls::new(), ClientTls::ca_file);
-        let identity = self.cert.iter().zip(&self.cert_key);
-        builder.tls(identity.fold(tls, |tls, (certificate, key)| tls.certificate(certificate, key)))
+        let mut tls = ClientTls::new();
+        if let Some(ca) = &self.ca {
+            tls = tls.ca_file(ca);
+        }
+        if let (Some(certificate), Some(key)) = (&self.cert, &self.cert_key) {
+            tls = tls.certificate(certificate, key);
+        }
+        builder.tls(tls)
     }
 }
 
@@ -78,6 +83,6 @@ pub struct ConnectionArgs {
     pub server: ServerArgs,
     /// Name of this client, shown to other users and in the server's log. Default: USER@HOST.
     #[arg(long, env = "TICKETLOCK_OWNER")]
-    #[arg(value_parser = StringValueParser::new().map(|it| it.trim_end_matches(['\r', '\n']).to_owned()))]
+    #[arg(value_parser = StringValueParser::new().map(|name| name.trim_end_matches(['\r', '\n']).to_owned()))]
     pub owner: Option<String>,
 }

@@ -21,29 +21,37 @@ The keys are those that `ticketlock ls` lists, with settings such as TICKETLOCK_
 
 /// Returns the keys that start with the word before the cursor.
 pub fn complete_keys(word: &OsStr) -> Vec<CompletionCandidate> {
-    let list = async {
-        let mut command = Command::new(std::env::current_exe()?);
-        command
-            .args(["ls", "--output=json", "--"])
-            .arg(word)
-            .kill_on_drop(true)
-            .output()
-            .await
-    };
     // On errors, return no candidates: a message would appear in the middle of the user's command line.
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let Ok(Ok(Ok(listed))) = runtime.map(|runtime| runtime.block_on(async { timeout(LIST_TIMEOUT, list).await }))
-    else {
+    let Ok(listed) = run_ls(word) else {
         return Vec::new();
     };
-    // The completion scripts do not quote candidates, so the shell would interpret other characters. A hyphen would begin an option.
-    let is_plain =
-        |key: &String| !key.starts_with('-') && key.chars().all(|it| it.is_alphanumeric() || "/_.-@%+,".contains(it));
-    let locks = serde_json::Deserializer::from_slice(&listed.stdout)
-        .into_iter::<Value>()
-        .map_while(Result::ok);
-    let keys = locks
-        .filter_map(|lock| Some(lock.get("key")?.as_str()?.to_owned()))
-        .filter(is_plain);
-    keys.map(CompletionCandidate::new).collect()
+    let locks = serde_json::Deserializer::from_slice(&listed).into_iter::<Value>();
+    let mut candidates = Vec::new();
+    for lock in locks.map_while(Result::ok) {
+        if let Some(key) = lock.get("key").and_then(Value::as_str)
+            && is_plain(key)
+        {
+            candidates.push(CompletionCandidate::new(key));
+        }
+    }
+    candidates
+}
+
+/// Runs `ticketlock ls` for a prefix, and returns its output. Fails after [`LIST_TIMEOUT`].
+fn run_ls(prefix: &OsStr) -> anyhow::Result<Vec<u8>> {
+    let mut command = Command::new(std::env::current_exe()?);
+    command
+        .args(["ls", "--output=json", "--"])
+        .arg(prefix)
+        .kill_on_drop(true);
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let output = runtime.block_on(async { timeout(LIST_TIMEOUT, command.output()).await })??;
+    Ok(output.stdout)
+}
+
+/// Returns true if a key can be inserted as it is. The completion scripts do not quote candidates, so the shell would interpret other
+/// characters. A hyphen would begin an option.
+fn is_plain(key: &str) -> bool {
+    let is_allowed = |letter: char| letter.is_alphanumeric() || "/_.-@%+,".contains(letter);
+    !key.starts_with('-') && key.chars().all(is_allowed)
 }

@@ -10,12 +10,14 @@ use ticketlock::limits::{LimitValue, Limits};
 pub struct LimitArgs(pub Limits);
 
 impl clap::Args for LimitArgs {
-    fn augment_args(command: Command) -> Command {
+    fn augment_args(mut command: Command) -> Command {
         let defaults = Limits::default();
-        let options = Limits::DESCRIPTIONS
-            .iter()
-            .filter_map(|(name, description)| Some(limit_option(name, description, defaults.get(name)?)));
-        command.args(options)
+        for (name, description) in Limits::DESCRIPTIONS {
+            if let Some(default) = defaults.get(name) {
+                command = command.arg(limit_option(name, description, default));
+            }
+        }
+        command
     }
 
     fn augment_args_for_update(command: Command) -> Command {
@@ -47,8 +49,11 @@ fn limit_option(name: &'static str, description: &'static str, default: LimitVal
             LimitValue::Time(_) => LimitValue::Time(parse_duration(text)?),
             LimitValue::Count(_) => LimitValue::Count(text.parse().map_err(|_| "must be a number".to_owned())?),
         };
-        let checked = Limits::default().set(name, value);
-        checked.map(|()| value).map_err(|error| error.to_string())
+        // Setting the value checks its range.
+        match Limits::default().set(name, value) {
+            Ok(()) => Ok(value),
+            Err(error) => Err(error.to_string()),
+        }
     };
     let value_name = match default {
         LimitValue::Time(_) => "DURATION",

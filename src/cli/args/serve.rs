@@ -172,11 +172,10 @@ fn parse_prefix(text: &str) -> Result<String, String> {
 }
 
 fn parse_shards(text: &str) -> Result<u32, String> {
-    let count = text
-        .parse()
-        .ok()
-        .filter(|count: &u32| count.is_power_of_two() && *count <= 1024);
-    count.ok_or_else(|| "must be a power of two from 1 to 1024".to_owned())
+    match text.parse::<u32>() {
+        Ok(count) if count.is_power_of_two() && count <= 1024 => Ok(count),
+        _ => Err("must be a power of two from 1 to 1024".to_owned()),
+    }
 }
 
 /// An address to listen on: `HOST:PORT`, or `:PORT` for all addresses of this machine.
@@ -190,11 +189,10 @@ impl FromStr for ListenAddress {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let parts = text
-            .trim()
-            .rsplit_once(':')
-            .and_then(|(host, port)| Some((host, port.parse().ok()?)));
-        let (host, port) = parts.ok_or("expected HOST:PORT or :PORT")?;
+        let expected = "expected HOST:PORT or :PORT";
+        let (host, port) = text.trim().rsplit_once(':').ok_or(expected)?;
+        let port = port.parse().map_err(|_| expected)?;
+        // An IPv6 address is written in brackets.
         let host = host
             .strip_prefix('[')
             .and_then(|host| host.strip_suffix(']'))

@@ -19,7 +19,8 @@ pub fn apply(
     path: &Path,
     problems: &mut Vec<String>,
 ) -> BTreeMap<String, String> {
-    let (name, mut sources) = (shown_path(path), BTreeMap::new());
+    let name = shown_path(path);
+    let mut sources = BTreeMap::new();
     let text = read_text(path).unwrap_or_else(|error| {
         problems.push(format!("{name}: {error}"));
         String::new()
@@ -27,29 +28,26 @@ pub fn apply(
     let place = |start: usize| format!("{name}, line {}", line_at(&text, start));
     let (table, errors) = DeTable::parse_recoverable(&text);
     for error in errors.iter().take(PROBLEMS_MAX) {
+        let source = place(error.span().unwrap_or_default().start);
+        let problem = without_values(error.message());
         problems.push(format!(
-            "{}: {}",
-            place(error.span().unwrap_or_default().start),
-            without_values(error.message()) + ". Put texts in straight quotes, and use ordinary spaces"
+            "{source}: {problem}. Put texts in straight quotes, and use ordinary spaces"
         ));
     }
     if !errors.is_empty() {
-        // A file that is not TOML can be a key or a password.
+        // Report nothing of its content, because a file that is not TOML can be a key or a password.
         return sources;
     }
     let mut entries: Vec<_> = table.into_inner().into_iter().collect();
     entries.sort_by_key(|(key, _)| key.span().start);
     for (key, value) in entries {
         let option = key.get_ref().replace('_', "-");
-        let is_known = known.iter().any(|it| it.get_long() == Some(&option));
+        let is_known = known.iter().any(|setting| setting.get_long() == Some(&option));
         if problems.len() >= PROBLEMS_MAX {
             break;
         }
-        let source = format!(
-            "{}: {}",
-            place(key.span().start),
-            if is_name(&option) { &option } else { "***" }
-        );
+        let shown_option = if is_name(&option) { &option } else { "***" };
+        let source = format!("{}: {shown_option}", place(key.span().start));
         let result = match text_of(value.get_ref()) {
             _ if !is_known => Err(
                 "there is no such setting; settings are the options that --help shows with an environment variable, \
@@ -60,7 +58,9 @@ pub fn apply(
             None => Err("must be text, a number, true, false, or a list of these".to_owned()),
         };
         match result {
-            Ok(()) => drop(sources.insert(option, source)),
+            Ok(()) => {
+                sources.insert(option, source);
+            }
             Err(problem) => problems.push(format!("{source}: {problem}")),
         }
     }
@@ -82,13 +82,15 @@ fn text_of(value: &DeValue<'_>) -> Option<String> {
     }
 }
 
+/// Makes a value the default of a setting, or returns why it is invalid. Settings that this subcommand does not have are ignored.
 fn set_default(command: &mut Command, name: &str, value: &str) -> Result<(), String> {
     let option = command
         .get_arguments()
-        .find(|it| it.get_long() == Some(name) && is_setting(it));
+        .find(|option| option.get_long() == Some(name) && is_setting(option));
     if let Some(option) = option.cloned() {
         let value = accept(&option, value.as_ref())?;
-        *command = std::mem::take(command).mut_arg(option.get_id(), |it| it.required(false).default_value(value));
+        *command =
+            std::mem::take(command).mut_arg(option.get_id(), |option| option.required(false).default_value(value));
     }
     Ok(())
 }

@@ -17,7 +17,7 @@ use ticketlock_input::{MONTHS, has_months, read_text, without_secrets};
 use super::args::Args;
 use super::args::connection::HOST_FILE;
 use super::args::help::with_groups;
-use value::{FILE_VARIABLE, change_all, has_type, hide_secrets, is_setting, remove_invalid};
+use value::{FILE_VARIABLE, change_all, has_type, hide_secrets, is_setting, remove_invalid, without_variable};
 
 /// The settings of a subcommand, and where they come from.
 #[derive(Default)]
@@ -27,9 +27,16 @@ pub struct Settings {
     /// Messages about what is allowed, but probably a mistake.
     pub warnings: Vec<String>,
     /// The options of the subcommand, with their values.
-    values: Vec<(Arg, Option<String>)>,
+    values: Vec<OptionValue>,
     /// For the name of an option, the option, variable, or file and line that has set it.
     sources: BTreeMap<String, String>,
+}
+
+#[derive(PartialEq)]
+struct OptionValue {
+    option: Arg,
+    /// `None` if the option is not set and has no default. Several values are separated by commas.
+    value: Option<String>,
 }
 
 impl Settings {
@@ -38,67 +45,80 @@ impl Settings {
         let (args, settings) = Self::read_with(arguments.clone(), None)?;
         let host_file = Path::new(HOST_FILE);
         // The token and the certificates in that file are not meant for other servers.
-        let is_host_server = |(option, urls): &(Arg, Option<String>)| {
-            let text = || read_text(host_file).unwrap_or_default();
-            let is_named = |url: &str| text().split(['"', '\'', ',', ' ']).any(|it| it == url.trim());
-            option.get_id() == "endpoint"
-                && (settings.is_default("endpoint") || urls.iter().flat_map(|it| it.split(',')).all(is_named))
-        };
-        if host_file.exists() && settings.values.iter().any(is_host_server) {
+        if host_file.exists() && settings.uses_servers_of(host_file) {
             return Self::read_with(arguments, Some(host_file));
         }
         Ok((args, settings))
     }
 
+    /// Returns true if the subcommand connects to a server, and its endpoints are either not set, or all named in the file of the host.
+    fn uses_servers_of(&self, host_file: &Path) -> bool {
+        let Some(endpoint) = self.values.iter().find(|entry| entry.option.get_id() == "endpoint") else {
+            return false;
+        };
+        if self.is_default("endpoint") {
+            return true;
+        }
+        let Some(urls) = &endpoint.value else {
+            return true;
+        };
+        let text = read_text(host_file).unwrap_or_default();
+        let words: Vec<&str> = text.split(['"', '\'', ',', ' ']).collect();
+        urls.split(',').all(|url| words.contains(&url.trim()))
+    }
+
+    /// Parses the arguments twice. The first pass only finds the subcommand and the configuration file. The values of the files and the
+    /// environment then become the defaults of that subcommand for the second pass.
     fn read_with(arguments: Vec<OsString>, host_file: Option<&Path>) -> Result<(Args, Self), clap::Error> {
-        let (mut command, mut settings) = (
-            change_all(with_groups(Args::command()), value::prepare),
-            Self::default(),
-        );
-        let known = command.get_subcommands().flat_map(Command::get_arguments);
-        let known: Vec<Arg> = known.filter(|it| is_setting(it)).cloned().collect();
-        settings.warnings = environment::find_misspelt(&known);
-        // Only the parser knows which words belong to the command of `ticketlock lock`. Errors are reported below.
-        let first = change_all(command.clone(), |it| it.env(None::<&str>)).ignore_errors(true);
-        let first = first.try_get_matches_from(&arguments).unwrap_or_default();
-        if let Some((name, given)) = first.subcommand() {
-            let file = given.get_one::<PathBuf>("config").or(first.get_one("config")).cloned();
-            let file = file.or_else(|| Some(value::trim_path(std::env::var_os(FILE_VARIABLE)?.into())));
-            command = command
-                .mut_arg("config", |it| it.env(None::<&str>))
-                .mut_subcommand(name, |mut command| {
-                    let Self { problems, sources, .. } = &mut settings;
-                    if let Some(path) = host_file {
-                        *sources = file::apply(&mut command, &known, path, problems);
-                        environment::prefer_token(&mut command);
+        let mut command = change_all(with_groups(Args::command()), value::prepare);
+        let all_options = command.get_subcommands().flat_map(Command::get_arguments);
+        let known: Vec<Arg> = all_options.filter(|option| is_setting(option)).cloned().collect();
+        let mut settings = Self {
+            warnings: environment::find_misspelt(&known),
+            ..Self::default()
+        };
+        // Only the parser knows which words belong to the command of `ticketlock lock`. The second pass reports errors.
+        let lenient = change_all(command.clone(), without_variable).ignore_errors(true);
+        let first_pass = lenient.try_get_matches_from(&arguments).unwrap_or_default();
+        if let Some((name, given)) = first_pass.subcommand() {
+            let file = match given.get_one::<PathBuf>("config").or(first_pass.get_one("config")) {
+                Some(path) => Some(path.clone()),
+                None => std::env::var_os(FILE_VARIABLE).map(|path| value::trim_path(path.into())),
+            };
+            command = command.mut_arg("config", without_variable);
+            command = command.mut_subcommand(name, |mut subcommand| {
+                let Self { problems, sources, .. } = &mut settings;
+                if let Some(path) = host_file {
+                    *sources = file::apply(&mut subcommand, &known, path, problems);
+                    environment::prefer_token(&mut subcommand);
+                }
+                match file {
+                    Some(path) if path.as_os_str().is_empty() => {
+                        problems.push(format!("{FILE_VARIABLE}: {}", environment::EMPTY))
                     }
-                    match file {
-                        Some(path) if path.as_os_str().is_empty() => {
-                            problems.push(format!("{FILE_VARIABLE}: {}", environment::EMPTY))
-                        }
-                        Some(path) => sources.extend(file::apply(&mut command, &known, &path, problems)),
-                        None => {}
-                    }
-                    sources.extend(environment::apply(&mut command, given, problems));
-                    command
-                });
+                    Some(path) => sources.extend(file::apply(&mut subcommand, &known, &path, problems)),
+                    None => {}
+                }
+                sources.extend(environment::apply(&mut subcommand, given, problems));
+                subcommand
+            });
         }
         let matches = settings.parse(&mut command, arguments).map_err(hide_secrets)?;
-        if let Some((name, matches)) = matches.subcommand() {
-            for option in command
-                .find_subcommand(name)
-                .into_iter()
-                .flat_map(Command::get_arguments)
-            {
+        if let Some((name, matches)) = matches.subcommand()
+            && let Some(subcommand) = command.find_subcommand(name)
+        {
+            for option in subcommand.get_arguments() {
                 settings.add_value(option, matches);
             }
         }
-        let position = |option: &Arg| known.iter().position(|it| it.get_id() == option.get_id());
-        settings.values.retain(|(option, _)| position(option).is_some());
-        settings.values.sort_by_key(|(option, _)| position(option));
+        // Keep only the settings, in the order of their declaration.
+        let position = |option: &Arg| known.iter().position(|setting| setting.get_id() == option.get_id());
+        settings.values.retain(|entry| position(&entry.option).is_some());
+        settings.values.sort_by_key(|entry| position(&entry.option));
         Ok((Args::from_arg_matches(&matches)?, settings))
     }
 
+    /// Parses the arguments. The parser stops at the first invalid value, so this notes the problem, removes that option, and tries again.
     fn parse(&mut self, command: &mut Command, mut arguments: Vec<OsString>) -> Result<ArgMatches, clap::Error> {
         let mut first_error = None;
         loop {
@@ -119,14 +139,21 @@ impl Settings {
         }
     }
 
+    /// Records the value of an option and its source, and warns about values that are probably mistakes.
     fn add_value(&mut self, option: &Arg, matches: &ArgMatches) {
-        let (id, Some(name)) = (option.get_id().as_str(), option.get_long()) else {
+        let id = option.get_id().as_str();
+        let Some(name) = option.get_long() else {
             return;
         };
         let Ok(Some(values)) = matches.try_get_raw(id) else {
-            return self.values.push((option.clone(), None));
+            self.values.push(OptionValue {
+                option: option.clone(),
+                value: None,
+            });
+            return;
         };
-        let value = values.map(|it| it.to_string_lossy()).collect::<Vec<_>>().join(",");
+        let values: Vec<_> = values.map(|value| value.to_string_lossy()).collect();
+        let value = values.join(",");
         if matches.value_source(id) == Some(ValueSource::CommandLine) {
             self.sources.insert(name.to_owned(), format!("--{name}"));
         }
@@ -139,7 +166,10 @@ impl Settings {
                 "{source}: the space or line end is a part of the last parameter"
             ));
         }
-        self.values.push((option.clone(), Some(value)));
+        self.values.push(OptionValue {
+            option: option.clone(),
+            value: Some(value),
+        });
     }
 
     /// True if no option, variable or file has set this option.
@@ -150,7 +180,7 @@ impl Settings {
     /// Returns the settings in the format of the configuration file, with their sources.
     pub fn to_toml(&self) -> String {
         let mut text = String::new();
-        for (option, value) in &self.values {
+        for OptionValue { option, value } in &self.values {
             let name = option.get_long().unwrap_or_default();
             let Some(value) = value.as_deref().map(without_secrets) else {
                 let _ = writeln!(text, "# {name} is not set");
@@ -174,10 +204,9 @@ impl Settings {
 
     /// Returns the names of the settings that have another value than in `earlier`.
     pub fn differences(&self, earlier: &Self) -> Vec<String> {
-        let changed = self.values.iter().filter(|it| !earlier.values.contains(it));
-        changed
-            .filter_map(|(option, _)| Some(option.get_long()?.to_owned()))
-            .collect()
+        let changed = self.values.iter().filter(|entry| !earlier.values.contains(entry));
+        let names = changed.filter_map(|entry| entry.option.get_long());
+        names.map(str::to_owned).collect()
     }
 }
 

@@ -1,7 +1,7 @@
 //! Checks single values, so that all problems can be reported at once, with their sources and without secrets.
 
 use std::ffi::{OsStr, OsString};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use clap::builder::{PathBufValueParser, TypedValueParser as _, ValueParser};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
@@ -18,7 +18,14 @@ pub fn is_setting(option: &Arg) -> bool {
 
 /// Changes each option of the program and of its subcommands.
 pub fn change_all(command: Command, change: fn(Arg) -> Arg) -> Command {
-    command.mut_args(change).mut_subcommands(|it| it.mut_args(change))
+    command
+        .mut_args(change)
+        .mut_subcommands(|subcommand| subcommand.mut_args(change))
+}
+
+/// Makes the parser ignore the environment variable of an option.
+pub fn without_variable(option: Arg) -> Arg {
+    option.env(None::<&str>)
 }
 
 /// Keeps the values of variables out of `--help`, and lets the names of files have spaces around them.
@@ -26,19 +33,26 @@ pub fn prepare(option: Arg) -> Arg {
     if option.get_env().is_none() {
         return option;
     }
-    match option.hide_env_values(true) {
-        file if has_type(&file, "FILE") => file.value_parser(PathBufValueParser::new().map(trim_path)),
-        other => other,
+    let option = option.hide_env_values(true);
+    if has_type(&option, "FILE") {
+        option.value_parser(PathBufValueParser::new().map(trim_path))
+    } else {
+        option
     }
 }
 
+/// Returns true if `--help` shows this name for the value of the option, such as `FILE` or `DURATION`.
 pub fn has_type(option: &Arg, name: &str) -> bool {
-    option.get_value_names().unwrap_or_default().iter().any(|it| it == name)
+    let value_names = option.get_value_names().unwrap_or_default();
+    value_names.iter().any(|value_name| value_name == name)
 }
 
+/// Removes the spaces around a path, unless a file has exactly this name.
 pub fn trim_path(path: PathBuf) -> PathBuf {
-    let text = path.to_str().filter(|_| !path.exists());
-    text.map_or(&*path, |text| Path::new(text.trim())).to_owned()
+    match path.to_str() {
+        Some(text) if !path.exists() => PathBuf::from(text.trim()),
+        _ => path,
+    }
 }
 
 /// Returns a valid value: the same one, or else the one without spaces and commas around it.
@@ -46,10 +60,13 @@ pub fn accept(option: &Arg, value: &OsStr) -> Result<OsString, String> {
     let Err(problem) = check_value(option, value) else {
         return Ok(value.to_owned());
     };
-    let trimmed = value
-        .to_str()
-        .map(|text| OsString::from(text.trim().trim_end_matches(',')));
-    trimmed.filter(|it| check_value(option, it).is_ok()).ok_or(problem)
+    if let Some(text) = value.to_str() {
+        let trimmed = OsString::from(text.trim().trim_end_matches(','));
+        if check_value(option, &trimmed).is_ok() {
+            return Ok(trimmed);
+        }
+    }
+    Err(problem)
 }
 
 /// Checks a value of an option without the others.
@@ -63,9 +80,12 @@ fn check_value(option: &Arg, value: &OsStr) -> Result<(), String> {
         .no_binary_name(true)
         .arg(only)
         .try_get_matches_from([value]);
-    parsed
-        .map(drop)
-        .map_err(|error| problem_of(&error, option.get_id() == "store"))
+    // The URL of a store can contain a password.
+    let is_secret = option.get_id() == "store";
+    match parsed {
+        Ok(_) => Ok(()),
+        Err(error) => Err(problem_of(&error, is_secret)),
+    }
 }
 
 /// Returns the problem without the name of the option.
@@ -89,27 +109,33 @@ pub fn remove_invalid(arguments: &mut Vec<OsString>, error: &clap::Error) -> Opt
     if !matches!(error.kind(), ErrorKind::InvalidValue | ErrorKind::ValueValidation) {
         return None;
     }
-    let (Some(ContextValue::String(usage)), Some(ContextValue::String(value))) =
-        (error.get(ContextKind::InvalidArg), error.get(ContextKind::InvalidValue))
-    else {
+    let Some(ContextValue::String(usage)) = error.get(ContextKind::InvalidArg) else {
+        return None;
+    };
+    let Some(ContextValue::String(value)) = error.get(ContextKind::InvalidValue) else {
         return None;
     };
     if value.is_empty() {
         // The value is missing.
         return None;
     }
-    let option = usage
-        .split([' ', '=', '['])
-        .next()
-        .filter(|option| option.starts_with("--"))?;
+    // `usage` is a text such as `--ttl <DURATION>`.
+    let option = usage.split([' ', '=', '[']).next()?;
+    if !option.starts_with("--") {
+        return None;
+    }
+    let with_equals_sign = format!("{option}=");
     let position = arguments
         .iter()
-        .take_while(|it| *it != "--")
-        .position(|word| word == option || word.to_string_lossy().starts_with(&format!("{option}=")))?;
-    if arguments.remove(position) == option && position < arguments.len() {
+        .take_while(|word| *word != "--")
+        .position(|word| word == option || word.to_string_lossy().starts_with(&with_equals_sign))?;
+    let removed = arguments.remove(position);
+    let is_value_in_next_word = removed == option;
+    if is_value_in_next_word && position < arguments.len() {
         arguments.remove(position);
     }
-    Some(format!("{option}: {}", problem_of(error, option == "--store")))
+    let is_secret = option == "--store";
+    Some(format!("{option}: {}", problem_of(error, is_secret)))
 }
 
 /// Removes secrets from an error of the parser, which quotes the word that it does not understand.
