@@ -45,31 +45,46 @@ pub fn default_owner() -> String {
     // The variable USER is not reliable: it is wrong with sudo, and missing in cron jobs and containers.
     let user = whoami::username().unwrap_or_else(|_| format!("uid{}", rustix::process::geteuid().as_raw()));
     let owner = format!("{user}@{}", host_name());
-    owner.chars().filter(|it| !it.is_control()).take(128).collect()
+    owner.chars().filter(|letter| !letter.is_control()).take(128).collect()
 }
 
 pub fn host_name() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
 }
 
+/// Returns true if a call was refused because its key is being moved to another partition.
 pub fn is_moving(error: &Error) -> bool {
     error.reason() == "PREFIX_MOVING"
 }
 
 /// Counts how often a command has followed its key to another partition.
 #[derive(Default)]
-pub struct Redirects(u32);
+pub struct Redirects {
+    followed: u32,
+}
+
+/// The partition at which a command has to try again.
+pub struct Redirect {
+    pub endpoints: Vec<String>,
+    /// The time to wait before these servers are asked.
+    pub pause: Duration,
+}
 
 impl Redirects {
-    /// If the key belongs to another partition, returns its servers, and the pause before they are asked. Two partitions can refer to each
-    /// other until both have read the assignment.
-    pub fn follow(&mut self, error: &Error) -> Option<(Vec<String>, Duration)> {
-        let endpoints = error.metadata("endpoints").filter(|it| !it.is_empty())?;
-        if error.reason() != "WRONG_PARTITION" || self.0 >= REDIRECTS_MAX {
+    /// Returns the partition that an error refers to. Returns `None` for other errors, and after [`REDIRECTS_MAX`] redirects.
+    pub fn follow(&mut self, error: &Error) -> Option<Redirect> {
+        let endpoints = error.metadata("endpoints")?;
+        if endpoints.is_empty() || error.reason() != "WRONG_PARTITION" || self.followed >= REDIRECTS_MAX {
             return None;
         }
-        let pause = REDIRECT_PAUSE * self.0.min(1);
-        self.0 += 1;
-        Some((endpoints.split(',').map(str::to_owned).collect(), pause))
+        // Two partitions can refer to each other until both have read the assignment, so only the first redirect has no pause.
+        let pause = if self.followed == 0 {
+            Duration::ZERO
+        } else {
+            REDIRECT_PAUSE
+        };
+        self.followed += 1;
+        let endpoints = endpoints.split(',').map(str::to_owned).collect();
+        Some(Redirect { endpoints, pause })
     }
 }

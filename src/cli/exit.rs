@@ -32,9 +32,10 @@ pub fn code_of_error(error: &anyhow::Error) -> ExitCode {
     if error.is::<ConfigurationError>() {
         return ExitCode::from(CONFIGURATION);
     }
-    error
-        .downcast_ref()
-        .map_or(ExitCode::FAILURE, |error| ExitCode::from(code_of_client_error(error)))
+    match error.downcast_ref() {
+        Some(client_error) => ExitCode::from(code_of_client_error(client_error)),
+        None => ExitCode::FAILURE,
+    }
 }
 
 /// Returns the exit code for an error of the client.
@@ -58,10 +59,11 @@ pub fn code_of_client_error(error: &Error) -> u8 {
 
 /// Returns the exit code that a shell would return for this status: 128+n if signal n ended the command.
 pub fn code_of_status(status: ExitStatus) -> u8 {
-    let code = status
-        .code()
-        .or_else(|| status.signal().map(|signal| 128 + signal))
-        .unwrap_or(1);
+    let code = match (status.code(), status.signal()) {
+        (Some(code), _) => code,
+        (None, Some(signal)) => 128 + signal,
+        (None, None) => 1,
+    };
     u8::try_from(code & 0xff).unwrap_or(1)
 }
 

@@ -34,10 +34,8 @@ use supervisor::ipc;
 /// Parses the arguments, and runs the subcommand.
 pub fn main() -> ExitCode {
     // The supervisor has no settings, and must not fail because of them.
-    if std::env::args_os()
-        .nth(1)
-        .is_some_and(|it| it == ipc::SUPERVISOR_ARGUMENT)
-    {
+    let first_argument = std::env::args_os().nth(1);
+    if first_argument.is_some_and(|argument| argument == ipc::SUPERVISOR_ARGUMENT) {
         return supervisor::main().unwrap_or_else(report_error);
     }
     completions::handle_completion_request();
@@ -46,14 +44,17 @@ pub fn main() -> ExitCode {
         Err(error) => {
             // The parser also returns the texts of --help and --version as errors, but prints them to standard output.
             let code = if error.use_stderr() { exit::USAGE } else { 0 };
-            return error.print().map_or(ExitCode::FAILURE, |()| ExitCode::from(code));
+            return match error.print() {
+                Ok(()) => ExitCode::from(code),
+                Err(_) => ExitCode::FAILURE,
+            };
         }
     };
+    // The server reports warnings and problems itself, together with those of its files.
     if !matches!(args.command, Command::Serve(_)) {
-        settings
-            .warnings
-            .iter()
-            .for_each(|warning| print_message(&format!("warning: {warning}")));
+        for warning in &settings.warnings {
+            print_message(&format!("warning: {warning}"));
+        }
         if !settings.problems.is_empty() {
             print_message(&list_problems(&settings.problems));
             return ExitCode::from(exit::USAGE);
@@ -64,14 +65,17 @@ pub fn main() -> ExitCode {
 
 /// Runs a command. If its key belongs to another partition, runs it again with the servers of that one.
 async fn run_in_partition(command: Command, settings: Settings) -> anyhow::Result<ExitCode> {
-    let (mut result, mut redirects) = (run(command, settings).await, client::Redirects::default());
-    while let Some(error) = result.as_ref().err().and_then(|error| error.downcast_ref())
-        && let Some((endpoints, pause)) = redirects.follow(error)
+    let mut result = run(command, settings).await;
+    let mut redirects = client::Redirects::default();
+    // Each run consumes its arguments, so they are parsed again.
+    while let Err(error) = &result
+        && let Some(client_error) = error.downcast_ref()
+        && let Some(redirect) = redirects.follow(client_error)
         && let Ok((mut args, settings)) = Settings::read(std::env::args_os().collect())
         && let Some(server) = args.command.server_mut()
     {
-        server.endpoint = endpoints;
-        tokio::time::sleep(pause).await;
+        server.endpoint = redirect.endpoints;
+        tokio::time::sleep(redirect.pause).await;
         result = run(args.command, settings).await;
     }
     result
@@ -130,7 +134,7 @@ fn hint_for(error: &anyhow::Error) -> &'static str {
     let Some(Error::Connect(failures)) = error.downcast_ref() else {
         return "";
     };
-    let is_missing = |it: &ConnectFailure| it.is_retryable && it.endpoint == DEFAULT_ENDPOINT;
+    let is_missing = |failure: &ConnectFailure| failure.is_retryable && failure.endpoint == DEFAULT_ENDPOINT;
     if failures.iter().all(is_missing) {
         ". Start one with `ticketlock serve`, or name another with --endpoint or in /etc/ticketlock/client.toml"
     } else {
@@ -158,10 +162,9 @@ mod tests {
     #[test]
     fn the_hint_is_for_the_default_address() {
         let hint = |endpoint: &str, is_retryable| {
-            let (endpoint, message) = (endpoint.to_owned(), String::new());
             let failure = ConnectFailure {
-                endpoint,
-                message,
+                endpoint: endpoint.to_owned(),
+                message: String::new(),
                 is_retryable,
             };
             hint_for(&Error::Connect(vec![failure]).into())

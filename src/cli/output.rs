@@ -34,49 +34,53 @@ pub fn print_message(text: &str) {
 
 /// As [`printable`], but keeps line ends and tabs.
 pub fn printable_lines(text: &str) -> String {
-    let parts = text.split_inclusive(['\n', '\t']).map(|part| {
+    let mut result = String::new();
+    for part in text.split_inclusive(['\n', '\t']) {
         let content = part.trim_end_matches(['\n', '\t']);
-        printable(content) + part.get(content.len()..).unwrap_or_default()
-    });
-    parts.collect()
+        let separator = part.get(content.len()..).unwrap_or_default();
+        result += &printable(content);
+        result += separator;
+    }
+    result
 }
 
 /// Returns a text as one argument for POSIX shells and fish. Characters that cannot be printed are written as their bytes.
 pub fn shell_word(text: &str) -> String {
-    if !text.is_empty()
-        && text
-            .chars()
-            .all(|it| it.is_ascii_alphanumeric() || "@%+:,./-_".contains(it))
-    {
+    let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "@%+:,./-_".contains(letter);
+    if !text.is_empty() && text.chars().all(is_plain) {
         return text.to_owned();
     }
-    let quoted = text.chars().map(|letter| match letter.to_string() {
-        // Outside of the quotes, because fish also knows escapes inside of them.
-        letter if letter == "'" || letter == "\\" => format!("'\\{letter}'"),
-        letter if printable(&letter) == letter => letter,
-        letter => {
-            let bytes: String = letter.bytes().map(|byte| format!("\\{byte:03o}")).collect();
-            format!("'\"$(printf '{bytes}')\"'")
+    let mut quoted = String::new();
+    for letter in text.chars().map(String::from) {
+        if letter == "'" || letter == "\\" {
+            // Escape these outside of the quotes, because fish also interprets escapes inside of them.
+            quoted += &format!("'\\{letter}'");
+        } else if printable(&letter) == letter {
+            quoted += &letter;
+        } else {
+            let octal_bytes: String = letter.bytes().map(|byte| format!("\\{byte:03o}")).collect();
+            quoted += &format!("'\"$(printf '{octal_bytes}')\"'");
         }
-    });
-    format!("'{}'", quoted.collect::<String>())
+    }
+    format!("'{quoted}'")
 }
 
-/// Tells the reader of a list which keys it does not contain.
-pub fn print_scope(scope: &PartitionScope) {
-    let others = match scope.other_partitions.join(", ") {
-        names if names.is_empty() => names,
-        names => format!("; further keys belong to {names}, and may be held there"),
-    };
-    print_message(&format!(
-        "these are the keys of the partition {}{others}",
-        scope.partition
-    ));
+/// Tells the reader of a list which keys it does not contain. Prints nothing without a scope, which only servers with partitions send.
+pub fn print_scope(scope: Option<&PartitionScope>) {
+    let Some(scope) = scope else { return };
+    let mut text = format!("these are the keys of the partition {}", scope.partition);
+    let others = scope.other_partitions.join(", ");
+    if !others.is_empty() {
+        text += &format!("; further keys belong to {others}, and may be held there");
+    }
+    print_message(&text);
 }
 
 /// Adds a field to a JSON object, unless it has no value.
 pub fn with_field(mut object: Value, name: &str, value: Option<impl Into<Value>>) -> Value {
-    if let Some((fields, value)) = object.as_object_mut().zip(value) {
+    if let Some(fields) = object.as_object_mut()
+        && let Some(value) = value
+    {
         fields.insert(name.to_owned(), value.into());
     }
     object
@@ -84,8 +88,8 @@ pub fn with_field(mut object: Value, name: &str, value: Option<impl Into<Value>>
 
 /// Returns true if an error only means that the reader of our output has closed it.
 pub fn is_broken_pipe(error: &anyhow::Error) -> bool {
-    let io = error.downcast_ref::<io::Error>();
-    io.is_some_and(|it| it.kind() == io::ErrorKind::BrokenPipe)
+    let io_error = error.downcast_ref::<io::Error>();
+    io_error.is_some_and(|error| error.kind() == io::ErrorKind::BrokenPipe)
 }
 
 /// Prints a JSON object as one line.
@@ -121,15 +125,39 @@ pub fn table(rows: &[Vec<String>]) -> String {
     text
 }
 
+/// Returns the first row of a [`table`].
+pub fn header(titles: &[&str]) -> Vec<String> {
+    titles.iter().map(|&title| title.to_owned()).collect()
+}
+
+/// A row of [`table_with_details`].
+pub struct DetailedRow {
+    pub cells: Vec<String>,
+    /// Words that follow the cells, and are not aligned.
+    pub details: Vec<String>,
+}
+
+impl DetailedRow {
+    pub fn header(titles: &[&str]) -> Self {
+        Self {
+            cells: header(titles),
+            details: vec!["DETAILS".to_owned()],
+        }
+    }
+}
+
 /// As [`table`], for rows that end with details. Those that do not fit behind the columns continue on indented lines.
-pub fn table_with_details(rows: Vec<(Vec<String>, Vec<String>)>) -> String {
-    let (cells, details): (Vec<_>, Vec<_>) = rows.into_iter().unzip();
+pub fn table_with_details(rows: Vec<DetailedRow>) -> String {
+    let (cells, details): (Vec<_>, Vec<_>) = rows.into_iter().map(|row| (row.cells, row.details)).unzip();
     let columns = table(&cells);
-    let width = columns.lines().map(|it| it.chars().count()).max().unwrap_or(0) + 1;
-    let lines = columns.lines().zip(details);
-    lines
-        .map(|(line, words)| wrapped(format!("{line:<width$}"), &words, DETAILS_INDENT) + "\n")
-        .collect()
+    let longest_line = columns.lines().map(|line| line.chars().count()).max();
+    let width = longest_line.unwrap_or(0) + 1;
+    let mut text = String::new();
+    for (line, words) in columns.lines().zip(details) {
+        text += &wrapped(format!("{line:<width$}"), &words, DETAILS_INDENT);
+        text.push('\n');
+    }
+    text
 }
 
 /// Appends words to a line, and continues on indented lines where it would become too wide.
@@ -174,7 +202,7 @@ pub fn describe_promotion(Promotion { by, reason, .. }: &Promotion, who: &str) -
     printable(&format!("{} has promoted {who}: {reason}", or_operator(by)))
 }
 
-/// The API accepts calls without the name of their operator.
+/// Returns the name of an operator, or a general term if it is empty. The API accepts calls without that name.
 pub fn or_operator(name: &str) -> &str {
     if name.is_empty() { "an operator" } else { name }
 }
@@ -190,27 +218,38 @@ pub fn mode_text(mode: Mode) -> String {
 
 /// Formats the address and the metadata of a client as `name=value` pairs.
 pub fn client_pairs(address: &str, metadata: &BTreeMap<String, String>) -> Vec<String> {
-    let address = (!address.is_empty()).then(|| pair("address", address));
-    let metadata = metadata.iter().map(|(name, value)| pair(name, value));
-    address.into_iter().chain(metadata).collect()
+    let mut pairs = Vec::new();
+    if !address.is_empty() {
+        pairs.push(pair("address", address));
+    }
+    for (name, value) in metadata {
+        pairs.push(pair(name, value));
+    }
+    pairs
 }
 
 /// Formats `name=value`. Each part is quoted if it could be taken for further pairs.
 pub fn pair(name: &str, value: &str) -> String {
-    let word = |text: &str, has_separator: bool| {
-        if has_separator || text.is_empty() || text.contains(|it: char| it.is_whitespace() || it == '"') {
-            format!("{:?}", printable(text))
-        } else {
-            printable(text)
-        }
+    let is_ambiguous = |text: &str| text.is_empty() || text.contains(char::is_whitespace) || text.contains('"');
+    let quoted = |text: &str| format!("{:?}", printable(text));
+    let name = if is_ambiguous(name) || name.contains('=') {
+        quoted(name)
+    } else {
+        printable(name)
     };
-    format!("{}={}", word(name, name.contains('=')), word(value, false))
+    let value = if is_ambiguous(value) {
+        quoted(value)
+    } else {
+        printable(value)
+    };
+    format!("{name}={value}")
 }
 
 pub fn ms(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
+/// Returns the values of the JSON fields `mode` and `permits`.
 pub fn mode_json(mode: Mode) -> (&'static str, Option<u32>) {
     match mode {
         Mode::Exclusive => ("EXCLUSIVE", None),
@@ -219,37 +258,37 @@ pub fn mode_json(mode: Mode) -> (&'static str, Option<u32>) {
     }
 }
 
-pub fn holder_json(it: &Holder) -> Value {
-    let (mode, permits) = mode_json(it.mode);
+pub fn holder_json(holder: &Holder) -> Value {
+    let (mode, permits) = mode_json(holder.mode);
     json!({
-        "owner": it.owner,
-        "ticket": it.ticket,
-        "fencing_token": it.fencing_token,
+        "owner": holder.owner,
+        "ticket": holder.ticket,
+        "fencing_token": holder.fencing_token,
         "mode": mode,
         "permits": permits,
-        "hold_count": it.hold_count,
-        "held_ms": ms(it.held),
-        "lease_left_ms": ms(it.lease_left),
-        "connected": it.connected,
-        "metadata": it.metadata,
-        "address": it.address,
-        "slot": it.slot,
-        "recovered": it.recovered,
+        "hold_count": holder.hold_count,
+        "held_ms": ms(holder.held),
+        "lease_left_ms": ms(holder.lease_left),
+        "connected": holder.connected,
+        "metadata": holder.metadata,
+        "address": holder.address,
+        "slot": holder.slot,
+        "recovered": holder.recovered,
     })
 }
 
-fn waiter_json(it: &Waiter) -> Value {
-    let (mode, permits) = mode_json(it.mode);
+fn waiter_json(waiter: &Waiter) -> Value {
+    let (mode, permits) = mode_json(waiter.mode);
     json!({
-        "owner": it.owner,
-        "ticket": it.ticket,
-        "position": it.position,
+        "owner": waiter.owner,
+        "ticket": waiter.ticket,
+        "position": waiter.position,
         "mode": mode,
         "permits": permits,
-        "waited_ms": ms(it.waited),
-        "connected": it.connected,
-        "metadata": it.metadata,
-        "address": it.address,
+        "waited_ms": ms(waiter.waited),
+        "connected": waiter.connected,
+        "metadata": waiter.metadata,
+        "address": waiter.address,
     })
 }
 
@@ -269,24 +308,34 @@ pub fn info_json(info: &LockInfo) -> Value {
 
 /// As [`info_json`], with the freeze, the members and the promotions.
 pub fn detailed_info_json(info: &LockInfo, details: &LockDetails) -> Value {
-    let holders = info
-        .holders
-        .iter()
-        .map(|it| with_field(holder_json(it), "member", details.members.get(&it.ticket).cloned()));
-    let promotion =
-        |it: &Promotion| json!({ "ticket": it.ticket, "owner": it.owner, "by": it.by, "reason": it.reason });
-    let object = with_field(info_json(info), "holders", Some(Vec::from_iter(holders)));
-    let object = with_field(
-        object,
-        "promotions",
-        Some(Vec::from_iter(details.promotions.iter().map(promotion))),
-    );
+    let mut holders = Vec::new();
+    for holder in &info.holders {
+        let member = details.members.get(&holder.ticket).cloned();
+        holders.push(with_field(holder_json(holder), "member", member));
+    }
+    let promotions: Vec<Value> = details.promotions.iter().map(promotion_json).collect();
+    let object = with_field(info_json(info), "holders", Some(holders));
+    let object = with_field(object, "promotions", Some(promotions));
     with_field(object, "freeze", details.freeze.as_ref().map(freeze_json))
 }
 
-pub fn freeze_json(it: &Freeze) -> Value {
-    let is_exact = matches!(it.scope, FreezeScope::Key(_));
-    json!({ "prefix": it.scope.text(), "is_exact": is_exact, "by": it.by, "reason": it.reason, "until": time_text(it.until) })
+fn promotion_json(promotion: &Promotion) -> Value {
+    json!({
+        "ticket": promotion.ticket,
+        "owner": promotion.owner,
+        "by": promotion.by,
+        "reason": promotion.reason,
+    })
+}
+
+pub fn freeze_json(freeze: &Freeze) -> Value {
+    json!({
+        "prefix": freeze.scope.text(),
+        "is_exact": matches!(freeze.scope, FreezeScope::Key(_)),
+        "by": freeze.by,
+        "reason": freeze.reason,
+        "until": time_text(freeze.until),
+    })
 }
 
 pub fn outcome_json(outcome: &Outcome) -> Value {

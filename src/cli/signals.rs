@@ -37,28 +37,29 @@ pub struct ReceivedSignal {
 /// Receives the signals in [`FORWARDED`]. Signals that were ignored when the program started stay ignored, as `nohup` requires.
 pub struct ForwardedSignals {
     received: mpsc::UnboundedReceiver<ReceivedSignal>,
+    /// True if SIGINT was received.
     was_interrupted: bool,
 }
 
 impl ForwardedSignals {
     pub fn listen() -> io::Result<Self> {
-        let mut signals =
-            SignalsInfo::<WithOrigin>::new(FORWARDED.into_iter().filter(|it| !is_ignored(*it)).map(Signal::as_raw))?;
+        let handled = FORWARDED.into_iter().filter(|signal| !is_ignored(*signal));
+        let mut signals = SignalsInfo::<WithOrigin>::new(handled.map(Signal::as_raw))?;
         let (sender, received) = mpsc::unbounded_channel();
         std::thread::Builder::new().name("signals".to_owned()).spawn(move || {
             for origin in &mut signals {
                 let Some(signal) = Signal::from_named_raw(origin.signal) else {
                     continue;
                 };
-                let process = origin.process.filter(|_| matches!(origin.cause, Cause::Sent(_)));
-                let sender_pid = process.map(|process| process.pid);
-                if sender
-                    .send(ReceivedSignal {
-                        signal,
-                        sender: sender_pid,
-                    })
-                    .is_err()
-                {
+                let sender_pid = match (origin.cause, origin.process) {
+                    (Cause::Sent(_), Some(process)) => Some(process.pid),
+                    _ => None,
+                };
+                let received = ReceivedSignal {
+                    signal,
+                    sender: sender_pid,
+                };
+                if sender.send(received).is_err() {
                     return;
                 }
             }
@@ -74,7 +75,9 @@ impl ForwardedSignals {
             // Does not happen: the thread runs until the program ends.
             return std::future::pending().await;
         };
-        self.was_interrupted |= received.signal == Signal::INT;
+        if received.signal == Signal::INT {
+            self.was_interrupted = true;
+        }
         received
     }
 
@@ -112,6 +115,7 @@ pub fn is_ignored(signal: Signal) -> bool {
 /// Returns true if the process with this name in `/proc` ignores the signal.
 pub fn is_ignored_by(process: impl std::fmt::Display, signal: Signal) -> bool {
     let status = std::fs::read_to_string(format!("/proc/{process}/status")).unwrap_or_default();
+    // This line has a hexadecimal mask, whose lowest bit stands for signal 1.
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     let mask = mask
         .and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok())
@@ -131,20 +135,13 @@ impl ServerSignals {
         let mut signals = Signals::new(signals.map(Signal::as_raw))?;
         let (sender, received) = mpsc::unbounded_channel();
         std::thread::Builder::new().name("signals".to_owned()).spawn(move || {
-            let stop = signals.forever().filter_map(Signal::from_named_raw).find(|signal| {
+            for signal in signals.forever().filter_map(Signal::from_named_raw) {
                 // An error means that the server is already stopping.
-                let _ = sender.send(*signal);
-                *signal != Signal::HUP
-            });
-            if stop.is_none() {
-                return;
+                let _ = sender.send(signal);
+                if signal != Signal::HUP {
+                    exit_later(exit_after);
+                }
             }
-            let (_sender, never) = std::sync::mpsc::channel::<()>();
-            let _ = never.recv_timeout(exit_after);
-            tracing::error!(
-                "the server did not stop in time, so the process ends now; acknowledged changes are not lost"
-            );
-            std::process::exit(1);
         })?;
         Ok(Self { received })
     }
@@ -157,6 +154,15 @@ impl ServerSignals {
             None => std::future::pending().await,
         }
     }
+}
+
+/// Blocks this thread for `delay`, and then ends the process with an error. An orderly shutdown ends the process before that.
+fn exit_later(delay: Duration) -> ! {
+    // Nothing is sent on this channel, so the wait always lasts until its timeout.
+    let (_sender, never) = std::sync::mpsc::channel::<()>();
+    let _ = never.recv_timeout(delay);
+    tracing::error!("the server did not stop in time, so the process ends now; acknowledged changes are not lost");
+    std::process::exit(1);
 }
 
 /// Returns 128+n for signal n, as shells do.

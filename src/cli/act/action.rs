@@ -9,7 +9,8 @@ use crate::cli::args::connection::ConnectionArgs;
 use crate::cli::client::{connect, operator_builder};
 use crate::cli::output::{Format, print_json, printable};
 
-/// Acts over the socket of the server. The token is only used if that is not possible, because it could be invalid.
+/// Runs `act` with a client that has no token, which reaches a server on this machine over its socket for operators. If that has no
+/// effect, runs it again with the token. The token is not tried first, because it could be invalid.
 pub async fn as_operator<T>(
     connection: &ConnectionArgs,
     act: impl AsyncFn(&Client) -> Result<T, Error>,
@@ -17,14 +18,17 @@ pub async fn as_operator<T>(
     let had_no_effect = |error: &Error| {
         matches!(error, Error::Connect(_)) || ["UNIMPLEMENTED", "PERMISSION_DENIED"].contains(&error.reason())
     };
-    match act(&operator_builder(connection).connect().await?).await {
+    let without_token = operator_builder(connection).connect().await?;
+    match act(&without_token).await {
         Err(error) if had_no_effect(&error) && connection.server.credentials.has_token() => {
-            Ok(act(&connect(connection).await?).await?)
+            let with_token = connect(connection).await?;
+            Ok(act(&with_token).await?)
         }
         result => Ok(result?),
     }
 }
 
+/// Prints `object` as JSON, or `message` for people, and returns `code`. The message goes to standard error unless the code is 0.
 pub fn print_result(
     format: Format,
     key: &str,

@@ -15,73 +15,81 @@ use crate::cli::client::connect;
 use crate::cli::exit;
 use crate::cli::output::{printable, short_duration};
 
+/// The response of the server, in the forms that the command prints.
+struct Verdict {
+    /// The field `result` of the JSON output.
+    result: &'static str,
+    message: String,
+    exit_code: u8,
+}
+
+impl Verdict {
+    fn success(result: &'static str, message: &str) -> Self {
+        Self::failure(result, message, 0)
+    }
+
+    fn failure(result: &'static str, message: &str, exit_code: u8) -> Self {
+        Self {
+            result,
+            message: message.to_owned(),
+            exit_code,
+        }
+    }
+
+    fn unknown() -> Self {
+        Self::failure("UNKNOWN", "unknown response: the server is newer than this program", 1)
+    }
+}
+
 pub async fn renew(args: RenewArgs) -> anyhow::Result<ExitCode> {
     let client = connect(&args.connection).await?;
-    let (result, message, code, ttl_ms) = match client.renew(&args.key, args.token, args.ttl).await? {
+    let mut ttl_ms = 0;
+    let verdict = match client.renew(&args.key, args.token, args.ttl).await? {
         RenewResult::Renewed { ttl } => {
-            let message = format!("renewed for {}", short_duration(ttl));
-            ("RENEWED", message, 0, u64::try_from(ttl.as_millis())?)
+            ttl_ms = u64::try_from(ttl.as_millis())?;
+            Verdict::success("RENEWED", &format!("renewed for {}", short_duration(ttl)))
         }
-        RenewResult::NotHeld => (
-            "NOT_HELD",
-            "the lock is not held with this token".to_owned(),
-            exit::LOST,
-            0,
-        ),
+        RenewResult::NotHeld => Verdict::failure("NOT_HELD", "the lock is not held with this token", exit::LOST),
         RenewResult::InvalidTtl => {
             let limits = client.server_info().await?.limits;
             let limit = |name| short_duration(Duration::from_millis(limits.get(name).copied().unwrap_or_default()));
             let message = format!("--ttl must be {} to {}", limit("ttl_min_ms"), limit("ttl_max_ms"));
-            ("INVALID_TTL", message, exit::USAGE, 0)
+            Verdict::failure("INVALID_TTL", &message, exit::USAGE)
         }
-        _ => (
-            "UNKNOWN",
-            "unknown response: the server is newer than this program".to_owned(),
-            1,
-            0,
-        ),
+        _ => Verdict::unknown(),
     };
-    let object = json!({ "key": args.key, "fencing_token": args.token, "result": result, "ttl_ms": ttl_ms });
-    print_result(args.output, &args.key, &message, &object, code)
+    let object = json!({ "key": args.key, "fencing_token": args.token, "result": verdict.result, "ttl_ms": ttl_ms });
+    print_result(args.output, &args.key, &verdict.message, &object, verdict.exit_code)
 }
 
 pub async fn unlock(args: UnlockArgs) -> anyhow::Result<ExitCode> {
     let client = connect(&args.connection).await?;
-    let outcome = args.failed.map_or_else(Outcome::success, Outcome::failure);
-    let (result, message, code) = match client.unlock_token(&args.key, args.token, outcome).await? {
-        UnlockResult::Released { claims_left: 0 } => ("RELEASED", "unlocked".to_owned(), 0),
-        UnlockResult::Released { claims_left } => (
-            "RELEASED",
-            format!("still held by {claims_left} other requests of the same owner"),
-            0,
-        ),
-        UnlockResult::AlreadyReleased { ended_by: Some(reason) } => (
-            "ALREADY_RELEASED",
-            format!("the lock was no longer held: {reason}"),
-            exit::LOST,
-        ),
-        UnlockResult::AlreadyReleased { ended_by: None } => {
-            ("ALREADY_RELEASED", "the lock was no longer held".to_owned(), exit::LOST)
-        }
-        UnlockResult::NotFound => (
-            "NOT_FOUND",
-            "no lock was ever granted with this token".to_owned(),
-            exit::LOST,
-        ),
-        UnlockResult::LockByOther => (
-            "LOCK_BY_OTHER",
-            "this token belongs to another owner".to_owned(),
-            exit::LOST,
-        ),
-        UnlockResult::Cancelled => ("CANCELLED", "removed from the queue".to_owned(), 0),
-        _ => (
-            "UNKNOWN",
-            "unknown response: the server is newer than this program".to_owned(),
-            1,
-        ),
+    let outcome = match args.failed {
+        Some(note) => Outcome::failure(note),
+        None => Outcome::success(),
     };
-    let object = json!({ "key": args.key, "fencing_token": args.token, "result": result });
-    print_result(args.output, &args.key, &message, &object, code)
+    let verdict = match client.unlock_token(&args.key, args.token, outcome).await? {
+        UnlockResult::Released { claims_left: 0 } => Verdict::success("RELEASED", "unlocked"),
+        UnlockResult::Released { claims_left } => {
+            let message = format!("still held by {claims_left} other requests of the same owner");
+            Verdict::success("RELEASED", &message)
+        }
+        UnlockResult::AlreadyReleased { ended_by: Some(reason) } => {
+            let message = format!("the lock was no longer held: {reason}");
+            Verdict::failure("ALREADY_RELEASED", &message, exit::LOST)
+        }
+        UnlockResult::AlreadyReleased { ended_by: None } => {
+            Verdict::failure("ALREADY_RELEASED", "the lock was no longer held", exit::LOST)
+        }
+        UnlockResult::NotFound => Verdict::failure("NOT_FOUND", "no lock was ever granted with this token", exit::LOST),
+        UnlockResult::LockByOther => {
+            Verdict::failure("LOCK_BY_OTHER", "this token belongs to another owner", exit::LOST)
+        }
+        UnlockResult::Cancelled => Verdict::success("CANCELLED", "removed from the queue"),
+        _ => Verdict::unknown(),
+    };
+    let object = json!({ "key": args.key, "fencing_token": args.token, "result": verdict.result });
+    print_result(args.output, &args.key, &verdict.message, &object, verdict.exit_code)
 }
 
 pub async fn force_unlock(args: ForceUnlockArgs) -> anyhow::Result<ExitCode> {
@@ -89,8 +97,11 @@ pub async fn force_unlock(args: ForceUnlockArgs) -> anyhow::Result<ExitCode> {
         // If no holder has this token, the server changes nothing, so no confirmation is needed.
         let owner = match read_state(&args.connection, &args.key).await {
             Some(info) => {
-                let mut holders = info.holders.into_iter();
-                holders.find(|it| it.fencing_token == args.token).map(|it| it.owner)
+                let holder = info
+                    .holders
+                    .into_iter()
+                    .find(|holder| holder.fencing_token == args.token);
+                holder.map(|holder| holder.owner)
             }
             None => Some("its holder".to_owned()),
         };
@@ -100,38 +111,39 @@ pub async fn force_unlock(args: ForceUnlockArgs) -> anyhow::Result<ExitCode> {
             return Ok(ExitCode::FAILURE);
         }
     }
-    let result = as_operator(&args.connection, async |it| {
-        it.force_unlock(&args.key, args.token, &args.reason, it.owner()).await
-    });
-    let (result, message, owner, code) = match result.await? {
-        ForceUnlockResult::Revoked { owner } => ("REVOKED", format!("taken away from {owner}"), Some(owner), 0),
-        ForceUnlockResult::AlreadyReleased => (
-            "ALREADY_RELEASED",
-            "the lock is no longer held with this token; nothing was changed".to_owned(),
-            None,
-            exit::NOT_ACQUIRED,
-        ),
-        ForceUnlockResult::NotFound => (
-            "NOT_FOUND",
-            "no lock was ever granted with this token; nothing was changed".to_owned(),
-            None,
-            exit::NOT_ACQUIRED,
-        ),
-        _ => (
-            "UNKNOWN",
-            "unknown response: the server is newer than this program".to_owned(),
-            None,
-            1,
-        ),
+    let result = as_operator(&args.connection, async |client| {
+        client
+            .force_unlock(&args.key, args.token, &args.reason, client.owner())
+            .await
+    })
+    .await?;
+    let mut former_owner = None;
+    let verdict = match result {
+        ForceUnlockResult::Revoked { owner } => {
+            let message = format!("taken away from {owner}");
+            former_owner = Some(owner);
+            Verdict::success("REVOKED", &message)
+        }
+        ForceUnlockResult::AlreadyReleased => {
+            let message = "the lock is no longer held with this token; nothing was changed";
+            Verdict::failure("ALREADY_RELEASED", message, exit::NOT_ACQUIRED)
+        }
+        ForceUnlockResult::NotFound => {
+            let message = "no lock was ever granted with this token; nothing was changed";
+            Verdict::failure("NOT_FOUND", message, exit::NOT_ACQUIRED)
+        }
+        _ => Verdict::unknown(),
     };
-    let object = json!({ "key": args.key, "fencing_token": args.token, "result": result, "owner": owner });
-    print_result(args.output, &args.key, &message, &object, code)
+    let object =
+        json!({ "key": args.key, "fencing_token": args.token, "result": verdict.result, "owner": former_owner });
+    print_result(args.output, &args.key, &verdict.message, &object, verdict.exit_code)
 }
 
 /// Asks all holders of a key to release it.
 pub async fn revoke(args: RevokeArgs) -> anyhow::Result<ExitCode> {
     let client = connect(&args.connection).await?;
-    let (by, mut asked) = (client.owner().to_owned(), Vec::new());
+    let by = client.owner().to_owned();
+    let mut asked = Vec::new();
     for holder in client.get(&args.key).await?.holders {
         let token = holder.fencing_token;
         let result = client.revoke(&args.key, token, &args.reason, &by, args.within).await?;
@@ -151,9 +163,10 @@ pub async fn revoke(args: RevokeArgs) -> anyhow::Result<ExitCode> {
 
 pub async fn cancel(args: CancelArgs) -> anyhow::Result<ExitCode> {
     if !args.yes && std::io::stdin().is_terminal() {
-        let waiters = read_state(&args.connection, &args.key).await.map(|info| info.waiters);
-        let waiter = waiters.iter().flatten().find(|it| it.ticket == args.ticket);
-        let owner = waiter.map_or("an unknown client", |it| &it.owner);
+        let state = read_state(&args.connection, &args.key).await;
+        let waiters = state.map(|info| info.waiters).unwrap_or_default();
+        let waiter = waiters.iter().find(|waiter| waiter.ticket == args.ticket);
+        let owner = waiter.map_or("an unknown client", |waiter| &waiter.owner);
         let question = format!(
             "Remove ticket {} of {owner} from the queue of {}?",
             args.ticket, args.key
@@ -162,10 +175,12 @@ pub async fn cancel(args: CancelArgs) -> anyhow::Result<ExitCode> {
             return Ok(ExitCode::FAILURE);
         }
     }
-    let owner = as_operator(&args.connection, async |it| {
-        it.cancel_ticket(&args.key, args.ticket, &args.reason, it.owner()).await
-    });
-    let owner = owner.await?;
+    let owner = as_operator(&args.connection, async |client| {
+        client
+            .cancel_ticket(&args.key, args.ticket, &args.reason, client.owner())
+            .await
+    })
+    .await?;
     let (message, code) = match &owner {
         Some(owner) => (format!("removed ticket {} of {owner}", args.ticket), 0),
         None => (
@@ -179,7 +194,8 @@ pub async fn cancel(args: CancelArgs) -> anyhow::Result<ExitCode> {
 
 /// Returns the state of a lock for a question. Returns `None` without the permission to read it, which operators do not need.
 async fn read_state(connection: &ConnectionArgs, key: &str) -> Option<LockInfo> {
-    connect(connection).await.ok()?.get(key).await.ok()
+    let client = connect(connection).await.ok()?;
+    client.get(key).await.ok()
 }
 
 /// Asks for confirmation on the terminal.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap_complete::engine::ArgValueCompleter;
 use serde_json::json;
 use ticketlock::config::values::parse_positive;
-use ticketlock_client::{Freeze, FreezeScope, PartitionScope};
+use ticketlock_client::{FreezeScope, PartitionScope};
 
 use super::action::{as_operator, print_result};
 use crate::cli::args::connection::{ConnectionArgs, ServerArgs};
@@ -15,7 +15,7 @@ use crate::cli::args::key_completion::complete_keys;
 use crate::cli::client::connect_without_owner;
 use crate::cli::exit;
 use crate::cli::output::{
-    Format, describe_freeze, freeze_json, print_json, print_message, print_scope, printable, shown_key, table,
+    Format, describe_freeze, freeze_json, header, print_json, print_message, print_scope, printable, shown_key, table,
     time_text, with_field,
 };
 
@@ -35,8 +35,11 @@ pub struct ScopeArgs {
 
 impl ScopeArgs {
     fn into_scope(self) -> FreezeScope {
-        let prefix = FreezeScope::Prefix(self.prefix.unwrap_or_default());
-        self.key.map_or(prefix, FreezeScope::Key)
+        match self.key {
+            Some(key) => FreezeScope::Key(key),
+            // With `--all`, the prefix is empty.
+            None => FreezeScope::Prefix(self.prefix.unwrap_or_default()),
+        }
     }
 }
 
@@ -117,30 +120,25 @@ pub struct PromoteArgs {
 
 pub async fn freeze(args: FreezeArgs) -> anyhow::Result<ExitCode> {
     let scope = args.scope.into_scope();
-    let frozen = as_operator(&args.connection, async |it| {
-        it.freeze(&scope, args.duration, &args.reason, it.owner()).await
-    });
-    let (freeze, partitions) = frozen.await?;
+    let (freeze, partitions) = as_operator(&args.connection, async |client| {
+        client.freeze(&scope, args.duration, &args.reason, client.owner()).await
+    })
+    .await?;
     if matches!(&scope, FreezeScope::Key(key) if key.ends_with(['/', '*'])) {
         print_message(
             "warning: this only freezes the key with exactly this name. For the keys below it, leave out --key and any *",
         );
     }
-    let others = other_partitions(partitions, "are NOT frozen");
+    let others = warn_about_other_partitions(partitions, "are NOT frozen");
     let object = with_field(freeze_json(&freeze), "other_partitions", Some(others));
-    print_result(
-        args.output,
-        &scope_text(&scope),
-        &format!("frozen until {}", time_text(freeze.until)),
-        &object,
-        0,
-    )
+    let message = format!("frozen until {}", time_text(freeze.until));
+    print_result(args.output, &scope_text(&scope), &message, &object, 0)
 }
 
 pub async fn thaw(args: ThawArgs) -> anyhow::Result<ExitCode> {
     let scope = args.scope.into_scope();
-    let thawed = as_operator(&args.connection, async |it| {
-        it.thaw(&scope, &args.reason, it.owner()).await
+    let thawed = as_operator(&args.connection, async |client| {
+        client.thaw(&scope, &args.reason, client.owner()).await
     })
     .await?;
     for other in &thawed.remaining {
@@ -150,11 +148,12 @@ pub async fn thaw(args: ThawArgs) -> anyhow::Result<ExitCode> {
             describe_freeze(other)
         )));
     }
+    let others = warn_about_other_partitions(thawed.scope, "may still be frozen");
     let object = json!({
         "prefix": scope.text(),
         "thawed": thawed.was_frozen,
         "remaining": Vec::from_iter(thawed.remaining.iter().map(freeze_json)),
-        "other_partitions": other_partitions(thawed.scope, "may still be frozen"),
+        "other_partitions": others,
     });
     let (message, code) = match thawed.was_frozen {
         true => ("thawed", 0),
@@ -167,8 +166,8 @@ pub async fn thaw(args: ThawArgs) -> anyhow::Result<ExitCode> {
 }
 
 /// Warns about the keys that the command has not reached, and returns their partitions.
-fn other_partitions(scope: Option<PartitionScope>, state: &str) -> Vec<String> {
-    let others = scope.map(|it| it.other_partitions).unwrap_or_default();
+fn warn_about_other_partitions(scope: Option<PartitionScope>, state: &str) -> Vec<String> {
+    let others = scope.map(|scope| scope.other_partitions).unwrap_or_default();
     if !others.is_empty() {
         print_message(&format!(
             "warning: some of these keys belong to other partitions, and {state}. Repeat the command with an --endpoint of each of them: {}",
@@ -180,41 +179,44 @@ fn other_partitions(scope: Option<PartitionScope>, state: &str) -> Vec<String> {
 
 pub async fn list(args: FreezesArgs) -> anyhow::Result<ExitCode> {
     let (freezes, scope) = connect_without_owner(&args.server).await?.freezes(&args.prefix).await?;
-    scope.iter().for_each(print_scope);
+    print_scope(scope.as_ref());
     if args.output == Format::Json {
-        freezes.iter().try_for_each(|it| print_json(&freeze_json(it)))?;
+        for freeze in &freezes {
+            print_json(&freeze_json(freeze))?;
+        }
         return Ok(ExitCode::SUCCESS);
     }
-    let mut rows = vec![["KEYS", "UNTIL", "BY", "REASON"].map(str::to_owned).to_vec()];
-    let row = |it: &Freeze| {
-        vec![
-            scope_text(&it.scope),
-            time_text(it.until),
-            printable(&it.by),
-            printable(&it.reason),
-        ]
-    };
-    rows.extend(freezes.iter().map(row));
+    let mut rows = vec![header(&["KEYS", "UNTIL", "BY", "REASON"])];
+    for freeze in &freezes {
+        rows.push(vec![
+            scope_text(&freeze.scope),
+            time_text(freeze.until),
+            printable(&freeze.by),
+            printable(&freeze.reason),
+        ]);
+    }
     write!(std::io::stdout().lock(), "{}", table(&rows))?;
     Ok(ExitCode::SUCCESS)
 }
 
 pub async fn promote(args: PromoteArgs) -> anyhow::Result<ExitCode> {
-    let (key, ticket) = (&args.key, args.ticket);
-    let promoted = as_operator(&args.connection, async |it| {
-        it.promote(key, ticket, &args.reason, it.owner()).await
-    });
-    let (promotion, is_held) = promoted.await?.unzip();
-    let owner = promotion.map(|it| it.owner);
-    let (message, code) = match (&owner, is_held) {
-        (Some(owner), Some(true)) => (format!("ticket {ticket} of {owner} has the lock now"), 0),
-        (Some(owner), _) => (format!("ticket {ticket} of {owner} is next"), 0),
-        (None, _) => (
-            format!("no client waits with ticket {ticket}; nothing was changed"),
-            exit::NOT_ACQUIRED,
-        ),
+    let key = &args.key;
+    let ticket = args.ticket;
+    let promoted = as_operator(&args.connection, async |client| {
+        client.promote(key, ticket, &args.reason, client.owner()).await
+    })
+    .await?;
+    let (owner, is_held) = match promoted {
+        Some((promotion, is_held)) => (Some(promotion.owner), is_held),
+        None => (None, false),
     };
-    let object = json!({ "key": key, "ticket": ticket, "promoted": owner.is_some(), "owner": owner, "held": is_held == Some(true) });
+    let message = match &owner {
+        Some(owner) if is_held => format!("ticket {ticket} of {owner} has the lock now"),
+        Some(owner) => format!("ticket {ticket} of {owner} is next"),
+        None => format!("no client waits with ticket {ticket}; nothing was changed"),
+    };
+    let code = if owner.is_some() { 0 } else { exit::NOT_ACQUIRED };
+    let object = json!({ "key": key, "ticket": ticket, "promoted": owner.is_some(), "owner": owner, "held": is_held });
     print_result(args.output, key, &message, &object, code)
 }
 

@@ -4,7 +4,6 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap_complete::engine::ArgValueCompleter;
-use humantime::format_rfc3339_seconds;
 use serde_json::json;
 use ticketlock::config::values::parse_positive;
 
@@ -12,7 +11,7 @@ use super::action::{as_operator, print_result};
 use crate::cli::args::connection::ConnectionArgs;
 use crate::cli::args::key_completion::complete_keys;
 use crate::cli::exit;
-use crate::cli::output::{Format, print_message, shell_word};
+use crate::cli::output::{Format, print_message, shell_word, time_text};
 
 const NOT_FOUND: &str = "nothing was changed, because it was not taken by hand, or several times: `ticketlock show` has the numbers for --ticket";
 
@@ -71,7 +70,10 @@ pub async fn hold(HoldArgs { duration, manual }: HoldArgs) -> anyhow::Result<Exi
         output,
         connection,
     } = &manual;
-    let hold = as_operator(connection, async |it| it.hold(key, duration, reason, it.owner()).await).await?;
+    let hold = as_operator(connection, async |client| {
+        client.hold(key, duration, reason, client.owner()).await
+    })
+    .await?;
     if key.ends_with(['/', '*']) {
         print_message(&format!(
             "warning: this only holds the key with exactly this name, and not the keys below it. To stop those, use: ticketlock freeze {} \
@@ -79,20 +81,16 @@ pub async fn hold(HoldArgs { duration, manual }: HoldArgs) -> anyhow::Result<Exi
             shell_word(key.trim_end_matches('*'))
         ));
     }
-    let (ticket, until) = (hold.ticket, format_rfc3339_seconds(hold.until).to_string());
+    let ticket = hold.ticket;
+    let until = time_text(hold.until);
     let state = if hold.is_held {
         "held"
     } else {
         "in use or frozen, so this request waits in the queue, and is then held"
     };
     let object = json!({ "key": key, "ticket": ticket, "held": hold.is_held, "until": until });
-    print_result(
-        *output,
-        key,
-        &format!("{state} until {until}, ticket {ticket}"),
-        &object,
-        0,
-    )
+    let message = format!("{state} until {until}, ticket {ticket}");
+    print_result(*output, key, &message, &object, 0)
 }
 
 pub async fn extend(ExtendArgs { duration, target }: ExtendArgs) -> anyhow::Result<ExitCode> {
@@ -102,10 +100,13 @@ pub async fn extend(ExtendArgs { duration, target }: ExtendArgs) -> anyhow::Resu
         output,
         connection,
     } = &target.manual;
-    let until = as_operator(connection, async |it| {
-        it.extend_hold(key, target.ticket, duration, reason, it.owner()).await
-    });
-    let until = until.await?.map(|it| format_rfc3339_seconds(it).to_string());
+    let until = as_operator(connection, async |client| {
+        client
+            .extend_hold(key, target.ticket, duration, reason, client.owner())
+            .await
+    })
+    .await?;
+    let until = until.map(time_text);
     let object = json!({ "key": key, "until": until });
     match until {
         Some(until) => print_result(*output, key, &format!("ends at {until}"), &object, 0),
@@ -120,8 +121,8 @@ pub async fn release(ReleaseArgs { ticket, manual }: ReleaseArgs) -> anyhow::Res
         output,
         connection,
     } = &manual;
-    let released = as_operator(connection, async |it| {
-        it.release_hold(key, ticket, reason, it.owner()).await
+    let released = as_operator(connection, async |client| {
+        client.release_hold(key, ticket, reason, client.owner()).await
     })
     .await?;
     let (message, code) = if released {
@@ -129,11 +130,6 @@ pub async fn release(ReleaseArgs { ticket, manual }: ReleaseArgs) -> anyhow::Res
     } else {
         (NOT_FOUND, exit::NOT_ACQUIRED)
     };
-    print_result(
-        *output,
-        key,
-        message,
-        &json!({ "key": key, "released": released }),
-        code,
-    )
+    let object = json!({ "key": key, "released": released });
+    print_result(*output, key, message, &object, code)
 }

@@ -13,8 +13,8 @@ use crate::cli::args::key_completion::complete_keys;
 use crate::cli::client::connect;
 use crate::cli::exit;
 use crate::cli::output::{
-    Format, describe_freeze, freeze_json, holder_json, print_json, print_scope, printable, short_duration, shown_key,
-    table, with_field,
+    Format, describe_freeze, freeze_json, header, holder_json, print_json, print_scope, printable, short_duration,
+    shown_key, table, with_field,
 };
 
 const NO_POOL: &str = "this key has no pool: see `ticketlock pool ls`";
@@ -95,36 +95,37 @@ impl ChangeArgs {
     }
 }
 
-pub async fn run(
-    PoolArgs {
+pub async fn run(args: PoolArgs) -> anyhow::Result<ExitCode> {
+    let PoolArgs {
         action,
         output,
         connection,
-    }: PoolArgs,
-) -> anyhow::Result<ExitCode> {
+    } = args;
     match action {
         PoolAction::Set {
             change,
             members,
             capacity,
         } => {
-            let size = members.map_or(PoolSize::Capacity(capacity.unwrap_or_default()), |it| {
-                PoolSize::Members(split_names(&it))
-            });
-            let set = as_operator(&connection, async |it| {
-                it.set_pool(&change.key, size.clone(), change.reason(), it.owner())
+            let size = match members {
+                Some(lists) => PoolSize::Members(split_names(&lists)),
+                None => PoolSize::Capacity(capacity.unwrap_or_default()),
+            };
+            let pool = as_operator(&connection, async |client| {
+                client
+                    .set_pool(&change.key, size.clone(), change.reason(), client.owner())
                     .await
-            });
-            let pool = set.await?;
+            })
+            .await?;
             print_result(output, &pool.key, &summary(&pool), &pool_json(&pool), 0)
         }
         PoolAction::Ls { prefix } => list(&connection, &prefix, output).await,
         PoolAction::Show { key } => show(&connection, &key, output).await,
-        PoolAction::TakeOut(args) => set_member(&connection, &args, true, output).await,
-        PoolAction::PutBack(args) => set_member(&connection, &args, false, output).await,
+        PoolAction::TakeOut(args) => set_member(&connection, &args, MemberChange::TakeOut, output).await,
+        PoolAction::PutBack(args) => set_member(&connection, &args, MemberChange::PutBack, output).await,
         PoolAction::Remove(change) => {
-            let removed = as_operator(&connection, async |it| {
-                it.remove_pool(&change.key, change.reason(), it.owner()).await
+            let removed = as_operator(&connection, async |client| {
+                client.remove_pool(&change.key, change.reason(), client.owner()).await
             })
             .await?;
             let (message, code) = if removed {
@@ -132,78 +133,80 @@ pub async fn run(
             } else {
                 (NO_POOL, exit::NOT_ACQUIRED)
             };
-            print_result(
-                output,
-                &change.key,
-                message,
-                &json!({ "key": change.key, "removed": removed }),
-                code,
-            )
+            let object = json!({ "key": change.key, "removed": removed });
+            print_result(output, &change.key, message, &object, code)
         }
     }
 }
 
-/// The names may come from a file, as in `--members "$(cat devices.txt)"`. The server removes the spaces around them.
+/// Splits the values of `--members` at commas and line ends. They may come from a file, as in `--members "$(cat devices.txt)"`, so empty
+/// lines, a byte order mark, and a comma at the end of a line are ignored. The server removes the spaces around a name.
 fn split_names(lists: &[String]) -> Vec<String> {
-    let lines = lists
-        .iter()
-        .flat_map(|it| it.split(['\n', '\r']))
-        .map(|it| it.trim_start_matches('\u{feff}').trim());
-    let lines = lines
-        .map(|it| it.strip_suffix(',').unwrap_or(it))
-        .filter(|it| !it.is_empty());
-    lines.flat_map(|it| it.split(',')).map(str::to_owned).collect()
+    let mut names = Vec::new();
+    for line in lists.iter().flat_map(|list| list.split(['\n', '\r'])) {
+        let line = line.trim_start_matches('\u{feff}').trim();
+        let line = line.strip_suffix(',').unwrap_or(line);
+        if !line.is_empty() {
+            names.extend(line.split(',').map(str::to_owned));
+        }
+    }
+    names
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum MemberChange {
+    TakeOut,
+    PutBack,
 }
 
 async fn set_member(
     connection: &ConnectionArgs,
     args: &MemberArgs,
-    is_out: bool,
+    change: MemberChange,
     output: Format,
 ) -> anyhow::Result<ExitCode> {
-    let (key, name, reason) = (&args.change.key, &args.member, args.change.reason());
-    let member = as_operator(connection, async |it| {
-        it.set_member(key, name, is_out, reason, it.owner()).await
+    let key = &args.change.key;
+    let name = &args.member;
+    let reason = args.change.reason();
+    let is_out = change == MemberChange::TakeOut;
+    let member = as_operator(connection, async |client| {
+        client.set_member(key, name, is_out, reason, client.owner()).await
     })
     .await?;
-    let message = match member.as_ref().map(|it| &it.holder) {
+    let message = match &member {
         None => format!(
             "nothing was changed, because there is no pool with the member {name:?}: see `ticketlock pool show`"
         ),
-        Some(Some(holder)) if is_out => format!("{name} is taken out; {} keeps it until its lock ends", holder.owner),
+        Some(PoolMember {
+            holder: Some(holder), ..
+        }) if is_out => format!("{name} is taken out; {} keeps it until its lock ends", holder.owner),
         Some(_) if is_out => format!("{name} is taken out"),
         Some(_) => format!("{name} is put back"),
     };
     let object = json!({ "key": key, "member": member.as_ref().map(member_json) });
-    print_result(output, key, &message, &object, member.map_or(exit::NOT_ACQUIRED, |_| 0))
+    let code = if member.is_some() { 0 } else { exit::NOT_ACQUIRED };
+    print_result(output, key, &message, &object, code)
 }
 
 async fn list(connection: &ConnectionArgs, prefix: &str, output: Format) -> anyhow::Result<ExitCode> {
     let (pools, scope) = connect(connection).await?.pools(prefix).await?;
-    scope.iter().for_each(print_scope);
+    print_scope(scope.as_ref());
     if output == Format::Json {
-        pools.iter().try_for_each(|it| print_json(&pool_json(it)))?;
+        for pool in &pools {
+            print_json(&pool_json(pool))?;
+        }
         return Ok(ExitCode::SUCCESS);
     }
-    let mut rows = vec![
-        ["KEY", "MEMBERS", "FREE", "OUT", "HOLDERS", "WAITING"]
-            .map(str::to_owned)
-            .to_vec(),
-    ];
-    for it in &pools {
-        let counts = [
-            it.capacity.into(),
-            it.free_total.into(),
-            it.out_total.into(),
-            it.holders_total,
-            it.waiters_total,
-        ];
-        rows.push(
-            [shown_key(&it.key)]
-                .into_iter()
-                .chain(counts.map(|it| it.to_string()))
-                .collect(),
-        );
+    let mut rows = vec![header(&["KEY", "MEMBERS", "FREE", "OUT", "HOLDERS", "WAITING"])];
+    for pool in &pools {
+        rows.push(vec![
+            shown_key(&pool.key),
+            pool.capacity.to_string(),
+            pool.free_total.to_string(),
+            pool.out_total.to_string(),
+            pool.holders_total.to_string(),
+            pool.waiters_total.to_string(),
+        ]);
     }
     write!(std::io::stdout().lock(), "{}", table(&rows))?;
     Ok(ExitCode::SUCCESS)
@@ -211,38 +214,28 @@ async fn list(connection: &ConnectionArgs, prefix: &str, output: Format) -> anyh
 
 async fn show(connection: &ConnectionArgs, key: &str, output: Format) -> anyhow::Result<ExitCode> {
     let Some(pool) = connect(connection).await?.pool(key).await? else {
-        return print_result(
-            output,
-            key,
-            NO_POOL,
-            &json!({ "key": key, "members": null }),
-            exit::NOT_ACQUIRED,
-        );
+        let object = json!({ "key": key, "members": null });
+        return print_result(output, key, NO_POOL, &object, exit::NOT_ACQUIRED);
     };
     if output == Format::Json {
         let members = Vec::from_iter(pool.members.iter().map(member_json));
         print_json(&with_field(pool_json(&pool), "members", Some(members)))?;
         return Ok(ExitCode::SUCCESS);
     }
-    let mut rows = vec![
-        ["MEMBER", "STATE", "HOLDER", "HELD", "NOTE"]
-            .map(str::to_owned)
-            .to_vec(),
-    ];
-    for it in &pool.members {
-        let note = match &it.out {
+    let mut rows = vec![header(&["MEMBER", "STATE", "HOLDER", "HELD", "NOTE"])];
+    for member in &pool.members {
+        let note = match &member.out {
             Some((by, reason)) => format!("taken out by {by}: {reason}"),
-            None if it.is_removed => "removed from the pool".to_owned(),
+            None if member.is_removed => "removed from the pool".to_owned(),
             None => String::new(),
         };
-        let holder = it
-            .holder
-            .as_ref()
-            .map(|it| [printable(&it.owner), short_duration(it.held)]);
-        let [owner, held] = holder.unwrap_or_else(|| ["-"; 2].map(str::to_owned));
+        let (owner, held) = match &member.holder {
+            Some(holder) => (printable(&holder.owner), short_duration(holder.held)),
+            None => ("-".to_owned(), "-".to_owned()),
+        };
         rows.push(vec![
-            printable(&it.name),
-            state_of(it).to_owned(),
+            printable(&member.name),
+            state_of(member).to_owned(),
             owner,
             held,
             printable(&note),
@@ -259,7 +252,6 @@ async fn show(connection: &ConnectionArgs, key: &str, output: Format) -> anyhow:
 }
 
 fn summary(pool: &Pool) -> String {
-    let frozen = pool.freeze.as_ref().map(|it| format!("; {}", describe_freeze(it)));
     let Pool {
         capacity,
         free_total,
@@ -269,10 +261,13 @@ fn summary(pool: &Pool) -> String {
         ..
     } = pool;
     let members = if *capacity == 1 { "member" } else { "members" };
-    format!(
-        "{capacity} {members}, {free_total} free, {out_total} out, {holders_total} in use, {waiters_total} waiting{}",
-        frozen.unwrap_or_default()
-    )
+    let mut text = format!(
+        "{capacity} {members}, {free_total} free, {out_total} out, {holders_total} in use, {waiters_total} waiting"
+    );
+    if let Some(freeze) = &pool.freeze {
+        text += &format!("; {}", describe_freeze(freeze));
+    }
+    text
 }
 
 fn state_of(member: &PoolMember) -> &'static str {

@@ -82,8 +82,10 @@ impl PhaseResult {
 pub struct BenchResult {
     /// Phases in the order in which they took place.
     pub phases: Vec<PhaseResult>,
-    /// Lowest and highest number of operations that a single worker completed. Both are 0 if the workload does not count them.
-    pub operations_per_worker: (u64, u64),
+    /// Lowest number of operations that a single worker completed, or 0 if the workload does not count them.
+    pub least_served: u64,
+    /// Highest number of operations that a single worker completed, or 0 if the workload does not count them.
+    pub most_served: u64,
     /// Number of failed operations.
     pub errors: u64,
 }

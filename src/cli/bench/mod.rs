@@ -17,7 +17,8 @@ use serde_json::json;
 use ticketlock::config::values::parse_positive;
 
 use super::args::connection::ConnectionArgs;
-use super::output::{Format, print_json, table};
+use super::client::{builder_without_owner, default_owner};
+use super::output::{Format, header, print_json, table};
 use super::signals::{self, ForwardedSignals};
 use measure::{BenchResult, PhaseResult, Stopwatch};
 
@@ -81,16 +82,13 @@ pub async fn run(mut args: BenchArgs) -> anyhow::Result<ExitCode> {
     args.connections = args.connections.min(args.workers.max(2));
     let mut clients = Vec::new();
     for number in 0..args.connections {
-        let owner = args
-            .connection
-            .owner
-            .clone()
-            .unwrap_or_else(super::client::default_owner);
-        let client = super::client::builder_without_owner(&args.connection.server)?
+        let owner = args.connection.owner.clone().unwrap_or_else(default_owner);
+        let client = builder_without_owner(&args.connection.server)?
             .owner(format!("{owner}/bench-{number}"))
             .plain_streams(args.plain)
-            .connect();
-        clients.push(client.await?);
+            .connect()
+            .await?;
+        clients.push(client);
     }
     let stopwatch = Stopwatch::start();
     let progress = tokio::spawn(show_progress(stopwatch, args.duration));
@@ -127,7 +125,10 @@ async fn show_progress(stopwatch: Stopwatch, duration: Duration) {
 
 fn print_result(args: &BenchArgs, result: &BenchResult) -> anyhow::Result<ExitCode> {
     let mut stdout = std::io::stdout().lock();
-    let workload = args.workload.to_possible_value().map(|it| it.get_name().to_owned());
+    let workload = args
+        .workload
+        .to_possible_value()
+        .map(|value| value.get_name().to_owned());
     let workload = workload.unwrap_or_default();
     let transport = if args.plain { "plain streams" } else { "sessions" };
     if args.output == Format::Json {
@@ -138,8 +139,8 @@ fn print_result(args: &BenchArgs, result: &BenchResult) -> anyhow::Result<ExitCo
             "workers": args.workers,
             "connections": args.connections,
             "errors": result.errors,
-            "least_served": result.operations_per_worker.0,
-            "most_served": result.operations_per_worker.1,
+            "least_served": result.least_served,
+            "most_served": result.most_served,
             "phases": phases.collect::<Vec<_>>(),
         });
         print_json(&object)?;
@@ -148,18 +149,23 @@ fn print_result(args: &BenchArgs, result: &BenchResult) -> anyhow::Result<ExitCo
     if std::io::stderr().is_terminal() {
         writeln!(std::io::stderr().lock())?;
     }
-    let (workers, connections) = (args.workers, args.connections);
+    let BenchArgs {
+        workers, connections, ..
+    } = args;
     writeln!(
         stdout,
         "{workload}: {workers} workers, {connections} connections, {transport}"
     )?;
-    let header = ["", "COUNT", "PER SECOND", "P50", "P90", "P99", "P99.9", "MAX"];
-    let mut rows = vec![header.map(str::to_owned).to_vec()];
+    let titles = ["", "COUNT", "PER SECOND", "P50", "P90", "P99", "P99.9", "MAX"];
+    let mut rows = vec![header(&titles)];
     rows.extend(result.phases.iter().map(PhaseResult::table_row));
     write!(stdout, "{}", table(&rows))?;
-    let (least, most) = result.operations_per_worker;
-    if most > 0 {
-        writeln!(stdout, "operations per worker: {least} to {most}")?;
+    if result.most_served > 0 {
+        writeln!(
+            stdout,
+            "operations per worker: {} to {}",
+            result.least_served, result.most_served
+        )?;
     }
     if result.errors > 0 {
         writeln!(stdout, "errors: {}", result.errors)?;

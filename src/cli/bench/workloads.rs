@@ -35,8 +35,10 @@ struct Worker {
     number: u32,
     args: Arc<BenchArgs>,
     stopwatch: Stopwatch,
-    /// Start and end of the measurement. Earlier and later operations are not counted.
-    measured: (Duration, Duration),
+    /// Start of the measurement on the stopwatch. Earlier operations are not counted.
+    begin: Duration,
+    /// End of the measurement on the stopwatch. Later operations are not counted.
+    end: Duration,
     /// Histogram that the workers of a connection share, because it needs much more memory than a worker.
     latencies: Arc<Mutex<Latencies>>,
 }
@@ -47,27 +49,31 @@ async fn run_lock_unlock(
     clients: &[Client],
     stopwatch: Stopwatch,
 ) -> anyhow::Result<BenchResult> {
-    let begin = stopwatch.time() + args.duration / 10;
+    let warm_up = args.duration / 10;
+    let begin = stopwatch.time() + warm_up;
     let shared: Vec<_> = clients.iter().map(|_| Arc::new(Mutex::new(new_latencies()))).collect();
     let mut tasks = JoinSet::new();
-    for (number, (client, latencies)) in (0..args.workers).zip(clients.iter().zip(&shared).cycle()) {
+    let connections = clients.iter().zip(&shared).cycle();
+    for (number, (client, latencies)) in (0..args.workers).zip(connections) {
         let worker = Worker {
             client: client.clone(),
             number,
             args: Arc::clone(args),
             stopwatch,
-            measured: (begin, begin + args.duration),
+            begin,
+            end: begin + args.duration,
             latencies: Arc::clone(latencies),
         };
         tasks.spawn(async move { worker.run().await });
     }
-    let mut operations_per_worker = (u64::MAX, 0);
+    let mut least_served = u64::MAX;
+    let mut most_served = 0;
     let mut errors = 0;
     while let Some(counts) = tasks.join_next().await {
         let counts = counts?;
         errors += counts.errors;
-        let (least, most) = operations_per_worker;
-        operations_per_worker = (least.min(counts.operations), most.max(counts.operations));
+        least_served = least_served.min(counts.operations);
+        most_served = most_served.max(counts.operations);
     }
     let mut all = new_latencies();
     for part in shared {
@@ -80,14 +86,15 @@ async fn run_lock_unlock(
     }];
     Ok(BenchResult {
         phases,
-        operations_per_worker,
+        least_served,
+        most_served,
         errors,
     })
 }
 
 impl Worker {
     async fn run(self) -> WorkerCounts {
-        let (workers, (begin, end)) = (f64::from(self.args.workers), self.measured);
+        let workers = f64::from(self.args.workers);
         let own_key = format!("{}own/{}", self.args.prefix, self.number);
         let shared_key = format!("{}hot", self.args.prefix);
         // The pause between two operations of this worker. The workers start at different times, spread over the first pause.
@@ -99,7 +106,7 @@ impl Worker {
         let mut counts = WorkerCounts::default();
         for round in 0_u64.. {
             let now = self.stopwatch.time();
-            if now >= end {
+            if now >= self.end {
                 break;
             }
             let mut start = now;
@@ -119,7 +126,7 @@ impl Worker {
             if result.is_err() {
                 counts.errors += 1;
                 sleep(Duration::from_millis(100)).await;
-            } else if start >= begin && now <= end {
+            } else if start >= self.begin && now <= self.end {
                 counts.operations += 1;
                 let mut latencies = self.latencies.lock().unwrap_or_else(PoisonError::into_inner);
                 record_latency(&mut latencies, now.saturating_sub(start));
@@ -138,13 +145,10 @@ async fn lock_and_unlock(client: &Client, key: &str) -> Result<(), Error> {
 /// Two clients hold the lock alternately. Measures the time from the unlock of one until the other has the lock.
 async fn run_handoff(args: &BenchArgs, clients: &[Client], stopwatch: Stopwatch) -> anyhow::Result<BenchResult> {
     let key = format!("{}handoff", args.prefix);
-    let [first, second] = clients else {
-        let both = [clients.first(), clients.get(1).or(clients.first())];
-        let [Some(first), Some(second)] = both else {
-            anyhow::bail!("no connection")
-        };
-        let both = [first.clone(), second.clone()];
-        return Box::pin(run_handoff(args, &both, stopwatch)).await;
+    let (first, second) = match clients {
+        [] => anyhow::bail!("no connection"),
+        [only] => (only, only),
+        [first, second, ..] => (first, second),
     };
     let begin = stopwatch.time();
     let mut handoffs = new_latencies();
@@ -177,7 +181,8 @@ async fn run_handoff(args: &BenchArgs, clients: &[Client], stopwatch: Stopwatch)
     }];
     Ok(BenchResult {
         phases,
-        operations_per_worker: (0, 0),
+        least_served: 0,
+        most_served: 0,
         errors: 0,
     })
 }
@@ -195,7 +200,9 @@ async fn run_waiters(args: &Arc<BenchArgs>, clients: &[Client], stopwatch: Stopw
     let all_queued = Arc::new(Notify::new());
     let mut tasks = JoinSet::new();
     for (_, client) in (0..args.workers).zip(clients.iter().cycle()) {
-        let (queued, all_queued, workers) = (Arc::clone(&queued), Arc::clone(&all_queued), u64::from(args.workers));
+        let queued = Arc::clone(&queued);
+        let all_queued = Arc::clone(&all_queued);
+        let workers = u64::from(args.workers);
         let requested_at = stopwatch.time();
         let was_queued = AtomicBool::new(false);
         let lock = client.lock(&key).on_queued(move |_| {
@@ -217,7 +224,8 @@ async fn run_waiters(args: &Arc<BenchArgs>, clients: &[Client], stopwatch: Stopw
         });
     }
     all_queued.notified().await;
-    let (all_queued_at, mut grants) = (stopwatch.time(), new_latencies());
+    let all_queued_at = stopwatch.time();
+    let mut grants = new_latencies();
     holder.unlock(Outcome::default()).await?;
     let mut errors = 0;
     while let Some(granted_at) = tasks.join_next().await {
@@ -242,7 +250,8 @@ async fn run_waiters(args: &Arc<BenchArgs>, clients: &[Client], stopwatch: Stopw
     ];
     Ok(BenchResult {
         phases,
-        operations_per_worker: (0, 0),
+        least_served: 0,
+        most_served: 0,
         errors,
     })
 }

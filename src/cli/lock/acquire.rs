@@ -35,15 +35,16 @@ const METADATA_BYTES_MAX: usize = 1024;
 pub async fn connect(args: &LockArgs, connections: &ConnectionTracker, started: Duration) -> Result<Client, Error> {
     let limit = args.wait.unwrap_or(CONNECT_TIMEOUT_MAX);
     let attempt = || async {
-        let builder = client_builder(&args.connection)?
+        client_builder(&args.connection)?
             .dial(connections.dial())
-            .resolve(ticketlock_client::platform::RESOLVE);
-        builder
+            .resolve(ticketlock_client::platform::RESOLVE)
             .connect_timeout(limit.clamp(CONNECT_TIMEOUT_MIN, CONNECT_TIMEOUT_MAX))
             .connect()
             .await
     };
-    let (mut result, mut shown) = (attempt().await, Vec::new());
+    let mut result = attempt().await;
+    // The errors that were printed, so that each appears only once.
+    let mut shown = Vec::new();
     while let Err(error) = &result
         && error.is_retryable()
         && !args.no_wait
@@ -57,7 +58,10 @@ pub async fn connect(args: &LockArgs, connections: &ConnectionTracker, started: 
             shown.push(text);
         }
         sleep(RETRY_PAUSE).await;
-        result = timeout(left, attempt()).await.unwrap_or(result);
+        // If the time runs out during this attempt, the error of the previous one is returned.
+        if let Ok(latest) = timeout(left, attempt()).await {
+            result = latest;
+        }
     }
     result
 }
@@ -68,7 +72,7 @@ pub async fn connect(args: &LockArgs, connections: &ConnectionTracker, started: 
 ///   replaced. With a time limit, the client does this itself.
 /// - The lock or the ticket is lost before it can be used, for example because this process was paused. A request that depends on its
 ///   time of arrival is refused instead, because it would count as the newest one again.
-pub async fn acquire_soon(
+pub async fn acquire_with_retries(
     client: &Client,
     args: &LockArgs,
     mut command: Option<&mut SupervisedCommand>,
@@ -80,6 +84,7 @@ pub async fn acquire_soon(
         let wait = args.wait.map(|wait| wait.saturating_sub(BootClock.now() - started));
         let request = OpenRequest::new(client, &args.connection.server.credentials, &args.key);
         let mut lock = client.lock(&args.key).ttl(args.ttl).request_id(request.id).record_run();
+        // Without `--on-disconnect`, the supervisor ends the request if this process is killed.
         if let Some(policy) = args.on_disconnect {
             lock = lock.on_disconnect(policy);
         } else if let Some(command) = &mut command {
@@ -99,9 +104,11 @@ pub async fn acquire_soon(
                 sleep(RETRY_PAUSE).await;
             }
             Err(error) => {
-                let (endpoints, pause) = redirects.follow(&error).ok_or(error)?;
-                client.set_endpoints(endpoints)?;
-                sleep(pause).await;
+                let Some(redirect) = redirects.follow(&error) else {
+                    return Err(error);
+                };
+                client.set_endpoints(redirect.endpoints)?;
+                sleep(redirect.pause).await;
             }
         }
     }
@@ -110,18 +117,20 @@ pub async fn acquire_soon(
 /// Waits for the first renewal, because a grant that had to wait does not say when its lease ends. Returns the reason if the lock was
 /// lost meanwhile by accident, and an error if it was ended on purpose.
 async fn confirm(guard: &Guard, wait: Option<Duration>) -> Result<Option<LostReason>, Error> {
-    let limit = wait.map_or(Duration::MAX, |wait| wait.max(CONNECT_TIMEOUT_MAX));
-    match timeout(limit, guard.confirmed()).await {
-        Ok(Ok(())) => Ok(None),
-        Ok(Err(
-            reason @ (LostReason::Expired
-            | LostReason::Disconnected
-            | LostReason::NotAcked
-            | LostReason::StoreChanged
-            | LostReason::Unconfirmed),
-        )) => Ok(Some(reason)),
-        Ok(Err(reason)) => Err(Error::Lost(reason)),
-        Err(_) => Err(not_acknowledged()),
+    let limit = wait.unwrap_or(Duration::MAX).max(CONNECT_TIMEOUT_MAX);
+    let Ok(confirmed) = timeout(limit, guard.confirmed()).await else {
+        return Err(not_acknowledged());
+    };
+    let Err(reason) = confirmed else {
+        return Ok(None);
+    };
+    match reason {
+        LostReason::Expired
+        | LostReason::Disconnected
+        | LostReason::NotAcked
+        | LostReason::StoreChanged
+        | LostReason::Unconfirmed => Ok(Some(reason)),
+        _ => Err(Error::Lost(reason)),
     }
 }
 
@@ -143,6 +152,7 @@ fn not_acknowledged() -> Error {
     }
 }
 
+/// Adds the options of the command line to a request, sends it, and reports the progress until the wait has ended.
 async fn acquire(
     client: &Client,
     args: &LockArgs,
@@ -169,6 +179,7 @@ async fn acquire(
         } else {
             Duration::ZERO
         };
+        // The reserve must not turn a valid `--max-hold` into one that the server refuses.
         let longest = MAX_HOLD_LIMIT.max(max_hold);
         lock = lock.max_hold((max_hold + reserve).min(longest));
     }
@@ -203,41 +214,51 @@ async fn acquire(
 /// Returns the user's metadata, followed by the host, process id and command line if they fit into [`METADATA_BYTES_MAX`].
 fn metadata(args: &LockArgs) -> Vec<(String, String)> {
     let mut pairs = args.metadata.clone();
-    let mut known = vec![("host", host_name())];
+    let mut automatic = vec![("host", host_name())];
     if !args.detach {
-        known.push(("pid", std::process::id().to_string()));
+        automatic.push(("pid", std::process::id().to_string()));
     }
     if !args.detach && !args.hide_command {
-        let words = command_line(args);
-        let words: Vec<_> = words.iter().map(|word| word.to_string_lossy()).collect();
-        let words: Vec<&str> = words.iter().map(AsRef::as_ref).collect();
-        let command = printable(&if args.show_command {
-            words.join(" ")
-        } else {
-            without_values(&words)
-        });
-        let ends = command.char_indices().map(|(at, it)| at + it.len_utf8());
-        let end = ends.take_while(|end| *end <= SHOWN_BYTES_MAX).last().unwrap_or(0);
-        known.push(("command", command.get(..end).unwrap_or_default().to_owned()));
+        automatic.push(("command", shown_command_line(args)));
     }
-    for (name, value) in known {
-        let bytes: usize = pairs.iter().map(|(name, value)| name.len() + value.len()).sum();
-        if bytes + name.len() + value.len() <= METADATA_BYTES_MAX && pairs.iter().all(|(it, _)| it != name) {
+    for (name, value) in automatic {
+        let used_bytes: usize = pairs.iter().map(|(name, value)| name.len() + value.len()).sum();
+        let fits = used_bytes + name.len() + value.len() <= METADATA_BYTES_MAX;
+        let is_set_by_user = pairs.iter().any(|(existing, _)| existing == name);
+        if fits && !is_set_by_user {
             pairs.push((name.to_owned(), value));
         }
     }
     pairs
 }
 
+/// Returns the start of the command line for other users. Values that can be secrets are hidden, unless `--show-command` is set.
+fn shown_command_line(args: &LockArgs) -> String {
+    let words = command_line(args);
+    let words: Vec<_> = words.iter().map(|word| word.to_string_lossy()).collect();
+    let words: Vec<&str> = words.iter().map(AsRef::as_ref).collect();
+    let line = if args.show_command {
+        words.join(" ")
+    } else {
+        without_values(&words)
+    };
+    let mut line = printable(&line);
+    // Remove whole characters, because a limit in bytes can be in the middle of one.
+    while line.len() > SHOWN_BYTES_MAX {
+        line.pop();
+    }
+    line
+}
+
 /// Returns the program to run, followed by its arguments.
 pub fn command_line(args: &LockArgs) -> Vec<OsString> {
-    match &args.shell_command {
-        Some(text) => {
-            let shell = std::env::var_os("SHELL").unwrap_or_else(|| "sh".into());
-            vec![shell, "-c".into(), text.clone()]
-        }
+    if let Some(text) = &args.shell_command {
+        let shell = std::env::var_os("SHELL").unwrap_or_else(|| "sh".into());
+        return vec![shell, "-c".into(), text.clone()];
+    }
+    match args.command.split_first() {
         // In `lock -- -key -- CMD`, the second `--` is not part of the command.
-        None if args.command.first().is_some_and(|it| it == "--") => args.command.iter().skip(1).cloned().collect(),
-        None => args.command.clone(),
+        Some((first, rest)) if first == "--" => rest.to_vec(),
+        _ => args.command.clone(),
     }
 }

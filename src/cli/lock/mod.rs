@@ -25,7 +25,7 @@ use super::exit;
 use super::output::{Format, print_json, print_message, printable, printable_lines, short_duration, with_field};
 use super::signals::{self, ForwardedSignals};
 use super::supervisor::ipc::Job;
-use acquire::{KILL_MARGIN, acquire_soon, command_line, connect, has_lost_its_place};
+use acquire::{KILL_MARGIN, acquire_with_retries, command_line, connect, has_lost_its_place};
 use progress::{describe_refusal, outer_keys};
 use shared_connection::ConnectionTracker;
 use supervised_command::{CommandEvent, SupervisedCommand};
@@ -38,6 +38,7 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// Bound: characters of the note of the previous holder in the environment. The system starts no program with a variable above 128 KiB.
 const NOTE_CHARACTERS_MAX: usize = 4_096;
 
+/// Runs the subcommand. `has_default_endpoint` is true if no option, variable or file names a server.
 pub async fn run(args: Box<LockArgs>, has_default_endpoint: bool) -> anyhow::Result<ExitCode> {
     if args.detach && args.on_disconnect != Some(OnDisconnect::Lease) {
         let problem = "--on-disconnect: with --detach, only `lease` is possible, because no connection stays open. Leave the option out";
@@ -46,43 +47,66 @@ pub async fn run(args: Box<LockArgs>, has_default_endpoint: bool) -> anyhow::Res
     let started = BootClock.now();
     let connections = ConnectionTracker::default();
     let client = connect(&args, &connections, started).await?;
-    // `--min-hold` and `--once` are made for several hosts. Other scripts get no new output, because the server of their own host can be the right one.
-    if has_default_endpoint
-        && (args.min_hold.is_some()
-            || args.once.is_some()
-            || args.verbose
-            || (std::io::stderr().is_terminal() && !args.quiet))
+    if has_default_endpoint {
+        warn_about_default_endpoint(&args);
+    }
+    let mut signals = ForwardedSignals::listen()?;
+    let mut command = if args.detach {
+        None
+    } else {
+        Some(SupervisedCommand::prepare()?)
+    };
+    let wait_end = tokio::select! {
+        biased;
+        result = acquire_with_retries(&client, &args, command.as_mut(), started) => match result {
+            Ok(guard) => WaitEnd::Acquired(guard),
+            Err(error) => WaitEnd::Failed(error),
+        },
+        signal = signals.next_termination() => WaitEnd::Interrupted(signal),
+    };
+    let code = match wait_end {
+        WaitEnd::Acquired(guard) => {
+            let Some(command) = &mut command else {
+                return detach(&client, guard, args.output).await;
+            };
+            Ok(run_command(&client, guard, command, &args, &mut signals, &connections).await?)
+        }
+        WaitEnd::Failed(error) => report_refusal(&client, &args, error).await,
+        WaitEnd::Interrupted(signal) => Ok(signals::exit_code(signal)),
+    };
+    // If no server responds, the supervisor tries again, so that this process keeps the limit of `--wait`.
+    let flush_timeout = if code.is_err() && command.is_some() {
+        Duration::ZERO
+    } else {
+        FLUSH_TIMEOUT
+    };
+    let is_flushed = timeout(flush_timeout, client.flush()).await.is_ok();
+    if let Some(command) = command
+        && is_flushed
     {
+        command.finish().await;
+    }
+    Ok(signals.exit_with(code?))
+}
+
+/// The way in which the wait for the lock has ended.
+enum WaitEnd {
+    Acquired(Guard),
+    Failed(Error),
+    Interrupted(Signal),
+}
+
+/// Warns that the lock only excludes the users of this host's server, if that is probably a mistake or a person reads the output.
+/// Other scripts get no warning, because the server of their own host can be the right one.
+fn warn_about_default_endpoint(args: &LockArgs) {
+    let is_for_several_hosts = args.min_hold.is_some() || args.once.is_some();
+    let has_reader = args.verbose || (std::io::stderr().is_terminal() && !args.quiet);
+    if is_for_several_hosts || has_reader {
         print_message(&format!(
             "no endpoint is set, so this lock comes from {DEFAULT_ENDPOINT}, and does not exclude hosts that use their own server. \
              Name the server with --endpoint, or for the whole host in {HOST_FILE}"
         ));
     }
-    let mut signals = ForwardedSignals::listen()?;
-    let mut command = (!args.detach).then(SupervisedCommand::prepare).transpose()?;
-    let acquired = tokio::select! {
-        biased;
-        guard = acquire_soon(&client, &args, command.as_mut(), started) => Ok(guard),
-        signal = signals.next_termination() => Err(signal),
-    };
-    let code = match (acquired, &mut command) {
-        (Ok(Ok(guard)), Some(command)) => {
-            Ok(run_command(&client, guard, command, &args, &mut signals, &connections).await?)
-        }
-        (Ok(Ok(guard)), None) => return detach(&client, guard, args.output).await,
-        (Ok(Err(error)), _) => report_refusal(&client, &args, error).await,
-        (Err(signal), _) => Ok(signals::exit_code(signal)),
-    };
-    // If no server responds, the supervisor tries again, so that this process keeps the limit of `--wait`.
-    let limit = if code.is_err() && command.is_some() {
-        Duration::ZERO
-    } else {
-        FLUSH_TIMEOUT
-    };
-    if let (Ok(()), Some(command)) = (timeout(limit, client.flush()).await, command) {
-        command.finish().await;
-    }
-    Ok(signals.exit_with(code?))
 }
 
 /// Prints why the lock was not acquired, and returns the exit code. Other errors are returned.
@@ -127,44 +151,63 @@ async fn report_refusal(client: &Client, args: &LockArgs, error: Error) -> Resul
     })
 }
 
+/// A lock that stays held after this program has exited.
+struct DetachedLock {
+    key: String,
+    owner: String,
+    ttl: Duration,
+    /// The member that the lock has got, if the key has a pool.
+    member: Option<String>,
+    token: u64,
+}
+
+/// Implements `--detach`: leaves the lock held, and prints the token with which the caller can renew or release it.
 async fn detach(client: &Client, guard: Guard, format: Format) -> anyhow::Result<ExitCode> {
-    let (key, owner, ttl) = (guard.key().to_owned(), guard.owner().to_owned(), guard.ttl());
-    let member = guard.member().map(str::to_owned);
-    let token = guard.detach().await?;
-    if let Err(error) = print_token(client, [&key, &owner], (token, member), ttl, format) {
+    let lock = DetachedLock {
+        key: guard.key().to_owned(),
+        owner: guard.owner().to_owned(),
+        ttl: guard.ttl(),
+        member: guard.member().map(str::to_owned),
+        token: guard.detach().await?,
+    };
+    if let Err(error) = print_token(client, &lock, format) {
         // Nobody has received the token, so nobody could release the lock.
-        client.unlock_token(&key, token, Outcome::default()).await?;
-        // Not the cause itself: a closed pipe counts as success elsewhere.
+        client.unlock_token(&lock.key, lock.token, Outcome::default()).await?;
+        // Return a new error instead of the original one, because the caller treats a closed pipe as a success.
         anyhow::bail!("cannot print the token, so the lock is released: {error}");
     }
     Ok(ExitCode::SUCCESS)
 }
 
-fn print_token(
-    client: &Client,
-    [key, owner]: [&str; 2],
-    (token, member): (u64, Option<String>),
-    ttl: Duration,
-    format: Format,
-) -> anyhow::Result<()> {
+fn print_token(client: &Client, lock: &DetachedLock, format: Format) -> anyhow::Result<()> {
+    let DetachedLock {
+        key,
+        owner,
+        ttl,
+        member,
+        token,
+    } = lock;
     let mut stdout = std::io::stdout().lock();
     match format {
         Format::Table => {
             writeln!(stdout, "{token}")?;
             // Scripts take the whole output for the token, and get the member from `-o json`.
-            member.inspect(|member| print_message(&printable(&format!("{key}: you have the member {member}"))));
+            if let Some(member) = member {
+                print_message(&printable(&format!("{key}: you have the member {member}")));
+            }
         }
         Format::Json => {
             let ttl_ms = u64::try_from(ttl.as_millis())?;
             let line = serde_json::json!({
                 "key": key, "owner": owner, "fencing_token": token, "ttl_ms": ttl_ms, "server": client.server_url(),
             });
-            print_json(&with_field(line, "member", member))?;
+            print_json(&with_field(line, "member", member.as_deref()))?;
         }
     }
     Ok(())
 }
 
+/// Returns what the supervisor needs to start the command, and to end it before the lease ends.
 fn job(client: &Client, guard: &Guard, args: &LockArgs) -> Job {
     Job {
         command: command_line(args),
@@ -174,7 +217,10 @@ fn job(client: &Client, guard: &Guard, args: &LockArgs) -> Job {
             OnLost::Term => args.grace.min(guard.ttl() / 3),
             OnLost::Kill | OnLost::Ignore => Duration::ZERO,
         },
-        lease_end: (args.on_lost != OnLost::Ignore).then(|| BootClock.now() + guard.promised_for()),
+        lease_end: match args.on_lost {
+            OnLost::Term | OnLost::Kill => Some(BootClock.now() + guard.promised_for()),
+            OnLost::Ignore => None,
+        },
         margin: KILL_MARGIN.min(guard.ttl() / 10),
         waits_for_descendants: args.tree,
     }
@@ -182,30 +228,26 @@ fn job(client: &Client, guard: &Guard, args: &LockArgs) -> Job {
 
 /// Returns the environment variables of the command.
 fn variables(client: &Client, guard: &Guard) -> Vec<(String, String)> {
-    // Another client has written this text. With a NUL in it, the command could not be started.
-    let note: String = guard
-        .previous_outcome()
-        .note
-        .chars()
-        .take(NOTE_CHARACTERS_MAX)
-        .collect();
+    let previous = guard.previous_outcome();
+    let note: String = previous.note.chars().take(NOTE_CHARACTERS_MAX).collect();
+    let mut held_keys = outer_keys();
+    held_keys.push(guard.key().to_owned());
     let mut variables = vec![
         ("TICKETLOCK_KEY", guard.key().to_owned()),
-        (
-            "TICKETLOCK_KEYS",
-            [outer_keys(), vec![guard.key().to_owned()]].concat().join("\t"),
-        ),
+        ("TICKETLOCK_KEYS", held_keys.join("\t")),
         ("TICKETLOCK_GRANTED_BY", client.server_url()),
         ("TICKETLOCK_FENCING_TOKEN", guard.fencing_token().to_string()),
         ("TICKETLOCK_OWNER", guard.owner().to_owned()),
-        (
-            "TICKETLOCK_PREVIOUS_STATUS",
-            guard.previous_outcome().status.as_str().to_owned(),
-        ),
+        ("TICKETLOCK_PREVIOUS_STATUS", previous.status.as_str().to_owned()),
+        // Another client has written this text. With a NUL in it, the command could not be started.
         ("TICKETLOCK_PREVIOUS_NOTE", printable_lines(&note)),
     ];
-    variables.extend(guard.slot().map(|slot| ("TICKETLOCK_SLOT", slot.to_string())));
-    variables.extend(guard.member().map(|member| ("TICKETLOCK_MEMBER", member.to_owned())));
+    if let Some(slot) = guard.slot() {
+        variables.push(("TICKETLOCK_SLOT", slot.to_string()));
+    }
+    if let Some(member) = guard.member() {
+        variables.push(("TICKETLOCK_MEMBER", member.to_owned()));
+    }
     variables
         .into_iter()
         .map(|(name, value)| (name.to_owned(), value))
@@ -222,7 +264,7 @@ async fn run_command(
     connections: &ConnectionTracker,
 ) -> anyhow::Result<u8> {
     command.start(job(client, &guard, args), connections.latest().as_deref())?;
-    let (code, lost_reason) = wait_for_command(command, &guard, args, signals, connections).await;
+    let CommandEnd { code, lost_reason } = wait_for_command(command, &guard, args, signals, connections).await;
     let was_killed = code.is_none();
     if was_killed {
         print_message(&format!(
@@ -232,10 +274,11 @@ async fn run_command(
         command.abandon().await;
     }
     let code = code.unwrap_or(signals::exit_code(Signal::KILL));
-    if let (Some(_), Some(delay)) = (&lost_reason, args.lock_delay)
+    if lost_reason.is_some()
+        && let Some(delay) = args.lock_delay
         && guard.is_held()
     {
-        // The server only adds this delay if it takes the lock away itself.
+        // The server only applies the lock delay if it takes the lock away itself. It has not, so keep the lock for that time.
         tokio::select! {
             biased;
             _ = signals.next_termination() => {}
@@ -271,23 +314,38 @@ async fn run_command(
     })
 }
 
-/// Waits until the command has ended, and forwards signals to it. Returns its exit code unless the supervisor was killed,
-/// and a reason if the lock was lost.
+/// The result of [`wait_for_command`].
+struct CommandEnd {
+    /// The exit code of the command, or `None` if its supervisor was killed.
+    code: Option<u8>,
+    /// Set if the lock was lost while the command ran.
+    lost_reason: Option<LostReason>,
+}
+
+/// Waits until the command has ended. Meanwhile, it forwards signals, tells the supervisor about renewals and new connections, and
+/// ends the command if the lock is lost.
 async fn wait_for_command(
     command: &mut SupervisedCommand,
     guard: &Guard,
     args: &LockArgs,
     signals: &mut ForwardedSignals,
     connections: &ConnectionTracker,
-) -> (Option<u8>, Option<LostReason>) {
+) -> CommandEnd {
+    let needs_lock = args.on_lost != OnLost::Ignore;
     let update_every = LEASE_UPDATE_EVERY.min(guard.ttl() / 10);
-    let (mut new_connections, mut has_new_connection) = (connections.subscribe(), false);
-    let (mut events, mut lost) = (guard.events(), std::pin::pin!(guard.lost()));
-    let max_hold = args.max_hold.filter(|_| args.on_lost != OnLost::Ignore);
-    let mut max_hold = std::pin::pin!(sleep(max_hold.unwrap_or(Duration::MAX)));
-    let (started, mut reason) = (BootClock.now(), None);
+    let mut new_connections = connections.subscribe();
+    let mut has_new_connection = false;
+    let mut events = guard.events();
+    let mut lost = std::pin::pin!(guard.lost());
+    let time_limit = match args.max_hold {
+        Some(max_hold) if needs_lock => max_hold,
+        _ => Duration::MAX,
+    };
+    let mut time_is_up = std::pin::pin!(sleep(time_limit));
+    let started = BootClock.now();
+    let mut lost_reason = None;
     loop {
-        if args.on_lost != OnLost::Ignore && reason.is_none() {
+        if needs_lock && lost_reason.is_none() {
             command.set_lease_end(BootClock.now() + guard.promised_for());
         }
         // Order: keep the old connection until the server has confirmed the lock on the new one. A server that did not respond for
@@ -302,13 +360,13 @@ async fn wait_for_command(
             biased;
             event = command.next_event() => match event {
                 CommandEvent::Expiring => {
-                    reason = reason.or_else(|| {
+                    if lost_reason.is_none() {
                         report_loss(args, &LostReason::Unconfirmed);
-                        Some(LostReason::Unconfirmed)
-                    });
+                        lost_reason = Some(LostReason::Unconfirmed);
+                    }
                 }
-                CommandEvent::Ended(code) => return (Some(code), reason),
-                CommandEvent::SupervisorKilled => return (None, reason),
+                CommandEvent::Ended(code) => return CommandEnd { code: Some(code), lost_reason },
+                CommandEvent::SupervisorKilled => return CommandEnd { code: None, lost_reason },
             },
             received = signals.next() => command.forward_signal(received),
             Some(GuardEvent::ReleaseRequested(request)) = events.next() => {
@@ -320,19 +378,21 @@ async fn wait_for_command(
                     command.send_signal(signal.into());
                 }
             }
-            lost = &mut lost, if reason.is_none() => {
-                // The client only knows that its lease has ended. It counts from the grant, which was a little earlier than `started`.
-                let has_reached_max = args.max_hold.is_some_and(|max| BootClock.now() - started >= max - max / 10);
-                let lost = if has_reached_max { LostReason::MaxHold } else { lost };
-                report_loss(args, &lost);
-                reason = Some(lost);
-                if args.on_lost != OnLost::Ignore {
+            reason = &mut lost, if lost_reason.is_none() => {
+                // The client only knows that its lease has ended, but not if `--max-hold` was the cause. That limit counts from the
+                // grant, which was a little earlier than `started`, so 90 % of it are enough.
+                let held = BootClock.now() - started;
+                let has_reached_max = args.max_hold.is_some_and(|max| held >= max - max / 10);
+                let reason = if has_reached_max { LostReason::MaxHold } else { reason };
+                report_loss(args, &reason);
+                lost_reason = Some(reason);
+                if needs_lock {
                     command.end_after_loss();
                 }
             }
-            () = &mut max_hold, if reason.is_none() => {
+            () = &mut time_is_up, if lost_reason.is_none() => {
                 report_loss(args, &LostReason::MaxHold);
-                reason = Some(LostReason::MaxHold);
+                lost_reason = Some(LostReason::MaxHold);
                 command.end_after_loss();
             }
             Ok(()) = new_connections.changed(), if !has_new_connection => has_new_connection = true,

@@ -54,7 +54,7 @@ pub struct WaitReporter<'a> {
     verbose: bool,
     quiet: bool,
     has_permits: bool,
-    /// With `--once`, the other hosts wait each time, which cron must not report.
+    /// True if the wait is not reported. With `--once`, all hosts but one wait each time, and cron would mail that output.
     is_wait_usual: bool,
     /// Time at which the first message was printed.
     first_shown: Option<Duration>,
@@ -90,14 +90,17 @@ impl<'a> WaitReporter<'a> {
     pub async fn run(&mut self) {
         let started = BootClock.now();
         loop {
-            let now = self.progress.borrow_and_update().clone();
+            let current = self.progress.borrow_and_update().clone();
+            let is_answered = current != Progress::Requested;
+            // A request without an answer is only reported after some time, and only if a person is likely to read it.
             let is_late = BootClock.now() >= started + REFRESH_EVERY && (self.updates_line || self.verbose);
-            if (now != Progress::Requested || is_late) && !self.quiet {
-                self.show(&now).await;
+            let has_report = is_answered || is_late;
+            if has_report && !self.quiet {
+                self.show(&current).await;
             }
             let updates_line = self.updates_line;
-            let has_changed = |new: &Progress| new.differs_notably(&now) || updates_line && *new != now;
-            let pause = if updates_line || (now == Progress::Requested && !is_late) {
+            let has_changed = |new: &Progress| new.differs_notably(&current) || (updates_line && *new != current);
+            let pause = if updates_line || !has_report {
                 REFRESH_EVERY
             } else {
                 PRINT_EVERY
@@ -107,8 +110,8 @@ impl<'a> WaitReporter<'a> {
     }
 
     async fn show(&mut self, progress: &Progress) {
-        if !self.is_wait_usual {
-            self.first_shown.get_or_insert_with(|| BootClock.now());
+        if !self.is_wait_usual && self.first_shown.is_none() {
+            self.first_shown = Some(BootClock.now());
         }
         let text = format!("waiting for {}: {}", printable(self.key), self.describe(progress).await);
         if self.updates_line {
@@ -119,6 +122,7 @@ impl<'a> WaitReporter<'a> {
         }
     }
 
+    /// Returns what the request waits for, its position in the queue, and the expected time.
     async fn describe(&self, progress: &Progress) -> String {
         let (queued, details) = match progress {
             Progress::Requested => {
@@ -128,46 +132,48 @@ impl<'a> WaitReporter<'a> {
             Progress::Queued(queued, details) => (queued, details),
         };
         let holders = current_holders(self.client, self.key).await;
-        let cause = match (&details.freeze, holders.is_empty(), queued.reason) {
-            (Some(freeze), ..) => describe_freeze(freeze),
-            (None, false, _) => describe_holders(&holders),
-            // The access token does not allow it to see the holders.
-            (None, true, WaitReason::Held) if queued.holders > 0 => "held by another client".to_owned(),
-            (None, true, WaitReason::Held) if self.has_permits => {
-                "the members of its pool that fit this request are taken out".to_owned()
-            }
-            (None, true, WaitReason::LockDelay) => {
-                "nobody holds it, but it stays blocked for some time after the last holder".to_owned()
-            }
-            (None, true, _) => "free in a moment".to_owned(),
+        let mut text = match &details.freeze {
+            Some(freeze) => describe_freeze(freeze),
+            None if holders.is_empty() => self.cause_without_holders(queued).to_owned(),
+            None => describe_holders(&holders),
         };
         let waits_for_itself = outer_keys().iter().any(|held| held == self.key) || holders.iter().any(is_caller);
-        let warning = if waits_for_itself { WAITS_FOR_ITSELF } else { "" };
-        let position = match queued.position {
-            0 => "you are next".to_owned(),
-            ahead => format!("{ahead} ahead of you"),
-        };
-        // The estimate does not include the time for which the lock stays closed.
-        let eta = queued
-            .eta
-            .filter(|_| queued.reason != WaitReason::LockDelay)
-            .map(|eta| format!(", about {}", short_duration(Duration::from_secs(eta.as_secs()))));
-        let promotion = details.promotion.as_ref().map(|it| {
-            let other = if it.owner.is_empty() {
+        if waits_for_itself {
+            text += WAITS_FOR_ITSELF;
+        }
+        match queued.position {
+            0 => text += "; you are next",
+            ahead => text += &format!("; {ahead} ahead of you"),
+        }
+        // The estimate would be wrong during a lock delay, because it does not include that time.
+        if let Some(eta) = queued.eta
+            && queued.reason != WaitReason::LockDelay
+        {
+            let whole_seconds = Duration::from_secs(eta.as_secs());
+            text += &format!(", about {}", short_duration(whole_seconds));
+        }
+        if let Some(promotion) = &details.promotion {
+            let who = if promotion.ticket == queued.ticket {
+                "you"
+            } else if promotion.owner.is_empty() {
                 "another client"
             } else {
-                &it.owner
+                &promotion.owner
             };
-            format!(
-                "; {}",
-                describe_promotion(it, if it.ticket == queued.ticket { "you" } else { other })
-            )
-        });
-        format!(
-            "{cause}{warning}; {position}{}{}",
-            eta.unwrap_or_default(),
-            promotion.unwrap_or_default()
-        )
+            text += &format!("; {}", describe_promotion(promotion, who));
+        }
+        text
+    }
+
+    /// Explains why the request waits although the server has named no holder.
+    fn cause_without_holders(&self, queued: &Queued) -> &'static str {
+        match queued.reason {
+            // The access token does not allow it to see the holders.
+            WaitReason::Held if queued.holders > 0 => "held by another client",
+            WaitReason::Held if self.has_permits => "the members of its pool that fit this request are taken out",
+            WaitReason::LockDelay => "nobody holds it, but it stays blocked for some time after the last holder",
+            _ => "free in a moment",
+        }
     }
 
     /// Prints the end of the wait. `guard` is the lock if it was acquired.
@@ -222,22 +228,28 @@ pub async fn describe_refusal(client: &Client, key: &str, error: &Error) -> Stri
         Some(other) => Some(printable(&other.to_string())),
         None => describe_current_holders(client, key).await,
     };
-    format!(
-        "not acquired: {reason}{}",
-        cause.map(|it| format!(" ({it})")).unwrap_or_default()
-    )
+    match cause {
+        Some(cause) => format!("not acquired: {reason} ({cause})"),
+        None => format!("not acquired: {reason}"),
+    }
 }
 
 /// Asks the server for the holders, and describes them. Returns `None` if there are none, or if the server does not answer within
 /// [`HOLDERS_TIMEOUT`].
 pub async fn describe_current_holders(client: &Client, key: &str) -> Option<String> {
     let holders = current_holders(client, key).await;
-    (!holders.is_empty()).then(|| describe_holders(&holders))
+    if holders.is_empty() {
+        return None;
+    }
+    Some(describe_holders(&holders))
 }
 
+/// Returns the holders of a key. The list is empty after an error or a timeout, because it is only needed for a message.
 async fn current_holders(client: &Client, key: &str) -> Vec<Holder> {
-    let answer = timeout(HOLDERS_TIMEOUT, client.holders(key)).await;
-    answer.ok().and_then(Result::ok).unwrap_or_default()
+    match timeout(HOLDERS_TIMEOUT, client.holders(key)).await {
+        Ok(Ok(holders)) => holders,
+        _ => Vec::new(),
+    }
 }
 
 /// Describes holders, for example "held by alice@web1, pid 4711 (./deploy.sh), for 3m".
@@ -246,24 +258,25 @@ pub fn describe_holders(holders: &[Holder]) -> String {
         return String::new();
     };
     let metadata = |name: &str| first.metadata.get(name).map(|value| printable(value));
-    let pid = metadata("pid").map(|pid| format!(", pid {pid}")).unwrap_or_default();
-    let command = metadata("command")
-        .map(|command| format!(" ({command})"))
-        .unwrap_or_default();
-    let manual = metadata("until").zip(metadata("reason")).filter(|_| first.is_manual());
-    let manual = manual
-        .map(|(until, reason)| format!(", until {until}: {reason}"))
-        .unwrap_or_default();
-    let others = match others.len() {
-        0 => String::new(),
-        count => format!(", and {count} more"),
+    let mut text = match first.owner.as_str() {
+        "" => "held by another client".to_owned(),
+        owner => format!("held by {}", printable(owner)),
     };
-    let owner = match first.owner.as_str() {
-        "" => "another client".to_owned(),
-        owner => printable(owner),
-    };
-    format!(
-        "held by {owner}{pid}{command}, for {}{manual}{others}",
-        short_duration(first.held)
-    )
+    if let Some(pid) = metadata("pid") {
+        text += &format!(", pid {pid}");
+    }
+    if let Some(command) = metadata("command") {
+        text += &format!(" ({command})");
+    }
+    text += &format!(", for {}", short_duration(first.held));
+    if first.is_manual()
+        && let Some(until) = metadata("until")
+        && let Some(reason) = metadata("reason")
+    {
+        text += &format!(", until {until}: {reason}");
+    }
+    if !others.is_empty() {
+        text += &format!(", and {} more", others.len());
+    }
+    text
 }

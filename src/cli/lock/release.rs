@@ -8,13 +8,17 @@ use tokio::time::{sleep, timeout};
 use crate::cli::args::LockArgs;
 use crate::cli::output::{print_message, printable};
 
-/// A success on which other hosts depend is reported for this much longer than others. The server still knows of a loss for this time.
+/// If other hosts depend on a success, a failed unlock is repeated for up to this time. The server remembers a lost lock for that long.
 const SUCCESS_PATIENCE: Duration = Duration::from_secs(45);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
-/// Releases the lock. Returns false if it was lost, or if the job may run again although it has succeeded.
+/// Releases the lock, and reports the exit code of the command as its outcome. Returns false if the lock was lost, or if the job may
+/// run again although it has succeeded.
+///
+/// `was_killed` is true if the supervisor was killed. The caller has then ended the lock itself, so that is not reported as a loss.
 pub async fn after_command(client: &Client, guard: Guard, code: u8, was_killed: bool, args: &LockArgs) -> bool {
-    let (token, key) = (guard.fencing_token(), printable(&args.key));
+    let token = guard.fencing_token();
+    let key = printable(&args.key);
     let outcome = match code {
         0 => Outcome::success(),
         code => Outcome::failure(format!("exit status {code}")),
@@ -40,6 +44,7 @@ pub async fn after_command(client: &Client, guard: Guard, code: u8, was_killed: 
     }
 }
 
+/// Prints a message if an unlock has failed.
 pub fn report_error(args: &LockArgs, result: Result<Unlocked, Error>) {
     if let Err(error) = result {
         let key = printable(&args.key);
@@ -49,7 +54,7 @@ pub fn report_error(args: &LockArgs, result: Result<Unlocked, Error>) {
     }
 }
 
-/// A server that restarts keeps the lock, and so can still record its success.
+/// Repeats the unlock until a server responds, because a server that restarts keeps the lock. Returns true if the success is recorded.
 async fn repeat_success(client: &Client, key: &str, token: u64) -> bool {
     loop {
         match client.unlock_token(key, token, Outcome::success()).await {
@@ -64,7 +69,7 @@ async fn repeat_success(client: &Client, key: &str, token: u64) -> bool {
     }
 }
 
-/// Looks the run up in the history. Returns false without the permission for that.
+/// Returns true if the history shows a success for this token. Returns false if this client may not read the history.
 async fn has_recorded_success(client: &Client, key: &str, token: u64) -> bool {
     let history = loop {
         match client.search_history(HistoryQuery::key(key).only_runs()).await {

@@ -12,32 +12,38 @@ const HINTS: [&str; 14] = [
 /// The number of words after the program that can be subcommands.
 const SUBCOMMANDS_MAX: usize = 2;
 
+/// Joins the words of a command line, and replaces each that could be a secret by `***`. Several hidden words in a row become one.
 pub fn without_values(words: &[&str]) -> String {
-    let (mut shown, mut previous, mut may_be_subcommand) = (Vec::<String>::new(), "", true);
-    let is_shell = words
-        .first()
-        .and_then(|it| it.rsplit('/').next())
-        .is_some_and(|it| SHELLS.contains(&it));
+    let is_shell = words.first().is_some_and(|program| is_shell(program));
+    let mut shown: Vec<String> = Vec::new();
+    let mut previous = "";
+    // True as long as all words so far look like the program, its subcommands, or files.
+    let mut is_in_command_name = true;
     for (index, word) in words.iter().copied().enumerate() {
-        let is_announced = !previous.contains('=') && HINTS.iter().any(|hint| previous.to_lowercase().contains(hint));
-        let is_path = word.chars().all(|it| it.is_alphanumeric() || "/._-+".contains(it));
-        let is_file = is_path && word.contains(['/', '.']) && Path::new(word).exists();
-        may_be_subcommand &= !is_announced
-            && if index == 0 {
-                is_path
-            } else {
-                is_file || is_subcommand(word)
-            };
-        let text = if is_shell && index == 2 && previous.starts_with('-') && previous.ends_with('c') {
-            without_values(&word.split_whitespace().collect::<Vec<_>>())
-        } else if is_announced {
+        let follows_hint = announces_secret(previous);
+        let is_file = is_existing_file(word);
+        let looks_like_name = if index == 0 {
+            looks_like_path(word)
+        } else {
+            is_file || looks_like_subcommand(word)
+        };
+        if follows_hint || !looks_like_name {
+            is_in_command_name = false;
+        }
+        // The script in `sh -c SCRIPT` is a command line itself.
+        let is_script = is_shell && index == 2 && previous.starts_with('-') && previous.ends_with('c');
+        let text = if is_script {
+            let script: Vec<&str> = word.split_whitespace().collect();
+            without_values(&script)
+        } else if follows_hint {
             HIDDEN.to_owned()
-        } else if is_file || (may_be_subcommand && index <= SUBCOMMANDS_MAX) {
+        } else if is_file || (is_in_command_name && index <= SUBCOMMANDS_MAX) {
             word.to_owned()
         } else {
             option_name(word, previous).unwrap_or_else(|| HIDDEN.to_owned())
         };
-        if text != HIDDEN || shown.last().is_none_or(|last| last != HIDDEN) {
+        let repeats_hidden = text == HIDDEN && shown.last().is_some_and(|last| last == HIDDEN);
+        if !repeats_hidden {
             shown.push(text);
         }
         previous = word;
@@ -45,25 +51,56 @@ pub fn without_values(words: &[&str]) -> String {
     shown.join(" ")
 }
 
-fn is_lower_case(word: &str) -> bool {
-    word.chars().all(|it| it.is_ascii_lowercase() || "-_".contains(it))
+fn is_shell(program: &str) -> bool {
+    let file_name = program.rsplit('/').next();
+    file_name.is_some_and(|name| SHELLS.contains(&name))
 }
 
-fn is_subcommand(word: &str) -> bool {
+/// Returns true if the next word is probably a secret. A word such as `--password=…` already contains its value.
+fn announces_secret(word: &str) -> bool {
+    let word = word.to_lowercase();
+    !word.contains('=') && HINTS.iter().any(|hint| word.contains(hint))
+}
+
+fn looks_like_path(word: &str) -> bool {
+    word.chars()
+        .all(|letter| letter.is_alphanumeric() || "/._-+".contains(letter))
+}
+
+fn is_existing_file(word: &str) -> bool {
+    looks_like_path(word) && word.contains(['/', '.']) && Path::new(word).exists()
+}
+
+fn is_lower_case(word: &str) -> bool {
+    word.chars()
+        .all(|letter| letter.is_ascii_lowercase() || "-_".contains(letter))
+}
+
+/// Returns true for a short word in lower case, and for a small number, as in `sleep 30`.
+fn looks_like_subcommand(word: &str) -> bool {
     let is_small_number = word.len() <= 4 && word.parse::<u16>().is_ok();
     is_small_number || (word.len() <= 12 && is_lower_case(word) && !word.starts_with('-'))
 }
 
+/// Returns an option with its value hidden, such as `--user=***` or `-u***`. Returns `None` if the word may be something else.
 fn option_name(word: &str, previous: &str) -> Option<String> {
     if word.starts_with("--") {
-        let (name, value) = word.split_once('=').map_or((word, ""), |(name, _)| (name, "=***"));
-        return is_lower_case(name).then(|| format!("{name}{value}"));
+        return match word.split_once('=') {
+            Some((name, _)) if is_lower_case(name) => Some(format!("{name}={HIDDEN}")),
+            None if is_lower_case(word) => Some(word.to_owned()),
+            _ => None,
+        };
     }
-    match word.strip_prefix('-')?.split_at_checked(1)? {
-        (_, "") => Some(word.to_owned()),
-        // This can also be the value of the previous option.
-        (letter, _) => (previous.len() != 2 || !previous.starts_with('-')).then(|| format!("-{letter}{HIDDEN}")),
+    let (letter, value) = word.strip_prefix('-')?.split_at_checked(1)?;
+    if value.is_empty() {
+        return Some(word.to_owned());
     }
+    // After a short option, the whole word can be the value of that option, as in `-p -secret`.
+    let follows_short_option = previous.len() == 2 && previous.starts_with('-');
+    if follows_short_option {
+        return None;
+    }
+    Some(format!("-{letter}{HIDDEN}"))
 }
 
 #[cfg(test)]

@@ -22,6 +22,7 @@ pub struct SupervisedCommand {
     socket: UnixStream,
     /// Closed when the supervisor has exited.
     messages: mpsc::UnboundedReceiver<Message>,
+    /// The lock request, so that this process can end it if the supervisor is killed.
     request: Option<OpenRequest>,
 }
 
@@ -46,10 +47,15 @@ impl SupervisedCommand {
             .stdin(OwnedFd::from(theirs))
             .spawn()
             .context("cannot start the supervisor of the command")?;
-        let (reader, (sender, messages)) = (socket.try_clone()?, mpsc::unbounded_channel());
-        let read =
-            move || std::iter::from_fn(|| ipc::receive(&reader)).all(|(message, _)| sender.send(message).is_ok());
-        std::thread::Builder::new().name("messages".to_owned()).spawn(read)?;
+        let reader = socket.try_clone()?;
+        let (sender, messages) = mpsc::unbounded_channel();
+        std::thread::Builder::new().name("messages".to_owned()).spawn(move || {
+            while let Some((message, _files)) = ipc::receive(&reader) {
+                if sender.send(message).is_err() {
+                    return;
+                }
+            }
+        })?;
         Ok(Self {
             supervisor,
             socket,
@@ -67,16 +73,17 @@ impl SupervisedCommand {
     /// Starts the command. `connection` is the connection to the server.
     pub fn start(&mut self, job: Job, connection: Option<&TcpStream>) -> anyhow::Result<()> {
         if self.supervisor.try_wait()?.is_some() {
-            // It was killed during the wait.
-            if let Some(request) = std::mem::replace(self, Self::prepare()?).request {
+            // The supervisor was killed during the wait, so start another one.
+            let killed = std::mem::replace(self, Self::prepare()?);
+            if let Some(request) = killed.request {
                 self.set_request(request);
             }
         }
         let input = io::stdin();
-        let files: Vec<BorrowedFd<'_>> = [input.as_fd()]
-            .into_iter()
-            .chain(connection.map(TcpStream::as_fd))
-            .collect();
+        let mut files = vec![input.as_fd()];
+        if let Some(connection) = connection {
+            files.push(connection.as_fd());
+        }
         Ok(ipc::send(&self.socket, &Message::Start(Box::new(job)), &files)?)
     }
 
@@ -139,7 +146,7 @@ impl SupervisedCommand {
             Some(_) => return CommandEvent::Expiring,
             None => {}
         }
-        // Its children only belong to this process after its exit.
+        // The supervisor was killed. Its children only become those of this process when it has exited.
         let _ = self.supervisor.wait().await;
         // Order: kill all processes before the caller releases the lock.
         while !processes::kill_all() {

@@ -10,7 +10,8 @@ use super::watch::{changed_json, end_fields};
 use crate::cli::args::HistoryArgs;
 use crate::cli::client::connect_without_owner;
 use crate::cli::output::{
-    Format, print_json, print_message, print_scope, printable, short_duration, table_with_details, with_field,
+    DetailedRow, Format, print_json, print_message, print_scope, printable, short_duration, table_with_details,
+    time_text, with_field,
 };
 
 /// Prints the latest holds and waits that have ended, the latest first.
@@ -22,19 +23,21 @@ pub async fn run(args: HistoryArgs) -> anyhow::Result<ExitCode> {
             "this is the history in the partition {}; from before a move, it only has the recorded runs",
             scope.partition
         )),
-        scope => scope.iter().for_each(print_scope),
+        scope => print_scope(scope.as_ref()),
     }
     if args.output == Format::Json {
-        let partition = history.scope.as_ref().map(|it| it.partition.as_str());
+        let partition = history.scope.as_ref().map(|scope| scope.partition.as_str());
         for past in &history.events {
             print_json(&with_field(json_line(past), "partition", partition))?;
         }
     } else {
-        let header = ["TIME", "KEY", "EVENT", "OWNER", "AFTER"].map(str::to_owned);
-        let header = (header.to_vec(), vec!["DETAILS".to_owned()]);
-        let mut rows = Vec::from_iter([header].into_iter().chain(history.events.iter().map(row)));
+        let mut rows = vec![DetailedRow::header(&["TIME", "KEY", "EVENT", "OWNER", "AFTER"])];
+        rows.extend(history.events.iter().map(row));
         if args.key.is_some() {
-            rows.iter_mut().for_each(|row| drop(row.0.remove(1)));
+            // Leave out the column KEY, because it is the same in all rows.
+            for row in &mut rows {
+                row.cells.remove(1);
+            }
         }
         std::io::stdout()
             .lock()
@@ -73,15 +76,14 @@ fn print_gaps(history: &History, args: &HistoryArgs) {
             "older runs may be gone, because the server only keeps --runs-per-key-max runs of --job-keys-max keys",
         );
     }
-    if args.output == Format::Table && !args.runs && history.events.iter().all(|it| it.run.is_none()) {
+    if args.output == Format::Table && !args.runs && history.events.iter().all(|past| past.run.is_none()) {
         print_message(
             "older entries may be gone: except for recorded runs, the server only keeps the last few thousand of all keys",
         );
     }
-    if let Some(key) = args
-        .key
-        .as_ref()
-        .filter(|it| history.events.is_empty() && it.ends_with(['/', '*']))
+    if let Some(key) = &args.key
+        && key.ends_with(['/', '*'])
+        && history.events.is_empty()
     {
         print_message(&printable(&format!(
             "{key} counts as one key; for all keys below it, use --prefix"
@@ -92,34 +94,39 @@ fn print_gaps(history: &History, args: &HistoryArgs) {
 fn json_line(past: &PastEvent) -> Value {
     let mut object = changed_json(&past.event);
     if let Some(fields) = object.as_object_mut() {
-        fields.insert("time".to_owned(), time(past).into());
+        fields.insert("time".to_owned(), time_text(past.time).into());
         fields.insert("event".to_owned(), past.event.kind.as_str().into());
         fields.insert("lasted_ms".to_owned(), json!(past.lasted.as_millis()));
         let run = past.run.as_ref();
-        let run = run.map(|it| json!({ "once": it.once, "sequence": it.sequence }));
+        let run = run.map(|run| json!({ "once": run.once, "sequence": run.sequence }));
         fields.insert("run".to_owned(), json!(run));
     }
     object
 }
 
-fn row(past: &PastEvent) -> (Vec<String>, Vec<String>) {
+fn row(past: &PastEvent) -> DetailedRow {
     let event = &past.event;
-    let mut details = Vec::from_iter(event.end.iter().flat_map(end_fields));
-    if let Some(run) = &past.run {
-        details.extend(run.once.as_ref().map(|id| format!("once={}", printable(id))));
-        details.extend(run.sequence.map(|number| format!("sequence={number}")));
+    let mut details = Vec::new();
+    if let Some(end) = &event.end {
+        details.extend(end_fields(end));
     }
-    details.extend(event.fencing_token.map(|token| format!("token={token}")));
+    if let Some(run) = &past.run {
+        if let Some(id) = &run.once {
+            details.push(format!("once={}", printable(id)));
+        }
+        if let Some(number) = run.sequence {
+            details.push(format!("sequence={number}"));
+        }
+    }
+    if let Some(token) = event.fencing_token {
+        details.push(format!("token={token}"));
+    }
     let cells = vec![
-        time(past),
+        time_text(past.time),
         printable(&event.key),
         event.kind.as_str().to_owned(),
         printable(&event.owner),
         short_duration(past.lasted),
     ];
-    (cells, details)
-}
-
-fn time(past: &PastEvent) -> String {
-    humantime::format_rfc3339_seconds(past.time).to_string()
+    DetailedRow { cells, details }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::io::Write as _;
 use std::process::ExitCode;
 
-use serde_json::json;
+use serde_json::{Value, json};
 use ticketlock_client::{Client, Error, FailureKind, Holder, LockDetails, LockInfo, PendingRevoke};
 use unicode_normalization::UnicodeNormalization as _;
 
@@ -13,45 +13,42 @@ use crate::cli::args::{HealthArgs, LsArgs, ShowArgs, Sort};
 use crate::cli::client::{connect, connect_without_owner};
 use crate::cli::exit;
 use crate::cli::output::{
-    Format, client_pairs, describe_freeze, describe_promotion, detailed_info_json, info_json, mode_text, ms,
-    or_operator, pair, print_json, print_message, print_scope, printable, shell_word, short_duration, shown_key, table,
-    table_with_details, with_field,
+    DetailedRow, Format, client_pairs, describe_freeze, describe_promotion, detailed_info_json, header, info_json,
+    mode_text, ms, or_operator, pair, print_json, print_message, print_scope, printable, shell_word, short_duration,
+    shown_key, table, table_with_details, with_field,
 };
 
 pub async fn ls(args: LsArgs) -> anyhow::Result<ExitCode> {
     let client = connect_without_owner(&args.server).await?;
     let (mut locks, scope) = client.list_with_scope(&args.prefix).await?;
-    scope.iter().for_each(print_scope);
+    print_scope(scope.as_ref());
     if let Some(owner) = &args.owner {
-        locks.retain(|info| info.holders.iter().any(|it| it.owner == *owner));
+        locks.retain(|info| info.holders.iter().any(|holder| holder.owner == *owner));
     }
     match args.sort {
         Sort::Key => {}
-        Sort::Held => locks.sort_by_key(|info| Reverse(info.holders.iter().map(|it| it.held).max())),
+        Sort::Held => locks.sort_by_key(|info| Reverse(info.holders.iter().map(|holder| holder.held).max())),
         Sort::Waiting => locks.sort_by_key(|info| Reverse(info.waiters_total)),
     }
     let mut stdout = std::io::stdout().lock();
     if args.output == Format::Json {
         for info in &locks {
-            let partition = scope.as_ref().map(|it| it.partition.as_str());
+            let partition = scope.as_ref().map(|scope| scope.partition.as_str());
             print_json(&with_field(info_json(info), "partition", partition))?;
         }
         return Ok(ExitCode::SUCCESS);
     }
-    let mut rows = vec![
-        [
-            "KEY",
-            "MODE",
-            "HOLDER",
-            "TOKEN",
-            "HELD",
-            "LEASE LEFT",
-            "WAITING",
-            "COMMAND",
-        ]
-        .map(str::to_owned)
-        .to_vec(),
+    let titles = [
+        "KEY",
+        "MODE",
+        "HOLDER",
+        "TOKEN",
+        "HELD",
+        "LEASE LEFT",
+        "WAITING",
+        "COMMAND",
     ];
+    let mut rows = vec![header(&titles)];
     for info in &locks {
         rows.extend(ls_rows(info));
     }
@@ -71,21 +68,24 @@ fn ls_rows(info: &LockInfo) -> Vec<Vec<String>> {
         let key = shown_key(&info.key);
         return vec![vec![key, mode, dash(), dash(), dash(), left, waiting, dash()]];
     }
-    let row = |it: &Holder| {
-        vec![
+    let mut rows = Vec::new();
+    for holder in &info.holders {
+        let command = match holder.metadata.get("command") {
+            Some(command) => printable(command),
+            None => dash(),
+        };
+        rows.push(vec![
             shown_key(&info.key),
-            mode_text(it.mode),
-            printable(&it.owner),
-            it.fencing_token.to_string(),
-            short_duration(it.held),
-            short_duration(it.lease_left),
+            mode_text(holder.mode),
+            printable(&holder.owner),
+            holder.fencing_token.to_string(),
+            short_duration(holder.held),
+            short_duration(holder.lease_left),
             waiting.clone(),
-            it.metadata
-                .get("command")
-                .map_or_else(dash, |command| printable(command)),
-        ]
-    };
-    info.holders.iter().map(row).collect()
+            command,
+        ]);
+    }
+    rows
 }
 
 pub async fn show(args: ShowArgs) -> anyhow::Result<ExitCode> {
@@ -94,9 +94,7 @@ pub async fn show(args: ShowArgs) -> anyhow::Result<ExitCode> {
     let revokes = pending_revokes(&client, &info).await;
     let mut stdout = std::io::stdout();
     if args.output == Format::Json {
-        let revoke =
-            |it: PendingRevoke| json!({ "fencing_token": it.fencing_token, "by": it.by, "left_ms": ms(it.left) });
-        let revokes = revokes.map(|all| all.into_iter().map(revoke).collect::<Vec<_>>());
+        let revokes: Option<Vec<Value>> = revokes.map(|revokes| revokes.iter().map(revoke_json).collect());
         print_json(&with_field(detailed_info_json(&info, &details), "revokes", revokes))?;
         return Ok(ExitCode::SUCCESS);
     }
@@ -123,24 +121,21 @@ pub async fn show(args: ShowArgs) -> anyhow::Result<ExitCode> {
     for promotion in &details.promotions {
         writeln!(stdout, "{}", describe_promotion(promotion, &promotion.owner))?;
     }
-    let shown = [
-        (info.holders_total, info.holders.len(), "hold"),
-        (info.waiters_total, info.waiters.len(), "wait"),
-    ];
-    for holder in info.holders.iter().filter(|it| it.recovered) {
+    for holder in info.holders.iter().filter(|holder| holder.recovered) {
         writeln!(stdout, "{}", recovered_hint(&info.key, holder))?;
     }
     for revoke in revokes.iter().flatten() {
         writeln!(stdout, "{}", describe_revoke(&info, revoke))?;
     }
-    for (total, shown, verb) in shown {
-        let hidden = total.saturating_sub(u64::try_from(shown)?);
-        if hidden > 0 {
-            writeln!(stdout, "and {hidden} more {verb}")?;
-        }
+    let unlisted_holders = info.holders_total.saturating_sub(u64::try_from(info.holders.len())?);
+    if unlisted_holders > 0 {
+        writeln!(stdout, "and {unlisted_holders} more hold")?;
     }
-    let key = args.key.trim();
-    for other in BTreeSet::from([format!("{key} "), key.nfkc().collect(), key.nfd().collect()]) {
+    let unlisted_waiters = info.waiters_total.saturating_sub(u64::try_from(info.waiters.len())?);
+    if unlisted_waiters > 0 {
+        writeln!(stdout, "and {unlisted_waiters} more wait")?;
+    }
+    for other in similar_keys(&args.key) {
         if other != args.key && client.holders(&other).await.is_ok_and(|holders| !holders.is_empty()) {
             writeln!(
                 stdout,
@@ -150,6 +145,16 @@ pub async fn show(args: ShowArgs) -> anyhow::Result<ExitCode> {
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Returns keys that look like this one: with a space at the end, and in other normal forms of Unicode. They can include the key itself.
+fn similar_keys(key: &str) -> BTreeSet<String> {
+    let key = key.trim();
+    BTreeSet::from([format!("{key} "), key.nfkc().collect(), key.nfd().collect()])
+}
+
+fn revoke_json(revoke: &PendingRevoke) -> Value {
+    json!({ "fencing_token": revoke.fencing_token, "by": revoke.by, "left_ms": ms(revoke.left) })
 }
 
 /// Returns the deadlines of `revoke`, or `None` if the server does not tell them.
@@ -170,18 +175,22 @@ async fn pending_revokes(client: &Client, info: &LockInfo) -> Option<Vec<Pending
 }
 
 fn describe_revoke(info: &LockInfo, revoke: &PendingRevoke) -> String {
-    let holder = info.holders.iter().find(|it| it.fencing_token == revoke.fencing_token);
+    let holder = info
+        .holders
+        .iter()
+        .find(|holder| holder.fencing_token == revoke.fencing_token);
     let by = or_operator(&revoke.by);
     printable(&format!(
         "{} was asked by {by} to release the lock, and loses it in {}",
-        holder.map_or("a holder", |it| &it.owner),
+        holder.map_or("a holder", |holder| &holder.owner),
         short_duration(revoke.left)
     ))
 }
 
 /// Returns a command that the operator can paste into a shell, whatever the key contains.
 fn force_unlock_command(key: &str, token: u64) -> String {
-    let (word, options) = (shell_word(key), format!("--token {token} --reason REASON"));
+    let word = shell_word(key);
+    let options = format!("--token {token} --reason REASON");
     if key.starts_with('-') {
         format!("ticketlock force-unlock {options} -- {word}")
     } else {
@@ -201,41 +210,57 @@ fn recovered_hint(key: &str, holder: &Holder) -> String {
 }
 
 /// Returns one row per holder, followed by one row per waiter. The first waiter has the number 1.
-fn show_rows(info: &LockInfo, details: &LockDetails) -> Vec<(Vec<String>, Vec<String>)> {
-    let (mut rows, yes_or_no) = (Vec::new(), |is_true| if is_true { "yes" } else { "no" }.to_owned());
+fn show_rows(info: &LockInfo, lock_details: &LockDetails) -> Vec<DetailedRow> {
+    let mut rows = Vec::new();
     if !info.holders.is_empty() || !info.waiters.is_empty() {
-        let header = ["", "OWNER", "MODE", "SINCE", "LEASE LEFT", "CONNECTED"];
-        rows.push((header.map(str::to_owned).to_vec(), vec!["DETAILS".to_owned()]));
+        rows.push(DetailedRow::header(&[
+            "",
+            "OWNER",
+            "MODE",
+            "SINCE",
+            "LEASE LEFT",
+            "CONNECTED",
+        ]));
     }
-    for it in &info.holders {
+    for holder in &info.holders {
         let cells = vec![
             "holds".to_owned(),
-            printable(&it.owner),
-            mode_text(it.mode),
-            short_duration(it.held),
-            short_duration(it.lease_left),
-            yes_or_no(it.connected),
+            printable(&holder.owner),
+            mode_text(holder.mode),
+            short_duration(holder.held),
+            short_duration(holder.lease_left),
+            yes_or_no(holder.connected),
         ];
-        let member = details.members.get(&it.ticket).map(|name| pair("member", name));
-        let mut words = Vec::from_iter(member.or(it.slot.map(|slot| format!("slot={slot}"))));
-        words.extend([format!("token={}", it.fencing_token), format!("ticket={}", it.ticket)]);
-        words.extend(client_pairs(&it.address, &it.metadata));
-        rows.push((cells, words));
+        let mut details = Vec::new();
+        if let Some(member) = lock_details.members.get(&holder.ticket) {
+            details.push(pair("member", member));
+        } else if let Some(slot) = holder.slot {
+            details.push(format!("slot={slot}"));
+        }
+        details.push(format!("token={}", holder.fencing_token));
+        details.push(format!("ticket={}", holder.ticket));
+        details.extend(client_pairs(&holder.address, &holder.metadata));
+        rows.push(DetailedRow { cells, details });
     }
-    for it in &info.waiters {
+    for waiter in &info.waiters {
         let cells = vec![
-            format!("waits {}", it.position + 1),
-            printable(&it.owner),
-            mode_text(it.mode),
-            short_duration(it.waited),
+            format!("waits {}", waiter.position + 1),
+            printable(&waiter.owner),
+            mode_text(waiter.mode),
+            short_duration(waiter.waited),
             "-".to_owned(),
-            yes_or_no(it.connected),
+            yes_or_no(waiter.connected),
         ];
-        let mut words = vec![format!("ticket={}", it.ticket)];
-        words.extend(client_pairs(&it.address, &it.metadata));
-        rows.push((cells, words));
+        let mut details = vec![format!("ticket={}", waiter.ticket)];
+        details.extend(client_pairs(&waiter.address, &waiter.metadata));
+        rows.push(DetailedRow { cells, details });
     }
     rows
+}
+
+fn yes_or_no(is_true: bool) -> String {
+    let word = if is_true { "yes" } else { "no" };
+    word.to_owned()
 }
 
 pub async fn health(args: HealthArgs) -> anyhow::Result<ExitCode> {
@@ -253,25 +278,25 @@ pub async fn health(args: HealthArgs) -> anyhow::Result<ExitCode> {
             let object = json!({
                 "status": status,
                 "server": client.server_url(),
-                "active_ms": info.as_ref().and_then(|it| u64::try_from(it.active_for?.as_millis()).ok()),
-                "version": info.as_ref().map(|it| it.version.clone()),
-                "store": info.as_ref().map(|it| it.store.clone()),
+                "active_ms": info.as_ref().and_then(|info| u64::try_from(info.active_for?.as_millis()).ok()),
+                "version": info.as_ref().map(|info| info.version.clone()),
+                "store": info.as_ref().map(|info| info.store.clone()),
                 "partition": partition,
-                "shards": info.as_ref().map(|it| it.shards),
-                "uptime_ms": info.as_ref().and_then(|it| u64::try_from(it.uptime.as_millis()).ok()),
+                "shards": info.as_ref().map(|info| info.shards),
+                "uptime_ms": info.as_ref().and_then(|info| u64::try_from(info.uptime.as_millis()).ok()),
             });
             print_json(&object)?;
         }
         Format::Table => match info {
-            Some(it) => writeln!(
+            Some(info) => writeln!(
                 stdout,
                 "{status} {} {} store={}{} up {}, active for {}",
                 client.server_url(),
-                it.version,
-                it.store,
+                info.version,
+                info.store,
                 partition.map(|name| format!(" partition={name}")).unwrap_or_default(),
-                short_duration(it.uptime),
-                short_duration(it.active_for.unwrap_or_default())
+                short_duration(info.uptime),
+                short_duration(info.active_for.unwrap_or_default())
             )?,
             None => writeln!(stdout, "{status}")?,
         },

@@ -65,14 +65,18 @@ async fn watch_until_free(client: &Client, key: &str) -> Result<bool, Error> {
             _ => false,
         };
         if may_be_free {
-            let (mut info, mut details) = client.get_with_details(key).await?;
-            while info.holders.is_empty() && info.waiters_total == 0 {
-                // There is no event when a lock delay, a minimum hold or a freeze ends.
-                let Some(left) = info.lock_delay_left.or(details.freeze.map(|_| FREEZE_CHECK_EVERY)) else {
-                    return Ok(true);
+            loop {
+                let (info, details) = client.get_with_details(key).await?;
+                if !info.holders.is_empty() || info.waiters_total > 0 {
+                    break;
+                }
+                // There is no event when a lock delay, a minimum hold or a freeze ends, so read the state again after a pause.
+                let pause = match info.lock_delay_left {
+                    Some(left) => left,
+                    None if details.freeze.is_some() => FREEZE_CHECK_EVERY,
+                    None => return Ok(true),
                 };
-                sleep(left).await;
-                (info, details) = client.get_with_details(key).await?;
+                sleep(pause).await;
             }
         }
     }

@@ -39,7 +39,7 @@ pub async fn run(args: WatchArgs) -> anyhow::Result<ExitCode> {
     }
 }
 
-/// Prints events until the server ends the watch.
+/// Prints events until the server ends the watch. If `is_connected` is false, the first event sets it, and reports the reconnect.
 async fn print_events(client: &Client, args: &WatchArgs, is_connected: &mut bool) -> anyhow::Result<()> {
     let mut watch = client.watch(&args.prefix).await?;
     let mut scope = None;
@@ -47,7 +47,7 @@ async fn print_events(client: &Client, args: &WatchArgs, is_connected: &mut bool
         let next = timeout(SCOPE_CHECK_INTERVAL, watch.next()).await;
         if watch.scope() != scope.as_ref() {
             scope = watch.scope().cloned();
-            scope.iter().for_each(print_scope);
+            print_scope(scope.as_ref());
         }
         let event = match next {
             Ok(Some(event)) => event?,
@@ -62,10 +62,14 @@ async fn print_events(client: &Client, args: &WatchArgs, is_connected: &mut bool
                 print_json(&json!({ "time": now(), "event": "resync", "shard": null }))?;
             }
         }
-        let partition = scope.as_ref().map(|it| it.partition.as_str());
+        let partition = scope.as_ref().map(|scope| scope.partition.as_str());
         match args.output {
             Format::Json => print_json(&with_field(json_line(&event), "partition", partition))?,
-            Format::Table => text_line(&event).map_or(Ok(()), |line| print_line(&line))?,
+            Format::Table => {
+                if let Some(line) = text_line(&event) {
+                    print_line(&line)?;
+                }
+            }
         }
     }
 }
@@ -91,44 +95,67 @@ fn text_line(event: &WatchEvent) -> Option<String> {
 }
 
 fn snapshot_fields(info: &LockInfo) -> Vec<String> {
-    let owners = Vec::from_iter(info.holders.iter().map(|it| it.owner.as_str())).join(",");
-    vec![pair("holders", &owners), format!("waiting={}", info.waiters_total)]
+    let owners: Vec<&str> = info.holders.iter().map(|holder| holder.owner.as_str()).collect();
+    vec![
+        pair("holders", &owners.join(",")),
+        format!("waiting={}", info.waiters_total),
+    ]
 }
 
 fn change_fields(event: &LockEvent) -> Vec<String> {
     let mut fields = vec![pair("owner", &event.owner), format!("waiting={}", event.waiters)];
-    fields.extend(event.end.iter().flat_map(end_fields));
-    fields.extend((event.mode != Mode::Exclusive).then(|| pair("mode", &mode_text(event.mode))));
-    fields.extend(event.fencing_token.map(|token| format!("token={token}")));
-    fields.extend((event.fencing_token != Some(event.ticket)).then(|| format!("ticket={}", event.ticket)));
+    if let Some(end) = &event.end {
+        fields.extend(end_fields(end));
+    }
+    if event.mode != Mode::Exclusive {
+        fields.push(pair("mode", &mode_text(event.mode)));
+    }
+    if let Some(token) = event.fencing_token {
+        fields.push(format!("token={token}"));
+    }
+    if event.fencing_token != Some(event.ticket) {
+        fields.push(format!("ticket={}", event.ticket));
+    }
     fields.extend(client_pairs(&event.address, &event.metadata));
     fields
 }
 
 /// Formats the reason why a hold or a wait ended, and the operator who ended it.
 pub fn end_fields(end: &EventEnd) -> Vec<String> {
-    let by = |by: &str, message: &str| vec![pair("by", by), pair("message", message)];
+    let mut fields = Vec::new();
+    if let EventEnd::Released(outcome) = end
+        && outcome.status != OutcomeStatus::Unspecified
+    {
+        fields.push(pair("outcome", outcome.status.as_str()));
+        if !outcome.note.is_empty() {
+            fields.push(pair("note", &outcome.note));
+        }
+    }
+    if let Some(reason) = end_reason(end) {
+        fields.push(pair("reason", reason));
+    }
+    if let Some((by, message)) = operator_and_message(end) {
+        fields.push(pair("by", by));
+        fields.push(pair("message", message));
+    }
+    fields
+}
+
+/// Returns why a lock was lost or a request was refused. Returns `None` for a release.
+fn end_reason(end: &EventEnd) -> Option<&str> {
     match end {
-        EventEnd::Released(outcome) if outcome.status == OutcomeStatus::Unspecified => Vec::new(),
-        EventEnd::Released(outcome) => {
-            let mut fields = vec![pair("outcome", outcome.status.as_str())];
-            fields.extend((!outcome.note.is_empty()).then(|| pair("note", &outcome.note)));
-            fields
-        }
-        EventEnd::Lost(reason) => {
-            let mut fields = vec![pair("reason", reason.as_str())];
-            if let LostReason::Revoked { by: who, message } = reason {
-                fields.extend(by(who, message));
-            }
-            fields
-        }
-        EventEnd::Refused(reason, cause) => {
-            let mut fields = vec![pair("reason", reason.as_str())];
-            if let Some(Obstacle::Operator { by: who, message }) = cause {
-                fields.extend(by(who, message));
-            }
-            fields
-        }
+        EventEnd::Released(_) => None,
+        EventEnd::Lost(reason) => Some(reason.as_str()),
+        EventEnd::Refused(reason, _) => Some(reason.as_str()),
+    }
+}
+
+/// If an operator has ended a hold or a wait, returns the operator's name and message.
+fn operator_and_message(end: &EventEnd) -> Option<(&str, &str)> {
+    match end {
+        EventEnd::Lost(LostReason::Revoked { by, message })
+        | EventEnd::Refused(_, Some(Obstacle::Operator { by, message })) => Some((by, message)),
+        _ => None,
     }
 }
 
@@ -140,23 +167,24 @@ fn json_line(event: &WatchEvent) -> Value {
         WatchChange::Changed(event) => (event.kind.as_str(), changed_json(event)),
         _ => ("unknown", Value::Null),
     };
-    let (shard, epoch, revision) = (event.shard, event.epoch, event.revision);
-    json!({ "time": now(), "event": kind, "shard": shard, "epoch": epoch, "revision": revision, "lock": body })
+    json!({
+        "time": now(),
+        "event": kind,
+        "shard": event.shard,
+        "epoch": event.epoch,
+        "revision": event.revision,
+        "lock": body,
+    })
 }
 
 pub fn changed_json(event: &LockEvent) -> Value {
     let (mode, permits) = mode_json(event.mode);
-    let (reason, by, message, outcome) = match &event.end {
-        None => (None, None, None, None),
-        Some(EventEnd::Released(outcome)) => (None, None, None, Some(outcome_json(outcome))),
-        Some(EventEnd::Lost(reason @ LostReason::Revoked { by, message })) => {
-            (Some(reason.as_str()), Some(by), Some(message), None)
-        }
-        Some(EventEnd::Lost(reason)) => (Some(reason.as_str()), None, None, None),
-        Some(EventEnd::Refused(reason, Some(Obstacle::Operator { by, message }))) => {
-            (Some(reason.as_str()), Some(by), Some(message), None)
-        }
-        Some(EventEnd::Refused(reason, _)) => (Some(reason.as_str()), None, None, None),
+    let end = event.end.as_ref();
+    let reason = end.and_then(end_reason);
+    let (by, message) = end.and_then(operator_and_message).unzip();
+    let outcome = match end {
+        Some(EventEnd::Released(outcome)) => Some(outcome_json(outcome)),
+        _ => None,
     };
     json!({
         "key": event.key,

@@ -23,11 +23,12 @@ pub async fn run(args: WhyArgs) -> anyhow::Result<ExitCode> {
         ));
     }
     if args.output == Format::Json {
-        let steps = explanation
-            .steps
-            .iter()
-            .map(|step| json!({ "lock": detailed_info_json(&step.lock, &step.details), "owner": step.owner, "depth": step.depth }));
-        print_json(&json!({ "steps": steps.collect::<Vec<_>>(), "cycle": explanation.cycle }))?;
+        let mut steps = Vec::new();
+        for step in &explanation.steps {
+            let lock = detailed_info_json(&step.lock, &step.details);
+            steps.push(json!({ "lock": lock, "owner": step.owner, "depth": step.depth }));
+        }
+        print_json(&json!({ "steps": steps, "cycle": explanation.cycle }))?;
         return Ok(ExitCode::SUCCESS);
     }
     let mut stdout = std::io::stdout().lock();
@@ -45,12 +46,17 @@ pub async fn run(args: WhyArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
+/// Returns the line for one key: who waits for it, its state, and its queue.
 fn describe(step: &WaitStep) -> String {
     let lock = &step.lock;
-    let waits = step
-        .owner
-        .as_ref()
-        .map(|owner| format!("{} waits for ", printable(owner)));
+    let mut text = String::new();
+    if let Some(owner) = &step.owner {
+        text += &format!("{} waits for ", printable(owner));
+    }
+    text += &format!("{}: ", shown_key(&lock.key));
+    if let Some(freeze) = &step.details.freeze {
+        text += &format!("{}; ", describe_freeze(freeze));
+    }
     let state = match lock.holders.first() {
         None if lock.lock_delay_left.is_some() => "blocked for some time after its last holder".to_owned(),
         None if step.details.freeze.is_some() => "not held".to_owned(),
@@ -65,18 +71,15 @@ fn describe(step: &WaitStep) -> String {
             short_duration(holder.lease_left)
         ),
     };
+    text += &state;
     let mut waiting: Vec<String> = lock.waiters.iter().map(|waiter| printable(&waiter.owner)).collect();
     let others = lock.waiters_total.saturating_sub(waiting.len() as u64);
-    waiting.extend((others > 0).then(|| format!("{others} more")));
-    let waiting = match waiting.join(", ") {
-        names if names.is_empty() => names,
-        names => format!("; waiting: {names}"),
-    };
-    let frozen = step.details.freeze.as_ref().map(|it| describe_freeze(it) + "; ");
-    format!(
-        "{}{}: {}{state}{waiting}",
-        waits.unwrap_or_default(),
-        shown_key(&lock.key),
-        frozen.unwrap_or_default()
-    )
+    if others > 0 {
+        waiting.push(format!("{others} more"));
+    }
+    let names = waiting.join(", ");
+    if !names.is_empty() {
+        text += &format!("; waiting: {names}");
+    }
+    text
 }

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use serde_json::json;
+use serde_json::{Value, json};
 use ticketlock::config::values::StoreUrl;
 use ticketlock::service::IdSource;
 use ticketlock::store::journal::{Backup, Database, JournalContent, Journals};
@@ -30,7 +30,7 @@ pub async fn backup(args: BackupArgs) -> anyhow::Result<ExitCode> {
     let client = operator_builder(&args.connection).connect().await?;
     let mut chunks = client.backup().await?;
     // The file has a random name, is only readable for this user, and is removed after an error.
-    let folder = args.file.parent().filter(|it| !it.as_os_str().is_empty());
+    let folder = args.file.parent().filter(|folder| !folder.as_os_str().is_empty());
     let mut file = tempfile::NamedTempFile::new_in(folder.unwrap_or(Path::new("."))).with_context(written)?;
     let mut bytes = 0;
     while let Some(chunk) = chunks.next().await.with_context(written)? {
@@ -61,7 +61,9 @@ pub async fn restore(args: RestoreArgs) -> anyhow::Result<ExitCode> {
     let store = match &args.store {
         StoreUrl::File(dir) => {
             file::create(dir, &backup.first_entry(&IdSource::system()))?;
-            if let Some(name) = backup.partition.as_ref().filter(|_| backup.is_partial()) {
+            if let Some(name) = &backup.partition
+                && backup.is_partial()
+            {
                 print_message(&format!(
                     "warning: the backup only has the locks of the partition {name}, but a server with this directory grants all keys"
                 ));
@@ -85,7 +87,8 @@ pub async fn restore(args: RestoreArgs) -> anyhow::Result<ExitCode> {
             short_duration(backup.clock_lead)
         ));
     }
-    let (shards, tokens_above) = (backup.shards(), backup.tokens_above);
+    let shards = backup.shards();
+    let tokens_above = backup.tokens_above;
     match args.output {
         Format::Table => {
             let store = if store.starts_with("file:") {
@@ -116,15 +119,22 @@ async fn restore_in(database: &Database<impl Journals>, backup: &mut Backup<'_>)
         );
     }
     // The restore is complete, even if the database does not respond any more.
-    if let (Ok(names), Ok(read)) = (database.0.names().await, database.partition()?.read().await) {
-        let owners = read.assignment.prefixes.values().map(|it| &it.partition);
-        let missing = BTreeSet::from_iter(owners.filter(|it| !names.contains(it)).map(String::as_str));
-        if !missing.is_empty() && backup.partition.is_some() {
-            let missing = Vec::from_iter(missing).join(", ");
-            print_message(&format!(
-                "restore these partitions, too, before you start a server: {missing}"
-            ));
+    let restored = database.0.names().await;
+    let latest = database.partition()?.read().await;
+    let (Ok(restored), Ok(latest)) = (restored, latest) else {
+        return Ok(());
+    };
+    let mut missing = BTreeSet::new();
+    for owner in latest.assignment.prefixes.values() {
+        if !restored.contains(&owner.partition) {
+            missing.insert(owner.partition.as_str());
         }
+    }
+    if !missing.is_empty() && backup.partition.is_some() {
+        let missing = Vec::from_iter(missing).join(", ");
+        print_message(&format!(
+            "restore these partitions, too, before you start a server: {missing}"
+        ));
     }
     Ok(())
 }
@@ -142,7 +152,8 @@ pub async fn inspect(args: InspectArgs) -> anyhow::Result<ExitCode> {
         StoreUrl::Etcd(url) => etcd::inspect(url).await?,
         StoreUrl::Memory => anyhow::bail!("the memory store cannot be inspected: use `ticketlock ls`"),
     };
-    let (mut holders, mut waiters) = (Vec::new(), Vec::new());
+    let mut holders = Vec::new();
+    let mut waiters = Vec::new();
     for record in shards.iter().flat_map(|records| &records.tickets) {
         let ticket = json!({
             "key": &*record.spec.key,
@@ -151,16 +162,16 @@ pub async fn inspect(args: InspectArgs) -> anyhow::Result<ExitCode> {
             "fencing_token": record.hold.as_ref().map(|hold| hold.token.0),
         });
         if record.hold.is_some() {
-            &mut holders
+            holders.push(ticket);
         } else {
-            &mut waiters
+            waiters.push(ticket);
         }
-        .push(ticket);
     }
     let ends: usize = shards.iter().map(|records| records.ends.len()).sum();
     let outcomes: usize = shards.iter().map(|records| records.outcomes.len()).sum();
     let highest_number = shards.iter().map(|records| records.mark).max();
-    let (entries, shards) = (newest.id.number, newest.store.shards.get());
+    let entries = newest.id.number;
+    let shards = newest.store.shards.get();
     let id: String = newest.store.store_id.iter().map(|byte| format!("{byte:02x}")).collect();
     let mut stdout = std::io::stdout().lock();
     if args.output == Format::Json {
@@ -173,21 +184,31 @@ pub async fn inspect(args: InspectArgs) -> anyhow::Result<ExitCode> {
     }
     writeln!(stdout, "intact: store {id}, {shards} shards")?;
     writeln!(stdout, "{} holders, {} waiters", holders.len(), waiters.len())?;
-    for (what, tickets) in [("holds", holders), ("waits", waiters)] {
-        for ticket in tickets {
-            let text = |name: &str| {
-                ticket
-                    .get(name)
-                    .map(|it| printable_json(&it.to_string()))
-                    .unwrap_or_default()
-            };
-            let token = match text("fencing_token").as_str() {
-                "null" => String::new(),
-                token => format!(" token {token}"),
-            };
-            let [key, owner, ticket] = ["key", "owner", "ticket"].map(text);
-            writeln!(stdout, "{what} {key} {owner} ticket {ticket}{token}")?;
-        }
+    for holder in &holders {
+        writeln!(
+            stdout,
+            "holds {} token {}",
+            describe_ticket(holder),
+            field_text(holder, "fencing_token")
+        )?;
+    }
+    for waiter in &waiters {
+        writeln!(stdout, "waits {}", describe_ticket(waiter))?;
     }
     Ok(ExitCode::SUCCESS)
+}
+
+fn describe_ticket(ticket: &Value) -> String {
+    let key = field_text(ticket, "key");
+    let owner = field_text(ticket, "owner");
+    let number = field_text(ticket, "ticket");
+    format!("{key} {owner} ticket {number}")
+}
+
+/// Returns a field of an object as JSON, so that texts have quotes and escapes.
+fn field_text(object: &Value, name: &str) -> String {
+    match object.get(name) {
+        Some(value) => printable_json(&value.to_string()),
+        None => String::new(),
+    }
 }

@@ -3,7 +3,7 @@
 use std::fs::OpenOptions;
 use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
 
@@ -44,9 +44,12 @@ pub fn run(args: &NewTokenArgs) -> anyhow::Result<ExitCode> {
     }
     let name = args.access.display();
     let failed = || format!("cannot change {name}");
-    let mut file = OpenOptions::new();
-    let file = file.create(true).append(true).mode(0o600).open(&args.access);
-    let mut file = file.with_context(failed)?;
+    let mut file = OpenOptions::new()
+        .create(true)
+        .append(true)
+        .mode(0o600)
+        .open(&args.access)
+        .with_context(failed)?;
     let earlier = String::from_utf8(ticketlock_input::read(&args.access).with_context(failed)?);
     let earlier = earlier.ok().context("save it as UTF-8").with_context(failed)?;
     let separator = if earlier.is_empty() || earlier.ends_with('\n') {
@@ -55,15 +58,20 @@ pub fn run(args: &NewTokenArgs) -> anyhow::Result<ExitCode> {
         "\n"
     };
     write!(file, "{separator}\n[[token]]\n{entry}").with_context(failed)?;
-    let loaded = Access::load(&args.access).map_err(|error| error.to_string());
-    let is_valid = loaded.and_then(|access| {
-        let caller = Arc::new(access).authenticate(Some(&format!("Bearer {token}")));
-        caller.map_err(|_| "--expires: this date has already passed".to_owned())
-    });
-    if let Err(problem) = is_valid {
+    if let Err(problem) = check_token(&args.access, &token) {
+        // Remove the new entry again.
         file.set_len(earlier.len() as u64).with_context(failed)?;
         return Err(Error::Argument(problem).into());
     }
     print_line(&token)?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Checks that a server could load the access file, and would accept the token.
+fn check_token(access_file: &Path, token: &str) -> Result<(), String> {
+    let access = Access::load(access_file).map_err(|error| error.to_string())?;
+    match Arc::new(access).authenticate(Some(&format!("Bearer {token}"))) {
+        Ok(_) => Ok(()),
+        Err(_) => Err("--expires: this date has already passed".to_owned()),
+    }
 }

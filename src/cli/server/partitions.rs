@@ -105,14 +105,13 @@ fn no_database() -> anyhow::Error {
     Error::Argument("--store: partitions need postgres://… or etcd://…".to_owned()).into()
 }
 
+/// Reads the current assignment from the database. If the database responds with an error, adds a hint at the usual cause.
 async fn read(partition: &Partition) -> anyhow::Result<Assignment> {
-    let read = partition.read().await.map_err(|error| match error {
-        DriverError::Unknown(_) => anyhow::Error::from(error),
-        _ => {
-            anyhow::Error::from(error).context("found no partitions; they need servers with partition=NAME in --store")
-        }
-    })?;
-    Ok(read.assignment.clone())
+    match partition.read().await {
+        Ok(latest) => Ok(latest.assignment.clone()),
+        Err(error @ DriverError::Unknown(_)) => Err(error.into()),
+        Err(error) => Err(error).context("found no partitions; they need servers with partition=NAME in --store"),
+    }
 }
 
 async fn list_in(database: &Database<impl Journals>, args: &PartitionsArgs) -> anyhow::Result<ExitCode> {
@@ -122,52 +121,63 @@ async fn list_in(database: &Database<impl Journals>, args: &PartitionsArgs) -> a
     }
     let assignment = read(&database.partition()?).await?;
     if args.database.output == Format::Json {
-        let prefixes = assignment.prefixes.iter();
-        let prefixes = prefixes
-            .map(|(prefix, it)| json!({ "prefix": prefix, "partition": it.partition, "moving_to": it.moving_to }));
-        print_json(&json!({ "prefixes": prefixes.collect::<Vec<_>>(), "endpoints": assignment.addresses }))?;
+        let mut prefixes = Vec::new();
+        for (prefix, owner) in &assignment.prefixes {
+            prefixes.push(json!({ "prefix": prefix, "partition": owner.partition, "moving_to": owner.moving_to }));
+        }
+        print_json(&json!({ "prefixes": prefixes, "endpoints": assignment.addresses }))?;
         return Ok(ExitCode::SUCCESS);
     }
-    let mut names: Vec<_> = assignment.prefixes.values().map(|it| &it.partition).collect();
+    let mut names: Vec<_> = assignment.prefixes.values().map(|owner| &owner.partition).collect();
     names.extend(assignment.addresses.keys());
     names.sort_unstable();
     names.dedup();
     let mut stdout = std::io::stdout().lock();
     for name in names {
-        let addresses = assignment.addresses.get(name).filter(|it| !it.is_empty());
-        let addresses = addresses.map_or(format!("(no server has partition={name} yet)"), |it| it.join(","));
+        let addresses = match assignment.addresses.get(name) {
+            Some(addresses) if !addresses.is_empty() => addresses.join(","),
+            _ => format!("(no server has partition={name} yet)"),
+        };
         writeln!(stdout, "{}", printable(&format!("{name} {addresses}")))?;
-        for (prefix, owner) in assignment.prefixes.iter().filter(|(_, it)| it.partition == *name) {
+        for (prefix, owner) in assignment.prefixes.iter().filter(|(_, owner)| owner.partition == *name) {
             let keys = if prefix.is_empty() { "(all other keys)" } else { prefix };
-            let moving = owner.moving_to.as_ref().map(|target| format!(" (moving to {target})"));
-            writeln!(
-                stdout,
-                "  {}",
-                printable(&format!("{keys}{}", moving.unwrap_or_default()))
-            )?;
+            let line = match &owner.moving_to {
+                Some(target) => format!("{keys} (moving to {target})"),
+                None => keys.to_owned(),
+            };
+            writeln!(stdout, "  {}", printable(&line))?;
         }
     }
     Ok(ExitCode::SUCCESS)
 }
 
+/// Starts to move a prefix to another partition, and waits until the move is complete or `--wait` has passed.
 async fn move_in(database: &Database<impl Journals>, args: &MoveArgs) -> anyhow::Result<ExitCode> {
     let partition = database.partition()?;
     let before = read(&partition).await?;
-    let (prefix, target) = (&args.prefix, &args.partition);
-    let started = partition.change(|assignment| assignment.start_move(prefix, target));
-    let started = started
+    let prefix = &args.prefix;
+    let target = &args.partition;
+    let started = partition
+        .change(|assignment| assignment.start_move(prefix, target))
         .await
         .context("the move may have started: see `ticketlock partitions`")?;
-    started.map_err(|refusal| Error::Argument(printable(&describe(refusal, args, &before))))?;
-    let owner = || {
+    if let Err(refusal) = started {
+        let problem = describe(refusal, args, &before);
+        return Err(Error::Argument(printable(&problem)).into());
+    }
+    // These two use the assignment that was read last.
+    let known_owner = || {
         partition
             .known()
             .assignment
             .find(prefix)
             .map(|(_, owner)| owner.clone())
     };
-    let moving = || owner().filter(|it| it.moving_to.as_ref() == Some(target));
-    let source = moving().map(|it| it.partition);
+    let moving_from = || match known_owner() {
+        Some(owner) if owner.moving_to.as_ref() == Some(target) => Some(owner.partition),
+        _ => None,
+    };
+    let source = moving_from();
     if let Some(source) = &source {
         if prefix.is_empty() {
             print_message(
@@ -179,7 +189,7 @@ async fn move_in(database: &Database<impl Journals>, args: &MoveArgs) -> anyhow:
         ));
     }
     let moved = async {
-        while moving().is_some() {
+        while moving_from().is_some() {
             sleep(READ_INTERVAL).await;
             // The servers go on when the database responds again.
             let _ = partition.read().await;
@@ -199,7 +209,7 @@ async fn move_in(database: &Database<impl Journals>, args: &MoveArgs) -> anyhow:
         print_message(&format!("the move is not complete yet, and goes on{keys}"));
         return Ok(ExitCode::from(exit::NOT_ACQUIRED));
     }
-    let is_moved = owner().is_some_and(|it| it.partition == *target);
+    let is_moved = known_owner().is_some_and(|owner| owner.partition == *target);
     anyhow::ensure!(
         is_moved,
         "somebody has cancelled or changed the move: see `ticketlock partitions`"
@@ -216,7 +226,7 @@ async fn move_in(database: &Database<impl Journals>, args: &MoveArgs) -> anyhow:
 async fn check_target(database: &Database<impl Journals>, args: &MoveArgs, source: Option<&str>) {
     let target = &args.partition;
     if !database.has_active_server(target).await.unwrap_or(false) {
-        let way_back = source.map(|it| format!(", or move the prefix to {it} again"));
+        let way_back = source.map(|source| format!(", or move the prefix to {source} again"));
         print_message(&format!(
             "warning: the partition {target} has no active server, so nobody can lock these keys there. Start one{}",
             way_back.unwrap_or_default()
@@ -224,9 +234,10 @@ async fn check_target(database: &Database<impl Journals>, args: &MoveArgs, sourc
     }
 }
 
-/// Names the keys for which a move waits, and completes it if its owner has no server. Returns after that.
+/// Completes a move if the partition `source` has no active server, and only returns then. Meanwhile, it explains once what the move
+/// waits for.
 async fn assist(database: &Database<impl Journals>, partition: &Partition, prefix: &str, source: &str) {
-    let mut named = None;
+    let mut has_explained = false;
     loop {
         match database.hand_over_without_server(prefix, &IdSource::system()).await {
             // The caller checks the result in the known assignment.
@@ -235,22 +246,20 @@ async fn assist(database: &Database<impl Journals>, partition: &Partition, prefi
                     "the partition {source} has no active server, so this command has completed the move"
                 ));
             }
-            Err(DriverError::Failed(problem)) if named.is_none() => {
+            Err(DriverError::Failed(problem)) if !has_explained => {
                 print_message(&format!(
                     "the journal of the partition {source} cannot be read, so start its server: {problem}"
                 ));
-                named = Some(String::new());
+                has_explained = true;
             }
             _ => {}
         }
         sleep(SPREAD_TIME).await;
-        if named.is_none() {
-            named = blockers(database, partition, prefix).await;
-            named.iter().for_each(|keys| {
-                print_message(&format!(
-                    "the prefix takes no new locks until the move is complete{keys}"
-                ))
-            });
+        if !has_explained && let Some(keys) = blockers(database, partition, prefix).await {
+            print_message(&format!(
+                "the prefix takes no new locks until the move is complete{keys}"
+            ));
+            has_explained = true;
         }
     }
 }
@@ -258,22 +267,16 @@ async fn assist(database: &Database<impl Journals>, partition: &Partition, prefi
 /// Returns the end of a message that names the keys in use, or `None` if there are none, or the database does not respond.
 async fn blockers(database: &Database<impl Journals>, partition: &Partition, prefix: &str) -> Option<String> {
     let assignment = partition.known().assignment.clone();
-    let (owner, keys) = (
-        &assignment.find(prefix)?.1.partition,
-        database.keys_in_use(&assignment, prefix),
-    );
-    let keys = timeout(KEYS_TIMEOUT, keys)
-        .await
-        .ok()?
-        .ok()
-        .filter(|it| !it.is_empty())?;
+    let (_, owner) = assignment.find(prefix)?;
+    let owner = &owner.partition;
+    let keys = match timeout(KEYS_TIMEOUT, database.keys_in_use(&assignment, prefix)).await {
+        Ok(Ok(keys)) if !keys.is_empty() => keys,
+        _ => return None,
+    };
     let mut names: Vec<_> = keys.iter().take(KEYS_NAMED_MAX).map(|key| format!("{key:?}")).collect();
-    names.extend(
-        keys.len()
-            .checked_sub(KEYS_NAMED_MAX)
-            .filter(|more| *more > 0)
-            .map(|more| format!("and {more} more")),
-    );
+    if keys.len() > KEYS_NAMED_MAX {
+        names.push(format!("and {} more", keys.len() - KEYS_NAMED_MAX));
+    }
     Some(printable(&format!(
         ". It waits for {}. `ticketlock show` tells how to free a key, which needs an active server of the partition {owner}. To cancel \
          the move, move the prefix to {owner}",
@@ -281,10 +284,13 @@ async fn blockers(database: &Database<impl Journals>, partition: &Partition, pre
     )))
 }
 
+/// Explains why a move was refused, and what the operator can do.
 fn describe(refusal: MoveRefusal, args: &MoveArgs, assignment: &Assignment) -> String {
     let names: Vec<_> = assignment.addresses.keys().map(String::as_str).collect();
-    let found = assignment.find(&args.prefix);
-    let (shorter, owner) = found.map_or(("", ""), |(prefix, owner)| (prefix, &owner.partition));
+    let (shorter, owner) = match assignment.find(&args.prefix) {
+        Some((prefix, owner)) => (prefix, owner.partition.as_str()),
+        None => ("", ""),
+    };
     match refusal {
         MoveRefusal::UnknownTarget => format!(
             "there is no partition {:?}, only {}; start a server with this name as partition= in --store first",

@@ -47,14 +47,15 @@ pub async fn run(args: ServeArgs, settings: Settings) -> anyhow::Result<ExitCode
     }
     let start_log = || {
         let log = logging::init(args.log.clone(), args.log_format);
-        settings.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+        log_warnings(&settings);
         log
     };
     if args.print_config || args.check_config {
         let _log = start_log()?;
-        return check(&args, settings.problems.clone()).await.map(|_| ExitCode::SUCCESS);
+        check(&args, settings.problems.clone()).await?;
+        return Ok(ExitCode::SUCCESS);
     }
-    // Order: the server reads its files again, and logs their warnings then.
+    // Order: check before the log starts. Otherwise, the warnings about files would appear twice, because the server reads them again.
     let checked = check(&args, settings.problems.clone()).await;
     let log = start_log()?;
     let (mut config, listen) = checked?;
@@ -65,7 +66,11 @@ pub async fn run(args: ServeArgs, settings: Settings) -> anyhow::Result<ExitCode
     let grpc = bind("--listen", &listen).await?;
     let http = match &args.http {
         HttpAddress::Off => None,
-        HttpAddress::At(address) => bind("--http", &resolve(address).await?).await?.pop(),
+        HttpAddress::At(address) => {
+            let addresses = resolve(address).await?;
+            let mut listeners = bind("--http", &addresses).await?;
+            listeners.pop()
+        }
     };
     let ids = IdSource::system();
     let address = args
@@ -83,7 +88,8 @@ pub async fn run(args: ServeArgs, settings: Settings) -> anyhow::Result<ExitCode
     let server = Server::start_with(store, config, options(&args), ids).await?;
     log_store(&args.store, is_new, &server);
     print_ready(&addresses);
-    let (reloader, log_filter) = (server.reloader(), log.filter_handle());
+    let reloader = server.reloader();
+    let log_filter = log.filter_handle();
     let serving = server.run(grpc, http, async move {
         while wants_reload(&mut signals, has_terminal).await {
             reload(&settings, &reloader, &log_filter).await;
@@ -100,6 +106,12 @@ pub async fn run(args: ServeArgs, settings: Settings) -> anyhow::Result<ExitCode
         result = serving => result?,
     }
     Ok(ExitCode::SUCCESS)
+}
+
+fn log_warnings(settings: &Settings) {
+    for warning in &settings.warnings {
+        tracing::warn!("{warning}");
+    }
 }
 
 /// Waits for a signal. Returns true if it asks to read the settings again, and false if the server has to stop.
@@ -124,7 +136,9 @@ async fn until_stopped(signals: &mut ServerSignals, has_terminal: bool) {
 
 /// Repeats `open` for up to `limit` while the database does not respond. All other errors are faults of the configuration.
 async fn wait_for_store<T>(open: impl AsyncFn() -> anyhow::Result<T>, limit: Duration) -> anyhow::Result<T> {
-    let (clock, mut logged) = (Clock::new(), String::new());
+    let clock = Clock::new();
+    // The problem that was logged last, so that it is not repeated for each attempt.
+    let mut logged = String::new();
     let end = clock.now().after(limit);
     loop {
         let error = match open().await {
@@ -151,7 +165,7 @@ fn log_store(store: &StoreUrl, is_new: bool, server: &Server) {
     if is_new {
         tracing::info!(path = path.to_str(), "new store");
     } else {
-        let locks: u64 = server.service().totals().iter().map(|it| it.holders).sum();
+        let locks: u64 = server.service().totals().iter().map(|shard| shard.holders).sum();
         tracing::info!(path = path.to_str(), locks, "existing store");
     }
 }
@@ -160,7 +174,7 @@ fn log_store(store: &StoreUrl, is_new: bool, server: &Server) {
 async fn reload(earlier: &Settings, reloader: &Reloader, log_filter: &FilterHandle) {
     let reloaded = async {
         let (args, settings) = Settings::read(std::env::args_os().collect())?;
-        settings.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+        log_warnings(&settings);
         let changed = settings.differences(earlier);
         let Command::Serve(args) = args.command else {
             return Ok(changed);
@@ -172,11 +186,7 @@ async fn reload(earlier: &Settings, reloader: &Reloader, log_filter: &FilterHand
     };
     match reloaded.await {
         Ok(changed) => {
-            let is_fixed = |name: &String| {
-                let name = name.replace('-', "_");
-                name != "log" && (Limits::default().get(&name).is_none() || Limits::FIXED.contains(&name.as_str()))
-            };
-            let (after_restart, applied): (Vec<_>, Vec<_>) = changed.into_iter().partition(is_fixed);
+            let (applied, after_restart): (Vec<_>, Vec<_>) = changed.into_iter().partition(|name| is_reloadable(name));
             tracing::info!(
                 changed_since_start = applied.join(", "),
                 "the configuration was read again"
@@ -192,6 +202,13 @@ async fn reload(earlier: &Settings, reloader: &Reloader, log_filter: &FilterHand
     }
 }
 
+/// Returns true if a running server can change the option with this name: the log filter, and most limits.
+fn is_reloadable(option: &str) -> bool {
+    let name = option.replace('-', "_");
+    let is_limit = Limits::default().get(&name).is_some();
+    name == "log" || (is_limit && !Limits::FIXED.contains(&name.as_str()))
+}
+
 /// Checks the settings, and the files that they name. Returns the configuration and the addresses for clients. An error contains all
 /// problems.
 async fn check(args: &ServeArgs, mut problems: Vec<String>) -> anyhow::Result<(ServerConfig, Vec<SocketAddr>)> {
@@ -202,39 +219,58 @@ async fn check(args: &ServeArgs, mut problems: Vec<String>) -> anyhow::Result<(S
             Err(error) => problems.push(format!("--listen: {error:#}")),
         }
     }
-    if let HttpAddress::At(address) = &args.http {
-        problems.extend(resolve(address).await.err().map(|error| format!("--http: {error:#}")));
+    if let HttpAddress::At(address) = &args.http
+        && let Err(error) = resolve(address).await
+    {
+        problems.push(format!("--http: {error:#}"));
     }
-    let contradictions = args.limits.0.contradictions();
-    problems.extend(contradictions.iter().map(|problem| problem.replace('_', "-")));
-    let tls = args.tls_cert.clone().zip(args.tls_key.clone());
-    let tls = tls.map(|(certificate, key)| TlsFiles {
-        certificate,
-        key,
-        client_ca: args.tls_client_ca.clone(),
-    });
+    for problem in args.limits.0.contradictions() {
+        // The names of options have hyphens, but those of the limits have underscores.
+        problems.push(problem.replace('_', "-"));
+    }
+    let tls = match (&args.tls_cert, &args.tls_key) {
+        (Some(certificate), Some(key)) => Some(TlsFiles {
+            certificate: certificate.clone(),
+            key: key.clone(),
+            client_ca: args.tls_client_ca.clone(),
+        }),
+        _ => None,
+    };
     match &tls {
-        Some(files) => problems.extend(Tls::load(files.clone()).err().map(|error| format!("TLS: {error}"))),
+        Some(files) => {
+            if let Err(error) = Tls::load(files.clone()) {
+                problems.push(format!("TLS: {error}"));
+            }
+        }
         None if args.tls_cert.is_some() || args.tls_key.is_some() || args.tls_client_ca.is_some() => {
             problems.push("--tls-cert and --tls-key must be used together".to_owned());
         }
         None => {}
     }
     let public = listen.iter().find(|address| !address.ip().is_loopback());
-    if let Some(address) = public.filter(|_| tls.is_none() && !args.insecure) {
+    if let Some(address) = public
+        && tls.is_none()
+        && !args.insecure
+    {
         problems.push(format!(
             "--listen {address}: other machines can connect to this address, but connections are not encrypted. Use --tls-cert and \
              --tls-key, or --insecure if you trust this network"
         ));
     }
-    let access = args.access.as_deref().map(Access::load);
-    problems.extend(access.and_then(Result::err).map(|error| format!("access file {error}")));
-    if let StoreUrl::File(dir) = &args.store {
-        problems.extend(file::check(dir).err().map(|error| error.to_string()));
+    if let Some(path) = &args.access
+        && let Err(error) = Access::load(path)
+    {
+        problems.push(format!("access file {error}"));
     }
-    let audit_log = args.audit_log.as_deref();
-    if let Some((path, Err(error))) = audit_log.map(|path| (path.display(), AuditLog::open(Some(path)))) {
-        problems.push(format!("--audit-log {path}: {error}"));
+    if let StoreUrl::File(dir) = &args.store
+        && let Err(error) = file::check(dir)
+    {
+        problems.push(error.to_string());
+    }
+    if let Some(path) = &args.audit_log
+        && let Err(error) = AuditLog::open(Some(path))
+    {
+        problems.push(format!("--audit-log {}: {error}", path.display()));
     }
     if !problems.is_empty() {
         return Err(ConfigurationError(anyhow::Error::msg(list_problems(&problems))).into());
@@ -257,13 +293,12 @@ async fn check(args: &ServeArgs, mut problems: Vec<String>) -> anyhow::Result<(S
 
 /// Returns the limits, with no more connections than this process can open files.
 fn limits(args: &ServeArgs) -> Limits {
-    let (limits, files) = (args.limits.0.clone(), raise_file_limit());
-    Limits {
-        connections_max: limits
-            .connections_max
-            .min(files.saturating_sub(RESERVED_FILES).max(files / 4)),
-        ..limits
-    }
+    let files = raise_file_limit();
+    // If the limit of open files is very low, the connections still get a quarter of it.
+    let files_for_connections = files.saturating_sub(RESERVED_FILES).max(files / 4);
+    let mut limits = args.limits.0.clone();
+    limits.connections_max = limits.connections_max.min(files_for_connections);
+    limits
 }
 
 fn options(args: &ServeArgs) -> ServerOptions {
@@ -342,22 +377,23 @@ fn default_address(listeners: &[TcpListener], is_encrypted: bool) -> String {
     }
 }
 
+/// Looks up the socket addresses for `HOST:PORT`. An empty host means all addresses of this machine.
 async fn resolve(address: &ListenAddress) -> anyhow::Result<Vec<SocketAddr>> {
     let ListenAddress { host, port } = address;
     if host.is_empty() {
-        // Also accepts connections over IPv4, but is not available on machines without IPv6.
-        let all = SocketAddr::from((Ipv6Addr::UNSPECIFIED, *port));
+        // A socket for IPv6 also accepts connections over IPv4, but is not available on all machines.
         let has_ipv6 = std::net::TcpListener::bind((Ipv6Addr::UNSPECIFIED, 0)).is_ok();
-        return Ok(vec![if has_ipv6 {
-            all
+        let all = if has_ipv6 {
+            SocketAddr::from((Ipv6Addr::UNSPECIFIED, *port))
         } else {
-            (Ipv4Addr::UNSPECIFIED, *port).into()
-        }]);
+            SocketAddr::from((Ipv4Addr::UNSPECIFIED, *port))
+        };
+        return Ok(vec![all]);
     }
-    let found = tokio::net::lookup_host((host.as_str(), *port)).await;
-    Ok(found
-        .with_context(|| format!("cannot find the address of {host}"))?
-        .collect())
+    let found = tokio::net::lookup_host((host.as_str(), *port))
+        .await
+        .with_context(|| format!("cannot find the address of {host}"))?;
+    Ok(found.collect())
 }
 
 /// Listens on all addresses of an option.
@@ -373,10 +409,16 @@ async fn bind(option: &str, addresses: &[SocketAddr]) -> anyhow::Result<Vec<TcpL
 
 /// Returns a line with the addresses, for programs that start the server with port 0.
 fn ready_line(grpc: &[TcpListener], http: Option<&TcpListener>) -> std::io::Result<String> {
-    let grpc: Result<Vec<_>, _> = grpc.iter().map(|it| it.local_addr().map(|it| it.to_string())).collect();
-    let http = http.map(TcpListener::local_addr).transpose()?;
-    let http = http.map(|address| format!(" http={address}")).unwrap_or_default();
-    Ok(format!("listening grpc={}{http}\n", grpc?.join(",")))
+    let mut grpc_addresses = Vec::new();
+    for listener in grpc {
+        grpc_addresses.push(listener.local_addr()?.to_string());
+    }
+    let mut line = format!("listening grpc={}", grpc_addresses.join(","));
+    if let Some(listener) = http {
+        line += &format!(" http={}", listener.local_addr()?);
+    }
+    line.push('\n');
+    Ok(line)
 }
 
 /// Prints the line, and tells systemd that the server is ready. Errors are ignored: standard output may be closed.

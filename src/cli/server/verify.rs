@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Interval, MissedTickBehavior, interval, sleep, timeout};
 
 use crate::cli::args::connection::CredentialArgs;
-use crate::cli::client::{Redirects, is_moving};
+use crate::cli::client::{Redirect, Redirects, default_owner, is_moving};
 use crate::cli::output::{Format, print_json};
 use crate::cli::signals::{ForwardedSignals, exit_code};
 
@@ -90,13 +90,12 @@ pub async fn run(args: VerifyArgs) -> anyhow::Result<ExitCode> {
     let mut ended = end_after(args.duration)?;
     // Workers hold a read lock during each request, so that a check can wait until none is in progress.
     let requests_lock = Arc::new(RwLock::new(()));
-    let holding = hold_locks(
+    let holding = tokio::spawn(hold_locks(
         clients.clone(),
         args.prefix.clone(),
         Arc::clone(&requests_lock),
         ended.clone(),
-    );
-    let holding = tokio::spawn(holding);
+    ));
     let workload = Arc::new(Workload {
         key_prefix: args.prefix.clone(),
         keys_per_mode: args.keys,
@@ -106,35 +105,45 @@ pub async fn run(args: VerifyArgs) -> anyhow::Result<ExitCode> {
         disconnects_are_recorded: false,
     });
     let interval = Duration::from_secs_f64(f64::from(args.workers) / args.rate as f64);
-    let (mut workers, jobs) = (JoinSet::new(), Arc::new(Jobs::new(Arc::new(BootClock))));
+    let mut workers = JoinSet::new();
+    let jobs = Arc::new(Jobs::new(Arc::new(BootClock)));
     for (number, client) in (0..args.workers).zip(clients.iter().cycle()) {
         let seed = seed.wrapping_add(u64::from(number));
         let worker = Worker::new(Arc::clone(client), Arc::clone(&recorder), Arc::clone(&workload), seed);
         let requests_lock = Arc::clone(&requests_lock);
-        let (ended, jobs) = (ended.clone(), Arc::clone(&jobs));
-        let (client, workload) = (Arc::clone(client), Arc::clone(&workload));
+        let ended = ended.clone();
+        let jobs = Arc::clone(&jobs);
+        let client = Arc::clone(client);
+        let workload = Arc::clone(&workload);
         workers.spawn(async move {
-            let (random, mut ticks) = (Random::new(!seed), ticks_every(interval));
+            // The inverted seed gives other numbers than those of the worker.
+            let random = Random::new(!seed);
+            let mut ticks = ticks_every(interval);
             while !*ended.borrow() {
                 ticks.tick().await;
                 let _in_progress = requests_lock.read().await;
-                match random.below(JOB_ONE_IN) {
-                    0 => {
-                        jobs.step(client.client(), &workload.key_prefix, workload.ttl, &random)
-                            .await
-                    }
-                    _ => worker.step().await,
+                if random.below(JOB_ONE_IN) == 0 {
+                    jobs.step(client.client(), &workload.key_prefix, workload.ttl, &random)
+                        .await;
+                } else {
+                    worker.step().await;
                 }
             }
         });
     }
-    let operator = clients.first().filter(|_| args.as_operator);
-    let operating = operator.map(|it| tokio::spawn(act_as_operator(it.client().clone(), workload, ended.clone())));
+    let mut operating = None;
+    if args.as_operator
+        && let Some(first) = clients.first()
+    {
+        let operator = act_as_operator(first.client().clone(), workload, ended.clone());
+        operating = Some(tokio::spawn(operator));
+    }
     let mut total = CheckReport::default();
     while timeout(CHECK_EVERY, ended.wait_for(|ended| *ended)).await.is_err() {
         let _no_requests = requests_lock.write().await;
-        // Not complete: the clients that hold a lock all the time may have a request in progress.
-        total.add(print_violations(recorder.check_and_reset(false)));
+        // The clients that hold a lock all the time may have a request in progress.
+        let is_complete = false;
+        total.add(print_violations(recorder.check_and_reset(is_complete)));
         total.add(print_violations(jobs.take_report()));
     }
     while let Some(done) = workers.join_next().await {
@@ -144,7 +153,8 @@ pub async fn run(args: VerifyArgs) -> anyhow::Result<ExitCode> {
     if let Some(operating) = operating {
         total.add(operating.await??);
     }
-    total.add(print_violations(recorder.check_and_reset(true)));
+    let is_complete = true;
+    total.add(print_violations(recorder.check_and_reset(is_complete)));
     total.add(print_violations(jobs.take_report()));
     for client in &clients {
         client.client().flush().await;
@@ -158,8 +168,11 @@ async fn act_as_operator(
     workload: Arc<Workload>,
     ended: watch::Receiver<bool>,
 ) -> anyhow::Result<CheckReport> {
-    let (controls, random) = (Controls::new(Arc::new(BootClock)), Random::new(random_seed()));
-    let (mut total, mut last_error, prefix) = (CheckReport::default(), None, &workload.key_prefix);
+    let controls = Controls::new(Arc::new(BootClock));
+    let random = Random::new(random_seed());
+    let prefix = &workload.key_prefix;
+    let mut total = CheckReport::default();
+    let mut last_error = None;
     loop {
         if let Err(error) = controls.step(&client, prefix, workload.ttl, &random).await {
             last_error = Some(error);
@@ -170,7 +183,9 @@ async fn act_as_operator(
             break;
         }
     }
-    if let Some(error) = last_error.filter(|_| total.grants == 0) {
+    if total.grants == 0
+        && let Some(error) = last_error
+    {
         return Err(anyhow::Error::from(error).context("--as-operator has checked nothing"));
     }
     if let Err(error) = Controls::remove_pools(&client, prefix).await {
@@ -189,18 +204,16 @@ async fn hold_locks(
 ) -> anyhow::Result<()> {
     let mut holders = JoinSet::new();
     for prober in clients.iter().cycle() {
+        let pause = if holders.is_empty() {
+            PROBE_EVERY / 10
+        } else {
+            PROBE_EVERY
+        };
+        // The error of this request shows if the keys are being moved.
         let probe = async {
-            sleep(if holders.is_empty() {
-                PROBE_EVERY / 10
-            } else {
-                PROBE_EVERY
-            })
-            .await;
-            prober
-                .client()
-                .try_lock(format!("{prefix}probe"))
-                .ttl(PROBE_EVERY)
-                .await
+            sleep(pause).await;
+            let request = prober.client().try_lock(format!("{prefix}probe"));
+            request.ttl(PROBE_EVERY).await
         };
         let error = tokio::select! {
             biased;
@@ -210,7 +223,9 @@ async fn hold_locks(
         let has_ended = matches!(error, Some(Error::Closed));
         let is_moved = |error: &Error| is_moving(error) || error.reason() == "WRONG_PARTITION";
         if has_ended || error.as_ref().is_some_and(is_moved) {
-            clients.iter().take(holders.len()).for_each(|client| client.stop());
+            for client in clients.iter().take(holders.len()) {
+                client.stop();
+            }
             std::mem::take(&mut holders).join_all().await;
         } else if holders.is_empty() {
             for (number, client) in clients.iter().cloned().enumerate() {
@@ -220,7 +235,10 @@ async fn hold_locks(
         }
         if has_ended {
             break;
-        } else if let Some((endpoints, _)) = error.and_then(|error| Redirects::default().follow(&error)) {
+        }
+        if let Some(error) = error
+            && let Some(Redirect { endpoints, .. }) = Redirects::default().follow(&error)
+        {
             // A repeated unlock must not reach a partition that has never seen its token.
             let _no_requests = requests_lock.write().await;
             print_progress(&format!("continuing with the partition at {}", endpoints.join(",")));
@@ -239,10 +257,11 @@ async fn connect_clients(args: &VerifyArgs, recorder: &Arc<Recorder>) -> anyhow:
         let client = args
             .credentials
             .apply(builder)?
-            .owner(format!("{}/verify-{number}", crate::cli::client::default_owner()))
+            .owner(format!("{}/verify-{number}", default_owner()))
             .plain_streams(number % 4 == 3)
-            .connect();
-        clients.push(LoadClient::new(number, client.await?, Arc::clone(recorder)));
+            .connect()
+            .await?;
+        clients.push(LoadClient::new(number, client, Arc::clone(recorder)));
     }
     Ok(clients)
 }
@@ -254,7 +273,8 @@ fn end_after(duration: Duration) -> anyhow::Result<watch::Receiver<bool>> {
     tokio::spawn(async move {
         let _ = timeout(duration, signals.next_termination()).await;
         sender.send_replace(true);
-        std::process::exit(exit_code(signals.next_termination().await).into());
+        let signal = signals.next_termination().await;
+        std::process::exit(exit_code(signal).into());
     });
     Ok(ended)
 }
@@ -295,7 +315,11 @@ fn print_result(args: &VerifyArgs, total: &CheckReport, seed: u64, elapsed: Dura
     let mut stdout = std::io::stdout().lock();
     let violations = total.violations.len();
     if args.output == Format::Json {
-        let texts: Vec<String> = total.violations.iter().map(|it| it.violation.to_string()).collect();
+        let texts: Vec<String> = total
+            .violations
+            .iter()
+            .map(|found| found.violation.to_string())
+            .collect();
         let object = json!({
             "seed": seed, "seconds": elapsed.as_secs_f64(), "events": total.events, "grants": total.grants,
             "outcome_unknown": total.interruptions, "violations": texts,
