@@ -84,8 +84,7 @@ const LAYERS: &[BannedWords] = &[
             "src/cli/server/partitions.rs",
             "src/cli/server/serve.rs",
             "src/cli/server/backups.rs",
-            "src/cli/server/store_warnings.rs",
-            "src/cli/args/values.rs",
+            "src/cli/server/mod.rs",
         ],
         words: &[
             "tonic",
@@ -185,6 +184,10 @@ fn violations(bans: &[BannedWords], source: &SourceFile) -> Vec<String> {
             continue;
         }
         for (number, line) in source.code_lines() {
+            // The command parses its options with the same functions as the server.
+            if source.path.starts_with("src/cli/") && line.starts_with("use ticketlock::config::values::") {
+                continue;
+            }
             for word in ban.words.iter().filter(|word| has_word(line, word)) {
                 found.push(format!("{}:{number}: `{word}`: {}", source.path, ban.why));
             }
