@@ -223,7 +223,15 @@ async fn run_waiters(args: &Arc<BenchArgs>, clients: &[Client], stopwatch: Stopw
             Ok::<_, Error>(granted_at)
         });
     }
-    all_queued.notified().await;
+    tokio::select! {
+        biased;
+        () = all_queued.notified() => {}
+        // A request that has ended, for example at a limit of the server, will never be in the queue.
+        Some(ended) = tasks.join_next() => {
+            ended??;
+            anyhow::bail!("the lock on {key} was lost before all requests were waiting");
+        }
+    }
     let all_queued_at = stopwatch.time();
     let mut grants = new_latencies();
     holder.unlock(Outcome::default()).await?;
