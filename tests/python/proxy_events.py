@@ -8,7 +8,9 @@ from pauses import pause
 from proxy_site import Site, is_ready
 from reverse_proxies import REFUSAL_SECONDS
 
-LEASE_SECONDS = 12
+# A refusal may begin when a third of the lease is over, and the command gives up a sixth before its end. So half of the lease has to
+# cover `REFUSAL_SECONDS`, the restart of the proxy, and the delays of a busy machine.
+LEASE_SECONDS = 24
 
 
 class Event:

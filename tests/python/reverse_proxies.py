@@ -20,7 +20,7 @@ from processes import BOUND_SECONDS
 PORTS = {client: port for port, client in enumerate(CLIENTS, start=18_500)}
 UNIMPLEMENTED = 12
 # The proxy ends a refusal by its own clock, in whole seconds, so that a slow test cannot prolong it.
-REFUSAL_SECONDS = 5
+REFUSAL_SECONDS = 9
 
 
 def tool_environment(tool: str) -> dict[str, str]:

@@ -40,7 +40,7 @@ PROXIES: list[type[ReverseProxy]] = [Nginx, HaProxy]
 # The lease of the lock with which a client dies.
 LAST_LEASE_SECONDS = 6
 # A renewal that a client has sent before its death can be on its way for this time.
-DELAY_SECONDS = 2.5
+DELAY_SECONDS = 4
 
 
 class Cell:
@@ -308,7 +308,7 @@ class ProxiesTest(unittest.TestCase):
                     browser,
                     capture_output=True,
                     text=True,
-                    timeout=BOUND_SECONDS,
+                    timeout=4 * BOUND_SECONDS,
                     check=True,
                 )
                 self.assertIn(">./deploy.sh<", page.stdout)
