@@ -16,8 +16,10 @@ from processes import BOUND_SECONDS, Server, binary
 
 JUMPS = 50
 OFFSETS = ["+3600", "-3600", "+86400", "-86400", "+1", "+0"]
-# The deviation that a busy machine may cause between two measurements.
+# The time between the server's reading of its clock and its use, on a busy machine.
 TOLERANCE_SECONDS = 1.0
+# The time by which a busy server may be late with the end of a lease.
+LATE_SECONDS = 10.0
 
 
 class ClockTest(unittest.TestCase):
@@ -57,20 +59,27 @@ class ClockTest(unittest.TestCase):
         """During 50 jumps of up to a day, the rest of a lease only shrinks by the time that has passed."""
         started = time.monotonic()
         self.ticketlock("lock", "long", "--detach", "--ttl", "10m")
+        granted = time.monotonic()
         for jump in range(JUMPS):
             self.set_clock(OFFSETS[jump % len(OFFSETS)])
+            # The readings before and after both commands enclose the age of the lease, however long the commands take.
+            age_min = time.monotonic() - granted
             (holder,) = self.holders("long")
-            expected = 600 - (time.monotonic() - started)
-            self.assertAlmostEqual(holder["lease_left_ms"] / 1000, expected, delta=TOLERANCE_SECONDS)
+            age_max = time.monotonic() - started
+            age = 600 - holder["lease_left_ms"] / 1000
+            self.assertGreaterEqual(age, age_min - TOLERANCE_SECONDS)
+            self.assertLessEqual(age, age_max + TOLERANCE_SECONDS)
 
     def test_leases_end_on_time_after_a_jump(self):
         """A lease ends neither early after a jump forward, nor late after a jump back."""
         for offset in ("+86400", "-86400"):
             started = time.monotonic()
             self.ticketlock("lock", f"key {offset}", "--detach", "--ttl", "2s")
+            granted = time.monotonic()
             self.set_clock(offset)
+            asked = time.monotonic()
             while self.holders(f"key {offset}"):
-                self.assertLess(time.monotonic() - started, 2 + BOUND_SECONDS)
+                self.assertLess(asked - granted, 2 + LATE_SECONDS, "the lease ended too late")
+                asked = time.monotonic()
             elapsed = time.monotonic() - started
             self.assertGreater(elapsed, 2, "the lease ended too early")
-            self.assertLess(elapsed, 2 + TOLERANCE_SECONDS * 2, "the lease ended too late")

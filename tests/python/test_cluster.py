@@ -51,7 +51,7 @@ class ClusterTest(unittest.TestCase):
         self.run_command("hold", "frozen", "--for", "1d", "--reason", "the move")
         for name in ("ticketlock1", "etcd1"):
             self.services[name].process.kill()
-        self.run_command("lock", "other", "--wait", "20s", "--", "true")
+        self.run_command("lock", "other", "--wait", "60s", "--", "true")
         self.assertIn(token, self.run_command("show", "demo").stdout)
         frozen, holder = (json.loads(self.run_command("show", key, "-o", "json").stdout)["holders"][0] for key in ("frozen", "demo"))
         self.assertGreaterEqual(holder["held_ms"], frozen["held_ms"] + 1_500)

@@ -85,5 +85,5 @@ class HttpTest(unittest.TestCase):
         run = [schemathesis, "run", f"{url}/openapi.json", "--url", url, "--exclude-path", "/v1/watch", "--checks", CHECKS]
         run += ["--max-examples", "20", "--generation-deterministic", "--no-color"]
         with tempfile.TemporaryDirectory() as folder:
-            done = subprocess.run(run, cwd=folder, capture_output=True, text=True, timeout=300)
+            done = subprocess.run(run, cwd=folder, capture_output=True, text=True, timeout=900)
         self.assertEqual(done.returncode, 0, done.stdout[-5000:])

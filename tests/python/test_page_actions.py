@@ -348,7 +348,7 @@ class ActionsTest(PageTest):
                     "lock",
                     key=text,
                     owner=text,
-                    ttl="60s",
+                    ttl="600s",
                     metadata={"command": text + "\u202e"},
                 )
                 self.page.get_by_role("searchbox").fill(text)
@@ -365,7 +365,7 @@ class ActionsTest(PageTest):
                     ),
                     1200,
                 )
-        self.post("lock", key="e\u0301 ", owner="ann", ttl="60s")
+        self.post("lock", key="e\u0301 ", owner="ann", ttl="600s")
         self.follow("Locks")
         expect(self.rows("Locks")).to_contain_text('"e\\u{301} "')
 
@@ -373,7 +373,7 @@ class ActionsTest(PageTest):
         self.start()
         text = ODD_TEXTS[1] + "\\"
         key = text + "\u202e"
-        self.post("lock", key=key, owner="ann", ttl="60s")
+        self.post("lock", key=key, owner="ann", ttl="600s")
         self.open_key(key)
         self.environment["PATH"] = (
             f"{os.path.dirname(binary('TICKETLOCK_BIN'))}:{os.environ['PATH']}"

@@ -313,7 +313,7 @@ class ViewsTest(PageTest):
         self.screenshot("freeze-key")
 
     def test_lost_server(self) -> None:
-        self.post("lock", key="backup/db", owner="cron@db1", ttl="60s")
+        self.post("lock", key="backup/db", owner="cron@db1", ttl="600s")
         self.page.goto(f"{self.url}/#view=locks")
         expect(self.rows("Locks")).to_have_count(1)
         self.server.process.kill()

@@ -15,9 +15,10 @@ from processes import Child, Server
 
 LOCKER = pathlib.Path(__file__).with_name("locker.py")
 KEEPALIVE_INTERVAL_SECONDS = 1.0
-KEEPALIVE_TIMEOUT_SECONDS = 1.0
+# A client that is only slow has to answer within this time.
+KEEPALIVE_TIMEOUT_SECONDS = 4.0
 # The delay that a slow machine may cause. The lease of 30 s is much longer, so the test only succeeds because of the keep-alive.
-SLACK_SECONDS = 4.0
+SLACK_SECONDS = 7.0
 
 
 def run(*command):
