@@ -134,9 +134,9 @@ func TestLargeRequestDoesNotHarmOthers(t *testing.T) {
 func TestRenewalsLeaveOutDetachedAndManualLocks(t *testing.T) {
 	t.Parallel()
 	client, other := connect(t)
-	renewed := must(client.Lock(background, "renewed", LockOptions{TTL: 5 * second}))
-	must(must(client.Lock(background, "detached", LockOptions{TTL: 6 * second})).Detach())
-	manual := must(client.Lock(background, "manual", LockOptions{TTL: 6 * second, NoAutoRenew: true}))
+	renewed := must(client.Lock(background, "renewed", LockOptions{TTL: 8 * second}))
+	must(must(client.Lock(background, "detached", LockOptions{TTL: 9 * second})).Detach())
+	manual := must(client.Lock(background, "manual", LockOptions{TTL: 9 * second, NoAutoRenew: true}))
 	for _, key := range []string{"detached", "manual"} {
 		must(other.Lock(background, key, LockOptions{WaitTimeout: patience}))
 	}

@@ -100,13 +100,15 @@ func TestServerThatHangsIsNoticedWithoutACall(t *testing.T) {
 	if len(must(observer.Get(background, "k")).Holders) > 0 {
 		hanging = other
 	}
+	// Without a heartbeat, only a ping can show that the server hangs.
+	client.mu.Lock()
+	client.connections[client.settings.endpoints][0].session.roundAt = never
+	client.mu.Unlock()
 	hanging.hang()
-	started := time.Now()
 	receive(lock.Context().Done())
 	check(t, reasonOf(lock.Err()), "STORE_CHANGED")
-	// The usual time is below 5 s. With only the heartbeat, it would be 12 s.
-	t.Log("noticed after", time.Since(started))
-	check(t, time.Since(started) < 10*second, true)
+	// The ping has to be quicker than the heartbeat, which the server asks for every 10 s.
+	check(t, pingInterval+silenceMax < 10*second, true)
 }
 
 func TestCallsEndWithTheirContextOrTheTimeout(t *testing.T) {

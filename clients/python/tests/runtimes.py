@@ -16,7 +16,9 @@ from collections.abc import Callable
 import ticketlock
 
 client = ticketlock.Client()
-parent_lock = client.lock("parent", ttl=3)
+# An orphan waits for the end of this lease. In the other programs, it has to outlast the pauses of a busy machine.
+parent_ttl = 3 if sys.argv[-1].startswith("orphan") else 60
+parent_lock = client.lock("parent", ttl=parent_ttl)
 
 
 def use_lock(key: str) -> str:

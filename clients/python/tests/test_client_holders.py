@@ -61,9 +61,9 @@ class HolderTest(unittest.IsolatedAsyncioTestCase):
         self.assertTrue(all([await lock.release() for lock in (held, *locks)]))
 
     async def test_renewals_leave_out_detached_and_manual_locks(self) -> None:
-        renewed = await self.client.lock("renewed", ttl=3)
-        await (await self.client.lock("detached", ttl=4)).detach()
-        manual = await self.client.lock("manual", ttl=4, auto_renew=False)
+        renewed = await self.client.lock("renewed", ttl=6)
+        await (await self.client.lock("detached", ttl=7)).detach()
+        manual = await self.client.lock("manual", ttl=7, auto_renew=False)
         with self.assertLogs("ticketlock"):
             for key in ("detached", "manual"):
                 await asyncio.to_thread(

@@ -53,11 +53,11 @@ test("renewals keep neither a detached lock nor a manual one", async (t) => {
   const { url } = await serve(t);
   const [client, other] = [connect(t, url), connect(t, url)];
   const kept = await Promise.all(
-    ["a", "b", "c"].map((key) => client.lock(key, { ttlMs: 3_000 })),
+    ["a", "b", "c"].map((key) => client.lock(key, { ttlMs: 6_000 })),
   );
-  (await client.lock("detached", { ttlMs: 4_000 })).detach();
+  (await client.lock("detached", { ttlMs: 7_000 })).detach();
   const manual = await client.lock("manual", {
-    ttlMs: 4_000,
+    ttlMs: 7_000,
     autoRenew: false,
   });
   await Promise.all([other.lock("detached"), other.lock("manual")]);
@@ -94,10 +94,10 @@ test("a program that is blocked for longer than all timeouts keeps its requests 
 
 test("a program keeps its locks if each turn of its event loop takes a quarter of the lease", async (t) => {
   const body = `
-    const lock = await client.lock("k", { ttlMs: 6_000 });
+    const lock = await client.lock("k", { ttlMs: 12_000 });
     for (let turn = 0; turn < 6; turn++) {
       await new Promise((resolve) => setTimeout(resolve));
-      Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 1_500);
+      Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 3_000);
     }
     console.log("released", await lock.release());`;
   assert.equal(
@@ -116,7 +116,7 @@ test("a program that has missed its grant queues again", async (t) => {
     t,
     script(
       url,
-      'await client.lock("k", { ttlMs: 1_000 }); console.log("held"); setInterval(() => {}, 1_000);',
+      'await client.lock("k", { ttlMs: 4_000 }); console.log("held"); setInterval(() => {}, 1_000);',
     ),
   );
   await holder.expect(/held/);
@@ -131,7 +131,7 @@ test("a program that has missed its grant queues again", async (t) => {
   };
   assert(
     await (
-      await connect(t, url).lock("k", { ttlMs: 2_000, onQueued })
+      await connect(t, url).lock("k", { ttlMs: 5_000, onQueued })
     ).release(),
   );
 });

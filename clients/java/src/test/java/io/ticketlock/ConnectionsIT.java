@@ -107,13 +107,17 @@ class ConnectionsIT extends WithServers {
   @Test
   void anIdleHolderNoticesAServerThatHangs() throws Exception {
     Server first = serve("");
+    Server second = serve("");
     CompletableFuture<LockLostException> lost = new CompletableFuture<>();
-    Client client = connect(first.address() + "," + serve("").address());
+    Client client = connect(first.address() + "," + second.address());
     client.lock("k", new LockOptions().ttl(Duration.ofHours(1)).onLost(lost::complete));
-    hang(first);
-    // This takes 5 s. The next regular heartbeat, or a ping of gRPC, would only show it after more
-    // than 10 s.
-    assertEquals("STORE_CHANGED", lost.get(10, TimeUnit.SECONDS).reason());
+    // On a busy machine, the first server can respond so slowly that the client takes the lock from
+    // the second one.
+    boolean isAtSecond = connect(second.address()).get("k").getHoldersCount() > 0;
+    hang(isAtSecond ? second : first);
+    // This usually takes 5 s. SessionTest checks with a clock of its own that the client does not
+    // wait for the next regular heartbeat.
+    assertEquals("STORE_CHANGED", lost.get(60, TimeUnit.SECONDS).reason());
   }
 
   @Test

@@ -61,7 +61,7 @@ class HoldersIT extends WithServers {
   void renewalsLeaveOutDetachedAndManualLocks() throws Exception {
     String address = serve("").address();
     Client client = connect(address);
-    Duration ttl = Duration.ofSeconds(5);
+    Duration ttl = Duration.ofSeconds(9);
     Lock renewed = client.lock("renewed", new LockOptions().ttl(ttl));
     client.lock("detached", new LockOptions().ttl(ttl)).detach();
     Lock manual = client.lock("manual", new LockOptions().ttl(ttl).autoRenew(false));

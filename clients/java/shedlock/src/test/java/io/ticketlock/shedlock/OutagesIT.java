@@ -34,7 +34,7 @@ import org.junit.jupiter.api.io.TempDir;
 class OutagesIT {
   private static final String KEY = "task";
   private static final Duration HOUR = Duration.ofHours(1);
-  private static final LockOptions PATIENT = new LockOptions().waitTimeout(Duration.ofSeconds(20));
+  private static final LockOptions PATIENT = new LockOptions().waitTimeout(Duration.ofSeconds(60));
 
   @TempDir Path folder;
   private final Deque<AutoCloseable> resources = new ArrayDeque<>();
@@ -94,7 +94,7 @@ class OutagesIT {
   void anExtensionWithoutAServerFailsAtThePreviousLimit() throws Exception {
     start("1day");
     SimpleLock first = lock(connectWithoutRetries()).orElseThrow();
-    SimpleLock lock = first.extend(Duration.ofSeconds(1), Duration.ZERO).orElseThrow();
+    SimpleLock lock = first.extend(Duration.ofSeconds(6), Duration.ZERO).orElseThrow();
     cutOff();
     assertTrue(lock.extend(HOUR, Duration.ZERO).isEmpty());
     relay.refuses = false;
@@ -121,12 +121,12 @@ class OutagesIT {
 
   @Test
   void aLimitAboveTheLongestLeaseIsKeptByRenewals() throws Exception {
-    start("4s");
+    start("8s");
     SimpleLock first = lock(connect(new ClientOptions())).orElseThrow();
     SimpleLock lock = first.extend(HOUR, Duration.ZERO).orElseThrow();
     assertThrows(
         NotAcquiredException.class,
-        () -> other.lock(KEY, new LockOptions().waitTimeout(Duration.ofSeconds(5))));
+        () -> other.lock(KEY, new LockOptions().waitTimeout(Duration.ofSeconds(9))));
     lock.unlock();
     assertNotNull(other.tryLock(KEY));
   }

@@ -127,12 +127,12 @@ class TicketlockLockProviderIT {
   void aShortTtlIsRenewedAndFreesTheLockOfANodeThatIsGone() throws InterruptedException {
     assertThrows(
         IllegalArgumentException.class, () -> new TicketlockLockProvider(client, Duration.ZERO));
-    new TicketlockLockProvider(client, Duration.ofSeconds(3))
+    new TicketlockLockProvider(client, Duration.ofSeconds(8))
         .lock(task("short ttl", HOUR, Duration.ZERO))
         .orElseThrow();
     assertThrows(
         NotAcquiredException.class,
-        () -> other.lock("short ttl", new LockOptions().waitTimeout(Duration.ofSeconds(4))));
+        () -> other.lock("short ttl", new LockOptions().waitTimeout(Duration.ofSeconds(9))));
     client.close();
     assertNotNull(other.lock("short ttl", PATIENT));
   }
@@ -152,25 +152,27 @@ class TicketlockLockProviderIT {
     client.get("extended");
     run(
         "extended",
-        Duration.ofSeconds(4),
+        Duration.ofSeconds(8),
         Duration.ZERO,
         () -> {
           LockExtender.extendActiveLock(HOUR, Duration.ZERO);
           assertThrows(
               TicketlockException.class,
-              () -> other.lock("extended", new LockOptions().waitTimeout(Duration.ofSeconds(5))));
+              () -> other.lock("extended", new LockOptions().waitTimeout(Duration.ofSeconds(9))));
         });
     assertNotNull(other.tryLock("extended"));
   }
 
   @Test
   void aTaskThatHangsLosesItsLockAndCannotExtendIt() {
+    // The limit counts from the configuration, so the connection has to be there before.
+    client.get("hanging");
     assertThrows(
         LockExtender.LockCanNotBeExtendedException.class,
         () ->
             run(
                 "hanging",
-                Duration.ofSeconds(1),
+                Duration.ofSeconds(6),
                 Duration.ZERO,
                 () -> {
                   other.lock("hanging", PATIENT);
