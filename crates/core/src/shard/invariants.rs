@@ -4,8 +4,8 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use crate::shard::Shard;
+use crate::shard::state::timer_heap::Timer;
 use crate::shard::state::{Key, Occupancy};
-use crate::shard::timer_heap::Timer;
 use crate::types::{Mode, Token};
 
 impl Shard {

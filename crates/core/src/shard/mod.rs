@@ -73,21 +73,37 @@
 //!
 //! # Files
 //!
-//! - `state`: the data structures, with `queue`, `ticket_list`, `lookup`, `hash_index` and `timer_heap`
-//! - `lock`: new requests and retries (Q1, Q5, I1, I2)
-//! - `grant`: grants to waiters, and withdrawn grants (Q1, Q2, G2, G3, G5)
-//! - `lease`: start and extension of leases (T1, T2, T6), and `hold_end`: when a hold ends, and why
-//! - `end`: the end of a hold or a wait (Q2, G4, G5, T7), and `disconnect`: that of a stream (T3)
-//! - `lock_delay`: ended holds that keep a key locked (T5)
-//! - `manual`: locks that are taken by hand (T8), and `extras`: the deadlines of operators (T9)
-//! - `jobs` and `run_memory`: runs, and the requests that depend on them (R1 to R3)
-//! - `freezes` (F1, F2), `pools` (G6, M1 to M3) and `promotions` (Q7), and `details`: what events and views say about them
-//! - `release`: the events of committed steps (G1)
-//! - `ended_requests`: the memory of ended requests (I1)
-//! - `timers`: expired leases and other deadlines (T1 to T3)
-//! - `recover`: creation of a shard from its records (T4)
-//! - `view`: reads, and `survey`: the longest holds and waits
-//! - `invariants`: checks for tests
+//! | file | content | rules |
+//! |---|---|---|
+//! | `state/mod.rs` | keys, tickets, claims, holds and waits | |
+//! | `state/queue.rs`, `ticket_list.rs` | the lists of waiters and holders | |
+//! | `state/lookup.rs`, `hash_index.rs` | the search for keys and requests | I1 |
+//! | `state/timer_heap.rs` | the order of the timers | |
+//! | `state/freeze_index.rs` | the search for the freezes of a key | F1 |
+//! | `state/pool_state.rs` | the free members of a pool | M3 |
+//! | `state/run_memory.rs` | the latest runs of each key | R1 |
+//! | `rules/lock.rs` | new requests and retries | Q1, Q5, I1, I2 |
+//! | `rules/grant.rs` | grants to waiters, and withdrawn grants | Q1, Q2, G2, G3, G5 |
+//! | `rules/release.rs` | the events of committed steps | G1 |
+//! | `rules/lease.rs` | the start and the extension of leases | T1, T2, T6 |
+//! | `rules/hold_end.rs` | when a hold ends, and why | T1 to T3, T8, G3 |
+//! | `rules/timers.rs` | expired leases and other deadlines | T1 to T3 |
+//! | `rules/end.rs` | the end of a hold or a wait | Q2, Q4, Q6, G4, G5, T7 |
+//! | `rules/disconnect.rs` | the end of a stream | T3 |
+//! | `rules/lock_delay.rs` | ended holds that keep a key locked | T5 |
+//! | `rules/ended_requests.rs` | the memory of ended requests | I1 |
+//! | `rules/jobs.rs` | runs, and the requests that depend on them | R1 to R3 |
+//! | `rules/recover.rs` | the creation of a shard from its records | T4 |
+//! | `rules/extras.rs` | the deadlines of operators, and what else is stored beside the records | T4, T9 |
+//! | `operators/manual.rs` | locks that are taken by hand | T8 |
+//! | `operators/freezes.rs` | freezes | F1, F2 |
+//! | `operators/pools.rs` | pools and permit slots | G6, M1 to M3 |
+//! | `operators/promotions.rs` | promotions | Q7 |
+//! | `reads/view.rs` | the state of keys and tokens | |
+//! | `reads/survey.rs` | the longest holds and waits | |
+//! | `reads/details.rs` | what events and views say about freezes, pools and promotions | |
+//! | `scan.rs` | the public module [`scan`], which reads many keys without copying them | |
+//! | `invariants.rs` | checks for tests | |
 //!
 //! # Processing of a step
 //!
@@ -106,39 +122,14 @@
     reason = "indexes come from the shard's own lists and maps, and `check_invariants` tests that they are valid"
 )]
 
-mod details;
-mod disconnect;
-mod end;
-mod ended_requests;
-mod extras;
-mod freeze_index;
-mod freezes;
-mod grant;
-mod hash_index;
-mod hold_end;
 mod invariants;
-mod jobs;
-mod lease;
-mod lock;
-mod lock_delay;
-mod lookup;
-mod manual;
-mod pool_state;
-mod pools;
-mod promotions;
-mod queue;
-mod recover;
-mod release;
-mod run_memory;
+mod operators;
+mod reads;
+mod rules;
 pub mod scan;
 mod state;
-mod survey;
 #[cfg(test)]
 mod tests;
-mod ticket_list;
-mod timer_heap;
-mod timers;
-mod view;
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -155,16 +146,16 @@ use crate::options::WithOptions;
 use crate::output::{Effect, Event, KeyEvent, KeyEventKind, PendingRevoke, Step};
 use crate::record::{ActivePeriod, Change, EndRecord, HoldRecord};
 use crate::types::{EventOptions, LockSpec, StreamId, TicketId, Time, Token};
-use freeze_index::Freezes;
-use hash_index::HashIndex;
-use pool_state::PoolState;
-use run_memory::RunMemory;
+use state::freeze_index::Freezes;
+use state::hash_index::HashIndex;
+use state::pool_state::PoolState;
+use state::run_memory::RunMemory;
+use state::ticket_list::{ALL_HOLDS, TicketList};
+use state::timer_heap::TimerHeap;
 use state::{Hold, Key, KeyIndex, Spares, Ticket, TicketIndex, UNSORTED_KEYS};
-use ticket_list::{ALL_HOLDS, TicketList};
-use timer_heap::TimerHeap;
 
-pub use manual::ManualChange;
-pub use survey::Survey;
+pub use operators::manual::ManualChange;
+pub use reads::survey::Survey;
 
 /// The state of all keys that belong to one shard. The [crate documentation](crate) explains how to use it.
 #[derive(Debug)]

@@ -81,7 +81,7 @@ impl Shard {
         Ok((reply, details))
     }
 
-    pub(super) fn details_of_refusal(&self, key: &str, reason: RefusedReason) -> Option<EffectDetails> {
+    pub(crate) fn details_of_refusal(&self, key: &str, reason: RefusedReason) -> Option<EffectDetails> {
         let is_wait = matches!(reason, RefusedReason::WouldWait | RefusedReason::WaitTimeout);
         Some(EffectDetails {
             freeze: Some(self.freeze_of(key).filter(|_| is_wait)?.clone()),
@@ -114,7 +114,7 @@ impl Shard {
 
     /// Adds an event of a ticket to the step, with its details.
     #[inline]
-    pub(super) fn push_ticket_event(&self, index: TicketIndex, stream: StreamId, event: Event, step: &mut Step) {
+    pub(crate) fn push_ticket_event(&self, index: TicketIndex, stream: StreamId, event: Event, step: &mut Step) {
         let ticket = &self.tickets[index];
         let details = match &event {
             Event::Granted(granted) => self.details_of_grant(&ticket.spec.key, granted.permit_slot),

@@ -11,7 +11,7 @@ use crate::job::{Run, RunLimits};
 const FORGOTTEN_AT_ONCE: usize = 2;
 
 #[derive(Debug, Default)]
-pub(super) struct RunMemory {
+pub(crate) struct RunMemory {
     pub limits: RunLimits,
     /// The runs of each key, in the order of their tokens.
     by_key: BTreeMap<Arc<str>, Vec<Arc<Run>>>,
@@ -21,37 +21,37 @@ pub(super) struct RunMemory {
 
 /// What a new run has pushed out.
 #[derive(Default)]
-pub(super) struct Forgotten {
+pub(crate) struct Forgotten {
     pub runs: Vec<Arc<Run>>,
     /// The keys that had a binding run.
     pub binding_keys: Vec<Arc<str>>,
 }
 
 impl RunMemory {
-    pub(super) fn of_key(&self, key: &str) -> &[Arc<Run>] {
+    pub(crate) fn of_key(&self, key: &str) -> &[Arc<Run>] {
         self.by_key.get(key).map_or(&[], Vec::as_slice)
     }
 
-    pub(super) fn with_prefix<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a [Arc<Run>]> {
+    pub(crate) fn with_prefix<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a [Arc<Run>]> {
         let from_prefix = self.by_key.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
         let matching = from_prefix.take_while(move |(key, _)| key.starts_with(prefix));
         matching.map(|(_, runs)| runs.as_slice())
     }
 
     /// Returns true if keys may have been forgotten.
-    pub(super) fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.budgets.iter().any(|it| it.len() >= self.limits.keys_max)
     }
 
     /// Adds a run, regardless of the limits.
-    pub(super) fn insert(&mut self, run: Arc<Run>) {
+    pub(crate) fn insert(&mut self, run: Arc<Run>) {
         self.change(&Arc::clone(&run.spec.key), |runs| {
             runs.insert(runs.partition_point(|it| it.token < run.token), run);
         });
     }
 
     /// Adds the latest run of a key, and forgets what exceeds the limits.
-    pub(super) fn add(&mut self, mut run: Run) -> (Arc<Run>, Forgotten) {
+    pub(crate) fn add(&mut self, mut run: Run) -> (Arc<Run>, Forgotten) {
         let (key, limits, mut forgotten) = (Arc::clone(&run.spec.key), self.limits, Forgotten::default());
         run.follows_gap = match self.of_key(&key) {
             [] => self.is_full(),
@@ -89,7 +89,7 @@ impl RunMemory {
     }
 
     /// Panics unless each key has its place in exactly one budget.
-    pub(super) fn check_invariants(&self) {
+    pub(crate) fn check_invariants(&self) {
         for (key, runs) in &self.by_key {
             let (budget, number) = place_of(runs);
             assert_eq!(self.budgets[budget].get(&number), Some(key));
@@ -105,7 +105,7 @@ fn place_of(runs: &[Arc<Run>]) -> (usize, u64) {
 }
 
 /// Returns the success with the highest `sequence`, and the latest one of several.
-pub(super) fn highest_success(runs: &[Arc<Run>]) -> Option<&Arc<Run>> {
+pub(crate) fn highest_success(runs: &[Arc<Run>]) -> Option<&Arc<Run>> {
     let numbered = runs.iter().filter(|it| it.is_success() && it.job.sequence.is_some());
     numbered.max_by_key(|it| it.job.sequence)
 }

@@ -8,7 +8,7 @@ use crate::types::{TicketId, Time};
 
 /// The ticket or key that a timer belongs to. If several timers have the same time, older tickets come first, and keys come last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Timer {
+pub(crate) enum Timer {
     /// For the wait timeout, the lease, the grace period, the acknowledgement and the `Expiring` event.
     Ticket(TicketId, TicketIndex),
     /// For lock delays, and for `Queued` and `Contended` updates.
@@ -25,7 +25,7 @@ impl Timer {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct TimerHeap {
+pub(crate) struct TimerHeap {
     /// Invariant: no entry is less than its parent, so the first one fires next.
     pub entries: Vec<(Time, Timer)>,
     /// By the slot of a timer: its position in `entries`, if it is set.
@@ -33,13 +33,13 @@ pub(super) struct TimerHeap {
 }
 
 impl TimerHeap {
-    pub(super) fn position(&self, timer: Timer) -> Option<usize> {
+    pub(crate) fn position(&self, timer: Timer) -> Option<usize> {
         let position = *self.positions.get(timer.slot())? as usize;
         (self.entries.get(position)?.1 == timer).then_some(position)
     }
 
     /// Makes sure that the timer fires no later than `deadline`. An earlier time stays.
-    pub(super) fn arm(&mut self, timer: Timer, deadline: Time) {
+    pub(crate) fn arm(&mut self, timer: Timer, deadline: Time) {
         match self.position(timer) {
             Some(position) if deadline < self.entries[position].0 => self.settle(position, (deadline, timer)),
             None if deadline != Time::NEVER => {
@@ -51,7 +51,7 @@ impl TimerHeap {
         }
     }
 
-    pub(super) fn cancel(&mut self, timer: Timer) {
+    pub(crate) fn cancel(&mut self, timer: Timer) {
         if let Some(position) = self.position(timer)
             && let Some(last) = self.entries.pop().filter(|last| last.1 != timer)
         {

@@ -9,7 +9,7 @@ use crate::control::{
     MEMBERS_MAX, Member, MemberRelease, Notice, POOL_CAPACITY, POOL_TEXT_BYTES_MAX, Pool, PoolChange, PoolRefusal,
 };
 use crate::record::Extra;
-use crate::shard::pool_state::PoolState;
+use crate::shard::state::pool_state::PoolState;
 use crate::shard::state::{KeyIndex, Occupancy};
 use crate::shard::{Shard, Step};
 use crate::types::{LockSpec, Mode, Time};
@@ -26,7 +26,7 @@ impl Shard {
     }
 
     #[inline]
-    pub(super) fn pool_state(&self, key: &str) -> Option<&PoolState> {
+    pub(crate) fn pool_state(&self, key: &str) -> Option<&PoolState> {
         self.pools.get(key)
     }
 
@@ -112,7 +112,7 @@ impl Shard {
         }
     }
 
-    pub(super) fn add_pool(&mut self, number: u64, pool: Arc<Pool>, releases: BTreeMap<u32, u64>) {
+    pub(crate) fn add_pool(&mut self, number: u64, pool: Arc<Pool>, releases: BTreeMap<u32, u64>) {
         let (name, key) = (Arc::clone(&pool.key), self.find_key(&pool.key));
         let is_taken = |slot| key.is_some_and(|it| self.keys[it].is_slot_taken(slot));
         self.pools
@@ -121,7 +121,7 @@ impl Shard {
 
     /// Returns true if `mode` is compatible with all that is occupied of a key, and its pool has a member for it (Q1, M1).
     #[inline]
-    pub(super) fn admits(&self, key: &str, occupied: Occupancy, mode: Mode) -> bool {
+    pub(crate) fn admits(&self, key: &str, occupied: Occupancy, mode: Mode) -> bool {
         if let Mode::Permits { permits, capacity } = mode
             && let Some(state) = self.pool_state(key)
         {
@@ -133,7 +133,7 @@ impl Shard {
 
     /// Refuses a request for permits that the pool of its key could never grant, or that differs from the other tickets of a key without one.
     #[inline]
-    pub(super) fn check_capacity(&self, spec: &LockSpec) -> Result<(), Refusal> {
+    pub(crate) fn check_capacity(&self, spec: &LockSpec) -> Result<(), Refusal> {
         let Mode::Permits { permits, capacity } = spec.mode else {
             return Ok(());
         };
@@ -149,7 +149,7 @@ impl Shard {
     }
 
     /// Assigns the slot of a new holder, whose request the key admits.
-    pub(super) fn take_slot(&mut self, key: KeyIndex, capacity: u32) -> u32 {
+    pub(crate) fn take_slot(&mut self, key: KeyIndex, capacity: u32) -> u32 {
         let slot = match self.pool_state(&self.keys[key].name) {
             Some(state) => state.longest_free(capacity).expect("the pool has no free member"),
             None => self.keys[key].permit_slots.get_or_insert_default().lowest_free(),
@@ -159,7 +159,7 @@ impl Shard {
     }
 
     /// Assigns a specific slot, which must be free.
-    pub(super) fn reserve_slot(&mut self, key: KeyIndex, slot: u32) {
+    pub(crate) fn reserve_slot(&mut self, key: KeyIndex, slot: u32) {
         let key = &mut self.keys[key];
         key.permit_slots.get_or_insert_default().reserve(slot);
         if let Some(state) = self.pools.get_mut(&key.name) {
@@ -167,7 +167,7 @@ impl Shard {
         }
     }
 
-    pub(super) fn release_slot(&mut self, key: KeyIndex, slot: u32, step: &mut Step) {
+    pub(crate) fn release_slot(&mut self, key: KeyIndex, slot: u32, step: &mut Step) {
         self.keys[key].permit_slots.get_or_insert_default().release(slot);
         if self.member_name(&self.keys[key].name, Some(slot)).is_none() {
             return;
@@ -187,7 +187,7 @@ impl Shard {
     }
 
     /// Panics if the free members of a pool do not match the slots of its key.
-    pub(super) fn check_pools(&self) {
+    pub(crate) fn check_pools(&self) {
         for (name, state) in &self.pools {
             let key = self.find_key(name).map(|it| &self.keys[it]);
             let is_taken = |slot| key.is_some_and(|it| it.is_slot_taken(slot));

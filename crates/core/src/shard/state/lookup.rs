@@ -12,7 +12,7 @@ use crate::types::{LockSpec, RequestId};
 
 /// Retries have the same key, owner and request id. A request without an id cannot be retried, so it is never found.
 #[derive(Clone, Copy)]
-pub(super) struct RequestIdentity<'a> {
+pub(crate) struct RequestIdentity<'a> {
     names: (&'a str, &'a str),
     id: Option<RequestId>,
     pub hash: u64,
@@ -23,19 +23,19 @@ impl Shard {
         self.tickets_by_number.hasher().hash_one(value)
     }
 
-    pub(super) fn identity<'a>(&self, key: &'a str, owner: &'a str, id: Option<RequestId>) -> RequestIdentity<'a> {
+    pub(crate) fn identity<'a>(&self, key: &'a str, owner: &'a str, id: Option<RequestId>) -> RequestIdentity<'a> {
         let names = (key, owner);
         let hash = id.map_or(0, |id| self.hash((names, u128::from_le_bytes(id.0))));
         RequestIdentity { names, id, hash }
     }
 
-    pub(super) fn identity_of<'a>(&self, spec: &'a LockSpec) -> RequestIdentity<'a> {
+    pub(crate) fn identity_of<'a>(&self, spec: &'a LockSpec) -> RequestIdentity<'a> {
         self.identity(&spec.key, &spec.owner, spec.request_id)
     }
 
     /// Returns the ticket of a request that waits or holds the lock, and the index of its claim.
     #[inline]
-    pub(super) fn find_request(&self, request: RequestIdentity<'_>) -> Option<(TicketIndex, usize)> {
+    pub(crate) fn find_request(&self, request: RequestIdentity<'_>) -> Option<(TicketIndex, usize)> {
         let id = request.id?;
         let is_same = |spec: &LockSpec| spec.request_id == Some(id) && (&*spec.key, &*spec.owner) == request.names;
         let claim = |index: TicketIndex| self.tickets[index].claims.iter().position(|it| is_same(&it.spec));
@@ -44,7 +44,7 @@ impl Shard {
     }
 
     /// Returns the remembered end of a request.
-    pub(super) fn find_end(&self, request: RequestIdentity<'_>) -> Option<&EndRecord> {
+    pub(crate) fn find_end(&self, request: RequestIdentity<'_>) -> Option<&EndRecord> {
         let id = request.id?;
         let is_same = |end: &EndRecord| end.request_id == Some(id) && (&*end.key, &*end.owner) == request.names;
         let number = self
@@ -53,13 +53,13 @@ impl Shard {
         Some(&self.ends[&number].0)
     }
 
-    pub(super) fn find_key(&self, name: &str) -> Option<KeyIndex> {
+    pub(crate) fn find_key(&self, name: &str) -> Option<KeyIndex> {
         self.keys_by_name
             .find(self.hash(name), |key| *self.keys[key].name == *name)
     }
 
     #[inline]
-    pub(super) fn get_or_create_key(&mut self, name: &Arc<str>) -> KeyIndex {
+    pub(crate) fn get_or_create_key(&mut self, name: &Arc<str>) -> KeyIndex {
         let hash = self.hash(name);
         if let Some(key) = self.keys_by_name.find(hash, |key| self.keys[key].name == *name) {
             return key;
@@ -72,7 +72,7 @@ impl Shard {
         key
     }
 
-    pub(super) fn remove_key(&mut self, key: KeyIndex) {
+    pub(crate) fn remove_key(&mut self, key: KeyIndex) {
         self.keys_by_name.remove(self.keys[key].hash, key);
         if self.unsorted_keys[key % UNSORTED_KEYS]
             .take_if(|it| *it == key)
@@ -84,7 +84,7 @@ impl Shard {
     }
 
     /// Returns at most `limit` keys that start with `prefix` and are greater than `after`, in byte order.
-    pub(super) fn page_of_keys(&self, prefix: &str, after: Option<&str>, limit: usize) -> Vec<&Key> {
+    pub(crate) fn page_of_keys(&self, prefix: &str, after: Option<&str>, limit: usize) -> Vec<&Key> {
         let start = after
             .filter(|after| *after >= prefix)
             .map_or(Bound::Included(prefix), Bound::Excluded);

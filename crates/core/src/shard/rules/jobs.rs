@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 use crate::job::{Job, Run, RunLimits};
 use crate::output::{EffectDetails, Obstacle};
 use crate::record::{Extra, TicketEnd};
-use crate::shard::run_memory::highest_success;
+use crate::shard::state::run_memory::highest_success;
 use crate::shard::state::{KeyIndex, TicketIndex};
 use crate::shard::{Shard, Step};
 use crate::types::{RefusedReason, Time};
@@ -16,7 +16,7 @@ use crate::types::{RefusedReason, Time};
 const WAITERS_CHECKED_MAX: usize = 1_000;
 
 /// The reason why a job must not run.
-pub(super) enum Obsolete {
+pub(crate) enum Obsolete {
     /// A run with its id has succeeded (R2).
     Done,
     /// Another request has a higher number (R3).
@@ -24,7 +24,7 @@ pub(super) enum Obsolete {
 }
 
 impl Obsolete {
-    pub(super) fn into_obstacle(self) -> Option<Obstacle> {
+    pub(crate) fn into_obstacle(self) -> Option<Obstacle> {
         match self {
             Self::Done => None,
             Self::Outdated(obstacle) => Some(obstacle),
@@ -83,7 +83,7 @@ impl Shard {
     }
 
     /// Call this directly after the end of the hold of a job was published.
-    pub(super) fn record_run(&mut self, index: TicketIndex, job: Arc<Job>, end: &TicketEnd, step: &mut Step) {
+    pub(crate) fn record_run(&mut self, index: TicketIndex, job: Arc<Job>, end: &TicketEnd, step: &mut Step) {
         let number = self.next_number(step);
         let ticket = &self.tickets[index];
         let (run, forgotten) = self.runs.add(Run {
@@ -110,7 +110,7 @@ impl Shard {
     }
 
     /// Returns the reason why a new request is refused.
-    pub(super) fn check_new_job(&self, key: &str, job: &Job) -> Option<Obsolete> {
+    pub(crate) fn check_new_job(&self, key: &str, job: &Job) -> Option<Obsolete> {
         self.check_against_runs(key, job).or_else(|| {
             let (sequence, key) = (job.sequence?, &self.keys[self.find_key(key)?]);
             let rivals = [key.queue.newest(), key.holders.head()].into_iter().flatten();
@@ -145,7 +145,7 @@ impl Shard {
     }
 
     /// Returns true if a waiter must not be granted. Its timer ends it then, so that the size of a step stays limited.
-    pub(super) fn dismiss_if_obsolete(&mut self, index: TicketIndex, now: Time) -> bool {
+    pub(crate) fn dismiss_if_obsolete(&mut self, index: TicketIndex, now: Time) -> bool {
         let is_obsolete = self.check_waiter(index).is_some();
         if is_obsolete {
             self.tickets[index].wait.timeout_at = now;
@@ -155,7 +155,7 @@ impl Shard {
     }
 
     /// Ends a wait whose time is over.
-    pub(super) fn end_expired_wait(&mut self, index: TicketIndex, step: &mut Step) {
+    pub(crate) fn end_expired_wait(&mut self, index: TicketIndex, step: &mut Step) {
         match self.check_waiter(index) {
             None => self.end_wait(index, RefusedReason::WaitTimeout, None, step),
             Some(Obsolete::Outdated(by)) => self.end_wait(index, RefusedReason::Replaced, Some(by), step),

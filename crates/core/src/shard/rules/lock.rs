@@ -11,10 +11,10 @@ use crate::control::Notice;
 use crate::options::{RequestOptions, WithOptions};
 use crate::output::{EffectDetails, Event, Granted, KeyEventKind, Obstacle, Queued, WaitReason};
 use crate::record::EndReason;
-use crate::shard::jobs::Obsolete;
-use crate::shard::lookup::RequestIdentity;
+use crate::shard::rules::jobs::Obsolete;
+use crate::shard::state::lookup::RequestIdentity;
+use crate::shard::state::ticket_list::TicketList;
 use crate::shard::state::{Claim, KeyIndex, Occupancy, Ticket, TicketIndex, Wait};
-use crate::shard::ticket_list::TicketList;
 use crate::shard::{Shard, Step};
 use crate::types::{
     EventOptions, LockSpec, Mode, OnDisconnect, RefusedReason, SameOwner, Stream, StreamKind, TicketId, Time,
@@ -25,7 +25,7 @@ type Request = WithOptions<LockRequest>;
 impl Shard {
     /// Returns the ticket whose events the stream receives from now on, or `None` if the stream has already received its last
     /// event.
-    pub(super) fn lock(&mut self, request: &Request, step: &mut Step) -> Result<Option<TicketId>, Refusal> {
+    pub(crate) fn lock(&mut self, request: &Request, step: &mut Step) -> Result<Option<TicketId>, Refusal> {
         let refused = |reason, obstacle| Event::Refused { reason, obstacle };
         let identity = self.identity_of(&request.spec);
         if let Some((index, claim_index)) = self.find_retried(identity, request, step)? {
@@ -81,7 +81,7 @@ impl Shard {
     }
 
     /// Grants the lock if `lock` would not have to wait, and refuses it otherwise (Q5).
-    pub(super) fn try_lock(&mut self, request: &Request, step: &mut Step) -> Result<TryReply, Refusal> {
+    pub(crate) fn try_lock(&mut self, request: &Request, step: &mut Step) -> Result<TryReply, Refusal> {
         let refused = |reason, obstacle| TryReply::Refused { reason, obstacle };
         let would_wait = |obstacle| refused(RefusedReason::WouldWait, obstacle);
         let identity = self.identity_of(&request.spec);
@@ -118,7 +118,7 @@ impl Shard {
     }
 
     /// Returns the reason why a request with this mode would have to wait. A freeze comes first, then holders, lock delays and waiters.
-    pub(super) fn find_obstacle(&self, name: &str, mode: Mode, now: Time) -> Option<Obstacle> {
+    pub(crate) fn find_obstacle(&self, name: &str, mode: Mode, now: Time) -> Option<Obstacle> {
         if let Some(active) = self.freeze_of(name) {
             let Notice { by, reason } = active.freeze.notice.clone();
             return Some(Obstacle::Operator { by, message: reason });
@@ -151,7 +151,7 @@ impl Shard {
     }
 
     /// Returns the current state of a waiter, for its stream.
-    pub(super) fn queued_event(&self, index: TicketIndex, position: u64) -> Queued {
+    pub(crate) fn queued_event(&self, index: TicketIndex, position: u64) -> Queued {
         let key = &self.keys[self.tickets[index].key];
         let reason = match (position, key.holders.is_empty(), key.lock_delays.is_empty()) {
             (0, true, false) => WaitReason::LockDelay,
@@ -169,7 +169,7 @@ impl Shard {
 
     /// Returns the current state of a holder, for its streams.
     #[inline]
-    pub(super) fn granted_event(&self, index: TicketIndex, now: Time) -> Granted {
+    pub(crate) fn granted_event(&self, index: TicketIndex, now: Time) -> Granted {
         let ticket = &self.tickets[index];
         let hold = ticket.hold();
         let left = hold.max_hold_end.since(now);
@@ -222,7 +222,7 @@ impl Shard {
 
     /// Replaces the stream of a claim, and sends the current state of the ticket to its streams. A waiter is first granted the lock,
     /// if possible.
-    pub(super) fn connect(
+    pub(crate) fn connect(
         &mut self,
         index: TicketIndex,
         claim: usize,
@@ -384,7 +384,7 @@ impl Shard {
 
     /// Adds a ticket, which the caller then adds to the queue or to the holders.
     #[inline]
-    pub(super) fn add_ticket(&mut self, ticket: Box<Ticket>) -> TicketIndex {
+    pub(crate) fn add_ticket(&mut self, ticket: Box<Ticket>) -> TicketIndex {
         if let Mode::Permits { capacity, .. } = ticket.spec.mode {
             self.keys[ticket.key].capacity = capacity;
             self.keys[ticket.key].permit_tickets += 1;
@@ -413,7 +413,7 @@ impl Shard {
 
 impl Ticket {
     /// Returns true if the client is disconnected, and the queue has waited for it long enough (Q2).
-    pub(super) fn is_skipped(&self, now: Time) -> bool {
+    pub(crate) fn is_skipped(&self, now: Time) -> bool {
         !self.is_connected() && self.wait.skip_at.is_some_and(|until| until <= now)
     }
 }
@@ -440,7 +440,7 @@ fn new_claim(request: &Request, hash: u64) -> Claim {
 }
 
 impl Wait {
-    pub(super) fn new(now: Time, timeout: Option<Duration>, away_wait: Duration) -> Self {
+    pub(crate) fn new(now: Time, timeout: Option<Duration>, away_wait: Duration) -> Self {
         Self {
             since: now,
             timeout_at: timeout.map_or(Time::NEVER, |timeout| now.after(timeout)),

@@ -1,4 +1,13 @@
-//! The data structures of a shard: keys, tickets, claims, holds and waits. The other modules contain the rules.
+//! The data structures of a shard: keys, tickets, claims, holds and waits. The child modules contain their lists and indexes.
+
+pub(super) mod freeze_index;
+pub(super) mod hash_index;
+pub(super) mod lookup;
+pub(super) mod pool_state;
+pub(super) mod queue;
+pub(super) mod run_memory;
+pub(super) mod ticket_list;
+pub(super) mod timer_heap;
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -12,8 +21,8 @@ use crate::control::Promotion;
 use crate::job::Job;
 use crate::options::RequestOptions;
 use crate::record::{ActivePeriod, ClaimRecord, DelayRecord, HoldRecord, TicketRecord};
-use crate::shard::queue::Queue;
-use crate::shard::ticket_list::{Links, TicketList};
+use crate::shard::state::queue::Queue;
+use crate::shard::state::ticket_list::{Links, TicketList};
 use crate::types::{EventOptions, LockSpec, Mode, Outcome, Stream, StreamKind, TicketId, Time, Token};
 
 /// The index of a ticket in [`Shard::tickets`](super::Shard).
@@ -23,7 +32,7 @@ pub(crate) type TicketIndex = usize;
 pub(crate) type KeyIndex = usize;
 
 /// Bound: keys of a shard that are not sorted yet. Most keys are removed before a newer one needs their place.
-pub(super) const UNSORTED_KEYS: usize = 64;
+pub(crate) const UNSORTED_KEYS: usize = 64;
 
 /// The state of a key with at least one waiter, holder or lock delay.
 #[derive(Debug)]

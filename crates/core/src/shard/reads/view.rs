@@ -49,7 +49,7 @@ impl Shard {
     }
 
     #[inline]
-    pub(super) fn lowest_token(&self, key: &Key) -> Option<Token> {
+    pub(crate) fn lowest_token(&self, key: &Key) -> Option<Token> {
         self.tickets[key.holders.head()?].token()
     }
 
@@ -161,7 +161,7 @@ impl Shard {
         })
     }
 
-    pub(super) fn key_view(&self, key: &Key, holders_limit: usize, waiters_limit: usize, now: Time) -> KeyView {
+    pub(crate) fn key_view(&self, key: &Key, holders_limit: usize, waiters_limit: usize, now: Time) -> KeyView {
         let queue = key.queue.iter(&self.tickets).take(waiters_limit).zip(0..);
         let holders = key.holders.iter(&self.tickets).take(holders_limit);
         let (lock_delay_token, lock_delay_left) = key.last_lock_delay(now).unzip();
@@ -181,7 +181,7 @@ impl Shard {
         }
     }
 
-    pub(super) fn holder_view(&self, index: TicketIndex, now: Time) -> HolderView {
+    pub(crate) fn holder_view(&self, index: TicketIndex, now: Time) -> HolderView {
         let ticket = &self.tickets[index];
         let hold = ticket.hold();
         HolderView {
@@ -197,7 +197,7 @@ impl Shard {
         }
     }
 
-    pub(super) fn waiter_view(&self, index: TicketIndex, position: u64, now: Time) -> WaiterView {
+    pub(crate) fn waiter_view(&self, index: TicketIndex, position: u64, now: Time) -> WaiterView {
         let ticket = &self.tickets[index];
         WaiterView {
             spec: ticket.spec.clone(),

@@ -2,16 +2,16 @@
 //! fires.
 
 use crate::output::Event;
+use crate::shard::state::ticket_list::TicketList;
+use crate::shard::state::timer_heap::Timer;
 use crate::shard::state::{Claim, KeyIndex, TicketIndex};
-use crate::shard::ticket_list::TicketList;
-use crate::shard::timer_heap::Timer;
 use crate::shard::{Shard, Step};
 use crate::types::{OnDisconnect, RefusedReason, Time};
 
 impl Shard {
     /// Handles the timers that are due, forgets old ends, and continues the grants of one key. The amount of work per step is
     /// limited.
-    pub(super) fn handle_due_timers(&mut self, step: &mut Step) {
+    pub(crate) fn handle_due_timers(&mut self, step: &mut Step) {
         let (now, changes_end) = (step.now, step.changes.len() + CHANGES_MAX);
         self.extend_after_stall(now);
         self.end_due_freezes(step);
@@ -163,7 +163,7 @@ impl Shard {
 
     /// Schedules updates for the clients that have requested them, but not earlier than `update_interval` after the previous
     /// ones.
-    pub(super) fn schedule_updates(&mut self, key: KeyIndex, now: Time) {
+    pub(crate) fn schedule_updates(&mut self, key: KeyIndex, now: Time) {
         let state = &mut self.keys[key];
         // If the queue is empty, there is nothing to report, and the next waiter can be reported immediately.
         if state.update_subscribers == 0 || state.queue.is_empty() || state.next_update_at.is_some() {
@@ -178,7 +178,7 @@ impl Shard {
 
     /// Makes sure that a timer fires no later than the next deadline of the ticket. If the existing timer is earlier, it stays as
     /// it is, and is set again when it fires.
-    pub(super) fn arm_ticket_timer(&mut self, index: TicketIndex, now: Time) {
+    pub(crate) fn arm_ticket_timer(&mut self, index: TicketIndex, now: Time) {
         // Clamp to now; otherwise a deadline that is already past would look like a stalled server (T1).
         let deadline = self.ticket_deadline(index, now).max(now);
         self.timers.arm(Timer::Ticket(self.tickets[index].id, index), deadline);
@@ -199,7 +199,7 @@ impl Shard {
         ticket.hold_end(now).at.min(claims).min(ticket.expiring_at(now))
     }
 
-    pub(super) fn arm_key_timer(&mut self, key: KeyIndex) {
+    pub(crate) fn arm_key_timer(&mut self, key: KeyIndex) {
         let lock_delays = self.keys[key].lock_delays.iter().map(|(_, until)| *until);
         let deadline = lock_delays.chain(self.keys[key].next_update_at).min();
         self.timers.arm(Timer::Key(key), deadline.unwrap_or(Time::NEVER));

@@ -8,15 +8,15 @@ use alloc::sync::Arc;
 
 use crate::output::{Event, KeyEventKind};
 use crate::record::{Change, OutcomeRecord};
+use crate::shard::state::ticket_list::TicketList;
 use crate::shard::state::{Claim, Hold, KeyIndex, Ticket, TicketIndex};
-use crate::shard::ticket_list::TicketList;
 use crate::shard::{Shard, Step};
 use crate::types::{LostReason, Mode, Outcome, StreamKind, Time, Token};
 
 impl Shard {
     /// Grants tickets from the head of the queue, as long as the first one is compatible with the holders (Q1). Set `handoff` if
     /// a hold has just ended. If the step reaches its limit, the next one continues.
-    pub(super) fn grant_waiters(&mut self, key: KeyIndex, handoff: bool, step: &mut Step) {
+    pub(crate) fn grant_waiters(&mut self, key: KeyIndex, handoff: bool, step: &mut Step) {
         while !self.keys[key].queue.is_empty()
             && let Some(index) = self.next_grantable(key, step.now)
         {
@@ -41,7 +41,7 @@ impl Shard {
     }
 
     /// Call this after tickets were added to a queue or removed from it.
-    pub(super) fn update_contended_keys(&mut self, key: KeyIndex) {
+    pub(crate) fn update_contended_keys(&mut self, key: KeyIndex) {
         let state = &mut self.keys[key];
         let is_contended = !state.queue.is_empty();
         if core::mem::replace(&mut state.is_contended, is_contended) != is_contended {
@@ -140,7 +140,7 @@ impl Shard {
 
     /// Sends the current state of a hold to all of its streams.
     #[inline]
-    pub(super) fn push_granted(&mut self, index: TicketIndex, step: &mut Step) {
+    pub(crate) fn push_granted(&mut self, index: TicketIndex, step: &mut Step) {
         let now = step.now;
         self.start_lease_on_release(index, step);
         self.push_to_claims(index, || Event::Granted(self.granted_event(index, now)), step);
@@ -148,7 +148,7 @@ impl Shard {
 
     /// Starts or extends the lease when the step is released, because the grant is sent at that time (T2). Call this whenever the
     /// step reports a grant. The hold cannot expire before the step is released.
-    pub(super) fn start_lease_on_release(&mut self, index: TicketIndex, step: &mut Step) {
+    pub(crate) fn start_lease_on_release(&mut self, index: TicketIndex, step: &mut Step) {
         let ticket = &mut self.tickets[index];
         let id = ticket.id;
         if let Some(hold) = &mut ticket.hold {
@@ -182,7 +182,7 @@ impl Shard {
 
     /// Stores or deletes the outcome for the next holder.
     #[inline]
-    pub(super) fn set_outcome(&mut self, key: KeyIndex, outcome: Option<(Outcome, u64)>, step: &mut Step) {
+    pub(crate) fn set_outcome(&mut self, key: KeyIndex, outcome: Option<(Outcome, u64)>, step: &mut Step) {
         let key = &mut self.keys[key];
         if let Some((outcome, last_ticket)) = &outcome {
             let record = OutcomeRecord {
@@ -219,7 +219,7 @@ impl Shard {
 
     /// Withdraws a grant that was not acknowledged in time (G3). Its token is never used again, and it causes no lock delay. If
     /// the client may still return within its grace period, the ticket goes back to the queue.
-    pub(super) fn withdraw_grant(&mut self, index: TicketIndex, step: &mut Step) {
+    pub(crate) fn withdraw_grant(&mut self, index: TicketIndex, step: &mut Step) {
         let ticket = &self.tickets[index];
         let key = ticket.key;
         assert!(
@@ -257,7 +257,7 @@ impl Shard {
 
     /// Adds a ticket with a hold to the holders of its key.
     #[inline]
-    pub(super) fn add_holder(&mut self, index: TicketIndex) {
+    pub(crate) fn add_holder(&mut self, index: TicketIndex) {
         let ticket = &self.tickets[index];
         let (key, mode) = (&mut self.keys[ticket.key], ticket.spec.mode);
         key.occupied.add(mode);
@@ -270,7 +270,7 @@ impl Shard {
     }
 
     /// Returns the first hold of an owner.
-    pub(super) fn find_holder(&self, key: &str, owner: &Arc<str>) -> Option<TicketIndex> {
+    pub(crate) fn find_holder(&self, key: &str, owner: &Arc<str>) -> Option<TicketIndex> {
         let key = &self.keys[self.find_key(key)?];
         let holders = key.holders_by_owner.range((owner.clone(), Token::default())..);
         let shared = holders.map(|(_, index)| *index).next();
@@ -280,7 +280,7 @@ impl Shard {
 
     /// Removes the hold from a ticket, which invalidates its token.
     #[inline]
-    pub(super) fn remove_hold(&mut self, index: TicketIndex, step: &mut Step) -> Box<Hold> {
+    pub(crate) fn remove_hold(&mut self, index: TicketIndex, step: &mut Step) -> Box<Hold> {
         let ticket = &mut self.tickets[index];
         let hold = ticket.hold.take().expect("the ticket is waiting and has no hold");
         let (key, mode) = (&mut self.keys[ticket.key], ticket.spec.mode);

@@ -44,7 +44,7 @@ impl Shard {
             .is_some_and(|it| self.tickets[it].hold.is_none())
     }
 
-    pub(super) fn set_promotion(&mut self, index: TicketIndex, promotion: Arc<Promotion>) {
+    pub(crate) fn set_promotion(&mut self, index: TicketIndex, promotion: Arc<Promotion>) {
         let is_waiting = self.tickets[index].hold.is_none();
         let key = &mut self.keys[self.tickets[index].key];
         if key

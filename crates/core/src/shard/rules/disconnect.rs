@@ -11,7 +11,7 @@ use crate::types::{
 impl Shard {
     /// Handles the end of a stream (T3). If another stream has replaced it, it no longer belongs to a claim, and nothing changes
     /// (I1).
-    pub(super) fn detach(&mut self, key: &str, id: TicketId, stream: StreamId, cause: DetachCause, step: &mut Step) {
+    pub(crate) fn detach(&mut self, key: &str, id: TicketId, stream: StreamId, cause: DetachCause, step: &mut Step) {
         let now = step.now;
         let Some(index) = self.find_ticket(key, id) else {
             return;
@@ -37,7 +37,7 @@ impl Shard {
     }
 
     /// Ends a claim whose client is gone. The hold ends with its last claim.
-    pub(super) fn end_lost_claim(&mut self, index: TicketIndex, claim_index: usize, step: &mut Step) {
+    pub(crate) fn end_lost_claim(&mut self, index: TicketIndex, claim_index: usize, step: &mut Step) {
         if self.tickets[index].claims.len() == 1 {
             self.end_lost(index, LostReason::Disconnected, step);
             return;

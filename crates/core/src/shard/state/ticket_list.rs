@@ -21,15 +21,15 @@ pub(crate) struct Links {
 
 /// An optional [`TicketIndex`] in four bytes: the index plus one, or 0 for none.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Link(u32);
+pub(crate) struct Link(u32);
 
 impl Link {
-    pub(super) fn to(index: Option<TicketIndex>) -> Self {
+    pub(crate) fn to(index: Option<TicketIndex>) -> Self {
         let link = index.map_or(0, |index| index + 1);
         Self(u32::try_from(link).expect("a shard cannot have more than 2^32 - 1 tickets"))
     }
 
-    pub(super) fn get(self) -> Option<TicketIndex> {
+    pub(crate) fn get(self) -> Option<TicketIndex> {
         (self.0 as TicketIndex).checked_sub(1)
     }
 }

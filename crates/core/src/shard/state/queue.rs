@@ -6,8 +6,8 @@ use core::ops::Deref;
 
 use slab::Slab;
 
+use crate::shard::state::ticket_list::{Link, TicketList};
 use crate::shard::state::{Ticket, TicketIndex};
-use crate::shard::ticket_list::{Link, TicketList};
 use crate::types::Time;
 
 /// Bound: positions in a queue of up to this length are counted.

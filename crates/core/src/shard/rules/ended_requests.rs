@@ -10,13 +10,13 @@ use crate::types::{Time, Token};
 
 impl Shard {
     /// Remembers the end of all claims on a ticket. Only the record of the first one contains the token.
-    pub(super) fn remember_ends(&mut self, index: TicketIndex, token: Option<Token>, end: &EndReason, step: &mut Step) {
+    pub(crate) fn remember_ends(&mut self, index: TicketIndex, token: Option<Token>, end: &EndReason, step: &mut Step) {
         for claim_index in 0..self.tickets[index].claims.len() {
             self.remember_end(index, claim_index, token.filter(|_| claim_index == 0), end, step);
         }
     }
 
-    pub(super) fn remember_end(
+    pub(crate) fn remember_end(
         &mut self,
         index: TicketIndex,
         claim_index: usize,
@@ -46,7 +46,7 @@ impl Shard {
         self.index_end(record, step.now);
     }
 
-    pub(super) fn index_end(&mut self, record: EndRecord, now: Time) {
+    pub(crate) fn index_end(&mut self, record: EndRecord, now: Time) {
         if record.request_id.is_some() {
             let identity = self.identity(&record.key, &record.owner, record.request_id);
             self.ended_requests.insert(identity.hash, record.number);
@@ -58,7 +58,7 @@ impl Shard {
             .insert(record.number, (record, now.after(self.config.request_memory)));
     }
 
-    pub(super) fn forget_oldest_end(&mut self, step: &mut Step) {
+    pub(crate) fn forget_oldest_end(&mut self, step: &mut Step) {
         let Some((number, (record, _))) = self.ends.pop_first() else {
             return;
         };

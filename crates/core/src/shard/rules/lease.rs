@@ -19,13 +19,13 @@ impl Shard {
         }
     }
 
-    pub(super) fn max_hold_left(&self, ticket: TicketId, now: Time) -> Option<Duration> {
+    pub(crate) fn max_hold_left(&self, ticket: TicketId, now: Time) -> Option<Duration> {
         let hold = self.tickets[*self.tickets_by_number.get(&ticket.0)?].hold.as_ref()?;
         (hold.max_hold_end != Time::NEVER).then(|| hold.max_hold_end.since(now))
     }
 
     /// Starts the lease of a new grant, or extends it if the grant was repeated.
-    pub(super) fn start_lease(&mut self, ticket: TicketId, ttl: Duration, now: Time) {
+    pub(crate) fn start_lease(&mut self, ticket: TicketId, ttl: Duration, now: Time) {
         // The hold may have ended during the commit.
         let Some(&index) = self.tickets_by_number.get(&ticket.0) else {
             return;
@@ -45,7 +45,7 @@ impl Shard {
 
     /// Returns the remaining lease, or `None` if the owner does not hold the lock with this token. If `acknowledges` is false,
     /// the client has not named the token, so an unacknowledged grant is not renewed (G3).
-    pub(super) fn renew(&mut self, renew: &Renew, acknowledges: bool, step: &mut Step) -> Option<Duration> {
+    pub(crate) fn renew(&mut self, renew: &Renew, acknowledges: bool, step: &mut Step) -> Option<Duration> {
         let index = self.find_hold(&renew.key, renew.token)?;
         if !self.tickets[index].is_owned_by(&renew.owner) || self.end_if_due(index, step) {
             return None;

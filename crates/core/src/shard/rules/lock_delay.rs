@@ -11,7 +11,7 @@ use crate::types::{Time, Token};
 
 impl Shard {
     /// Keeps the key locked for incompatible requests until `lock_delay` from now, and until `min_hold` after the grant (T5).
-    pub(super) fn start_lock_delay(&mut self, index: TicketIndex, hold: &Hold, lock_delay: Duration, step: &mut Step) {
+    pub(crate) fn start_lock_delay(&mut self, index: TicketIndex, hold: &Hold, lock_delay: Duration, step: &mut Step) {
         let now = step.now;
         let ticket = &self.tickets[index];
         let until = now.after(lock_delay).max(hold.min_hold_end);
@@ -31,7 +31,7 @@ impl Shard {
         self.add_lock_delay(ticket.key, record, now);
     }
 
-    pub(super) fn add_lock_delay(&mut self, key_index: KeyIndex, record: DelayRecord, start: Time) {
+    pub(crate) fn add_lock_delay(&mut self, key_index: KeyIndex, record: DelayRecord, start: Time) {
         if let Some(slot) = record.permit_slot {
             self.reserve_slot(key_index, slot);
         }
@@ -43,7 +43,7 @@ impl Shard {
     }
 
     /// Ends the lock delay that the hold with this token has left behind (T5). Returns the owner of that hold.
-    pub(super) fn end_lock_delay(&mut self, key: &str, token: Token, step: &mut Step) -> Option<Arc<str>> {
+    pub(crate) fn end_lock_delay(&mut self, key: &str, token: Token, step: &mut Step) -> Option<Arc<str>> {
         let key = self.find_key(key)?;
         let owner = self.end_lock_delays(key, |it, _| it == token, step)?;
         self.grant_or_remove_key(key, false, step);
@@ -51,7 +51,7 @@ impl Shard {
     }
 
     /// Ends the lock delays that `is_over` selects by their token and their end. Returns the owner of the last of them.
-    pub(super) fn end_lock_delays(
+    pub(crate) fn end_lock_delays(
         &mut self,
         key: KeyIndex,
         is_over: impl Fn(Token, Time) -> bool,
@@ -73,7 +73,7 @@ impl Shard {
 
 impl Key {
     /// Returns the token of the lock delay that ends last, and the time until then.
-    pub(super) fn last_lock_delay(&self, now: Time) -> Option<(Token, Duration)> {
+    pub(crate) fn last_lock_delay(&self, now: Time) -> Option<(Token, Duration)> {
         let (delay, until) = self.lock_delays.iter().max_by_key(|(_, until)| *until)?;
         Some((delay.token, until.since(now)))
     }

@@ -87,11 +87,11 @@ impl Shard {
     }
 
     /// Holders are sorted by token, so the first one is the oldest.
-    pub(super) fn hold_of(&self, key: &Key, now: Time) -> Option<Duration> {
+    pub(crate) fn hold_of(&self, key: &Key, now: Time) -> Option<Duration> {
         client_hold(&self.tickets[key.holders.head()?], now)
     }
 
-    pub(super) fn wait_of(&self, key: &Key, now: Time) -> Option<Duration> {
+    pub(crate) fn wait_of(&self, key: &Key, now: Time) -> Option<Duration> {
         Some(now.since(self.tickets[key.queue.head()?].wait.since))
     }
 }

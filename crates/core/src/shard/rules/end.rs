@@ -8,13 +8,13 @@ use crate::command::{ForceReply, Refusal, Unlock, UnlockReply};
 use crate::options::WithOptions;
 use crate::output::{EffectDetails, Event, KeyEventKind, Obstacle};
 use crate::record::{Change, EndReason, TicketEnd};
+use crate::shard::state::timer_heap::Timer;
 use crate::shard::state::{Claim, KeyIndex, TicketIndex};
-use crate::shard::timer_heap::Timer;
 use crate::shard::{Shard, Step};
 use crate::types::{LockSpec, LostReason, Outcome, OutcomeStatus, RefusedReason, TicketId, Time, Token};
 
 impl Shard {
-    pub(super) fn unlock(&mut self, unlock: WithOptions<Unlock>, step: &mut Step) -> Result<UnlockReply, Refusal> {
+    pub(crate) fn unlock(&mut self, unlock: WithOptions<Unlock>, step: &mut Step) -> Result<UnlockReply, Refusal> {
         let Some(token) = unlock.token else {
             return Ok(self.unlock_by_request_id(unlock, step));
         };
@@ -116,7 +116,7 @@ impl Shard {
 
     /// Removes one of several claims from a hold. The hold continues with the longest remaining TTL, but its current lease does
     /// not become shorter.
-    pub(super) fn remove_claim(&mut self, index: TicketIndex, claim_index: usize, now: Time) -> Claim {
+    pub(crate) fn remove_claim(&mut self, index: TicketIndex, claim_index: usize, now: Time) -> Claim {
         let ticket = &mut self.tickets[index];
         let claim = ticket.claims.remove(claim_index);
         let ttl = ticket.claims.iter().map(|claim| claim.ttl).max();
@@ -129,7 +129,7 @@ impl Shard {
     }
 
     /// Ends a hold or its lock delay. If `left` is not zero, it only asks the holder to release the lock within this time.
-    pub(super) fn force_unlock(
+    pub(crate) fn force_unlock(
         &mut self,
         key: &str,
         token: Token,
@@ -161,7 +161,7 @@ impl Shard {
     }
 
     /// Returns the owner of the ticket, or `None` if it is not waiting for this key.
-    pub(super) fn cancel_ticket(
+    pub(crate) fn cancel_ticket(
         &mut self,
         key: &str,
         ticket: TicketId,
@@ -177,7 +177,7 @@ impl Shard {
     }
 
     /// Removes the waiting request that is replaced by a newer one, if both set `newest` (Q6).
-    pub(super) fn replace_older(&mut self, newer: &LockSpec, step: &mut Step) {
+    pub(crate) fn replace_older(&mut self, newer: &LockSpec, step: &mut Step) {
         if let Some(index) = self.newest_waiter(&newer.key) {
             let by = Obstacle::Operator {
                 by: newer.owner.clone(),
@@ -187,11 +187,11 @@ impl Shard {
         }
     }
 
-    pub(super) fn newest_waiter(&self, key: &str) -> Option<TicketIndex> {
+    pub(crate) fn newest_waiter(&self, key: &str) -> Option<TicketIndex> {
         self.keys[self.find_key(key)?].queue.newest()
     }
 
-    pub(super) fn end_unlocked(&mut self, index: TicketIndex, outcome: Outcome, step: &mut Step) {
+    pub(crate) fn end_unlocked(&mut self, index: TicketIndex, outcome: Outcome, step: &mut Step) {
         let held = step.now.since(self.tickets[index].hold().since);
         self.push_to_claims(index, || Event::Unlocked, step);
         let released = KeyEventKind::Released {
@@ -217,7 +217,7 @@ impl Shard {
 
     /// Ends a hold without an unlock: informs its streams (G4), starts its lock delay (T5), and remembers the end for retries
     /// (I1).
-    pub(super) fn end_lost(&mut self, index: TicketIndex, reason: LostReason, step: &mut Step) {
+    pub(crate) fn end_lost(&mut self, index: TicketIndex, reason: LostReason, step: &mut Step) {
         self.end_as_loss(index, reason, None, step);
     }
 
@@ -270,7 +270,7 @@ impl Shard {
     }
 
     /// Removes a waiter from the queue. It cannot be granted afterwards, because its ticket no longer exists.
-    pub(super) fn end_wait(
+    pub(crate) fn end_wait(
         &mut self,
         index: TicketIndex,
         reason: RefusedReason,
@@ -287,7 +287,7 @@ impl Shard {
     }
 
     /// Removes a waiter whose job is done (R2). Its end is not remembered, because the run gives a retry the same answer.
-    pub(super) fn end_done_wait(&mut self, index: TicketIndex, step: &mut Step) {
+    pub(crate) fn end_done_wait(&mut self, index: TicketIndex, step: &mut Step) {
         let (reason, obstacle) = (RefusedReason::Replaced, None);
         if let Some(stream) = self.tickets[index].claims[0].stream {
             Self::push_event(
@@ -319,7 +319,7 @@ impl Shard {
 
     /// Ends a hold if it is over, even if no timer has fired yet (T1). Returns true in this case.
     #[inline]
-    pub(super) fn end_if_due(&mut self, index: TicketIndex, step: &mut Step) -> bool {
+    pub(crate) fn end_if_due(&mut self, index: TicketIndex, step: &mut Step) -> bool {
         match self.tickets[index].lost_reason(step.now) {
             Some(LostReason::NotAcked) => self.withdraw_grant(index, step),
             Some(_) if self.tickets[index].is_manual => self.end_manual(index, "its time has ended".into(), step),
@@ -353,7 +353,7 @@ impl Shard {
     }
 
     /// Grants all tickets that can be granted, and removes the key if it is idle (Q4).
-    pub(super) fn grant_or_remove_key(&mut self, key: KeyIndex, handoff: bool, step: &mut Step) {
+    pub(crate) fn grant_or_remove_key(&mut self, key: KeyIndex, handoff: bool, step: &mut Step) {
         self.grant_waiters(key, handoff, step);
         if self.keys[key].is_idle() {
             assert!(

@@ -6,7 +6,7 @@ use crate::shard::state::{Claim, Hold, Ticket};
 use crate::types::{KeptBy, LostReason, OnDisconnect, StreamKind, Time};
 
 /// The end of a hold if its client sends no further messages.
-pub(super) struct HoldEnd {
+pub(crate) struct HoldEnd {
     /// Not earlier than now. `NEVER` until the grant is sent, because the lease starts then.
     pub at: Time,
     pub reason: LostReason,
@@ -17,7 +17,7 @@ pub(super) struct HoldEnd {
 impl Ticket {
     /// Only call this for a holder. Of several reasons that apply now, `max_hold` comes first, and the lease last.
     #[inline]
-    pub(super) fn hold_end(&self, now: Time) -> HoldEnd {
+    pub(crate) fn hold_end(&self, now: Time) -> HoldEnd {
         let hold = self.hold();
         let fixed_end = if self.is_manual {
             self.wait.timeout_at
@@ -54,14 +54,14 @@ impl Ticket {
     }
 
     /// Returns the reason why the hold is over at `now`, or `None` if it is not over.
-    pub(super) fn lost_reason(&self, now: Time) -> Option<LostReason> {
+    pub(crate) fn lost_reason(&self, now: Time) -> Option<LostReason> {
         let end = self.hold.is_some().then(|| self.hold_end(now))?;
         (end.at <= now).then_some(end.reason)
     }
 
     /// Returns the remaining lease. If the server renews the lease itself, this is the full TTL.
     #[inline]
-    pub(super) fn lease_left(&self, now: Time) -> Duration {
+    pub(crate) fn lease_left(&self, now: Time) -> Duration {
         match self.hold_end(now).lease {
             end if self.claims.iter().any(Claim::is_kept_by_stream) => self.ttl.min(end.since(now)),
             Time::NEVER => self.hold().lease_end.since(now),
@@ -70,7 +70,7 @@ impl Ticket {
     }
 
     /// Returns the time of the `Expiring` event, if a client has requested it: when a third of the lease is left.
-    pub(super) fn expiring_at(&self, now: Time) -> Time {
+    pub(crate) fn expiring_at(&self, now: Time) -> Time {
         let is_wanted = self.claims.iter().any(|claim| claim.events.expiring) && !self.hold().is_expiring_sent;
         match is_wanted.then(|| self.hold_end(now).lease) {
             None | Some(Time::NEVER) => Time::NEVER,
@@ -81,7 +81,7 @@ impl Ticket {
 
 impl Claim {
     /// Returns the time at which this claim ends without further messages from the client (T2, T3).
-    pub(super) fn end(&self, hold: &Hold) -> Time {
+    pub(crate) fn end(&self, hold: &Hold) -> Time {
         match (self.spec.on_disconnect, self.stream) {
             _ if self.is_kept_by_stream() => Time::NEVER,
             (OnDisconnect::Lease, _) | (_, Some(_)) => hold.lease_end,

@@ -49,7 +49,7 @@ impl Shard {
         });
     }
 
-    pub(super) fn end_due_freezes(&mut self, step: &mut Step) {
+    pub(crate) fn end_due_freezes(&mut self, step: &mut Step) {
         let now = step.now;
         if self.freezes.next_end.is_some_and(|end| end <= now) {
             let ended = self.remove_freezes(step, |it| it.end <= now);

@@ -69,7 +69,7 @@ impl Shard {
     }
 
     /// Adds extras that insert or delete records of their own.
-    pub(super) fn write_records_of_extras(&self, extras: impl IntoIterator<Item = Extra>, step: &mut Step) {
+    pub(crate) fn write_records_of_extras(&self, extras: impl IntoIterator<Item = Extra>, step: &mut Step) {
         let (index, earlier) = (step.changes.len(), step.extras.len());
         step.extras.extend(extras.into_iter().map(|it| (index, it)));
         if step.extras.len() > earlier {
@@ -106,7 +106,7 @@ impl Shard {
     }
 
     /// Makes a ticket a job, unless it is one.
-    pub(super) fn adopt_job(&mut self, index: TicketIndex, job: Option<&Arc<Job>>) -> bool {
+    pub(crate) fn adopt_job(&mut self, index: TicketIndex, job: Option<&Arc<Job>>) -> bool {
         let is_new = job.is_some() && self.tickets[index].job.is_none();
         if is_new {
             self.tickets[index].job = job.cloned();
@@ -147,7 +147,7 @@ impl Shard {
     }
 
     /// Adds the extras of a ticket, if it has any, to the change that is written next.
-    pub(super) fn write_extras(&self, index: TicketIndex, step: &mut Step) {
+    pub(crate) fn write_extras(&self, index: TicketIndex, step: &mut Step) {
         let (ticket, mut extras) = (&self.tickets[index], TicketExtras::default());
         (extras.job, extras.promotion) = (ticket.job.clone(), ticket.promotion.clone());
         if let Some(hold) = &ticket.hold {

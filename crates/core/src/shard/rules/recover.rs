@@ -19,12 +19,12 @@ use crate::command::Reattach;
 use crate::config::Config;
 use crate::options::RequestOptions;
 use crate::record::{ActivePeriod, ClaimRecord, HoldRecord, Records, TicketRecord};
-use crate::shard::freeze_index::Freezes;
-use crate::shard::hash_index::HashIndex;
-use crate::shard::run_memory::RunMemory;
+use crate::shard::state::freeze_index::Freezes;
+use crate::shard::state::hash_index::HashIndex;
+use crate::shard::state::run_memory::RunMemory;
+use crate::shard::state::ticket_list::TicketList;
+use crate::shard::state::timer_heap::TimerHeap;
 use crate::shard::state::{Claim, Hold, Spares, Ticket, UNSORTED_KEYS, Wait};
-use crate::shard::ticket_list::TicketList;
-use crate::shard::timer_heap::TimerHeap;
 use crate::shard::{Shard, Step};
 use crate::types::{EventOptions, Mode, OnDisconnect, Outcome, TicketId, Time};
 
@@ -112,7 +112,7 @@ impl Shard {
 
     /// Connects an open stream to its ticket again. Returns false if the request has ended, or if another stream has already
     /// replaced this one.
-    pub(super) fn reattach(&mut self, reattach: &Reattach, options: RequestOptions, step: &mut Step) -> bool {
+    pub(crate) fn reattach(&mut self, reattach: &Reattach, options: RequestOptions, step: &mut Step) -> bool {
         let found = self.tickets_by_number.get(&reattach.ticket.0).copied();
         let Some(index) = found.filter(|index| self.tickets[*index].id == reattach.ticket) else {
             return false;

@@ -61,7 +61,7 @@ impl Shard {
         }
     }
 
-    pub(super) fn end_manual(&mut self, index: TicketIndex, note: String, step: &mut Step) {
+    pub(crate) fn end_manual(&mut self, index: TicketIndex, note: String, step: &mut Step) {
         // Waiting clients may skip their work after a success.
         let status = OutcomeStatus::Unspecified;
         self.end_unlocked(index, Outcome { status, note }, step);

@@ -7,7 +7,7 @@ use crate::control::Pool;
 
 /// A pool, and the use of its members.
 #[derive(Debug, Default, PartialEq)]
-pub(super) struct PoolState {
+pub(crate) struct PoolState {
     /// The number of its record.
     pub number: u64,
     pub pool: Arc<Pool>,
@@ -22,7 +22,7 @@ pub(super) struct PoolState {
 }
 
 impl PoolState {
-    pub(super) fn new(
+    pub(crate) fn new(
         number: u64,
         pool: Arc<Pool>,
         releases: BTreeMap<u32, u64>,
@@ -43,7 +43,7 @@ impl PoolState {
         state
     }
 
-    pub(super) fn set_taken(&mut self, slot: u32, is_taken: bool) {
+    pub(crate) fn set_taken(&mut self, slot: u32, is_taken: bool) {
         let entry = (self.releases.get(&slot).copied().unwrap_or_default(), slot);
         let member = self.pool.member_at(slot).filter(|it| !it.is_removed);
         match (member.map(|it| it.out.is_some()), is_taken) {
@@ -56,7 +56,7 @@ impl PoolState {
     }
 
     /// Returns the slot below `capacity` that has been free for the longest time (M3).
-    pub(super) fn longest_free(&self, capacity: u32) -> Option<u32> {
+    pub(crate) fn longest_free(&self, capacity: u32) -> Option<u32> {
         self.free.iter().map(|it| it.1).find(|slot| *slot < capacity)
     }
 }

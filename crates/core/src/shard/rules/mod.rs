@@ -1,0 +1,16 @@
+//! The rules for the requests of clients, from a new ticket to its end, and across a restart. Each file adds methods to `Shard`.
+//! The [parent module](super) lists the rules of each file.
+
+mod disconnect;
+mod end;
+mod ended_requests;
+mod extras;
+mod grant;
+mod hold_end;
+mod jobs;
+mod lease;
+mod lock;
+mod lock_delay;
+mod recover;
+mod release;
+mod timers;
