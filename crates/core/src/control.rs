@@ -25,8 +25,10 @@ pub struct Notice {
 impl Notice {
     #[must_use]
     pub fn new(by: impl Into<Arc<str>>, reason: impl Into<Arc<str>>) -> Self {
-        let (by, reason) = (by.into(), reason.into());
-        Self { by, reason }
+        Self {
+            by: by.into(),
+            reason: reason.into(),
+        }
     }
 }
 
@@ -103,21 +105,26 @@ pub struct Pool {
 impl Pool {
     /// Returns the members that are not removed.
     pub fn present_members(&self) -> impl Iterator<Item = &Member> {
-        self.members.iter().filter(|it| !it.is_removed)
+        self.members.iter().filter(|member| !member.is_removed)
     }
 
     #[must_use]
     pub fn member_at(&self, slot: u32) -> Option<&Member> {
-        self.members
-            .get(self.members.binary_search_by_key(&slot, |it| it.slot).ok()?)
+        let position = self.members.binary_search_by_key(&slot, |member| member.slot).ok()?;
+        self.members.get(position)
     }
 
     /// Returns the size to which [`POOL_TEXT_BYTES_MAX`] applies.
     #[must_use]
     pub fn text_bytes(&self) -> usize {
-        let notices = self.members.iter().filter_map(|it| it.out.as_ref());
-        let names = self.members.iter().map(|it| it.name.len());
-        names.chain(notices.map(|it| it.by.len() + it.reason.len())).sum()
+        let mut bytes = 0;
+        for member in &self.members {
+            bytes += member.name.len();
+            if let Some(notice) = &member.out {
+                bytes += notice.by.len() + notice.reason.len();
+            }
+        }
+        bytes
     }
 }
 
@@ -155,7 +162,7 @@ impl PoolChange {
     pub fn names(&self) -> Option<Vec<Arc<str>>> {
         match self {
             Self::Members(names, _) => Some(names.clone()),
-            Self::Capacity(capacity, _) => Some((0..*capacity).map(|it| it.to_string().into()).collect()),
+            Self::Capacity(capacity, _) => Some((0..*capacity).map(|slot| slot.to_string().into()).collect()),
             _ => None,
         }
     }

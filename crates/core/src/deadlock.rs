@@ -59,6 +59,7 @@ impl WaitGraph {
     /// Returns the cycle that begins with an owner, or `None` if its request can still be granted.
     #[must_use]
     pub fn deadlock_of(&self, owner: &Arc<str>) -> Option<Vec<DeadlockStep>> {
+        // Removes the owners whose requests can be granted when the owners outside of `stuck` have released, until none is left to remove.
         let mut stuck: BTreeMap<&Arc<str>, &BlockedRequest> = self.requests.iter().collect();
         loop {
             let mut blocked = stuck.clone();
@@ -68,11 +69,12 @@ impl WaitGraph {
             }
             stuck = blocked;
         }
-        // The shortest way from the owner back to itself.
+        // A breadth-first search finds the shortest way from the owner back to itself.
         let mut found = BTreeSet::new();
         let mut paths = VecDeque::from([vec![stuck.get_key_value(owner)?]]);
         while let Some(path) = paths.pop_front() {
-            for holder in &path.last()?.1.holders {
+            let (_, last_request) = path.last()?;
+            for holder in &last_request.holders {
                 if holder.owner == *owner {
                     let step = |(owner, request): &(&&Arc<str>, &&BlockedRequest)| DeadlockStep {
                         owner: Arc::clone(owner),
@@ -95,6 +97,7 @@ impl BlockedRequest {
     /// Returns true if the request cannot be granted as long as these owners release nothing.
     fn is_blocked_by(&self, owners: &BTreeMap<&Arc<str>, &Self>) -> bool {
         let kept = self.holders.iter().filter(|holder| owners.contains_key(&holder.owner));
-        kept.map(|holder| u64::from(holder.permits)).sum::<u64>() > u64::from(self.permits_left)
+        let kept_permits: u64 = kept.map(|holder| u64::from(holder.permits)).sum();
+        kept_permits > u64::from(self.permits_left)
     }
 }

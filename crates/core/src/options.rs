@@ -34,7 +34,7 @@ impl RequestOptions {
     pub fn lasting(&self) -> Self {
         Self {
             is_manual: self.is_manual,
-            job: self.job.clone().filter(|it| it.has_conditions()),
+            job: self.job.clone().filter(|job| job.has_conditions()),
             ..Self::default()
         }
     }
@@ -47,6 +47,7 @@ impl RequestOptions {
         spec.stored_options() == self.lasting()
     }
 
+    /// Writes the options that a [`LockSpec`] can represent into it. [`LockSpec::stored_options`] reads them.
     fn store_in(&self, spec: &mut Arc<LockSpec>) {
         if self.is_manual {
             Arc::make_mut(spec).client = Some(LockSpec::MANUAL_CLIENT.into());
@@ -149,8 +150,10 @@ impl From<Unlock> for WithOptions<Unlock> {
 impl From<WithOptions<Unlock>> for Unlock {
     fn from(WithOptions { mut request, options }: WithOptions<Self>) -> Self {
         if options.is_abandoned {
-            let (status, note) = (OutcomeStatus::Lost, String::new());
-            request.outcome = Outcome { status, note };
+            request.outcome = Outcome {
+                status: OutcomeStatus::Lost,
+                note: String::new(),
+            };
         }
         request
     }
@@ -159,8 +162,8 @@ impl From<WithOptions<Unlock>> for Unlock {
 impl From<Command> for WithOptions<Command> {
     fn from(command: Command) -> Self {
         match command {
-            Command::Lock(request) => WithOptions::from(*request).map(|it| Command::Lock(Box::new(it))),
-            Command::TryLock(request) => WithOptions::from(*request).map(|it| Command::TryLock(Box::new(it))),
+            Command::Lock(request) => WithOptions::from(*request).map(|lock| Command::Lock(Box::new(lock))),
+            Command::TryLock(request) => WithOptions::from(*request).map(|lock| Command::TryLock(Box::new(lock))),
             Command::Unlock(unlock) => WithOptions::from(unlock).map(Command::Unlock),
             request => Self {
                 request,

@@ -14,29 +14,52 @@ use crate::types::{LockSpec, LostReason, Outcome, RefusedReason, StreamId, Ticke
 
 /// The result of a command, or of timers that have expired.
 ///
-/// First commit [`changes`](Self::changes) atomically, then call [`Shard::release`](crate::Shard::release), then send the reply.
+/// First commit all that [`take_changes`](Self::take_changes) returns atomically, then release the step, then send the reply. The
+/// [crate documentation](crate) has an example.
 /// With [`Shard::apply_into`](crate::Shard::apply_into), one value collects many steps, and its memory is reused.
 #[derive(Debug, Default)]
 pub struct Step {
     pub reply: Reply,
-    /// The changes to persist before anything else of this step becomes visible (G1).
+    /// The changes to persist before anything else of this step becomes visible (G1). They are incomplete without their
+    /// [`extras`](Self::extras), so use [`take_changes`](Self::take_changes) for a commit.
     pub changes: Vec<Change>,
-    /// Each with the index of its change in `changes`, in this order.
+    /// What must be stored together with the `changes`. Each has the index of its change, and they are sorted by it.
     pub(crate) extras: Vec<(usize, Extra)>,
     /// The time at which the latest step was created.
     pub(crate) now: Time,
     /// The events to send, in this order.
     pub(crate) effects: VecDeque<Effect>,
-    /// The details of those effects that have some, by the number of the effect.
-    pub(crate) details: VecDeque<(usize, EffectDetails)>,
+    /// The details of those effects that have some, in the same order.
+    pub(crate) details: VecDeque<NumberedDetails>,
     /// The number of the first of `effects`.
     pub(crate) first_effect: usize,
-    /// The leases that start when the step is released: the ticket and its TTL, for each grant that this step reports.
-    pub(crate) lease_starts: VecDeque<(TicketId, Duration)>,
-    /// The numbers of `effects` and `lease_starts` of each step that is not released yet.
-    pub(crate) lengths: VecDeque<(usize, usize)>,
+    /// The leases that start when the step is released, one for each grant that it reports.
+    pub(crate) lease_starts: VecDeque<LeaseStart>,
+    /// One entry for each step that is not released yet, the oldest first.
+    pub(crate) lengths: VecDeque<StepLength>,
     /// The number of tickets that were granted in the latest step. Bound: `batch_max`.
     pub(crate) grant_count: usize,
+}
+
+/// The details of the effect with this number.
+#[derive(Debug)]
+pub(crate) struct NumberedDetails {
+    pub effect_number: usize,
+    pub details: EffectDetails,
+}
+
+/// A lease that starts when its grant is sent.
+#[derive(Debug)]
+pub(crate) struct LeaseStart {
+    pub ticket: TicketId,
+    pub ttl: Duration,
+}
+
+/// The numbers of the effects and lease starts in a [`Step`] that belong to one of the collected steps.
+#[derive(Debug, Default)]
+pub(crate) struct StepLength {
+    pub effects: usize,
+    pub lease_starts: usize,
 }
 
 impl Step {
@@ -51,19 +74,22 @@ impl Step {
     pub fn take_changes(&mut self, count: usize) -> (Vec<Change>, Vec<(usize, Extra)>) {
         let taken = self.extras.partition_point(|(index, _)| *index < count);
         let extras = self.extras.drain(..taken).collect();
-        self.extras.iter_mut().for_each(|(index, _)| *index -= count);
-        (self.changes.drain(..count).collect(), extras)
+        for (index, _) in &mut self.extras {
+            *index -= count;
+        }
+        let changes = self.changes.drain(..count).collect();
+        (changes, extras)
     }
 
     /// Adds details to the latest effect.
     pub(crate) fn add_details(&mut self, details: EffectDetails) {
-        let number = self.first_effect + self.effects.len() - 1;
-        self.details.push_back((number, details));
+        let effect_number = self.first_effect + self.effects.len() - 1;
+        self.details.push_back(NumberedDetails { effect_number, details });
     }
 
     /// Returns the streams that will receive a grant of the latest step.
     pub fn granted_streams(&self) -> impl Iterator<Item = StreamId> {
-        let first = self.effects.len() - self.lengths.back().map_or(0, |it| it.0);
+        let first = self.effects.len() - self.lengths.back().map_or(0, |length| length.effects);
         self.effects.range(first..).filter_map(|effect| match effect {
             Effect::Push {
                 stream,
@@ -92,7 +118,7 @@ pub enum Effect {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct EffectDetails {
-    /// For a refusal with `Replaced`: a run with the same `once` has succeeded, and not a newer request has come (R2).
+    /// For a refusal with `Replaced`: a run with the same `once` has succeeded (R2). If false, a newer request has replaced this one.
     pub is_done: bool,
     /// For the published end of a hold: its record (R1).
     pub run: Option<Arc<Run>>,
@@ -115,7 +141,7 @@ pub struct PoolView {
     pub free: usize,
     /// The number of members, without the removed ones that are no longer in use.
     pub members_total: usize,
-    /// Those of them that were requested.
+    /// The members that the caller has selected.
     pub members: Vec<MemberView>,
     /// The key with its first waiters, and without its holders.
     pub key: KeyView,
@@ -138,7 +164,7 @@ pub struct MemberView {
 pub struct KeyDetails {
     pub freeze: Option<ActiveFreeze>,
     pub pool: Option<Arc<Pool>>,
-    /// Those of the holders and waiters in the view.
+    /// The promotions of the holders and waiters in the view.
     pub promotions: Vec<Arc<Promotion>>,
 }
 

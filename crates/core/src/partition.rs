@@ -112,7 +112,8 @@ impl Assignment {
             }
             // A matching prefix comes before this one, so it is a part of what this one has in common with the key.
             let mut pairs = key.char_indices().zip(prefix.chars());
-            key = key.get(..pairs.find(|((_, own), other)| own != other)?.0.0)?;
+            let ((common_length, _), _) = pairs.find(|((_, own), other)| own != other)?;
+            key = key.get(..common_length)?;
         }
     }
 
@@ -126,7 +127,7 @@ impl Assignment {
     /// Returns the prefixes that have keys in a scope, with their owners.
     pub fn owners<'a>(&'a self, scope: &'a Scope) -> impl Iterator<Item = (&'a str, &'a PrefixOwner)> {
         let is_inside = |prefix: &str| prefix.len() > scope.prefix.len() && scope.contains(prefix);
-        let longer = self.prefixes.iter().filter(move |it| is_inside(it.0));
+        let longer = self.prefixes.iter().filter(move |(prefix, _)| is_inside(prefix));
         let longer = longer.map(|(prefix, owner)| (prefix.as_str(), owner));
         self.find(&scope.prefix).into_iter().chain(longer)
     }
@@ -134,7 +135,8 @@ impl Assignment {
     /// Records that a partition has copied the freezes and pools of all its keys (P5).
     pub fn end_definition_transfers(&mut self, partition: &str) {
         for (prefix, mut owner) in self.prefixes.clone() {
-            if owner.partition == partition && owner.definitions_at.take().is_some() {
+            if owner.partition == partition && owner.definitions_at.is_some() {
+                owner.definitions_at = None;
                 self.set_owner(&prefix, owner);
             }
         }
@@ -142,13 +144,17 @@ impl Assignment {
 
     /// Records a server of a partition that has started, or has become active.
     pub fn add_server(&mut self, partition: &str, address: &str, is_active: bool) {
-        let is_listed = |addresses: &Vec<String>| addresses.iter().any(|it| it == address);
+        let is_listed = |addresses: &Vec<String>| addresses.iter().any(|listed| listed == address);
         if !is_active && self.addresses.get(partition).is_some_and(is_listed) {
             return;
         }
-        self.addresses.values_mut().for_each(|it| it.retain(|it| it != address));
+        for addresses in self.addresses.values_mut() {
+            addresses.retain(|listed| listed != address);
+        }
         let addresses = self.addresses.entry(partition.into()).or_default();
-        addresses.insert(usize::from(!is_active).min(addresses.len()), address.into());
+        // The server that became active last stays in front of a standby.
+        let position = if is_active || addresses.is_empty() { 0 } else { 1 };
+        addresses.insert(position, address.into());
         addresses.truncate(ADDRESSES_MAX);
     }
 
@@ -176,7 +182,7 @@ impl Assignment {
         Ok(())
     }
 
-    /// A prefix is only kept if its owner differs from that of the shorter one.
+    /// Sets the owner of a prefix. The prefix is only listed if it is being moved, or if its owner differs from that of the next shorter one.
     fn set_owner(&mut self, prefix: &str, owner: PrefixOwner) {
         self.prefixes.remove(prefix);
         if owner.moving_to.is_some() || self.find(prefix).is_none_or(|(_, shorter)| *shorter != owner) {
@@ -200,7 +206,8 @@ impl Assignment {
                 match self.find(key) {
                     // Skips the other keys of the longer prefix.
                     Some((longer, _)) if longer != prefix => {
-                        after = after.take().max(Some(format!("{longer}{}", char::MAX)))
+                        let end_of_longer = format!("{longer}{}", char::MAX);
+                        after = after.take().max(Some(end_of_longer));
                     }
                     _ => return Some(key),
                 }
@@ -218,24 +225,31 @@ impl Assignment {
     #[must_use]
     pub fn lacks_runs(&self, partition: &str, key: &str) -> bool {
         let mut transfers = self.run_transfers.iter();
-        transfers.any(|it| it.to == partition && key.starts_with(&it.prefix))
+        transfers.any(|transfer| transfer.to == partition && key.starts_with(&transfer.prefix))
     }
 
-    /// The next owner needs the runs of the present one, and those that the present one has not copied yet.
+    /// Records which runs `target` has to copy when it receives a prefix (P4): those of the present owner, and those that the present owner
+    /// has not copied yet.
     fn add_run_transfers(&mut self, prefix: &str, owner: &str, target: &str) {
-        let missing = self.run_transfers.iter().filter(|it| it.to == owner);
-        let missing = missing.filter_map(
-            |it| match (it.prefix.starts_with(prefix), prefix.starts_with(&it.prefix)) {
-                (true, _) => Some((it.from.as_str(), it.prefix.as_str())),
-                (false, is_inside) => is_inside.then_some((it.from.as_str(), prefix)),
-            },
-        );
-        let sources = missing.chain([(owner, prefix)]).filter(|(from, _)| *from != target);
-        let added = Vec::from_iter(sources.map(|(from, prefix)| RunTransfer {
-            to: target.into(),
-            from: from.into(),
-            prefix: prefix.into(),
-        }));
+        let mut added = Vec::new();
+        let mut add = |from: &str, prefix: &str| {
+            if from != target {
+                added.push(RunTransfer {
+                    to: target.into(),
+                    from: from.into(),
+                    prefix: prefix.into(),
+                });
+            }
+        };
+        for unfinished in self.run_transfers.iter().filter(|transfer| transfer.to == owner) {
+            // If one prefix contains the other, the keys that they have in common are those of the longer one.
+            if unfinished.prefix.starts_with(prefix) {
+                add(&unfinished.from, &unfinished.prefix);
+            } else if prefix.starts_with(&unfinished.prefix) {
+                add(&unfinished.from, prefix);
+            }
+        }
+        add(owner, prefix);
         self.run_transfers.extend(added);
     }
 
@@ -246,8 +260,9 @@ impl Assignment {
         {
             self.add_run_transfers(prefix, &owner.partition, &target);
             let mut next = PrefixOwner::new(target, None);
-            next.definitions_at =
-                (self.has_definitions && owner.keeper() != next.partition).then(|| owner.keeper().into());
+            if self.has_definitions && owner.keeper() != next.partition {
+                next.definitions_at = Some(owner.keeper().into());
+            }
             self.set_owner(prefix, next);
             self.last_token = self.last_token.max(last_token);
         }

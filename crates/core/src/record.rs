@@ -69,9 +69,10 @@ impl TicketRecord {
     #[must_use]
     pub fn continues_times_of(&self, earlier: &Self) -> bool {
         let token = |record: &Self| record.hold.as_ref().map(|hold| hold.token);
-        match self.spec.is_manual() {
-            true => self.spec == earlier.spec,
-            false => token(self) == token(earlier),
+        if self.spec.is_manual() {
+            self.spec == earlier.spec
+        } else {
+            token(self) == token(earlier)
         }
     }
 }

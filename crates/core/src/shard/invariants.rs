@@ -41,11 +41,14 @@ impl Shard {
             listed += key.queue.len() + key.holders.len();
             holders += key.holders.len();
         }
-        let tokens = self.holds.iter(&self.tickets).map(|(_, it)| it.token());
+        let tokens = self.holds.iter(&self.tickets).map(|(_, ticket)| ticket.token());
         assert!(tokens.is_sorted(), "the holds are not in the order of their grants");
-        let manual = self.tickets.iter().filter(|(_, it)| it.spec.stored_options().is_manual);
+        let manual = self
+            .tickets
+            .iter()
+            .filter(|(_, ticket)| ticket.spec.stored_options().is_manual);
         assert!(manual.map(|(index, _)| index).eq(self.manual_tickets.iter().copied()));
-        assert_eq!(self.keys_by_name.0.len(), self.keys.len());
+        assert_eq!(self.keys_by_name.len(), self.keys.len());
         assert_eq!(self.page_of_keys("", None, usize::MAX).len(), self.keys.len());
         assert!(self.contended_keys.iter().all(|&key| self.keys.contains(key)));
         assert_eq!(
@@ -55,10 +58,10 @@ impl Shard {
         );
         assert_eq!(holders, self.holds.len());
         let mut revokes = self.revokes.values();
-        assert!(revokes.all(|it| self.find_hold(&it.key, it.revoke.token).is_some()));
+        assert!(revokes.all(|pending| self.find_hold(&pending.key, pending.revoke.token).is_some()));
         assert_eq!(
             self.job_tickets,
-            self.tickets.iter().filter(|it| it.1.job.is_some()).count()
+            self.tickets.iter().filter(|(_, ticket)| ticket.job.is_some()).count()
         );
         self.runs.check_invariants();
         self.check_pools();
@@ -68,10 +71,14 @@ impl Shard {
     /// The holders are compatible and sorted by token, and `occupied` is their sum (G2). Their permit slots are unique (G6).
     fn check_holders(&self, key: &Key) {
         let mut occupied = Occupancy::default();
-        let (mut last, mut by_owner, mut slots) = (Token::default(), 0, Vec::<u32>::new());
+        let mut last = Token::default();
+        let mut by_owner = 0;
+        let mut slots: Vec<u32> = Vec::new();
         for (index, ticket) in key.holders.iter(&self.tickets) {
             let hold = ticket.hold();
-            slots.extend(hold.permit_slot);
+            if let Some(slot) = hold.permit_slot {
+                slots.push(slot);
+            }
             assert!(hold.token > last, "the holders are not sorted by token");
             last = hold.token;
             assert_eq!(self.tickets_by_number.get(&hold.token.0), Some(&index));
@@ -87,9 +94,11 @@ impl Shard {
             by_owner,
             "the index of owners contains an ended hold"
         );
-        key.lock_delays.iter().for_each(|(delay, _)| occupied.add(delay.mode));
+        for delay in &key.lock_delays {
+            occupied.add(delay.record.mode);
+        }
         assert_eq!(occupied, key.occupied);
-        slots.extend(key.lock_delays.iter().filter_map(|(delay, _)| delay.permit_slot));
+        slots.extend(key.lock_delays.iter().filter_map(|delay| delay.record.permit_slot));
         let distinct: BTreeSet<&u32> = slots.iter().collect();
         assert_eq!(distinct.len(), slots.len(), "two holders have the same permit slot");
         assert!(
@@ -105,7 +114,9 @@ impl Shard {
             "a slot in use is free"
         );
         let is_fixed = key.lock_delays.is_empty() && self.pool(&key.name).is_none();
-        if let Some(capacity) = key.capacity().filter(|_| is_fixed) {
+        if let Some(capacity) = key.capacity()
+            && is_fixed
+        {
             assert!(
                 slots.iter().all(|slot| *slot < capacity),
                 "a permit slot is not below the capacity"
@@ -129,17 +140,20 @@ impl Shard {
         }
         key.queue.check_indexes(&self.tickets, self.now);
         // The last step has reached its limit, so the next one continues with this key.
-        if key.is_in_backlog || self.timers.entries.first().is_some_and(|(at, _)| *at <= self.now) {
+        if key.is_in_backlog || self.timers.first().is_some_and(|entry| entry.at <= self.now) {
             return;
         }
         let head = key
             .queue
             .iter(&self.tickets)
             .find(|(_, ticket)| !ticket.is_skipped(self.now));
-        let head = head.filter(|(_, it)| it.promotion.is_some() || !self.freezes.contains(&key.name));
-        let Some((index, head)) = head.filter(|_| key.occupied.exclusive == 0) else {
+        let Some((index, head)) = head else {
             return;
         };
+        let is_frozen = head.promotion.is_none() && self.freezes.contains(&key.name);
+        if is_frozen || key.occupied.exclusive > 0 {
+            return;
+        }
         if head.is_connected() {
             assert!(
                 !self.admits(&key.name, key.occupied, head.spec.mode),
@@ -152,6 +166,7 @@ impl Shard {
         }
     }
 
+    /// The maps and the timers refer to exactly the tickets and keys that exist.
     fn check_indexes(&self) {
         let mut requests = 0;
         let mut numbers = self.tickets.len();
@@ -169,13 +184,13 @@ impl Shard {
         );
         assert_eq!(
             requests,
-            self.live_requests.0.len(),
+            self.live_requests.len(),
             "`live_requests` has an entry without a claim"
         );
         for (position, entry) in self.timers.entries.iter().enumerate() {
             assert!(self.timers.entries[position.saturating_sub(1) / 2] <= *entry);
-            assert_eq!(self.timers.position(entry.1), Some(position));
-            match entry.1 {
+            assert_eq!(self.timers.position(entry.timer), Some(position));
+            match entry.timer {
                 Timer::Ticket(id, index) => assert_eq!(self.tickets[index].id, id),
                 Timer::Key(key) => assert!(self.keys.contains(key), "there is a timer without a key"),
             }
@@ -184,6 +199,6 @@ impl Shard {
             self.ends.len() <= self.config.ends_max.max(1),
             "too many ends are remembered"
         );
-        assert!(self.ended_requests.0.len() <= self.ends.len() && self.ended_tokens.len() <= self.ends.len());
+        assert!(self.ended_requests.len() <= self.ends.len() && self.ended_tokens.len() <= self.ends.len());
     }
 }

@@ -143,8 +143,8 @@ use slab::Slab;
 use crate::command::{Command, LockRequest, Reply};
 use crate::config::Config;
 use crate::options::WithOptions;
-use crate::output::{Effect, Event, KeyEvent, KeyEventKind, PendingRevoke, Step};
-use crate::record::{ActivePeriod, Change, EndRecord, HoldRecord};
+use crate::output::{Effect, Event, KeyEvent, KeyEventKind, PendingRevoke, Step, StepLength};
+use crate::record::{ActivePeriod, Change, HoldRecord};
 use crate::types::{EventOptions, LockSpec, StreamId, TicketId, Time, Token};
 use state::freeze_index::Freezes;
 use state::hash_index::HashIndex;
@@ -152,7 +152,7 @@ use state::pool_state::PoolState;
 use state::run_memory::RunMemory;
 use state::ticket_list::{ALL_HOLDS, TicketList};
 use state::timer_heap::TimerHeap;
-use state::{Hold, Key, KeyIndex, Spares, Ticket, TicketIndex, UNSORTED_KEYS};
+use state::{Hold, Key, KeyIndex, RememberedEnd, Spares, Ticket, TicketIndex, UNSORTED_KEYS};
 
 pub use operators::manual::ManualChange;
 pub use reads::survey::Survey;
@@ -174,9 +174,9 @@ pub struct Shard {
     tickets_by_number: HashMap<u64, TicketIndex, FixedState>,
     /// The waiting or holding requests that can be retried (I1).
     live_requests: HashIndex<TicketIndex>,
-    /// The ends that are remembered to answer retries (I1), by record number, with the time at which they are forgotten. Both
-    /// increase together.
-    ends: BTreeMap<u64, (EndRecord, Time)>,
+    /// The ends that are remembered to answer retries (I1), by record number. They are forgotten in this order.
+    ends: BTreeMap<u64, RememberedEnd>,
+    /// The numbers in `ends`, by the identity of the request and by the token.
     ended_requests: HashIndex<u64>,
     ended_tokens: HashMap<Token, u64, FixedState>,
     /// Each ticket and key has at most one timer, which never fires later than the next deadline.
@@ -238,8 +238,8 @@ impl Shard {
         step
     }
 
-    /// As [`Shard::apply`], or as [`Shard::expire_due`] without a command, but appends the step to earlier ones. The caller removes the
-    /// changes that it commits, and then calls [`Shard::release_next`] once for each step.
+    /// As [`Shard::apply`], or as [`Shard::expire_due`] without a command, but appends the step to earlier ones. The caller commits what
+    /// [`Step::take_changes`] returns, and then calls [`Shard::release_with_details`] once for each step.
     pub fn apply_into(&mut self, command: Option<Command>, now: Time, steps: &mut Step) -> Reply {
         match command {
             Some(command) => self.apply_with_options(command.into(), now, steps),
@@ -262,10 +262,13 @@ impl Shard {
         self.add_step(now, steps, |shard, step| Reply::Lock(shard.lock(request, step)))
     }
 
+    /// Appends one step to `steps`: handles the timers that are due, calls `run`, and writes the records of the changed tickets.
     fn add_step<T>(&mut self, now: Time, steps: &mut Step, run: impl FnOnce(&mut Self, &mut Step) -> T) -> T {
         assert!(now >= self.now, "`now` is earlier than in the previous step");
-        let (effects, leases) = (steps.effects.len(), steps.lease_starts.len());
-        (steps.now, steps.grant_count) = (now, 0);
+        let earlier_effects = steps.effects.len();
+        let earlier_lease_starts = steps.lease_starts.len();
+        steps.now = now;
+        steps.grant_count = 0;
         if self.next_deadline().is_some_and(|deadline| deadline <= now) {
             self.handle_due_timers(steps);
             // The command has a separate limit: it must not fail because many leases have expired in the same step.
@@ -274,20 +277,21 @@ impl Shard {
         self.now = now;
         let reply = run(self, steps);
         self.write_records(steps);
-        let added = (steps.effects.len() - effects, steps.lease_starts.len() - leases);
-        steps.lengths.push_back(added);
+        steps.lengths.push_back(StepLength {
+            effects: steps.effects.len() - earlier_effects,
+            lease_starts: steps.lease_starts.len() - earlier_lease_starts,
+        });
         reply
     }
 
-    fn run_command(&mut self, WithOptions { request, options }: WithOptions<Command>, step: &mut Step) -> Reply {
+    fn run_command(&mut self, command: WithOptions<Command>, step: &mut Step) -> Reply {
+        let WithOptions { request, options } = command;
         match request {
             Command::Lock(request) => Reply::Lock(self.lock(&request.with(options), step)),
             Command::TryLock(request) => Reply::TryLock(self.try_lock(&request.with(options), step)),
             Command::Unlock(unlock) => Reply::Unlock(self.unlock(unlock.with(options), step)),
-            Command::Renew(renew) => Reply::Renew(self.renew(&renew, true, step)),
-            Command::Heartbeat(holds) => {
-                Reply::Heartbeat(holds.iter().map(|renew| self.renew(renew, false, step)).collect())
-            }
+            Command::Renew(renew) => Reply::Renew(self.renew(&renew, step)),
+            Command::Heartbeat(holds) => Reply::Heartbeat(self.heartbeat(&holds, step)),
             Command::Reattach(reattach) => Reply::Reattach(self.reattach(&reattach, options, step)),
             Command::Detach {
                 key,
@@ -304,7 +308,7 @@ impl Shard {
                 by,
                 message,
                 within,
-            } => Reply::ForceUnlock(self.force_unlock(&key, token, (by, message), within, step)),
+            } => Reply::ForceUnlock(self.force_unlock(&key, token, by, message, within, step)),
             Command::CancelTicket {
                 key,
                 ticket,
@@ -332,8 +336,8 @@ impl Shard {
         if !self.grant_backlog.is_empty() {
             return Some(self.now);
         }
-        let timer = self.timers.entries.first().map(|(at, _)| *at);
-        let memory = self.ends.first_key_value().map(|(_, (_, until))| *until);
+        let timer = self.timers.first().map(|entry| entry.at);
+        let memory = self.ends.first_key_value().map(|(_, end)| end.forget_at);
         let earlier = |one: Option<Time>, other: Option<Time>| match (one, other) {
             (Some(one), Some(other)) => Some(one.min(other)),
             (one, other) => one.or(other),
@@ -377,14 +381,17 @@ impl Shard {
             ticket.is_stored = true;
             let record = Box::new(ticket.record());
             let has_hold_extras = |hold: &HoldRecord| hold.unacked || !self.revokes.is_empty();
-            if ticket.job.is_some() || ticket.promotion.is_some() || record.hold.as_deref().is_some_and(has_hold_extras)
-            {
+            let may_have_extras = ticket.job.is_some()
+                || ticket.promotion.is_some()
+                || record.hold.as_deref().is_some_and(has_hold_extras);
+            if may_have_extras {
                 self.write_extras(index, step);
             }
             step.changes.push(Change::PutTicket(record));
         }
     }
 
+    /// Makes the current step write the record of this ticket.
     fn mark_dirty(&mut self, index: TicketIndex) {
         let ticket = &mut self.tickets[index];
         if !ticket.is_dirty {
@@ -429,6 +436,7 @@ impl Shard {
         }
     }
 
+    /// Adds an event about the ticket to the step, for the watchers of its key, and for metrics and logs.
     #[inline]
     fn publish(&self, index: TicketIndex, kind: KeyEventKind, step: &mut Step) {
         let ticket = &self.tickets[index];

@@ -38,14 +38,14 @@ impl<'a> KeyRef<'a> {
     #[inline]
     pub fn holders(&self) -> impl Iterator<Item = (&'a LockSpec, Time)> + use<'a> {
         let holders = self.key.holders.iter(&self.shard.tickets);
-        holders.map(|(_, it)| (&*it.spec, it.hold().since))
+        holders.map(|(_, ticket)| (&*ticket.spec, ticket.hold().since))
     }
 
     /// Returns the waiters with the starts of their waits, in the order of the queue.
     #[inline]
     pub fn waiters(&self) -> impl Iterator<Item = (&'a LockSpec, Time)> + use<'a> {
         let waiters = self.key.queue.iter(&self.shard.tickets);
-        waiters.map(|(_, it)| (&*it.spec, it.wait.since))
+        waiters.map(|(_, ticket)| (&*ticket.spec, ticket.wait.since))
     }
 }
 
@@ -54,9 +54,11 @@ impl Shard {
     #[must_use]
     #[inline]
     pub fn scan(&self, indexes: Range<usize>) -> Option<impl Iterator<Item = KeyRef<'_>>> {
-        let has_more = indexes.start < self.keys.capacity();
+        if indexes.start >= self.keys.capacity() {
+            return None;
+        }
         let keys = indexes.filter_map(|index| self.keys.get(index));
-        has_more.then(|| keys.map(|key| KeyRef { shard: self, key }))
+        Some(keys.map(|key| KeyRef { shard: self, key }))
     }
 
     /// Returns at most `limit` keys that start with `prefix` and are greater than `after`, in byte order.

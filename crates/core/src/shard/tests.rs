@@ -197,8 +197,8 @@ fn pages_of_many_keys_are_complete_and_sorted() {
     keys.sort();
     let mut listed: Vec<Arc<str>> = Vec::new();
     for _ in &keys {
-        let page = shard.list("4", listed.last().map(|it| &**it), 3, 0, Time(399));
+        let page = shard.list("4", listed.last().map(|key| &**key), 3, 0, Time(399));
         listed.extend(page.into_iter().map(|view| view.key));
     }
-    assert!(listed.len() > 6 && listed.iter().eq(keys.iter().map(|it| &it.0)));
+    assert!(listed.len() > 6 && listed.iter().eq(keys.iter().map(|(key, _)| key)));
 }

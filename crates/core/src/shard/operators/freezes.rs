@@ -17,32 +17,40 @@ const COMPARED_SCOPES_MAX: usize = 8;
 impl Shard {
     /// Returns all freezes, in the order of their scopes.
     pub fn freezes(&self) -> impl ExactSizeIterator<Item = &ActiveFreeze> {
-        self.freezes.all.values().map(|it| &it.1)
+        self.freezes.all.values().map(|stored| &stored.active)
     }
 
     /// Returns the freeze of a key that ends last.
     #[must_use]
     pub fn freeze_of(&self, key: &str) -> Option<&ActiveFreeze> {
-        let nested = self.freezes.all.range(self.freezes.outermost_of(key)?..);
+        // All scopes that contain the key sort between the outermost one and the key itself.
+        let outermost = self.freezes.outermost_of(key)?;
+        let nested = self.freezes.all.range(outermost..);
         let before = nested.take_while(|(scope, _)| *scope.prefix <= *key);
         let matching = before.filter(|(scope, _)| scope.contains(key));
-        matching.map(|(_, it)| &it.1).max_by_key(|it| it.end)
+        matching
+            .map(|(_, stored)| &stored.active)
+            .max_by_key(|active| active.end)
     }
 
     /// Replaces all freezes. Of two with the same scope, the last one counts. The step is appended as by [`Shard::apply_into`].
     pub fn set_freezes(&mut self, wanted: &[ActiveFreeze], now: Time, steps: &mut Step) {
         self.add_step(now, steps, |shard, step| {
-            let mut added = BTreeMap::from_iter(wanted.iter().map(|it| (&it.freeze.scope, it)));
-            added.retain(|_, it| it.end > now);
+            let mut added = BTreeMap::from_iter(wanted.iter().map(|active| (&active.freeze.scope, active)));
+            added.retain(|_, active| active.end > now);
+            // A freeze that is wanted and already present keeps its record. All other present ones are removed.
             let mut changed = shard.remove_freezes(step, |present| {
                 let scope = &present.freeze.scope;
-                let stays = added.get(scope).is_some_and(|it| it.freeze == present.freeze);
-                !stays || added.remove(scope).is_none()
+                let stays = added.get(scope).is_some_and(|active| active.freeze == present.freeze);
+                if stays {
+                    added.remove(scope);
+                }
+                !stays
             });
             for (scope, active) in added {
                 let number = shard.next_number(step);
                 shard.write_records_of_extras([Extra::PutFreeze(number, Arc::clone(&active.freeze))], step);
-                shard.freezes.restore(number, active.clone());
+                shard.freezes.insert(number, active.clone());
                 changed.push(scope.clone());
             }
             shard.apply_freezes(&changed);
@@ -52,15 +60,24 @@ impl Shard {
     pub(crate) fn end_due_freezes(&mut self, step: &mut Step) {
         let now = step.now;
         if self.freezes.next_end.is_some_and(|end| end <= now) {
-            let ended = self.remove_freezes(step, |it| it.end <= now);
+            let ended = self.remove_freezes(step, |active| active.end <= now);
             self.apply_freezes(&ended);
         }
     }
 
+    /// Deletes the freezes that `is_over` selects. Returns their scopes, which the caller passes to `apply_freezes`.
     fn remove_freezes(&mut self, step: &mut Step, mut is_over: impl FnMut(&ActiveFreeze) -> bool) -> Vec<Scope> {
-        let over = self.freezes.all.iter().filter(|(_, it)| is_over(&it.1));
-        let (scopes, deleted): (Vec<_>, Vec<_>) = over.map(|(scope, it)| (scope.clone(), Extra::Delete(it.0))).unzip();
-        scopes.iter().for_each(|scope| drop(self.freezes.all.remove(scope)));
+        let mut scopes = Vec::new();
+        let mut deleted = Vec::new();
+        for (scope, stored) in &self.freezes.all {
+            if is_over(&stored.active) {
+                scopes.push(scope.clone());
+                deleted.push(Extra::Delete(stored.number));
+            }
+        }
+        for scope in &scopes {
+            self.freezes.all.remove(scope);
+        }
         self.write_records_of_extras(deleted, step);
         scopes
     }
@@ -73,9 +90,10 @@ impl Shard {
         self.freezes.update_index();
         for &index in &self.contended_keys {
             let key = &mut self.keys[index];
-            if changed.len() > COMPARED_SCOPES_MAX || changed.iter().any(|it| it.contains(&key.name)) {
+            if changed.len() > COMPARED_SCOPES_MAX || changed.iter().any(|scope| scope.contains(&key.name)) {
                 key.has_news = true;
-                if !core::mem::replace(&mut key.is_in_backlog, true) {
+                if !key.is_in_backlog {
+                    key.is_in_backlog = true;
                     self.grant_backlog.push_back(index);
                 }
             }

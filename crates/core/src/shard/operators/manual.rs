@@ -51,29 +51,36 @@ impl Shard {
         })
     }
 
-    /// Call this directly after [`Shard::recover`]. `left` returns the time until the end of a manual hold by the wall clock, which
+    /// Restores the ends of manual holds (T8). Call this directly after [`Shard::recover`].
+    /// `left` returns the time until the end of a manual hold by the wall clock, which
     /// includes the downtime. That clock may be wrong, so it never prolongs a hold.
     pub fn restore_manual_ends(&mut self, left: impl Fn(&LockSpec) -> Option<Duration>) {
-        for index in Vec::from_iter(self.manual_tickets.iter().copied()) {
+        let indexes: Vec<TicketIndex> = self.manual_tickets.iter().copied().collect();
+        for index in indexes {
             if let Some(left) = left(&self.tickets[index].spec) {
-                self.set_manual_end(index, left.min(self.tickets[index].wait.timeout_at.since(self.now)));
+                let recovered_left = self.tickets[index].wait.timeout_at.since(self.now);
+                self.set_manual_end(index, left.min(recovered_left));
             }
         }
     }
 
+    /// Ends a manual hold as if it was unlocked. The next holder receives the note.
     pub(crate) fn end_manual(&mut self, index: TicketIndex, note: String, step: &mut Step) {
-        // Waiting clients may skip their work after a success.
+        // The status is not a success, because waiting clients may skip their work after one.
         let status = OutcomeStatus::Unspecified;
         self.end_unlocked(index, Outcome { status, note }, step);
     }
 
+    /// Returns the manual ticket of the key with this number. Without a number, the key must have exactly one.
     fn find_manual(&self, key: &str, id: Option<TicketId>) -> Option<TicketIndex> {
         let key = self.find_key(key)?;
         let mut found = self.manual_tickets.iter().copied().filter(|&index| {
             let ticket = &self.tickets[index];
             ticket.key == key && id.is_none_or(|id| id == ticket.id)
         });
-        found.next().filter(|_| found.next().is_none())
+        let first = found.next()?;
+        let is_only_one = found.next().is_none();
+        is_only_one.then_some(first)
     }
 
     fn set_manual_end(&mut self, index: TicketIndex, left: Duration) {
@@ -81,14 +88,17 @@ impl Shard {
         self.arm_ticket_timer(index, self.now);
     }
 
+    /// Writes the new duration and metadata of a manual hold to its request, so that they are stored and shown.
     fn replace_spec(&mut self, index: TicketIndex, left: Duration, metadata: Box<[(String, String)]>) {
         let ticket = &mut *self.tickets[index];
         let spec = Arc::make_mut(&mut ticket.spec);
-        (spec.wait_timeout, spec.metadata) = (Some(left), metadata);
-        // A release without this rule treats the hold as a lease.
+        spec.wait_timeout = Some(left);
+        spec.metadata = metadata;
+        // An older server that does not know manual holds treats the record as a lease of this length.
         ticket.ttl = left;
         for claim in &mut ticket.claims {
-            (claim.spec, claim.ttl) = (ticket.spec.clone(), left);
+            claim.spec = ticket.spec.clone();
+            claim.ttl = left;
         }
         self.mark_dirty(index);
     }

@@ -9,6 +9,7 @@ use crate::control::{
     MEMBERS_MAX, Member, MemberRelease, Notice, POOL_CAPACITY, POOL_TEXT_BYTES_MAX, Pool, PoolChange, PoolRefusal,
 };
 use crate::record::Extra;
+use crate::shard::rules::grant::GrantCause;
 use crate::shard::state::pool_state::PoolState;
 use crate::shard::state::{KeyIndex, Occupancy};
 use crate::shard::{Shard, Step};
@@ -17,12 +18,12 @@ use crate::types::{LockSpec, Mode, Time};
 impl Shard {
     /// Returns all pools, in any order.
     pub fn pools(&self) -> impl ExactSizeIterator<Item = &Arc<Pool>> {
-        self.pools.values().map(|it| &it.pool)
+        self.pools.values().map(|state| &state.pool)
     }
 
     #[must_use]
     pub fn pool(&self, key: &str) -> Option<&Arc<Pool>> {
-        self.pool_state(key).map(|it| &it.pool)
+        self.pool_state(key).map(|state| &state.pool)
     }
 
     #[inline]
@@ -50,15 +51,21 @@ impl Shard {
         })
     }
 
+    /// Returns the pool that the key has after this change, or `None` if the change removes it. The shard stays as it is.
     fn changed_pool(&self, key: &Arc<str>, change: PoolChange) -> Result<Option<Arc<Pool>>, PoolRefusal> {
-        let state = self.find_key(key).map(|it| &self.keys[it]);
-        let is_in_use = state.is_some_and(|it| it.permit_tickets > 0 || it.occupied.permits > 0);
-        let (present, names) = (self.pool(key), change.names());
+        let state = self.find_key(key).map(|index| &self.keys[index]);
+        let is_in_use = state.is_some_and(|state| state.permit_tickets > 0 || state.occupied.permits > 0);
+        let present = self.pool(key);
+        let names = change.names();
         let is_numbered = matches!(change, PoolChange::Capacity(..));
         let with_out = |name: &str, out: Option<Notice>| {
             let mut pool = Pool::clone(present.ok_or(PoolRefusal::NoPool)?);
-            let member = pool.members.iter_mut().find(|it| *it.name == *name && !it.is_removed);
-            member.ok_or(PoolRefusal::NoMember)?.out = out;
+            let found = pool
+                .members
+                .iter_mut()
+                .find(|member| *member.name == *name && !member.is_removed);
+            let member = found.ok_or(PoolRefusal::NoMember)?;
+            member.out = out;
             Ok(pool)
         };
         let pool = match change {
@@ -69,19 +76,26 @@ impl Shard {
             PoolChange::TakeOut(name, notice) => with_out(&name, Some(notice))?,
             PoolChange::PutBack(name) => with_out(&name, None)?,
             PoolChange::Members(_, notice) | PoolChange::Capacity(_, notice) => {
-                let same_kind = present.filter(|it| it.is_numbered == is_numbered);
+                let same_kind = present.filter(|pool| pool.is_numbered == is_numbered);
                 if is_in_use && present.is_some() && same_kind.is_none() {
                     return Err(PoolRefusal::InUse);
                 }
-                let earlier = same_kind.map_or(&[][..], |it| &it.members);
-                let is_taken = |slot| state.is_some_and(|it| it.is_slot_taken(slot));
+                let earlier: &[Member] = match same_kind {
+                    Some(pool) => &pool.members,
+                    None => &[],
+                };
+                let is_taken = |slot| state.is_some_and(|state| state.is_slot_taken(slot));
                 let members = new_members(earlier, names.unwrap_or_default(), is_taken);
-                let unchanged =
-                    same_kind.filter(|it| it.present_members().eq(members.iter().filter(|it| !it.is_removed)));
+                // If the members stay the same, so does the notice. A repeated definition then changes nothing.
+                let present_members = members.iter().filter(|member| !member.is_removed);
+                let notice = match same_kind {
+                    Some(pool) if pool.present_members().eq(present_members) => pool.notice.clone(),
+                    _ => notice,
+                };
                 Pool {
                     key: Arc::clone(key),
                     is_numbered,
-                    notice: unchanged.map_or(notice, |it| it.notice.clone()),
+                    notice,
                     members,
                 }
             }
@@ -92,14 +106,22 @@ impl Shard {
         Ok(Some(Arc::new(pool)))
     }
 
+    /// Stores or removes the pool of a key, and grants what has become available. A slot that has the same member as before keeps the
+    /// record of its latest release (M3).
     fn replace_pool(&mut self, key: &Arc<str>, pool: Option<Arc<Pool>>, step: &mut Step) {
-        let (mut releases, mut extras) = (BTreeMap::new(), Vec::new());
+        let mut releases = BTreeMap::new();
+        let mut extras = Vec::new();
         if let Some(earlier) = self.pools.remove(key) {
-            let name_at = |pool: &Pool, slot| pool.member_at(slot).map(|it| Arc::clone(&it.name));
-            let is_gone = |slot| pool.as_ref().and_then(|it| name_at(it, slot)) != name_at(&earlier.pool, slot);
-            let gone: BTreeMap<_, _>;
-            (gone, releases) = earlier.releases.into_iter().partition(|it| is_gone(it.0));
-            extras.extend(gone.into_values().chain([earlier.number]).map(Extra::Delete));
+            for (slot, number) in earlier.releases {
+                let earlier_member = earlier.pool.member_at(slot);
+                let new_member = pool.as_ref().and_then(|pool| pool.member_at(slot));
+                if earlier_member.map(|member| &member.name) == new_member.map(|member| &member.name) {
+                    releases.insert(slot, number);
+                } else {
+                    extras.push(Extra::Delete(number));
+                }
+            }
+            extras.push(Extra::Delete(earlier.number));
         }
         if let Some(pool) = pool {
             let number = self.next_number(step);
@@ -108,15 +130,17 @@ impl Shard {
         }
         self.write_records_of_extras(extras, step);
         if let Some(key) = self.find_key(key) {
-            self.grant_waiters(key, false, step);
+            self.grant_waiters(key, GrantCause::Other, step);
         }
     }
 
+    /// Adds a new or recovered pool with the number of its record. `releases` has the number of the latest release of each slot.
     pub(crate) fn add_pool(&mut self, number: u64, pool: Arc<Pool>, releases: BTreeMap<u32, u64>) {
-        let (name, key) = (Arc::clone(&pool.key), self.find_key(&pool.key));
-        let is_taken = |slot| key.is_some_and(|it| self.keys[it].is_slot_taken(slot));
-        self.pools
-            .insert(name, PoolState::new(number, pool, releases, is_taken));
+        let name = Arc::clone(&pool.key);
+        let key = self.find_key(&name);
+        let is_taken = |slot| key.is_some_and(|index| self.keys[index].is_slot_taken(slot));
+        let state = PoolState::new(number, pool, releases, is_taken);
+        self.pools.insert(name, state);
     }
 
     /// Returns true if `mode` is compatible with all that is occupied of a key, and its pool has a member for it (Q1, M1).
@@ -137,15 +161,21 @@ impl Shard {
         let Mode::Permits { permits, capacity } = spec.mode else {
             return Ok(());
         };
-        let other = match self.pool_state(&spec.key) {
-            Some(state) => {
-                let has_slot = state.pool.present_members().next().is_some_and(|it| it.slot < capacity);
-                (permits > state.size || !has_slot).then_some(state.size)
+        if let Some(state) = self.pool_state(&spec.key) {
+            let first_member = state.pool.present_members().next();
+            let has_slot = first_member.is_some_and(|member| member.slot < capacity);
+            if permits > state.size || !has_slot {
+                return Err(Refusal::CapacityMismatch { capacity: state.size });
             }
-            None if capacity == POOL_CAPACITY => Some(0),
-            None => (self.find_key(&spec.key).and_then(|it| self.keys[it].capacity())).filter(|it| *it != capacity),
-        };
-        other.map_or(Ok(()), |capacity| Err(Refusal::CapacityMismatch { capacity }))
+        } else if capacity == POOL_CAPACITY {
+            return Err(Refusal::CapacityMismatch { capacity: 0 });
+        } else if let Some(key) = self.find_key(&spec.key)
+            && let Some(present) = self.keys[key].capacity()
+            && present != capacity
+        {
+            return Err(Refusal::CapacityMismatch { capacity: present });
+        }
+        Ok(())
     }
 
     /// Assigns the slot of a new holder, whose request the key admits.
@@ -163,19 +193,22 @@ impl Shard {
         let key = &mut self.keys[key];
         key.permit_slots.get_or_insert_default().reserve(slot);
         if let Some(state) = self.pools.get_mut(&key.name) {
-            state.set_taken(slot, true);
+            state.mark_taken(slot);
         }
     }
 
+    /// Frees a slot. If it belongs to a member of a pool, this also stores the release, so that the order of the free members survives a
+    /// restart (M3).
     pub(crate) fn release_slot(&mut self, key: KeyIndex, slot: u32, step: &mut Step) {
         self.keys[key].permit_slots.get_or_insert_default().release(slot);
         if self.member_name(&self.keys[key].name, Some(slot)).is_none() {
             return;
         }
-        let (number, key) = (self.next_number(step), Arc::clone(&self.keys[key].name));
+        let number = self.next_number(step);
+        let key = Arc::clone(&self.keys[key].name);
         let Some(state) = self.pools.get_mut(&key) else { return };
         let earlier = state.releases.insert(slot, number).map(Extra::Delete);
-        state.set_taken(slot, false);
+        state.mark_free(slot);
         let release = Extra::PutRelease(number, MemberRelease { key, slot });
         self.write_records_of_extras(earlier.into_iter().chain([release]), step);
     }
@@ -183,27 +216,32 @@ impl Shard {
     /// Returns the name of the member that a holder with this slot has, if the key has a pool.
     #[must_use]
     pub fn member_name(&self, key: &str, slot: Option<u32>) -> Option<&Arc<str>> {
-        slot.and_then(|slot| Some(&self.pool(key)?.member_at(slot)?.name))
+        let slot = slot?;
+        let member = self.pool(key)?.member_at(slot)?;
+        Some(&member.name)
     }
 
     /// Panics if the free members of a pool do not match the slots of its key.
     pub(crate) fn check_pools(&self) {
         for (name, state) in &self.pools {
-            let key = self.find_key(name).map(|it| &self.keys[it]);
-            let is_taken = |slot| key.is_some_and(|it| it.is_slot_taken(slot));
+            let key = self.find_key(name).map(|index| &self.keys[index]);
+            let is_taken = |slot| key.is_some_and(|key| key.is_slot_taken(slot));
             let expected = PoolState::new(state.number, Arc::clone(&state.pool), state.releases.clone(), is_taken);
             assert_eq!(*state, expected, "the free members of a pool");
         }
     }
 }
 
-/// Returns the members with these names. New ones get the lowest slots that no other member has.
+/// Returns the members with these names. New ones get the lowest slots that no other member has. An earlier member that is not named
+/// stays as a removed one while its slot is taken (M2).
 fn new_members(earlier: &[Member], names: Vec<Arc<str>>, is_taken: impl Fn(u32) -> bool) -> Vec<Member> {
-    let (mut members, mut added) = (Vec::new(), BTreeSet::from_iter(names.iter().cloned()));
+    let mut members = Vec::new();
+    // The names that have no member yet.
+    let mut missing = BTreeSet::from_iter(names.iter().cloned());
     for member in earlier {
-        let is_removed = !added.remove(&member.name);
+        let is_removed = !missing.remove(&member.name);
         if !is_removed || is_taken(member.slot) {
-            let out = member.out.clone().filter(|_| !is_removed);
+            let out = if is_removed { None } else { member.out.clone() };
             members.push(Member {
                 out,
                 is_removed,
@@ -211,14 +249,23 @@ fn new_members(earlier: &[Member], names: Vec<Arc<str>>, is_taken: impl Fn(u32) 
             });
         }
     }
-    let used = BTreeSet::from_iter(members.iter().map(|it| it.slot));
-    let slots = (0..).filter(|slot| !used.contains(slot));
-    let added = names.into_iter().filter(|it| added.remove(it));
-    members.extend(added.zip(slots).map(|(name, slot)| Member {
-        name,
-        slot,
-        ..Member::default()
-    }));
-    members.sort_unstable_by_key(|it| it.slot);
+    let used = BTreeSet::from_iter(members.iter().map(|member| member.slot));
+    let mut slot = 0;
+    for name in names {
+        let is_new = missing.remove(&name);
+        if !is_new {
+            continue;
+        }
+        while used.contains(&slot) {
+            slot += 1;
+        }
+        members.push(Member {
+            name,
+            slot,
+            ..Member::default()
+        });
+        slot += 1;
+    }
+    members.sort_unstable_by_key(|member| member.slot);
     members
 }

@@ -3,6 +3,7 @@
 use alloc::sync::Arc;
 
 use crate::control::{Notice, Promotion};
+use crate::shard::rules::grant::GrantCause;
 use crate::shard::state::TicketIndex;
 use crate::shard::{Shard, Step};
 use crate::types::{TicketId, Time};
@@ -32,7 +33,7 @@ impl Shard {
             });
             shard.set_promotion(index, Arc::clone(&promotion));
             shard.mark_dirty(index);
-            shard.grant_waiters(shard.tickets[index].key, false, step);
+            shard.grant_waiters(shard.tickets[index].key, GrantCause::Other, step);
             Some(promotion)
         })
     }
@@ -41,24 +42,28 @@ impl Shard {
     #[must_use]
     pub fn is_waiting(&self, key: &str, ticket: TicketId) -> bool {
         self.find_ticket(key, ticket)
-            .is_some_and(|it| self.tickets[it].hold.is_none())
+            .is_some_and(|index| self.tickets[index].hold.is_none())
     }
 
+    /// Gives a ticket a new or recovered promotion. A waiter moves to the place that this gives it in the queue.
     pub(crate) fn set_promotion(&mut self, index: TicketIndex, promotion: Arc<Promotion>) {
         let is_waiting = self.tickets[index].hold.is_none();
         let key = &mut self.keys[self.tickets[index].key];
-        if key
+        let is_latest = key
             .last_promotion
             .as_ref()
-            .is_none_or(|it| it.number < promotion.number)
-        {
-            (key.last_promotion, key.has_news) = (Some(Arc::clone(&promotion)), true);
+            .is_none_or(|last| last.number < promotion.number);
+        if is_latest {
+            key.last_promotion = Some(Arc::clone(&promotion));
+            key.has_news = true;
         }
         if is_waiting {
             key.queue.remove(&mut self.tickets, index);
         }
         let ticket = &mut self.tickets[index];
-        (ticket.promotion, ticket.wait.skip_count, ticket.wait.withdrawal_count) = (Some(promotion), 0, 0);
+        ticket.promotion = Some(promotion);
+        ticket.wait.skip_count = 0;
+        ticket.wait.withdrawal_count = 0;
         if is_waiting {
             key.queue.insert_by_order(&mut self.tickets, index);
         }

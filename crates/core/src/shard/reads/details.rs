@@ -15,13 +15,16 @@ impl Shard {
     /// Returns the details of a view that was read just now.
     #[must_use]
     pub fn details_of_view(&self, view: &KeyView) -> KeyDetails {
-        let (holders, waiters) = (view.holders.iter(), view.waiters.iter());
-        let tickets = holders.map(|it| it.ticket).chain(waiters.map(|it| it.ticket));
-        let promotion_of = |id| self.tickets[self.find_ticket(&view.key, id)?].promotion.clone();
+        let holders = view.holders.iter().map(|holder| holder.ticket);
+        let waiters = view.waiters.iter().map(|waiter| waiter.ticket);
+        let promotion_of = |id| {
+            let index = self.find_ticket(&view.key, id)?;
+            self.tickets[index].promotion.clone()
+        };
         KeyDetails {
             freeze: self.freeze_of(&view.key).cloned(),
             pool: self.pool(&view.key).cloned(),
-            promotions: tickets.filter_map(promotion_of).collect(),
+            promotions: holders.chain(waiters).filter_map(promotion_of).collect(),
         }
     }
 
@@ -34,31 +37,43 @@ impl Shard {
         waiters_limit: usize,
         now: Time,
     ) -> Option<PoolView> {
-        let (state, key) = (self.pool_state(name)?, self.find_key(name).map(|it| &self.keys[it]));
-        let is_taken = |member: &Member| key.is_some_and(|it| it.is_slot_taken(member.slot));
-        let listed = state.pool.members.iter().filter(|it| !it.is_removed || is_taken(it));
-        let wanted = listed
-            .clone()
-            .enumerate()
-            .filter(|(position, it)| is_wanted(*position, it));
-        let mut members = Vec::from_iter(wanted.map(|(_, member)| MemberView {
-            member: member.clone(),
-            holder: None,
-            is_taken: is_taken(member),
-        }));
-        for (index, ticket) in key.iter().flat_map(|it| it.holders.iter(&self.tickets)) {
-            if let Ok(at) = members.binary_search_by_key(&ticket.hold().permit_slot, |it| Some(it.member.slot)) {
-                members[at].holder = Some(self.holder_view(index, now));
+        let state = self.pool_state(name)?;
+        let key = self.find_key(name).map(|index| &self.keys[index]);
+        let is_taken = |member: &Member| key.is_some_and(|key| key.is_slot_taken(member.slot));
+        let listed = state
+            .pool
+            .members
+            .iter()
+            .filter(|member| !member.is_removed || is_taken(member));
+        let mut members = Vec::new();
+        for (position, member) in listed.clone().enumerate() {
+            if is_wanted(position, member) {
+                members.push(MemberView {
+                    member: member.clone(),
+                    holder: None,
+                    is_taken: is_taken(member),
+                });
             }
+        }
+        let mut key_view = KeyView::default();
+        if let Some(key) = key {
+            for (index, ticket) in key.holders.iter(&self.tickets) {
+                if let Some(slot) = ticket.hold().permit_slot
+                    && let Ok(position) = members.binary_search_by_key(&slot, |view| view.member.slot)
+                {
+                    members[position].holder = Some(self.holder_view(index, now));
+                }
+            }
+            // The holders are already in `members`.
+            let holders_limit = 0;
+            key_view = self.key_view(key, holders_limit, waiters_limit, now);
         }
         Some(PoolView {
             pool: Arc::clone(&state.pool),
             free: state.free.len(),
             members_total: listed.count(),
             members,
-            key: key
-                .map(|it| self.key_view(it, 0, waiters_limit, now))
-                .unwrap_or_default(),
+            key: key_view,
             freeze: self.freeze_of(name).cloned(),
         })
     }
@@ -81,31 +96,44 @@ impl Shard {
         Ok((reply, details))
     }
 
+    /// Returns the freeze of the key, if a request is refused because it cannot wait any longer.
     pub(crate) fn details_of_refusal(&self, key: &str, reason: RefusedReason) -> Option<EffectDetails> {
-        let is_wait = matches!(reason, RefusedReason::WouldWait | RefusedReason::WaitTimeout);
+        if !matches!(reason, RefusedReason::WouldWait | RefusedReason::WaitTimeout) {
+            return None;
+        }
+        let freeze = self.freeze_of(key)?;
         Some(EffectDetails {
-            freeze: Some(self.freeze_of(key).filter(|_| is_wait)?.clone()),
+            freeze: Some(freeze.clone()),
             ..EffectDetails::default()
         })
     }
 
+    /// Returns the name of the granted member, if the key has a pool.
     #[inline]
     fn details_of_grant(&self, key: &str, slot: Option<u32>) -> Option<EffectDetails> {
+        let name = self.member_name(key, slot)?;
         Some(EffectDetails {
-            member: Some(Arc::clone(self.member_name(key, slot)?)),
+            member: Some(Arc::clone(name)),
             ..EffectDetails::default()
         })
     }
 
+    /// Returns the freeze that applies to a waiter, and the latest promotion since it has joined the queue, if there is one of them.
     fn details_of_wait(&self, index: TicketIndex) -> Option<EffectDetails> {
         let ticket = &self.tickets[index];
         let key = &self.keys[ticket.key];
-        let freeze = self
-            .freeze_of(&key.name)
-            .filter(|_| ticket.promotion.is_none())
-            .cloned();
-        let promotion = key.last_promotion.clone().filter(|it| it.number > ticket.id.0);
-        (freeze.is_some() || promotion.is_some()).then(|| EffectDetails {
+        let freeze = match ticket.promotion {
+            Some(_) => None,
+            None => self.freeze_of(&key.name).cloned(),
+        };
+        let promotion = key
+            .last_promotion
+            .clone()
+            .filter(|promotion| promotion.number > ticket.id.0);
+        if freeze.is_none() && promotion.is_none() {
+            return None;
+        }
+        Some(EffectDetails {
             freeze,
             promotion,
             ..EffectDetails::default()

@@ -2,6 +2,7 @@
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use core::cmp::Reverse;
 use core::time::Duration;
 
 use crate::shard::state::{Key, Ticket};
@@ -42,36 +43,38 @@ impl Shard {
             survey.totals.keys += 1;
             survey.totals.holders += key.holders.len();
             survey.totals.waiters += key.queue.len();
-            survey
-                .holds
-                .extend(self.hold_of(key, now).map(|held| (held, key.name.clone())));
+            if let Some(held) = self.hold_of(key, now) {
+                survey.holds.push((held, key.name.clone()));
+            }
         }
-        let is_complete = !prefix.is_empty() && keys.len() <= keys_max;
-        (survey.are_totals_exact, survey.are_lists_exact) = (is_complete, is_complete);
+        let has_all_keys = !prefix.is_empty() && keys.len() <= keys_max;
+        survey.are_totals_exact = has_all_keys;
+        survey.are_lists_exact = has_all_keys;
         if prefix.is_empty() {
-            (survey.totals, survey.are_totals_exact) = (self.totals(), true);
+            survey.totals = self.totals();
+            survey.are_totals_exact = true;
         }
-        if !is_complete {
-            let (searched, has_prefix) = (keys_max * INDEX_FACTOR, |key: &&Key| key.name.starts_with(prefix));
-            let holds = self.holds.iter(&self.tickets);
-            let holds = holds.filter_map(|(_, ticket)| Some((client_hold(ticket, now)?, &self.keys[ticket.key])));
-            let mut oldest: Vec<_> = holds.take(searched).filter(|it| has_prefix(&it.1)).collect();
-            // The holders of a shared key count once.
-            oldest.sort_by_key(|(held, key)| (key.hash, core::cmp::Reverse(*held)));
-            oldest.dedup_by_key(|(_, key)| &key.name);
+        if !has_all_keys {
+            let searched = keys_max * INDEX_FACTOR;
+            let oldest = self.oldest_holds(prefix, searched, now);
             let has_all_holds = oldest.len() >= limit || self.holds.len() <= searched as u64;
             survey.are_lists_exact = has_all_holds && self.contended_keys.len() <= searched;
-            survey
-                .holds
-                .extend(oldest.into_iter().map(|(held, key)| (held, key.name.clone())));
-            let contended = self.contended_keys.iter().take(searched);
-            keys.extend(contended.map(|&key| &self.keys[key]).filter(has_prefix));
+            for (held, key) in oldest {
+                survey.holds.push((held, key.name.clone()));
+            }
+            for &index in self.contended_keys.iter().take(searched) {
+                let key = &self.keys[index];
+                if key.name.starts_with(prefix) {
+                    keys.push(key);
+                }
+            }
         }
-        let waits = keys
-            .iter()
-            .filter_map(|key| Some((self.wait_of(key, now)?, key.name.clone())));
-        survey.waits = waits.collect();
-        let manual = self.manual_tickets.iter().map(|&it| &self.tickets[it].spec.key);
+        for key in keys {
+            if let Some(waited) = self.wait_of(key, now) {
+                survey.waits.push((waited, key.name.clone()));
+            }
+        }
+        let manual = self.manual_tickets.iter().map(|&index| &self.tickets[index].spec.key);
         survey.manual = manual
             .filter(|key| key.starts_with(prefix))
             .take(limit)
@@ -80,24 +83,46 @@ impl Shard {
         survey
     }
 
+    /// Looks at the `searched` oldest holds of clients, and returns the keys with the prefix among them, each with its longest hold.
+    fn oldest_holds(&self, prefix: &str, searched: usize, now: Time) -> Vec<(Duration, &Key)> {
+        let client_holds = self.holds.iter(&self.tickets).filter_map(|(_, ticket)| {
+            let held = client_hold(ticket, now)?;
+            Some((held, &self.keys[ticket.key]))
+        });
+        let mut oldest: Vec<_> = client_holds
+            .take(searched)
+            .filter(|(_, key)| key.name.starts_with(prefix))
+            .collect();
+        // The holders of a shared key count once.
+        oldest.sort_by_key(|(held, key)| (key.hash, Reverse(*held)));
+        oldest.dedup_by_key(|(_, key)| &key.name);
+        oldest
+    }
+
     /// Returns the time for which the oldest holder of a key has held it, unless that is a manual hold.
     #[must_use]
     pub fn held_for(&self, key: &str, now: Time) -> Option<Duration> {
         self.hold_of(&self.keys[self.find_key(key)?], now)
     }
 
-    /// Holders are sorted by token, so the first one is the oldest.
+    /// As [`Shard::held_for`]. Holders are sorted by token, so the first one is the oldest.
     pub(crate) fn hold_of(&self, key: &Key, now: Time) -> Option<Duration> {
-        client_hold(&self.tickets[key.holders.head()?], now)
+        let oldest = key.holders.head()?;
+        client_hold(&self.tickets[oldest], now)
     }
 
+    /// Returns the time for which the ticket at the head of the queue has waited.
     pub(crate) fn wait_of(&self, key: &Key, now: Time) -> Option<Duration> {
-        Some(now.since(self.tickets[key.queue.head()?].wait.since))
+        let head = key.queue.head()?;
+        Some(now.since(self.tickets[head].wait.since))
     }
 }
 
-/// A manual hold is long on purpose.
+/// Returns the time for which a client has held its lock. Manual holds do not count, because they are long on purpose.
 fn client_hold(ticket: &Ticket, now: Time) -> Option<Duration> {
-    let hold = ticket.hold.as_ref().filter(|_| !ticket.is_manual)?;
+    if ticket.is_manual {
+        return None;
+    }
+    let hold = ticket.hold.as_ref()?;
     Some(now.since(hold.since))
 }

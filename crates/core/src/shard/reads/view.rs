@@ -33,7 +33,7 @@ impl Shard {
             },
             None => KeyView {
                 key: key.into(),
-                capacity: self.pool_state(key).map(|it| it.size),
+                capacity: self.pool_state(key).map(|pool| pool.size),
                 ..KeyView::default()
             },
         }
@@ -48,6 +48,7 @@ impl Shard {
         }
     }
 
+    /// Returns the lowest valid token of a key. Holders are sorted by token, so it is that of the first one.
     #[inline]
     pub(crate) fn lowest_token(&self, key: &Key) -> Option<Token> {
         self.tickets[key.holders.head()?].token()
@@ -68,6 +69,7 @@ impl Shard {
             .collect()
     }
 
+    /// Returns the first key that starts with `prefix` and is greater than `after`.
     pub(crate) fn next_key(&self, prefix: &str, after: Option<&str>) -> Option<&Arc<str>> {
         self.page_of_keys(prefix, after, 1).first().map(|key| &key.name)
     }
@@ -91,12 +93,16 @@ impl Shard {
         if indexes.start >= self.keys.capacity() {
             return None;
         }
-        let (mut held, mut waited) = (Duration::ZERO, Duration::ZERO);
+        let mut held = Duration::ZERO;
+        let mut waited = Duration::ZERO;
         let keys = indexes.filter_map(|index| self.keys.get(index));
         for key in keys.filter(|key| counts(&key.name)) {
             held = held.max(self.hold_of(key, now).unwrap_or_default());
-            let wait = self.wait_of(key, now).filter(|_| !self.freezes.contains(&key.name));
-            waited = waited.max(wait.unwrap_or_default());
+            if let Some(wait) = self.wait_of(key, now)
+                && !self.freezes.contains(&key.name)
+            {
+                waited = waited.max(wait);
+            }
         }
         Some((held, waited))
     }
@@ -119,13 +125,15 @@ impl Shard {
         })
     }
 
+    /// Lets `read` add items to a list for each of `count` contended keys, beginning at the key index `cursor`.
     fn read_contended<T>(&self, cursor: usize, count: usize, read: impl Fn(&Key, &mut Vec<T>)) -> PartialList<T> {
         let mut keys = self.contended_keys.range(cursor..);
         let mut found = Vec::new();
-        keys.by_ref()
-            .take(count)
-            .for_each(|&key| read(&self.keys[key], &mut found));
-        (found, keys.next().copied())
+        for &key in keys.by_ref().take(count) {
+            read(&self.keys[key], &mut found);
+        }
+        let next_cursor = keys.next().copied();
+        (found, next_cursor)
     }
 
     /// Returns the holders for which a ticket waits, or `None` if it does not wait or there are too many.
@@ -136,17 +144,19 @@ impl Shard {
         if waiting.hold.is_some() || key.holders.len() > BLOCKING_HOLDERS_MAX {
             return None;
         }
-        let pool_size = self.pool_state(&key.name).map(|it| it.size);
+        let pool_size = self.pool_state(&key.name).map(|pool| pool.size);
         let permits_left = |mode| match mode {
             Mode::Permits { permits, capacity } => pool_size.unwrap_or(capacity).saturating_sub(permits),
             Mode::Exclusive | Mode::Shared => 0,
         };
         // Nobody overtakes those who are ahead in the queue (Q1), so it must be possible to grant their requests, too.
+        let mut fewest_permits_left = permits_left(waiting.spec.mode);
         let queue = key.queue.iter(&self.tickets).take(QUEUE_SEARCHED_MAX);
-        let ahead = queue
-            .take_while(|(_, it)| it.id != ticket)
-            .filter(|(_, it)| it.is_connected());
-        let ahead = ahead.map(|(_, it)| permits_left(it.spec.mode));
+        for (_, ahead) in queue.take_while(|(_, waiter)| waiter.id != ticket) {
+            if ahead.is_connected() {
+                fewest_permits_left = fewest_permits_left.min(permits_left(ahead.spec.mode));
+            }
+        }
         let holders = key.holders.iter(&self.tickets).map(|(_, holder)| BlockingHolder {
             owner: holder.spec.owner.clone(),
             permits: match holder.spec.mode {
@@ -157,14 +167,14 @@ impl Shard {
         Some(BlockedRequest {
             key: key.name.clone(),
             holders: holders.collect(),
-            permits_left: ahead.fold(permits_left(waiting.spec.mode), u32::min),
+            permits_left: fewest_permits_left,
         })
     }
 
     pub(crate) fn key_view(&self, key: &Key, holders_limit: usize, waiters_limit: usize, now: Time) -> KeyView {
         let queue = key.queue.iter(&self.tickets).take(waiters_limit).zip(0..);
         let holders = key.holders.iter(&self.tickets).take(holders_limit);
-        let (lock_delay_token, lock_delay_left) = key.last_lock_delay(now).unzip();
+        let last_delay = key.last_lock_delay();
         KeyView {
             key: key.name.clone(),
             holders: holders.map(|(index, _)| self.holder_view(index, now)).collect(),
@@ -174,10 +184,10 @@ impl Shard {
                 .map(|((index, _), position)| self.waiter_view(index, position, now))
                 .collect(),
             waiters_total: key.queue.len(),
-            capacity: self.pool_state(&key.name).map(|it| it.size).or(key.capacity()),
-            lock_delay_left,
-            lock_delay_token,
-            pending_outcome: key.outcome.as_ref().map(|(outcome, _)| outcome.clone()),
+            capacity: self.pool_state(&key.name).map(|pool| pool.size).or(key.capacity()),
+            lock_delay_left: last_delay.map(|delay| delay.until.since(now)),
+            lock_delay_token: last_delay.map(|delay| delay.record.token),
+            pending_outcome: key.outcome.as_ref().map(|pending| pending.outcome.clone()),
         }
     }
 

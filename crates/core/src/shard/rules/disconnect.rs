@@ -2,7 +2,8 @@
 
 use crate::output::Event;
 use crate::record::EndReason;
-use crate::shard::state::{Claim, Hold, Ticket, TicketIndex};
+use crate::shard::rules::grant::GrantCause;
+use crate::shard::state::{Claim, Hold, TicketIndex};
 use crate::shard::{Shard, Step};
 use crate::types::{
     DetachCause, KeptBy, LostReason, OnDisconnect, RefusedReason, StreamId, StreamKind, TicketId, Time,
@@ -16,23 +17,26 @@ impl Shard {
         let Some(index) = self.find_ticket(key, id) else {
             return;
         };
-        let Ticket { key, claims, hold, .. } = &mut *self.tickets[index];
-        let has_stream = |claim: &Claim| claim.stream.is_some_and(|it| it.id == stream);
-        let Some(claim_index) = claims.iter().position(has_stream) else {
+        let ticket = &mut *self.tickets[index];
+        let has_stream = |claim: &Claim| claim.stream.is_some_and(|open| open.id == stream);
+        let Some(claim_index) = ticket.claims.iter().position(has_stream) else {
             return;
         };
-        let (key, claim) = (*key, &mut claims[claim_index]);
-        claim.kept_until = claim.kept_after_detach(hold.as_deref(), cause, now);
+        let key = ticket.key;
+        let is_holder = ticket.hold.is_some();
+        let claim = &mut ticket.claims[claim_index];
+        claim.kept_until = claim.kept_after_detach(ticket.hold.as_deref(), cause, now);
         claim.stream = None;
-        match (claim.kept_until <= now, hold.is_some()) {
-            (true, true) => self.end_lost_claim(index, claim_index, step),
-            (true, false) => self.end_wait(index, RefusedReason::Disconnected, None, step),
-            (false, true) => self.arm_ticket_timer(index, now),
-            (false, false) => {
-                self.arm_ticket_timer(index, now);
+        if claim.kept_until > now {
+            self.arm_ticket_timer(index, now);
+            if !is_holder {
                 // If earlier disconnects have used up the `away_wait` of this ticket, the next one can be granted immediately.
-                self.grant_waiters(key, false, step);
+                self.grant_waiters(key, GrantCause::Other, step);
             }
+        } else if is_holder {
+            self.end_lost_claim(index, claim_index, step);
+        } else {
+            self.end_wait(index, RefusedReason::Disconnected, None, step);
         }
     }
 
@@ -42,9 +46,11 @@ impl Shard {
             self.end_lost(index, LostReason::Disconnected, step);
             return;
         }
-        let (token, reason) = (self.tickets[index].hold().token, LostReason::Disconnected);
+        let token = self.tickets[index].hold().token;
+        let reason = LostReason::Disconnected;
         self.remember_end(index, claim_index, None, &EndReason::Lost(reason.clone()), step);
-        if let Some(stream) = self.remove_claim(index, claim_index, step.now).stream {
+        let claim = self.remove_claim(index, claim_index, step.now);
+        if let Some(stream) = claim.stream {
             Self::push_event(step, stream.id, self.tickets[index].id, Event::Lost { token, reason });
         }
     }

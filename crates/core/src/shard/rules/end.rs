@@ -8,12 +8,14 @@ use crate::command::{ForceReply, Refusal, Unlock, UnlockReply};
 use crate::options::WithOptions;
 use crate::output::{EffectDetails, Event, KeyEventKind, Obstacle};
 use crate::record::{Change, EndReason, TicketEnd};
+use crate::shard::rules::grant::GrantCause;
 use crate::shard::state::timer_heap::Timer;
-use crate::shard::state::{Claim, KeyIndex, TicketIndex};
+use crate::shard::state::{Claim, KeyIndex, PendingOutcome, TicketIndex};
 use crate::shard::{Shard, Step};
-use crate::types::{LockSpec, LostReason, Outcome, OutcomeStatus, RefusedReason, TicketId, Time, Token};
+use crate::types::{LockSpec, LostReason, Mode, Outcome, OutcomeStatus, RefusedReason, TicketId, Time, Token};
 
 impl Shard {
+    /// Releases the claim that the unlock names by its token or request id. A request that still waits leaves the queue.
     pub(crate) fn unlock(&mut self, unlock: WithOptions<Unlock>, step: &mut Step) -> Result<UnlockReply, Refusal> {
         let Some(token) = unlock.token else {
             return Ok(self.unlock_by_request_id(unlock, step));
@@ -43,18 +45,19 @@ impl Shard {
     /// After a grant was withdrawn (G3), its ticket may be in the queue again. It leaves the queue if the unlock contains both the
     /// withdrawn token and the request id, because the client no longer wants the lock.
     fn unlock_ended(&mut self, token: Token, unlock: &Unlock, step: &mut Step) -> UnlockReply {
-        match self.find_request(self.identity(&unlock.key, &unlock.owner, unlock.request_id)) {
-            Some((index, _))
-                if self.tickets[index].hold.is_none() && self.tickets[index].wait.withdrawn_token == token =>
-            {
-                self.end_wait(index, RefusedReason::Cancelled, None, step);
-                let ended_by = Some(LostReason::NotAcked);
-                UnlockReply::AlreadyReleased { ended_by }
-            }
-            _ => self.ended_token_reply(token),
+        let identity = self.identity(&unlock.key, &unlock.owner, unlock.request_id);
+        if let Some((index, _)) = self.find_request(identity)
+            && self.tickets[index].hold.is_none()
+            && self.tickets[index].wait.withdrawn_token == token
+        {
+            self.end_wait(index, RefusedReason::Cancelled, None, step);
+            let ended_by = Some(LostReason::NotAcked);
+            return UnlockReply::AlreadyReleased { ended_by };
         }
+        self.ended_token_reply(token)
     }
 
+    /// Handles an unlock without a token. The request may be waiting, may hold the lock, or may have ended.
     fn unlock_by_request_id(&mut self, unlock: WithOptions<Unlock>, step: &mut Step) -> UnlockReply {
         let identity = self.identity(&unlock.key, &unlock.owner, unlock.request_id);
         let Some((index, claim_index)) = self.find_request(identity) else {
@@ -86,13 +89,14 @@ impl Shard {
             return UnlockReply::NotFound;
         }
         let end = self.ended_tokens.get(&token).and_then(|number| self.ends.get(number));
-        let ended_by = end.and_then(|(record, _)| match &record.end {
+        let ended_by = end.and_then(|end| match &end.record.end {
             EndReason::Lost(reason) => Some(reason.clone()),
             EndReason::Refused(_) => None,
         });
         UnlockReply::AlreadyReleased { ended_by }
     }
 
+    /// Ends a claim because of an unlock. The hold ends with its last claim.
     #[inline]
     fn release_claim(
         &mut self,
@@ -101,17 +105,20 @@ impl Shard {
         unlock: WithOptions<Unlock>,
         step: &mut Step,
     ) -> UnlockReply {
-        let claims = u32::try_from(self.tickets[index].claims.len() - 1).unwrap_or(u32::MAX);
+        let claims_left = u32::try_from(self.tickets[index].claims.len() - 1).unwrap_or(u32::MAX);
         if unlock.options.is_abandoned {
             self.end_lost_claim(index, claim_index, step);
-        } else if claims == 0 && unlock.options.is_max_hold_reached && self.tickets[index].spec.max_hold.is_some() {
+        } else if claims_left > 0 {
+            let claim = self.remove_claim(index, claim_index, step.now);
+            if let Some(stream) = claim.stream {
+                Self::push_event(step, stream.id, self.tickets[index].id, Event::Unlocked);
+            }
+        } else if unlock.options.is_max_hold_reached && self.tickets[index].spec.max_hold.is_some() {
             self.end_as_loss(index, LostReason::MaxHold, Some(unlock.request.outcome), step);
-        } else if claims == 0 {
+        } else {
             self.end_unlocked(index, unlock.request.outcome, step);
-        } else if let Some(stream) = self.remove_claim(index, claim_index, step.now).stream {
-            Self::push_event(step, stream.id, self.tickets[index].id, Event::Unlocked);
         }
-        UnlockReply::Released { claims }
+        UnlockReply::Released { claims: claims_left }
     }
 
     /// Removes one of several claims from a hold. The hold continues with the longest remaining TTL, but its current lease does
@@ -133,7 +140,8 @@ impl Shard {
         &mut self,
         key: &str,
         token: Token,
-        (by, message): (Arc<str>, Arc<str>),
+        by: Arc<str>,
+        message: Arc<str>,
         left: Duration,
         step: &mut Step,
     ) -> ForceReply {
@@ -160,7 +168,7 @@ impl Shard {
         }
     }
 
-    /// Returns the owner of the ticket, or `None` if it is not waiting for this key.
+    /// Removes a waiter from the queue on behalf of `by`. Returns the owner of the ticket, or `None` if it is not waiting for this key.
     pub(crate) fn cancel_ticket(
         &mut self,
         key: &str,
@@ -169,8 +177,10 @@ impl Shard {
         by: Obstacle,
         step: &mut Step,
     ) -> Option<Arc<str>> {
-        let found = self.find_ticket(key, ticket);
-        let index = found.filter(|&index| self.tickets[index].hold.is_none())?;
+        let index = self.find_ticket(key, ticket)?;
+        if self.tickets[index].hold.is_some() {
+            return None;
+        }
         let owner = self.tickets[index].spec.owner.clone();
         self.end_wait(index, reason, Some(by), step);
         Some(owner)
@@ -187,10 +197,13 @@ impl Shard {
         }
     }
 
+    /// Returns the waiter of the key that has set `newest` (Q6).
     pub(crate) fn newest_waiter(&self, key: &str) -> Option<TicketIndex> {
-        self.keys[self.find_key(key)?].queue.newest()
+        let key = self.find_key(key)?;
+        self.keys[key].queue.newest()
     }
 
+    /// Ends a hold by an unlock, and passes its outcome to the next holder (G5). Only `min_hold` can keep the key locked afterwards (T5).
     pub(crate) fn end_unlocked(&mut self, index: TicketIndex, outcome: Outcome, step: &mut Step) {
         let held = step.now.since(self.tickets[index].hold().since);
         self.push_to_claims(index, || Event::Unlocked, step);
@@ -212,7 +225,8 @@ impl Shard {
         let hold = self.remove_hold(index, step);
         self.start_lock_delay(index, &hold, Duration::ZERO, step);
         self.spare_holds.keep(hold);
-        self.finish_hold(index, end, Some((outcome, self.counter)), step);
+        let last_ticket = self.counter;
+        self.finish_hold(index, end, Some(PendingOutcome { outcome, last_ticket }), step);
     }
 
     /// Ends a hold without an unlock: informs its streams (G4), starts its lock delay (T5), and remembers the end for retries
@@ -221,27 +235,33 @@ impl Shard {
         self.end_as_loss(index, reason, None, step);
     }
 
-    /// A client that has `reported` an outcome has stopped its work, so there is no lock delay, and the next holder receives that outcome.
+    /// As `end_lost`. A client that has `reported` an outcome has stopped its work, so there is no lock delay, and the next holder
+    /// receives that outcome.
     fn end_as_loss(&mut self, index: TicketIndex, reason: LostReason, reported: Option<Outcome>, step: &mut Step) {
         let ticket = &self.tickets[index];
         let key = ticket.key;
-        let (token, held) = (ticket.hold().token, step.now.since(ticket.hold().since));
-        let event = |reason| Event::Lost { token, reason };
-        self.push_to_claims(index, || event(reason.clone()), step);
-        let kind = |reason| KeyEventKind::Lost { reason, held };
-        self.publish(index, kind(reason.clone()), step);
-        let end = EndReason::Lost(reason.clone());
-        self.remember_ends(index, Some(token), &end, step);
+        let token = ticket.hold().token;
+        let held = step.now.since(ticket.hold().since);
+        let event = || Event::Lost {
+            token,
+            reason: reason.clone(),
+        };
+        self.push_to_claims(index, event, step);
+        let lost = KeyEventKind::Lost {
+            reason: reason.clone(),
+            held,
+        };
+        self.publish(index, lost, step);
+        let end_reason = EndReason::Lost(reason.clone());
+        self.remember_ends(index, Some(token), &end_reason, step);
         let end = TicketEnd {
             lasted: held,
-            reason: Some(end),
+            reason: Some(end_reason),
             outcome: Outcome::default(),
         };
         // The client of a withdrawn grant has not started its work.
-        if let Some(job) = self.tickets[index]
-            .job
-            .clone()
-            .filter(|_| reason != LostReason::NotAcked)
+        if reason != LostReason::NotAcked
+            && let Some(job) = self.tickets[index].job.clone()
         {
             self.record_run(index, job, &end, step);
         }
@@ -252,21 +272,33 @@ impl Shard {
             LostReason::Revoked { message, .. } => &**message,
             LostReason::MaxHold => "the maximum duration of the hold was reached",
             // A withdrawn grant causes no lock delay, and the next holder receives the outcome that was meant for this one.
-            LostReason::NotAcked => return self.finish_hold(index, end, self.keys[key].outcome.clone(), step),
+            LostReason::NotAcked => {
+                let outcome = self.keys[key].outcome.clone();
+                self.finish_hold(index, end, outcome, step);
+                return;
+            }
         });
-        let (status, lock_delay) = (OutcomeStatus::Lost, self.tickets[index].spec.lock_delay);
-        let (outcome, lock_delay) = reported.map_or((Outcome { status, note }, lock_delay), |it| (it, Duration::ZERO));
+        let lock_delay = match reported {
+            Some(_) => Duration::ZERO,
+            None => self.tickets[index].spec.lock_delay,
+        };
+        let outcome = reported.unwrap_or(Outcome {
+            status: OutcomeStatus::Lost,
+            note,
+        });
         self.start_lock_delay(index, &hold, lock_delay, step);
-        self.finish_hold(index, end, Some((outcome, self.counter)), step);
+        let last_ticket = self.counter;
+        self.finish_hold(index, end, Some(PendingOutcome { outcome, last_ticket }), step);
     }
 
     /// Removes the ticket of an ended hold, and grants the lock to the next ones. The outcome is only kept if somebody waits (G5).
     #[inline]
-    fn finish_hold(&mut self, index: TicketIndex, end: TicketEnd, outcome: Option<(Outcome, u64)>, step: &mut Step) {
+    fn finish_hold(&mut self, index: TicketIndex, end: TicketEnd, outcome: Option<PendingOutcome>, step: &mut Step) {
         let key = self.tickets[index].key;
-        self.set_outcome(key, outcome.filter(|_| !self.keys[key].queue.is_empty()), step);
+        let outcome = if self.keys[key].queue.is_empty() { None } else { outcome };
+        self.set_outcome(key, outcome, step);
         self.remove_ticket(index, end, step);
-        self.grant_or_remove_key(key, true, step);
+        self.grant_or_remove_key(key, GrantCause::Handoff, step);
     }
 
     /// Removes a waiter from the queue. It cannot be granted afterwards, because its ticket no longer exists.
@@ -288,19 +320,17 @@ impl Shard {
 
     /// Removes a waiter whose job is done (R2). Its end is not remembered, because the run gives a retry the same answer.
     pub(crate) fn end_done_wait(&mut self, index: TicketIndex, step: &mut Step) {
-        let (reason, obstacle) = (RefusedReason::Replaced, None);
-        if let Some(stream) = self.tickets[index].claims[0].stream {
-            Self::push_event(
-                step,
-                stream.id,
-                self.tickets[index].id,
-                Event::Refused { reason, obstacle },
-            );
+        let reason = RefusedReason::Replaced;
+        let ticket = &self.tickets[index];
+        if let Some(stream) = ticket.claims[0].stream {
+            let event = Event::Refused { reason, obstacle: None };
+            Self::push_event(step, stream.id, ticket.id, event);
             step.add_details(EffectDetails::done());
         }
         self.remove_waiter(index, reason, None, step);
     }
 
+    /// Removes the ticket of a waiter whose stream has received its last event, and grants those that it has blocked.
     fn remove_waiter(&mut self, index: TicketIndex, reason: RefusedReason, by: Option<Obstacle>, step: &mut Step) {
         let key = self.tickets[index].key;
         self.keys[key].queue.remove(&mut self.tickets, index);
@@ -314,7 +344,7 @@ impl Shard {
         if self.keys[key].queue.is_empty() {
             self.set_outcome(key, None, step);
         }
-        self.grant_or_remove_key(key, false, step);
+        self.grant_or_remove_key(key, GrantCause::Other, step);
     }
 
     /// Ends a hold if it is over, even if no timer has fired yet (T1). Returns true in this case.
@@ -342,19 +372,20 @@ impl Shard {
         if ticket.is_manual {
             self.manual_tickets.remove(&index);
         }
-        if matches!(ticket.spec.mode, crate::types::Mode::Permits { .. }) {
+        if matches!(ticket.spec.mode, Mode::Permits { .. }) {
             self.keys[ticket.key].permit_tickets -= 1;
         }
         if ticket.is_stored {
             step.changes.push(Change::DeleteTicket(ticket.id, end));
         }
+        // The box is kept for reuse, but must not count as a ticket of its client.
         ticket.client_tickets = None;
         self.spare_tickets.keep(ticket);
     }
 
     /// Grants all tickets that can be granted, and removes the key if it is idle (Q4).
-    pub(crate) fn grant_or_remove_key(&mut self, key: KeyIndex, handoff: bool, step: &mut Step) {
-        self.grant_waiters(key, handoff, step);
+    pub(crate) fn grant_or_remove_key(&mut self, key: KeyIndex, cause: GrantCause, step: &mut Step) {
+        self.grant_waiters(key, cause, step);
         if self.keys[key].is_idle() {
             assert!(
                 self.keys[key].outcome.is_none(),
@@ -367,7 +398,10 @@ impl Shard {
 
     /// Updates the moving average. The new hold has a weight of one eighth.
     fn update_mean_hold(&mut self, key: KeyIndex, held: Duration) {
-        let mean = &mut self.keys[key].mean_hold;
-        *mean = Some(mean.map_or(held, |mean| (mean * 7 + held) / 8));
+        let key = &mut self.keys[key];
+        key.mean_hold = match key.mean_hold {
+            Some(mean) => Some((mean * 7 + held) / 8),
+            None => Some(held),
+        };
     }
 }

@@ -4,7 +4,7 @@
 //! tail.
 
 use crate::record::{Change, EndReason, EndRecord};
-use crate::shard::state::TicketIndex;
+use crate::shard::state::{RememberedEnd, TicketIndex};
 use crate::shard::{Shard, Step};
 use crate::types::{Time, Token};
 
@@ -12,10 +12,12 @@ impl Shard {
     /// Remembers the end of all claims on a ticket. Only the record of the first one contains the token.
     pub(crate) fn remember_ends(&mut self, index: TicketIndex, token: Option<Token>, end: &EndReason, step: &mut Step) {
         for claim_index in 0..self.tickets[index].claims.len() {
-            self.remember_end(index, claim_index, token.filter(|_| claim_index == 0), end, step);
+            let token = if claim_index == 0 { token } else { None };
+            self.remember_end(index, claim_index, token, end, step);
         }
     }
 
+    /// Stores the end of one claim. Without a request id and a token, nobody can ask for it, so nothing is stored.
     pub(crate) fn remember_end(
         &mut self,
         index: TicketIndex,
@@ -46,6 +48,7 @@ impl Shard {
         self.index_end(record, step.now);
     }
 
+    /// Lets retries find a new or recovered end, for `request_memory` from now.
     pub(crate) fn index_end(&mut self, record: EndRecord, now: Time) {
         if record.request_id.is_some() {
             let identity = self.identity(&record.key, &record.owner, record.request_id);
@@ -54,12 +57,12 @@ impl Shard {
         if let Some(token) = record.token {
             self.ended_tokens.insert(token, record.number);
         }
-        self.ends
-            .insert(record.number, (record, now.after(self.config.request_memory)));
+        let forget_at = now.after(self.config.request_memory);
+        self.ends.insert(record.number, RememberedEnd { record, forget_at });
     }
 
     pub(crate) fn forget_oldest_end(&mut self, step: &mut Step) {
-        let Some((number, (record, _))) = self.ends.pop_first() else {
+        let Some((number, RememberedEnd { record, .. })) = self.ends.pop_first() else {
             return;
         };
         let identity = self.identity(&record.key, &record.owner, record.request_id);

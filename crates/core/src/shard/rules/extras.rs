@@ -7,7 +7,6 @@ use core::time::Duration;
 
 use crate::command::ForceReply;
 use crate::control::ActiveFreeze;
-use crate::job::Job;
 use crate::output::PendingRevoke;
 use crate::record::{Change, Extra, Revoke, ShardExtras, TicketExtras};
 use crate::shard::state::TicketIndex;
@@ -19,8 +18,9 @@ impl Shard {
     /// [`Command::ForceUnlock`](crate::Command::ForceUnlock). The step is appended as by [`Shard::apply_into`].
     pub fn request_revoke(&mut self, key: &str, revoke: Revoke, now: Time, steps: &mut Step) -> ForceReply {
         self.add_step(now, steps, |shard, step| {
-            let operator = (revoke.by.clone(), revoke.message.clone());
-            let reply = shard.force_unlock(key, revoke.token, operator, revoke.within, step);
+            let by = revoke.by.clone();
+            let message = revoke.message.clone();
+            let reply = shard.force_unlock(key, revoke.token, by, message, revoke.within, step);
             if let Some(index) = shard.find_hold(key, revoke.token) {
                 shard.add_revoke(index, now.after(revoke.within), revoke);
                 shard.mark_dirty(index);
@@ -34,6 +34,7 @@ impl Shard {
         self.revokes.values()
     }
 
+    /// Restores what a store keeps beside the records: freezes, pools, runs, promotions, revokes, and the time that tickets have spent.
     /// Call this directly after [`Shard::recover`]. `unix_time` is the time on the wall clock, which cannot prolong a revoke.
     pub fn restore_extras(&mut self, extras: ShardExtras, unix_time: Duration) {
         for (ticket, extras) in extras.tickets {
@@ -48,16 +49,22 @@ impl Shard {
         }
     }
 
+    /// Restores the runs, freezes and pools. The records come in any order, so a pool is only added when all its releases are known.
     fn restore_records(&mut self, records: Vec<Extra>, unix_time: Duration) {
-        let (mut pools, mut releases) = (Vec::new(), BTreeMap::<_, BTreeMap<_, _>>::new());
+        let mut pools = Vec::new();
+        // For each key, the number of the latest release of each slot.
+        let mut releases: BTreeMap<Arc<str>, BTreeMap<u32, u64>> = BTreeMap::new();
         for record in records {
             match record {
                 Extra::PutRun(run) => self.runs.insert(run),
-                Extra::PutFreeze(number, it) => {
-                    self.freezes.restore(number, ActiveFreeze::new(it, unix_time, self.now))
+                Extra::PutFreeze(number, freeze) => {
+                    let active = ActiveFreeze::new(freeze, unix_time, self.now);
+                    self.freezes.insert(number, active);
                 }
                 Extra::PutPool(number, pool) => pools.push((number, pool)),
-                Extra::PutRelease(number, it) => _ = releases.entry(it.key).or_default().insert(it.slot, number),
+                Extra::PutRelease(number, release) => {
+                    releases.entry(release.key).or_default().insert(release.slot, number);
+                }
                 Extra::Ticket(_) | Extra::Delete(_) => {}
             }
         }
@@ -70,9 +77,11 @@ impl Shard {
 
     /// Adds extras that insert or delete records of their own.
     pub(crate) fn write_records_of_extras(&self, extras: impl IntoIterator<Item = Extra>, step: &mut Step) {
-        let (index, earlier) = (step.changes.len(), step.extras.len());
-        step.extras.extend(extras.into_iter().map(|it| (index, it)));
-        if step.extras.len() > earlier {
+        let change_index = step.changes.len();
+        let earlier_extras = step.extras.len();
+        step.extras
+            .extend(extras.into_iter().map(|extra| (change_index, extra)));
+        if step.extras.len() > earlier_extras {
             // Extras are committed with a change, and this one has no effect.
             step.changes.push(Change::Mark(self.mark));
         }
@@ -84,8 +93,10 @@ impl Shard {
             return;
         };
         let ticket = &mut *self.tickets[index];
-        let end_of = |span: Option<Duration>| span.map_or(Time::NEVER, |it| start.after(it));
-        if let Some(hold) = ticket.hold.as_mut().filter(|_| !ticket.is_manual) {
+        let end_of = |span: Option<Duration>| span.map_or(Time::NEVER, |span| start.after(span));
+        if let Some(hold) = &mut ticket.hold
+            && !ticket.is_manual
+        {
             hold.min_hold_end = hold.min_hold_end.min(start.after(ticket.spec.min_hold));
             for end in [&mut hold.max_hold_end, &mut hold.lease_end, &mut hold.promised_end] {
                 *end = end_of(ticket.spec.max_hold).min(*end);
@@ -96,25 +107,18 @@ impl Shard {
         self.arm_ticket_timer(index, self.now);
     }
 
+    /// Lets a recovered lock delay count from `start`, which can only shorten it (T4).
     fn continue_delay(&mut self, key: &str, token: Token, start: Time) {
         let Some(key) = self.find_key(key) else { return };
         let mut delays = self.keys[key].lock_delays.iter_mut();
-        if let Some((delay, until)) = delays.find(|it| it.0.token == token) {
-            *until = start.after(delay.duration).min(*until).max(self.now);
+        if let Some(delay) = delays.find(|delay| delay.record.token == token) {
+            let end = start.after(delay.record.duration);
+            delay.until = end.min(delay.until).max(self.now);
         }
         self.arm_key_timer(key);
     }
 
-    /// Makes a ticket a job, unless it is one.
-    pub(crate) fn adopt_job(&mut self, index: TicketIndex, job: Option<&Arc<Job>>) -> bool {
-        let is_new = job.is_some() && self.tickets[index].job.is_none();
-        if is_new {
-            self.tickets[index].job = job.cloned();
-            self.job_tickets += 1;
-        }
-        is_new
-    }
-
+    /// Gives a recovered ticket its job, its promotion and its revoke. The wall clock determines what is left of the revoke.
     fn restore_ticket(&mut self, ticket: TicketId, extras: TicketExtras, unix_time: Duration) {
         let Some(&index) = self.tickets_by_number.get(&ticket.0) else {
             return;
@@ -127,18 +131,23 @@ impl Shard {
             return;
         };
         hold.outcome_last_ticket = extras.outcome_last_ticket.or(hold.outcome_last_ticket);
-        if let Some(revoke) = extras.revoke.filter(|it| it.token == hold.token) {
-            let left = revoke.within.saturating_sub(unix_time.saturating_sub(revoke.unix_time));
+        if let Some(revoke) = extras.revoke
+            && revoke.token == hold.token
+        {
+            let passed = unix_time.saturating_sub(revoke.unix_time);
+            let left = revoke.within.saturating_sub(passed);
             self.add_revoke(index, self.now.after(left), revoke);
         }
     }
 
+    /// Keeps the deadline of a revoke, unless the hold has an earlier one (T9).
     fn add_revoke(&mut self, index: TicketIndex, deadline: Time, revoke: Revoke) {
-        if self.revokes.get(&revoke.token).is_none_or(|it| deadline < it.deadline) {
-            let (key, ticket) = (self.tickets[index].spec.key.clone(), self.tickets[index].id);
+        let present = self.revokes.get(&revoke.token);
+        if present.is_none_or(|present| deadline < present.deadline) {
+            let ticket = &self.tickets[index];
             let pending = PendingRevoke {
-                key,
-                ticket,
+                key: ticket.spec.key.clone(),
+                ticket: ticket.id,
                 revoke,
                 deadline,
             };
@@ -148,14 +157,19 @@ impl Shard {
 
     /// Adds the extras of a ticket, if it has any, to the change that is written next.
     pub(crate) fn write_extras(&self, index: TicketIndex, step: &mut Step) {
-        let (ticket, mut extras) = (&self.tickets[index], TicketExtras::default());
-        (extras.job, extras.promotion) = (ticket.job.clone(), ticket.promotion.clone());
+        let ticket = &self.tickets[index];
+        let mut extras = TicketExtras {
+            job: ticket.job.clone(),
+            promotion: ticket.promotion.clone(),
+            ..TicketExtras::default()
+        };
         if let Some(hold) = &ticket.hold {
             let may_pass_on = hold.ack_deadline.is_some() && hold.previous_outcome != Outcome::default();
-            extras.revoke = self.revokes.get(&hold.token).map(|it| it.revoke.clone());
-            extras.outcome_last_ticket = hold
-                .outcome_last_ticket
-                .filter(|last| may_pass_on && last + 1 != hold.token.0);
+            extras.revoke = self.revokes.get(&hold.token).map(|pending| pending.revoke.clone());
+            if may_pass_on {
+                // A recovery assumes the number before the token, so that one is not stored.
+                extras.outcome_last_ticket = hold.outcome_last_ticket.filter(|last| last + 1 != hold.token.0);
+            }
         }
         if extras != TicketExtras::default() {
             step.extras.push((step.changes.len(), Extra::Ticket(extras)));

@@ -6,32 +6,47 @@
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 
-use crate::output::{Event, KeyEventKind};
+use crate::output::{Event, KeyEventKind, LeaseStart};
 use crate::record::{Change, OutcomeRecord};
 use crate::shard::state::ticket_list::TicketList;
-use crate::shard::state::{Claim, Hold, KeyIndex, Ticket, TicketIndex};
+use crate::shard::state::{Claim, Hold, KeyIndex, PendingOutcome, TicketIndex};
 use crate::shard::{Shard, Step};
-use crate::types::{LostReason, Mode, Outcome, StreamKind, Time, Token};
+use crate::types::{LostReason, Mode, StreamKind, Time, Token};
+
+/// The event after which waiters are granted. Metrics count handoffs separately.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum GrantCause {
+    /// A hold of the key has just ended, or a step continues with `grant_backlog`.
+    Handoff,
+    /// Anything else, for example a new request, a client that has returned, or the end of a lock delay.
+    Other,
+}
 
 impl Shard {
-    /// Grants tickets from the head of the queue, as long as the first one is compatible with the holders (Q1). Set `handoff` if
-    /// a hold has just ended. If the step reaches its limit, the next one continues.
-    pub(crate) fn grant_waiters(&mut self, key: KeyIndex, handoff: bool, step: &mut Step) {
+    /// Grants tickets from the head of the queue, as long as the first one is compatible with the holders (Q1). If the step reaches
+    /// its limit, the next one continues.
+    pub(crate) fn grant_waiters(&mut self, key: KeyIndex, cause: GrantCause, step: &mut Step) {
         while !self.keys[key].queue.is_empty()
             && let Some(index) = self.next_grantable(key, step.now)
         {
             // The request of this step has its answer in it, even if the end of an expired hold has used up the limit.
             if step.grant_count >= self.config.batch_max && self.created_ticket != Some(index) {
-                if !core::mem::replace(&mut self.keys[key].is_in_backlog, true) {
+                if !self.keys[key].is_in_backlog {
+                    self.keys[key].is_in_backlog = true;
                     self.grant_backlog.push_back(key);
                 }
                 break;
             }
+            // The grant skips all tickets from the head to `last_ahead`. Some of them may move to the tail meanwhile.
             let mut ahead = self.keys[key].queue.head().filter(|head| *head != index);
             let last_ahead = TicketList::previous(&self.tickets, index);
-            self.grant(index, handoff, step);
+            self.grant(index, cause, step);
             while let Some(skipped) = ahead {
-                ahead = TicketList::next(&self.tickets, skipped).filter(|_| ahead != last_ahead);
+                ahead = if ahead == last_ahead {
+                    None
+                } else {
+                    TicketList::next(&self.tickets, skipped)
+                };
                 self.skip_ticket(skipped, step);
             }
             step.grant_count += 1;
@@ -40,11 +55,12 @@ impl Shard {
         self.schedule_updates(key, step.now);
     }
 
-    /// Call this after tickets were added to a queue or removed from it.
+    /// Keeps the key in `contended_keys` while it has waiters. Call this after tickets were added to its queue or removed from it.
     pub(crate) fn update_contended_keys(&mut self, key: KeyIndex) {
         let state = &mut self.keys[key];
         let is_contended = !state.queue.is_empty();
-        if core::mem::replace(&mut state.is_contended, is_contended) != is_contended {
+        if state.is_contended != is_contended {
+            state.is_contended = is_contended;
             if is_contended {
                 self.contended_keys.insert(key);
             } else {
@@ -60,13 +76,19 @@ impl Shard {
     /// directly behind it. Several dead clients in a row therefore cost one `away_wait` in total. No `away_wait` starts while the
     /// key is locked exclusively, or for a ticket that a freeze keeps waiting (F1).
     fn next_grantable(&mut self, key: KeyIndex, now: Time) -> Option<TicketIndex> {
-        let mut started = 0;
         let occupied = self.keys[key].occupied;
-        let first = self.keys[key].queue.after_skipped(&self.tickets);
-        let mut cursor = first.filter(|_| occupied.exclusive == 0);
+        if occupied.exclusive > 0 {
+            return None;
+        }
+        let mut cursor = self.keys[key].queue.after_skipped(&self.tickets);
         let is_frozen = cursor.is_some() && self.freezes.contains(&self.keys[key].name);
-        while let Some(index) = cursor.filter(|it| !is_frozen || self.tickets[*it].promotion.is_some()) {
+        // The number of disconnected clients whose `away_wait` this call has started. The queue has to wait for them.
+        let mut started = 0;
+        while let Some(index) = cursor {
             let ticket = &self.tickets[index];
+            if is_frozen && ticket.promotion.is_none() {
+                return None;
+            }
             // A `TryLock` has no stream, but its client is connected.
             if ticket.is_connected() || self.created_ticket == Some(index) {
                 let is_grantable = started == 0 && self.admits(&ticket.spec.key, occupied, ticket.spec.mode);
@@ -97,13 +119,15 @@ impl Shard {
         None
     }
 
-    fn grant(&mut self, index: TicketIndex, handoff: bool, step: &mut Step) {
+    /// Makes a waiter a holder, and reports the grant to its stream and to the watchers.
+    fn grant(&mut self, index: TicketIndex, cause: GrantCause, step: &mut Step) {
         let now = step.now;
         let key = self.tickets[index].key;
         let is_new = self.created_ticket == Some(index);
         self.keys[key].queue.remove(&mut self.tickets, index);
         let token = self.assign_token(index, is_new, step);
-        let (previous_outcome, outcome_last_ticket) = self.take_outcome(key, self.tickets[index].id.0, step).unzip();
+        let pending = self.take_outcome(key, self.tickets[index].id.0, step);
+        let outcome_last_ticket = pending.as_ref().map(|pending| pending.last_ticket);
         let ack_deadline = now.after(self.config.ack_timeout);
         let permit_slot = match self.tickets[index].spec.mode {
             Mode::Permits { capacity, .. } => Some(self.take_slot(key, capacity)),
@@ -112,7 +136,11 @@ impl Shard {
         let ticket = &mut self.tickets[index];
         let is_on_session = ticket.claims.iter().any(|claim| claim.has_stream(StreamKind::Session));
         let max_hold_end = ticket.spec.max_hold.map_or(Time::NEVER, |max_hold| now.after(max_hold));
-        let waited = (!is_new).then(|| now.since(ticket.wait.since));
+        let waited = if is_new {
+            None
+        } else {
+            Some(now.since(ticket.wait.since))
+        };
         ticket.hold = Some(self.spare_holds.boxed(Hold {
             token,
             since: now,
@@ -126,7 +154,7 @@ impl Shard {
             max_hold_end,
             // A grant that did not have to wait is the answer to its request, so it needs no acknowledgement.
             ack_deadline: (is_on_session && !is_new).then_some(ack_deadline),
-            previous_outcome: previous_outcome.unwrap_or_default(),
+            previous_outcome: pending.map(|pending| pending.outcome).unwrap_or_default(),
             outcome_last_ticket,
             permit_slot,
             ..Hold::default()
@@ -134,6 +162,7 @@ impl Shard {
         ticket.seen_in = self.period;
         self.add_holder(index);
         self.push_granted(index, step);
+        let handoff = cause == GrantCause::Handoff;
         self.publish(index, KeyEventKind::Granted { waited, handoff }, step);
         self.mark_dirty(index);
     }
@@ -154,7 +183,7 @@ impl Shard {
         if let Some(hold) = &mut ticket.hold {
             hold.unsent_grants += 1;
             let ttl = hold.lease_end.min(hold.max_hold_end).since(step.now);
-            step.lease_starts.push_back((id, ttl));
+            step.lease_starts.push_back(LeaseStart { ticket: id, ttl });
         }
     }
 
@@ -172,19 +201,22 @@ impl Shard {
 
     /// Returns the outcome for a new holder, if its ticket was already in the queue when the previous hold ended (G5). When the
     /// queue becomes empty, the outcome is deleted, because nobody is left to receive it.
-    fn take_outcome(&mut self, key: KeyIndex, number: u64, step: &mut Step) -> Option<(Outcome, u64)> {
+    fn take_outcome(&mut self, key: KeyIndex, number: u64, step: &mut Step) -> Option<PendingOutcome> {
         let key = &mut self.keys[key];
-        let may_receive = |(_, last_ticket): &(Outcome, u64)| number <= *last_ticket;
-        let outcome = key.outcome.take_if(|it| key.queue.is_empty() || may_receive(it))?;
+        let may_receive = number <= key.outcome.as_ref()?.last_ticket;
+        if !may_receive && !key.queue.is_empty() {
+            return None;
+        }
+        let pending = key.outcome.take();
         step.changes.push(Change::DeleteOutcome(key.name.clone()));
-        Some(outcome).filter(may_receive)
+        if may_receive { pending } else { None }
     }
 
     /// Stores or deletes the outcome for the next holder.
     #[inline]
-    pub(crate) fn set_outcome(&mut self, key: KeyIndex, outcome: Option<(Outcome, u64)>, step: &mut Step) {
+    pub(crate) fn set_outcome(&mut self, key: KeyIndex, outcome: Option<PendingOutcome>, step: &mut Step) {
         let key = &mut self.keys[key];
-        if let Some((outcome, last_ticket)) = &outcome {
+        if let Some(PendingOutcome { outcome, last_ticket }) = &outcome {
             let record = OutcomeRecord {
                 key: key.name.clone(),
                 outcome: outcome.clone(),
@@ -199,18 +231,21 @@ impl Shard {
 
     /// Counts that the queue has skipped the ticket. The second time, the ticket moves to the tail (Q2).
     fn skip_ticket(&mut self, index: TicketIndex, step: &mut Step) {
-        let Ticket { key, wait, .. } = &mut *self.tickets[index];
-        wait.skip_count += 1;
-        if wait.skip_count >= 2 {
-            self.keys[*key].queue.remove(&mut self.tickets, index);
+        let ticket = &mut self.tickets[index];
+        let key = ticket.key;
+        ticket.wait.skip_count += 1;
+        if ticket.wait.skip_count >= 2 {
+            self.keys[key].queue.remove(&mut self.tickets, index);
             self.move_to_tail(index, step);
         }
     }
 
+    /// Adds a ticket that is not in the queue at its tail. This ends its promotion (Q7).
     fn move_to_tail(&mut self, index: TicketIndex, step: &mut Step) {
         let order = self.next_number(step);
         let ticket = &mut self.tickets[index];
-        (ticket.order, ticket.promotion) = (order, None);
+        ticket.order = order;
+        ticket.promotion = None;
         ticket.wait.skip_count = 0;
         ticket.wait.withdrawal_count = 0;
         self.keys[ticket.key].queue.push_back(&mut self.tickets, index);
@@ -234,7 +269,8 @@ impl Shard {
         if let Some(last_ticket) = ticket.hold().outcome_last_ticket
             && self.keys[key].outcome.is_none()
         {
-            self.set_outcome(key, Some((ticket.hold().previous_outcome.clone(), last_ticket)), step);
+            let outcome = ticket.hold().previous_outcome.clone();
+            self.set_outcome(key, Some(PendingOutcome { outcome, last_ticket }), step);
         }
         if !may_return {
             self.end_lost(index, LostReason::NotAcked, step);
@@ -252,14 +288,15 @@ impl Shard {
             self.mark_dirty(index);
         }
         self.arm_ticket_timer(index, step.now);
-        self.grant_waiters(key, true, step);
+        self.grant_waiters(key, GrantCause::Handoff, step);
     }
 
     /// Adds a ticket with a hold to the holders of its key.
     #[inline]
     pub(crate) fn add_holder(&mut self, index: TicketIndex) {
         let ticket = &self.tickets[index];
-        let (key, mode) = (&mut self.keys[ticket.key], ticket.spec.mode);
+        let key = &mut self.keys[ticket.key];
+        let mode = ticket.spec.mode;
         key.occupied.add(mode);
         if mode != Mode::Exclusive {
             let owner = (ticket.spec.owner.clone(), ticket.hold().token);
@@ -272,9 +309,12 @@ impl Shard {
     /// Returns the first hold of an owner.
     pub(crate) fn find_holder(&self, key: &str, owner: &Arc<str>) -> Option<TicketIndex> {
         let key = &self.keys[self.find_key(key)?];
-        let holders = key.holders_by_owner.range((owner.clone(), Token::default())..);
-        let shared = holders.map(|(_, index)| *index).next();
-        let index = shared.or(key.holders.head())?;
+        let mut from_owner = key.holders_by_owner.range((owner.clone(), Token::default())..);
+        let index = match from_owner.next() {
+            Some((_, &index)) => index,
+            // An exclusive holder is not in that map.
+            None => key.holders.head()?,
+        };
         (self.tickets[index].spec.owner == *owner).then_some(index)
     }
 
@@ -283,7 +323,8 @@ impl Shard {
     pub(crate) fn remove_hold(&mut self, index: TicketIndex, step: &mut Step) -> Box<Hold> {
         let ticket = &mut self.tickets[index];
         let hold = ticket.hold.take().expect("the ticket is waiting and has no hold");
-        let (key, mode) = (&mut self.keys[ticket.key], ticket.spec.mode);
+        let key = &mut self.keys[ticket.key];
+        let mode = ticket.spec.mode;
         if mode != Mode::Exclusive {
             key.holders_by_owner.remove(&(ticket.spec.owner.clone(), hold.token));
         }

@@ -15,7 +15,8 @@ pub(crate) struct HoldEnd {
 }
 
 impl Ticket {
-    /// Only call this for a holder. Of several reasons that apply now, `max_hold` comes first, and the lease last.
+    /// Returns when and why the hold ends if its client sends no further messages. Of several reasons that apply now, `max_hold` comes
+    /// first, and the lease last. Only call this for a holder.
     #[inline]
     pub(crate) fn hold_end(&self, now: Time) -> HoldEnd {
         let hold = self.hold();
@@ -36,11 +37,14 @@ impl Ticket {
             .map_or(Time::NEVER, |deadline| self.withdrawal_at(deadline, lease));
         let is_leased = |claim: &Claim| claim.spec.on_disconnect == OnDisconnect::Lease || claim.stream.is_some();
         let at = lease.min(ack).max(now);
-        let reason = match at {
-            _ if fixed_end <= at => LostReason::MaxHold,
-            _ if ack <= at => LostReason::NotAcked,
-            _ if self.claims.iter().any(is_leased) => LostReason::Expired,
-            _ => LostReason::Disconnected,
+        let reason = if fixed_end <= at {
+            LostReason::MaxHold
+        } else if ack <= at {
+            LostReason::NotAcked
+        } else if self.claims.iter().any(is_leased) {
+            LostReason::Expired
+        } else {
+            LostReason::Disconnected
         };
         let at = if hold.unsent_grants > 0 { Time::NEVER } else { at };
         HoldEnd { at, reason, lease }
@@ -50,31 +54,44 @@ impl Ticket {
     fn withdrawal_at(&self, deadline: Time, lease: Time) -> Time {
         let connected = self.claims.iter().filter(|claim| claim.stream.is_some());
         let patience = connected.map(|claim| claim.options.ack_patience).max();
-        deadline.after(patience.unwrap_or_default()).min(lease).max(deadline)
+        let extended = deadline.after(patience.unwrap_or_default());
+        // The patience ends with the lease, but a short lease does not move the deadline itself.
+        extended.min(lease).max(deadline)
     }
 
     /// Returns the reason why the hold is over at `now`, or `None` if it is not over.
     pub(crate) fn lost_reason(&self, now: Time) -> Option<LostReason> {
-        let end = self.hold.is_some().then(|| self.hold_end(now))?;
-        (end.at <= now).then_some(end.reason)
+        match self.hold {
+            Some(_) => {
+                let end = self.hold_end(now);
+                (end.at <= now).then_some(end.reason)
+            }
+            None => None,
+        }
     }
 
     /// Returns the remaining lease. If the server renews the lease itself, this is the full TTL.
     #[inline]
     pub(crate) fn lease_left(&self, now: Time) -> Duration {
-        match self.hold_end(now).lease {
-            end if self.claims.iter().any(Claim::is_kept_by_stream) => self.ttl.min(end.since(now)),
-            Time::NEVER => self.hold().lease_end.since(now),
-            end => end.since(now),
+        let end = self.hold_end(now).lease;
+        if self.claims.iter().any(Claim::is_kept_by_stream) {
+            self.ttl.min(end.since(now))
+        } else if end == Time::NEVER {
+            self.hold().lease_end.since(now)
+        } else {
+            end.since(now)
         }
     }
 
     /// Returns the time of the `Expiring` event, if a client has requested it: when a third of the lease is left.
     pub(crate) fn expiring_at(&self, now: Time) -> Time {
         let is_wanted = self.claims.iter().any(|claim| claim.events.expiring) && !self.hold().is_expiring_sent;
-        match is_wanted.then(|| self.hold_end(now).lease) {
-            None | Some(Time::NEVER) => Time::NEVER,
-            Some(end) => end.before(self.ttl / 3),
+        if !is_wanted {
+            return Time::NEVER;
+        }
+        match self.hold_end(now).lease {
+            Time::NEVER => Time::NEVER,
+            end => end.before(self.ttl / 3),
         }
     }
 }
@@ -82,10 +99,12 @@ impl Ticket {
 impl Claim {
     /// Returns the time at which this claim ends without further messages from the client (T2, T3).
     pub(crate) fn end(&self, hold: &Hold) -> Time {
-        match (self.spec.on_disconnect, self.stream) {
-            _ if self.is_kept_by_stream() => Time::NEVER,
-            (OnDisconnect::Lease, _) | (_, Some(_)) => hold.lease_end,
-            (_, None) => self.kept_until.max(hold.promised_end),
+        if self.is_kept_by_stream() {
+            Time::NEVER
+        } else if self.spec.on_disconnect == OnDisconnect::Lease || self.stream.is_some() {
+            hold.lease_end
+        } else {
+            self.kept_until.max(hold.promised_end)
         }
     }
 

@@ -71,7 +71,11 @@ impl Shard {
     pub fn import_runs(&mut self, runs: &[Arc<Run>], now: Time, steps: &mut Step) {
         self.add_step(now, steps, |shard, step| {
             for run in runs {
-                if shard.runs_of(&run.spec.key).iter().all(|it| it.token != run.token) {
+                let is_known = shard
+                    .runs_of(&run.spec.key)
+                    .iter()
+                    .any(|known| known.token == run.token);
+                if !is_known {
                     let mut run = Run::clone(run);
                     run.number = shard.next_number(step);
                     let run = Arc::new(run);
@@ -82,7 +86,17 @@ impl Shard {
         });
     }
 
-    /// Call this directly after the end of the hold of a job was published.
+    /// Makes a ticket a job, unless it is one. Returns true if this has changed the ticket.
+    pub(crate) fn adopt_job(&mut self, index: TicketIndex, job: Option<&Arc<Job>>) -> bool {
+        let is_new = job.is_some() && self.tickets[index].job.is_none();
+        if is_new {
+            self.tickets[index].job = job.cloned();
+            self.job_tickets += 1;
+        }
+        is_new
+    }
+
+    /// Stores the hold of a job as a run (R1). Call this directly after its end was published, because the run becomes a detail of that event.
     pub(crate) fn record_run(&mut self, index: TicketIndex, job: Arc<Job>, end: &TicketEnd, step: &mut Step) {
         let number = self.next_number(step);
         let ticket = &self.tickets[index];
@@ -105,41 +119,56 @@ impl Shard {
     }
 
     fn write_runs(&self, added: Arc<Run>, forgotten: &[Arc<Run>], step: &mut Step) {
-        let deleted = forgotten.iter().map(|it| Extra::Delete(it.number));
+        let deleted = forgotten.iter().map(|run| Extra::Delete(run.number));
         self.write_records_of_extras(deleted.chain([Extra::PutRun(added)]), step);
     }
 
-    /// Returns the reason why a new request is refused.
+    /// Returns the reason why a new request is refused: an earlier run, or a waiter or holder with a higher `sequence` (R2, R3).
     pub(crate) fn check_new_job(&self, key: &str, job: &Job) -> Option<Obsolete> {
-        self.check_against_runs(key, job).or_else(|| {
-            let (sequence, key) = (job.sequence?, &self.keys[self.find_key(key)?]);
-            let rivals = [key.queue.newest(), key.holders.head()].into_iter().flatten();
-            rivals.map(|it| &self.tickets[it]).find_map(|rival| {
-                let higher = rival.job.as_ref()?.sequence.filter(|it| *it > sequence)?;
+        if let Some(obsolete) = self.check_against_runs(key, job) {
+            return Some(obsolete);
+        }
+        let sequence = job.sequence?;
+        let key = &self.keys[self.find_key(key)?];
+        for index in [key.queue.newest(), key.holders.head()].into_iter().flatten() {
+            let rival = &self.tickets[index];
+            if let Some(rival_job) = &rival.job
+                && let Some(rival_sequence) = rival_job.sequence
+                && rival_sequence > sequence
+            {
                 let state = if rival.hold.is_some() { "runs" } else { "waits" };
-                Some(outdated(&rival.spec.owner, higher, state))
-            })
-        })
+                return Some(outdated(&rival.spec.owner, rival_sequence, state));
+            }
+        }
+        None
     }
 
+    /// Returns the reason why a successful run of the key makes this job unnecessary.
     fn check_against_runs(&self, key: &str, job: &Job) -> Option<Obsolete> {
         let runs = self.runs_of(key);
-        if job.once.is_some() && runs.iter().any(|it| it.is_success() && it.job.once == job.once) {
+        if job.once.is_some() && runs.iter().any(|run| run.is_success() && run.job.once == job.once) {
             return Some(Obsolete::Done);
         }
-        let (sequence, highest) = (job.sequence?, highest_success(runs)?);
-        let higher = highest.job.sequence.filter(|it| *it > sequence)?;
-        Some(outdated(&highest.spec.owner, higher, "has succeeded"))
+        let sequence = job.sequence?;
+        let highest = highest_success(runs)?;
+        let highest_sequence = highest.job.sequence?;
+        if highest_sequence <= sequence {
+            return None;
+        }
+        Some(outdated(&highest.spec.owner, highest_sequence, "has succeeded"))
     }
 
+    /// As `check_against_runs`, for a ticket in the queue.
     fn check_waiter(&self, index: TicketIndex) -> Option<Obsolete> {
         let ticket = &self.tickets[index];
         self.check_against_runs(&ticket.spec.key, ticket.job.as_ref()?)
     }
 
+    /// After a success, lets the first waiters of the key time out at once if it has made their jobs unnecessary.
     fn dismiss_obsolete_waiters(&mut self, key: KeyIndex, now: Time) {
         let waiters = self.keys[key].queue.iter(&self.tickets).take(WAITERS_CHECKED_MAX);
-        for index in Vec::from_iter(waiters.map(|(index, _)| index)) {
+        let indexes: Vec<TicketIndex> = waiters.map(|(index, _)| index).collect();
+        for index in indexes {
             self.dismiss_if_obsolete(index, now);
         }
     }
@@ -154,7 +183,7 @@ impl Shard {
         is_obsolete
     }
 
-    /// Ends a wait whose time is over.
+    /// Ends a wait whose time is over. If `dismiss_if_obsolete` has ended that time, the client receives the real reason.
     pub(crate) fn end_expired_wait(&mut self, index: TicketIndex, step: &mut Step) {
         match self.check_waiter(index) {
             None => self.end_wait(index, RefusedReason::WaitTimeout, None, step),
@@ -164,6 +193,7 @@ impl Shard {
     }
 }
 
+/// Returns the refusal that names the owner with the `higher` sequence, and the `state` of its job.
 fn outdated(owner: &Arc<str>, higher: u64, state: &str) -> Obsolete {
     Obsolete::Outdated(Obstacle::Operator {
         by: Arc::clone(owner),

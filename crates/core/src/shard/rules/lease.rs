@@ -1,10 +1,20 @@
 //! Leases: they start when a grant is sent, and renewals and heartbeats extend them (rules T1, T2). `timers` handles their end.
 
+use alloc::vec::Vec;
 use core::time::Duration;
 
 use crate::command::Renew;
 use crate::shard::{Shard, Step};
 use crate::types::{KeptBy, StreamId, TicketId, Time};
+
+/// The message with which a client extends a lease.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum RenewedBy {
+    /// The client has named the token, which acknowledges the grant (G3).
+    Token,
+    /// The client has not named the token, so a grant that it has not acknowledged is not renewed.
+    Heartbeat,
+}
 
 impl Shard {
     /// Changes the option `kept_by` of a stream that is attached to a ticket (T6).
@@ -13,14 +23,16 @@ impl Shard {
             return;
         };
         let mut claims = self.tickets[index].claims.iter_mut();
-        if let Some(claim) = claims.find(|claim| claim.stream.is_some_and(|it| it.id == stream)) {
+        if let Some(claim) = claims.find(|claim| claim.stream.is_some_and(|open| open.id == stream)) {
             claim.options.kept_by = kept_by;
             self.arm_ticket_timer(index, self.now);
         }
     }
 
+    /// Returns the rest of `max_hold`, or `None` if the ticket has no hold or no such limit.
     pub(crate) fn max_hold_left(&self, ticket: TicketId, now: Time) -> Option<Duration> {
-        let hold = self.tickets[*self.tickets_by_number.get(&ticket.0)?].hold.as_ref()?;
+        let index = *self.tickets_by_number.get(&ticket.0)?;
+        let hold = self.tickets[index].hold.as_ref()?;
         (hold.max_hold_end != Time::NEVER).then(|| hold.max_hold_end.since(now))
     }
 
@@ -43,15 +55,27 @@ impl Shard {
         }
     }
 
-    /// Returns the remaining lease, or `None` if the owner does not hold the lock with this token. If `acknowledges` is false,
-    /// the client has not named the token, so an unacknowledged grant is not renewed (G3).
-    pub(crate) fn renew(&mut self, renew: &Renew, acknowledges: bool, step: &mut Step) -> Option<Duration> {
+    /// Extends a lease and acknowledges its grant (G3). Returns the remaining lease, or `None` if the owner does not hold the lock with
+    /// this token.
+    pub(crate) fn renew(&mut self, renew: &Renew, step: &mut Step) -> Option<Duration> {
+        self.renew_hold(renew, RenewedBy::Token, step)
+    }
+
+    /// As `renew` for each of the holds, but the result is `None` for a grant that is not acknowledged yet (G3).
+    pub(crate) fn heartbeat(&mut self, holds: &[Renew], step: &mut Step) -> Vec<Option<Duration>> {
+        holds
+            .iter()
+            .map(|renew| self.renew_hold(renew, RenewedBy::Heartbeat, step))
+            .collect()
+    }
+
+    fn renew_hold(&mut self, renew: &Renew, by: RenewedBy, step: &mut Step) -> Option<Duration> {
         let index = self.find_hold(&renew.key, renew.token)?;
         if !self.tickets[index].is_owned_by(&renew.owner) || self.end_if_due(index, step) {
             return None;
         }
         let now = step.now;
-        if !acknowledges && self.tickets[index].hold().ack_deadline.is_some() {
+        if by == RenewedBy::Heartbeat && self.tickets[index].hold().ack_deadline.is_some() {
             return None;
         }
         let ticket = &mut self.tickets[index];
@@ -71,8 +95,10 @@ impl Shard {
         hold.recovered = false;
         let left = hold.lease_end.since(now);
         let is_first_ack = hold.ack_deadline.take().is_some();
-        let is_first_sign = core::mem::replace(&mut ticket.seen_in, self.period) != self.period;
-        if new_ttl.is_some() || is_first_ack || is_first_sign {
+        let is_first_in_period = ticket.seen_in != self.period;
+        ticket.seen_in = self.period;
+        // Most renewals change nothing in the record, and so need no commit.
+        if new_ttl.is_some() || is_first_ack || is_first_in_period {
             self.mark_dirty(index);
         }
         self.arm_ticket_timer(index, now);

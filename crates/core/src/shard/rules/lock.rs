@@ -11,10 +11,11 @@ use crate::control::Notice;
 use crate::options::{RequestOptions, WithOptions};
 use crate::output::{EffectDetails, Event, Granted, KeyEventKind, Obstacle, Queued, WaitReason};
 use crate::record::EndReason;
+use crate::shard::rules::grant::GrantCause;
 use crate::shard::rules::jobs::Obsolete;
 use crate::shard::state::lookup::RequestIdentity;
 use crate::shard::state::ticket_list::TicketList;
-use crate::shard::state::{Claim, KeyIndex, Occupancy, Ticket, TicketIndex, Wait};
+use crate::shard::state::{Claim, Key, KeyIndex, Occupancy, Ticket, TicketIndex, Wait};
 use crate::shard::{Shard, Step};
 use crate::types::{
     EventOptions, LockSpec, Mode, OnDisconnect, RefusedReason, SameOwner, Stream, StreamKind, TicketId, Time,
@@ -38,7 +39,8 @@ impl Shard {
                 EndReason::Lost(reason) => Event::Lost { token, reason },
                 EndReason::Refused(reason) => refused(reason, None),
             };
-            return Ok(push_final_event(request, event, step));
+            push_final_event(request, event, step);
+            return Ok(None);
         }
         if let Some(obsolete) = self.check_job(request) {
             let is_done = matches!(obsolete, Obsolete::Done) && request.stream.is_some();
@@ -50,7 +52,8 @@ impl Shard {
             return Ok(None);
         }
         if request.attach_only {
-            return Ok(push_final_event(request, refused(RefusedReason::NotHeld, None), step));
+            push_final_event(request, refused(RefusedReason::NotHeld, None), step);
+            return Ok(None);
         }
         if let Some(index) = self.reenter(request, identity.hash, step)? {
             let granted = self.granted_event(index, step.now);
@@ -65,12 +68,11 @@ impl Shard {
             && let Some(obstacle) = self.find_obstacle(&request.spec.key, request.spec.mode, step.now)
         {
             push_final_event(request, refused(RefusedReason::WouldWait, Some(obstacle)), step);
-            let details = self.details_of_refusal(&request.spec.key, RefusedReason::WouldWait);
-            request
-                .stream
-                .and(details)
-                .into_iter()
-                .for_each(|it| step.add_details(it));
+            if request.stream.is_some()
+                && let Some(details) = self.details_of_refusal(&request.spec.key, RefusedReason::WouldWait)
+            {
+                step.add_details(details);
+            }
             return Ok(None);
         }
         if request.spec.newest {
@@ -112,9 +114,11 @@ impl Shard {
         Ok(TryReply::Granted(self.granted_event(index, step.now)))
     }
 
+    /// Returns the reason why the request must not run, if it is a job (R2, R3).
     #[inline]
     fn check_job(&self, request: &Request) -> Option<Obsolete> {
-        self.check_new_job(&request.spec.key, request.options.job.as_ref()?)
+        let job = request.options.job.as_ref()?;
+        self.check_new_job(&request.spec.key, job)
     }
 
     /// Returns the reason why a request with this mode would have to wait. A freeze comes first, then holders, lock delays and waiters.
@@ -123,25 +127,21 @@ impl Shard {
             let Notice { by, reason } = active.freeze.notice.clone();
             return Some(Obstacle::Operator { by, message: reason });
         }
-        let key = self.find_key(name).map(|it| &self.keys[it]);
-        let occupied = key.map(|it| it.occupied).unwrap_or_default();
+        let key = self.find_key(name).map(|index| &self.keys[index]);
+        let occupied = key.map(|key| key.occupied).unwrap_or_default();
         if !self.admits(name, occupied, mode) {
-            let Some(key) = key.filter(|_| occupied != Occupancy::default()) else {
-                let by = self.pool(name).map(|it| Arc::clone(&it.notice.by)).unwrap_or_default();
-                let message = "the members of the pool that fit this request are taken out".into();
-                return Some(Obstacle::Operator { by, message });
-            };
-            let mut held = occupied;
-            key.lock_delays.iter().for_each(|(delay, _)| held.remove(delay.mode));
-            let delay = key.last_lock_delay(now).map(|(_, left)| left);
-            return Some(
-                match key.holders.head().filter(|_| delay.is_none() || !held.admits(mode)) {
-                    Some(index) => Obstacle::Holder(self.holder_view(index, now)),
-                    None => Obstacle::LockDelay {
-                        left: delay.unwrap_or_default(),
-                    },
-                },
-            );
+            if let Some(key) = key
+                && occupied != Occupancy::default()
+            {
+                return Some(self.holder_or_lock_delay(key, mode, now));
+            }
+            // Nothing is in use, so only the pool can be the reason.
+            let by = self
+                .pool(name)
+                .map(|pool| Arc::clone(&pool.notice.by))
+                .unwrap_or_default();
+            let message = "the members of the pool that fit this request are taken out".into();
+            return Some(Obstacle::Operator { by, message });
         }
         let key = key?;
         // A client that has been disconnected for too long is skipped, so it does not delay this request.
@@ -150,13 +150,31 @@ impl Shard {
         ahead.map(|(index, _)| Obstacle::Waiter(self.waiter_view(index, 0, now)))
     }
 
+    /// Returns the obstacle on a key that is too occupied for `mode`: its first holder, unless the request only fails because of lock
+    /// delays.
+    fn holder_or_lock_delay(&self, key: &Key, mode: Mode, now: Time) -> Obstacle {
+        let mut held = key.occupied;
+        for delay in &key.lock_delays {
+            held.remove(delay.record.mode);
+        }
+        let delay_left = key.last_lock_delay().map(|delay| delay.until.since(now));
+        match key.holders.head() {
+            Some(index) if delay_left.is_none() || !held.admits(mode) => Obstacle::Holder(self.holder_view(index, now)),
+            _ => Obstacle::LockDelay {
+                left: delay_left.unwrap_or_default(),
+            },
+        }
+    }
+
     /// Returns the current state of a waiter, for its stream.
     pub(crate) fn queued_event(&self, index: TicketIndex, position: u64) -> Queued {
         let key = &self.keys[self.tickets[index].key];
-        let reason = match (position, key.holders.is_empty(), key.lock_delays.is_empty()) {
-            (0, true, false) => WaitReason::LockDelay,
-            (0, _, _) => WaitReason::Held,
-            (_, _, _) => WaitReason::Queue,
+        let reason = if position > 0 {
+            WaitReason::Queue
+        } else if key.holders.is_empty() && !key.lock_delays.is_empty() {
+            WaitReason::LockDelay
+        } else {
+            WaitReason::Held
         };
         let turns = u32::try_from(position + 1).unwrap_or(u32::MAX);
         Queued {
@@ -199,7 +217,7 @@ impl Shard {
         if request.attach_number < claim.attach_number {
             return Err(Refusal::Superseded);
         }
-        let mut record_changes = request.attach_number > claim.attach_number || ticket.seen_in != self.period;
+        let mut is_record_changed = request.attach_number > claim.attach_number || ticket.seen_in != self.period;
         ticket.seen_in = self.period;
         claim.attach_number = request.attach_number;
         if let Some(hold) = &mut ticket.hold {
@@ -208,11 +226,13 @@ impl Shard {
                 hold.lease_end = hold.lease_end.max(step.now.after(ticket.ttl));
             }
             if request.stream.is_some_and(|stream| stream.kind == StreamKind::Plain) {
-                record_changes |= hold.ack_deadline.take().is_some();
+                is_record_changed |= hold.ack_deadline.is_some();
+                hold.ack_deadline = None;
             }
         }
         // An older server may have written the record in between, without the job.
-        if self.adopt_job(index, request.options.job.as_ref()) || record_changes {
+        let has_become_job = self.adopt_job(index, request.options.job.as_ref());
+        if has_become_job || is_record_changed {
             self.mark_dirty(index);
         }
         let options = request.options.clone();
@@ -225,26 +245,31 @@ impl Shard {
     pub(crate) fn connect(
         &mut self,
         index: TicketIndex,
-        claim: usize,
+        claim_index: usize,
         stream: Option<Stream>,
         events: EventOptions,
         options: RequestOptions,
         step: &mut Step,
     ) {
         let ticket = &mut self.tickets[index];
-        let (key, claim) = (ticket.key, &mut ticket.claims[claim]);
-        if let Some(earlier) = core::mem::replace(&mut claim.stream, stream) {
+        let key = ticket.key;
+        let claim = &mut ticket.claims[claim_index];
+        if let Some(earlier) = claim.stream {
             Self::push_event(step, earlier.id, ticket.id, Event::Superseded);
         }
+        claim.stream = stream;
         self.keys[key].update_subscribers -= u32::from(claim.wants_updates());
-        (claim.events, claim.options) = (events, options);
+        claim.events = events;
+        claim.options = options;
         self.keys[key].update_subscribers += u32::from(claim.wants_updates());
         claim.kept_until = Time::NEVER;
         // The ticket keeps the unused part of its `away_wait` for the next disconnect.
         if let Some(until) = ticket.wait.skip_at.take() {
             ticket.wait.away_wait_left = ticket.wait.away_wait_left.min(until.since(step.now));
         }
-        ticket.hold.iter_mut().for_each(|hold| hold.recovered = false);
+        if let Some(hold) = &mut ticket.hold {
+            hold.recovered = false;
+        }
         self.arm_ticket_timer(index, step.now);
         if self.tickets[index].hold.is_some() {
             self.push_granted(index, step);
@@ -253,7 +278,7 @@ impl Shard {
         // The disconnect of this client may have been the only reason for not granting the lock. In this case, `grant_waiters`
         // sends the event.
         self.keys[key].queue.stop_skipping(&self.tickets, index);
-        self.grant_waiters(key, false, step);
+        self.grant_waiters(key, GrantCause::Other, step);
         if self.tickets[index].hold.is_none() {
             let position = self.keys[key].queue.position(&self.tickets, index);
             self.push_queued(index, position, step);
@@ -269,7 +294,7 @@ impl Shard {
     #[must_use]
     pub fn is_reentry(&self, spec: &LockSpec) -> bool {
         let holder = self.find_holder(&spec.key, &spec.owner);
-        spec.same_owner == SameOwner::Reenter && holder.is_some_and(|it| !self.tickets[it].is_manual)
+        spec.same_owner == SameOwner::Reenter && holder.is_some_and(|index| !self.tickets[index].is_manual)
     }
 
     /// Applies the `same_owner` policy if the owner already holds the key (I2). Returns the ticket if the request has joined the
@@ -279,7 +304,7 @@ impl Shard {
             return Ok(None);
         }
         let holder = self.find_holder(&request.spec.key, &request.spec.owner);
-        let Some(index) = holder.filter(|&it| !self.tickets[it].is_manual) else {
+        let Some(index) = holder.filter(|&index| !self.tickets[index].is_manual) else {
             return Ok(None);
         };
         if self.end_if_due(index, step) {
@@ -326,18 +351,20 @@ impl Shard {
             Some((index, _)) if self.end_if_due(index, step) => self.find_request(identity),
             found => found,
         };
-        match found.map(|(index, claim)| &self.tickets[index].claims[claim].spec) {
-            Some(spec) if (spec.mode, spec.same_owner) != (request.spec.mode, request.spec.same_owner) => {
-                Err(Refusal::RequestIdReused)
+        if let Some((index, claim_index)) = found {
+            let earlier = &self.tickets[index].claims[claim_index].spec;
+            if earlier.mode != request.spec.mode || earlier.same_owner != request.spec.same_owner {
+                return Err(Refusal::RequestIdReused);
             }
-            _ => Ok(found),
         }
+        Ok(found)
     }
 
     /// Adds a new ticket to the tail of the queue, and grants all tickets that can be granted. If the new one has to wait, its
     /// stream receives its position.
     fn enqueue(&mut self, request: &Request, hash: u64, step: &mut Step) -> Result<TicketIndex, Refusal> {
-        let (key, limit) = (self.get_or_create_key(&request.spec.key), self.config.waiters_max);
+        let key = self.get_or_create_key(&request.spec.key);
+        let limit = self.config.waiters_max;
         // Bound: the number of waiters per key.
         if self.keys[key].queue.len() >= u64::from(limit) && !self.keys[key].is_idle() {
             return Err(Refusal::QueueFull { limit });
@@ -351,7 +378,7 @@ impl Shard {
         self.keys[key].queue.push_back(&mut self.tickets, index);
         self.mark_dirty(index);
         self.created_ticket = Some(index);
-        self.grant_waiters(key, false, step);
+        self.grant_waiters(key, GrantCause::Other, step);
         self.created_ticket = None;
         if self.tickets[index].hold.is_none() {
             self.arm_ticket_timer(index, step.now);
@@ -389,7 +416,8 @@ impl Shard {
             self.keys[ticket.key].capacity = capacity;
             self.keys[ticket.key].permit_tickets += 1;
         }
-        let (number, index) = (ticket.id.0, self.tickets.insert(ticket));
+        let number = ticket.id.0;
+        let index = self.tickets.insert(ticket);
         self.tickets_by_number.insert(number, index);
         if self.tickets[index].is_manual {
             self.manual_tickets.insert(index);
@@ -411,19 +439,11 @@ impl Shard {
     }
 }
 
-impl Ticket {
-    /// Returns true if the client is disconnected, and the queue has waited for it long enough (Q2).
-    pub(crate) fn is_skipped(&self, now: Time) -> bool {
-        !self.is_connected() && self.wait.skip_at.is_some_and(|until| until <= now)
-    }
-}
-
-/// Sends the only event that this stream receives. Returns `None`, because the stream follows no ticket.
-fn push_final_event(request: &Request, event: Event, step: &mut Step) -> Option<TicketId> {
+/// Sends the only event that the stream of this request receives, because it follows no ticket.
+fn push_final_event(request: &Request, event: Event, step: &mut Step) {
     if let Some(stream) = request.stream {
         Shard::push_event(step, stream.id, TicketId::default(), event);
     }
-    None
 }
 
 fn new_claim(request: &Request, hash: u64) -> Claim {
@@ -436,16 +456,5 @@ fn new_claim(request: &Request, hash: u64) -> Claim {
         events: request.events,
         kept_until: Time::NEVER,
         options: request.options.clone(),
-    }
-}
-
-impl Wait {
-    pub(crate) fn new(now: Time, timeout: Option<Duration>, away_wait: Duration) -> Self {
-        Self {
-            since: now,
-            timeout_at: timeout.map_or(Time::NEVER, |timeout| now.after(timeout)),
-            away_wait_left: away_wait,
-            ..Self::default()
-        }
     }
 }

@@ -5,7 +5,8 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use crate::record::{Change, DelayRecord};
-use crate::shard::state::{Hold, Key, KeyIndex, TicketIndex};
+use crate::shard::rules::grant::GrantCause;
+use crate::shard::state::{Hold, Key, KeyIndex, LockDelay, TicketIndex};
 use crate::shard::{Shard, Step};
 use crate::types::{Time, Token};
 
@@ -31,6 +32,7 @@ impl Shard {
         self.add_lock_delay(ticket.key, record, now);
     }
 
+    /// Lets a new or recovered lock delay occupy its mode and its permit slot, for its duration from `start`.
     pub(crate) fn add_lock_delay(&mut self, key_index: KeyIndex, record: DelayRecord, start: Time) {
         if let Some(slot) = record.permit_slot {
             self.reserve_slot(key_index, slot);
@@ -38,43 +40,43 @@ impl Shard {
         let key = &mut self.keys[key_index];
         key.occupied.add(record.mode);
         let until = start.after(record.duration);
-        key.lock_delays.push((record, until));
+        key.lock_delays.push(LockDelay { record, until });
         self.arm_key_timer(key_index);
     }
 
     /// Ends the lock delay that the hold with this token has left behind (T5). Returns the owner of that hold.
     pub(crate) fn end_lock_delay(&mut self, key: &str, token: Token, step: &mut Step) -> Option<Arc<str>> {
         let key = self.find_key(key)?;
-        let owner = self.end_lock_delays(key, |it, _| it == token, step)?;
-        self.grant_or_remove_key(key, false, step);
+        let owner = self.end_lock_delays(key, |delay| delay.record.token == token, step)?;
+        self.grant_or_remove_key(key, GrantCause::Other, step);
         Some(owner)
     }
 
-    /// Ends the lock delays that `is_over` selects by their token and their end. Returns the owner of the last of them.
+    /// Ends the lock delays that `is_over` selects. Returns the owner of the last of them.
     pub(crate) fn end_lock_delays(
         &mut self,
         key: KeyIndex,
-        is_over: impl Fn(Token, Time) -> bool,
+        is_over: impl Fn(&LockDelay) -> bool,
         step: &mut Step,
     ) -> Option<Arc<str>> {
         let mut owner = None;
         let delays = &mut self.keys[key].lock_delays;
-        for (delay, _) in Vec::from_iter(delays.extract_if(.., |(it, until)| is_over(it.token, *until))) {
-            step.changes.push(Change::DeleteDelay(delay.token));
-            self.keys[key].occupied.remove(delay.mode);
-            if let Some(slot) = delay.permit_slot {
+        let ended: Vec<LockDelay> = delays.extract_if(.., |delay| is_over(delay)).collect();
+        for LockDelay { record, .. } in ended {
+            step.changes.push(Change::DeleteDelay(record.token));
+            self.keys[key].occupied.remove(record.mode);
+            if let Some(slot) = record.permit_slot {
                 self.release_slot(key, slot, step);
             }
-            owner = Some(delay.owner);
+            owner = Some(record.owner);
         }
         owner
     }
 }
 
 impl Key {
-    /// Returns the token of the lock delay that ends last, and the time until then.
-    pub(crate) fn last_lock_delay(&self, now: Time) -> Option<(Token, Duration)> {
-        let (delay, until) = self.lock_delays.iter().max_by_key(|(_, until)| *until)?;
-        Some((delay.token, until.since(now)))
+    /// Returns the lock delay that ends last.
+    pub(crate) fn last_lock_delay(&self) -> Option<&LockDelay> {
+        self.lock_delays.iter().max_by_key(|delay| delay.until)
     }
 }

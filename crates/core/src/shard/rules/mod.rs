@@ -5,7 +5,7 @@ mod disconnect;
 mod end;
 mod ended_requests;
 mod extras;
-mod grant;
+pub(super) mod grant;
 mod hold_end;
 mod jobs;
 mod lease;

@@ -24,12 +24,13 @@ use crate::shard::state::hash_index::HashIndex;
 use crate::shard::state::run_memory::RunMemory;
 use crate::shard::state::ticket_list::TicketList;
 use crate::shard::state::timer_heap::TimerHeap;
-use crate::shard::state::{Claim, Hold, Spares, Ticket, UNSORTED_KEYS, Wait};
+use crate::shard::state::{Claim, Hold, PendingOutcome, Spares, Ticket, UNSORTED_KEYS, Wait};
 use crate::shard::{Shard, Step};
 use crate::types::{EventOptions, Mode, OnDisconnect, Outcome, TicketId, Time};
 
 impl Shard {
-    /// Creates a shard from the records in a store. For a new store, only `mark` and `base` are set.
+    /// Creates a shard from the records in a store. For a new store, only `mark` and `base` are set. Call [`Shard::restore_extras`] next,
+    /// because freezes, pools and runs are not part of the records.
     ///
     /// # Panics
     /// Panics if the records contradict each other, for example if the holders of a key are incompatible or a number exceeds the
@@ -75,18 +76,24 @@ impl Shard {
         // The time at which time spans start for a client that was last seen in this period.
         let start_of = |period| now.before(time_between(&records.periods, period));
         // Holders by token, and then waiters by position.
-        let position = |record: &TicketRecord| record.hold.as_ref().map_or((1, record.order), |hold| (0, hold.token.0));
-        records.tickets.sort_by_key(position);
+        records.tickets.sort_by_key(|record| match &record.hold {
+            Some(hold) => (0, hold.token.0),
+            None => (1, record.order),
+        });
         for record in records.tickets {
             shard.recover_ticket(&record, start_of(record.seen_in));
         }
         for record in records.outcomes {
             if let Some(key) = shard.find_key(&record.key) {
-                shard.keys[key].outcome = Some((record.outcome, record.last_ticket));
+                shard.keys[key].outcome = Some(PendingOutcome {
+                    outcome: record.outcome,
+                    last_ticket: record.last_ticket,
+                });
             }
         }
         for delay in records.delays {
-            let (key, start) = (shard.get_or_create_key(&delay.key), start_of(delay.started_in));
+            let key = shard.get_or_create_key(&delay.key);
+            let start = start_of(delay.started_in);
             shard.add_lock_delay(key, delay, start);
         }
         records.ends.sort_by_key(|end| end.number);
@@ -104,8 +111,11 @@ impl Shard {
     /// Sets for how long a recovered ticket has held its lock, or has waited. Views and events show this time, and no rule uses it.
     pub fn set_age(&mut self, ticket: TicketId, age: Duration) {
         if let Some(&index) = self.tickets_by_number.get(&ticket.0) {
-            let Ticket { hold, wait, .. } = &mut *self.tickets[index];
-            let since = hold.as_mut().map_or(&mut wait.since, |hold| &mut hold.since);
+            let ticket = &mut *self.tickets[index];
+            let since = match &mut ticket.hold {
+                Some(hold) => &mut hold.since,
+                None => &mut ticket.wait.since,
+            };
             *since = self.now.before(age).min(*since);
         }
     }
@@ -132,6 +142,7 @@ impl Shard {
         true
     }
 
+    /// Adds a stored ticket to the holders or to the queue of its key. Its lease and its other time spans count from `start`.
     fn recover_ticket(&mut self, record: &TicketRecord, start: Time) {
         assert!(
             record.ticket.0 <= self.mark && record.order <= self.mark,
@@ -139,11 +150,20 @@ impl Shard {
         );
         let key = self.get_or_create_key(&record.spec.key);
         let hold = record.hold.as_ref();
-        let promised = hold.map_or(Time::default(), |hold| start.after(record.ttl.max(hold.longest_lease)));
-        let claims = record.claims.iter().map(|it| self.recover_claim(it, promised, start));
+        // The end of the longest lease that the client may still rely on.
+        let promised = match hold {
+            Some(hold) => start.after(record.ttl.max(hold.longest_lease)),
+            None => Time::default(),
+        };
+        let claims = record
+            .claims
+            .iter()
+            .map(|claim| self.recover_claim(claim, promised, start));
         assert!(!record.claims.is_empty(), "a ticket has no claim");
         let mut wait = Wait::new(start, record.spec.wait_timeout, self.config.away_wait);
-        if let Some(asked) = record.spec.wait_timeout.filter(|_| record.spec.is_manual()) {
+        if let Some(asked) = record.spec.wait_timeout
+            && record.spec.is_manual()
+        {
             // A manual hold has no client that could have been silent.
             wait.timeout_at = self.now.after(asked);
         }
@@ -188,10 +208,11 @@ impl Shard {
     /// the client may rely on an earlier lease. A LEASE hold only depends on its lease.
     fn recover_claim(&self, record: &ClaimRecord, promised: Time, start: Time) -> Claim {
         let recovery = start.after(self.config.recovery_grace);
-        let (held, options) = (promised > Time::default(), record.spec.stored_options());
+        let is_held = promised > Time::default();
+        let options = record.spec.stored_options();
         let kept_until = match record.spec.on_disconnect {
             OnDisconnect::Grace(grace) => recovery.max(start.after(grace)).max(promised),
-            OnDisconnect::Lease if held || options.is_manual => Time::NEVER,
+            OnDisconnect::Lease if is_held || options.is_manual => Time::NEVER,
             OnDisconnect::Release | OnDisconnect::Lease => recovery.max(promised),
         };
         Claim {
@@ -206,8 +227,12 @@ impl Shard {
         }
     }
 
+    /// Restores a hold with a full lease from `start` (T4).
     fn recover_hold(&self, record: &HoldRecord, ticket: &TicketRecord, start: Time) -> Hold {
-        let max_hold_end = ticket.spec.max_hold.map_or(Time::NEVER, |it| start.after(it));
+        let max_hold_end = ticket
+            .spec
+            .max_hold
+            .map_or(Time::NEVER, |max_hold| start.after(max_hold));
         let lease_end = start.after(ticket.ttl.max(record.longest_lease)).min(max_hold_end);
         let is_manual = ticket.spec.stored_options().is_manual;
         let has_outcome = record.unacked && record.previous_outcome != Outcome::default();
@@ -232,7 +257,9 @@ impl Shard {
 
 /// Returns the total length of the active periods between `period` and the current one.
 fn time_between(periods: &[ActivePeriod], period: ActivePeriod) -> Duration {
-    let next = periods.iter().find(|it| **it > period);
-    next.zip(periods.last())
-        .map_or(Duration::ZERO, |(next, current)| current.0 - next.0)
+    let next = periods.iter().find(|other| **other > period);
+    match (next, periods.last()) {
+        (Some(ActivePeriod(next_start)), Some(ActivePeriod(current_start))) => *current_start - *next_start,
+        _ => Duration::ZERO,
+    }
 }

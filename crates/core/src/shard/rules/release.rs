@@ -1,8 +1,11 @@
 //! Sends the events of committed steps, and starts the leases of their grants (rules G1, T2).
 
-use crate::output::{Effect, EffectDetails, Event};
+use crate::output::{Effect, EffectDetails, Event, LeaseStart};
 use crate::shard::{Shard, Step};
 use crate::types::Time;
+
+/// Bound: the capacity for effects or changes that a [`Step`] keeps for reuse.
+const KEPT_CAPACITY_MAX: usize = 256;
 
 impl Shard {
     /// Sends the events of a step, and starts the leases of its grants. The changes of the step must already be committed.
@@ -26,9 +29,10 @@ impl Shard {
         clock: impl Fn() -> Time,
         mut send: impl FnMut(Effect, Option<&EffectDetails>),
     ) {
-        let (effects, leases) = steps.lengths.pop_front().unwrap_or_default();
+        let length = steps.lengths.pop_front().unwrap_or_default();
+        // The clock is only read if necessary: once before the first grant with `max_hold` is sent, and once after all events.
         let mut sending_at = None;
-        for _ in 0..effects {
+        for _ in 0..length.effects {
             if let Some(Effect::Push {
                 event: Event::Granted(granted),
                 ..
@@ -40,9 +44,12 @@ impl Shard {
                 granted.ttl = granted.ttl.min(left);
                 granted.max_hold_left = Some(left);
             }
-            let details = steps.details.front().filter(|it| it.0 == steps.first_effect);
+            let details = steps
+                .details
+                .front()
+                .filter(|next| next.effect_number == steps.first_effect);
             if let Some(effect) = steps.effects.pop_front() {
-                send(effect, details.map(|it| &it.1));
+                send(effect, details.map(|numbered| &numbered.details));
             }
             if details.is_some() {
                 steps.details.pop_front();
@@ -50,13 +57,20 @@ impl Shard {
             steps.first_effect += 1;
         }
         let mut sent_at = None;
-        for (ticket, ttl) in (0..leases).map_while(|_| steps.lease_starts.pop_front()) {
-            let left = sending_at.and_then(|sending_at| self.max_hold_left(ticket, sending_at));
-            let ttl = left.map_or(ttl, |left| ttl.min(left));
-            self.start_lease(ticket, ttl, *sent_at.get_or_insert_with(&clock));
+        for _ in 0..length.lease_starts {
+            let Some(LeaseStart { ticket, mut ttl }) = steps.lease_starts.pop_front() else {
+                break;
+            };
+            if let Some(sending_at) = sending_at
+                && let Some(left) = self.max_hold_left(ticket, sending_at)
+            {
+                ttl = ttl.min(left);
+            }
+            let now = *sent_at.get_or_insert_with(&clock);
+            self.start_lease(ticket, ttl, now);
         }
         // Frees the memory of a burst, and extras that the caller has not taken.
-        let is_large = steps.effects.capacity().max(steps.changes.capacity()) > 256;
+        let is_large = steps.effects.capacity().max(steps.changes.capacity()) > KEPT_CAPACITY_MAX;
         if steps.lengths.is_empty() && (is_large || !steps.extras.is_empty()) {
             *steps = Step::default();
         }

@@ -2,21 +2,26 @@
 //! fires.
 
 use crate::output::Event;
+use crate::shard::rules::grant::GrantCause;
 use crate::shard::state::ticket_list::TicketList;
-use crate::shard::state::timer_heap::Timer;
+use crate::shard::state::timer_heap::{Timer, TimerEntry};
 use crate::shard::state::{Claim, KeyIndex, TicketIndex};
 use crate::shard::{Shard, Step};
 use crate::types::{OnDisconnect, RefusedReason, Time};
+
+/// Bound: if a step has more changes than this, the next step handles the remaining timers.
+const CHANGES_MAX: usize = 2_048;
 
 impl Shard {
     /// Handles the timers that are due, forgets old ends, and continues the grants of one key. The amount of work per step is
     /// limited.
     pub(crate) fn handle_due_timers(&mut self, step: &mut Step) {
-        let (now, changes_end) = (step.now, step.changes.len() + CHANGES_MAX);
+        let now = step.now;
+        let changes_end = step.changes.len() + CHANGES_MAX;
         self.extend_after_stall(now);
         self.end_due_freezes(step);
         for _ in 0..self.config.batch_max {
-            let Some(&(at, timer)) = self.timers.entries.first() else {
+            let Some(TimerEntry { at, timer }) = self.timers.first() else {
                 break;
             };
             if at > now || step.grant_count >= self.config.batch_max || step.changes.len() >= changes_end {
@@ -30,14 +35,14 @@ impl Shard {
             }
         }
         for _ in 0..self.config.batch_max {
-            if self.ends.first_key_value().is_none_or(|(_, (_, until))| *until > now) {
+            if self.ends.first_key_value().is_none_or(|(_, end)| end.forget_at > now) {
                 break;
             }
             self.forget_oldest_end(step);
         }
         if let Some(key) = self.grant_backlog.pop_front() {
             self.keys[key].is_in_backlog = false;
-            self.grant_or_remove_key(key, true, step);
+            self.grant_or_remove_key(key, GrantCause::Handoff, step);
         }
     }
 
@@ -47,23 +52,25 @@ impl Shard {
     /// leases that have expired meanwhile are extended by half of their TTL, so that messages that have already arrived are
     /// processed first.
     fn extend_after_stall(&mut self, now: Time) {
-        let Some(&(first, _)) = self.timers.entries.first() else {
+        let Some(first) = self.timers.first() else {
             return;
         };
         // The server may still be handling the timers of an earlier stall, which are not extended again.
-        if now.since(first) <= self.config.stall_threshold || first <= self.stall_handled_until {
+        if now.since(first.at) <= self.config.stall_threshold || first.at <= self.stall_handled_until {
             return;
         }
         self.stall_handled_until = now;
         for position in 0..self.timers.entries.len() {
-            if let (at, Timer::Ticket(_, index)) = self.timers.entries[position]
-                && at <= now
+            let entry = self.timers.entries[position];
+            if let Timer::Ticket(_, index) = entry.timer
+                && entry.at <= now
             {
                 self.extend_lease(index, now);
             }
         }
     }
 
+    /// After a stall, gives a holder half of its TTL if its lease is over, and a full `ack_timeout` if it has not acknowledged its grant.
     fn extend_lease(&mut self, index: TicketIndex, now: Time) {
         let ticket = &mut self.tickets[index];
         let extended_end = now.after(ticket.ttl / 2);
@@ -82,8 +89,10 @@ impl Shard {
         }
     }
 
+    /// Ends a wait if its timeout is reached, or if its client has not returned in time.
     fn handle_wait_timer(&mut self, index: TicketIndex, step: &mut Step) {
-        let (now, ticket) = (step.now, &self.tickets[index]);
+        let now = step.now;
+        let ticket = &self.tickets[index];
         let key = ticket.key;
         let is_gone = |claim: &Claim| claim.stream.is_none() && claim.kept_until <= now;
         if ticket.wait.timeout_at <= now {
@@ -93,10 +102,11 @@ impl Shard {
         } else {
             // The queue may have waited long enough for this client, so that the next ticket can be granted.
             self.arm_ticket_timer(index, now);
-            self.grant_waiters(key, false, step);
+            self.grant_waiters(key, GrantCause::Other, step);
         }
     }
 
+    /// Ends a hold or some of its claims if they are over, and sends `Expiring` if it is due. If the hold continues, the timer is set again.
     fn handle_hold_timer(&mut self, index: TicketIndex, step: &mut Step) {
         let now = step.now;
         // The lease starts when the grant is sent, which sets a new timer.
@@ -110,27 +120,31 @@ impl Shard {
         let ticket = &mut self.tickets[index];
         if ticket.expiring_at(now) <= now {
             let left = ticket.lease_left(now);
-            ticket.hold.iter_mut().for_each(|hold| hold.is_expiring_sent = true);
+            if let Some(hold) = &mut ticket.hold {
+                hold.is_expiring_sent = true;
+            }
             self.push_to_subscribers(index, || Event::Expiring { left }, |events| events.expiring, step);
         }
         self.arm_ticket_timer(index, now);
     }
 
+    /// Returns the index of a claim of a holder whose client is disconnected and has not returned in time.
     fn find_ended_claim(&self, index: TicketIndex, now: Time) -> Option<usize> {
         let ticket = &self.tickets[index];
         let has_ended = |claim: &Claim| claim.stream.is_none() && claim.end(ticket.hold()) <= now;
         ticket.claims.iter().position(has_ended)
     }
 
+    /// Ends the lock delays of a key that are over, and sends its updates if they are due.
     fn handle_key_timer(&mut self, key: KeyIndex, step: &mut Step) {
         let now = step.now;
-        let has_ended = self.end_lock_delays(key, |_, until| until <= now, step).is_some();
+        let has_ended = self.end_lock_delays(key, |delay| delay.until <= now, step).is_some();
         if self.keys[key].next_update_at.is_some_and(|at| at <= now) {
             self.push_updates(key, step);
         }
         self.arm_key_timer(key);
         if has_ended {
-            self.grant_or_remove_key(key, false, step);
+            self.grant_or_remove_key(key, GrantCause::Other, step);
         }
     }
 
@@ -140,22 +154,32 @@ impl Shard {
         let state = &mut self.keys[key];
         state.next_update_at = None;
         state.last_update_at = Some(step.now);
-        let (queue, holders, has_news) = (*state.queue, state.holders, core::mem::take(&mut state.has_news));
-        let (mut cursor, mut position) = (queue.head(), 0);
+        let has_news = core::mem::take(&mut state.has_news);
+        let waiters = state.queue.len();
+        let first_holder = state.holders.head();
+
+        let mut cursor = state.queue.head();
+        let mut position = 0;
         while let Some(index) = cursor {
-            if core::mem::replace(&mut self.tickets[index].wait.sent_position, position) != position || has_news {
+            let wait = &mut self.tickets[index].wait;
+            if wait.sent_position != position || has_news {
+                wait.sent_position = position;
                 let event = || Event::Queued(self.queued_event(index, position));
                 self.push_to_subscribers(index, event, |events| events.queue_updates, step);
             }
-            (cursor, position) = (TicketList::next(&self.tickets, index), position + 1);
+            cursor = TicketList::next(&self.tickets, index);
+            position += 1;
         }
-        let (mut cursor, waiters) = (holders.head(), queue.len());
+
+        let mut cursor = first_holder;
         while let Some(index) = cursor {
             if let Some(hold) = &mut self.tickets[index].hold
-                && core::mem::replace(&mut hold.sent_waiters, waiters) != waiters
-                && waiters > 0
+                && hold.sent_waiters != waiters
             {
-                self.push_to_subscribers(index, || Event::Contended { waiters }, |events| events.contended, step);
+                hold.sent_waiters = waiters;
+                if waiters > 0 {
+                    self.push_to_subscribers(index, || Event::Contended { waiters }, |events| events.contended, step);
+                }
             }
             cursor = TicketList::next(&self.tickets, index);
         }
@@ -184,6 +208,7 @@ impl Shard {
         self.timers.arm(Timer::Ticket(self.tickets[index].id, index), deadline);
     }
 
+    /// Returns the next time at which something happens to a ticket without a message from its client, or `NEVER`.
     fn ticket_deadline(&self, index: TicketIndex, now: Time) -> Time {
         let ticket = &self.tickets[index];
         let away = ticket.claims.iter().filter(|claim| claim.stream.is_none());
@@ -195,16 +220,18 @@ impl Shard {
         if hold.unsent_grants > 0 {
             return Time::NEVER;
         }
-        let claims = away.map(|claim| claim.end(hold)).min().unwrap_or(Time::NEVER);
-        ticket.hold_end(now).at.min(claims).min(ticket.expiring_at(now))
+        let first_claim_end = away.map(|claim| claim.end(hold)).min().unwrap_or(Time::NEVER);
+        ticket
+            .hold_end(now)
+            .at
+            .min(first_claim_end)
+            .min(ticket.expiring_at(now))
     }
 
+    /// Makes sure that a timer fires when the next lock delay of the key ends, or when its next updates are due.
     pub(crate) fn arm_key_timer(&mut self, key: KeyIndex) {
-        let lock_delays = self.keys[key].lock_delays.iter().map(|(_, until)| *until);
+        let lock_delays = self.keys[key].lock_delays.iter().map(|delay| delay.until);
         let deadline = lock_delays.chain(self.keys[key].next_update_at).min();
         self.timers.arm(Timer::Key(key), deadline.unwrap_or(Time::NEVER));
     }
 }
-
-/// Bound: if a step has more changes than this, the next step handles the remaining timers.
-const CHANGES_MAX: usize = 2_048;

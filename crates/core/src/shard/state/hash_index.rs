@@ -4,19 +4,38 @@ use hashbrown::HashTable;
 
 /// Finds values by the hash of the data that they refer to.
 #[derive(Debug, Default)]
-pub(crate) struct HashIndex<T>(pub HashTable<(u64, T)>);
+pub(crate) struct HashIndex<T> {
+    table: HashTable<Entry<T>>,
+}
+
+/// The hash is kept, so that the table can grow without the data that the value refers to.
+#[derive(Debug, PartialEq)]
+struct Entry<T> {
+    hash: u64,
+    value: T,
+}
 
 impl<T: Copy + PartialEq> HashIndex<T> {
+    pub(crate) fn len(&self) -> usize {
+        self.table.len()
+    }
+
+    /// Returns a value with this hash for which `matches` is true. Different data can have the same hash, so `matches` must compare it.
     pub(crate) fn find(&self, hash: u64, matches: impl Fn(T) -> bool) -> Option<T> {
-        self.0.find(hash, |it| it.0 == hash && matches(it.1)).map(|it| it.1)
+        let entry = self
+            .table
+            .find(hash, |entry| entry.hash == hash && matches(entry.value))?;
+        Some(entry.value)
     }
 
     pub(crate) fn insert(&mut self, hash: u64, value: T) {
-        self.0.insert_unique(hash, (hash, value), |it| it.0);
+        self.table
+            .insert_unique(hash, Entry { hash, value }, |entry| entry.hash);
     }
 
     pub(crate) fn remove(&mut self, hash: u64, value: T) {
-        if let Ok(entry) = self.0.find_entry(hash, |it| *it == (hash, value)) {
+        let wanted = Entry { hash, value };
+        if let Ok(entry) = self.table.find_entry(hash, |entry| *entry == wanted) {
             entry.remove();
         }
     }

@@ -13,7 +13,8 @@ use crate::types::{LockSpec, RequestId};
 /// Retries have the same key, owner and request id. A request without an id cannot be retried, so it is never found.
 #[derive(Clone, Copy)]
 pub(crate) struct RequestIdentity<'a> {
-    names: (&'a str, &'a str),
+    key: &'a str,
+    owner: &'a str,
     id: Option<RequestId>,
     pub hash: u64,
 }
@@ -24,9 +25,11 @@ impl Shard {
     }
 
     pub(crate) fn identity<'a>(&self, key: &'a str, owner: &'a str, id: Option<RequestId>) -> RequestIdentity<'a> {
-        let names = (key, owner);
-        let hash = id.map_or(0, |id| self.hash((names, u128::from_le_bytes(id.0))));
-        RequestIdentity { names, id, hash }
+        let hash = match id {
+            Some(RequestId(bytes)) => self.hash((key, owner, u128::from_le_bytes(bytes))),
+            None => 0,
+        };
+        RequestIdentity { key, owner, id, hash }
     }
 
     pub(crate) fn identity_of<'a>(&self, spec: &'a LockSpec) -> RequestIdentity<'a> {
@@ -37,20 +40,25 @@ impl Shard {
     #[inline]
     pub(crate) fn find_request(&self, request: RequestIdentity<'_>) -> Option<(TicketIndex, usize)> {
         let id = request.id?;
-        let is_same = |spec: &LockSpec| spec.request_id == Some(id) && (&*spec.key, &*spec.owner) == request.names;
-        let claim = |index: TicketIndex| self.tickets[index].claims.iter().position(|it| is_same(&it.spec));
-        let index = self.live_requests.find(request.hash, |it| claim(it).is_some())?;
-        Some((index, claim(index)?))
+        let is_same =
+            |spec: &LockSpec| spec.request_id == Some(id) && *spec.key == *request.key && *spec.owner == *request.owner;
+        let find_claim = |index: TicketIndex| self.tickets[index].claims.iter().position(|claim| is_same(&claim.spec));
+        let index = self
+            .live_requests
+            .find(request.hash, |index| find_claim(index).is_some())?;
+        let claim_index = find_claim(index)?;
+        Some((index, claim_index))
     }
 
     /// Returns the remembered end of a request.
     pub(crate) fn find_end(&self, request: RequestIdentity<'_>) -> Option<&EndRecord> {
         let id = request.id?;
-        let is_same = |end: &EndRecord| end.request_id == Some(id) && (&*end.key, &*end.owner) == request.names;
+        let is_same =
+            |end: &EndRecord| end.request_id == Some(id) && *end.key == *request.key && *end.owner == *request.owner;
         let number = self
             .ended_requests
-            .find(request.hash, |it| is_same(&self.ends[&it].0))?;
-        Some(&self.ends[&number].0)
+            .find(request.hash, |number| is_same(&self.ends[&number].record))?;
+        Some(&self.ends[&number].record)
     }
 
     pub(crate) fn find_key(&self, name: &str) -> Option<KeyIndex> {
@@ -66,7 +74,9 @@ impl Shard {
         }
         let key = self.keys.insert(Key::new(name.clone(), hash));
         self.keys_by_name.insert(hash, key);
-        if let Some(older) = self.unsorted_keys[key % UNSORTED_KEYS].replace(key) {
+        // Most keys are removed soon, so a key is only sorted when a newer one needs its place among the unsorted ones.
+        let place = &mut self.unsorted_keys[key % UNSORTED_KEYS];
+        if let Some(older) = place.replace(key) {
             self.sorted_keys.insert(self.keys[older].name.clone(), older);
         }
         key
@@ -74,10 +84,10 @@ impl Shard {
 
     pub(crate) fn remove_key(&mut self, key: KeyIndex) {
         self.keys_by_name.remove(self.keys[key].hash, key);
-        if self.unsorted_keys[key % UNSORTED_KEYS]
-            .take_if(|it| *it == key)
-            .is_none()
-        {
+        let place = &mut self.unsorted_keys[key % UNSORTED_KEYS];
+        if *place == Some(key) {
+            *place = None;
+        } else {
             self.sorted_keys.remove(&self.keys[key].name);
         }
         self.keys.try_remove(key);
@@ -85,14 +95,20 @@ impl Shard {
 
     /// Returns at most `limit` keys that start with `prefix` and are greater than `after`, in byte order.
     pub(crate) fn page_of_keys(&self, prefix: &str, after: Option<&str>, limit: usize) -> Vec<&Key> {
-        let start = after
-            .filter(|after| *after >= prefix)
-            .map_or(Bound::Included(prefix), Bound::Excluded);
+        let start = match after {
+            Some(after) if after >= prefix => Bound::Excluded(after),
+            _ => Bound::Included(prefix),
+        };
         let is_wanted = |key: &&Key| key.name.starts_with(prefix) && after.is_none_or(|after| *key.name > *after);
         let sorted = self.sorted_keys.range::<str, _>((start, Bound::Unbounded));
         let sorted = sorted.map(|(_, &key)| &self.keys[key]).take_while(is_wanted);
         let mut page: Vec<&Key> = sorted.take(limit).collect();
-        let last = page.last().copied().filter(|_| page.len() == limit);
+        // If the page is full, only the unsorted keys before its last one can still belong to it.
+        let last = if page.len() == limit {
+            page.last().copied()
+        } else {
+            None
+        };
         let unsorted = self.unsorted_keys.iter().flatten().map(|&key| &self.keys[key]);
         page.extend(unsorted.filter(|key| last.is_none_or(|last| key.name < last.name) && is_wanted(key)));
         page.sort_by_key(|key| &key.name);

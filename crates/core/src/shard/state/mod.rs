@@ -20,7 +20,7 @@ use smallvec::SmallVec;
 use crate::control::Promotion;
 use crate::job::Job;
 use crate::options::RequestOptions;
-use crate::record::{ActivePeriod, ClaimRecord, DelayRecord, HoldRecord, TicketRecord};
+use crate::record::{ActivePeriod, ClaimRecord, DelayRecord, EndRecord, HoldRecord, TicketRecord};
 use crate::shard::state::queue::Queue;
 use crate::shard::state::ticket_list::{Links, TicketList};
 use crate::types::{EventOptions, LockSpec, Mode, Outcome, Stream, StreamKind, TicketId, Time, Token};
@@ -46,8 +46,8 @@ pub(crate) struct Key {
     pub holders_by_owner: BTreeMap<(Arc<str>, Token), TicketIndex>,
     /// The sum of what all holders and lock delays occupy, so that a grant does not have to iterate over them.
     pub occupied: Occupancy,
-    /// The ended holds that still occupy their modes, because of their `lock_delay` or `min_hold`, and the end of each delay (T5).
-    pub lock_delays: Vec<(DelayRecord, Time)>,
+    /// The ended holds that still occupy their modes, because of their `lock_delay` or `min_hold` (T5).
+    pub lock_delays: Vec<LockDelay>,
     /// The capacity of all permit tickets of the key. Only valid while `permit_tickets` is not zero.
     pub capacity: u32,
     /// The number of waiters and holders in the mode `Permits`.
@@ -58,8 +58,7 @@ pub(crate) struct Key {
     pub last_promotion: Option<Arc<Promotion>>,
     /// True if the next updates go to all waiters that have requested them, because of a freeze or a promotion.
     pub has_news: bool,
-    /// The outcome of the previous hold, and the highest ticket that may receive it (G5).
-    pub outcome: Option<(Outcome, u64)>,
+    pub outcome: Option<PendingOutcome>,
     /// The number of claims that receive `Queued` or `Contended` updates. If it is zero, no updates are scheduled.
     pub update_subscribers: u32,
     /// The time of the last updates.
@@ -105,13 +104,35 @@ impl Key {
     }
 
     pub(crate) fn is_slot_taken(&self, slot: u32) -> bool {
-        self.permit_slots.as_ref().is_some_and(|it| it.is_taken(slot))
+        self.permit_slots.as_ref().is_some_and(|slots| slots.is_taken(slot))
     }
 
     /// Returns true if the key can be removed (Q4).
     pub(crate) fn is_idle(&self) -> bool {
         self.queue.is_empty() && self.holders.is_empty() && self.lock_delays.is_empty() && !self.is_in_backlog
     }
+}
+
+/// An ended hold that still keeps its key locked (T5).
+#[derive(Debug)]
+pub(crate) struct LockDelay {
+    pub record: DelayRecord,
+    pub until: Time,
+}
+
+/// The outcome of the previous hold of a key, which the next holder receives (G5).
+#[derive(Clone, Debug)]
+pub(crate) struct PendingOutcome {
+    pub outcome: Outcome,
+    /// The highest ticket that may receive it. Later tickets have joined the queue after the hold had ended.
+    pub last_ticket: u64,
+}
+
+/// The end of a request, which is kept to answer its retries (I1).
+#[derive(Debug)]
+pub(crate) struct RememberedEnd {
+    pub record: EndRecord,
+    pub forget_at: Time,
 }
 
 /// The sum of what holders and lock delays occupy, by mode.
@@ -168,13 +189,14 @@ impl Occupancy {
 pub(crate) struct PermitSlots {
     /// The free numbers below `end`.
     free: BTreeSet<u32>,
+    /// Numbers below this one are taken unless they are in `free`. The others are free unless they are in `taken`.
     end: u32,
-    /// The numbers from `end` on that are taken. So taking a high one does not depend on how many are below it.
+    /// The numbers from `end` on that are taken. With this set, taking a high number does not add all lower ones to `free`.
     taken: BTreeSet<u32>,
 }
 
 impl PermitSlots {
-    /// Without a pool, holders get this number, so all numbers are below the capacity.
+    /// Returns the lowest number that is not taken. Without a pool, holders get this one, so all numbers are below the capacity.
     pub(crate) fn lowest_free(&mut self) -> u32 {
         while self.taken.remove(&self.end) {
             self.end += 1;
@@ -183,7 +205,7 @@ impl PermitSlots {
     }
 
     fn is_taken(&self, slot: u32) -> bool {
-        self.taken.contains(&slot) || slot < self.end && !self.free.contains(&slot)
+        self.taken.contains(&slot) || (slot < self.end && !self.free.contains(&slot))
     }
 
     /// Takes a number, which must be free.
@@ -211,6 +233,7 @@ impl<T> Spares<T> {
         Self(SmallVec::new())
     }
 
+    /// Puts the value into a spare box, or into a new one if there is none.
     #[inline]
     pub(crate) fn boxed(&mut self, value: T) -> Box<T> {
         let Some(mut spare) = self.0.pop() else {
@@ -220,6 +243,7 @@ impl<T> Spares<T> {
         spare
     }
 
+    /// Keeps a box for reuse, unless there are enough.
     pub(crate) fn keep(&mut self, unused: Box<T>) {
         if self.0.len() < self.0.inline_size() {
             self.0.push(unused);
@@ -246,10 +270,11 @@ pub(crate) struct Ticket {
     pub wait: Wait,
     /// Only set for holders. It is boxed because most tickets of a long queue are waiters.
     pub hold: Option<Box<Hold>>,
+    /// The neighbours in the queue or among the holders of the key, and those among all holders of the shard.
     pub links: [Links; 2],
     /// The option of the request that created the ticket. The hold then ends at `wait.timeout_at`, and has no lease (T8).
     pub is_manual: bool,
-    /// The same for a job (R1).
+    /// Set if the hold is recorded as a run (R1).
     pub job: Option<Arc<Job>>,
     pub promotion: Option<Arc<Promotion>>,
     /// The latest active period in which the client has sent a message for this ticket, or was granted the lock (T4).
@@ -273,9 +298,10 @@ impl Ticket {
     #[inline]
     pub(crate) fn place(&self) -> i64 {
         // Bound: all numbers are below 2^53.
-        self.promotion
-            .as_ref()
-            .map_or(self.order.cast_signed(), |it| -it.number.cast_signed())
+        match &self.promotion {
+            Some(promotion) => -promotion.number.cast_signed(),
+            None => self.order.cast_signed(),
+        }
     }
 
     /// Returns `None` for a waiter.
@@ -291,6 +317,11 @@ impl Ticket {
     /// Returns true if at least one claim has an open stream, or the ticket needs none.
     pub(crate) fn is_connected(&self) -> bool {
         self.claims.iter().any(|claim| claim.stream.is_some()) || self.is_manual
+    }
+
+    /// Returns true if the client is disconnected, and the queue has waited for it long enough (Q2).
+    pub(crate) fn is_skipped(&self, now: Time) -> bool {
+        !self.is_connected() && self.wait.skip_at.is_some_and(|until| until <= now)
     }
 
     #[inline]
@@ -337,7 +368,7 @@ pub(crate) struct Claim {
     /// For a claim without a stream, the time until which it is kept. `NEVER` for a claim with a stream, and for a hold with the
     /// policy LEASE.
     pub kept_until: Time,
-    /// Set for each stream.
+    /// The options of the request that was attached last.
     pub options: RequestOptions,
 }
 
@@ -379,6 +410,17 @@ pub(crate) struct Wait {
     pub withdrawn_token: Token,
     /// The position in the last `Queued` event that was sent.
     pub sent_position: u64,
+}
+
+impl Wait {
+    pub(crate) fn new(now: Time, timeout: Option<Duration>, away_wait: Duration) -> Self {
+        Self {
+            since: now,
+            timeout_at: timeout.map_or(Time::NEVER, |timeout| now.after(timeout)),
+            away_wait_left: away_wait,
+            ..Self::default()
+        }
+    }
 }
 
 /// The additional state of a ticket that holds the lock.

@@ -10,7 +10,7 @@ use crate::shard::state::ticket_list::{Link, TicketList};
 use crate::shard::state::{Ticket, TicketIndex};
 use crate::types::Time;
 
-/// Bound: positions in a queue of up to this length are counted.
+/// Bound: in a queue of up to this length, a position is found by counting. Longer queues use an index.
 const COUNTED_MAX: u64 = 32;
 
 type Tickets = Slab<Box<Ticket>>;
@@ -23,7 +23,7 @@ pub(crate) struct Queue {
     newest: Link,
     /// The queue is known to skip this waiter and all that are ahead of it, except those that have `returned` (Q2).
     last_skipped: Link,
-    /// Few keys need them.
+    /// Created on first use, because few keys need them.
     indexes: Option<Box<Indexes>>,
 }
 
@@ -62,8 +62,12 @@ impl Queue {
         if ticket.spec.newest {
             self.newest = Link::to(Some(index));
         }
-        if let Some(Indexes { orders, .. }) = self.indexes.as_deref_mut().filter(|it| !it.orders.is_empty()) {
-            orders.insert(orders.partition_point(|it| *it < ticket.place()), ticket.place());
+        if let Some(Indexes { orders, .. }) = self.indexes.as_deref_mut()
+            && !orders.is_empty()
+        {
+            let place = ticket.place();
+            let position = orders.partition_point(|other| *other < place);
+            orders.insert(position, place);
         }
     }
 
@@ -71,7 +75,8 @@ impl Queue {
     pub(crate) fn remove(&mut self, tickets: &mut Tickets, index: TicketIndex) {
         if self.len() == 1 {
             self.list.remove(tickets, index);
-            return *self = Self::default();
+            *self = Self::default();
+            return;
         }
         if self.newest.get() == Some(index) {
             self.newest = Link::default();
@@ -80,8 +85,10 @@ impl Queue {
             self.last_skipped = Link::to(TicketList::previous(tickets, index));
         }
         if let Some(Indexes { orders, returned }) = self.indexes.as_deref_mut() {
-            returned.remove(&tickets[index].place());
-            orders.remove(orders.partition_point(|it| *it < tickets[index].place()));
+            let place = tickets[index].place();
+            returned.remove(&place);
+            let position = orders.partition_point(|other| *other < place);
+            orders.remove(position);
         }
         self.list.remove(tickets, index);
     }
@@ -97,9 +104,10 @@ impl Queue {
         }
         let orders = &mut self.indexes.get_or_insert_default().orders;
         if orders.is_empty() {
-            orders.extend(self.list.iter(tickets).map(|(_, it)| it.place()));
+            orders.extend(self.list.iter(tickets).map(|(_, ticket)| ticket.place()));
         }
-        orders.partition_point(|it| *it < tickets[index].place()) as u64
+        let place = tickets[index].place();
+        orders.partition_point(|other| *other < place) as u64
     }
 
     /// Returns the first waiter that is not known to be skipped.
@@ -108,41 +116,53 @@ impl Queue {
         let Some(last) = self.last_skipped.get() else {
             return self.head();
         };
-        let returned = self.indexes.as_ref().and_then(|it| it.returned.values().next());
+        let returned = self
+            .indexes
+            .as_ref()
+            .and_then(|indexes| indexes.returned.values().next());
         returned.copied().or(TicketList::next(tickets, last))
     }
 
-    /// Records that the waiter that [`after_skipped`](Self::after_skipped) has returned is skipped, too.
+    /// Records that the queue skips one more waiter. `index` must be the result of [`after_skipped`](Self::after_skipped).
     pub(crate) fn skip(&mut self, index: TicketIndex) {
-        if self.indexes.as_mut().and_then(|it| it.returned.pop_first()).is_none() {
+        // That waiter is either the first one whose client had returned, or the one behind `last_skipped`.
+        let first_returned = self.indexes.as_mut().and_then(|indexes| indexes.returned.pop_first());
+        if first_returned.is_none() {
             self.last_skipped = Link::to(Some(index));
         }
     }
 
-    /// Call this when the client of a waiter has returned.
+    /// Makes the queue consider a skipped waiter again. Call this when its client has returned.
     pub(crate) fn stop_skipping(&mut self, tickets: &Tickets, index: TicketIndex) {
-        let (last, order) = (self.last_skipped.get(), tickets[index].place());
-        if last.is_some_and(|last| order <= tickets[last].place()) {
-            self.indexes.get_or_insert_default().returned.insert(order, index);
+        let place = tickets[index].place();
+        if let Some(last) = self.last_skipped.get()
+            && place <= tickets[last].place()
+        {
+            self.indexes.get_or_insert_default().returned.insert(place, index);
         }
     }
 
     /// Panics if an index does not match the list.
     pub(crate) fn check_indexes(&self, tickets: &Tickets, now: Time) {
-        let newest = self.iter(tickets).filter(|(_, it)| it.spec.newest).map(|it| it.0);
+        let newest = self
+            .iter(tickets)
+            .filter(|(_, ticket)| ticket.spec.newest)
+            .map(|(index, _)| index);
         assert!(newest.eq(self.newest()), "only one request with `newest` may wait (Q6)");
         let first = self.after_skipped(tickets);
-        let mut skipped = self.iter(tickets).take_while(|it| Some(it.0) != first);
-        assert!(skipped.all(|it| it.1.is_skipped(now)), "a waiter is skipped too early");
+        let mut skipped = self.iter(tickets).take_while(|(index, _)| Some(*index) != first);
+        assert!(
+            skipped.all(|(_, ticket)| ticket.is_skipped(now)),
+            "a waiter is skipped too early"
+        );
         let Some(Indexes { orders, returned }) = self.indexes.as_deref() else {
             return;
         };
-        assert!(orders.is_empty() || orders.iter().copied().eq(self.iter(tickets).map(|it| it.1.place())));
-        let last = self.last_skipped.get().map_or(i64::MIN, |it| tickets[it].place());
-        assert!(
-            returned
-                .iter()
-                .all(|(order, it)| *order <= last && tickets[*it].place() == *order)
-        );
+        let places = self.iter(tickets).map(|(_, ticket)| ticket.place());
+        assert!(orders.is_empty() || orders.iter().copied().eq(places));
+        let last_place = self.last_skipped.get().map_or(i64::MIN, |last| tickets[last].place());
+        for (&place, &index) in returned {
+            assert!(place <= last_place && tickets[index].place() == place);
+        }
     }
 }

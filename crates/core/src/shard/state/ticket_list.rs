@@ -63,7 +63,7 @@ impl<const LINKS: usize> TicketList<LINKS> {
     pub(crate) fn insert_by_order(&mut self, tickets: &mut Slab<Box<Ticket>>, index: TicketIndex) {
         let ahead = self
             .iter(tickets)
-            .take_while(|(_, it)| it.place() < tickets[index].place());
+            .take_while(|(_, ticket)| ticket.place() < tickets[index].place());
         let before = ahead.last().map(|(index, _)| index);
         self.insert_after(tickets, before, index);
     }
@@ -71,12 +71,11 @@ impl<const LINKS: usize> TicketList<LINKS> {
     #[inline]
     pub(crate) fn remove(&mut self, tickets: &mut Slab<Box<Ticket>>, index: TicketIndex) {
         let links = core::mem::take(&mut tickets[index].links[LINKS]);
-        let (prev, next) = (links.prev.get(), links.next.get());
-        match prev {
+        match links.prev.get() {
             Some(prev) => tickets[prev].links[LINKS].next = links.next,
             None => self.head = links.next,
         }
-        match next {
+        match links.next.get() {
             Some(next) => tickets[next].links[LINKS].prev = links.prev,
             None => self.tail = links.prev,
         }
@@ -102,15 +101,19 @@ impl<const LINKS: usize> TicketList<LINKS> {
         })
     }
 
+    /// Inserts a ticket behind `before`, or at the head if that is `None`.
     #[inline]
     fn insert_after(&mut self, tickets: &mut Slab<Box<Ticket>>, before: Option<TicketIndex>, index: TicketIndex) {
-        let next = match before {
-            Some(before) => core::mem::replace(&mut tickets[before].links[LINKS].next, Link::to(Some(index))).get(),
-            None => core::mem::replace(&mut self.head, Link::to(Some(index))).get(),
+        let link = Link::to(Some(index));
+        let forward_link = match before {
+            Some(before) => &mut tickets[before].links[LINKS].next,
+            None => &mut self.head,
         };
+        let next = forward_link.get();
+        *forward_link = link;
         match next {
-            Some(next) => tickets[next].links[LINKS].prev = Link::to(Some(index)),
-            None => self.tail = Link::to(Some(index)),
+            Some(next) => tickets[next].links[LINKS].prev = link,
+            None => self.tail = link,
         }
         tickets[index].links[LINKS] = Links {
             prev: Link::to(before),

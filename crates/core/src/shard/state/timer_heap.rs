@@ -16,6 +16,7 @@ pub(crate) enum Timer {
 }
 
 impl Timer {
+    /// Returns the index of this timer in `TimerHeap::positions`. Tickets have the even ones, and keys the odd ones.
     fn slot(self) -> usize {
         match self {
             Self::Ticket(_, index) => 2 * index,
@@ -24,59 +25,91 @@ impl Timer {
     }
 }
 
+/// A timer with the time at which it fires. Entries are ordered by this time first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct TimerEntry {
+    pub at: Time,
+    pub timer: Timer,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct TimerHeap {
     /// Invariant: no entry is less than its parent, so the first one fires next.
-    pub entries: Vec<(Time, Timer)>,
-    /// By the slot of a timer: its position in `entries`, if it is set.
+    pub entries: Vec<TimerEntry>,
+    /// For the slot of each timer, its position in `entries`. The value is outdated if the timer is not set.
     positions: Vec<u32>,
 }
 
 impl TimerHeap {
+    /// Returns the entry that fires next.
+    #[inline]
+    pub(crate) fn first(&self) -> Option<TimerEntry> {
+        self.entries.first().copied()
+    }
+
+    /// Returns the position of a timer in `entries`, or `None` if it is not set.
     pub(crate) fn position(&self, timer: Timer) -> Option<usize> {
         let position = *self.positions.get(timer.slot())? as usize;
-        (self.entries.get(position)?.1 == timer).then_some(position)
+        let entry = self.entries.get(position)?;
+        (entry.timer == timer).then_some(position)
     }
 
     /// Makes sure that the timer fires no later than `deadline`. An earlier time stays.
     pub(crate) fn arm(&mut self, timer: Timer, deadline: Time) {
+        let entry = TimerEntry { at: deadline, timer };
         match self.position(timer) {
-            Some(position) if deadline < self.entries[position].0 => self.settle(position, (deadline, timer)),
+            Some(position) if deadline < self.entries[position].at => self.settle(position, entry),
             None if deadline != Time::NEVER => {
-                self.positions.resize(self.positions.len().max(timer.slot() + 1), 0);
-                self.entries.push((deadline, timer));
-                self.settle(self.entries.len() - 1, (deadline, timer));
+                let slots = self.positions.len().max(timer.slot() + 1);
+                self.positions.resize(slots, 0);
+                self.entries.push(entry);
+                self.settle(self.entries.len() - 1, entry);
             }
             _ => {}
         }
     }
 
     pub(crate) fn cancel(&mut self, timer: Timer) {
+        // The last entry fills the gap, unless it is the cancelled one.
         if let Some(position) = self.position(timer)
-            && let Some(last) = self.entries.pop().filter(|last| last.1 != timer)
+            && let Some(last) = self.entries.pop()
+            && last.timer != timer
         {
             self.settle(position, last);
         }
     }
 
-    /// Replaces the entry at `free`, and restores the invariant.
-    fn settle(&mut self, mut free: usize, entry: (Time, Timer)) {
-        loop {
-            let parent = free
-                .checked_sub(1)
-                .map(|it| it / 2)
-                .filter(|&it| entry < self.entries[it]);
-            let children = 2 * free + 1..self.entries.len().min(2 * free + 3);
-            let child = || {
-                children
-                    .min_by_key(|&it| &self.entries[it])
-                    .filter(|&it| self.entries[it] < entry)
-            };
-            let next = parent.or_else(child);
-            self.entries[free] = next.map_or(entry, |next| self.entries[next]);
-            self.positions[self.entries[free].1.slot()] = free as u32;
-            let Some(next) = next else { return };
+    /// Replaces the entry at `free` by `entry`, and moves that up or down until the invariant is restored.
+    fn settle(&mut self, mut free: usize, entry: TimerEntry) {
+        while let Some(next) = self
+            .later_parent(free, entry)
+            .or_else(|| self.earlier_child(free, entry))
+        {
+            self.put(free, self.entries[next]);
             free = next;
         }
+        self.put(free, entry);
+    }
+
+    /// Returns the parent of a position, if it fires after `entry`.
+    #[inline]
+    fn later_parent(&self, position: usize, entry: TimerEntry) -> Option<usize> {
+        let parent = position.checked_sub(1)? / 2;
+        (entry < self.entries[parent]).then_some(parent)
+    }
+
+    /// Returns the earlier one of the children of a position, if it fires before `entry`.
+    #[inline]
+    fn earlier_child(&self, position: usize, entry: TimerEntry) -> Option<usize> {
+        let first_child = 2 * position + 1;
+        let children = first_child..self.entries.len().min(first_child + 2);
+        let child = children.min_by_key(|&child| &self.entries[child])?;
+        (self.entries[child] < entry).then_some(child)
+    }
+
+    #[inline]
+    fn put(&mut self, position: usize, entry: TimerEntry) {
+        self.entries[position] = entry;
+        self.positions[entry.timer.slot()] = position as u32;
     }
 }
