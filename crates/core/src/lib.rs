@@ -17,17 +17,146 @@
 //!
 //! # How to use a shard
 //!
-//! 1. Create it with [`Shard::recover`] from the records in the store. A new store has no records.
-//! 2. Call [`Shard::apply`] for each command, and [`Shard::expire_due`] as soon as [`Shard::next_deadline`] is reached. Both
-//!    return a [`Step`].
-//! 3. Commit all [`Step::changes`] of the step atomically. Further commands may be applied during the commit.
-//! 4. Pass the step to [`Shard::release`], in the order in which the steps were created. It sends the events and starts the
-//!    leases of new grants.
-//! 5. Send the [`Step::reply`] to the client.
+//! 1. Create it with [`Shard::recover`] from the [`Records`](record::Records) in the store. A new store has none. Then call
+//!    [`Shard::restore_extras`] with the freezes, pools, runs and other [`ShardExtras`](record::ShardExtras), and
+//!    [`Shard::restore_manual_ends`] if operators take locks by hand.
+//! 2. Keep one [`Step`], which collects the output of the shard. Pass it to [`Shard::apply_with_options`] for each command, or to
+//!    a method for operators such as [`Shard::set_freezes`]. As soon as [`Shard::next_deadline`] is reached, call
+//!    [`Shard::apply_into`] without a command. Each of these calls adds one step. While [`Shard::has_jobs`] is true, call
+//!    [`Shard::set_unix_seconds`] before it.
+//! 3. Call [`Step::take_changes`], and commit both of its results atomically: the changes and their [`Extra`](record::Extra)s. A
+//!    store that only keeps [`Step::changes`] loses freezes, pools, runs, promotions and revokes. A commit may contain several
+//!    steps, but never a part of one. Further commands may be applied during the commit.
+//! 4. Call [`Shard::release_with_details`] once for each committed step. It sends the events of the oldest step, and starts the
+//!    leases of its grants.
+//! 5. Send the reply from step 2 to the client.
 //!
 //! Nothing that a step has changed may become visible before step 4, neither in a reply nor in the result of a read such as
 //! [`Shard::get`]. If a commit fails or its outcome is unknown, drop the shard and continue with step 1. The clients whose
 //! streams are still open then follow their tickets again by [`Command::Reattach`].
+//!
+//! # Example
+//!
+//! A client takes a lock, and an operator freezes a prefix. After a restart, the new shard has both.
+//!
+//! ```
+//! use core::time::Duration;
+//! use std::collections::BTreeMap;
+//! use std::sync::Arc;
+//!
+//! use ticketlock_core::command::{LockRequest, TryReply};
+//! use ticketlock_core::control::{ActiveFreeze, Freeze, Scope};
+//! use ticketlock_core::options::RequestOptions;
+//! use ticketlock_core::record::{Change, Extra, Records, ShardExtras, TicketExtras};
+//! use ticketlock_core::types::{LockSpec, TicketId, Time};
+//! use ticketlock_core::{Command, Config, Reply, Shard, Step};
+//!
+//! /// A store in memory. A real one writes each commit to a disk, atomically.
+//! #[derive(Default)]
+//! struct Store {
+//!     records: Records,
+//!     ticket_extras: BTreeMap<TicketId, TicketExtras>,
+//!     /// The freezes, pools, runs and releases of members, by their numbers.
+//!     other_extras: BTreeMap<u64, Extra>,
+//! }
+//!
+//! impl Store {
+//!     fn commit(&mut self, changes: Vec<Change>, extras: Vec<(usize, Extra)>) {
+//!         let mut extras_by_change = BTreeMap::new();
+//!         for (change_index, extra) in extras {
+//!             match extra {
+//!                 Extra::Ticket(extras) => {
+//!                     extras_by_change.insert(change_index, extras);
+//!                 }
+//!                 Extra::Delete(number) => {
+//!                     self.other_extras.remove(&number);
+//!                 }
+//!                 extra => {
+//!                     let number = extra.inserted_number().expect("all others insert a record");
+//!                     self.other_extras.insert(number, extra);
+//!                 }
+//!             }
+//!         }
+//!         let records = &mut self.records;
+//!         for (index, change) in changes.into_iter().enumerate() {
+//!             match change {
+//!                 Change::Mark(mark) => records.mark = mark,
+//!                 Change::PutTicket(record) => {
+//!                     // The extras of a ticket are replaced and deleted with its record.
+//!                     let extras = extras_by_change.remove(&index).unwrap_or_default();
+//!                     self.ticket_extras.insert(record.ticket, extras);
+//!                     records.tickets.retain(|stored| stored.ticket != record.ticket);
+//!                     records.tickets.push(*record);
+//!                 }
+//!                 Change::DeleteTicket(ticket, _) => {
+//!                     self.ticket_extras.remove(&ticket);
+//!                     records.tickets.retain(|stored| stored.ticket != ticket);
+//!                 }
+//!                 Change::PutOutcome(record) => {
+//!                     records.outcomes.retain(|stored| stored.key != record.key);
+//!                     records.outcomes.push(record);
+//!                 }
+//!                 Change::DeleteOutcome(key) => records.outcomes.retain(|stored| stored.key != key),
+//!                 Change::PutEnd(record) => records.ends.push(record),
+//!                 Change::DeleteEnd(number) => records.ends.retain(|stored| stored.number != number),
+//!                 Change::PutDelay(record) => records.delays.push(record),
+//!                 Change::DeleteDelay(token) => records.delays.retain(|stored| stored.token != token),
+//!             }
+//!         }
+//!     }
+//!
+//!     fn recover(&self, now: Time, unix_time: Duration) -> Shard {
+//!         let mut shard = Shard::recover(Config::default(), self.records.clone(), now);
+//!         let mut extras = ShardExtras::default();
+//!         extras.tickets = self.ticket_extras.clone().into_iter().collect();
+//!         extras.records = self.other_extras.values().cloned().collect();
+//!         shard.restore_extras(extras, unix_time);
+//!         shard
+//!     }
+//! }
+//!
+//! // The caller reads both clocks: a monotonic one, and the wall clock.
+//! let now = Time(0);
+//! let unix_time = Duration::from_secs(1_800_000_000);
+//!
+//! // 1. Recover the shard from the empty store.
+//! let mut store = Store::default();
+//! let mut shard = store.recover(now, unix_time);
+//!
+//! // 2. Add two steps: a lock and a freeze.
+//! let mut steps = Step::default();
+//! let request = LockRequest::new(LockSpec::exclusive("backup", "alice"), Duration::from_secs(30));
+//! let command = request.with(RequestOptions::default()).map(|lock| Command::TryLock(Box::new(lock)));
+//! let reply = shard.apply_with_options(command, now, &mut steps);
+//!
+//! let mut freeze = Freeze::default();
+//! freeze.scope = Scope::new("deploy/", false);
+//! freeze.duration = Duration::from_secs(3_600);
+//! freeze.unix_time = unix_time;
+//! let freeze = ActiveFreeze::new(Arc::new(freeze), unix_time, now);
+//! shard.set_freezes(&[freeze], now, &mut steps);
+//!
+//! // 3. Commit the changes together with their extras.
+//! let (changes, extras) = steps.take_changes(steps.changes.len());
+//! store.commit(changes, extras);
+//!
+//! // 4. Release both steps. A server sends the effects to streams and watchers.
+//! let mut effects = Vec::new();
+//! for _ in 0..2 {
+//!     shard.release_with_details(&mut steps, || now, |effect, _details| effects.push(effect));
+//! }
+//! assert_eq!(effects.len(), 1, "the watchers are told about the grant");
+//!
+//! // 5. Only now may the client receive its token.
+//! let Reply::TryLock(Ok(TryReply::Granted(granted))) = reply else {
+//!     panic!("the key was free");
+//! };
+//!
+//! // The server is restarted five seconds later.
+//! let shard = store.recover(now, unix_time + Duration::from_secs(5));
+//! assert!(shard.check_token("backup", granted.token, now).holder.is_some());
+//! assert!(shard.freeze_of("deploy/web").is_some());
+//! ```
 //!
 //! The module [`shard`] lists the rules and the files that implement them. The terms are defined in [`types`].
 
