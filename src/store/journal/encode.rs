@@ -1,10 +1,17 @@
 //! Writes changes in the format of `messages`. Filling these messages and letting `prost` encode them takes eight times as long.
+//!
+//! Records are taken apart by patterns without `..`, so that no field is forgotten. Rust does not allow this for the types that are
+//! `#[non_exhaustive]`. The test `every_field_is_written` covers those, too.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use ticketlock_core::control::{Freeze, Notice, Pool};
 use ticketlock_core::job::{Job, Run};
-use ticketlock_core::record::{Change, EndReason, Extra, TicketEnd, TicketExtras, TicketRecord};
+use ticketlock_core::record::{
+    Change, ClaimRecord, DelayRecord, EndReason, EndRecord, Extra, HoldRecord, OutcomeRecord, TicketEnd, TicketExtras,
+    TicketRecord,
+};
 use ticketlock_core::types::{LockSpec, LostReason, Mode, OnDisconnect, Outcome, RequestId};
 use ticketlock_proto::fields::Fields;
 
@@ -44,13 +51,20 @@ impl EncodedChanges {
 
 /// Appends a change of a shard to an entry. Returns its size in bytes.
 pub(super) fn encode_change(shard: u32, change: &Change, notes: &TicketNotes, entry: &mut Vec<u8>) -> usize {
-    let (start, mut fields) = (entry.len(), Fields(std::mem::take(entry)));
-    fields.with_length(|it| {
-        write_change(it.number(1, shard), change).number(12, notes.since);
-        it.optional(14, notes.times_since);
-        match &notes.extras {
-            Some(extras) => it.message(13, |it| write_extras(it, extras)),
-            None => it,
+    let start = entry.len();
+    let mut fields = Fields(std::mem::take(entry));
+    let TicketNotes {
+        since,
+        times_since,
+        extras,
+    } = notes;
+    fields.with_length(|fields| {
+        fields.number(1, shard);
+        write_change(fields, change);
+        fields.number(12, *since).optional(14, *times_since);
+        match extras {
+            Some(extras) => fields.message(13, |fields| write_extras(fields, extras)),
+            None => fields,
         }
     });
     *entry = fields.0;
@@ -66,10 +80,12 @@ pub(super) fn encode_record(shard: u32, change: &RecordChange, notes: &TicketNot
 }
 
 fn encode_extra(shard: u32, extra: &Extra, entry: &mut Vec<u8>) -> usize {
-    let (start, mut fields) = (entry.len(), Fields(std::mem::take(entry)));
+    let start = entry.len();
+    let mut fields = Fields(std::mem::take(entry));
     fields.with_length(|it| {
         it.number(1, shard);
         if !extra.is_definition() {
+            // This change has no effect. It lets earlier versions skip the extra, while they refuse a freeze or a pool.
             write_change(it, &Change::DeleteEnd(0));
         }
         match extra {
@@ -108,47 +124,104 @@ fn write_change<'a>(fields: &'a mut Fields, change: &Change) -> &'a mut Fields {
         Change::Mark(mark) => fields.optional(2, Some(*mark)),
         Change::PutTicket(record) => fields.message(3, |it| write_ticket(it, record)),
         Change::DeleteTicket(ticket, end) => fields.optional(4, Some(ticket.0)).message(11, |it| write_end(it, end)),
-        Change::PutEnd(end) => fields.message(5, |it| {
-            write_request(it, &end.key, &end.owner, end.request_id).optional(4, end.token.map(|token| token.0));
-            write_reason(it, 5, Some(&end.end)).number(8, end.number)
-        }),
+        Change::PutEnd(record) => fields.message(5, |it| write_end_record(it, record)),
         Change::DeleteEnd(number) => fields.optional(6, Some(*number)),
-        Change::PutOutcome(next) => fields.message(7, |it| {
-            write_outcome(it, 1, &next.outcome);
-            it.number(2, next.last_ticket).text(3, &next.key)
-        }),
+        Change::PutOutcome(record) => fields.message(7, |it| write_outcome_record(it, record)),
         Change::DeleteOutcome(key) => fields.bytes(8, Some(key.as_bytes())),
-        Change::PutDelay(delay) => fields.message(9, |it| {
-            write_request(it, &delay.key, &delay.owner, None).number(3, delay.token.0);
-            write_mode(it, delay.mode).optional(7, delay.permit_slot);
-            it.number(8, nanos(delay.duration));
-            it.number(9, period_to_wire(delay.started_in))
-        }),
+        Change::PutDelay(record) => fields.message(9, |it| write_delay(it, record)),
         Change::DeleteDelay(token) => fields.optional(10, Some(token.0)),
     }
 }
 
+fn write_end_record<'a>(fields: &'a mut Fields, record: &EndRecord) -> &'a mut Fields {
+    let EndRecord {
+        number,
+        key,
+        owner,
+        request_id,
+        token,
+        end,
+    } = record;
+    write_request(fields, key, owner, *request_id);
+    fields.optional(4, token.map(|token| token.0));
+    write_reason(fields, 5, Some(end));
+    fields.number(8, *number)
+}
+
+fn write_outcome_record<'a>(fields: &'a mut Fields, record: &OutcomeRecord) -> &'a mut Fields {
+    let OutcomeRecord {
+        key,
+        outcome,
+        last_ticket,
+    } = record;
+    write_outcome(fields, 1, outcome);
+    fields.number(2, *last_ticket).text(3, key)
+}
+
+fn write_delay<'a>(fields: &'a mut Fields, record: &DelayRecord) -> &'a mut Fields {
+    let DelayRecord {
+        token,
+        key,
+        owner,
+        mode,
+        permit_slot,
+        duration,
+        started_in,
+    } = record;
+    fields.text(1, key).text(2, owner).number(3, token.0);
+    write_mode(fields, *mode);
+    fields.optional(7, *permit_slot);
+    fields.number(8, nanos(*duration));
+    fields.number(9, period_to_wire(*started_in))
+}
+
 fn write_ticket<'a>(fields: &'a mut Fields, record: &TicketRecord) -> &'a mut Fields {
-    fields.number(1, record.order);
-    fields.message(2, |it| write_spec(it, &record.spec));
-    fields.number(3, nanos(record.ttl));
-    for claim in &record.claims {
-        fields.message(4, |it| {
-            if claim.spec != record.spec {
-                it.message(1, |it| write_spec(it, &claim.spec));
-            }
-            it.number(2, claim.attach_number).number(3, nanos(claim.ttl))
-        });
+    let TicketRecord {
+        ticket,
+        order,
+        spec,
+        ttl,
+        claims,
+        hold,
+        seen_in,
+    } = record;
+    fields.number(1, *order);
+    fields.message(2, |it| write_spec(it, spec));
+    fields.number(3, nanos(*ttl));
+    for claim in claims {
+        fields.message(4, |it| write_claim(it, claim, spec));
     }
-    if let Some(hold) = &record.hold {
-        fields.message(5, |it| {
-            it.number(1, hold.token.0).number(2, hold.unacked);
-            write_outcome(it, 3, &hold.previous_outcome);
-            it.number(4, nanos(hold.longest_lease)).optional(5, hold.permit_slot)
-        });
+    if let Some(hold) = hold {
+        fields.message(5, |it| write_hold(it, hold));
     }
-    fields.number(6, record.ticket.0);
-    fields.number(7, period_to_wire(record.seen_in))
+    fields.number(6, ticket.0);
+    fields.number(7, period_to_wire(*seen_in))
+}
+
+/// The request of a claim is left out if it is that of its ticket.
+fn write_claim<'a>(fields: &'a mut Fields, claim: &ClaimRecord, ticket_spec: &Arc<LockSpec>) -> &'a mut Fields {
+    let ClaimRecord {
+        spec,
+        attach_number,
+        ttl,
+    } = claim;
+    if spec != ticket_spec {
+        fields.message(1, |it| write_spec(it, spec));
+    }
+    fields.number(2, *attach_number).number(3, nanos(*ttl))
+}
+
+fn write_hold<'a>(fields: &'a mut Fields, hold: &HoldRecord) -> &'a mut Fields {
+    let HoldRecord {
+        token,
+        unacked,
+        longest_lease,
+        previous_outcome,
+        permit_slot,
+    } = hold;
+    fields.number(1, token.0).number(2, *unacked);
+    write_outcome(fields, 3, previous_outcome);
+    fields.number(4, nanos(*longest_lease)).optional(5, *permit_slot)
 }
 
 fn write_extras<'a>(fields: &'a mut Fields, extras: &TicketExtras) -> &'a mut Fields {
@@ -191,7 +264,10 @@ fn write_pool<'a>(fields: &'a mut Fields, pool: &Pool) -> &'a mut Fields {
             it.text(1, &member.name)
                 .number(2, member.slot)
                 .number(4, member.is_removed);
-            member.out.iter().fold(it, |it, out| write_notice(it, 3, out))
+            match &member.out {
+                Some(notice) => write_notice(it, 3, notice),
+                None => it,
+            }
         });
     }
     fields
@@ -214,28 +290,49 @@ fn write_run<'a>(fields: &'a mut Fields, run: &Run) -> &'a mut Fields {
 }
 
 fn write_end<'a>(fields: &'a mut Fields, end: &TicketEnd) -> &'a mut Fields {
-    fields.number(1, nanos(end.lasted) / 1_000_000);
-    write_reason(fields, 2, end.reason.as_ref());
-    write_outcome(fields, 5, &end.outcome)
+    let TicketEnd {
+        lasted,
+        reason,
+        outcome,
+    } = end;
+    fields.number(1, nanos(*lasted) / 1_000_000);
+    write_reason(fields, 2, reason.as_ref());
+    write_outcome(fields, 5, outcome)
 }
 
 fn write_spec<'a>(fields: &'a mut Fields, spec: &LockSpec) -> &'a mut Fields {
-    write_request(fields, &spec.key, &spec.owner, spec.request_id);
-    write_mode(fields, spec.mode).optional(7, spec.wait_timeout.map(nanos));
-    let (policy, grace) = match spec.on_disconnect {
+    let LockSpec {
+        key,
+        owner,
+        request_id,
+        mode,
+        wait_timeout,
+        on_disconnect,
+        same_owner,
+        lock_delay,
+        max_hold,
+        min_hold,
+        newest,
+        metadata,
+        client,
+    } = spec;
+    write_request(fields, key, owner, *request_id);
+    write_mode(fields, *mode);
+    fields.optional(7, wait_timeout.map(nanos));
+    let (policy, grace) = match on_disconnect {
         OnDisconnect::Release => (0_u8, 0),
-        OnDisconnect::Grace(grace) => (1, nanos(grace)),
+        OnDisconnect::Grace(grace) => (1, nanos(*grace)),
         OnDisconnect::Lease => (2, 0),
     };
     fields.number(8, policy).number(9, grace);
-    fields.number(10, code_of(&SAME_OWNERS, &spec.same_owner));
-    fields.number(11, nanos(spec.lock_delay));
-    fields.optional(12, spec.max_hold.map(nanos));
-    for (name, value) in &spec.metadata {
+    fields.number(10, code_of(&SAME_OWNERS, same_owner));
+    fields.number(11, nanos(*lock_delay));
+    fields.optional(12, max_hold.map(nanos));
+    for (name, value) in metadata {
         fields.message(13, |it| it.text(1, name).text(2, value));
     }
-    fields.number(14, nanos(spec.min_hold)).number(15, spec.newest);
-    fields.bytes(16, spec.client.as_deref().map(str::as_bytes))
+    fields.number(14, nanos(*min_hold)).number(15, *newest);
+    fields.bytes(16, client.as_deref().map(str::as_bytes))
 }
 
 fn write_request<'a>(fields: &'a mut Fields, key: &str, owner: &str, id: Option<RequestId>) -> &'a mut Fields {
@@ -251,6 +348,7 @@ fn write_mode(fields: &mut Fields, mode: Mode) -> &mut Fields {
     }
 }
 
+/// Writes the code of a reason at `tag`. For a revoked hold, the operator and the message get the next two tags.
 fn write_reason<'a>(fields: &'a mut Fields, tag: u64, reason: Option<&EndReason>) -> &'a mut Fields {
     match reason {
         None => fields,
@@ -265,13 +363,16 @@ fn write_outcome<'a>(fields: &'a mut Fields, tag: u64, outcome: &Outcome) -> &'a
     if *outcome == Outcome::default() {
         return fields;
     }
-    let status = code_of(&OUTCOME_STATUSES, &outcome.status);
-    fields.message(tag, |it| it.number(1, status).text(2, &outcome.note))
+    let Outcome { status, note } = outcome;
+    let status = code_of(&OUTCOME_STATUSES, status);
+    fields.message(tag, |it| it.number(1, status).text(2, note))
 }
 
+/// Returns the code under which a table stores a value.
 fn code_of<T: PartialEq>(codes: &[(u32, T)], value: &T) -> u32 {
-    let code = codes.iter().find(|it| it.1 == *value);
-    code.expect("each value has a code").0
+    let found = codes.iter().find(|(_, known)| known == value);
+    let (code, _) = found.expect("each value has a code");
+    *code
 }
 
 /// Bound: five centuries; every limit of a time is far below.
@@ -281,13 +382,13 @@ fn nanos(duration: Duration) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
-    use ticketlock_core::record::{ActivePeriod, ClaimRecord, DelayRecord, EndRecord, HoldRecord, OutcomeRecord};
+    use prost::Message as _;
+    use ticketlock_core::record::ActivePeriod;
     use ticketlock_core::types::{OutcomeStatus, SameOwner, TicketId, Token};
 
     use super::*;
     use crate::store::change_bytes;
+    use crate::store::journal::messages::*;
 
     const LONG: Duration = Duration::MAX;
     const MODE: Mode = Mode::Permits {
@@ -334,6 +435,237 @@ mod tests {
             })),
             seen_in: ActivePeriod(LONG),
         }
+    }
+
+    fn wire_spec(id: u8) -> WireSpec {
+        WireSpec {
+            key: "key".into(),
+            owner: "owner".into(),
+            request_id: vec![id; 16],
+            mode: 2,
+            permits: 3,
+            capacity: 4,
+            wait_timeout: Some(5),
+            on_disconnect: 1,
+            grace: 6,
+            same_owner: 2,
+            lock_delay: 7,
+            max_hold: Some(8),
+            metadata: vec![Pair {
+                name: "name".into(),
+                value: "value".into(),
+            }],
+            min_hold: 9,
+            newest: true,
+            client: Some("client".into()),
+        }
+    }
+
+    fn wire_outcome() -> WireOutcome {
+        WireOutcome {
+            status: 2,
+            note: "note".into(),
+        }
+    }
+
+    fn wire_notice() -> WireNotice {
+        WireNotice {
+            by: "by".into(),
+            reason: "reason".into(),
+        }
+    }
+
+    fn wire_job() -> WireJob {
+        WireJob {
+            once: Some("once".into()),
+            sequence: Some(1),
+        }
+    }
+
+    fn wire_ticket_end() -> WireTicketEnd {
+        WireTicketEnd {
+            lasted: 1,
+            reason: REVOKED,
+            by: "by".into(),
+            message: "message".into(),
+            outcome: Some(wire_outcome()),
+        }
+    }
+
+    fn wire_change(kind: Option<WireChangeKind>) -> WireChange {
+        WireChange {
+            shard: 1,
+            kind,
+            end: None,
+            since: 0,
+            extras: None,
+            times_since: None,
+            put_run: None,
+            delete_extra: None,
+            put_release: None,
+            put_freeze: None,
+            put_pool: None,
+        }
+    }
+
+    /// Fails unless the encoder writes the same message as the decoder has read.
+    fn check_round_trip(wire: &WireChange) {
+        let stored = wire.encode_length_delimited_to_vec();
+        let (shard, change, notes) = decode_change(&mut stored.as_slice()).expect("a readable change");
+        let mut written = Vec::new();
+        encode_record(shard, &change, &notes, &mut written);
+        let again = WireChange::decode_length_delimited(written.as_slice()).expect("a message");
+        assert_eq!(again, *wire);
+    }
+
+    /// Goal: the encoder forgets no field of a stored message. The messages are built without defaults, so a new field does not compile
+    /// until it has a value here. That value must not be zero or empty.
+    #[test]
+    fn every_field_is_written() {
+        let ticket = WireTicket {
+            number: 1,
+            order: 2,
+            spec: Some(wire_spec(1)),
+            ttl: 3,
+            claims: vec![WireClaim {
+                spec: Some(wire_spec(2)),
+                attach_number: 4,
+                ttl: 5,
+            }],
+            hold: Some(WireHold {
+                token: 6,
+                unacked: true,
+                previous_outcome: Some(wire_outcome()),
+                longest_lease: 7,
+                permit_slot: Some(8),
+            }),
+            seen_in: 9,
+        };
+        let extras = WireExtras {
+            revoke: Some(WireRevoke {
+                token: 1,
+                by: "by".into(),
+                message: "message".into(),
+                within: 2,
+                unix_time: 3,
+            }),
+            outcome_last_ticket: Some(4),
+            job: Some(wire_job()),
+            promotion: Some(WirePromotion {
+                number: 5,
+                ticket: 6,
+                owner: "owner".into(),
+                notice: Some(wire_notice()),
+                key: "key".into(),
+            }),
+        };
+        check_round_trip(&WireChange {
+            since: 2,
+            extras: Some(Box::new(extras)),
+            times_since: Some(3),
+            ..wire_change(Some(WireChangeKind::PutTicket(ticket)))
+        });
+        check_round_trip(&WireChange {
+            end: Some(wire_ticket_end()),
+            ..wire_change(Some(WireChangeKind::DeleteTicket(2)))
+        });
+
+        let end = WireEnd {
+            number: 1,
+            key: "key".into(),
+            owner: "owner".into(),
+            request_id: vec![2; 16],
+            token: Some(4),
+            reason: REVOKED,
+            by: "by".into(),
+            message: "message".into(),
+        };
+        let outcome = WireOutcomeRecord {
+            key: "key".into(),
+            outcome: Some(wire_outcome()),
+            last_ticket: 1,
+        };
+        let delay = WireDelay {
+            key: "key".into(),
+            owner: "owner".into(),
+            token: 1,
+            mode: 2,
+            permits: 3,
+            capacity: 4,
+            permit_slot: Some(5),
+            duration: 6,
+            started_in: 7,
+        };
+        for kind in [
+            WireChangeKind::Mark(2),
+            WireChangeKind::PutEnd(end),
+            WireChangeKind::DeleteEnd(2),
+            WireChangeKind::PutOutcome(outcome),
+            WireChangeKind::DeleteOutcome("key".into()),
+            WireChangeKind::PutDelay(delay),
+            WireChangeKind::DeleteDelay(2),
+        ] {
+            check_round_trip(&wire_change(Some(kind)));
+        }
+
+        let skippable = wire_change(Some(WireChangeKind::DeleteEnd(0)));
+        let run = WireRun {
+            number: 1,
+            ticket: 2,
+            token: 3,
+            spec: Some(wire_spec(1)),
+            job: Some(wire_job()),
+            end: Some(wire_ticket_end()),
+            unix_seconds: 4,
+            follows_gap: true,
+        };
+        check_round_trip(&WireChange {
+            put_run: Some(Box::new(run)),
+            ..skippable.clone()
+        });
+        let release = WireRelease {
+            number: 1,
+            key: "key".into(),
+            slot: 2,
+        };
+        check_round_trip(&WireChange {
+            put_release: Some(Box::new(release)),
+            ..skippable.clone()
+        });
+        check_round_trip(&WireChange {
+            delete_extra: Some(2),
+            ..skippable
+        });
+
+        let freeze = WireFreeze {
+            number: 1,
+            prefix: "prefix".into(),
+            is_exact: true,
+            notice: Some(wire_notice()),
+            duration: 2,
+            unix_time: 3,
+        };
+        check_round_trip(&WireChange {
+            put_freeze: Some(Box::new(freeze)),
+            ..wire_change(None)
+        });
+        let member = WireMember {
+            name: "name".into(),
+            slot: 2,
+            out: Some(wire_notice()),
+            is_removed: true,
+        };
+        let pool = WirePool {
+            number: 1,
+            key: "key".into(),
+            is_numbered: true,
+            notice: Some(wire_notice()),
+            members: vec![member],
+        };
+        check_round_trip(&WireChange {
+            put_pool: Some(Box::new(pool)),
+            ..wire_change(None)
+        });
     }
 
     /// Goal: no change is larger than `change_bytes` says, also with re-entries that have much metadata.

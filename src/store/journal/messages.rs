@@ -1,4 +1,6 @@
 //! The Protocol Buffers messages of journal entries. Fields can be added, but never changed or renumbered.
+//!
+//! After a field was added, the decoder in `record_format` and a test of `encode` do not compile until they name it.
 
 use prost::{Message, Oneof};
 

@@ -2,6 +2,9 @@
 //!
 //! Durations are stored in nanoseconds. A record with an unknown value is refused, because a lock that is only partially understood
 //! could be granted twice.
+//!
+//! Invariant: each message is taken apart by a pattern that names all its fields, without `..`. So a field that is added to `messages`
+//! does not compile until it is read here.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,8 +23,9 @@ use ticketlock_core::types::{
 
 use super::driver::DriverError;
 use super::messages::{
-    WireChange, WireChangeKind, WireClaim, WireDelay, WireEnd, WireExtras, WireJob, WireNotice, WireOutcome, WirePool,
-    WireRun, WireSpec, WireTicket, WireTicketEnd,
+    Pair, WireChange, WireChangeKind, WireClaim, WireDelay, WireEnd, WireExtras, WireFreeze, WireHold, WireJob,
+    WireMember, WireNotice, WireOutcome, WireOutcomeRecord, WirePool, WirePromotion, WireRelease, WireRevoke, WireRun,
+    WireSpec, WireTicket, WireTicketEnd,
 };
 use crate::store::shard_records::RecordChange;
 
@@ -108,186 +112,366 @@ pub(super) struct TicketNotes {
 
 /// Removes the first change from `entry`, and returns it with its shard.
 pub(super) fn decode_change(entry: &mut &[u8]) -> Result<(u32, RecordChange, TicketNotes), Unreadable> {
-    let mut change = WireChange::decode_length_delimited(entry).map_err(Unreadable::new)?;
-    if let Some(extra) = take_extra(&mut change)? {
-        return Ok((change.shard, RecordChange::Extra(extra), TicketNotes::default()));
+    let WireChange {
+        shard,
+        kind,
+        end,
+        since,
+        extras,
+        times_since,
+        put_run,
+        delete_extra,
+        put_release,
+        put_freeze,
+        put_pool,
+    } = WireChange::decode_length_delimited(entry).map_err(Unreadable::new)?;
+    // Order: an extra comes first, because its `kind` is only there for earlier versions.
+    let extra = if let Some(run) = put_run {
+        Some(run_from_wire(*run)?)
+    } else if let Some(release) = put_release {
+        Some(release_from_wire(*release))
+    } else if let Some(freeze) = put_freeze {
+        Some(freeze_from_wire(*freeze))
+    } else if let Some(pool) = put_pool {
+        Some(pool_from_wire(*pool))
+    } else {
+        delete_extra.map(Extra::Delete)
+    };
+    if let Some(extra) = extra {
+        return Ok((shard, RecordChange::Extra(extra), TicketNotes::default()));
     }
-    let kind = change.kind.ok_or_else(|| unknown("change", "it"))?;
-    let decoded = match kind {
+    let kind = kind.ok_or_else(|| unknown("change", "it"))?;
+    let change = change_from_wire(kind, end)?;
+    let notes = TicketNotes {
+        since,
+        times_since,
+        extras: extras.map(|extras| Box::new(extras_from_wire(*extras))),
+    };
+    Ok((shard, RecordChange::Plain(change), notes))
+}
+
+/// `end` only belongs to a deleted ticket.
+fn change_from_wire(kind: WireChangeKind, end: Option<WireTicketEnd>) -> Result<Change, Unreadable> {
+    Ok(match kind {
         WireChangeKind::Mark(mark) => Change::Mark(mark),
         WireChangeKind::PutTicket(wire) => Change::PutTicket(Box::new(ticket_from_wire(wire)?)),
         WireChangeKind::DeleteTicket(ticket) => {
-            let end = change.end.map(ticket_end_from_wire).transpose()?;
+            let end = end.map(ticket_end_from_wire).transpose()?;
             Change::DeleteTicket(TicketId(ticket), end.unwrap_or_default())
         }
         WireChangeKind::PutEnd(wire) => Change::PutEnd(end_from_wire(wire)?),
         WireChangeKind::DeleteEnd(number) => Change::DeleteEnd(number),
-        WireChangeKind::PutOutcome(wire) => Change::PutOutcome(OutcomeRecord {
-            key: wire.key.into(),
-            outcome: outcome_from_wire(wire.outcome)?,
-            last_ticket: wire.last_ticket,
-        }),
+        WireChangeKind::PutOutcome(wire) => Change::PutOutcome(outcome_record_from_wire(wire)?),
         WireChangeKind::DeleteOutcome(key) => Change::DeleteOutcome(key.into()),
         WireChangeKind::PutDelay(wire) => Change::PutDelay(delay_from_wire(wire)?),
         WireChangeKind::DeleteDelay(token) => Change::DeleteDelay(Token(token)),
-    };
-    let notes = TicketNotes {
-        since: change.since,
-        times_since: change.times_since,
-        extras: change.extras.map(|it| Box::new(extras_from_wire(*it))),
-    };
-    Ok((change.shard, RecordChange::Plain(decoded), notes))
+    })
 }
 
-fn take_extra(change: &mut WireChange) -> Result<Option<Extra>, Unreadable> {
-    Ok(Some(if let Some(wire) = change.put_run.take() {
-        Extra::PutRun(run_from_wire(*wire)?)
-    } else if let Some(wire) = change.put_release.take() {
-        let mut release = MemberRelease::default();
-        (release.key, release.slot) = (wire.key.into(), wire.slot);
-        Extra::PutRelease(wire.number, release)
-    } else if let Some(wire) = change.put_freeze.take() {
-        let mut freeze = Freeze::default();
-        (freeze.scope, freeze.notice) = (Scope::new(wire.prefix, wire.is_exact), notice_from_wire(wire.notice));
-        (freeze.duration, freeze.unix_time) = (
-            Duration::from_nanos(wire.duration),
-            Duration::from_nanos(wire.unix_time),
-        );
-        Extra::PutFreeze(wire.number, Arc::new(freeze))
-    } else if let Some(wire) = change.put_pool.take() {
-        Extra::PutPool(wire.number, Arc::new(pool_from_wire(*wire)))
-    } else {
-        return Ok(change.delete_extra.map(Extra::Delete));
-    }))
+fn release_from_wire(wire: WireRelease) -> Extra {
+    let WireRelease { number, key, slot } = wire;
+    let mut release = MemberRelease::default();
+    release.key = key.into();
+    release.slot = slot;
+    Extra::PutRelease(number, release)
 }
 
-fn notice_from_wire(wire: Option<WireNotice>) -> Notice {
-    wire.map(|it| Notice::new(it.by, it.reason)).unwrap_or_default()
+fn freeze_from_wire(wire: WireFreeze) -> Extra {
+    let WireFreeze {
+        number,
+        prefix,
+        is_exact,
+        notice,
+        duration,
+        unix_time,
+    } = wire;
+    let mut freeze = Freeze::default();
+    freeze.scope = Scope::new(prefix, is_exact);
+    freeze.notice = notice.map(notice_from_wire).unwrap_or_default();
+    freeze.duration = Duration::from_nanos(duration);
+    freeze.unix_time = Duration::from_nanos(unix_time);
+    Extra::PutFreeze(number, Arc::new(freeze))
 }
 
-fn pool_from_wire(wire: WirePool) -> Pool {
+fn notice_from_wire(wire: WireNotice) -> Notice {
+    let WireNotice { by, reason } = wire;
+    Notice::new(by, reason)
+}
+
+fn pool_from_wire(wire: WirePool) -> Extra {
+    let WirePool {
+        number,
+        key,
+        is_numbered,
+        notice,
+        members,
+    } = wire;
     let mut pool = Pool::default();
-    (pool.key, pool.is_numbered, pool.notice) = (wire.key.into(), wire.is_numbered, notice_from_wire(wire.notice));
-    for wire in wire.members {
-        let mut member = Member::default();
-        (member.name, member.slot, member.is_removed) = (wire.name.into(), wire.slot, wire.is_removed);
-        member.out = wire.out.map(Some).map(notice_from_wire);
-        pool.members.push(member);
-    }
-    pool
+    pool.key = key.into();
+    pool.is_numbered = is_numbered;
+    pool.notice = notice.map(notice_from_wire).unwrap_or_default();
+    pool.members = members.into_iter().map(member_from_wire).collect();
+    Extra::PutPool(number, Arc::new(pool))
 }
 
-fn run_from_wire(wire: WireRun) -> Result<Arc<Run>, Unreadable> {
-    let spec = spec_from_wire(wire.spec.ok_or_else(|| unknown("spec", "nothing"))?)?;
-    let end = ticket_end_from_wire(wire.end.unwrap_or_default())?;
-    let mut run = Run::new(Arc::new(spec), job_from_wire(wire.job.unwrap_or_default()), end);
-    (run.number, run.ticket, run.token) = (wire.number, TicketId(wire.ticket), Token(wire.token));
-    (run.unix_seconds, run.follows_gap) = (wire.unix_seconds, wire.follows_gap);
-    Ok(Arc::new(run))
+fn member_from_wire(wire: WireMember) -> Member {
+    let WireMember {
+        name,
+        slot,
+        out,
+        is_removed,
+    } = wire;
+    let mut member = Member::default();
+    member.name = name.into();
+    member.slot = slot;
+    member.out = out.map(notice_from_wire);
+    member.is_removed = is_removed;
+    member
+}
+
+fn run_from_wire(wire: WireRun) -> Result<Extra, Unreadable> {
+    let WireRun {
+        number,
+        ticket,
+        token,
+        spec,
+        job,
+        end,
+        unix_seconds,
+        follows_gap,
+    } = wire;
+    let spec = spec.ok_or_else(|| unknown("spec", "nothing"))?;
+    let spec = spec_from_wire(spec)?;
+    let end = ticket_end_from_wire(end.unwrap_or_default())?;
+    let job = job_from_wire(job.unwrap_or_default());
+    let mut run = Run::new(Arc::new(spec), job, end);
+    run.number = number;
+    run.ticket = TicketId(ticket);
+    run.token = Token(token);
+    run.unix_seconds = unix_seconds;
+    run.follows_gap = follows_gap;
+    Ok(Extra::PutRun(Arc::new(run)))
 }
 
 fn job_from_wire(wire: WireJob) -> Arc<Job> {
+    let WireJob { once, sequence } = wire;
     let mut job = Job::default();
-    (job.once, job.sequence) = (wire.once.map(Into::into), wire.sequence);
+    job.once = once.map(Into::into);
+    job.sequence = sequence;
     Arc::new(job)
 }
 
 fn extras_from_wire(wire: WireExtras) -> TicketExtras {
+    let WireExtras {
+        revoke,
+        outcome_last_ticket,
+        job,
+        promotion,
+    } = wire;
     let mut extras = TicketExtras::default();
-    extras.outcome_last_ticket = wire.outcome_last_ticket;
-    extras.job = wire.job.map(job_from_wire);
-    extras.promotion = wire.promotion.map(|wire| {
-        let mut promotion = Promotion::default();
-        (promotion.number, promotion.key, promotion.ticket) = (wire.number, wire.key.into(), TicketId(wire.ticket));
-        (promotion.owner, promotion.notice) = (wire.owner.into(), notice_from_wire(wire.notice));
-        Arc::new(promotion)
-    });
-    extras.revoke = wire.revoke.map(|wire| {
-        let mut revoke = Revoke::default();
-        (revoke.token, revoke.by, revoke.message) = (Token(wire.token), wire.by.into(), wire.message.into());
-        (revoke.within, revoke.unix_time) = (Duration::from_nanos(wire.within), Duration::from_nanos(wire.unix_time));
-        revoke
-    });
+    extras.revoke = revoke.map(revoke_from_wire);
+    extras.outcome_last_ticket = outcome_last_ticket;
+    extras.job = job.map(job_from_wire);
+    extras.promotion = promotion.map(promotion_from_wire);
     extras
 }
 
+fn promotion_from_wire(wire: WirePromotion) -> Arc<Promotion> {
+    let WirePromotion {
+        number,
+        ticket,
+        owner,
+        notice,
+        key,
+    } = wire;
+    let mut promotion = Promotion::default();
+    promotion.number = number;
+    promotion.key = key.into();
+    promotion.ticket = TicketId(ticket);
+    promotion.owner = owner.into();
+    promotion.notice = notice.map(notice_from_wire).unwrap_or_default();
+    Arc::new(promotion)
+}
+
+fn revoke_from_wire(wire: WireRevoke) -> Revoke {
+    let WireRevoke {
+        token,
+        by,
+        message,
+        within,
+        unix_time,
+    } = wire;
+    let mut revoke = Revoke::default();
+    revoke.token = Token(token);
+    revoke.by = by.into();
+    revoke.message = message.into();
+    revoke.within = Duration::from_nanos(within);
+    revoke.unix_time = Duration::from_nanos(unix_time);
+    revoke
+}
+
 fn ticket_from_wire(wire: WireTicket) -> Result<TicketRecord, Unreadable> {
-    let spec = Arc::new(spec_from_wire(wire.spec.ok_or_else(|| unknown("spec", "nothing"))?)?);
-    let claim = |claim: WireClaim| {
-        Ok(ClaimRecord {
-            spec: claim
-                .spec
-                .map_or_else(|| Ok(Arc::clone(&spec)), |it| spec_from_wire(it).map(Arc::new))?,
-            attach_number: claim.attach_number,
-            ttl: Duration::from_nanos(claim.ttl),
-        })
-    };
-    let claims: smallvec::SmallVec<_> = wire.claims.into_iter().map(claim).collect::<Result<_, Unreadable>>()?;
+    let WireTicket {
+        number,
+        order,
+        spec,
+        ttl,
+        claims,
+        hold,
+        seen_in,
+    } = wire;
+    let spec = spec.ok_or_else(|| unknown("spec", "nothing"))?;
+    let spec = Arc::new(spec_from_wire(spec)?);
     if claims.is_empty() {
         return Err(unknown("claims", "none"));
     }
-    let hold = wire.hold.map(|hold| {
-        Ok(Box::new(HoldRecord {
-            token: Token(hold.token),
-            unacked: hold.unacked,
-            longest_lease: Duration::from_nanos(hold.longest_lease),
-            permit_slot: hold.permit_slot,
-            previous_outcome: outcome_from_wire(hold.previous_outcome)?,
-        }))
-    });
+    let claims = claims
+        .into_iter()
+        .map(|claim| claim_from_wire(claim, &spec))
+        .collect::<Result<_, Unreadable>>()?;
+    let hold = match hold {
+        Some(hold) => Some(Box::new(hold_from_wire(hold)?)),
+        None => None,
+    };
     Ok(TicketRecord {
-        ticket: TicketId(wire.number),
-        order: wire.order,
-        spec: Arc::clone(&spec),
-        ttl: Duration::from_nanos(wire.ttl),
+        ticket: TicketId(number),
+        order,
+        spec,
+        ttl: Duration::from_nanos(ttl),
         claims,
-        hold: hold.transpose()?,
-        seen_in: period_from_wire(wire.seen_in),
+        hold,
+        seen_in: period_from_wire(seen_in),
+    })
+}
+
+/// A claim without a request of its own shares that of its ticket.
+fn claim_from_wire(wire: WireClaim, ticket_spec: &Arc<LockSpec>) -> Result<ClaimRecord, Unreadable> {
+    let WireClaim {
+        spec,
+        attach_number,
+        ttl,
+    } = wire;
+    let spec = match spec {
+        Some(spec) => Arc::new(spec_from_wire(spec)?),
+        None => Arc::clone(ticket_spec),
+    };
+    Ok(ClaimRecord {
+        spec,
+        attach_number,
+        ttl: Duration::from_nanos(ttl),
+    })
+}
+
+fn hold_from_wire(wire: WireHold) -> Result<HoldRecord, Unreadable> {
+    let WireHold {
+        token,
+        unacked,
+        previous_outcome,
+        longest_lease,
+        permit_slot,
+    } = wire;
+    Ok(HoldRecord {
+        token: Token(token),
+        unacked,
+        longest_lease: Duration::from_nanos(longest_lease),
+        permit_slot,
+        previous_outcome: outcome_from_wire(previous_outcome)?,
     })
 }
 
 fn end_from_wire(wire: WireEnd) -> Result<EndRecord, Unreadable> {
+    let WireEnd {
+        number,
+        key,
+        owner,
+        request_id,
+        token,
+        reason,
+        by,
+        message,
+    } = wire;
     Ok(EndRecord {
-        number: wire.number,
-        key: wire.key.into(),
-        owner: wire.owner.into(),
-        request_id: request_id_from_wire(&wire.request_id)?,
-        token: wire.token.map(Token),
-        end: reason_from_wire(wire.reason, wire.by, wire.message)?,
+        number,
+        key: key.into(),
+        owner: owner.into(),
+        request_id: request_id_from_wire(&request_id)?,
+        token: token.map(Token),
+        end: reason_from_wire(reason, by, message)?,
     })
 }
 
 fn ticket_end_from_wire(wire: WireTicketEnd) -> Result<TicketEnd, Unreadable> {
-    let reason = (wire.reason > 0).then(|| reason_from_wire(wire.reason, wire.by, wire.message));
+    let WireTicketEnd {
+        lasted,
+        reason,
+        by,
+        message,
+        outcome,
+    } = wire;
+    let reason = match reason {
+        // The holder has unlocked.
+        0 => None,
+        code => Some(reason_from_wire(code, by, message)?),
+    };
     Ok(TicketEnd {
-        lasted: Duration::from_millis(wire.lasted),
-        reason: reason.transpose()?,
-        outcome: outcome_from_wire(wire.outcome)?,
+        lasted: Duration::from_millis(lasted),
+        reason,
+        outcome: outcome_from_wire(outcome)?,
     })
 }
 
-fn reason_from_wire(number: u32, by: String, message: String) -> Result<EndReason, Unreadable> {
-    if number != REVOKED {
-        return value_of("reason", &REASONS, number);
+/// `by` and `message` only belong to a hold that an operator has revoked.
+fn reason_from_wire(code: u32, by: String, message: String) -> Result<EndReason, Unreadable> {
+    if code != REVOKED {
+        return value_of("reason", &REASONS, code);
     }
-    let (by, message) = (by.into(), message.into());
-    Ok(EndReason::Lost(LostReason::Revoked { by, message }))
+    Ok(EndReason::Lost(LostReason::Revoked {
+        by: by.into(),
+        message: message.into(),
+    }))
 }
 
+/// Returns the value that a table has for a stored code. `field` names the field in the error.
 fn value_of<T: Clone>(field: &str, codes: &[(u32, T)], code: u32) -> Result<T, Unreadable> {
-    let found = codes.iter().find(|it| it.0 == code);
-    found.map(|it| it.1.clone()).ok_or_else(|| unknown(field, code))
+    match codes.iter().find(|(known, _)| *known == code) {
+        Some((_, value)) => Ok(value.clone()),
+        None => Err(unknown(field, code)),
+    }
+}
+
+fn outcome_record_from_wire(wire: WireOutcomeRecord) -> Result<OutcomeRecord, Unreadable> {
+    let WireOutcomeRecord {
+        key,
+        outcome,
+        last_ticket,
+    } = wire;
+    Ok(OutcomeRecord {
+        key: key.into(),
+        outcome: outcome_from_wire(outcome)?,
+        last_ticket,
+    })
 }
 
 fn delay_from_wire(wire: WireDelay) -> Result<DelayRecord, Unreadable> {
+    let WireDelay {
+        key,
+        owner,
+        token,
+        mode,
+        permits,
+        capacity,
+        permit_slot,
+        duration,
+        started_in,
+    } = wire;
     Ok(DelayRecord {
-        key: wire.key.into(),
-        owner: wire.owner.into(),
-        token: Token(wire.token),
-        mode: mode_from_wire(wire.mode, wire.permits, wire.capacity)?,
-        permit_slot: wire.permit_slot,
-        duration: Duration::from_nanos(wire.duration),
-        started_in: period_from_wire(wire.started_in),
+        key: key.into(),
+        owner: owner.into(),
+        token: Token(token),
+        mode: mode_from_wire(mode, permits, capacity)?,
+        permit_slot,
+        duration: Duration::from_nanos(duration),
+        started_in: period_from_wire(started_in),
     })
 }
 
@@ -310,33 +494,52 @@ fn mode_from_wire(mode: u32, permits: u32, capacity: u32) -> Result<Mode, Unread
 }
 
 fn spec_from_wire(wire: WireSpec) -> Result<LockSpec, Unreadable> {
-    let mode = mode_from_wire(wire.mode, wire.permits, wire.capacity)?;
-    let on_disconnect = match wire.on_disconnect {
+    let WireSpec {
+        key,
+        owner,
+        request_id,
+        mode,
+        permits,
+        capacity,
+        wait_timeout,
+        on_disconnect,
+        grace,
+        same_owner,
+        lock_delay,
+        max_hold,
+        metadata,
+        min_hold,
+        newest,
+        client,
+    } = wire;
+    let mode = mode_from_wire(mode, permits, capacity)?;
+    let on_disconnect = match on_disconnect {
         0 => OnDisconnect::Release,
-        1 => OnDisconnect::Grace(Duration::from_nanos(wire.grace)),
+        1 => OnDisconnect::Grace(Duration::from_nanos(grace)),
         2 => OnDisconnect::Lease,
         policy => return Err(unknown("on_disconnect", policy)),
     };
     Ok(LockSpec {
-        key: wire.key.into(),
-        owner: wire.owner.into(),
-        request_id: request_id_from_wire(&wire.request_id)?,
+        key: key.into(),
+        owner: owner.into(),
+        request_id: request_id_from_wire(&request_id)?,
         mode,
-        wait_timeout: wire.wait_timeout.map(Duration::from_nanos),
+        wait_timeout: wait_timeout.map(Duration::from_nanos),
         on_disconnect,
-        same_owner: value_of("same_owner", &SAME_OWNERS, wire.same_owner)?,
-        lock_delay: Duration::from_nanos(wire.lock_delay),
-        max_hold: wire.max_hold.map(Duration::from_nanos),
-        metadata: wire.metadata.into_iter().map(|pair| (pair.name, pair.value)).collect(),
-        min_hold: Duration::from_nanos(wire.min_hold),
-        newest: wire.newest,
-        client: wire.client.map(Into::into),
+        same_owner: value_of("same_owner", &SAME_OWNERS, same_owner)?,
+        lock_delay: Duration::from_nanos(lock_delay),
+        max_hold: max_hold.map(Duration::from_nanos),
+        metadata: metadata.into_iter().map(|Pair { name, value }| (name, value)).collect(),
+        min_hold: Duration::from_nanos(min_hold),
+        newest,
+        client: client.map(Into::into),
     })
 }
 
 fn outcome_from_wire(wire: Option<WireOutcome>) -> Result<Outcome, Unreadable> {
     let WireOutcome { status, note } = wire.unwrap_or_default();
-    value_of("outcome", &OUTCOME_STATUSES, status).map(|status| Outcome { status, note })
+    let status = value_of("outcome", &OUTCOME_STATUSES, status)?;
+    Ok(Outcome { status, note })
 }
 
 fn request_id_from_wire(bytes: &[u8]) -> Result<Option<RequestId>, Unreadable> {
