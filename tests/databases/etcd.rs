@@ -103,7 +103,8 @@ fn a_take_over_restores_the_reserve() {
 /// A wrong password is an error that the operator has to correct.
 #[tokio::test]
 async fn a_wrong_password_is_reported() {
-    let database = Database::start(DatabaseKind::Etcd, None);
+    // With the default cost, a busy machine needs longer to check a password than the driver waits.
+    let database = Database::start_with(DatabaseKind::Etcd, &["--bcrypt-cost=4"]);
     new_journal(&database).await;
     assert!(control(&database, &["user", "add", &format!("root:{PASSWORD}")]));
     assert!(control(&database, &["user", "grant-role", "root", "root"]));
