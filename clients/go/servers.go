@@ -66,6 +66,7 @@ func (s *servers) failOver(err *Error, now time.Duration) {
 }
 
 // sort puts the addresses last that have been tried last, because a server that hangs still accepts connections.
+// After a call of keep, the latest address comes first instead.
 func (s *servers) sort(addresses []string) {
 	ranks := map[string]int{}
 	for i, address := range s.tried {

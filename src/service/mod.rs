@@ -208,7 +208,10 @@ impl Service {
         Ok(leases)
     }
 
-    /// Revokes a lock on behalf of an operator, if it is still held with `token`.
+    /// Ends the hold with `token` on behalf of an operator, or the lock delay that this hold has left behind.
+    ///
+    /// If `within` is not zero, the hold continues, and its holder is only asked to release the lock within that time. This call does not
+    /// enforce that deadline.
     pub async fn force_unlock(
         &self,
         key: Arc<str>,

@@ -72,7 +72,6 @@ export class Calls {
   }
 
   /** Makes a call once. If the server is unavailable, the next attempt goes to another one. */
-
   private async attempt<Request, Response>(
     method: Method<Request, Response>,
     request: Request,

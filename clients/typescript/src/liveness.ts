@@ -53,7 +53,7 @@ export function keepAliveForListeners(signal: AbortSignal): () => void {
   const check = () => {
     clearTimeout(timer);
     if (!isOver && getEventListeners(signal, "abort").length > 0) {
-      // Unlike the other timers of the client, this one keeps the process alive.
+      // This timer keeps the process alive.
       timer = setTimeout(check, CHECK_MS);
     }
   };

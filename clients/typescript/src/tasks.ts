@@ -35,7 +35,6 @@ export function findScope(client: object, key: string): Scope | undefined {
 }
 
 /** Runs `work` so that `currentScope` returns this scope for it, and for all that it starts. */
-
 export function inScope<T>(scope: Scope | undefined, work: () => T): T {
   return scope === currentScope() ? work() : scopes.run(scope, work);
 }

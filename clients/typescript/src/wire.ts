@@ -93,7 +93,6 @@ export class Writer {
   }
 
   /** Writes the length before the value that begins at `start`. If the length needs more than one byte, the value moves to make room. */
-
   finish(start: number): void {
     const length = this.position - start;
     if (length < 128) {

@@ -41,8 +41,8 @@ impl Shard {
         Ok(())
     }
 
-    /// Refuses a request for a lock if the server shuts down, the key is being moved, or a limit is reached. A request that adds no
-    /// ticket passes the limits, and a manual hold passes an overload.
+    /// Refuses a request for a lock if the server shuts down, the key is being moved, or a limit is reached. A retry of a request that
+    /// has a ticket and an `attach_only` request pass the limits, and a manual hold passes an overload.
     pub(super) fn admit_lock(
         &self,
         state: &mut ShardState,

@@ -22,7 +22,8 @@ pub(super) struct Subscriber {
     /// The call of the client that requested the lock. All items in the queue have this number.
     pub(super) call: u64,
     latest: LatestEvents,
-    /// The ticket of the stream, or `None` if the request has ended already. The stream receives one last event then.
+    /// The ticket of the stream, or `None` until the rules have assigned one. It stays `None` if the request has ended already, and the
+    /// stream then receives one last event.
     pub(super) ticket: Option<TicketId>,
     /// The client's latest message before the grant that is not sent yet was decided.
     granted_as_of: Option<u64>,

@@ -142,7 +142,7 @@ impl EntryHeader {
         self.encode_current(partition, false, changes, entry);
     }
 
-    /// As [`encode_for`](Self::encode_for), with the format that the present records need.
+    /// As [`encode_for`](Self::encode_for), but with a later format if the journal has a freeze or a pool (`has_definitions`).
     pub(super) fn encode_current(&self, partition: &str, has_definitions: bool, changes: &[u8], entry: &mut Vec<u8>) {
         let format = if has_definitions {
             DEFINITION_FORMAT

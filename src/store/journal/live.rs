@@ -230,7 +230,8 @@ impl LiveRecords {
         self.entries.pop_back();
     }
 
-    /// Ends the current entry, whose total size is now known.
+    /// Ends the current entry, whose total size is now known. If the journal has a freeze or a pool, it remembers the entry, because
+    /// earlier releases cannot read the journal as long as that entry is needed.
     pub(super) fn finish_entry(&mut self, bytes: usize) {
         if self.has_definitions() {
             self.last_with_definitions = self.entries.back().map(|entry| entry.number);

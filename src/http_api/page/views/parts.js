@@ -119,7 +119,6 @@ export function keyMode({ holder, waiter, capacity, permits_in_use }) {
 }
 
 /** Returns the local time at which something began that had lasted this long when the data was loaded. */
-
 export const startTime = (duration) =>
   clockTime(state.loadedAt - 1000 * seconds(duration));
 

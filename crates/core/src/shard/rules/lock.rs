@@ -166,7 +166,8 @@ impl Shard {
         }
     }
 
-    /// Returns the current state of a waiter, for its stream.
+    /// Returns the current state of a waiter, for its stream. `WaitReason` has no variant for a freeze, so a frozen key counts as `Held`
+    /// here, and the details of the event name the freeze.
     pub(crate) fn queued_event(&self, index: TicketIndex, position: u64) -> Queued {
         let key = &self.keys[self.tickets[index].key];
         let reason = if position > 0 {

@@ -116,11 +116,15 @@ final class TaskLease {
   }
 
   /**
-   * Never throws, because that would hide the result of the task. A thread that is interrupted
+   * Reports the end of the task, and waits for the release of the lock. If {@code lockAtLeastFor}
+   * has not passed yet, the lock is released later, and this method returns at once.
+   *
+   * <p>Never throws, because that would hide the result of the task. A thread that is interrupted
    * still waits for the release.
    */
   void endTask() {
-    if (!plan.endTask()) {
+    boolean isReleaseDue = plan.endTask();
+    if (!isReleaseDue) {
       return;
     }
     Boolean isLost =
