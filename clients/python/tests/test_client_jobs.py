@@ -215,7 +215,7 @@ class JobSessionTest(unittest.TestCase):
     def test_a_repeated_unlock_does_not_confirm_a_success(self) -> None:
         driver = self.driver
         ticket, _ = driver.hold(once="monday")
-        driver.session.unlock(ticket, outcome(True, ""), driver.now)
+        driver.session.requests.unlock(ticket, outcome(True, ""), driver.now)
         driver.calls()
         driver.session.on_stream_lost(test_client_session.BROKEN, driver.now)
         driver.open()

@@ -101,7 +101,7 @@ class SessionTest(unittest.TestCase):
             wait,
             self.now + wait,
         )
-        self.session.lock(ticket)
+        self.session.requests.lock(ticket)
         return ticket
 
     def hold(self, key: str = "k", **arguments: object) -> tuple[Ticket, Any]:
@@ -218,7 +218,7 @@ class SessionTest(unittest.TestCase):
             self.hold("kept")
             ticket, call = self.hold("left", auto_renew=not is_manual)
             if not is_manual:
-                self.session.detach(ticket)
+                self.session.requests.detach(ticket)
             self.run_for(10)
             (message,) = self.sent()
             self.assertEqual(
@@ -231,7 +231,7 @@ class SessionTest(unittest.TestCase):
 
     def test_renewals_keep_the_length_of_an_extension(self) -> None:
         ticket, _ = self.hold(ttl=3)
-        self.session.extend(ticket, 30, ticket.observer.on_extended)
+        self.session.requests.extend(ticket, 30, ticket.observer.on_extended)
         for _ in range(3):
             for message in self.sent():
                 for call in message.calls:
@@ -270,8 +270,8 @@ class SessionTest(unittest.TestCase):
         messages = self.sent()
         self.assertEqual(sum(len(it.calls) for it in messages), 1000)
         self.assertLess(max(it.ByteSize() for it in messages), 64 * 1024)
-        self.session.unlock(held, None, self.now)
-        self.session.unlock(tickets[1000], None, self.now)
+        self.session.requests.unlock(held, None, self.now)
+        self.session.requests.unlock(tickets[1000], None, self.now)
         for call in messages[0].calls[:2]:
             self.answer(call, queued={})
         unlock, lock = self.calls()
@@ -335,7 +335,7 @@ class SessionTest(unittest.TestCase):
             (True, "on_unlocked"),
         ):
             ticket, _ = self.hold()
-            self.session.unlock(ticket, outcome(True, ""), self.now)
+            self.session.requests.unlock(ticket, outcome(True, ""), self.now)
             (call,) = self.calls()
             if is_repeated:
                 self.session.on_stream_lost(BROKEN, self.now)

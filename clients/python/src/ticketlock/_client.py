@@ -106,12 +106,13 @@ class Sessions:
         endpoints = self.partitions.endpoints(key)
         connections = self._connections.setdefault(endpoints, [])
         for connection in connections:
-            has_room = len(connection.session.tickets) < connection.session.tickets_max
+            requests = connection.session.requests
+            has_room = len(requests.tickets) < requests.tickets_max
             if has_room or not needs_room:
                 return connection
         session = Session(self._owner, self._configuration.timeout)
         if connections:
-            session.tickets_max = connections[0].session.tickets_max
+            session.requests.tickets_max = connections[0].session.requests.tickets_max
         connection = Connection(
             self.loop, self._configuration.settings, endpoints, session
         )
@@ -189,7 +190,7 @@ class Sessions:
         if waiting is None:
             return
         for connection in self._all():
-            for ticket in connection.session.tickets:
+            for ticket in connection.session.requests.tickets:
                 if ticket.phase is UNLOCKING and ticket.deadline:
                     _log.warning(
                         "no server has confirmed the release of %s, "
@@ -235,7 +236,7 @@ class Sessions:
             done(closed())
             return
         connection = self.connection(key, needs_room=False)
-        connection.session.call(name, request, on_result)
+        connection.session.requests.call(name, request, on_result)
         connection.wake()
 
 

@@ -45,7 +45,7 @@ class _Link:
 class Connection:
     """Connects when its session has work.
 
-    Call `wake` after each call of the session.
+    Call `wake` after each call of the session's `requests`.
     """
 
     def __init__(
@@ -96,7 +96,7 @@ class Connection:
     def close(self, error: Exception) -> None:
         self._is_closed = True
         self._disconnect()
-        self.session.close(error)
+        self.session.requests.close(error)
         self._notify()
         if self._timer:
             self._timer.cancel()
@@ -119,8 +119,8 @@ class Connection:
         while self._link and channel.responses:
             stream, response = channel.responses.popleft()
             self._on_response(stream, response, now)
-        if self._link and self.session.failure:
-            self._fail(self.session.failure)
+        if self._link and self.session.requests.failure:
+            self._fail(self.session.requests.failure)
         if self._link and broken:
             self._fail(self._unavailable(broken))
         self._step()
@@ -138,9 +138,8 @@ class Connection:
             # If a proxy ends a stream that has worked, the address is probably still
             # the right one.
             is_from_proxy = response.reason in ("CANCELLED", "INTERNAL", "UNKNOWN")
-            self._fail(
-                response, keeps_server=self.session.is_welcomed and is_from_proxy
-            )
+            has_worked = self.session.requests.is_welcomed
+            self._fail(response, keeps_server=has_worked and is_from_proxy)
         else:
             self.session.on_message(response, now)
 
@@ -154,7 +153,7 @@ class Connection:
         self.session.tick(clock())
         if (
             self._silent_since is not None
-            and self.session.run_time - self._silent_since > _SILENCE_SECONDS
+            and self.session.requests.run_time - self._silent_since > _SILENCE_SECONDS
         ):
             text = f"{self.servers.current().netloc} does not respond"
             self._fail(Unavailable("DEADLINE_EXCEEDED", text))
@@ -180,11 +179,11 @@ class Connection:
         awaits_ping = self._link and self._link.channel.http.awaits_ping
         if self._attempt and (awaits_ping or self.session.expects_response()):
             if self._silent_since is None:
-                self._silent_since = self.session.run_time
+                self._silent_since = self.session.requests.run_time
             deadline = min(deadline, now + STEP_SECONDS)
         else:
             self._silent_since = None
-            if self._link and self.session.tickets:
+            if self._link and self.session.requests.tickets:
                 deadline = min(deadline, self._ping_at)
         # The timers of the loop do not count the sleep of the machine, so one that is
         # long overdue may not be about to fire.
@@ -204,7 +203,7 @@ class Connection:
         channel = link.channel
         session = self.session
         now = clock()
-        if now >= self._token_check_at and session.is_welcomed:
+        if now >= self._token_check_at and session.requests.is_welcomed:
             self._token_check_at = now + _TOKEN_SECONDS
             if self._settings.headers() != self._headers:
                 return self._fail(
@@ -224,7 +223,7 @@ class Connection:
                 channel.send(stream, call.body, is_last=True)
             if (
                 now >= self._ping_at
-                and session.tickets
+                and session.requests.tickets
                 and not session.expects_response()
                 and not channel.http.awaits_ping
             ):

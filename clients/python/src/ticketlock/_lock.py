@@ -240,7 +240,7 @@ class Claim:
             else:
                 done(self._not_held())
 
-        self.hold.connection.session.extend(self.hold.ticket, ttl, on_extended)
+        self.hold.connection.session.requests.extend(self.hold.ticket, ttl, on_extended)
         self.hold.connection.wake()
 
     def detach(self, done: Done) -> None:
@@ -353,22 +353,22 @@ class Hold:
     def send(self) -> None:
         if self.claims and not self.claims[0].is_stopped:
             self.connection = self._sessions.connection(self.ticket.key)
-            self.connection.session.lock(self.ticket)
+            self.connection.session.requests.lock(self.ticket)
             self.connection.wake()
 
     def release(self, outcome: _messages.Outcome | None) -> None:
         self._forget()
-        if self.ticket not in self.connection.session.tickets:
+        if self.ticket not in self.connection.session.requests.tickets:
             # The request is on its way to another session. A notification about the end
             # of a lock follows by itself.
             if not self.ticket.deadline:
                 self._end()
             return
-        self.connection.session.unlock(self.ticket, outcome, clock())
+        self.connection.session.requests.unlock(self.ticket, outcome, clock())
         self.connection.wake()
 
     def detach(self) -> None:
-        self.connection.session.detach(self.ticket)
+        self.connection.session.requests.detach(self.ticket)
         self._end()
 
     def announce_close(self) -> bool:

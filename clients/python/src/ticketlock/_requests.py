@@ -7,6 +7,7 @@ from __future__ import annotations
 import math
 import random
 from collections import deque
+from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from ticketlock import _api
@@ -38,14 +39,21 @@ _CONNECT_SECONDS = 5.0
 _EXTRA_SECONDS = 3.0
 # Unlike the default generator, this one does not depend on a seed of the application.
 _random = random.SystemRandom()
+# Functions of the layer above with their arguments.
+Notifications = deque[tuple[Done, object]]
 
 
 class Requests:
-    def __init__(self, timeout: float) -> None:
-        # Functions of the layer above with their arguments.
-        self.notifications: deque[tuple[Done, object]] = deque()
+    def __init__(
+        self,
+        outbox: Outbox,
+        leases: Leases,
+        notifications: Notifications,
+        timeout: float,
+    ) -> None:
         # The time in which the client could run, while it was waiting for a server.
         self.run_time = 0.0
+        # True if the server has accepted the present stream.
         self.is_welcomed = False
         # Set if the stream must be replaced.
         self.failure: Error | None = None
@@ -54,8 +62,9 @@ class Requests:
         # In the order of their requests.
         self.tickets: dict[Ticket, None] = {}
         self._timeout = timeout
-        self._outbox = Outbox()
-        self._leases = Leases()
+        self._outbox = outbox
+        self._leases = leases
+        self._notifications = notifications
         # The tickets that belong to the stream, by the ids of their `lock` calls.
         self._attached: dict[int, Ticket] = {}
         # Why there is no stream, for the message of a loss.
@@ -117,16 +126,14 @@ class Requests:
         calls = self._outbox.take_all() + self._outbox.take_delayed()
         for call in calls:
             if call.done:
-                self.notifications.append((call.done, error))
+                self._notifications.append((call.done, error))
         for ticket in self.tickets:
             if ticket.phase is UNLOCKING:
-                self.notifications.append((ticket.observer.on_unlocked, error))
+                self._notifications.append((ticket.observer.on_unlocked, error))
 
-    def _add(self, call: Call) -> None:
-        call.unserved_since = None if self.is_welcomed else self.run_time
-        self._outbox.add(call)
+    # Only the session calls the methods from here on.
 
-    def _admit(self, call: Call, call_id: int, now: float) -> bool:
+    def admit(self, call: Call, call_id: int, now: float) -> bool:
         """Prepares a call for sending. Returns false to drop it."""
         if self._is_dropped(call):
             return False
@@ -152,16 +159,135 @@ class Requests:
         ticket.may_exist = True
         return True
 
-    def _renew(self, ticket: Ticket) -> None:
+    def renew(self, ticket: Ticket) -> None:
         ticket.is_renewing = True
         item = _api.RenewItem(key=ticket.key, fencing_token=ticket.token)
         self._outbox.add(Call("renew", item, ticket))
+
+    def give_up(self, ticket: Ticket) -> None:
+        """Reports the loss of a lock whose lease has ended in the client."""
+        if ticket.auto_renew:
+            problem = f"could not be renewed: {self._problem}"
+        else:
+            problem = "was not extended in time"
+        loss = LockLost(ticket.expiry_reason, f"the lock {ticket.key} {problem}")
+        self._notifications.append((ticket.observer.on_lost, loss))
+        ticket.phase = GIVEN_UP
+        self._leases.exclude(ticket)
+        body: _messages.UnlockRequest = _api.UnlockRequest(
+            key=ticket.key,
+            fencing_token=ticket.token,
+            request_id=ticket.request.request_id,
+            abandoned=True,
+        )
+        if _api.seconds(ticket.request.lock_delay):
+            # Servers up to version 0.2 ignore `abandoned`, and would skip the lock
+            # delay. They refuse this outcome.
+            body.outcome.status = _api.OUTCOME_LOST
+        self._outbox.add_later(Call("unlock", body, ticket), ticket.lease_end)
+
+    def on_welcome(self, welcome: _messages.Welcome, is_new_store: bool) -> None:
+        """Requests the tickets again on a new stream."""
+        self.is_welcomed = True
+        self._problem = "no server has responded in time"
+        self.tickets_max = max(1, min(welcome.locks_max, welcome.waiters_max))
+        for ticket in list(self.tickets):
+            ticket.is_renewing = False
+            if is_new_store and ticket.token:
+                text = f"the server does not know the lock {ticket.key} any more"
+                self._lose(ticket, LockLost("STORE_CHANGED", text))
+            elif ticket.phase in (WAITING, HELD) and not ticket.is_delayed:
+                self._outbox.add(Call("lock", ticket.request, ticket))
+
+    def on_events(self, events: Sequence[_messages.SessionEvent], now: float) -> None:
+        for event in events:
+            kind = event.WhichOneof("event")
+            if not kind:
+                continue
+            call_id = event.id
+            call = self._outbox.in_flight.pop(call_id, None)
+            if ticket := self._attached.get(call_id):
+                self._on_lock_event(ticket, call, kind, event, now)
+            elif call and call.ticket:
+                self._on_response(call.ticket, call, kind, event, now)
+
+    def on_call_error(self, call: Call, error: Error, now: float) -> None:
+        ticket = call.ticket
+        is_unavailable = isinstance(error, Unavailable)
+        if ticket and call.kind == "renew" and not call.done:
+            self._problem = str(error)
+            if ticket.phase is HELD:
+                self._leases.plan_round(ticket, now)
+            elif is_unavailable and not self._is_out_of_patience(ticket, now):
+                self._outbox.add_later(call, now + RETRY_SECONDS)
+            else:
+                self._fail_request(ticket, error, now)
+        elif not is_unavailable and not (ticket and error.retry_after):
+            self._fail_call(call, error)
+        elif self._keeps_trying(call, error):
+            if ticket and call.kind == "unlock":
+                self._leases.exclude(ticket)
+            self._outbox.add_later(call, now + RETRY_SECONDS)
+
+    def on_stream_lost(self, error: Error, now: float) -> None:
+        """Keeps the tickets and calls for the next stream, or fails them.
+
+        Requests only run out of patience here, or after an error of their own.
+        """
+        # A stream that has worked is opened again in any case, because there may be a
+        # new token.
+        is_final = not self.is_welcomed and not isinstance(error, Unavailable)
+        too_large = None
+        if error.reason == "MESSAGE_TOO_LARGE":
+            too_large = self._outbox.on_too_large()
+        self.is_welcomed = False
+        self.failure = None
+        self._problem = str(error)
+        attached = self._attached
+        self._attached = {}
+        for ticket in attached.values():
+            ticket.call_id = 0
+            ticket.granted_as_of = math.inf
+            if ticket.phase is GRANTED:
+                ticket.phase = WAITING
+                ticket.token = 0
+            elif ticket.phase is DETACHED:
+                self._remove(ticket)
+        # The others are created again after the next `Welcome`.
+        calls = [
+            call
+            for call in self._outbox.take_all()
+            if call.done or call.kind == "unlock"
+        ]
+        if not (is_final or too_large or isinstance(error, Unavailable)):
+            error = Unavailable(error.reason, error._message)
+        for call in calls:
+            if call is too_large or is_final:
+                self._fail_call(call, error)
+            elif self._keeps_trying(call, error):
+                self._outbox.add(call)
+        if (
+            too_large
+            and too_large.ticket
+            and too_large.kind == "lock"
+            and too_large.ticket.phase is WAITING
+        ):
+            too_large.ticket.may_exist = False
+            self._fail_request(too_large.ticket, error, now)
+        waiting = [ticket for ticket in self.tickets if ticket.phase is WAITING]
+        for ticket in waiting:
+            if is_final or self._is_out_of_patience(ticket, now):
+                self._fail_request(ticket, error, now)
+
+    def _add(self, call: Call) -> None:
+        call.unserved_since = None if self.is_welcomed else self.run_time
+        self._outbox.add(call)
 
     def _is_dropped(self, call: Call) -> bool:
         """Ends a call if its ticket has no more use for it."""
         is_obsolete = call.is_obsolete()
         if is_obsolete and call.done:
-            self.notifications.append((call.done, None))
+            self._notifications.append((call.done, None))
         return is_obsolete
 
     def _on_lock_event(
@@ -187,15 +313,15 @@ class Requests:
             ticket.was_served = True
             ticket.unserved_since = None
             ticket.was_in_queue = True
-            self.notifications.append(
+            self._notifications.append(
                 (ticket.observer.on_queued, event.queued.position)
             )
             if ticket.update_wait_details(event.wait_details):
-                self.notifications.append(
+                self._notifications.append(
                     (ticket.observer.on_wait_details, ticket.wait_details)
                 )
         elif kind == "contended":
-            self.notifications.append(
+            self._notifications.append(
                 (ticket.observer.on_contended, event.contended.waiters)
             )
         elif kind == "revoke_requested":
@@ -203,7 +329,7 @@ class Requests:
             request = ReleaseRequest(
                 asked.by, asked.reason, _api.seconds(asked.time_left)
             )
-            self.notifications.append((ticket.observer.on_release_requested, request))
+            self._notifications.append((ticket.observer.on_release_requested, request))
 
     def _on_granted(
         self,
@@ -241,11 +367,11 @@ class Requests:
         Otherwise, asks for a lease, which also acknowledges the grant.
         """
         if ticket.deadline <= now:
-            return self._renew(ticket)
+            return self.renew(ticket)
         ticket.phase = HELD
         self._leases.add(ticket)
         self._leases.plan_round(ticket, now)
-        self.notifications.append((ticket.observer.on_answer, None))
+        self._notifications.append((ticket.observer.on_answer, None))
 
     def _on_last_event(
         self,
@@ -317,7 +443,7 @@ class Requests:
         if call.kind == "probe" or self._is_dropped(call):
             return
         if kind == "error":
-            self._on_call_error(call, self._error(event), now)
+            self.on_call_error(call, self._error(event), now)
         elif kind == "unlock":
             error = call.refusal or ticket.unlock_result(call, event.unlock)
             self._end(ticket, ticket.observer.on_unlocked, error)
@@ -345,25 +471,7 @@ class Requests:
             elif call.done:
                 self._leases.plan_round(ticket, now)
         if call.done:
-            self.notifications.append((call.done, error))
-
-    def _on_call_error(self, call: Call, error: Error, now: float) -> None:
-        ticket = call.ticket
-        is_unavailable = isinstance(error, Unavailable)
-        if ticket and call.kind == "renew" and not call.done:
-            self._problem = str(error)
-            if ticket.phase is HELD:
-                self._leases.plan_round(ticket, now)
-            elif is_unavailable and not self._is_out_of_patience(ticket, now):
-                self._outbox.add_later(call, now + RETRY_SECONDS)
-            else:
-                self._fail_request(ticket, error, now)
-        elif not is_unavailable and not (ticket and error.retry_after):
-            self._fail_call(call, error)
-        elif self._keeps_trying(call, error):
-            if ticket and call.kind == "unlock":
-                self._leases.exclude(ticket)
-            self._outbox.add_later(call, now + RETRY_SECONDS)
+            self._notifications.append((call.done, error))
 
     def _keeps_trying(self, call: Call, error: Error) -> bool:
         """Handles a failed attempt.
@@ -376,11 +484,11 @@ class Requests:
             call.unserved_since = self.run_time
         elif self.run_time - call.unserved_since >= self._timeout:
             if call.done:
-                self.notifications.append((call.done, error))
+                self._notifications.append((call.done, error))
                 return False
             if call.ticket:
                 call.unserved_since = self.run_time
-                self.notifications.append(
+                self._notifications.append(
                     (call.ticket.observer.on_unlock_overdue, error)
                 )
         return True
@@ -388,7 +496,7 @@ class Requests:
     def _fail_call(self, call: Call, error: Error) -> None:
         ticket = call.ticket
         if call.done:
-            self.notifications.append((call.done, error))
+            self._notifications.append((call.done, error))
         elif not ticket or call.is_obsolete():
             return
         elif ticket.phase is UNLOCKING and call.body.HasField("outcome"):
@@ -398,7 +506,7 @@ class Requests:
             self._outbox.add(call)
         else:
             self.detach(ticket)
-            self.notifications.append((ticket.observer.on_unlocked, error))
+            self._notifications.append((ticket.observer.on_unlocked, error))
 
     def _is_out_of_patience(self, ticket: Ticket, now: float) -> bool:
         if ticket.unserved_since is None:
@@ -413,7 +521,7 @@ class Requests:
 
     def _fail_request(self, ticket: Ticket, error: Error, now: float) -> None:
         if ticket.may_exist:
-            self.notifications.append((ticket.observer.on_answer, error))
+            self._notifications.append((ticket.observer.on_answer, error))
             self.unlock(ticket, None, now)
         else:
             self._end(ticket, ticket.observer.on_answer, error)
@@ -435,27 +543,6 @@ class Requests:
             ticket.start_again()
             self._outbox.add(Call("lock", ticket.request, ticket))
 
-    def _give_up(self, ticket: Ticket) -> None:
-        if ticket.auto_renew:
-            problem = f"could not be renewed: {self._problem}"
-        else:
-            problem = "was not extended in time"
-        loss = LockLost(ticket.expiry_reason, f"the lock {ticket.key} {problem}")
-        self.notifications.append((ticket.observer.on_lost, loss))
-        ticket.phase = GIVEN_UP
-        self._leases.exclude(ticket)
-        body: _messages.UnlockRequest = _api.UnlockRequest(
-            key=ticket.key,
-            fencing_token=ticket.token,
-            request_id=ticket.request.request_id,
-            abandoned=True,
-        )
-        if _api.seconds(ticket.request.lock_delay):
-            # Servers up to version 0.2 ignore `abandoned`, and would skip the lock
-            # delay. They refuse this outcome.
-            body.outcome.status = _api.OUTCOME_LOST
-        self._outbox.add_later(Call("unlock", body, ticket), ticket.lease_end)
-
     def _error(self, event: _messages.SessionEvent) -> Error:
         wire = event.error
         retry_after = None
@@ -469,7 +556,7 @@ class Requests:
 
     def _end(self, ticket: Ticket, notify: Done, value: object) -> None:
         self._remove(ticket)
-        self.notifications.append((notify, value))
+        self._notifications.append((notify, value))
 
     def _remove(self, ticket: Ticket) -> None:
         self._attached.pop(ticket.call_id, None)
