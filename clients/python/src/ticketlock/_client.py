@@ -10,7 +10,7 @@ import os
 import socket
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, TypeVar, cast
 
 from ticketlock import _api, _options, _process
 from ticketlock._connection import Connection
@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from ticketlock import _messages
     from ticketlock._lock import Hold
 
+_T = TypeVar("_T")
 _Response = TypeVar("_Response", bound="_messages.Message")
 _log = logging.getLogger("ticketlock")
 # The maximum time for which `close` waits for callbacks and releases.
@@ -96,7 +97,7 @@ class Sessions:
         self._owner = configuration.owner or f"{socket.gethostname()}/{os.getpid()}"
         self._connections: dict[Endpoints, list[Connection]] = {}
         # Those who wait for `close`. `None` after its end.
-        self._closing: list[Done] | None = []
+        self._closing: list[Callable[[None], object]] | None = []
 
     def connection(self, key: str, *, needs_room: bool = True) -> Connection:
         """Returns the connection for a key.
@@ -119,11 +120,11 @@ class Sessions:
         connections.append(connection)
         return connection
 
-    def get(self, key: str, done: Done) -> None:
+    def get(self, key: str, done: Done[LockInfo]) -> None:
         request = _api.GetLockRequest(key=key)
         self._call("GetLock", key, request, _lock_info, done)
 
-    def renew(self, key: str, token: int, ttl: float | None, done: Done) -> None:
+    def renew(self, key: str, token: int, ttl: float | None, done: Done[float]) -> None:
         def read(response: _messages.RenewResponse) -> float | Error:
             result = response.results[0]
             if result.status == _api.INVALID_TTL:
@@ -136,13 +137,15 @@ class Sessions:
         self._call("Renew", key, _api.RenewRequest(items=[item]), read, done)
 
     def unlock_token(
-        self, key: str, token: int, outcome: _messages.Outcome, done: Done
+        self, key: str, token: int, outcome: _messages.Outcome, done: Done[bool]
     ) -> None:
         request = _api.UnlockRequest(key=key, fencing_token=token, outcome=outcome)
         self._call("Unlock", key, request, _was_released, done)
 
     def close(
-        self, after_callbacks: Callable[[Task], object] | None, done: Done
+        self,
+        after_callbacks: Callable[[Task], object] | None,
+        done: Callable[[None], object],
     ) -> None:
         """Tells the holders, releases their locks, and closes the connections.
 
@@ -213,13 +216,13 @@ class Sessions:
         name: str,
         key: str,
         request: _messages.Message,
-        read: Callable[[_Response], object],
-        done: Done,
+        read: Callable[[_Response], _T | Error],
+        done: Done[_T],
         hops: int = 0,
     ) -> None:
-        def on_result(result: _Response | Exception) -> None:
+        def on_result(result: _messages.Message | Exception) -> None:
             if not isinstance(result, Exception):
-                done(read(result))
+                done(read(cast(_Response, result)))
                 return
             server = connection.servers.current()
             pause = self.partitions.follow(key, result, server, hops)

@@ -11,7 +11,7 @@ import socket
 import ssl
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any
+from typing import TYPE_CHECKING, cast
 from urllib.parse import SplitResult
 
 from ticketlock import _process, _sockets
@@ -24,6 +24,9 @@ from ticketlock._session import STEP_SECONDS, Session
 from ticketlock._settings import Settings
 from ticketlock._threads import start_thread
 from ticketlock.errors import Error, Unavailable
+
+if TYPE_CHECKING:
+    from ticketlock import _messages
 
 # The run time that a server has for a connection, and for its next response.
 _SILENCE_SECONDS = 2.0
@@ -129,8 +132,10 @@ class Connection:
         self._fail(self._unavailable(error or "the connection was closed"))
         self._step()
 
-    def _on_response(self, stream: int, response: Any, now: float) -> None:
-        """`response` is an `Error`, or a message whose type depends on the stream."""
+    def _on_response(
+        self, stream: int, response: _messages.Message | Error, now: float
+    ) -> None:
+        """The type of a message depends on its stream."""
         if stream != self._stream:
             if call_id := self._unary.pop(stream, None):
                 self.session.on_unary_result(call_id, response, now)
@@ -141,7 +146,7 @@ class Connection:
             has_worked = self.session.requests.is_welcomed
             self._fail(response, keeps_server=has_worked and is_from_proxy)
         else:
-            self.session.on_message(response, now)
+            self.session.on_message(cast("_messages.SessionResponse", response), now)
 
     def _on_woken(self) -> None:
         self._is_woken = False

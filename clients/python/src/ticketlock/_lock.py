@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import copy
 import logging
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 from ticketlock import _api, _options, _process
 from ticketlock._client import Sessions, closed
@@ -114,9 +114,9 @@ class Claim:
         # The unlock has reported neither a success nor a failure.
         self._lacks_outcome = False
         # Those who wait for the grant, for the unlock, and for the end.
-        self._answer: Done | None = None
-        self._unlocking: tuple[Done, ...] = ()
-        self._watching: tuple[Done, ...] = ()
+        self._answer: Done[Ticket] | None = None
+        self._unlocking: tuple[Done[None], ...] = ()
+        self._watching: tuple[Done[None], ...] = ()
 
     def is_inherited(self) -> bool:
         """Any thread may call this."""
@@ -145,7 +145,7 @@ class Claim:
         if self.reason and self.is_closed():
             raise self.reason
 
-    def acquire(self, caller: object, done: Done) -> None:
+    def acquire(self, caller: object, done: Done[Ticket]) -> None:
         """`caller` stands for the thread or task. The result is the ticket."""
         self._answer = done
         own = None
@@ -171,7 +171,7 @@ class Claim:
             own.claims.append(self)
             self.on_granted(own.ticket)
 
-    def unlock(self, outcome: _messages.Outcome | None, done: Done) -> None:
+    def unlock(self, outcome: _messages.Outcome | None, done: Done[bool]) -> None:
         """The result is false if the claim had stopped before."""
         is_first = not self.is_stopped
         key = self.options.key
@@ -210,7 +210,7 @@ class Claim:
                 )
             self.end(error=error)
 
-    def withdraw(self, done: Done) -> None:
+    def withdraw(self, done: Done[None]) -> None:
         """Leaves the queue or releases the lock for a caller that was cancelled.
 
         `done` is called when the server has confirmed it.
@@ -229,7 +229,7 @@ class Claim:
         else:
             self.unlock(None, lambda _: done(None))
 
-    def extend(self, ttl: float | None, done: Done) -> None:
+    def extend(self, ttl: float | None, done: Done[None]) -> None:
         if not self.hold or not self.valid_for():
             done(self._not_held())
             return
@@ -243,7 +243,7 @@ class Claim:
         self.hold.connection.session.requests.extend(self.hold.ticket, ttl, on_extended)
         self.hold.connection.wake()
 
-    def detach(self, done: Done) -> None:
+    def detach(self, done: Done[int]) -> None:
         if not self.hold or not self.valid_for():
             done(self._not_held())
         elif len(self.hold.claims) > 1:
@@ -257,7 +257,7 @@ class Claim:
             self.hold.detach()
             done(self.hold.ticket.token)
 
-    def watch(self, done: Done) -> None:
+    def watch(self, done: Done[None]) -> None:
         if self.has_ended:
             done(None)
         else:
@@ -292,7 +292,8 @@ class Claim:
         if reason:
             self.notify("on_lost", reason)
         if self._answer:
-            self._answer(error)
+            # A claim that still waits for its grant only ends with an error.
+            self._answer(cast(Exception, error))
         self.on_unlock_result(error)
         for done in self._watching:
             done(None)

@@ -9,7 +9,7 @@ import asyncio
 import contextlib
 import socket
 from collections.abc import Callable
-from typing import Any, Protocol
+from typing import Protocol
 
 Task = Callable[[], object]
 READ_BYTES = 64 * 1024
@@ -116,7 +116,9 @@ class _AsyncioWire(asyncio.BufferedProtocol):
         if self._receiver:
             self._receiver.on_closed(exc)
 
-    def _on_opened(self, opening: asyncio.Future[Any]) -> None:
+    def _on_opened(
+        self, opening: asyncio.Future[tuple[asyncio.Transport, _AsyncioWire]]
+    ) -> None:
         if opening.cancelled():
             return
         error = opening.exception()

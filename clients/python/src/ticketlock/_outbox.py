@@ -9,7 +9,7 @@ import itertools
 import math
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 from ticketlock._ticket import Call
 
@@ -113,12 +113,12 @@ class Outbox:
             entry = message.calls.add()
             entry.id = call_id
             if call.kind == "lock":
-                entry.lock.CopyFrom(call.body)
+                entry.lock.CopyFrom(cast("_messages.LockRequest", call.body))
             elif call.kind == "renew":
-                entry.renew.CopyFrom(call.body)
+                entry.renew.CopyFrom(cast("_messages.RenewItem", call.body))
             else:
                 # A probe is also an unlock.
-                entry.unlock.CopyFrom(call.body)
+                entry.unlock.CopyFrom(cast("_messages.UnlockRequest", call.body))
             self.in_flight[call_id] = call
             call.sent = now
             call.attempts += 1

@@ -7,8 +7,8 @@ from __future__ import annotations
 import math
 import random
 from collections import deque
-from collections.abc import Sequence
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, TypeVar, cast
 
 from ticketlock import _api
 from ticketlock._leases import Leases
@@ -23,6 +23,7 @@ from ticketlock._ticket import (
     WAITING,
     Call,
     Done,
+    Notify,
     Ticket,
 )
 from ticketlock.errors import Error, LockLost, NotAcquired, Unavailable, _from_status
@@ -31,6 +32,7 @@ from ticketlock.info import ReleaseRequest
 if TYPE_CHECKING:
     from ticketlock import _messages
 
+_T = TypeVar("_T")
 RETRY_SECONDS = 0.2
 # The maximum time until the first server responds to a request.
 _CONNECT_SECONDS = 5.0
@@ -40,7 +42,7 @@ _EXTRA_SECONDS = 3.0
 # Unlike the default generator, this one does not depend on a seed of the application.
 _random = random.SystemRandom()
 # Functions of the layer above with their arguments.
-Notifications = deque[tuple[Done, object]]
+Notifications = deque[tuple[Notify, object]]
 
 
 class Requests:
@@ -98,7 +100,7 @@ class Requests:
         )
         self._add(Call("unlock", body, ticket, started=now))
 
-    def extend(self, ticket: Ticket, ttl: float | None, done: Done) -> None:
+    def extend(self, ticket: Ticket, ttl: float | None, done: Done[None]) -> None:
         """`done` also gets `None` if the lock ends before the response."""
         if ttl is not None:
             ticket.has_new_ttl = True
@@ -114,7 +116,9 @@ class Requests:
         else:
             self._remove(ticket)
 
-    def call(self, name: str, request: _messages.Message, done: Done) -> None:
+    def call(
+        self, name: str, request: _messages.Message, done: Done[_messages.Message]
+    ) -> None:
         """Repeats a unary call until a server answers.
 
         Unlike the calls of a session, it can concern the locks of any owner.
@@ -453,7 +457,7 @@ class Requests:
     def _on_renewed(
         self, ticket: Ticket, call: Call, result: _messages.RenewResult, now: float
     ) -> None:
-        item: _messages.RenewItem = call.body
+        item = cast("_messages.RenewItem", call.body)
         error = None
         if result.status == _api.INVALID_TTL:
             error = invalid_ttl(_api.seconds(item.ttl))
@@ -554,7 +558,7 @@ class Requests:
             self.failure = error
         return error
 
-    def _end(self, ticket: Ticket, notify: Done, value: object) -> None:
+    def _end(self, ticket: Ticket, notify: Callable[[_T], object], value: _T) -> None:
         self._remove(ticket)
         self._notifications.append((notify, value))
 

@@ -12,11 +12,13 @@ import ipaddress
 import os
 import socket
 import time
-from typing import Any
+from collections.abc import Sequence
 from urllib.parse import SplitResult, unquote, urlsplit
 
 from ticketlock._settings import is_loopback
 
+# An entry of `getaddrinfo`: family, kind, protocol, canonical name and address.
+_AddressInfo = tuple[int, int, int, str, tuple[object, ...]]
 # The time for all addresses of a host together, and the minimum for each. A silent one
 # must leave time for the next.
 _CONNECT_SECONDS = 2.0
@@ -24,7 +26,7 @@ _ADDRESS_SECONDS = 0.4
 # An attempt can time out during a slow lookup, so the result is cached for its retries.
 _SLOW_SECONDS = 1.0
 _CACHE_SECONDS = 10.0
-_slow_lookups: dict[SplitResult, tuple[float, list[Any]]] = {}
+_slow_lookups: dict[SplitResult, tuple[float, Sequence[_AddressInfo]]] = {}
 
 
 def connect(endpoint: SplitResult, tried: dict[object, None]) -> socket.socket:
@@ -36,7 +38,7 @@ def connect(endpoint: SplitResult, tried: dict[object, None]) -> socket.socket:
     addresses = _resolve(proxy or endpoint)
     ranks = {address: rank for rank, address in enumerate(list(tried))}
 
-    def rank_of(address_info: Any) -> int:
+    def rank_of(address_info: _AddressInfo) -> int:
         *_, address = address_info
         return ranks.get(address, -1)
 
@@ -63,7 +65,7 @@ def connect(endpoint: SplitResult, tried: dict[object, None]) -> socket.socket:
     raise last_error
 
 
-def _resolve(peer: SplitResult) -> list[Any]:
+def _resolve(peer: SplitResult) -> Sequence[_AddressInfo]:
     started = time.monotonic()
     cached_until, addresses = _slow_lookups.get(peer, (started, []))
     if started >= cached_until:

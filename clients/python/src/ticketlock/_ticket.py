@@ -12,7 +12,7 @@ import math
 import os
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar, cast
 
 from ticketlock import _api
 from ticketlock.errors import AlreadyDone, Error, LockLost, NotAcquired, Unavailable
@@ -21,8 +21,11 @@ from ticketlock.info import Freeze, Promotion, ReleaseRequest, WaitDetails
 if TYPE_CHECKING:
     from ticketlock import _messages
 
+_T = TypeVar("_T")
 # Receives the result of an operation, or its exception.
-Done = Callable[[Any], object]
+Done = Callable[[_T | Exception], object]
+# A `Done` or a method of `Observer`, in a place that holds them for all types of values.
+Notify = Callable[[Any], object]
 
 
 class Observer(Protocol):
@@ -192,7 +195,7 @@ class Ticket:
         """Returns the loss if the lock had ended before its unlock, and `Unavailable`
         if the success of a job is uncertain.
         """
-        unlock: _messages.UnlockRequest = call.body
+        unlock = cast("_messages.UnlockRequest", call.body)
         if response.result == _api.RELEASED or not unlock.fencing_token:
             return None
         if response.ended_by:
@@ -227,11 +230,11 @@ class Call:
     kind: str
     # The message. Its type depends on `kind`: `LockRequest`, `UnlockRequest` (also for
     # a probe), `RenewItem`, or the request of the unary call.
-    body: Any
+    body: _messages.Message
     # `None` for unary calls.
     ticket: Ticket | None = None
     # Set if a caller waits for an extension or a unary call.
-    done: Done | None = None
+    done: Notify | None = None
     started: float = 0.0
     # The time of the last attempt. A lease counts from it.
     sent: float = 0.0
@@ -248,9 +251,10 @@ class Call:
         if self.kind == "unlock":
             return self.ticket.phase not in (UNLOCKING, GIVEN_UP)
         if self.kind == "renew":
+            item = cast("_messages.RenewItem", self.body)
             return (
                 self.ticket.phase not in (GRANTED, HELD)
-                or self.body.fencing_token != self.ticket.token
+                or item.fencing_token != self.ticket.token
             )
         return self.kind == "lock" and self.ticket.phase not in (WAITING, HELD)
 

@@ -15,13 +15,14 @@ import weakref
 from collections.abc import Awaitable, Callable, Coroutine, Generator, Mapping, Sequence
 from pathlib import Path
 from types import TracebackType
-from typing import Any, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
 from ticketlock import _options, _process
 from ticketlock._client import CLOSE_SECONDS, Configuration, Sessions, closed
 from ticketlock._lock import CANCEL_SECONDS, BaseLock, Claim, is_busy
 from ticketlock._loops import AsyncioLoop
 from ticketlock._options import UNSTATED, Options, Seconds
+from ticketlock._ticket import Done
 from ticketlock.errors import (
     AlreadyDone,
     Error,
@@ -31,6 +32,12 @@ from ticketlock.errors import (
     from_grpc,
 )
 from ticketlock.info import Holder, LockInfo, ReleaseRequest, WaitDetails, Waiter  # noqa: F401
+
+if TYPE_CHECKING:
+    # Python 3.10 lacks these. Type checkers know this module without an installation.
+    from typing_extensions import TypeVarTuple, Unpack
+
+    _Arguments = TypeVarTuple("_Arguments")
 
 __all__ = [
     "AlreadyDone",
@@ -282,8 +289,7 @@ class Client:
 
     async def get(self, key: str) -> LockInfo:
         """Returns who holds the key, and who waits for it."""
-        info: LockInfo = await self._ask(Sessions.get, _options.text("key", key))
-        return info
+        return await self._ask(Sessions.get, _options.text("key", key))
 
     async def renew(
         self, key: str, fencing_token: int, ttl: Seconds | None = None
@@ -294,7 +300,7 @@ class Client:
         """
         key, fencing_token = _options.held(key, fencing_token)
         seconds = _options.seconds("ttl", ttl)
-        return float(await self._ask(Sessions.renew, key, fencing_token, seconds))
+        return await self._ask(Sessions.renew, key, fencing_token, seconds)
 
     async def unlock_token(
         self, key: str, fencing_token: int, *, success: bool = True, note: str = ""
@@ -306,7 +312,7 @@ class Client:
         """
         key, fencing_token = _options.held(key, fencing_token)
         outcome = _options.outcome(success, note)
-        return bool(await self._ask(Sessions.unlock_token, key, fencing_token, outcome))
+        return await self._ask(Sessions.unlock_token, key, fencing_token, outcome)
 
     async def close(self) -> None:
         """Tells the holders of this process with `on_lost`, releases their locks, and
@@ -329,8 +335,10 @@ class Client:
         await self.close()
 
     def _ask(
-        self, operation: Callable[..., None], *arguments: object
-    ) -> asyncio.Future[Any]:
+        self,
+        operation: Callable[[Sessions, Unpack[_Arguments], Done[_T]], None],
+        *arguments: Unpack[_Arguments],
+    ) -> asyncio.Future[_T]:
         sessions = self._sessions()
         return _ask(
             asyncio.get_running_loop(), sessions, operation, sessions, *arguments
@@ -449,7 +457,7 @@ class Lock(BaseLock):
         `unlock_token`.
         """
         self._claim.check_process()
-        return int(await self._ask(self._claim.detach))
+        return await self._ask(self._claim.detach)
 
     async def __aenter__(self) -> Lock:
         return self
@@ -474,14 +482,16 @@ class Lock(BaseLock):
             return False
         try:
             outcome = self._outcome(success, note)
-            return bool(await self._ask(self._claim.unlock, outcome))
+            return await self._ask(self._claim.unlock, outcome)
         except asyncio.CancelledError:
             await _withdraw(self._claim)
             raise
 
     def _ask(
-        self, operation: Callable[..., None], *arguments: object
-    ) -> asyncio.Future[Any]:
+        self,
+        operation: Callable[[Unpack[_Arguments], Done[_T]], None],
+        *arguments: Unpack[_Arguments],
+    ) -> asyncio.Future[_T]:
         claim = self._claim
         loop = claim.sessions.loop
         here = asyncio.get_running_loop()
@@ -502,16 +512,16 @@ class Lock(BaseLock):
 def _ask(
     here: _EventLoop,
     sessions: Sessions | None,
-    operation: Callable[..., None],
-    *arguments: object,
-) -> asyncio.Future[Any]:
+    operation: Callable[[Unpack[_Arguments], Done[_T]], None],
+    *arguments: Unpack[_Arguments],
+) -> asyncio.Future[_T]:
     """Starts an operation in the loop of the sessions.
 
     Its last argument is the function that gets the result.
     """
-    future = here.create_future()
+    future: asyncio.Future[_T] = here.create_future()
 
-    def done(result: object) -> None:
+    def done(result: _T | Exception) -> None:
         if future.done():
             return
         if isinstance(result, BaseException):
@@ -525,7 +535,7 @@ def _ask(
         operation(*arguments, done)
         return future
 
-    def done_in_other_thread(result: object) -> None:
+    def done_in_other_thread(result: _T | Exception) -> None:
         AsyncioLoop(here).post(lambda: done(result))
 
     if not sessions.loop.post(lambda: operation(*arguments, done_in_other_thread)):
@@ -541,7 +551,7 @@ async def _withdraw(claim: Claim) -> None:
     await _wait(withdrawal, CANCEL_SECONDS)
 
 
-async def _wait(future: asyncio.Future[Any], seconds: float | None) -> None:
+async def _wait(future: asyncio.Future[None], seconds: float | None) -> None:
     """Ignores the result."""
     if not future.done():
         await asyncio.wait([future], timeout=seconds)
@@ -549,14 +559,14 @@ async def _wait(future: asyncio.Future[Any], seconds: float | None) -> None:
         future.exception()
 
 
-def _in_context(callback: Callable[[Any], object]) -> Callable[[Any], object]:
+def _in_context(callback: Callable[[_T], object]) -> Callable[[_T], object]:
     """A callback sees the context variables of its request.
 
     A coroutine runs as a task.
     """
     context = contextvars.copy_context()
 
-    def call(value: object) -> None:
+    def call(value: _T) -> None:
         result = callback(value)
         if inspect.iscoroutine(result):
             task = asyncio.create_task(result)

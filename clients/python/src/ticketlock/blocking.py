@@ -12,7 +12,7 @@ import threading
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from types import TracebackType
-from typing import Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 from ticketlock import _options, _process, aio
 from ticketlock._client import Configuration, Sessions, closed
@@ -20,9 +20,17 @@ from ticketlock._lock import CANCEL_SECONDS, BaseLock, Claim, is_busy
 from ticketlock._loops import Task
 from ticketlock._options import UNSTATED, Options, Seconds
 from ticketlock._threads import CallbackThread, ThreadLoop
+from ticketlock._ticket import Done
 from ticketlock.errors import LockLost, NotAcquired, Unavailable
 from ticketlock.info import LockInfo, ReleaseRequest, WaitDetails
 
+if TYPE_CHECKING:
+    # Python 3.10 lacks these. Type checkers know this module without an installation.
+    from typing_extensions import TypeVarTuple, Unpack
+
+    _Arguments = TypeVarTuple("_Arguments")
+
+_T = TypeVar("_T")
 _Function = TypeVar("_Function", bound=Callable[..., Any])
 # A thread cannot wait for a result and for a `threading.Event` at once, so it checks
 # the event at this interval.
@@ -251,8 +259,7 @@ class Client:
     def get(self, key: str) -> LockInfo:
         """Returns who holds the key, and who waits for it."""
         sessions = self._runtime().sessions
-        info: LockInfo = _ask(sessions, sessions.get, _options.text("key", key))
-        return info
+        return _ask(sessions, sessions.get, _options.text("key", key))
 
     def renew(self, key: str, fencing_token: int, ttl: Seconds | None = None) -> float:
         """Extends the lease of a detached lock.
@@ -262,7 +269,7 @@ class Client:
         sessions = self._runtime().sessions
         key, fencing_token = _options.held(key, fencing_token)
         seconds = _options.seconds("ttl", ttl)
-        return float(_ask(sessions, sessions.renew, key, fencing_token, seconds))
+        return _ask(sessions, sessions.renew, key, fencing_token, seconds)
 
     def unlock_token(
         self, key: str, fencing_token: int, *, success: bool = True, note: str = ""
@@ -275,7 +282,7 @@ class Client:
         sessions = self._runtime().sessions
         key, fencing_token = _options.held(key, fencing_token)
         outcome = _options.outcome(success, note)
-        return bool(_ask(sessions, sessions.unlock_token, key, fencing_token, outcome))
+        return _ask(sessions, sessions.unlock_token, key, fencing_token, outcome)
 
     def close(self) -> None:
         """Tells the holders of this process with `on_lost`, releases their locks, and
@@ -375,7 +382,7 @@ class Lock(BaseLock):
         `unlock_token`.
         """
         self._claim.check_process()
-        return int(_ask(self._claim.sessions, self._claim.detach))
+        return _ask(self._claim.sessions, self._claim.detach)
 
     def __enter__(self) -> Lock:
         return self
@@ -395,7 +402,7 @@ class Lock(BaseLock):
         if self._claim.is_inherited():
             return False
         outcome = self._outcome(success, note)
-        return bool(_ask(self._claim.sessions, self._claim.unlock, outcome))
+        return _ask(self._claim.sessions, self._claim.unlock, outcome)
 
 
 class _Runtime:
@@ -434,16 +441,19 @@ class _Runtime:
         self.sessions.close(after_callbacks, on_closed)
 
 
-class _Result:
+class _Result(Generic[_T]):
     """Starts an operation in the loop of the sessions.
 
     Its last argument is the function that gets the result.
     """
 
     def __init__(
-        self, sessions: Sessions, operation: Callable[..., None], *arguments: object
+        self,
+        sessions: Sessions,
+        operation: Callable[[Unpack[_Arguments], Done[_T]], None],
+        *arguments: Unpack[_Arguments],
     ) -> None:
-        self._values: list[Any] = []
+        self._values: list[_T | Exception] = []
         # A plain lock is the cheapest way to wake a thread.
         self._pending = threading.Lock()
         self._pending.acquire()
@@ -456,17 +466,22 @@ class _Result:
     def wait(self, seconds: float) -> None:
         self._pending.acquire(timeout=seconds)
 
-    def get(self) -> Any:
+    def get(self) -> _T:
         if not self._values:
             self._pending.acquire()
-        if isinstance(self._values[0], BaseException):
-            raise self._values[0]
-        return self._values[0]
+        value = self._values[0]
+        if isinstance(value, BaseException):
+            raise value
+        return value
 
-    def _set(self, value: object) -> None:
+    def _set(self, value: _T | Exception) -> None:
         self._values.append(value)
         self._pending.release()
 
 
-def _ask(sessions: Sessions, operation: Callable[..., None], *arguments: object) -> Any:
+def _ask(
+    sessions: Sessions,
+    operation: Callable[[Unpack[_Arguments], Done[_T]], None],
+    *arguments: Unpack[_Arguments],
+) -> _T:
     return _Result(sessions, operation, *arguments).get()
