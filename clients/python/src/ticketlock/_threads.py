@@ -22,6 +22,8 @@ from ticketlock import _process
 from ticketlock._loops import READ_BYTES, Receiver, Task, Timer, Wire
 
 _log = logging.getLogger("ticketlock")
+# A timer can be infinitely far away, but a selector refuses to wait for weeks.
+_WAIT_MAX_SECONDS = 86_400.0
 
 
 class ThreadLoop:
@@ -124,6 +126,7 @@ class ThreadLoop:
             seconds = None
         else:
             seconds = max(0.0, next_timer - time.monotonic())
+            seconds = min(seconds, _WAIT_MAX_SECONDS)
         ready = self._selector.select(seconds)
         self._is_asleep = False
         if self._process != _process.current():
