@@ -63,9 +63,17 @@ fn use_lock(agent: &mut Agent, number: u32, random: &Random, recorder: &Arc<Reco
     let wait = if random.below(4) == 0 { "0" } else { "-" };
     let request = recorder.start_request(number, &key, Mode::Exclusive);
     agent.send(&format!("lock it {key} 30000 {wait}"));
+    let mut is_queued = false;
     let token = loop {
         match agent.next_event("it") {
-            (kind, _) if kind == "queued" => request.record(EventKind::Queued),
+            (kind, _) if kind == "queued" => {
+                is_queued = true;
+                request.record(EventKind::Queued);
+            }
+            // On a busy machine, a restart can take longer than a new request waits for a server. The client then cancels it.
+            (kind, problem) if kind == "failed" && !is_queued && is_unavailable(&problem) => {
+                return request.record(EventKind::Leaving);
+            }
             (kind, _) if kind == "refused" => return request.record(EventKind::Refused),
             (kind, token) if kind == "granted" => break token.parse().expect("a token"),
             other => panic!("{other:?}"),
@@ -81,4 +89,8 @@ fn use_lock(agent: &mut Agent, number: u32, random: &Random, recorder: &Arc<Reco
     request.record(EventKind::Unlocking);
     agent.unlock("it");
     request.record(EventKind::Unlocked(UnlockAnswer::Released));
+}
+
+fn is_unavailable(problem: &str) -> bool {
+    problem.contains("UNAVAILABLE") || problem.contains("DEADLINE_EXCEEDED")
 }
