@@ -9,6 +9,8 @@ use super::entry::{EntryHeader, EntryId};
 const LONG_ENTRY_BYTES: u32 = 20_000_000;
 /// Drivers may delete entries in the background. This is the number of attempts to read until they are deleted.
 const READS_MAX: u32 = 10_000;
+/// The number of attempts for a call whose result is unknown.
+const ATTEMPTS_MAX: u32 = 10;
 
 /// Checks a driver with its real database. The journal must be new: it only contains the result of
 /// [`first_entry`](super::first_entry).
@@ -70,33 +72,33 @@ const READS_MAX: u32 = 10_000;
 ///
 /// The first rule that the driver does not keep.
 pub async fn check_driver(driver: &impl JournalDriver) -> Result<(), String> {
-    let zero = driver.newest().await.map_err(read_error)?;
+    let zero = until_known(|| driver.newest()).await.map_err(read_error)?;
     check("the id of the first entry", &zero.id, &EntryId::default())?;
     let one = next(zero.id, 1);
     let long: Vec<u8> = (0..LONG_ENTRY_BYTES).map(|number| number.to_le_bytes()[0]).collect();
     let long = encode(&zero, one, &long);
-    let appended = driver.append(one, &long, zero.id).await;
+    let appended = until_known(|| driver.append(one, &long, zero.id)).await;
     check("append a long entry after the newest one", &appended, &Ok(()))?;
-    let appended = driver.append(one, &long, zero.id).await;
+    let appended = until_known(|| driver.append(one, &long, zero.id)).await;
     check("append the same entry again", &appended, &Ok(()))?;
     for (name, id, after) in [
         ("another entry with its number", next(zero.id, 2), zero.id),
         ("an entry after a missing one", next(next(one, 1), 1), next(one, 1)),
         ("an entry after one that was replaced", next(one, 2), next(zero.id, 2)),
     ] {
-        let appended = driver.append(id, b"", after).await;
+        let appended = until_known(|| driver.append(id, b"", after)).await;
         check(&format!("append {name}"), &appended, &Err(DriverError::Taken))?;
     }
     let (two, short) = append_concurrently(driver, &zero, one).await?;
 
-    let mut read = driver.read(1).await.map_err(read_error)?;
+    let mut read = until_known(|| driver.read(1)).await.map_err(read_error)?;
     if read.len() == 1 {
-        read.extend(driver.read(2).await.map_err(read_error)?);
+        read.extend(until_known(|| driver.read(2)).await.map_err(read_error)?);
     }
     if read.iter().ne([&long, &short]) {
         return Err("read: the entries differ from those that were appended".to_owned());
     }
-    let newest = driver.newest().await.map(|header| header.id);
+    let newest = until_known(|| driver.newest()).await.map(|header| header.id);
     check("the id of the newest entry", &newest, &Ok(two))?;
 
     driver.trim(2, next(two, 1)).await;
@@ -117,14 +119,28 @@ async fn append_concurrently(
     let first_entry = encode(zero, first_id, b"changes");
     let second_entry = encode(zero, second_id, b"changes");
     let appended = tokio::join!(
-        driver.append(first_id, &first_entry, newest),
-        driver.append(second_id, &second_entry, newest)
+        until_known(|| driver.append(first_id, &first_entry, newest)),
+        until_known(|| driver.append(second_id, &second_entry, newest))
     );
     match appended {
         (Ok(()), Err(DriverError::Taken)) => Ok((first_id, first_entry)),
         (Err(DriverError::Taken), Ok(())) => Ok((second_id, second_entry)),
         other => Err(format!("one of two concurrent entries must be refused: {other:?}")),
     }
+}
+
+/// Repeats a call whose result is unknown, for example after a timeout, as a server does.
+async fn until_known<T, F>(call: impl Fn() -> F) -> Result<T, DriverError>
+where
+    F: Future<Output = Result<T, DriverError>>,
+{
+    for _ in 1..ATTEMPTS_MAX {
+        match call().await {
+            Err(DriverError::Unknown(_)) => {}
+            known => return known,
+        }
+    }
+    call().await
 }
 
 fn read_error(error: DriverError) -> String {
@@ -155,7 +171,7 @@ fn check<T: Debug + PartialEq>(rule: &str, actual: &T, expected: &T) -> Result<(
 /// Waits until all entries before this one are deleted.
 async fn wait_until_first(driver: &impl JournalDriver, entry: &[u8]) -> Result<(), String> {
     for _ in 0..READS_MAX {
-        let entries = driver.read(0).await.map_err(read_error)?;
+        let entries = until_known(|| driver.read(0)).await.map_err(read_error)?;
         if entries.first().is_some_and(|first| first == entry) {
             return Ok(());
         }
