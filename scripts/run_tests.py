@@ -46,7 +46,6 @@ LONG = [
 SEPARATE = ["long/outside", "released/record", "released/take_over"]
 # These programs mostly wait.
 WAITING = [
-    "journeys",
     "test_alerts",
     "test_client*",
     "test_clock",
