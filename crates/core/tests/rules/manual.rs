@@ -101,6 +101,18 @@ fn a_new_end_survives_a_restart() {
 }
 
 #[test]
+fn the_downtime_of_the_server_counts() {
+    let mut harness = ShardHarness::new(Config::default());
+    take_by_hand(&mut harness, "k", "first", 4 * HOUR);
+    assert_eq!(owners_after(&mut harness, HOUR), "[first]");
+    harness.restart();
+    // By the wall clock, the server was down for two of the remaining three hours.
+    harness.shard.restore_manual_ends(|_| Some(HOUR));
+    assert_eq!(owners_after(&mut harness, HOUR - MOMENT), "[first]");
+    assert_eq!(owners_after(&mut harness, MOMENT), "");
+}
+
+#[test]
 fn a_wall_clock_that_was_set_back_does_not_prolong_a_hold() {
     let mut harness = ShardHarness::new(Config::default());
     take_by_hand(&mut harness, "k", "first", 3 * HOUR);
