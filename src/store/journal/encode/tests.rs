@@ -1,0 +1,351 @@
+//! Goal: the encoder writes each record so that the decoder reads it back unchanged.
+
+use prost::Message as _;
+use ticketlock_core::record::ActivePeriod;
+use ticketlock_core::types::{OutcomeStatus, SameOwner, TicketId, Token};
+
+use super::*;
+use crate::store::change_bytes;
+use crate::store::journal::messages::*;
+
+const LONG: Duration = Duration::MAX;
+const MODE: Mode = Mode::Permits {
+    permits: u32::MAX,
+    capacity: u32::MAX,
+};
+
+/// Returns a ticket with the greatest numbers, whose claims all have their own request.
+fn ticket(claims: u8, text: &Arc<str>, outcome: &Outcome) -> TicketRecord {
+    let spec = |id| {
+        Arc::new(LockSpec {
+            request_id: Some(RequestId([id; 16])),
+            mode: MODE,
+            wait_timeout: Some(LONG),
+            on_disconnect: OnDisconnect::Grace(LONG),
+            same_owner: SameOwner::Reenter,
+            lock_delay: LONG,
+            max_hold: Some(LONG),
+            min_hold: LONG,
+            newest: true,
+            metadata: vec![(text.to_string(), text.to_string()); text.len() / 100].into(),
+            client: Some(Arc::clone(text)),
+            ..LockSpec::exclusive(Arc::clone(text), Arc::clone(text))
+        })
+    };
+    let claim = |spec| ClaimRecord {
+        spec,
+        attach_number: u64::MAX,
+        ttl: LONG,
+    };
+    let first = spec(0);
+    TicketRecord {
+        ticket: TicketId(u64::MAX),
+        order: u64::MAX,
+        spec: Arc::clone(&first),
+        ttl: LONG,
+        claims: [first].into_iter().chain((1..claims).map(spec)).map(claim).collect(),
+        hold: Some(Box::new(HoldRecord {
+            token: Token(u64::MAX),
+            unacked: true,
+            longest_lease: LONG,
+            previous_outcome: outcome.clone(),
+            permit_slot: Some(u32::MAX),
+        })),
+        seen_in: ActivePeriod(LONG),
+    }
+}
+
+fn wire_spec(id: u8) -> WireSpec {
+    WireSpec {
+        key: "key".into(),
+        owner: "owner".into(),
+        request_id: vec![id; 16],
+        mode: 2,
+        permits: 3,
+        capacity: 4,
+        wait_timeout: Some(5),
+        on_disconnect: 1,
+        grace: 6,
+        same_owner: 2,
+        lock_delay: 7,
+        max_hold: Some(8),
+        metadata: vec![Pair {
+            name: "name".into(),
+            value: "value".into(),
+        }],
+        min_hold: 9,
+        newest: true,
+        client: Some("client".into()),
+    }
+}
+
+fn wire_outcome() -> WireOutcome {
+    WireOutcome {
+        status: 2,
+        note: "note".into(),
+    }
+}
+
+fn wire_notice() -> WireNotice {
+    WireNotice {
+        by: "by".into(),
+        reason: "reason".into(),
+    }
+}
+
+fn wire_job() -> WireJob {
+    WireJob {
+        once: Some("once".into()),
+        sequence: Some(1),
+    }
+}
+
+fn wire_ticket_end() -> WireTicketEnd {
+    WireTicketEnd {
+        lasted: 1,
+        reason: REVOKED,
+        by: "by".into(),
+        message: "message".into(),
+        outcome: Some(wire_outcome()),
+    }
+}
+
+fn wire_change(kind: Option<WireChangeKind>) -> WireChange {
+    WireChange {
+        shard: 1,
+        kind,
+        end: None,
+        since: 0,
+        extras: None,
+        times_since: None,
+        put_run: None,
+        delete_extra: None,
+        put_release: None,
+        put_freeze: None,
+        put_pool: None,
+    }
+}
+
+/// Fails unless the encoder writes the same message as the decoder has read.
+fn check_round_trip(wire: &WireChange) {
+    let stored = wire.encode_length_delimited_to_vec();
+    let (shard, change, notes) = decode_change(&mut stored.as_slice()).expect("a readable change");
+    let mut written = Vec::new();
+    encode_record(shard, &change, &notes, &mut written);
+    let again = WireChange::decode_length_delimited(written.as_slice()).expect("a message");
+    assert_eq!(again, *wire);
+}
+
+/// Goal: the encoder forgets no field of a stored message. The messages are built without defaults, so a new field does not compile
+/// until it has a value here. That value must not be zero or empty.
+#[test]
+fn every_field_is_written() {
+    let ticket = WireTicket {
+        number: 1,
+        order: 2,
+        spec: Some(wire_spec(1)),
+        ttl: 3,
+        claims: vec![WireClaim {
+            spec: Some(wire_spec(2)),
+            attach_number: 4,
+            ttl: 5,
+        }],
+        hold: Some(WireHold {
+            token: 6,
+            unacked: true,
+            previous_outcome: Some(wire_outcome()),
+            longest_lease: 7,
+            permit_slot: Some(8),
+        }),
+        seen_in: 9,
+    };
+    let extras = WireExtras {
+        revoke: Some(WireRevoke {
+            token: 1,
+            by: "by".into(),
+            message: "message".into(),
+            within: 2,
+            unix_time: 3,
+        }),
+        outcome_last_ticket: Some(4),
+        job: Some(wire_job()),
+        promotion: Some(WirePromotion {
+            number: 5,
+            ticket: 6,
+            owner: "owner".into(),
+            notice: Some(wire_notice()),
+            key: "key".into(),
+        }),
+    };
+    check_round_trip(&WireChange {
+        since: 2,
+        extras: Some(Box::new(extras)),
+        times_since: Some(3),
+        ..wire_change(Some(WireChangeKind::PutTicket(ticket)))
+    });
+    check_round_trip(&WireChange {
+        end: Some(wire_ticket_end()),
+        ..wire_change(Some(WireChangeKind::DeleteTicket(2)))
+    });
+
+    let end = WireEnd {
+        number: 1,
+        key: "key".into(),
+        owner: "owner".into(),
+        request_id: vec![2; 16],
+        token: Some(4),
+        reason: REVOKED,
+        by: "by".into(),
+        message: "message".into(),
+    };
+    let outcome = WireOutcomeRecord {
+        key: "key".into(),
+        outcome: Some(wire_outcome()),
+        last_ticket: 1,
+    };
+    let delay = WireDelay {
+        key: "key".into(),
+        owner: "owner".into(),
+        token: 1,
+        mode: 2,
+        permits: 3,
+        capacity: 4,
+        permit_slot: Some(5),
+        duration: 6,
+        started_in: 7,
+    };
+    for kind in [
+        WireChangeKind::Mark(2),
+        WireChangeKind::PutEnd(end),
+        WireChangeKind::DeleteEnd(2),
+        WireChangeKind::PutOutcome(outcome),
+        WireChangeKind::DeleteOutcome("key".into()),
+        WireChangeKind::PutDelay(delay),
+        WireChangeKind::DeleteDelay(2),
+    ] {
+        check_round_trip(&wire_change(Some(kind)));
+    }
+
+    let skippable = wire_change(Some(WireChangeKind::DeleteEnd(0)));
+    let run = WireRun {
+        number: 1,
+        ticket: 2,
+        token: 3,
+        spec: Some(wire_spec(1)),
+        job: Some(wire_job()),
+        end: Some(wire_ticket_end()),
+        unix_seconds: 4,
+        follows_gap: true,
+    };
+    check_round_trip(&WireChange {
+        put_run: Some(Box::new(run)),
+        ..skippable.clone()
+    });
+    let release = WireRelease {
+        number: 1,
+        key: "key".into(),
+        slot: 2,
+    };
+    check_round_trip(&WireChange {
+        put_release: Some(Box::new(release)),
+        ..skippable.clone()
+    });
+    check_round_trip(&WireChange {
+        delete_extra: Some(2),
+        ..skippable
+    });
+
+    let freeze = WireFreeze {
+        number: 1,
+        prefix: "prefix".into(),
+        is_exact: true,
+        notice: Some(wire_notice()),
+        duration: 2,
+        unix_time: 3,
+    };
+    check_round_trip(&WireChange {
+        put_freeze: Some(Box::new(freeze)),
+        ..wire_change(None)
+    });
+    let member = WireMember {
+        name: "name".into(),
+        slot: 2,
+        out: Some(wire_notice()),
+        is_removed: true,
+    };
+    let pool = WirePool {
+        number: 1,
+        key: "key".into(),
+        is_numbered: true,
+        notice: Some(wire_notice()),
+        members: vec![member],
+    };
+    check_round_trip(&WireChange {
+        put_pool: Some(Box::new(pool)),
+        ..wire_change(None)
+    });
+}
+
+/// Goal: no change is larger than `change_bytes` says, also with re-entries that have much metadata.
+#[test]
+fn the_estimated_size_is_an_upper_bound() {
+    for text in [1, 200, 1_000].map(|length| Arc::<str>::from("x".repeat(length))) {
+        let (key, owner, token) = (|| Arc::clone(&text), || Arc::clone(&text), Token(u64::MAX));
+        let outcome = Outcome {
+            status: OutcomeStatus::Lost,
+            note: text.to_string(),
+        };
+        let end = EndReason::Lost(LostReason::Revoked {
+            by: owner(),
+            message: owner(),
+        });
+        let changes = [
+            Change::Mark(u64::MAX),
+            Change::PutTicket(Box::new(ticket(1, &text, &outcome))),
+            Change::PutTicket(Box::new(ticket(200, &text, &outcome))),
+            Change::DeleteTicket(
+                TicketId(u64::MAX),
+                TicketEnd {
+                    lasted: LONG,
+                    reason: Some(end.clone()),
+                    outcome: outcome.clone(),
+                },
+            ),
+            Change::PutEnd(EndRecord {
+                number: u64::MAX,
+                key: key(),
+                owner: owner(),
+                request_id: Some(RequestId([1; 16])),
+                token: Some(token),
+                end,
+            }),
+            Change::PutOutcome(OutcomeRecord {
+                key: key(),
+                outcome,
+                last_ticket: u64::MAX,
+            }),
+            Change::DeleteOutcome(key()),
+            Change::PutDelay(DelayRecord {
+                token,
+                key: key(),
+                owner: owner(),
+                mode: MODE,
+                permit_slot: Some(u32::MAX),
+                duration: LONG,
+                started_in: ActivePeriod(LONG),
+            }),
+        ];
+        let notes = TicketNotes {
+            since: u32::MAX,
+            times_since: Some(u64::MAX),
+            extras: None,
+        };
+        for (number, change) in changes.iter().enumerate() {
+            let (size, estimate) = (
+                encode_change(u32::MAX, change, &notes, &mut Vec::new()),
+                change_bytes(change),
+            );
+            assert!(size <= estimate, "change {number} has {size} bytes, not {estimate}");
+        }
+    }
+}
