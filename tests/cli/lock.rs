@@ -9,6 +9,7 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 use rustix::process::{Pid, Signal, kill_process};
 use test_support::built::binary;
 use test_support::cli_server::{ServerProcess, exit_code};
+use test_support::ports::free_port;
 
 /// Starts `ticketlock lock` with a shell script, and waits until the script reaches `READY`. Returns its further output and its
 /// fencing token.
@@ -156,10 +157,7 @@ fn shared_locks_and_permits_can_be_held_at_the_same_time() {
 
 #[test]
 fn an_unreachable_server_exits_with_69() {
-    // Nobody listens on this port, because the listener is closed immediately.
-    let address = std::net::TcpListener::bind("127.0.0.1:0")
-        .and_then(|it| it.local_addr())
-        .expect("a port");
+    let address = format!("127.0.0.1:{}", free_port());
     let endpoint = format!("http://{address}");
     for args in [
         &["lock", "k", "--", "true"][..],

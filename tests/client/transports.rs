@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use test_support::PATIENCE;
+use test_support::ports::free_port;
 use test_support::proxy::{Link, start_proxy};
 use test_support::server::{listen, open_file_store, serve, start_file_server, start_server_on};
 use ticketlock::ServerConfig;
@@ -11,7 +12,6 @@ use ticketlock_client::{
     Client, ClientBuilder, ForceUnlockResult, Guard, GuardEvent, LockEventKind, LockState, LostReason, OnDisconnect,
     Outcome, OutcomeStatus, SameOwner, Unlocked, Watch, WatchChange,
 };
-use tokio::net::TcpListener;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Transport {
@@ -318,10 +318,7 @@ async fn a_dropped_guard_releases_its_lock_without_a_runtime(transport: Transpor
 
 async fn the_next_endpoint_is_used_if_one_is_down(transport: Transport) {
     let address = serve().await;
-    let dead = TcpListener::bind("127.0.0.1:0")
-        .await
-        .and_then(|it| it.local_addr())
-        .expect("a port");
+    let dead = format!("127.0.0.1:{}", free_port());
     let endpoints = [format!("http://{dead}"), format!("http://{address}")];
     let client = transport
         .builder("a")

@@ -6,25 +6,16 @@ Only paths, addresses and ports are replaced. Clients use the addresses that the
 import http.client
 import os
 import re
-import socket
 import tempfile
 import unittest
 from pathlib import Path
 
 from chart import IMAGE, SECURE, Release, Tree, run
-from processes import BOUND_SECONDS, Child, binary
+from processes import BOUND_SECONDS, Child, binary, free_port
 
 PASSWORD = "p@ss:w/rd?&%$(A)"
 RULE = '[[rule]]\nidentity = "*"\nallow = ["acquire", "inspect"]\n'
 Secret = dict[str, str]
-
-
-def free_ports(count: int) -> list[int]:
-    sockets = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
-    ports = [it.getsockname()[1] for it in sockets]
-    for it in sockets:
-        it.close()
-    return ports
 
 
 def write_secret(folder: Path, files: Secret) -> None:
@@ -49,7 +40,7 @@ class Pod:
         declared = {
             it["name"]: it["containerPort"] for it in release.container["ports"]
         }
-        self.ports = dict(zip(declared, free_ports(len(declared)), strict=True))
+        self.ports = {port: free_port() for port in declared}
         host = f"{release.stateful_set['serviceName']}.{metadata['namespace']}.svc.cluster.local"
         if release.objects["Service"]["spec"].get("clusterIP") == "None":
             host = f"{self.name}.{host}"
@@ -264,7 +255,7 @@ class ServersTest(unittest.TestCase):
         """The database requires TLS, a client certificate and a password."""
         self.certificate("database")
         self.secrets["client"] = self.certificate("client")
-        (port,) = free_ports(1)
+        port = free_port()
         data, password = self.folder / "postgres", self.folder / "password"
         password.write_text(PASSWORD)
         # PostgreSQL refuses to run as root.
@@ -318,7 +309,8 @@ class ServersTest(unittest.TestCase):
     def test_two_servers_on_etcd(self) -> None:
         """The cluster requires TLS and a password, and the URL already has a parameter."""
         self.certificate("database")
-        port, peer_port = free_ports(2)
+        port = free_port()
+        peer_port = free_port()
         url, peer, certificate = (
             f"https://127.0.0.1:{port}",
             f"http://127.0.0.1:{peer_port}",

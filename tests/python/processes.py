@@ -4,10 +4,22 @@ import os
 import queue
 import re
 import signal
+import socket
 import subprocess
 import threading
 
 BOUND_SECONDS = 30.0
+_reservations = []
+
+
+def free_port() -> int:
+    """Returns a local port on which nobody listens. The kernel gives it to no other test for as long as this process runs."""
+    # A server can still use the port of this socket if it also sets SO_REUSEADDR.
+    reservation = socket.socket()
+    reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    reservation.bind(("127.0.0.1", 0))
+    _reservations.append(reservation)
+    return reservation.getsockname()[1]
 
 
 def binary(variable):
@@ -77,6 +89,9 @@ class Server(Child):
     """Runs `ticketlock serve` on free ports. `grpc` and `http` are its addresses."""
 
     def __init__(self, *flags, listen="127.0.0.1:0", http="127.0.0.1:0", store="memory:", prefix=()):
+        if listen == "127.0.0.1:0":
+            # The port has to stay free while a test restarts the server.
+            listen = f"127.0.0.1:{free_port()}"
         command = [*prefix, binary("TICKETLOCK_BIN"), "serve", "--store", store, "--listen", listen, "--http", http, *flags]
         super().__init__(*command)
         try:

@@ -9,6 +9,8 @@ import contextlib
 import socket
 import struct
 
+from processes import free_port
+
 CHUNK_BYTES = 65_536
 # With this value of SO_LINGER, closing a socket sends a reset.
 LINGER_RESET = struct.pack("ii", 1, 0)
@@ -97,7 +99,7 @@ class Proxy:
         self._target = (host, int(port))
         # In the order in which they were accepted.
         self.connections = []
-        self.address = "127.0.0.1:0"
+        self.address = f"127.0.0.1:{free_port()}"
         # The additional latency of each chunk.
         self.delay_seconds = 0.0
         self._is_running = asyncio.Event()

@@ -13,8 +13,8 @@ import tempfile
 import unittest
 
 import dashboard
-from processes import BOUND_SECONDS, Child, Server, binary
-from test_dashboard import CONFIG, GRAFANA, free_port, wait_until
+from processes import BOUND_SECONDS, Child, Server, binary, free_port
+from test_dashboard import CONFIG, GRAFANA, wait_until
 
 
 def lock(server, *arguments):

@@ -4,7 +4,6 @@ import copy
 import json
 import pathlib
 import re
-import socket
 import subprocess
 import tempfile
 import threading
@@ -12,7 +11,7 @@ import unittest
 
 import dashboard
 from load import Load
-from processes import Child, Server, binary
+from processes import Child, Server, binary, free_port
 
 GRAFANA = dashboard.PATH.parents[1]
 SCRAPES_MIN = 12
@@ -28,12 +27,6 @@ scrape_configs:
   - job_name: ticketlock
     static_configs: [{{targets: ["{target}"]}}]
 """
-
-
-def free_port():
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return probe.getsockname()[1]
 
 
 def wait_until(condition, description):

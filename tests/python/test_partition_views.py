@@ -13,8 +13,8 @@ import yaml
 from agents import wait_for
 from page_site import PageTest
 from playwright.sync_api import expect
-from processes import BOUND_SECONDS, Child, Server, binary
-from test_dashboard import GRAFANA, free_port
+from processes import BOUND_SECONDS, Child, Server, binary, free_port
+from test_dashboard import GRAFANA
 
 
 class PartitionViewsTest(PageTest):

@@ -3,12 +3,11 @@
 import contextlib
 import gzip
 import os
-import socket
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
-from processes import Child
+from processes import Child, free_port
 from versions import TARGET, output_of
 
 SERVERS = TARGET / "tools/servers/usr"
@@ -18,12 +17,6 @@ ENVIRONMENT = {
     "PATH": os.environ["PATH"],
     "LD_LIBRARY_PATH": ":".join(map(str, SERVERS.glob("lib/*-linux-gnu"))),
 }
-
-
-def free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        _, port = listener.getsockname()
-        return port
 
 
 def decompress(dump: Path, folder: str) -> Path:

@@ -1,19 +1,17 @@
 //! The error messages of examples that cannot connect to a server.
 
-use tokio::net::TcpListener;
 use tokio::process::Command;
 
 use test_support::built::example_path;
 use test_support::examples::complete_in_time;
+use test_support::ports::free_port;
 
 const EXAMPLES: &[&str] = &["data_sync", "shared_resource", "task_scheduler"];
 
 /// Each example prints its name and the problem and fails, both without a server and with an invalid endpoint.
 #[tokio::test(flavor = "multi_thread")]
 async fn examples_report_connection_errors() {
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-    let unused = format!("http://{}", listener.local_addr().expect("a bound address"));
-    drop(listener);
+    let unused = format!("http://127.0.0.1:{}", free_port());
     for name in EXAMPLES {
         for (endpoint, problem) in [
             (unused.as_str(), "no server can be used: http://127.0.0.1:"),

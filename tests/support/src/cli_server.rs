@@ -7,6 +7,7 @@ use std::process::{Child, ChildStderr, Command, Output, Stdio};
 use rustix::process::{Pid, Signal};
 
 use crate::built::binary;
+use crate::ports::free_port;
 
 /// A running server, which is killed when this is dropped.
 pub struct ServerProcess {
@@ -30,8 +31,13 @@ impl ServerProcess {
 
     /// As [`start_with`](Self::start_with), with the program of any release.
     pub fn start_program(program: &Path, store: &str, listen: &str) -> Self {
+        // The port has to stay free while a test restarts the server.
+        let listen = match listen {
+            "127.0.0.1:0" => format!("127.0.0.1:{}", free_port()),
+            _ => listen.to_owned(),
+        };
         let mut command = Command::new(program);
-        command.args(["serve", "--store", store, "--listen", listen]);
+        command.args(["serve", "--store", store, "--listen", &listen]);
         Self::spawn(command.args(["--http", "127.0.0.1:0", "--log", "error"]))
     }
 

@@ -2,6 +2,7 @@
 //!
 //! - [`server`] runs a server in the process of the test. [`calls`] and [`test_session`] call it with the generated code, and
 //!   [`examples`] runs example programs against it.
+//! - [`ports`] reserves a port for a server that starts later.
 //! - [`simulated_time`] gives the Rust client a clock that does not depend on the speed of the machine.
 //! - [`cli_server`] runs the program `ticketlock`, and [`lock_job`] sends signals to the processes of `ticketlock lock`.
 //! - [`proxy`], [`faulty_store`] and [`small_disk`] cause faults. [`store_contract`] has the tests that each store must pass.
@@ -20,6 +21,7 @@ pub mod examples;
 #[cfg(feature = "server")]
 pub mod faulty_store;
 pub mod lock_job;
+pub mod ports;
 pub mod process_tree;
 pub mod proxy;
 #[cfg(feature = "server")]

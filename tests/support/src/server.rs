@@ -21,6 +21,7 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::PATIENCE;
 use crate::calls::LockClient;
+use crate::ports::free_port;
 
 /// A running server. It stops when this value is dropped.
 pub struct TestServer {
@@ -54,10 +55,8 @@ pub async fn start_server_over(store: Arc<dyn Store>, config: ServerConfig) -> T
 
 /// Starts a server with the default configuration and the file store in `dir`. A restart passes the address of the earlier server.
 pub async fn start_file_server(dir: &Path, address: Option<SocketAddr>) -> TestServer {
-    let listener = match address {
-        Some(address) => TcpListener::bind(address).await.expect("the address is free"),
-        None => listen().await.0,
-    };
+    let address = address.unwrap_or_else(|| ([127, 0, 0, 1], free_port()).into());
+    let listener = TcpListener::bind(address).await.expect("the address is free");
     start_server_on(listener, open_file_store(dir).await, ServerConfig::default()).await
 }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use test_support::ports::free_port;
 use test_support::server::{listen, memory_store, start_server_on};
 use ticketlock::ServerConfig;
 use ticketlock_content::client::Outcome;
@@ -23,8 +24,7 @@ fn config(url: &str, max_retries: u32) -> ClientConfig {
 /// attempts and the cause.
 #[tokio::test(flavor = "multi_thread")]
 async fn number_of_retries_is_limited() {
-    let (listener, address) = listen().await;
-    drop(listener);
+    let address = format!("127.0.0.1:{}", free_port());
     for max_retries in [0, 3] {
         let error = cluster_lock(config(&format!("http://{address}"), max_retries), "k").await;
         let Err(Error::Lock { attempts, source, .. }) = error else {

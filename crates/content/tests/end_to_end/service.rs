@@ -4,6 +4,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use test_support::ports::free_port;
 use test_support::server::listen;
 use ticketlock_content::refcount::{
     MemoryStorage, NODE_ID_BYTES_MAX, Operation, OperationResult, REFERENCES_MAX, RESOURCE_ID_BYTES_MAX,
@@ -341,8 +342,7 @@ async fn largest_record_fits_into_message() {
 #[tokio::test(flavor = "multi_thread")]
 async fn service_failures_are_reported() {
     let folder = tempfile::tempdir().expect("a temporary directory");
-    let (listener, address) = listen().await;
-    drop(listener);
+    let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
     let storage = remote_storage(&url(address));
     let read = |storage: &RemoteStorage| {
         let storage = storage.clone();

@@ -2,7 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use super::{Database, DatabaseKind, PASSWORD, free_port, launch, postgres, postgres_server, program, run};
+use super::{Database, DatabaseKind, PASSWORD, launch, postgres, postgres_server, program, run};
+use crate::ports::free_port;
 
 /// Waits until a question to a server has the expected answer.
 pub fn wait_for(what: &str, condition: impl Fn() -> bool) {
