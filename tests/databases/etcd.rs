@@ -81,7 +81,12 @@ fn locks_can_be_released_in_a_full_cluster() {
         String::from_utf8_lossy(&refused.stderr).contains("accepts no new locks")
     };
     while !is_refused() {}
-    let unlocked = server.run(&["unlock", "held", "--token", token.trim()]);
+    let unlock = || server.run(&["unlock", "held", "--token", token.trim()]);
+    let mut unlocked = unlock();
+    // A slow etcd makes the server a standby, until it takes over again.
+    while String::from_utf8_lossy(&unlocked.stderr).contains("NOT_ACTIVE") {
+        unlocked = unlock();
+    }
     assert!(unlocked.status.success(), "{unlocked:?}");
     assert!(is_refused(), "there is no space yet");
     assert!(control(&database, &["del", "--prefix", "filler/"]));

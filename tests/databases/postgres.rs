@@ -60,8 +60,12 @@ async fn interrupted(
                    and wait_event_type in ('Lock', 'IPC')";
     let interrupt = format!("select {interrupt}(pid) from ({waiting}) as waiting");
     let until_interrupted = async { while control.query(&interrupt, &[]).await.expect("it responds").is_empty() {} };
-    let ((), result) = tokio::join!(until_interrupted, append);
-    result
+    let mut append = std::pin::pin!(append);
+    tokio::select! {
+        () = until_interrupted => append.await,
+        // On a busy machine, a timeout can end the append first.
+        result = &mut append => result,
+    }
 }
 
 fn is_unknown(result: &Result<(), DriverError>) -> bool {

@@ -13,7 +13,8 @@ async fn a_download_survives_a_restart() {
     let [store, shared] = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
     let server = start_file_server(store.path(), None).await;
     let address = server.address;
-    let config = ClientConfig::new(format!("http://{address}"), "node-a");
+    let mut config = ClientConfig::new(format!("http://{address}"), "node-a");
+    config.ttl = Some(Duration::from_secs(600));
     let node = Node::builder(config.clone(), shared.path()).open().expect("opened");
     let mut writer = node.pull("r").open().await.expect("opened");
     let witness = cluster_lock(config, "witness").await.expect("free");

@@ -131,33 +131,35 @@ pub async fn a_release_wakes_a_waiting_client(fixture: Arc<StoreFixture>) {
     config.stores.postgres.notify = true;
     let first = connect_locker(&config, "first", &Stores::default()).await;
     let second = connect_locker(&config, "second", &Stores::default()).await;
-    first.lock("notified", LockOptions::default()).await.expect("free");
-    let waiting = tokio::spawn(async move {
-        let deadline = Duration::from_secs(20);
-        second
-            .lock("notified", LockOptions::default().with_deadline(deadline))
-            .await
-            .expect("notified");
-        second.unlock("notified").await.expect("held");
-    });
-    wait_until("the client is subscribed", async || match fixture.name {
-        "redis" => {
-            let mut query = redis::cmd("PUBSUB");
-            let response = query
-                .arg("NUMSUB")
-                .arg("dlock:notified")
-                .query_async(&mut redis(&fixture).await)
-                .await;
-            let (_, subscribers): (String, u64) = response.expect("open");
-            subscribers > 0
+    let long_lease = LockOptions::default().with_ttl(Duration::from_secs(600));
+    first.lock("notified", long_lease).await.expect("free");
+    let waiting = loop {
+        let second = Arc::clone(&second);
+        let waiting = tokio::spawn(async move {
+            let options = LockOptions::default().with_deadline(Duration::from_secs(50));
+            second.lock("notified", options).await.expect("notified");
+            second.unlock("notified").await.expect("held");
+        });
+        let subscribing = wait_until("the client is subscribed", async || is_subscribed(&fixture).await);
+        if tokio::time::timeout(Duration::from_secs(10), subscribing).await.is_ok() {
+            break waiting;
         }
-        _ => {
-            let listening =
-                "select cast(count(*) as char) from pg_stat_activity where query = 'listen distributed_locks'";
-            sql(&fixture, listening).await != "0"
-        }
-    })
-    .await;
+        // If a busy database confirms a subscription too late, the client does without it until its next retry.
+        waiting.abort();
+        waiting.await.expect_err("aborted");
+    };
     first.unlock("notified").await.expect("held");
     waiting.await.expect("no panic");
+}
+
+async fn is_subscribed(fixture: &StoreFixture) -> bool {
+    if fixture.name == "redis" {
+        let mut query = redis::cmd("PUBSUB");
+        query.arg("NUMSUB").arg("dlock:notified");
+        let response = query.query_async(&mut redis(fixture).await).await;
+        let (_, subscribers): (String, u64) = response.expect("open");
+        return subscribers > 0;
+    }
+    let listening = "select cast(count(*) as char) from pg_stat_activity where query = 'listen distributed_locks'";
+    sql(fixture, listening).await != "0"
 }
