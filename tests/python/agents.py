@@ -15,14 +15,18 @@ from processes import BOUND_SECONDS, binary
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
+# The checkout whose clients run. The variable selects another one, in which they have been built.
+CLIENTS_ROOT = ROOT / os.environ.get("AGENTS_CHECKOUT", ".")
+CLIENTS_TARGET = CLIENTS_ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
+PYTHON_CLIENT = CLIENTS_ROOT / "clients/python/src"
 COMMAND, HTTP = "command", "HTTP"
 PROGRAMS: dict[str, list] = {
-    "Rust": [TARGET / "debug/examples/rust_agent"],
-    "Rust plain": [TARGET / "debug/examples/rust_agent", "plain"],
-    "Python": [sys.executable, ROOT / "clients/python/tests/agent.py"],
-    "TypeScript": ["node", ROOT / "clients/typescript/test/agent.js"],
-    "Java": ["java", f"@{TARGET}/clients/java/options", "Agent"],
-    "Go": [TARGET / "clients/go/agent"],
+    "Rust": [CLIENTS_TARGET / "debug/examples/rust_agent"],
+    "Rust plain": [CLIENTS_TARGET / "debug/examples/rust_agent", "plain"],
+    "Python": [sys.executable, CLIENTS_ROOT / "clients/python/tests/agent.py"],
+    "TypeScript": ["node", CLIENTS_ROOT / "clients/typescript/test/agent.js"],
+    "Java": ["java", f"@{CLIENTS_TARGET}/clients/java/options", "Agent"],
+    "Go": [CLIENTS_TARGET / "clients/go/agent"],
     HTTP: [sys.executable, ROOT / "tests/python/http_agent.py"],
 }
 CLIENTS = [COMMAND, *PROGRAMS]
@@ -50,7 +54,7 @@ class Agent:
         self._environment = {
             **os.environ,
             "TICKETLOCK_ENDPOINT": endpoint,
-            "PYTHONPATH": str(ROOT / "clients/python/src"),
+            "PYTHONPATH": str(PYTHON_CLIENT),
         }
         self._processes: dict[str, subprocess.Popen] = {}
 
