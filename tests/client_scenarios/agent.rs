@@ -23,6 +23,7 @@
 //! unlock_token NAME KEY TOKEN    prints `NAME released true|false`
 //! get NAME KEY                   prints `NAME state HOLDERS/WAITERS`, each as a list of labels with commas
 //! probe NAME URL SETTING=HEX …   locks and unlocks with a new client, and logs its objects and errors to standard error
+//!                                `settings.toml` lists the settings. Prints `NAME unlocked` or `NAME failed TEXT`
 //! end                            lets the program end without closing the client
 //! close                          closes the client
 //!

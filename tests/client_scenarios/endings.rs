@@ -50,6 +50,39 @@ pub fn a_forgotten_lock_ends_with_its_program(language: Language) {
     Agent::start(Language::Rust, &server.endpoint).lock("next", "k");
 }
 
+/// Each lease lasts an hour, so only `close` can end it.
+pub fn close_releases_all_but_detached_locks(language: Language) {
+    let server = ServerProcess::start();
+    let mut closing = Agent::start(language, &server.endpoint);
+    let mut next = Agent::start(Language::Rust, &server.endpoint);
+    next.ask("lock busy busy 3600000 - label=next", "granted");
+    closing.ask("lock delayed delayed 3600000 - lock_delay=60000", "granted");
+    closing.ask("lock job job 3600000 - once=today", "granted");
+    closing.ask("lock detached detached 3600000 - detach", "detached");
+    closing.ask("lock waiting busy 3600000 -", "queued");
+    closing.send("close");
+    closing.next_event("closed");
+
+    // The server sees an ordinary unlock without a success.
+    next.ask("lock delayed delayed 30000 0", "granted");
+    next.ask("lock job job 30000 0 once=today", "granted");
+    next.ask("lock detached detached 30000 0", "refused");
+    assert_eq!(next.ask("get it busy", "state"), "next/");
+}
+
+pub fn close_is_reported_to_holders(language: Language) {
+    let server = ServerProcess::start();
+    let mut agent = Agent::start(language, &server.endpoint);
+    agent.lock("it", "k");
+    agent.send("close");
+    agent.next_event("closed");
+    // In Go, the context of the lock ends with `ErrClosed`, which is no loss.
+    if !matches!(language, Language::Go) {
+        assert_eq!(agent.expect("it", "lost"), "CLOSED");
+    }
+    assert!(!agent.is_held("it"));
+}
+
 #[test]
 fn waits_releases_and_listeners_keep_node_alive() {
     let server = ServerProcess::start();

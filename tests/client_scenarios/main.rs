@@ -6,9 +6,13 @@ mod agent;
 mod endings;
 mod environment;
 mod examples;
+mod jobs;
 mod kinds;
+mod leases;
 mod load;
 mod missed_grants;
+mod nginx;
+mod operators;
 mod overload;
 
 use std::time::{Duration, Instant};
@@ -16,8 +20,12 @@ use std::time::{Duration, Instant};
 use agent::{Agent, Language};
 use endings::*;
 use environment::*;
+use jobs::*;
 use kinds::*;
+use leases::*;
 use missed_grants::*;
+use nginx::*;
+use operators::*;
 use overload::*;
 use rustix::process::{Pid, Signal, kill_process};
 use test_support::PATIENCE;
@@ -271,15 +279,29 @@ test_clients!(rust: Rust, python: Python, typescript: TypeScript, java: Java, go
     a_paused_deployment_does_not_become_the_newest,
     a_disconnected_deployment_does_not_become_the_newest,
     a_success_needs_its_confirmation,
+    a_job_runs_until_it_succeeds,
+    an_older_deployment_does_not_follow_a_newer_one,
+    the_history_has_the_outcome_of_a_run,
+    each_holder_gets_a_member_of_a_pool,
+    a_freeze_stops_grants_but_no_holder,
+    a_lease_counts_from_its_request,
+    renewals_do_not_exceed_max_hold,
+    the_end_of_max_hold_is_no_outage,
+    calls_finish_while_a_proxy_ends_connections,
+    calls_finish_if_a_proxy_ends_each_connection_at_once,
+    calls_finish_if_a_proxy_allows_one_stream,
+    calls_finish_if_a_proxy_allows_ten_streams,
+    close_releases_all_but_detached_locks,
 ]);
 
-/// In Rust, `unlock` consumes the guard, a guard always renews its lease, and the library reads no variables.
+/// In Rust, `unlock` consumes the guard, a guard always renews its lease, `close` reports no loss, and the library reads no variables by default.
 mod except_rust {
     use super::*;
 
     test_clients!(python: Python, typescript: TypeScript, java: Java, go: Go; [
         a_second_unlock_releases_nothing,
         the_application_extends_a_lease,
+        close_is_reported_to_holders,
         untidy_settings_work_and_stay_secret,
     ]);
 }
