@@ -21,7 +21,8 @@ pub fn a_job_runs_until_it_succeeds(language: Language) {
 pub fn an_older_deployment_does_not_follow_a_newer_one(language: Language) {
     let server = ServerProcess::start();
     let mut agent = Agent::start(language, &server.endpoint);
-    agent.ask("lock first k 30000 - sequence=1", "granted");
+    // Zero is a number like any other.
+    agent.ask("lock first k 30000 - sequence=0", "granted");
     agent.ask("lock second k 30000 - sequence=2", "queued");
     agent.ask("lock fourth k 30000 - sequence=4", "queued");
     assert_eq!(agent.expect("second", "refused"), "REPLACED");
@@ -29,6 +30,8 @@ pub fn an_older_deployment_does_not_follow_a_newer_one(language: Language) {
     agent.expect_grant("fourth");
     agent.ask("finish fourth success", "unlocked");
     assert_eq!(agent.ask("lock third k 30000 - sequence=3", "refused"), "REPLACED");
+    assert_eq!(agent.ask("lock oldest k 30000 0 sequence=0", "refused"), "REPLACED");
+    agent.ask("lock highest k 30000 0 sequence=9007199254740991", "granted");
 }
 
 pub fn the_history_has_the_outcome_of_a_run(language: Language) {

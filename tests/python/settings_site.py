@@ -21,11 +21,19 @@ PRIORITY = 0x20
 PRIORITY_BYTES = 5
 CHUNK_BYTES = 65536
 
-SERVER_ADDRESSES = ["10.9.0.5", "10.9.1.5", "10.9.2.5", "fd00::5", "fd01::5", "fd02::5"]
+SERVER_ADDRESSES = [
+    "10.9.0.5",
+    "10.9.1.5",
+    "10.9.2.5",
+    "fd00::5",
+    "fd01::5",
+    "fd02::5",
+    "fd03::5",
+]
 PROXY_ADDRESS = "10.9.0.9"
 PROXY_PORTS = [80, 3128, 3129]
 NAMES = """
-locks.test locks.test. lock_server.test unlisted.test refused.test silent.test closed.test
+locks.test locks.test. lock_server.test unlisted.test un_listed.test refused.test silent.test closed.test
 plain.test plain.test. a.plain.test a.b.plain.test explain.test
 dot.test a.dot.test star.test a.star.test capitals.test final.test port.test first.test second.test
 """.split()

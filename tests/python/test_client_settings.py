@@ -344,7 +344,9 @@ class SettingsTest(unittest.TestCase):
             problems.append(f"the error lacks {case.error!r}: {error[:300]}")
         warnings = [line for line in attempt.output.splitlines() if "ignored" in line]
         if case.ignored not in "".join(warnings):
-            problems.append(f"no warning about an ignored variable has {case.ignored!r}")
+            problems.append(
+                f"no warning about an ignored variable has {case.ignored!r}"
+            )
         login = base64.b64encode(case.login.encode()).decode()
         for secret in (SECRET, self.token, login):
             if secret and secret in attempt.output:
