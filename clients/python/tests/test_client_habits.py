@@ -118,6 +118,25 @@ class HabitTest(unittest.IsolatedAsyncioTestCase):
                 client.renew("k", lock.detach(), timedelta(hours=2)), 7000
             )
 
+    def test_options_can_be_the_results_of_expressions(self) -> None:
+        for options in (
+            {"auto_renew": "true"},
+            {"wait_timeout": False, "min_hold": False, "lock_delay": False},
+            {"wait_timeout": -0.01},
+            {"wait_timeout": 1e12},
+        ):
+            with self.subTest(options):
+                self.client.lock("k", **options).unlock(success="report.pdf")
+        with self.client.lock("k", shared="1", metadata=[("a", "b")]):
+            (holder,) = self.client.get("k").holders
+            self.assertEqual(holder.mode, "SHARED")
+            self.assertEqual(holder.metadata, {"a": "b"})
+            with (
+                ticketlock.Client(self.server.grpc) as other,
+                self.assertRaisesRegex(ticketlock.NotAcquired, "^WAIT_TIMEOUT"),
+            ):
+                other.lock("k", wait_timeout=-0.01)
+
     def test_an_error_names_the_option(self) -> None:
         odd = {
             "key": [None, 1, "\ud800"],

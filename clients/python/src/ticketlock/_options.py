@@ -25,6 +25,10 @@ if TYPE_CHECKING:
 Seconds = float | datetime.timedelta
 # The limit of `google.protobuf.Duration`.
 _SECONDS_MAX = 315_576_000_000
+# A request that waits for this time still ends with `WAIT_TIMEOUT`, unlike one with 0.
+_WAIT_MIN_SECONDS = 0.001
+# The texts with which a configuration says "no".
+_NEGATIONS = ("0", "f", "false", "n", "no", "none", "null", "off")
 # The default of `success` in `unlock` and `release`. It cannot be `None`, which means a
 # failure.
 UNSTATED: Any = object()
@@ -164,7 +168,7 @@ class Terms:
         self.auto_renew = flag("auto_renew", auto_renew)
         self.reentrant = flag("reentrant", reentrant)
         shared = flag("shared", shared)
-        self.wait_timeout = limit("wait_timeout", wait_timeout)
+        self.wait_timeout = _wait_timeout(wait_timeout)
         max_hold_seconds = limit("max_hold", max_hold)
         ttl_seconds = seconds("ttl", ttl)
         self.ttl = 30.0 if ttl_seconds is None else ttl_seconds
@@ -266,8 +270,10 @@ _SUCCESS: _messages.Outcome = _api.Outcome(status="OUTCOME_STATUS_SUCCESS")
 
 
 def limit(name: str, value: object) -> float:
-    """Returns seconds. `None` and infinity both mean that there is no limit."""
-    if value in (math.inf, datetime.timedelta.max):
+    """Returns seconds. `None` and more than 10,000 years mean that there is no limit."""
+    if isinstance(value, datetime.timedelta):
+        value = value.total_seconds()
+    if value == math.inf or (isinstance(value, int | float) and value > _SECONDS_MAX):
         return math.inf
     number = seconds(name, value)
     return math.inf if number is None else number
@@ -276,9 +282,8 @@ def limit(name: str, value: object) -> float:
 def seconds(name: str, value: object) -> float | None:
     if value is None:
         return None
-    if isinstance(value, bool) or not isinstance(
-        value, SupportsFloat | datetime.timedelta
-    ):
+    # False counts as 0, because it is the result of `blocking and 30`.
+    if value is True or not isinstance(value, SupportsFloat | datetime.timedelta):
         raise TypeError(
             f"{name}: expected seconds as a number, or a timedelta, not {value!r}"
         )
@@ -302,8 +307,9 @@ def count(name: str, value: Any, bits: int) -> int:
 
 
 def flag(name: str, value: object) -> bool:
-    """A text such as "false" from a configuration would count as true."""
-    if value and isinstance(value, str | bytes):
+    """Refuses a text such as "false" from a configuration, which would count as true."""
+    word = value.decode("latin-1") if isinstance(value, bytes) else value
+    if isinstance(word, str) and word.strip().lower() in _NEGATIONS:
         raise TypeError(f"{name}: expected True or False, not {value!r}")
     return bool(value)
 
@@ -320,6 +326,15 @@ def text(name: str, value: object) -> str:
     except UnicodeError:
         raise ValueError(f"{name}: {value!r} is not valid Unicode") from None
     raise TypeError(f"{name}: expected a string, not {type(value).__name__}")
+
+
+def _wait_timeout(value: object) -> float:
+    """`deadline - time.monotonic()` is negative just after the deadline.
+
+    -1 stays invalid, because it means "no limit" in the module `threading`.
+    """
+    number = limit("wait_timeout", value)
+    return _WAIT_MIN_SECONDS if -1 < number < 0 else number
 
 
 def _mode(shared: bool, permits: int | None, capacity: int | None) -> Mode:
@@ -373,12 +388,15 @@ def _sequence(value: Any) -> int | None:
     return operator.index(value)
 
 
-def _metadata(value: object) -> dict[str, str]:
-    if not isinstance(value, Mapping):
+def _metadata(value: Any) -> dict[str, str]:
+    """Also accepts a list of pairs."""
+    try:
+        entries = dict(value)
+    except (TypeError, ValueError):
         raise TypeError(
             f"metadata: expected a dictionary of strings, not {type(value).__name__}"
-        )
+        ) from None
     return {
         text("a name in metadata", name): text(f"metadata[{name!r}]", entry)
-        for name, entry in value.items()
+        for name, entry in entries.items()
     }
