@@ -175,9 +175,30 @@ class HabitTest(unittest.IsolatedAsyncioTestCase):
         self.assertRaisesRegex(
             TypeError, "^fencing_token: ", self.client.unlock_token, "k", "1"
         )
-        with self.client.lock("k") as lock:
-            self.assertRaisesRegex(TypeError, "^note: ", lock.unlock, note=1)
-            self.assertTrue(lock.is_held)
+
+    async def test_an_unlock_with_an_invalid_argument_releases_the_lock(self) -> None:
+        class Array:
+            def __bool__(self) -> bool:
+                raise TypeError("success: the truth value is ambiguous")
+
+        for name, value in (("note", 1), ("success", "false"), ("success", Array())):
+            arguments = {name: value}
+            # Each request shows that the lock is free, and that the job is not done.
+            options = {"once": "today", "wait_timeout": 0}
+            for method in ("unlock", "release"):
+                lock = self.client.lock("k", **options)
+                with self.assertRaisesRegex(TypeError, f"^{name}: "):
+                    getattr(lock, method)(**arguments)
+                aio_lock = await self.aio.lock("k", **options)
+                with self.assertRaisesRegex(TypeError, f"^{name}: "):
+                    await getattr(aio_lock, method)(**arguments)
+            token = self.client.lock("k", **options).detach()
+            with self.assertRaisesRegex(TypeError, f"^{name}: "):
+                self.client.unlock_token("k", token, **arguments)
+            token = self.client.lock("k", **options).detach()
+            with self.assertRaisesRegex(TypeError, f"^{name}: "):
+                await self.aio.unlock_token("k", token, **arguments)
+        self.assertEqual(self.holders("k"), 0)
 
     def test_a_thread_enters_its_lock_again(self) -> None:
         threads = self.enterContext(ThreadPoolExecutor(1))

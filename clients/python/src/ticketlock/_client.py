@@ -137,7 +137,7 @@ class Sessions:
         self._call("Renew", key, _api.RenewRequest(items=[item]), read, done)
 
     def unlock_token(
-        self, key: str, token: int, outcome: _messages.Outcome, done: Done[bool]
+        self, key: str, token: int, outcome: _messages.Outcome | None, done: Done[bool]
     ) -> None:
         request = _api.UnlockRequest(key=key, fencing_token=token, outcome=outcome)
         self._call("Unlock", key, request, _was_released, done)

@@ -37,6 +37,8 @@ if TYPE_CHECKING:
     # Python 3.10 lacks these. Type checkers know this module without an installation.
     from typing_extensions import TypeVarTuple, Unpack
 
+    from ticketlock import _messages
+
     _Arguments = TypeVarTuple("_Arguments")
 
 __all__ = [
@@ -311,7 +313,12 @@ class Client:
         job.
         """
         key, fencing_token = _options.held(key, fencing_token)
-        outcome = _options.outcome(success, note)
+        try:
+            outcome = _options.outcome(success, note)
+        except Exception:
+            # The lock must not stay held because of an invalid argument.
+            await self._ask(Sessions.unlock_token, key, fencing_token, None)
+            raise
         return await self._ask(Sessions.unlock_token, key, fencing_token, outcome)
 
     async def close(self) -> None:
@@ -426,6 +433,9 @@ class Lock(BaseLock):
         `record_run`), which then has no outcome. After `Unavailable`, or if this call
         is cancelled, the release continues in the background. In a forked child,
         nothing happens.
+
+        If `success` or `note` is invalid, it releases the lock without an outcome, and
+        then raises the error.
         """
         await self._unlock(success, note)
 
@@ -435,11 +445,11 @@ class Lock(BaseLock):
 
         For a job, `success=True` raises `LockLost` as `unlock` does.
         """
-        if self._needs_confirmation(success):
-            return await self._unlock(success, note)
         try:
             return await self._unlock(success, note)
         except LockLost:
+            if self._needs_confirmation(success):
+                raise
             return False
 
     async def extend(self, ttl: Seconds | None = None) -> None:
@@ -482,6 +492,14 @@ class Lock(BaseLock):
             return False
         try:
             outcome = self._outcome(success, note)
+        except Exception:
+            # The lock must not stay held because of an invalid argument.
+            await self._send_unlock(None)
+            raise
+        return await self._send_unlock(outcome)
+
+    async def _send_unlock(self, outcome: _messages.Outcome | None) -> bool:
+        try:
             return await self._ask(self._claim.unlock, outcome)
         except asyncio.CancelledError:
             await _withdraw(self._claim)

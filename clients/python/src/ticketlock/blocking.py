@@ -281,7 +281,12 @@ class Client:
         """
         sessions = self._runtime().sessions
         key, fencing_token = _options.held(key, fencing_token)
-        outcome = _options.outcome(success, note)
+        try:
+            outcome = _options.outcome(success, note)
+        except Exception:
+            # The lock must not stay held because of an invalid argument.
+            _ask(sessions, sessions.unlock_token, key, fencing_token, None)
+            raise
         return _ask(sessions, sessions.unlock_token, key, fencing_token, outcome)
 
     def close(self) -> None:
@@ -349,6 +354,9 @@ class Lock(BaseLock):
 
         Without `success`, it reports a success, except for a job (`once`, `sequence` or
         `record_run`), which then has no outcome.
+
+        If `success` or `note` is invalid, it releases the lock without an outcome, and
+        then raises the error.
         """
         self._unlock(success, note)
 
@@ -358,13 +366,13 @@ class Lock(BaseLock):
 
         For a job, `success=True` raises `LockLost` as `unlock` does.
         """
-        if self._needs_confirmation(success):
-            return self._unlock(success, note)
-        if self._claim.has_ended:
+        if self._claim.has_ended and not self._needs_confirmation(success):
             return False
         try:
             return self._unlock(success, note)
         except LockLost:
+            if self._needs_confirmation(success):
+                raise
             return False
 
     def extend(self, ttl: Seconds | None = None) -> None:
@@ -401,7 +409,12 @@ class Lock(BaseLock):
     def _unlock(self, success: bool, note: str) -> bool:
         if self._claim.is_inherited():
             return False
-        outcome = self._outcome(success, note)
+        try:
+            outcome = self._outcome(success, note)
+        except Exception:
+            # The lock must not stay held because of an invalid argument.
+            _ask(self._claim.sessions, self._claim.unlock, None)
+            raise
         return _ask(self._claim.sessions, self._claim.unlock, outcome)
 
 
