@@ -63,6 +63,33 @@ class JobTest(unittest.TestCase):
         self.client.locked("k", record_run=True, shared=True)(lambda: None)()
         self.check_runs("FAILURE", "UNSPECIFIED", "UNSPECIFIED", "SUCCESS", "SUCCESS")
 
+    def test_an_exit_with_status_0_is_a_success(self) -> None:
+        async def exit_in_task(status: int) -> None:
+            async with ticketlock.aio.Client(self.server.grpc) as client:
+                with self.assertRaises(SystemExit):
+                    async with client.lock("k", record_run=True):
+                        sys.exit(status)
+
+        job = self.client.locked("k", record_run=True)(sys.exit)
+        for status in (143, "a message", 0, None):
+            self.assertRaises(SystemExit, job, status)
+        asyncio.run(exit_in_task(1))
+        asyncio.run(exit_in_task(0))
+        self.check_runs(
+            "FAILURE", "FAILURE", "SUCCESS", "SUCCESS", "FAILURE", "SUCCESS"
+        )
+
+    def test_only_a_lost_job_replaces_an_exit_with_status_0(self) -> None:
+        for is_job, error in ((True, ticketlock.LockLost), (False, SystemExit)):
+            with (
+                self.assertLogs("ticketlock"),
+                self.assertRaises(error),
+                self.client.lock("k", record_run=is_job) as lock,
+            ):
+                self.client.unlock_token("k", lock.fencing_token)
+                lock.lost()
+                sys.exit(0)
+
     def test_a_cancelled_job_has_failed(self) -> None:
         async def run() -> None:
             async with ticketlock.aio.Client(self.server.grpc) as client:

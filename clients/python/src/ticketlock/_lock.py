@@ -61,10 +61,11 @@ class BaseLock:
     def _on_failed_exit(
         self, problem: Error, error_of_block: BaseException | None
     ) -> None:
-        success = error_of_block is None
-        if isinstance(problem, Unavailable) and not self._needs_confirmation(success):
+        if self._needs_confirmation(is_success(error_of_block)):
+            raise problem
+        if isinstance(problem, Unavailable):
             _log.warning("%s", problem)
-        elif success:
+        elif error_of_block is None:
             raise problem
 
     def _outcome(self, success: bool, note: str) -> _messages.Outcome:
@@ -79,6 +80,14 @@ class BaseLock:
             and success is not _options.UNSTATED
             and bool(success)
         )
+
+
+def is_success(error_of_block: BaseException | None) -> bool:
+    """True if a block has ended normally, or ends the program with the status 0."""
+    if isinstance(error_of_block, SystemExit):
+        code = error_of_block.code
+        return code is None or (isinstance(code, int) and code == 0)
+    return error_of_block is None
 
 
 def is_busy(refusal: NotAcquired) -> bool:
