@@ -121,6 +121,16 @@ class SessionTest(unittest.TestCase):
             (["on_answer"], 1098, []),
         )
 
+    def test_the_end_of_max_hold_does_not_blame_the_server(self) -> None:
+        ticket = self.request(ttl=30, max_hold=2)
+        (call,) = self.calls()
+        self.answer(call, granted={"fencing_token": 7, "ttl": {"seconds": 2}})
+        self.run_for(2)
+        _, loss = self.session.notifications.pop()
+        self.assertEqual(
+            str(loss), f"MAX_HOLD: the lock {ticket.key} has reached its max_hold"
+        )
+
     def test_a_grant_after_a_wait_is_acknowledged_first(self) -> None:
         ticket = self.request()
         (call,) = self.calls()

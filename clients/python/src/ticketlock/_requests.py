@@ -170,7 +170,9 @@ class Requests:
 
     def give_up(self, ticket: Ticket) -> None:
         """Reports the loss of a lock whose lease has ended in the client."""
-        if ticket.auto_renew:
+        if ticket.expiry_reason == "MAX_HOLD":
+            problem = "has reached its max_hold"
+        elif ticket.auto_renew:
             problem = f"could not be renewed: {self._problem}"
         else:
             problem = "was not extended in time"
