@@ -2,6 +2,7 @@
 
 import sys
 import unittest
+from urllib.parse import urlsplit
 
 import h2.config
 import h2.connection
@@ -12,7 +13,8 @@ from hyperframe.frame import GoAwayFrame
 
 sys.path.insert(0, str(ROOT / "clients/python/src"))
 
-from ticketlock._http2 import Http2  # noqa: E402
+from ticketlock._grpc import Channel  # noqa: E402
+from ticketlock._http2 import GoAway, Http2, Reset  # noqa: E402
 
 REQUEST = {":method": "POST", ":scheme": "http", ":path": "/", ":authority": "test"}
 
@@ -21,7 +23,7 @@ class Reader:
     def __init__(self) -> None:
         self.headers: dict[str, str] = {}
         self.data = b""
-        self.ends: list[str | None] = []
+        self.ends: list[Reset | GoAway | None] = []
 
     def on_headers(self, headers: dict[str, str]) -> None:
         self.headers |= headers
@@ -29,7 +31,7 @@ class Reader:
     def on_data(self, data: bytes) -> None:
         self.data += data
 
-    def on_end(self, problem: str | None) -> None:
+    def on_end(self, problem: Reset | GoAway | None) -> None:
         self.ends.append(problem)
 
 
@@ -115,17 +117,48 @@ class Http2Test(unittest.TestCase):
 
     def test_goaway_only_ends_later_streams(self) -> None:
         first, _ = self.open(), self.open()
-        self.client.receive(GoAwayFrame(last_stream_id=first).serialize())
-        self.assertEqual(
-            (self.client.is_draining, self.reader.ends), (True, ["GOAWAY"])
-        )
+        frame = GoAwayFrame(last_stream_id=first, error_code=11, additional_data=b"why")
+        self.client.receive(frame.serialize())
+        goaway = GoAway(first, "ENHANCE_YOUR_CALM", "why")
+        self.assertEqual((self.client.has_room(), self.reader.ends), (False, [goaway]))
         self.server.send_headers(first, [(":status", "200")])
-        self.server.reset_stream(first)
+        self.server.reset_stream(first, error_code=99)
         self.exchange()
         self.assertEqual(
             (self.reader.headers, self.reader.ends),
-            ({":status": "200"}, ["GOAWAY", "RESET"]),
+            ({":status": "200"}, [goaway, Reset("error code 99")]),
         )
+
+    def test_no_stream_starts_before_the_settings_of_the_peer(self) -> None:
+        self.assertFalse(Http2().has_room())
+        self.assertTrue(self.client.has_room())
+
+    def start_call(self) -> tuple[Channel, int]:
+        channel = Channel(urlsplit("http://test:1"), None)
+        channel.http = self.client
+        stream = channel.start("GetLock", {})
+        self.exchange()
+        return channel, stream
+
+    def test_errors_have_the_codes_and_texts_of_the_peer(self) -> None:
+        channel, stream = self.start_call()
+        self.server.reset_stream(stream, error_code=7)
+        channel.start("GetLock", {})
+        self.exchange()
+        frame = GoAwayFrame(last_stream_id=0, error_code=1, additional_data=b"why")
+        self.client.receive(frame.serialize())
+        reset, goaway = (str(error) for _, error in channel.responses)
+        self.assertIn("REFUSED_STREAM", reset)
+        self.assertIn("GOAWAY PROTOCOL_ERROR 'why'", goaway)
+
+    def test_a_huge_message_only_ends_its_stream(self) -> None:
+        channel, stream = self.start_call()
+        headers = [(":status", "200"), ("content-type", "application/grpc")]
+        self.server.send_headers(stream, headers)
+        self.server.send_data(stream, b"\0\xff\xff\xff\xff")
+        self.assertEqual([type(it) for it in self.exchange()], [h2.events.StreamReset])
+        ((_, error),) = channel.responses
+        self.assertEqual(error.reason, "RESOURCE_EXHAUSTED")
 
     def test_pings_are_answered(self) -> None:
         self.client.ping()

@@ -1,28 +1,29 @@
 """Runs a session on a stream, and replaces the stream if it fails or stays silent.
 
 It knows nothing about the rules of locks.
+
+Usually, one link carries the session and the unary calls. If a proxy accepts no further
+streams on it, the session stays there, and the unary calls use a spare link. A link
+that has been replaced stays open until its unary calls have their responses, because
+the repetition of an unlock cannot tell whether the first attempt has released the lock.
 """
 
 from __future__ import annotations
 
-import functools
 import math
-import socket
-import ssl
 from collections.abc import Sequence
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, cast
 from urllib.parse import SplitResult
 
-from ticketlock import _process, _sockets
-from ticketlock._grpc import Channel
-from ticketlock._loops import Loop, Task, Timer, Wire
+from ticketlock import _process
+from ticketlock._grpc import Channel, Displaced
+from ticketlock._link import Link
+from ticketlock._loops import Loop, Task, Timer
 from ticketlock._process import clock
 from ticketlock._requests import RETRY_SECONDS
 from ticketlock._servers import Servers
 from ticketlock._session import STEP_SECONDS, Session
 from ticketlock._settings import Settings
-from ticketlock._threads import start_thread
 from ticketlock.errors import Error, Unavailable
 
 if TYPE_CHECKING:
@@ -35,14 +36,6 @@ _SILENCE_SECONDS = 2.0
 _PING_SECONDS = 3.0
 # The minimum time between two reads of the token file.
 _TOKEN_SECONDS = 1.0
-
-
-@dataclass(slots=True)
-class _Link:
-    """An open connection: its gRPC calls, and the socket that carries them."""
-
-    channel: Channel
-    wire: Wire
 
 
 class Connection:
@@ -69,18 +62,19 @@ class Connection:
         self._is_closed = False
         self._timer: Timer | None = None
         self._timer_at = math.inf
-        # Identifies the attempt to connect, until its connection ends.
-        self._attempt: object = None
         self._retry_at = 0.0
-        self._link: _Link | None = None
-        # The stream of the session, and the ids of the unary calls by their streams.
+        # All links that are open or connecting. A tuple can be replaced during a loop.
+        self._links: tuple[Link, ...] = ()
+        # The link of the session, and its stream, which is 0 until it has started.
+        self._main: Link | None = None
         self._stream = 0
-        self._unary: dict[int, int] = {}
+        self._spare: Link | None = None
+        # A proxy that is stopping serves the session, but refuses new connections. So
+        # spare links look for a server by themselves.
+        self._spare_servers = self.servers.branch()
         self._headers: dict[str, str] = {}
         self._token_check_at = 0.0
         self._ping_at = 0.0
-        # The run time since which the server has owed a response.
-        self._silent_since: float | None = None
 
     def wake(self) -> None:
         """All calls of one turn of the loop share a message."""
@@ -88,65 +82,69 @@ class Connection:
             self._is_woken = True
             self._loop.call_soon(self._on_woken)
         elif (
-            self._link
+            self._stream
             and self.session.renew_if_due(clock())
             and self._process == _process.current()
         ):
             # Thousands of tasks can make their calls in one turn, and no timer runs
             # until its end.
-            self._send(self._link)
+            self._send()
 
     def close(self, error: Exception) -> None:
         self._is_closed = True
-        self._disconnect()
+        for link in self._links:
+            self._close_link(link)
+        self._main = None
+        self._stream = 0
         self.session.requests.close(error)
         self._notify()
         if self._timer:
             self._timer.cancel()
 
-    def on_data(self, data: bytes) -> None:
-        if not self._link:
-            return
-        channel = self._link.channel
-        now = clock()
-        awaited_ping = channel.http.awaits_ping
-        broken = None
-        try:
-            channel.receive(data)
-        except Exception as error:
-            # TLS, HTTP/2 and invalid messages all have their own types.
-            broken = error
-        if channel.responses or awaited_ping != channel.http.awaits_ping:
-            self._silent_since = None
-            self._ping_at = now + _PING_SECONDS
-        while self._link and channel.responses:
-            stream, response = channel.responses.popleft()
-            self._on_response(stream, response, now)
-        if self._link and self.session.requests.failure:
-            self._fail(self.session.requests.failure)
-        if self._link and broken:
-            self._fail(self._unavailable(broken))
+    def on_link_progress(self, link: Link) -> None:
+        self._read_responses(link)
         self._step()
 
-    def on_closed(self, error: Exception | None) -> None:
-        self._fail(self._unavailable(error or "the connection was closed"))
+    def on_link_broken(self, link: Link, error: Unavailable) -> None:
+        self._read_responses(link)
+        self._fail_link(link, error)
         self._step()
 
-    def _on_response(
-        self, stream: int, response: _messages.Message | Error, now: float
-    ) -> None:
+    def _read_responses(self, link: Link) -> None:
         """The type of a message depends on its stream."""
-        if stream != self._stream:
-            if call_id := self._unary.pop(stream, None):
-                self.session.on_unary_result(call_id, response, now)
-        elif isinstance(response, Error):
+        now = clock()
+        while link.channel and link.channel.responses:
+            stream, response = link.channel.responses.popleft()
+            if link is self._main and stream == self._stream:
+                self._on_session_response(response, now)
+            elif call_id := link.calls.pop(stream, None):
+                self._on_unary_response(link, call_id, response, now)
+        if self._main and self.session.requests.failure:
+            self._fail_session(self.session.requests.failure)
+
+    def _on_session_response(
+        self, response: _messages.Message | Error, now: float
+    ) -> None:
+        if isinstance(response, Error):
             # If a proxy ends a stream that has worked, the address is probably still
             # the right one.
             is_from_proxy = response.reason in ("CANCELLED", "INTERNAL", "UNKNOWN")
             has_worked = self.session.requests.is_welcomed
-            self._fail(response, keeps_server=has_worked and is_from_proxy)
+            self._fail_session(response, keeps_server=has_worked and is_from_proxy)
         else:
+            self._ping_at = now + _PING_SECONDS
             self.session.on_message(cast("_messages.SessionResponse", response), now)
+
+    def _on_unary_response(
+        self, link: Link, call_id: int, response: _messages.Message | Error, now: float
+    ) -> None:
+        if isinstance(response, Displaced):
+            return self.session.on_unary_displaced(call_id)
+        if link is self._spare and isinstance(response, Unavailable):
+            # A load balancer may have chosen a standby for this link.
+            self._spare = None
+            self._spare_servers.fail_over(response, now)
+        self.session.on_unary_result(call_id, response, now)
 
     def _on_woken(self) -> None:
         self._is_woken = False
@@ -156,12 +154,14 @@ class Connection:
         self._timer = None
         self._timer_at = math.inf
         self.session.tick(clock())
-        if (
-            self._silent_since is not None
-            and self.session.requests.run_time - self._silent_since > _SILENCE_SECONDS
-        ):
-            text = f"{self.servers.current().netloc} does not respond"
-            self._fail(Unavailable("DEADLINE_EXCEEDED", text))
+        for link in self._links:
+            if (
+                link.silent_since is not None
+                and self.session.requests.run_time - link.silent_since
+                > _SILENCE_SECONDS
+            ):
+                text = f"{link.endpoint.netloc} does not respond"
+                self._fail_link(link, Unavailable("DEADLINE_EXCEEDED", text))
         self._step()
 
     def _step(self) -> None:
@@ -170,26 +170,29 @@ class Connection:
         if self._is_closed or self._process != _process.current():
             return
         self._notify()
-        if self._link:
-            self._send(self._link)
-            self._notify()
+        self._send()
+        self._notify()
         if self.on_progress:
             self.on_progress()
         if self._is_closed:
             return
         now = clock()
-        if not self._attempt and self.session.has_work() and now >= self._retry_at:
-            self._connect(now)
+        if not self._main and self.session.has_work() and now >= self._retry_at:
+            self._retry_at = now + RETRY_SECONDS
+            self._main = self._open_link(self.servers)
+        self._set_timer(now)
+
+    def _set_timer(self, now: float) -> None:
         deadline = self.session.next_deadline(now)
-        awaits_ping = self._link and self._link.channel.http.awaits_ping
-        if self._attempt and (awaits_ping or self.session.expects_response()):
-            if self._silent_since is None:
-                self._silent_since = self.session.requests.run_time
-            deadline = min(deadline, now + STEP_SECONDS)
-        else:
-            self._silent_since = None
-            if self._link and self.session.requests.tickets:
-                deadline = min(deadline, self._ping_at)
+        for link in self._links:
+            if self._expects_response(link):
+                if link.silent_since is None:
+                    link.silent_since = self.session.requests.run_time
+                deadline = min(deadline, now + STEP_SECONDS)
+            else:
+                link.silent_since = None
+                if link is self._main and self.session.requests.tickets:
+                    deadline = min(deadline, self._ping_at)
         # The timers of the loop do not count the sleep of the machine, so one that is
         # long overdue may not be about to fire.
         if deadline < self._timer_at or self._timer_at < now - _SILENCE_SECONDS:
@@ -198,103 +201,116 @@ class Connection:
             self._timer = self._loop.call_later(deadline - now, self._on_timer)
             self._timer_at = deadline
 
+    def _expects_response(self, link: Link) -> bool:
+        if link.calls:
+            return True
+        if link is self._main:
+            return self.session.expects_response() or link.awaits_ping()
+        return not link.has_room()
+
     def _notify(self) -> None:
         notifications = self.session.notifications
         while notifications:
             notify, value = notifications.popleft()
             notify(value)
 
-    def _send(self, link: _Link) -> None:
-        channel = link.channel
-        session = self.session
+    def _send(self) -> None:
         now = clock()
-        if now >= self._token_check_at and session.requests.is_welcomed:
-            self._token_check_at = now + _TOKEN_SECONDS
-            if self._settings.headers() != self._headers:
-                return self._fail(
-                    self._unavailable("the token has changed"), keeps_server=True
-                )
-        if channel.http.is_draining and session.has_unary():
-            return self._fail(
-                self._unavailable("the peer closes the connection"), keeps_server=True
-            )
-        try:
-            while message := session.next_message(now):
-                channel.send(self._stream, message)
-            while session.has_unary() and channel.http.has_room():
-                call_id, call = session.next_unary()
+        if now >= self._token_check_at and self.session.requests.is_welcomed:
+            self._check_token(now)
+        if self._spare and self._spare.is_draining():
+            self._spare = None
+            self._spare_servers.keep()
+        if not self._spare and self.session.has_unary() and self._needs_spare():
+            self._spare = self._open_link(self._spare_servers)
+        for link in self._links:
+            if link is not self._main and link is not self._spare and not link.calls:
+                self._close_link(link)
+            elif link.channel:
+                try:
+                    self._send_on(link, link.channel, now)
+                except Exception as error:
+                    self._fail_link(link, link.error(error))
+
+    def _check_token(self, now: float) -> None:
+        self._token_check_at = now + _TOKEN_SECONDS
+        if self._main and self._settings.headers() != self._headers:
+            error = self._main.error("the token has changed")
+            self._fail_session(error, keeps_server=True)
+
+    def _needs_spare(self) -> bool:
+        if not self._main or not self._main.channel:
+            return False
+        http = self._main.channel.http
+        return http.is_draining or http.streams_max <= 1
+
+    def _send_on(self, link: Link, channel: Channel, now: float) -> None:
+        if link is self._main:
+            self._send_session(link, channel, now)
+        if link is self._main or link is self._spare:
+            while self.session.has_unary() and link.has_room():
+                call_id, call = self.session.next_unary()
                 stream = channel.start(call.kind, self._headers)
-                self._unary[stream] = call_id
+                link.is_used = True
+                link.calls[stream] = call_id
                 channel.send(stream, call.body, is_last=True)
-            if (
-                now >= self._ping_at
-                and session.requests.tickets
-                and not session.expects_response()
-                and not channel.http.awaits_ping
-            ):
-                channel.http.ping()
-            data = channel.data_to_send()
-        except Exception as error:
-            return self._fail(self._unavailable(error))
-        if data:
-            link.wire.write(data)
+        link.flush()
 
-    def _connect(self, now: float) -> None:
-        attempt = object()
-        self._attempt = attempt
-        self._retry_at = now + RETRY_SECONDS
-        endpoint = self.servers.current()
-        tried = self.servers.tried
+    def _send_session(self, link: Link, channel: Channel, now: float) -> None:
+        session = self.session
+        if not self._stream:
+            if not link.has_room():
+                return
+            self._headers = self._settings.headers()
+            self._token_check_at = now + _TOKEN_SECONDS
+            self._stream = channel.start("Session", self._headers)
+            link.is_used = True
+            self._spare_servers = self.servers.branch()
+            session.on_stream_opened()
+        while message := session.next_message(now):
+            channel.send(self._stream, message)
+        if (
+            now >= self._ping_at
+            and session.requests.tickets
+            and not self._expects_response(link)
+        ):
+            self._ping_at = now + _PING_SECONDS
+            channel.http.ping()
 
-        def connect() -> None:
-            try:
-                tls = self._settings.tls() if endpoint.scheme == "https" else None
-                connection = _sockets.connect(endpoint, tried)
-            except Exception as error:
-                self._loop.post(functools.partial(on_failed, error))
-            else:
-                if not self._loop.post(lambda: on_connected(connection, tls)):
-                    connection.close()
+    def _open_link(self, servers: Servers) -> Link:
+        link = Link(self._loop, self._settings, servers, self)
+        self._links += (link,)
+        return link
 
-        def on_failed(error: Exception) -> None:
-            if self._attempt is attempt:
-                self.on_closed(error)
+    def _close_link(self, link: Link) -> None:
+        link.close()
+        self._links = tuple(other for other in self._links if other is not link)
 
-        def on_connected(connection: socket.socket, tls: ssl.SSLContext | None) -> None:
-            if self._attempt is attempt:
-                self._open_stream(Channel(endpoint, tls), connection)
-            else:
-                connection.close()
+    def _fail_link(self, link: Link, error: Unavailable) -> None:
+        now = clock()
+        self._close_link(link)
+        for call_id in link.calls.values():
+            self.session.on_unary_result(call_id, error, now)
+        if link is self._main:
+            self._fail_session(error)
+        elif link is self._spare:
+            self._spare = None
+            self._spare_servers.fail_over(error, now)
+            # The calls that have waited for this link pause before their next attempt,
+            # and fail after their timeout.
+            while not link.is_used and self.session.has_unary():
+                call_id, _ = self.session.next_unary()
+                self.session.on_unary_result(call_id, error, now)
 
-        try:
-            start_thread(connect, daemon=True)
-        except RuntimeError as error:
-            self._loop.call_soon(functools.partial(on_failed, error))
-
-    def _open_stream(self, channel: Channel, connection: socket.socket) -> None:
-        self._link = _Link(channel, self._loop.attach(connection, self))
-        self._silent_since = None
-        self._headers = self._settings.headers()
-        self._token_check_at = clock() + _TOKEN_SECONDS
-        self._stream = channel.start("Session", self._headers)
-        self.session.on_stream_opened()
-        self._step()
-
-    def _fail(self, error: Error, *, keeps_server: bool = False) -> None:
-        self._disconnect()
+    def _fail_session(self, error: Error, *, keeps_server: bool = False) -> None:
+        """The next step closes the links, unless they have unary calls."""
+        if self._main and self._main.channel:
+            self._main.channel.http.cancel(self._stream)
+        self._main = None
+        self._stream = 0
+        self._spare = None
         if keeps_server:
             self.servers.keep()
         else:
             self.servers.fail_over(error, clock())
         self.session.on_stream_lost(error, clock())
-
-    def _disconnect(self) -> None:
-        if self._link:
-            self._link.wire.close()
-        self._link = None
-        self._attempt = None
-        self._silent_since = None
-        self._unary.clear()
-
-    def _unavailable(self, cause: object) -> Unavailable:
-        return Unavailable("UNAVAILABLE", f"{self.servers.current().netloc}: {cause}")

@@ -16,13 +16,16 @@ from typing import TYPE_CHECKING
 from urllib.parse import SplitResult, unquote
 
 from ticketlock import _api
-from ticketlock._http2 import Http2
+from ticketlock._http2 import GoAway, Http2, Reset
 from ticketlock.errors import Error, Unavailable, _from_status
 
 if TYPE_CHECKING:
     from ticketlock import _messages
 
 _MESSAGE_PREFIX = struct.Struct(">BI")
+# A limit for the memory that a broken peer can fill. The state of a key with thousands
+# of holders is much smaller.
+_MESSAGE_BYTES_MAX = 64 * 1024 * 1024
 # The names of the status codes of gRPC, in the order of their numbers.
 _CODES = (
     "OK",
@@ -56,6 +59,10 @@ _HTTP_CODES = {
 }
 
 
+class Displaced(Unavailable):
+    """The peer has taken earlier calls of the connection, but has not seen this one."""
+
+
 class Channel:
     def __init__(self, endpoint: SplitResult, tls: ssl.SSLContext | None) -> None:
         self.http = Http2()
@@ -77,7 +84,7 @@ class Channel:
             "te": "trailers",
             "content-type": "application/grpc",
         }
-        reader = _Reader(self.responses, response_type, self._authority)
+        reader = _Reader(self.http, self.responses, response_type, self._authority)
         reader.stream = self.http.open(grpc_headers | headers, reader)
         return reader.stream
 
@@ -102,16 +109,18 @@ class _Reader:
 
     def __init__(
         self,
+        http: Http2,
         responses: deque[tuple[int, _messages.Message | Error]],
         response_type: _messages.Parser,
         peer: str,
     ) -> None:
         self.stream = 0
+        self._http = http
         self._responses = responses
         self._response_type = response_type
         self._peer = peer
         # The beginning of the next message.
-        self._unread = b""
+        self._unread = bytearray()
         self._has_failed = False
 
     def on_headers(self, headers: dict[str, str]) -> None:
@@ -122,27 +131,38 @@ class _Reader:
         # The error page of a proxy has no messages.
         if self._has_failed:
             return
-        data = self._unread + data
+        unread = self._unread
+        unread += data
         start = _MESSAGE_PREFIX.size
-        while len(data) >= start:
-            _is_compressed, length = _MESSAGE_PREFIX.unpack_from(data)
+        while len(unread) >= start:
+            _is_compressed, length = _MESSAGE_PREFIX.unpack_from(unread)
+            if length > _MESSAGE_BYTES_MAX:
+                return self._refuse_message(length)
             end = start + length
-            if len(data) < end:
+            if len(unread) < end:
                 break
-            response = self._response_type.FromString(data[start:end])
+            response = self._response_type.FromString(bytes(unread[start:end]))
             self._responses.append((self.stream, response))
-            data = data[end:]
-        self._unread = data
+            del unread[:end]
 
-    def on_end(self, problem: str | None) -> None:
-        if problem == "GOAWAY":
-            self._fail(
-                Unavailable("UNAVAILABLE", f"{self._peer} closes the connection")
-            )
+    def on_end(self, problem: Reset | GoAway | None) -> None:
+        if isinstance(problem, GoAway):
+            kind = Displaced if problem.last_stream else Unavailable
+            text = f"{self._peer} closes the connection with {problem}"
+            self._fail(kind("UNAVAILABLE", text))
         elif problem:
-            self._fail(Unavailable("INTERNAL", f"{self._peer} has reset the stream"))
+            text = f"{self._peer} has reset the stream with {problem.code}"
+            self._fail(Unavailable("INTERNAL", text))
         else:
             self._fail(Unavailable("UNKNOWN", "the stream has ended without a result"))
+
+    def _refuse_message(self, length: int) -> None:
+        self._http.cancel(self.stream)
+        text = (
+            f"{self._peer} sends a message of {length} bytes, "
+            f"but the limit is {_MESSAGE_BYTES_MAX}"
+        )
+        self._fail(Unavailable("RESOURCE_EXHAUSTED", text))
 
     def _fail(self, error: Error) -> None:
         if not self._has_failed:

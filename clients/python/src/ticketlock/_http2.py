@@ -47,6 +47,25 @@ _INITIAL_WINDOW_SIZE = 4
 
 # The error code with which the client resets a stream.
 _CANCEL = 8
+# The names of the error codes, in the order of their numbers.
+_ERROR_CODES = (
+    "NO_ERROR",
+    "PROTOCOL_ERROR",
+    "INTERNAL_ERROR",
+    "FLOW_CONTROL_ERROR",
+    "SETTINGS_TIMEOUT",
+    "STREAM_CLOSED",
+    "FRAME_SIZE_ERROR",
+    "REFUSED_STREAM",
+    "CANCEL",
+    "COMPRESSION_ERROR",
+    "CONNECT_ERROR",
+    "ENHANCE_YOUR_CALM",
+    "INADEQUATE_SECURITY",
+    "HTTP_1_1_REQUIRED",
+)
+# The part of the text of a GOAWAY that errors show.
+_GOAWAY_TEXT_BYTES = 200
 # Stream ids and window sizes have 31 bits.
 _NUMBER_MASK = 2**31 - 1
 # The defaults of the protocol.
@@ -65,13 +84,34 @@ for _name in ("hpack.hpack", "hpack.table"):
     logging.getLogger(_name).addFilter(lambda _: not _is_secret.get())
 
 
+@dataclasses.dataclass(frozen=True, slots=True)
+class Reset:
+    """The peer has ended a stream with RST_STREAM."""
+
+    code: str
+
+
+@dataclasses.dataclass(frozen=True, slots=True)
+class GoAway:
+    """The peer finishes the streams up to `last_stream`, and processes no others."""
+
+    last_stream: int
+    code: str
+    text: str
+
+    def __str__(self) -> str:
+        return (
+            f"GOAWAY {self.code} {self.text!r}" if self.text else f"GOAWAY {self.code}"
+        )
+
+
 class StreamReader(Protocol):
     def on_headers(self, headers: dict[str, str]) -> None: ...
 
     def on_data(self, data: bytes) -> None: ...
 
-    def on_end(self, problem: str | None) -> None:
-        """`problem` is `RESET` or `GOAWAY`, or `None` after a complete response."""
+    def on_end(self, problem: Reset | GoAway | None) -> None:
+        """`problem` is `None` after a complete response."""
 
 
 @dataclasses.dataclass(slots=True)
@@ -88,16 +128,19 @@ class _Stream:
 
 class Http2:
     def __init__(self) -> None:
-        # The peer has sent GOAWAY: open streams continue, but new ones need another
-        # connection.
+        # Open streams continue, but new ones need another connection.
         self.is_draining = False
+        self.goaway: GoAway | None = None
+        # The settings of the peer can also limit the windows and the header table, so
+        # no stream starts before they have arrived.
+        self.streams_max = 0
         self.awaits_ping = False
         self._output = [_PREFACE]
         # The beginning of the next frame.
         self._unread = b""
         self._streams: dict[int, _Stream] = {}
         self._next_stream = 1
-        self._streams_max = _NUMBER_MASK
+        self._has_settings = False
         self._window = _INITIAL_WINDOW_BYTES
         self._stream_window = _INITIAL_WINDOW_BYTES
         self._received = 0
@@ -113,10 +156,10 @@ class Http2:
         self._write(_WINDOW_UPDATE, 0, 0, struct.pack(">I", _WINDOW_BYTES))
 
     def has_room(self) -> bool:
-        return len(self._streams) < self._streams_max
+        return len(self._streams) < self.streams_max and not self.is_draining
 
     def open(self, headers: dict[str, str], reader: StreamReader) -> int:
-        """Starts a request, and returns its stream."""
+        """Starts a request if `has_room`, and returns its stream."""
         stream = self._next_stream
         previous = _is_secret.set(True)
         try:
@@ -144,6 +187,11 @@ class Http2:
         state.unsent += data
         state.is_complete = is_last
         self._write_data(stream, state)
+
+    def cancel(self, stream: int) -> None:
+        """Ends a stream if it is still open. Its reader is not called any more."""
+        if self._streams.pop(stream, None):
+            self._write(_RST_STREAM, 0, stream, struct.pack(">I", _CANCEL))
 
     def ping(self) -> None:
         self.awaits_ping = True
@@ -196,14 +244,20 @@ class Http2:
         elif kind == _PING:
             self._write(_PING, _ACK, 0, payload)
         elif kind == _RST_STREAM:
-            self._end(stream, "RESET")
+            code = int.from_bytes(payload, "big")
+            self._end(stream, Reset(_code_name(code)))
         elif kind == _GOAWAY:
-            last_stream, code = struct.unpack_from(">II", payload)
-            self.is_draining = True
-            last_stream &= _NUMBER_MASK
-            for open_stream in list(self._streams):
-                if code or open_stream > last_stream:
-                    self._end(open_stream, "GOAWAY")
+            self._on_goaway(payload)
+
+    def _on_goaway(self, payload: bytes) -> None:
+        """Responses can still follow, even after an error code."""
+        last_stream, code = struct.unpack_from(">II", payload)
+        text = payload[8 : 8 + _GOAWAY_TEXT_BYTES].decode(errors="replace")
+        self.goaway = GoAway(last_stream & _NUMBER_MASK, _code_name(code), text)
+        self.is_draining = True
+        for stream in list(self._streams):
+            if stream > self.goaway.last_stream:
+                self._end(stream, self.goaway)
 
     def _on_data(self, flags: int, stream: int, payload: bytes) -> None:
         self._received = self._update_window(0, self._received + len(payload))
@@ -242,10 +296,14 @@ class Http2:
     def _on_settings(self, settings: dict[int, int]) -> None:
         self._write(_SETTINGS, _ACK, 0, b"")
         if _HEADER_TABLE_SIZE in settings:
-            self._encoder.header_table_size = min(
-                settings[_HEADER_TABLE_SIZE], _TABLE_BYTES
-            )
-        self._streams_max = settings.get(_MAX_CONCURRENT_STREAMS, self._streams_max)
+            table_bytes = min(settings[_HEADER_TABLE_SIZE], _TABLE_BYTES)
+            # If hpack gets the same size twice, it forgets to announce the change.
+            if table_bytes != self._encoder.header_table_size:
+                self._encoder.header_table_size = table_bytes
+        if not self._has_settings:
+            self._has_settings = True
+            self.streams_max = _NUMBER_MASK
+        self.streams_max = settings.get(_MAX_CONCURRENT_STREAMS, self.streams_max)
         window = settings.get(_INITIAL_WINDOW_SIZE, self._stream_window)
         change = window - self._stream_window
         self._stream_window = window
@@ -253,7 +311,7 @@ class Http2:
             state.window += change
         self._write_all_data()
 
-    def _end(self, stream: int, problem: str | None) -> None:
+    def _end(self, stream: int, problem: Reset | GoAway | None) -> None:
         if state := self._streams.pop(stream, None):
             if not problem and (state.unsent or not state.is_complete):
                 self._write(_RST_STREAM, 0, stream, struct.pack(">I", _CANCEL))
@@ -285,6 +343,10 @@ class Http2:
     def _write(self, kind: int, flags: int, stream: int, payload: bytes) -> None:
         header = _HEADER.pack(len(payload) << 8 | kind, flags, stream)
         self._output.append(header + payload)
+
+
+def _code_name(code: int) -> str:
+    return _ERROR_CODES[code] if code < len(_ERROR_CODES) else f"error code {code}"
 
 
 def _without_padding(flags: int, payload: bytes) -> bytes:

@@ -31,8 +31,10 @@ class Outbox:
     def __init__(self) -> None:
         # The maximum number of calls in a message, from `Welcome`.
         self.calls_max = 1
+        # The calls on the stream of the session.
         self.in_flight: dict[int, Call] = {}
-        self._unary_in_flight = 0
+        # These have their own streams, so they can outlast that of the session.
+        self._unary_in_flight: dict[int, Call] = {}
         # Calls for existing locks overtake the requests for new ones.
         self._urgent: deque[Call] = deque()
         self._requests: deque[Call] = deque()
@@ -49,6 +51,7 @@ class Outbox:
     def is_empty(self) -> bool:
         return not (
             self.in_flight
+            or self._unary_in_flight
             or self._urgent
             or self._requests
             or self._unary
@@ -62,7 +65,7 @@ class Outbox:
         )
 
     def has_unary(self) -> bool:
-        return bool(self._unary) and self._unary_in_flight < _UNARY_MAX
+        return bool(self._unary) and len(self._unary_in_flight) < _UNARY_MAX
 
     def next_retry(self) -> float:
         if not self._delayed:
@@ -132,13 +135,14 @@ class Outbox:
     def next_unary(self) -> tuple[int, Call]:
         call = self._unary.popleft()
         call_id = next(self._ids)
-        self.in_flight[call_id] = call
-        self._unary_in_flight += 1
+        self._unary_in_flight[call_id] = call
         return call_id, call
 
     def pop_unary(self, call_id: int) -> Call:
-        self._unary_in_flight -= 1
-        return self.in_flight.pop(call_id)
+        return self._unary_in_flight.pop(call_id)
+
+    def repeat_unary(self, call_id: int) -> None:
+        self._unary.appendleft(self.pop_unary(call_id))
 
     def on_too_large(self) -> Call | None:
         """The server has refused a message for its size.
@@ -150,16 +154,21 @@ class Outbox:
         return self._largest_call
 
     def take_all(self) -> list[Call]:
-        """Removes the calls of a stream that has ended. Delayed calls stay."""
+        """Removes the calls of a stream that has ended.
+
+        Delayed calls stay, and so do the unary calls that have been sent.
+        """
         calls = [*self.in_flight.values(), *self._urgent, *self._requests, *self._unary]
         for collection in (self.in_flight, self._urgent, self._requests, self._unary):
             collection.clear()
-        self._unary_in_flight = 0
         self._largest_bytes = 0
         self._largest_call = None
         return calls
 
-    def take_delayed(self) -> list[Call]:
-        delayed = self._delayed
-        self._delayed = []
-        return [call for _, _, call in delayed]
+    def take_rest(self) -> list[Call]:
+        """Removes the calls that `take_all` leaves."""
+        calls = list(self._unary_in_flight.values())
+        calls += [call for _, _, call in self._delayed]
+        self._unary_in_flight.clear()
+        self._delayed.clear()
+        return calls

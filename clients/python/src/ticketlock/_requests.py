@@ -127,7 +127,7 @@ class Requests:
 
     def close(self, error: Exception) -> None:
         """Fails the calls that are left."""
-        calls = self._outbox.take_all() + self._outbox.take_delayed()
+        calls = self._outbox.take_all() + self._outbox.take_rest()
         for call in calls:
             if call.done:
                 self._notifications.append((call.done, error))

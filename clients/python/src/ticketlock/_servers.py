@@ -7,6 +7,7 @@ another server.
 from __future__ import annotations
 
 import contextlib
+import copy
 from collections.abc import Sequence
 from urllib.parse import SplitResult
 
@@ -36,6 +37,13 @@ class Servers:
 
     def current(self) -> SplitResult:
         return self._advertised or self._endpoints[self._index]
+
+    def branch(self) -> Servers:
+        """Returns a copy for further connections, which begins with the same server."""
+        branch = copy.copy(self)
+        branch.tried = dict(self.tried)
+        branch.keep()
+        return branch
 
     def keep(self) -> None:
         """The next attempt goes to the same server."""

@@ -3,9 +3,9 @@
 It has no I/O, clock, task or thread.
 
 The layer above calls `lock`, `unlock`, `extend`, `detach`, `call` and `close` of the
-session's `requests`. It reports `on_stream_opened`, `on_message`, `on_unary_result` and
-`on_stream_lost` to the session, and calls `tick` at `next_deadline`. After each of
-these, it runs the `notifications`, and sends what `next_message` and `next_unary`
+session's `requests`. It reports `on_stream_opened`, `on_message`, `on_stream_lost` and the
+end of each unary call to the session, and calls `tick` at `next_deadline`. After each
+of these, it runs the `notifications`, and sends what `next_message` and `next_unary`
 return. docs/grpc.md of the server explains the rules, and session.proto the protocol.
 
 `Session` handles the stream and the timers, and has three parts. `Requests` follows
@@ -73,6 +73,7 @@ class Session:
         return self.requests.is_welcomed and self._outbox.has_unary()
 
     def expects_response(self) -> bool:
+        """Only concerns the stream of the session, and not the unary calls."""
         return (
             not self.requests.is_welcomed
             or bool(self._outbox.in_flight)
@@ -168,6 +169,10 @@ class Session:
             self.requests.on_call_error(call, result, now)
         elif call.done:
             self.notifications.append((call.done, result))
+
+    def on_unary_displaced(self, call_id: int) -> None:
+        """No server has seen the call, so it is sent again without a pause."""
+        self._outbox.repeat_unary(call_id)
 
     def on_stream_lost(self, error: Error, now: float) -> None:
         """Also reports a failed attempt to open a stream."""

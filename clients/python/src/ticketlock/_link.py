@@ -1,0 +1,121 @@
+"""One TCP connection with its gRPC calls, from the attempt to connect until its end."""
+
+from __future__ import annotations
+
+import functools
+import socket
+import ssl
+from typing import Protocol
+
+from ticketlock import _sockets
+from ticketlock._grpc import Channel
+from ticketlock._loops import Loop, Wire
+from ticketlock._servers import Servers
+from ticketlock._settings import Settings
+from ticketlock._threads import start_thread
+from ticketlock.errors import Unavailable
+
+
+class LinkOwner(Protocol):
+    def on_link_progress(self, link: Link, /) -> None:
+        """The link has connected, or has read data."""
+
+    def on_link_broken(self, link: Link, error: Unavailable, /) -> None: ...
+
+
+class Link:
+    """Starts to connect to the current one of `servers`."""
+
+    def __init__(
+        self, loop: Loop, settings: Settings, servers: Servers, owner: LinkOwner
+    ) -> None:
+        self.endpoint = servers.current()
+        # `None` until the socket is connected.
+        self.channel: Channel | None = None
+        # The ids of the unary calls without a response, by their streams.
+        self.calls: dict[int, int] = {}
+        # A stream has been started.
+        self.is_used = False
+        # The run time since which the peer has owed a response.
+        self.silent_since: float | None = None
+        self._loop = loop
+        self._settings = settings
+        self._tried = servers.tried
+        self._owner = owner
+        self._wire: Wire | None = None
+        self._is_closed = False
+        try:
+            start_thread(self._connect, daemon=True)
+        except RuntimeError as error:
+            loop.call_soon(functools.partial(self.on_closed, error))
+
+    def has_room(self) -> bool:
+        return self.channel is not None and self.channel.http.has_room()
+
+    def is_draining(self) -> bool:
+        return self.channel is not None and self.channel.http.is_draining
+
+    def awaits_ping(self) -> bool:
+        return self.channel is not None and self.channel.http.awaits_ping
+
+    def flush(self) -> None:
+        """Any exception means that the connection is broken."""
+        if self.channel and self._wire and (data := self.channel.data_to_send()):
+            self._wire.write(data)
+
+    def close(self) -> None:
+        """The owner is not called any more."""
+        self._is_closed = True
+        if self._wire:
+            self._wire.close()
+
+    def error(self, cause: object) -> Unavailable:
+        text = f"{self.endpoint.netloc}: {cause}"
+        if self.channel and self.channel.http.goaway:
+            text += f" ({self.channel.http.goaway})"
+        return Unavailable("UNAVAILABLE", text)
+
+    def on_data(self, data: bytes) -> None:
+        if self._is_closed or not self.channel:
+            return
+        channel = self.channel
+        awaited_ping = channel.http.awaits_ping
+        try:
+            channel.receive(data)
+        except Exception as error:
+            # TLS, HTTP/2 and invalid messages all have their own types.
+            return self.on_closed(error)
+        if channel.responses or awaited_ping != channel.http.awaits_ping:
+            self.silent_since = None
+        if channel.http.is_draining and not self.is_used:
+            return self.on_closed(None)
+        self._owner.on_link_progress(self)
+
+    def on_closed(self, error: Exception | None) -> None:
+        if not self._is_closed:
+            cause = error or "the connection was closed"
+            self._owner.on_link_broken(self, self.error(cause))
+
+    def _connect(self) -> None:
+        """Runs in a thread of its own."""
+        try:
+            tls = self._settings.tls() if self.endpoint.scheme == "https" else None
+            connection = _sockets.connect(self.endpoint, self._tried)
+        except Exception as error:
+            self._loop.post(functools.partial(self.on_closed, error))
+        else:
+            if not self._loop.post(lambda: self._on_connected(connection, tls)):
+                connection.close()
+
+    def _on_connected(
+        self, connection: socket.socket, tls: ssl.SSLContext | None
+    ) -> None:
+        if self._is_closed:
+            return connection.close()
+        self._wire = self._loop.attach(connection, self)
+        try:
+            self.channel = Channel(self.endpoint, tls)
+        except Exception as error:
+            return self.on_closed(error)
+        self.silent_since = None
+        self._owner.on_link_progress(self)
