@@ -125,6 +125,7 @@ class CertificateTest(unittest.TestCase):
                 for url in (
                     f"https://{self.server.grpc}",
                     f"https://{REMOTE_HOST}:8476",
+                    f"https://{REMOTE_HOST}.:8476",
                 ):
                     for lock in (lock_in_thread, lock_in_event_loop):
                         with (

@@ -174,8 +174,9 @@ class _Tls:
     def __init__(self, context: ssl.SSLContext, host: str) -> None:
         self._incoming = ssl.MemoryBIO()
         self._outgoing = ssl.MemoryBIO()
+        # The final dot of a name is only meant for DNS. Certificates do not have it.
         self._tls = context.wrap_bio(
-            self._incoming, self._outgoing, server_hostname=host
+            self._incoming, self._outgoing, server_hostname=host.removesuffix(".")
         )
         # Data that waits for the end of the handshake.
         self._unsent = b""
