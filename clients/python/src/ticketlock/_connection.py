@@ -288,6 +288,7 @@ class Connection:
 
     def _fail_link(self, link: Link, error: Unavailable) -> None:
         now = clock()
+        link.record_failure()
         self._close_link(link)
         for call_id in link.calls.values():
             self.session.on_unary_result(call_id, error, now)

@@ -17,6 +17,7 @@ from urllib.parse import SplitResult, unquote
 
 from ticketlock import _api
 from ticketlock._http2 import GoAway, Http2, Reset
+from ticketlock._settings import USER_AGENT
 from ticketlock.errors import Error, Unavailable, _from_status
 
 if TYPE_CHECKING:
@@ -83,6 +84,7 @@ class Channel:
             ":authority": self._authority,
             "te": "trailers",
             "content-type": "application/grpc",
+            "user-agent": USER_AGENT,
         }
         reader = _Reader(self.http, self.responses, response_type, self._authority)
         reader.stream = self.http.open(grpc_headers | headers, reader)

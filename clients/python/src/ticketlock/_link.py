@@ -40,7 +40,11 @@ class Link:
         self.silent_since: float | None = None
         self._loop = loop
         self._settings = settings
-        self._tried = servers.tried
+        self._attempt = _sockets.Attempt(
+            self.endpoint, servers.tried, settings.prefers_proxy
+        )
+        # The peer has spoken HTTP/2.
+        self._has_worked = False
         self._owner = owner
         self._wire: Wire | None = None
         self._is_closed = False
@@ -69,6 +73,10 @@ class Link:
         if self._wire:
             self._wire.close()
 
+    def record_failure(self) -> None:
+        if not self._has_worked:
+            self._attempt.record(has_worked=False)
+
     def error(self, cause: object) -> Unavailable:
         text = f"{self.endpoint.netloc}: {cause}"
         if self.channel and self.channel.http.goaway:
@@ -85,6 +93,9 @@ class Link:
         except Exception as error:
             # TLS, HTTP/2 and invalid messages all have their own types.
             return self.on_closed(error)
+        if not self._has_worked and channel.http.streams_max:
+            self._has_worked = True
+            self._attempt.record(has_worked=True)
         if channel.responses or awaited_ping != channel.http.awaits_ping:
             self.silent_since = None
         if channel.http.is_draining and not self.is_used:
@@ -100,12 +111,18 @@ class Link:
         """Runs in a thread of its own."""
         try:
             tls = self._settings.tls() if self.endpoint.scheme == "https" else None
-            connection = _sockets.connect(self.endpoint, self._tried)
+            connection = self._attempt.connect(
+                lambda: self._loop.post(self._on_next_way)
+            )
         except Exception as error:
             self._loop.post(functools.partial(self.on_closed, error))
         else:
             if not self._loop.post(lambda: self._on_connected(connection, tls)):
                 connection.close()
+
+    def _on_next_way(self) -> None:
+        """Each way gets the whole time to connect."""
+        self.silent_since = None
 
     def _on_connected(
         self, connection: socket.socket, tls: ssl.SSLContext | None

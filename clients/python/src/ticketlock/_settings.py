@@ -21,6 +21,8 @@ import certifi
 
 File = str | Path | None
 Token = str | bytes | None
+# The version is that of pyproject.toml. Bundled programs lack the package's metadata.
+USER_AGENT = "ticketlock-python/0.3.0"
 
 
 class Settings:
@@ -63,6 +65,8 @@ class Settings:
             or ["http://127.0.0.1:8476"]
         )
         self.endpoints = list(dict.fromkeys(map(self.parse, listed)))
+        # For each endpoint, whether the next connection tries the proxy first.
+        self.prefers_proxy: dict[SplitResult, bool] = {}
         inherited = _variable("TICKETLOCK_TOKEN_FILE")
         if inherited and may_inherit_file and not self._token:
             self._inherit_token_file(inherited)

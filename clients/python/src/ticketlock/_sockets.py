@@ -1,21 +1,15 @@
-"""Opens TCP connections, directly or through the HTTP proxy in the variables of other
-gRPC libraries.
-
-All functions block.
-"""
+"""Opens TCP connections, directly or through an HTTP proxy."""
 
 from __future__ import annotations
 
-import base64
 import contextlib
-import ipaddress
-import os
 import socket
 import time
-from collections.abc import Sequence
-from urllib.parse import SplitResult, unquote, urlsplit
+from collections.abc import Callable, Sequence
+from urllib.parse import SplitResult
 
-from ticketlock._settings import is_loopback
+from ticketlock._proxies import Proxy, ways_to
+from ticketlock._settings import USER_AGENT
 
 # An entry of `getaddrinfo`: family, kind, protocol, canonical name and address.
 _AddressInfo = tuple[int, int, int, str, tuple[object, ...]]
@@ -23,46 +17,129 @@ _AddressInfo = tuple[int, int, int, str, tuple[object, ...]]
 # must leave time for the next.
 _CONNECT_SECONDS = 2.0
 _ADDRESS_SECONDS = 0.4
+# The time in which a proxy that is not binding has to open the tunnel.
+_OPTIONAL_PROXY_SECONDS = 1.0
+# A socket with a timeout of 0 would not block.
+_TIMEOUT_MIN_SECONDS = 0.01
+_PROXY_RESPONSE_BYTES_MAX = 64 * 1024
 # An attempt can time out during a slow lookup, so the result is cached for its retries.
 _SLOW_SECONDS = 1.0
 _CACHE_SECONDS = 10.0
 _slow_lookups: dict[SplitResult, tuple[float, Sequence[_AddressInfo]]] = {}
 
 
-def connect(endpoint: SplitResult, tried: dict[object, None]) -> socket.socket:
-    """A server that hangs still accepts connections.
+class Attempt:
+    """One attempt to connect, on all ways to an endpoint.
 
-    So the addresses in `tried` come last, and each attempt is added to its end.
+    A server that hangs still accepts connections. So the addresses in `tried` come
+    last, and each one that this attempt uses is added to its end.
+
+    `prefers_proxy` says for each endpoint of the client which way comes first.
     """
-    proxy = _proxy_for(str(endpoint.hostname))
-    addresses = _resolve(proxy or endpoint)
-    ranks = {address: rank for rank, address in enumerate(list(tried))}
 
-    def rank_of(address_info: _AddressInfo) -> int:
-        *_, address = address_info
-        return ranks.get(address, -1)
+    def __init__(
+        self,
+        endpoint: SplitResult,
+        tried: dict[object, None],
+        prefers_proxy: dict[SplitResult, bool],
+    ) -> None:
+        self._endpoint = endpoint
+        self._tried = tried
+        self._prefers_proxy = prefers_proxy
+        # The present way. `None` is the direct one.
+        self._proxy: Proxy | None = None
 
-    for family, kind, protocol, _, address in sorted(addresses, key=rank_of):
-        tried.pop(address, None)
-        tried[address] = None
-        try:
-            with contextlib.ExitStack() as on_error:
-                connection = on_error.enter_context(
-                    socket.socket(family, kind, protocol)
-                )
-                connection.settimeout(
-                    max(_ADDRESS_SECONDS, _CONNECT_SECONDS / len(addresses))
-                )
-                connection.connect(address)
-                if proxy:
-                    _open_tunnel(connection, proxy, endpoint.netloc)
-                connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                connection.setblocking(False)
-                on_error.pop_all()
-                return connection
-        except OSError as error:
-            last_error = error
-    raise last_error
+    def connect(self, on_next_way: Callable[[], object]) -> socket.socket:
+        """Blocks until one of the ways has led to a connection."""
+        ways = ways_to(self._endpoint)
+        if ways == [None]:
+            return self._connect(self._endpoint, _CONNECT_SECONDS)
+        starts_with_proxy = ways[0] is not None
+        prefers_proxy = self._prefers_proxy.get(self._endpoint, starts_with_proxy)
+        if prefers_proxy != starts_with_proxy:
+            ways.reverse()
+        problems: list[str] = []
+        for proxy in ways:
+            if problems:
+                on_next_way()
+            self._proxy = proxy
+            try:
+                return self._connect_on_present_way()
+            except (OSError, UnicodeError) as error:
+                way = f"through the proxy in {proxy.variable}" if proxy else "directly"
+                problems.append(f"{way}: {error}")
+        raise ConnectionError("; ".join(problems))
+
+    def record(self, *, has_worked: bool) -> None:
+        """Chooses the way with which the next attempt begins.
+
+        An open tunnel is not enough, because the proxy may replace the certificate, or
+        drop the data.
+        """
+        is_proxied = self._proxy is not None
+        prefers_proxy = is_proxied if has_worked else not is_proxied
+        self._prefers_proxy[self._endpoint] = prefers_proxy
+
+    def _connect_on_present_way(self) -> socket.socket:
+        if not self._proxy:
+            return self._connect(self._endpoint, _CONNECT_SECONDS)
+        if self._proxy.is_binding:
+            return self._connect(self._proxy.url(), _CONNECT_SECONDS)
+        return self._connect(self._proxy.url(), _OPTIONAL_PROXY_SECONDS)
+
+    def _connect(self, peer: SplitResult, seconds: float) -> socket.socket:
+        deadline = time.monotonic() + seconds
+        addresses = _resolve(peer)
+        ranks = {address: rank for rank, address in enumerate(list(self._tried))}
+
+        def rank_of(address_info: _AddressInfo) -> int:
+            *_, address = address_info
+            return ranks.get(address, -1)
+
+        for family, kind, protocol, _, address in sorted(addresses, key=rank_of):
+            self._tried.pop(address, None)
+            self._tried[address] = None
+            try:
+                with contextlib.ExitStack() as on_error:
+                    connection = on_error.enter_context(
+                        socket.socket(family, kind, protocol)
+                    )
+                    connection.settimeout(
+                        max(_ADDRESS_SECONDS, seconds / len(addresses))
+                    )
+                    connection.connect(address)
+                    if self._proxy:
+                        self._open_tunnel(connection, self._proxy, deadline)
+                    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                    connection.setblocking(False)
+                    on_error.pop_all()
+                    return connection
+            except OSError as error:
+                last_error = error
+                if time.monotonic() >= deadline:
+                    break
+        raise last_error
+
+    def _open_tunnel(
+        self, connection: socket.socket, proxy: Proxy, deadline: float
+    ) -> None:
+        _, _, target = self._endpoint.netloc.rpartition("@")
+        request = f"CONNECT {target} HTTP/1.1\r\nHost: {target}\r\n"
+        request += f"User-Agent: {USER_AGENT}\r\n"
+        if authorization := proxy.authorization():
+            request += f"Proxy-Authorization: {authorization}\r\n"
+        if proxy.is_binding:
+            connection.settimeout(_CONNECT_SECONDS)
+        else:
+            time_left = deadline - time.monotonic()
+            connection.settimeout(max(_TIMEOUT_MIN_SECONDS, time_left))
+        connection.sendall(f"{request}\r\n".encode())
+        status = _read_status(connection)
+        if not status.startswith("2"):
+            raise ConnectionError(
+                f"the proxy {proxy.url().hostname} refuses with status {status!r}; "
+                "add the server to no_proxy"
+            )
 
 
 def _resolve(peer: SplitResult) -> Sequence[_AddressInfo]:
@@ -77,50 +154,18 @@ def _resolve(peer: SplitResult) -> Sequence[_AddressInfo]:
     return addresses
 
 
-def _proxy_for(host: str) -> SplitResult | None:
-    proxy = urlsplit(_first_variable("grpc_proxy", "https_proxy", "http_proxy"))
-    if proxy.scheme != "http" or is_loopback(host):
-        return None
-    no_proxy = _first_variable("no_grpc_proxy", "no_proxy")
-    exceptions = no_proxy.lower().replace(",", " ").split()
-    if any(_matches(host, exception) for exception in exceptions):
-        return None
-    return proxy
-
-
-def _first_variable(*names: str) -> str:
-    """Returns the value of the first variable that is set, even if it is empty."""
-    for name in names:
-        if name in os.environ:
-            return os.environ[name]
-    return ""
-
-
-def _open_tunnel(connection: socket.socket, proxy: SplitResult, address: str) -> None:
-    request = f"CONNECT {address} HTTP/1.1\r\nHost: {address}\r\n"
-    if user := unquote(proxy.netloc.rpartition("@")[0]):
-        credentials = base64.b64encode(user.encode()).decode()
-        request += f"Proxy-Authorization: Basic {credentials}\r\n"
-    connection.settimeout(_CONNECT_SECONDS)
-    connection.sendall(f"{request}\r\n".encode())
+def _read_status(connection: socket.socket) -> str:
+    """Reads the response of a proxy."""
     response = b""
     # The first bytes of the server can follow at once, and must stay in the socket.
     while not response.endswith(b"\r\n\r\n"):
+        if len(response) >= _PROXY_RESPONSE_BYTES_MAX:
+            raise ConnectionError("the response of the proxy is too long")
         byte = connection.recv(1)
         if not byte:
             break
         response += byte
-    status = response.partition(b" ")[2][:3].decode("latin-1")
-    if not status.startswith("2"):
-        raise ConnectionError(
-            f"the proxy {proxy.hostname} refuses with status {status!r}; "
-            "add the server to no_proxy"
-        )
-
-
-def _matches(host: str, exception: str) -> bool:
-    try:
-        address = ipaddress.ip_address(host)
-        return address in ipaddress.ip_network(exception, strict=False)
-    except ValueError:
-        return exception == "*" or f".{host}".endswith("." + exception.lstrip("*."))
+    if not response:
+        raise ConnectionError("the proxy has closed the connection")
+    _, _, after_version = response.partition(b" ")
+    return after_version[:3].decode("latin-1")
