@@ -3,6 +3,7 @@
 import asyncio
 import logging
 import os
+import ssl
 import sys
 
 import ticketlock
@@ -99,6 +100,14 @@ class Agent:
         logging.basicConfig(level=logging.DEBUG)
         try:
             options = {setting: bytes.fromhex(value).decode() for setting, value in (it.split("=") for it in settings)}
+            if "token_function" in options:
+                token = options["token_function"]
+                options["token_function"] = lambda: token
+            if "own_tls" in options:
+                options["ssl_context"] = ssl.create_default_context(cafile=options.pop("own_tls"))
+            if "header" in options:
+                header, _, value = options.pop("header").partition(":")
+                options["headers"] = {header: value}
             async with ticketlock.aio.Client(endpoints, **options) as client, client.lock(name) as lock:
                 logging.info("%r %r", vars(client), vars(lock))
             report(name, "unlocked")

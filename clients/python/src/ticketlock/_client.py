@@ -8,7 +8,8 @@ import copy
 import logging
 import os
 import socket
-from collections.abc import Callable, Sequence
+import ssl
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, TypeVar, cast
 
@@ -20,7 +21,7 @@ from ticketlock._partitions import Endpoints, Partitions
 from ticketlock._process import clock
 from ticketlock._requests import invalid_ttl
 from ticketlock._session import Session
-from ticketlock._settings import File, Settings, Token
+from ticketlock._settings import File, Settings, Token, TokenFunction
 from ticketlock._ticket import UNLOCKING, Done
 from ticketlock.errors import Error, Unavailable
 from ticketlock.info import Holder, LockInfo, Waiter
@@ -55,6 +56,9 @@ class Configuration:
         ca: File,
         cert: File,
         cert_key: File,
+        token_function: TokenFunction | None,
+        ssl_context: ssl.SSLContext | None,
+        headers: Mapping[str, str] | None,
         timeout: _options.Seconds,
         follow_partitions: bool,
     ) -> Configuration:
@@ -70,6 +74,9 @@ class Configuration:
             ca=ca,
             cert=cert,
             cert_key=cert_key,
+            token_function=token_function,
+            ssl_context=ssl_context,
+            headers=headers,
         )
         return Configuration(
             settings=settings,

@@ -24,6 +24,7 @@ from ticketlock._requests import RETRY_SECONDS
 from ticketlock._servers import Servers
 from ticketlock._session import STEP_SECONDS, Session
 from ticketlock._settings import Settings
+from ticketlock._tokens import TokenSource
 from ticketlock.errors import Error, Unavailable
 
 if TYPE_CHECKING:
@@ -34,8 +35,6 @@ _SILENCE_SECONDS = 2.0
 # Without pings, a server that hangs and a broken network would go unnoticed between two
 # heartbeats.
 _PING_SECONDS = 3.0
-# The minimum time between two reads of the token file.
-_TOKEN_SECONDS = 1.0
 
 
 class Connection:
@@ -72,8 +71,9 @@ class Connection:
         # A proxy that is stopping serves the session, but refuses new connections. So
         # spare links look for a server by themselves.
         self._spare_servers = self.servers.branch()
+        self._tokens = TokenSource(loop, settings, self._on_token_result)
+        # The headers with which the stream of the session has started.
         self._headers: dict[str, str] = {}
-        self._token_check_at = 0.0
         self._ping_at = 0.0
 
     def wake(self) -> None:
@@ -146,6 +146,10 @@ class Connection:
             self._spare_servers.fail_over(response, now)
         self.session.on_unary_result(call_id, response, now)
 
+    def _on_token_result(self) -> None:
+        self._leave_old_token()
+        self._step()
+
     def _on_woken(self) -> None:
         self._is_woken = False
         self._step()
@@ -160,9 +164,14 @@ class Connection:
                 and self.session.requests.run_time - link.silent_since
                 > _SILENCE_SECONDS
             ):
-                text = f"{link.endpoint.netloc} does not respond"
-                self._fail_link(link, Unavailable("DEADLINE_EXCEEDED", text))
+                self._on_silence(link)
         self._step()
+
+    def _on_silence(self, link: Link) -> None:
+        text = f"{link.endpoint.netloc} does not respond"
+        if link is self._main and not self._stream and link.has_room():
+            text = "token_function: it has not returned in time"
+        self._fail_link(link, Unavailable("DEADLINE_EXCEEDED", text))
 
     def _step(self) -> None:
         """Does all that the session asks for."""
@@ -179,6 +188,7 @@ class Connection:
         now = clock()
         if not self._main and self.session.has_work() and now >= self._retry_at:
             self._retry_at = now + RETRY_SECONDS
+            self._tokens.prepare_stream(now)
             self._main = self._open_link(self.servers)
         self._set_timer(now)
 
@@ -216,8 +226,9 @@ class Connection:
 
     def _send(self) -> None:
         now = clock()
-        if now >= self._token_check_at and self.session.requests.is_welcomed:
-            self._check_token(now)
+        if now >= self._tokens.check_at and self.session.requests.is_welcomed:
+            self._tokens.check(now)
+            self._leave_old_token()
         if self._spare and self._spare.is_draining():
             self._spare = None
             self._spare_servers.keep()
@@ -232,9 +243,8 @@ class Connection:
                 except Exception as error:
                     self._fail_link(link, link.error(error))
 
-    def _check_token(self, now: float) -> None:
-        self._token_check_at = now + _TOKEN_SECONDS
-        if self._main and self._settings.headers() != self._headers:
+    def _leave_old_token(self) -> None:
+        if self._main and self._stream and self._tokens.headers() != self._headers:
             error = self._main.error("the token has changed")
             self._fail_session(error, keeps_server=True)
 
@@ -259,10 +269,11 @@ class Connection:
     def _send_session(self, link: Link, channel: Channel, now: float) -> None:
         session = self.session
         if not self._stream:
-            if not link.has_room():
+            if not link.has_room() or self._tokens.is_pending:
                 return
-            self._headers = self._settings.headers()
-            self._token_check_at = now + _TOKEN_SECONDS
+            if self._tokens.problem:
+                raise ConnectionError(self._tokens.problem)
+            self._headers = self._tokens.headers()
             self._stream = channel.start("Session", self._headers)
             link.is_used = True
             self._spare_servers = self.servers.branch()

@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING
 from urllib.parse import SplitResult, unquote
 
 from ticketlock import _api
+from ticketlock._headers import USER_AGENT
 from ticketlock._http2 import GoAway, Http2, Reset
-from ticketlock._settings import USER_AGENT
 from ticketlock.errors import Error, Unavailable, _from_status
 
 if TYPE_CHECKING:
@@ -176,6 +176,8 @@ class _Tls:
     def __init__(self, context: ssl.SSLContext, host: str) -> None:
         self._incoming = ssl.MemoryBIO()
         self._outgoing = ssl.MemoryBIO()
+        # The application may have changed its own context since the last connection.
+        context.set_alpn_protocols(["h2"])
         # The final dot of a name is only meant for DNS. Certificates do not have it.
         self._tls = context.wrap_bio(
             self._incoming, self._outgoing, server_hostname=host.removesuffix(".")

@@ -13,16 +13,17 @@ import logging
 import os
 import re
 import ssl
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from urllib.parse import SplitResult, urlsplit
 
 import certifi
 
+from ticketlock import _headers
+
 File = str | Path | None
 Token = str | bytes | None
-# The version is that of pyproject.toml. Bundled programs lack the package's metadata.
-USER_AGENT = "ticketlock-python/0.3.0"
+TokenFunction = Callable[[], str | bytes | Awaitable[str | bytes]]
 
 
 class Settings:
@@ -36,6 +37,9 @@ class Settings:
         ca: File,
         cert: File,
         cert_key: File,
+        token_function: TokenFunction | None,
+        ssl_context: ssl.SSLContext | None,
+        headers: Mapping[str, str] | None,
     ) -> None:
         for name, file in (
             ("token_file", token_file),
@@ -49,12 +53,19 @@ class Settings:
                 )
         if token and not isinstance(token, str | bytes):
             raise TypeError(f"token: expected a string, not {type(token).__name__}")
-        may_inherit_file = token not in ("", b"")
+        if token_function is not None:
+            _check_token_function(token_function, has_token=bool(token or token_file))
+        if ssl_context is not None:
+            _check_ssl_context(ssl_context, has_files=bool(ca or cert or cert_key))
+        self.token_function = token_function
+        self._ssl_context = ssl_context
+        self._headers = _headers.checked(headers)
+        may_inherit_file = token not in ("", b"") and not token_function
         if isinstance(token, bytes):
             token = token.decode("latin-1")
-        if not token and not token_file:
+        if not token and not token_file and not token_function:
             token = _variable("TICKETLOCK_TOKEN")
-        self._token = _clean_token(token or "", "token (TICKETLOCK_TOKEN)")
+        self._token = clean_token(token or "", "token (TICKETLOCK_TOKEN)")
         self._token_file: Path | None = None
         if token_file and not self._token:
             self._token_file = Path(token_file).absolute()
@@ -70,6 +81,11 @@ class Settings:
         inherited = _variable("TICKETLOCK_TOKEN_FILE")
         if inherited and may_inherit_file and not self._token:
             self._inherit_token_file(inherited)
+        if "authorization" in self._headers and self._has_token():
+            raise ValueError(
+                "headers: 'authorization' would replace the token; "
+                "remove the header, or the token and its variables"
+            )
         self._is_cert_optional = not cert and not cert_key
         # The files are read again later, when the program may have another working
         # directory.
@@ -86,14 +102,16 @@ class Settings:
         if any(endpoint.scheme == "https" for endpoint in self.endpoints):
             self.tls()
 
-    def headers(self) -> dict[str, str]:
+    def headers(self, token_of_function: str | None) -> dict[str, str]:
         """Returns the headers for a call.
 
         While the token file is being replaced, they contain the previous token.
         """
         with contextlib.suppress(OSError, ValueError):
             self._read_token_file()
-        return {"authorization": f"Bearer {self._token}"} if self._token else {}
+        if token := token_of_function or self._token:
+            return self._headers | {"authorization": f"Bearer {token}"}
+        return self._headers
 
     def parse(self, url: str) -> SplitResult:
         try:
@@ -109,7 +127,7 @@ class Settings:
             raise ValueError(
                 f"endpoint {url!r}: expected http://HOST:PORT or https://HOST:PORT"
             )
-        if self._token and not _protects_token(endpoint):
+        if self._has_token() and not _protects_token(endpoint):
             raise ValueError(
                 f"endpoint {url!r}: the token would be sent without encryption; "
                 "use https"
@@ -121,6 +139,8 @@ class Settings:
 
         While its files are being replaced, that is the previous one.
         """
+        if self._ssl_context:
+            return self._ssl_context
         ca = self._ca or ssl.get_default_verify_paths().cafile
         versions = [_version(ca), _version(self._cert), _version(self._cert_key)]
         if self._tls and versions == self._tls_versions:
@@ -136,10 +156,12 @@ class Settings:
             )
         return self._tls
 
+    def _has_token(self) -> bool:
+        return bool(self._token or self.token_function)
+
     def _read_tls(self) -> ssl.SSLContext:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
-        context.set_alpn_protocols(["h2"])
         if not self._ca:
             context.load_default_certs()
         with _reading("ca (TICKETLOCK_CA)", "a PEM file with certificates"):
@@ -185,6 +207,30 @@ def is_loopback(host: str) -> bool:
         return host == "localhost"
 
 
+def _check_token_function(function: object, *, has_token: bool) -> None:
+    if not callable(function):
+        raise TypeError(
+            "token_function: expected a function without parameters, "
+            f"not {type(function).__name__}"
+        )
+    if has_token:
+        raise ValueError(
+            "token_function: it supplies the token; remove `token` and `token_file`"
+        )
+
+
+def _check_ssl_context(context: object, *, has_files: bool) -> None:
+    # truststore replaces `ssl.SSLContext`, so a context can have another class.
+    if not hasattr(context, "wrap_bio"):
+        raise TypeError(
+            f"ssl_context: expected an ssl.SSLContext, not {type(context).__name__}"
+        )
+    if has_files:
+        raise ValueError(
+            "ssl_context: it has all TLS settings; remove `ca`, `cert` and `cert_key`"
+        )
+
+
 def _protects_token(endpoint: SplitResult) -> bool:
     return endpoint.scheme == "https" or is_loopback(str(endpoint.hostname))
 
@@ -222,7 +268,7 @@ def _read_token(file: Path) -> str:
     setting = "token_file (TICKETLOCK_TOKEN_FILE)"
     with _reading(setting, "the path of a file with the token"):
         text = file.read_text("latin-1")
-    token = _clean_token(text, setting)
+    token = clean_token(text, setting)
     if not token:
         raise ValueError(
             f"{setting}: the file is empty; "
@@ -231,7 +277,7 @@ def _read_token(file: Path) -> str:
     return token
 
 
-def _clean_token(text: str, setting: str) -> str:
+def clean_token(text: str, setting: str) -> str:
     """Removes what editors and shells add.
 
     Tokens are ASCII, so UTF-16 only adds a byte order mark and zeros.

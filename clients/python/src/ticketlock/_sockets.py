@@ -8,8 +8,8 @@ import time
 from collections.abc import Callable, Sequence
 from urllib.parse import SplitResult
 
+from ticketlock._headers import USER_AGENT
 from ticketlock._proxies import Proxy, ways_to
-from ticketlock._settings import USER_AGENT
 
 # An entry of `getaddrinfo`: family, kind, protocol, canonical name and address.
 _AddressInfo = tuple[int, int, int, str, tuple[object, ...]]

@@ -11,6 +11,7 @@ import asyncio
 import contextvars
 import functools
 import inspect
+import ssl
 import weakref
 from collections.abc import Awaitable, Callable, Coroutine, Generator, Mapping, Sequence
 from pathlib import Path
@@ -71,6 +72,16 @@ class Client:
     `ca` is a PEM file with the authorities to trust; `cert` and `cert_key` are PEM
     files for servers that require a certificate.
 
+    `token_function` returns the access token, and replaces `token` and `token_file`.
+    The client calls it for each new connection, and about once per second while it is
+    busy, so it should cache its result. A coroutine function runs in the event loop,
+    and any other function in a thread.
+
+    `ssl_context` replaces `ca`, `cert` and `cert_key`. The client sets its ALPN
+    protocols to HTTP/2, so do not share it with other libraries.
+
+    `headers` are sent with all calls.
+
     With `follow_partitions`, the client goes to the servers that
     `WRONG_PARTITION` names, instead of raising that error.
 
@@ -88,6 +99,10 @@ class Client:
         ca: str | Path | None = None,
         cert: str | Path | None = None,
         cert_key: str | Path | None = None,
+        token_function: Callable[[], str | bytes | Awaitable[str | bytes]]
+        | None = None,
+        ssl_context: ssl.SSLContext | None = None,
+        headers: Mapping[str, str] | None = None,
         timeout: Seconds = 30.0,
         follow_partitions: bool = False,
     ) -> None:
@@ -99,6 +114,9 @@ class Client:
             ca=ca,
             cert=cert,
             cert_key=cert_key,
+            token_function=token_function,
+            ssl_context=ssl_context,
+            headers=headers,
             timeout=timeout,
             follow_partitions=follow_partitions,
         )

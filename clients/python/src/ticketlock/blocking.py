@@ -8,8 +8,9 @@ from __future__ import annotations
 import contextlib
 import functools
 import inspect
+import ssl
 import threading
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
@@ -56,9 +57,17 @@ class Client:
         ca: str | Path | None = None,
         cert: str | Path | None = None,
         cert_key: str | Path | None = None,
+        token_function: Callable[[], str | bytes | Awaitable[str | bytes]]
+        | None = None,
+        ssl_context: ssl.SSLContext | None = None,
+        headers: Mapping[str, str] | None = None,
         timeout: Seconds = 30.0,
         follow_partitions: bool = False,
     ) -> None:
+        if inspect.iscoroutinefunction(token_function):
+            raise TypeError(
+                "token_function: a coroutine function needs `ticketlock.aio.Client`"
+            )
         self._configuration = Configuration.of(
             endpoints=endpoints,
             owner=owner,
@@ -67,6 +76,9 @@ class Client:
             ca=ca,
             cert=cert,
             cert_key=cert_key,
+            token_function=token_function,
+            ssl_context=ssl_context,
+            headers=headers,
             timeout=timeout,
             follow_partitions=follow_partitions,
         )

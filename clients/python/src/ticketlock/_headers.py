@@ -1,0 +1,72 @@
+"""Checks the further headers of the application. Errors never show a value."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+
+# The version is that of pyproject.toml. Bundled programs lack the package's metadata.
+USER_AGENT = "ticketlock-python/0.3.0"
+# The names that gRPC allows.
+_NAME = re.compile(r"[0-9A-Za-z_.-]+")
+# gRPC sets these itself, or HTTP/2 forbids them.
+_RESERVED = (
+    "connection",
+    "content-length",
+    "content-type",
+    "host",
+    "keep-alive",
+    "proxy-connection",
+    "te",
+    "transfer-encoding",
+    "upgrade",
+)
+
+
+def checked(headers: object) -> dict[str, str]:
+    """Returns the headers with their names in lower case."""
+    if headers is None:
+        return {}
+    if not isinstance(headers, Mapping):
+        raise TypeError(
+            f"headers: expected a dictionary of strings, not {type(headers).__name__}"
+        )
+    result = {}
+    for given_name, value in headers.items():
+        name = _checked_name(given_name)
+        if name in result:
+            raise ValueError(f"headers: {name!r} is given twice")
+        result[name] = _checked_value(name, value)
+    if "user-agent" in result:
+        result["user-agent"] = f"{USER_AGENT} {result['user-agent']}".strip()
+    return result
+
+
+def _checked_name(name: object) -> str:
+    if not isinstance(name, str):
+        raise TypeError(
+            f"headers: expected strings as names, not {type(name).__name__}"
+        )
+    if not _NAME.fullmatch(name):
+        raise ValueError(
+            f"headers: the name {name!r} is invalid; "
+            "expected letters, digits, `-`, `_` and `.`"
+        )
+    name = name.lower()
+    if name in _RESERVED or name.startswith("grpc-"):
+        raise ValueError(f"headers: {name!r} is reserved for gRPC or HTTP/2")
+    return name
+
+
+def _checked_value(name: str, value: object) -> str:
+    if not isinstance(value, str):
+        raise TypeError(
+            f"headers: expected a string for {name!r}, not {type(value).__name__}"
+        )
+    if not (value.isascii() and value.isprintable()):
+        raise ValueError(
+            f"headers: the value of {name!r} is invalid; "
+            "expected one line of printable ASCII"
+        )
+    # HTTP/2 forbids spaces at both ends.
+    return value.strip()
