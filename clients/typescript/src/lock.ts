@@ -200,6 +200,11 @@ export class Lock {
     this.checkHeld();
   }
 
+  /** The same as `extend` without a new length. */
+  renew(): Promise<void> {
+    return this.extend();
+  }
+
   /** Leaves the lock to its lease. Returns the fencing token, with which any client can call `renew` and `unlockToken`. */
   detach(): number {
     this.checkHeld();

@@ -15,6 +15,8 @@ const CALL_BYTES = 128;
 const JOB_BYTES = 20;
 /** At least the size of an entry of the metadata without its key and value. */
 const ENTRY_BYTES = 12;
+/** Texts that people write for "no", but that JavaScript counts as true. */
+const NEGATIVE_TEXT = /^\s*(false|0|no?|off|null|undefined)\s*$/i;
 /** Names that people try, and the options that they mean. A name is removed after its first warning. */
 const MISTAKES = new Map([
   ["ttl", "ttlMs"],
@@ -157,7 +159,7 @@ export function toRequest(
     onDisconnect: "GRACE",
     lockDelay: toDuration(
       "lockDelayMs",
-      options.lockDelayMs,
+      withoutNaN(options.lockDelayMs),
       "INVALID_LOCK_DELAY",
     ),
     maxHold: toLimit("maxHoldMs", options.maxHoldMs, "INVALID_MAX_HOLD"),
@@ -166,7 +168,11 @@ export function toRequest(
       queueUpdates || onContended
         ? { queueUpdates, contended: Boolean(onContended) }
         : undefined,
-    minHold: toDuration("minHoldMs", options.minHoldMs, "INVALID_MIN_HOLD"),
+    minHold: toDuration(
+      "minHoldMs",
+      withoutNaN(options.minHoldMs),
+      "INVALID_MIN_HOLD",
+    ),
     newest:
       toFlag("newest", options.newest) || sequence !== undefined || undefined,
     clientRenews: true,
@@ -197,8 +203,13 @@ export function toOutcome(
   options: UnlockOptions | undefined,
   isJob = false,
 ): Outcome {
-  const { success, note } = toObject("options", options);
-  const isSuccess = toFlag("success", success);
+  // `unlock(true)` means the default. That is no success for a job, so it is an error there, like `unlock(false)`.
+  const isDefault = !isJob && Boolean(options) && typeof options !== "object";
+  const { success, note } = toObject(
+    "options",
+    isDefault ? undefined : options,
+  );
+  const isSuccess = toSuccess(success);
   let status: Outcome["status"];
   if (isSuccess !== undefined) {
     status = isSuccess ? "SUCCESS" : "FAILURE";
@@ -206,6 +217,18 @@ export function toOutcome(
     status = "SUCCESS";
   }
   return { status, note: note ? String(note) : undefined };
+}
+
+/** Programs in JavaScript pass the result of their work, such as a number of rows, an object, or `null` for none. */
+function toSuccess(value: unknown): boolean | undefined {
+  if (value === undefined) {
+    return undefined;
+  }
+  // A promise is work that has not ended.
+  if (typeof value === "object" && !(value instanceof Promise)) {
+    return value !== null;
+  }
+  return toFlag("success", value) ?? false;
 }
 
 export function toObject<T extends object>(
@@ -233,10 +256,13 @@ export function toText(name: string, value: unknown): string {
   return text;
 }
 
+/** Flags often come from variables, so a text or a number counts as in a condition, and an empty text as missing. */
 export function toFlag(name: string, value: unknown): boolean | undefined {
-  if (value === undefined || value === null) {
+  if (value === undefined || value === null || value === "") {
     return undefined;
-  } else if (typeof value !== "boolean" && value !== 0 && value !== 1) {
+  }
+  const isAmbiguous = typeof value === "string" && NEGATIVE_TEXT.test(value);
+  if (isAmbiguous || typeof value === "object" || typeof value === "function") {
     throw wrongType(name, value, "true or false");
   }
   return Boolean(value);
@@ -346,10 +372,18 @@ function toSequence(value: unknown): number | undefined {
   return number;
 }
 
+/** Rounds down, because a count is often the result of a division. */
 function toCount(name: string, value: unknown): number | undefined {
-  return value === undefined || value === null
-    ? undefined
-    : toInteger(name, value, 2 ** 32 - 1, "INVALID_PERMITS");
+  if (value === undefined || value === null) {
+    return undefined;
+  }
+  const count = Math.floor(toNumber(name, value, "a whole number"));
+  return toInteger(name, count, 2 ** 32 - 1, "INVALID_PERMITS");
+}
+
+/** `Number(process.env.NAME)` is NaN if the variable is missing. */
+function withoutNaN(value: unknown): unknown {
+  return Number.isNaN(value) ? undefined : value;
 }
 
 function toInteger(

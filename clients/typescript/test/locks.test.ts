@@ -7,7 +7,15 @@ import { once } from "node:events";
 import { test } from "node:test";
 
 import { Client, LockLost, type LockOptions } from "../dist/index.js";
-import { connect, lossOf, script, serve, start } from "./servers.js";
+import {
+  BINARY,
+  connect,
+  lossOf,
+  run,
+  script,
+  serve,
+  start,
+} from "./servers.js";
 
 test("thousands of requests at once exceed the limits of a session without a failure", async (t) => {
   const { url } = await serve(t, [
@@ -300,12 +308,10 @@ test("each odd value has an error that names its option", async (t) => {
   const client = connect(t, (await serve(t)).url);
   const numbers = [NaN, -1, "soon", {}, true];
   const odd = {
-    ...Object.fromEntries(
-      ["waitTimeoutMs", "minHoldMs", "maxHoldMs", "lockDelayMs"].map((name) => [
-        name,
-        numbers,
-      ]),
-    ),
+    waitTimeoutMs: numbers,
+    maxHoldMs: numbers,
+    minHoldMs: [-1, "soon", {}, true],
+    lockDelayMs: [-1, "soon", {}, true],
     ...Object.fromEntries(
       [
         "shared",
@@ -318,7 +324,7 @@ test("each odd value has an error that names its option", async (t) => {
       ].map((name) => [name, ["false"]]),
     ),
     ttlMs: [...numbers, Infinity],
-    permits: [...numbers, 1.5],
+    permits: [...numbers, 0.5],
     capacity: [...numbers, 2 ** 32],
     signal: [new AbortController()],
     metadata: ["text", new Map(), { nested: {} }],
@@ -383,4 +389,58 @@ test("programs of version 0.2 can pass null for the endpoints, and options with 
   }
   assert((await client.lock("k", new Options(await client.lock("k")))).isHeld);
   await client.close();
+});
+
+test("plain JavaScript can pass texts as flags, and the results of calculations", async (t) => {
+  const client = connect(t, (await serve(t)).url);
+  const cases: [object, string][] = [
+    [{ shared: "1" }, "SHARED"],
+    [{ shared: "", autoRenew: "" }, "EXCLUSIVE"],
+    [{ capacity: 2.5, permits: 2.5 }, "PERMITS"],
+    [{ minHoldMs: NaN, lockDelayMs: NaN }, "EXCLUSIVE"],
+  ];
+  for (const [options, mode] of cases) {
+    const lock = await client.lock("k", options);
+    await lock.renew();
+    const { holders } = await client.get("k");
+    assert.equal(holders[0]?.mode, mode);
+    await lock.unlock();
+  }
+});
+
+test("the result of the work can serve as its success", async (t) => {
+  const { url } = await serve(t);
+  const client = connect(t, url);
+  const cases: [unknown, string][] = [
+    [{ success: 3 }, "SUCCESS"],
+    [{ success: "report.pdf" }, "SUCCESS"],
+    [{ success: ["match"] }, "SUCCESS"],
+    [{ success: null }, "FAILURE"],
+    [{ success: "" }, "FAILURE"],
+    [true, "SUCCESS"],
+  ];
+  for (const [options, status] of cases) {
+    const lock = await client.lock("k");
+    await lock.unlock(options as never);
+    const history = await run(BINARY, [
+      "history",
+      "k",
+      "-o",
+      "json",
+      "--endpoint",
+      url,
+    ]);
+    const [latest] = history.stdout.split("\n");
+    assert.equal(JSON.parse(latest!).outcome.status, status);
+  }
+  for (const options of [
+    false,
+    { success: "false" },
+    { success: Promise.resolve(false) },
+  ]) {
+    const lock = await client.lock("k");
+    await assert.rejects(lock.unlock(options as never), TypeError);
+  }
+  const job = await client.lock("k", { once: "today" });
+  await assert.rejects(job.unlock(true as never), TypeError);
 });
