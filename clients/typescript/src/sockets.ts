@@ -89,13 +89,19 @@ export async function openSocket(
   const secure = tls.connect({
     socket,
     host,
-    servername: isIP(host) ? undefined : host,
+    // TLS allows neither an address nor a final dot here.
+    servername: isIP(host) ? undefined : host.replace(/\.$/, ""),
     secureContext: context(),
     ALPNProtocols: ["h2"],
   });
   onSocket(secure.unref());
   await once(secure, "secureConnect");
   return secure;
+}
+
+/** Returns HOST:PORT, also for a default port. */
+export function authorityOf(endpoint: URL): string {
+  return `${endpoint.hostname}:${hostAndPort(endpoint).port}`;
 }
 
 function hostAndPort({ hostname, port, protocol }: URL): {
@@ -114,7 +120,7 @@ async function openTunnel(
   { username, password }: URL,
   endpoint: URL,
 ): Promise<void> {
-  const path = `${endpoint.hostname}:${hostAndPort(endpoint).port}`;
+  const path = authorityOf(endpoint);
   const headers: OutgoingHttpHeaders = { host: path };
   const user = decodeURIComponent(
     password ? `${username}:${password}` : username,

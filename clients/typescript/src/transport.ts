@@ -26,7 +26,7 @@ import {
   Unavailable,
   type TicketlockError,
 } from "./errors.js";
-import { openSocket, type Addresses } from "./sockets.js";
+import { authorityOf, openSocket, type Addresses } from "./sockets.js";
 import { Writer } from "./wire.js";
 
 /** A server that works responds within this time. */
@@ -133,6 +133,8 @@ export class Transport {
           ...headers,
           ":method": "POST",
           ":path": path,
+          // Node.js would leave out the brackets of an IPv6 address.
+          ":authority": authorityOf(this.endpoint),
           "content-type": "application/grpc",
           te: "trailers",
         });

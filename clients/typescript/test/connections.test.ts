@@ -28,7 +28,7 @@ async function certify(): Promise<{
   const path = folder();
   const [cert, certKey] = [join(path, "cert"), join(path, "key")];
   const command =
-    "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -subj /CN=test -addext subjectAltName=IP:127.0.0.1";
+    "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -subj /CN=test -addext subjectAltName=IP:127.0.0.1,IP:::1";
   await run("openssl", [
     ...command.split(" "),
     "-addext",
@@ -68,6 +68,16 @@ test("renewed certificates and authorities are read again", async (t) => {
     new URL(server.url).host,
   );
   assert(await lock.release());
+});
+
+test("an IPv6 address works with and without TLS", async (t) => {
+  const { cert, flags } = await certify();
+  for (const serverFlags of [[], flags]) {
+    const { url } = await serve(t, serverFlags, "memory:", "[::1]:0");
+    const client = connect(t, url, { ca: cert });
+    const token = (await client.lock("k")).detach();
+    assert(await client.unlockToken("k", token));
+  }
 });
 
 test("an open session takes over a new token", async (t) => {
