@@ -1,4 +1,5 @@
 // The calls and messages of proto/ticketlock/v1, with the fields that this client uses. All durations are numbers of milliseconds.
+// test/api.test.ts compares their names, numbers and types with the .proto files.
 
 import {
   bytes,
@@ -6,7 +7,6 @@ import {
   enumeration,
   flag,
   integer,
-  integers,
   message,
   repeated,
   text,
@@ -231,7 +231,7 @@ const sessionResponse = message({
   heartbeat: [
     4,
     message({
-      notRenewed: [2, integers],
+      notRenewed: [2, repeated(integer)],
       shorter: [
         3,
         repeated(message({ id: [1, integer], leaseLeft: [2, duration] })),

@@ -1,11 +1,23 @@
 // The encoding of Protocol Buffers, as far as the API uses it. The messages are plain code, so a bundle needs no further file.
 
+/** A type as the .proto files declare it. A test compares the two. */
+export interface Schema {
+  kind: "integer" | "flag" | "text" | "bytes" | "enumeration" | "message";
+  isRepeated?: boolean;
+  /** The values of an enumeration, from number 1 on. */
+  names?: string[];
+  fields?: { name: string; number: number; schema: Schema }[];
+}
+
 /** Reads and writes the values of one type. */
 export interface Codec<T> {
+  schema: Schema;
   /** 0 for integers, and 2 for values that begin with their length. */
   wireType: 0 | 2;
   /** `earlier` is the result for the previous occurrence of the field. */
   read(reader: Reader, earlier?: T): T;
+  /** Only for repeated integers, which can also come as one value with a length. */
+  readPacked?(reader: Reader, earlier?: T): T;
   /** Writes the whole field. */
   write(writer: Writer, tag: number, value: T): void;
 }
@@ -110,6 +122,7 @@ export class Writer {
 }
 
 export const integer: Codec<number> = {
+  schema: { kind: "integer" },
   wireType: 0,
   read: (reader) => reader.integer(),
   write(writer, tag, value) {
@@ -119,6 +132,7 @@ export const integer: Codec<number> = {
 };
 
 export const bytes: Codec<Buffer> = {
+  schema: { kind: "bytes" },
   wireType: 2,
   read: (reader) => reader.slice(),
   write(writer, tag, value) {
@@ -130,6 +144,7 @@ export const bytes: Codec<Buffer> = {
 };
 
 export const text: Codec<string> = {
+  schema: { kind: "text" },
   wireType: 2,
   read: (reader) => reader.slice().toString(),
   write(writer, tag, value) {
@@ -154,42 +169,41 @@ export const text: Codec<string> = {
   },
 };
 
-/** A repeated integer in a response, which servers pack into one value. */
-export const integers = converted(
-  bytes,
-  (packed) => {
-    const reader = new Reader(packed);
-    const values: number[] = [];
-    while (reader.position < packed.length) {
-      values.push(reader.integer());
-    }
-    return values;
-  },
-  () => {
-    throw new TypeError("no request has repeated integers");
-  },
-);
-
-export const flag = converted(integer, Boolean, Number);
+export const flag: Codec<boolean> = {
+  ...converted(integer, Boolean, Number),
+  schema: { kind: "flag" },
+};
 
 /** The names have the numbers 1, 2 and so on. Other numbers are read as `UNSPECIFIED`. */
 export function enumeration<Name extends string>(
   ...names: Name[]
 ): Codec<Name | "UNSPECIFIED"> {
-  return converted<number, Name | "UNSPECIFIED">(
+  const codec = converted<number, Name | "UNSPECIFIED">(
     integer,
     (number) => names[number - 1] ?? "UNSPECIFIED",
     (name) => names.indexOf(name as Name) + 1,
   );
+  codec.schema = { kind: "enumeration", names };
+  return codec;
 }
 
+/** Each occurrence of the field adds to the list. A sender can mix packed and single integers. */
 export function repeated<T>(codec: Codec<T>): Codec<T[]> {
+  const readPacked = (reader: Reader, values: T[] = []): T[] => {
+    const packed = new Reader(reader.slice());
+    while (packed.position < packed.bytes.length) {
+      values.push(codec.read(packed));
+    }
+    return values;
+  };
   return {
+    schema: { ...codec.schema, isRepeated: true },
     wireType: codec.wireType,
     read(reader, values = []) {
       values.push(codec.read(reader));
       return values;
     },
+    readPacked: codec.wireType === 0 ? readPacked : undefined,
     write: (writer, tag, values) =>
       values.forEach((value) => codec.write(writer, tag, value)),
   };
@@ -202,6 +216,7 @@ export function converted<Wire, T>(
   toWire: (value: T) => Wire,
 ): Codec<T> {
   return {
+    schema: codec.schema,
     wireType: codec.wireType,
     read: (reader) => fromWire(codec.read(reader)),
     write: (writer, tag, value) => codec.write(writer, tag, toWire(value)),
@@ -223,12 +238,17 @@ export function message<
   type Values = Record<string, unknown>;
   const fields = Object.entries(description).map(([name, [number, codec]]) => ({
     name,
+    number,
+    schema: codec.schema,
     codec,
     tag: number * 8 + codec.wireType,
   }));
-  const byTag: (typeof fields)[number][] = [];
-  for (const field of fields) {
-    byTag[field.tag] = field;
+  const byTag: { name: string; read: Codec<unknown>["read"] }[] = [];
+  for (const { name, number, codec, tag } of fields) {
+    byTag[tag] = { name, read: codec.read };
+    if (codec.readPacked) {
+      byTag[number * 8 + bytes.wireType] = { name, read: codec.readPacked };
+    }
   }
   const readUntil = (reader: Reader, end: number): Values => {
     const values: Values = {};
@@ -236,7 +256,7 @@ export function message<
       const tag = reader.integer();
       const field = byTag[tag];
       if (field) {
-        values[field.name] = field.codec.read(reader, values[field.name]);
+        values[field.name] = field.read(reader, values[field.name]);
       } else {
         reader.skip(tag & 7);
       }
@@ -252,6 +272,7 @@ export function message<
     }
   };
   const codec: Message<Values> = {
+    schema: { kind: "message", fields },
     wireType: 2,
     read: (reader) => readUntil(reader, reader.end()),
     write(writer, tag, values) {

@@ -3,12 +3,12 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { integer, integers, message, text, Writer } from "../dist/wire.js";
+import { integer, message, repeated, text, Writer } from "../dist/wire.js";
 
 const sample = message({
   number: [1, integer],
   inner: [2, message({ name: [1, text] })],
-  list: [4, integers],
+  list: [4, repeated(integer)],
 });
 
 test("values of each length are read as they were written", () => {
@@ -49,4 +49,17 @@ test("unknown fields of each type are skipped, and an incomplete message is an e
   );
   assert.deepEqual(sample.decode(bytes), { number: 150, list: [1, 128] });
   assert.throws(() => sample.decode(bytes.subarray(0, -1)), /incomplete/);
+});
+
+test("repeated integers can be packed, single, or in several parts", () => {
+  const forms = {
+    packed: "220401800103",
+    single: "2001" + "208001" + "2003",
+    parts: "220101" + "2200" + "2203800103",
+    mixed: "2001" + "22028001" + "2003",
+  };
+  for (const [form, hex] of Object.entries(forms)) {
+    const { list } = sample.decode(Buffer.from(hex, "hex"));
+    assert.deepEqual(list, [1, 128, 3], form);
+  }
 });
