@@ -4,9 +4,9 @@ import type { Method } from "./api.js";
 import { clock, sleep } from "./clock.js";
 import { Unavailable } from "./errors.js";
 import { RETRY_MS, type Servers } from "./servers.js";
-import type { Transport } from "./transport.js";
+import { ConnectionUsedUp, type Transport } from "./transport.js";
 
-/** Bound: calls in progress. Further ones wait in the client. Proxies allow about 100 on a connection. */
+/** Bound: calls in progress. Further ones wait in the client. A peer can allow fewer on a connection. */
 const CALLS_MAX = 64;
 
 export class Calls {
@@ -42,6 +42,9 @@ export class Calls {
         try {
           return await this.attempt(method, request);
         } catch (error) {
+          if (error instanceof ConnectionUsedUp) {
+            continue;
+          }
           since = Math.min(since, Math.max(started, this.failingSince));
           if (
             !(error instanceof Unavailable) ||
@@ -90,7 +93,10 @@ export class Calls {
       this.failingSince = Infinity;
       return response;
     } catch (error) {
-      if (error instanceof Unavailable) {
+      if (
+        error instanceof Unavailable &&
+        !(error instanceof ConnectionUsedUp)
+      ) {
         this.failingSince = Math.min(this.failingSince, clock());
         if (transport === this.transport && !this.isClosed) {
           this.transport = undefined;

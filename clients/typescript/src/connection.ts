@@ -283,10 +283,11 @@ export class Connection {
       return;
     }
     // If a proxy ends a stream that has worked, the address is probably still the right one.
-    const isReset =
-      this.session.isWelcomed &&
-      !stream.transport.error &&
+    const hasOnlyStreamEnded =
+      stream.transport.hasResetStream ||
       ["CANCELLED", "INTERNAL", "UNKNOWN"].includes(error.reason);
+    const isReset =
+      this.session.isWelcomed && !stream.transport.error && hasOnlyStreamEnded;
     if (error instanceof Unavailable && !isReset) {
       this.servers.failOver(stream.transport, error);
     }

@@ -2,6 +2,7 @@
 
 import {
   connect,
+  constants,
   type ClientHttp2Session,
   type ClientHttp2Stream,
   type IncomingHttpHeaders,
@@ -35,6 +36,25 @@ export const SILENCE_MS = 2_000;
 const PREFIX_BYTES = 5;
 /** Bound: the size of a response, and of the data that is not read yet. */
 const WINDOW_BYTES = 4 * 1024 * 1024;
+/** Bound: the part of the text of a GOAWAY that goes into an error. */
+const DEBUG_BYTES_MAX = 256;
+/** The names of the error codes of HTTP/2, by their numbers. */
+const HTTP2_CODES = [
+  "NO_ERROR",
+  "PROTOCOL_ERROR",
+  "INTERNAL_ERROR",
+  "FLOW_CONTROL_ERROR",
+  "SETTINGS_TIMEOUT",
+  "STREAM_CLOSED",
+  "FRAME_SIZE_ERROR",
+  "REFUSED_STREAM",
+  "CANCEL",
+  "COMPRESSION_ERROR",
+  "CONNECT_ERROR",
+  "ENHANCE_YOUR_CALM",
+  "INADEQUATE_SECURITY",
+  "HTTP_1_1_REQUIRED",
+];
 
 /** The receiver of a call's results. `onEnd` is called once, and without an error if the status is OK. */
 export interface Listener<Response> {
@@ -42,14 +62,33 @@ export interface Listener<Response> {
   onEnd(error?: TicketlockError): void;
 }
 
+/** The peer has not executed a call, because it has taken enough others on this connection. A new one can repeat the call at once. */
+export class ConnectionUsedUp extends Unavailable {}
+
+/** A call that has not ended. */
+interface Call {
+  listener: Listener<never>;
+  /** Opens the stream. */
+  start: () => void;
+  stream?: ClientHttp2Stream;
+}
+
 export class Transport {
   /** The IP address of the peer, as soon as it is connected. */
   address: string | undefined;
   /** Set if the connection has failed or was closed. */
   error: TicketlockError | undefined;
+  /** The peer has reset a stream, but has kept the connection. */
+  hasResetStream = false;
   private readonly sockets: Socket[] = [];
-  private readonly listeners = new Set<Listener<never>>();
-  private readonly opened: Promise<void>;
+  /** Calls without a stream, oldest first. */
+  private readonly waiting = new Set<Call>();
+  private readonly running = new Set<Call>();
+  /** The peer's limit for concurrent streams. No call starts before its SETTINGS have arrived. */
+  private streamsMax = 0;
+  private hasStartedCall = false;
+  /** Describes the peer's GOAWAY, if it has sent one. */
+  private goaway: string | undefined;
   private http2: ClientHttp2Session | undefined;
 
   constructor(
@@ -57,107 +96,65 @@ export class Transport {
     addresses: Addresses,
     context: () => SecureContext,
   ) {
-    const fail = (error: Error): void => {
-      // If a name has several addresses, there is one error for each.
-      const causes: Error[] = (error as AggregateError).errors ?? [error];
-      const problems = causes.map((cause) => cause.message.trim());
-      this.close(
-        new Unavailable(
-          "UNAVAILABLE",
-          `${endpoint.host}: ${problems.join("; ")}`,
-        ),
-      );
-    };
     const onSocket = (socket: Socket): void => {
-      socket.on("error", fail);
+      socket.on("error", this.fail);
       socket.on("connect", () => {
         this.address = socket.remoteAddress;
       });
       this.sockets.push(socket);
     };
-    const start = (socket: Socket): void => {
-      if (this.error) {
-        socket.destroy();
-        return;
-      }
-      const settings = { enablePush: false, initialWindowSize: WINDOW_BYTES };
-      this.http2 = connect(endpoint.origin, {
-        createConnection: () => socket,
-        settings,
-      });
-      this.http2.on("error", fail);
-      this.http2.on("close", () =>
-        fail(new Error("the connection was closed")),
-      );
-      this.http2.setLocalWindowSize(WINDOW_BYTES);
-    };
-    this.opened = openSocket(endpoint, addresses, context, onSocket)
-      .then(start)
-      .catch(fail);
+    openSocket(endpoint, addresses, context, onSocket)
+      .then((socket) => this.startHttp2(socket))
+      .catch(this.fail);
   }
 
   /** False after a failure, and after the peer has asked for a new connection. Open calls continue in the second case. */
   get acceptsCalls(): boolean {
-    return !this.error && !this.http2?.closed;
+    return !this.error && !this.goaway && !this.http2?.closed;
   }
 
-  /** Starts a call. `onOpen` receives a function that sends a message, and ends the request if `isLast` is set. */
+  /**
+   * Starts a call as soon as the peer allows another stream. `onOpen` receives a function that sends a message, and ends the request if
+   * `isLast` is set. Neither it nor the listener is called before this method has returned.
+   */
   open<Request, Response>(
     method: Method<Request, Response>,
     headers: OutgoingHttpHeaders,
     listener: Listener<Response>,
     onOpen: (send: (request: Request, isLast?: boolean) => void) => void,
   ): void {
-    this.listeners.add(listener);
-    // A call has ended if its listener is not in the set.
-    const end = (error?: TicketlockError): void => {
-      const wasOpen = this.listeners.delete(listener);
-      if (wasOpen) {
-        listener.onEnd(error);
-      }
-    };
-    const onMessage = (response: Response): void => {
-      if (this.listeners.has(listener)) {
-        listener.onMessage(response);
-      }
-    };
-    void this.opened.then(() => {
-      if (this.error) {
-        end(this.error);
-        return;
-      }
-      let stream: ClientHttp2Stream;
+    const start = (): void => {
       try {
-        const path = `/ticketlock.v1.LockService/${method.name}`;
-        stream = this.http2!.request({
+        call.stream = this.http2!.request({
           ...headers,
           ":method": "POST",
-          ":path": path,
+          ":path": `/ticketlock.v1.LockService/${method.name}`,
           // Node.js would leave out the brackets of an IPv6 address.
           ":authority": authorityOf(this.endpoint),
           "content-type": "application/grpc",
           te: "trailers",
         });
       } catch (error) {
-        end(new Unavailable("UNAVAILABLE", (error as Error).message));
+        this.end(
+          call,
+          new Unavailable("UNAVAILABLE", (error as Error).message),
+        );
         return;
       }
-      this.read(stream, method, onMessage, end);
-      const writer = new Writer();
-      onOpen((request, isLast) => {
-        writer.position = PREFIX_BYTES;
-        method.request.encode(writer, request);
-        const frame = Buffer.from(writer.bytes.subarray(0, writer.position));
-        // The prefix says that the message is not compressed, and how long it is.
-        frame.writeUInt8(0, 0);
-        frame.writeUInt32BE(frame.length - PREFIX_BYTES, 1);
-        if (isLast) {
-          stream.end(frame);
-        } else {
-          stream.write(frame);
+      this.hasStartedCall = true;
+      const onMessage = (response: Response): void => {
+        if (this.running.has(call)) {
+          listener.onMessage(response);
         }
-      });
-    });
+      };
+      this.read(call.stream, method, onMessage, (error) =>
+        this.end(call, error),
+      );
+      onOpen(sender(call.stream, method));
+    };
+    const call: Call = { listener, start };
+    this.waiting.add(call);
+    queueMicrotask(this.startWaiting);
   }
 
   /** Makes a call with one response. If the server is silent, the whole connection is closed. */
@@ -167,7 +164,16 @@ export class Transport {
     request: Request,
   ): Promise<Response> {
     return new Promise((resolve, reject) => {
-      const cancel = afterRunning(SILENCE_MS, () => this.close(noResponse()));
+      const onSilence = (): void => this.close(noResponse());
+      // While this call waits for a stream, the running ones watch the server.
+      const onLongWait = (): void => {
+        if (this.running.size > 0) {
+          cancel = afterRunning(SILENCE_MS, onLongWait);
+        } else {
+          onSilence();
+        }
+      };
+      let cancel = afterRunning(SILENCE_MS, onLongWait);
       let response: Response | undefined;
       const onEnd = (error?: TicketlockError): void => {
         cancel();
@@ -181,9 +187,11 @@ export class Transport {
         response = message;
       };
       const isLast = true;
-      this.open(method, headers, { onMessage, onEnd }, (send) =>
-        send(request, isLast),
-      );
+      this.open(method, headers, { onMessage, onEnd }, (send) => {
+        cancel();
+        cancel = afterRunning(SILENCE_MS, onSilence);
+        send(request, isLast);
+      });
     });
   }
 
@@ -205,9 +213,108 @@ export class Transport {
     for (const socket of this.sockets.splice(0)) {
       socket.destroy();
     }
-    const listeners = [...this.listeners];
-    this.listeners.clear();
-    listeners.forEach((listener) => listener.onEnd(error));
+    for (const call of [...this.running, ...this.waiting]) {
+      this.end(call, error);
+    }
+  }
+
+  private startHttp2(socket: Socket): void {
+    if (this.error) {
+      socket.destroy();
+      return;
+    }
+    const settings = { enablePush: false, initialWindowSize: WINDOW_BYTES };
+    this.http2 = connect(this.endpoint.origin, {
+      createConnection: () => socket,
+      settings,
+    });
+    this.http2.on("remoteSettings", ({ maxConcurrentStreams = Infinity }) => {
+      this.streamsMax = maxConcurrentStreams;
+      // The same packet can have a GOAWAY.
+      setImmediate(this.startWaiting);
+    });
+    this.http2.on("goaway", this.onGoaway);
+    this.http2.on("error", this.fail);
+    // Order: the streams report their results first.
+    this.http2.on("close", () => setImmediate(this.onClosed));
+    this.http2.setLocalWindowSize(WINDOW_BYTES);
+  }
+
+  /** Starts as many calls as the peer allows. Fails them if the connection takes no more. */
+  private readonly startWaiting = (): void => {
+    for (const call of this.waiting) {
+      if (this.error) {
+        this.end(call, this.error);
+      } else if (this.goaway) {
+        this.end(call, this.unavailable(this.goaway));
+      } else if (this.running.size < this.streamsMax) {
+        this.waiting.delete(call);
+        this.running.add(call);
+        call.start();
+      } else {
+        break;
+      }
+    }
+  };
+
+  /** Reports the end of a call, unless it has ended before. */
+  private end(call: Call, error?: TicketlockError): void {
+    const wasOpen = this.running.delete(call) || this.waiting.delete(call);
+    if (!wasOpen) {
+      return;
+    }
+    if (this.waiting.size > 0) {
+      queueMicrotask(this.startWaiting);
+    }
+    call.listener.onEnd(error);
+  }
+
+  /** Ends the calls that the peer will not execute. Without an error code, it finishes those up to `lastStreamId`. */
+  private readonly onGoaway = (
+    code: number,
+    lastStreamId: number,
+    debugData?: Buffer,
+  ): void => {
+    this.goaway = `the peer has sent GOAWAY with ${nameOfCode(code)}`;
+    if (debugData?.length) {
+      const text = debugData.toString("latin1", 0, DEBUG_BYTES_MAX);
+      this.goaway += `: ${text.replace(/[^ -~]/g, "?")}`;
+    }
+    if (code !== constants.NGHTTP2_NO_ERROR) {
+      this.close(this.unavailable(this.goaway));
+      return;
+    }
+    // If the peer has taken no call, repeating one at once could go on forever.
+    const isUsedUp = this.hasStartedCall && lastStreamId > 0;
+    const kind = isUsedUp ? ConnectionUsedUp : Unavailable;
+    const error = new kind(
+      "UNAVAILABLE",
+      `${this.endpoint.host}: ${this.goaway}`,
+    );
+    for (const call of [...this.running, ...this.waiting]) {
+      const id = call.stream?.id ?? Infinity;
+      if (id > lastStreamId) {
+        this.end(call, error);
+      }
+    }
+  };
+
+  private readonly onClosed = (): void => {
+    this.fail(new Error("the connection was closed"));
+  };
+
+  private readonly fail = (error: Error): void => {
+    // If a name has several addresses, there is one error for each.
+    const causes: Error[] = (error as AggregateError).errors ?? [error];
+    const problems = causes.map((cause) => cause.message.trim());
+    if (this.goaway) {
+      problems.push(this.goaway);
+    }
+    this.close(this.unavailable(problems.join("; ")));
+  };
+
+  private unavailable(problem: string): Unavailable {
+    return new Unavailable("UNAVAILABLE", `${this.endpoint.host}: ${problem}`);
   }
 
   /** Decodes the responses of a stream for `onMessage`, and calls `end` with its status. It can call `end` more than once. */
@@ -219,12 +326,20 @@ export class Transport {
   ): void {
     let unread: Buffer | undefined;
     let trailers: IncomingHttpHeaders | undefined;
+    let streamError: Error | undefined;
     const finish = (): void => {
       if (trailers) {
         end(readStatus(trailers));
-      } else if (!stream.session || stream.session.destroyed) {
+      } else if (this.http2!.destroyed) {
         // The whole connection has ended, and not only this stream.
-        this.close();
+        this.fail(streamError ?? new Error("the connection was closed"));
+      } else if (stream.rstCode) {
+        this.hasResetStream = true;
+        end(
+          this.unavailable(
+            `the stream was ended by RST_STREAM with ${nameOfCode(stream.rstCode)}`,
+          ),
+        );
       } else {
         end(endedEarly());
       }
@@ -273,7 +388,9 @@ export class Transport {
     stream.on("trailers", (headers) => {
       trailers = headers;
     });
-    stream.on("error", () => undefined);
+    stream.on("error", (error) => {
+      streamError = error;
+    });
     stream.on("end", () => {
       if (trailers) {
         finish();
@@ -283,6 +400,31 @@ export class Transport {
     });
     stream.on("close", () => setImmediate(finish));
   }
+}
+
+/** Returns a function that sends a message on this stream. */
+function sender<Request, Response>(
+  stream: ClientHttp2Stream,
+  method: Method<Request, Response>,
+): (request: Request, isLast?: boolean) => void {
+  const writer = new Writer();
+  return (request, isLast) => {
+    writer.position = PREFIX_BYTES;
+    method.request.encode(writer, request);
+    const frame = Buffer.from(writer.bytes.subarray(0, writer.position));
+    // The prefix says that the message is not compressed, and how long it is.
+    frame.writeUInt8(0, 0);
+    frame.writeUInt32BE(frame.length - PREFIX_BYTES, 1);
+    if (isLast) {
+      stream.end(frame);
+    } else {
+      stream.write(frame);
+    }
+  };
+}
+
+function nameOfCode(code: number): string {
+  return HTTP2_CODES[code] ?? `code ${code}`;
 }
 
 export function endedEarly(): Unavailable {

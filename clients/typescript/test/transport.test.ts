@@ -1,0 +1,147 @@
+// Goal: calls finish through a proxy that limits streams or ends connections, and errors say how a peer has ended a call.
+
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import * as http2 from "node:http2";
+import { createServer, type AddressInfo, type Server } from "node:net";
+import { test, type TestContext } from "node:test";
+
+import { connect, serve } from "./servers.js";
+
+const { NGHTTP2_ENHANCE_YOUR_CALM, NGHTTP2_NO_ERROR } = http2.constants;
+const RESPONSE = { ":status": 200, "content-type": "application/grpc" };
+
+type Handler = (
+  stream: http2.ServerHttp2Stream,
+  headers: http2.IncomingHttpHeaders,
+) => void;
+
+async function listen(t: TestContext, server: Server): Promise<string> {
+  server.on("connection", (socket) => socket.unref());
+  await once(server.listen(0, "127.0.0.1"), "listening");
+  t.after(() => server.close());
+  return `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
+}
+
+function startPeer(
+  t: TestContext,
+  handler: Handler,
+  settings: http2.Settings = {},
+): Promise<string> {
+  const server = http2.createServer({ settings });
+  server.on("stream", (stream, headers) => {
+    stream.on("error", () => undefined);
+    handler(stream, headers);
+  });
+  return listen(t, server);
+}
+
+/** Returns a handler that passes successful calls to a new server. */
+async function forwarder(t: TestContext): Promise<Handler> {
+  const upstream = http2.connect((await serve(t)).url);
+  upstream.on("error", () => undefined);
+  return (stream, headers) => {
+    const call = upstream.request(headers);
+    call.on("error", () => stream.destroy());
+    call.on("response", () =>
+      stream.respond(RESPONSE, { waitForTrailers: true }),
+    );
+    stream.on("wantTrailers", () =>
+      stream.sendTrailers({ "grpc-status": "0" }),
+    );
+    stream.pipe(call).pipe(stream);
+  };
+}
+
+/** Checks that each of many concurrent calls is executed once, and gets its response. */
+async function checkCalls(t: TestContext, url: string): Promise<void> {
+  const client = connect(t, url);
+  const leader = await client.lock("leader");
+  const keys = Array.from({ length: 40 }, (_, number) => `key/${number}`);
+  const locks = await Promise.all(keys.map((key) => client.lock(key)));
+  const results = await Promise.all(
+    locks.map((lock) => client.unlockToken(lock.key, lock.detach())),
+  );
+  assert(results.every(Boolean));
+  await leader.unlock();
+}
+
+for (const maxConcurrentStreams of [1, 10]) {
+  test(`calls finish if a proxy allows ${maxConcurrentStreams} streams`, async (t) => {
+    const forward = await forwarder(t);
+    await checkCalls(t, await startPeer(t, forward, { maxConcurrentStreams }));
+  });
+}
+
+for (const callsMax of [1, 7]) {
+  test(`no response is lost if a proxy sends GOAWAY after ${callsMax} calls`, async (t) => {
+    const forward = await forwarder(t);
+    const lastStreamId = 2 * callsMax - 1;
+    const url = await startPeer(t, (stream, headers) => {
+      if (stream.id === lastStreamId) {
+        stream.session!.goaway(NGHTTP2_NO_ERROR, lastStreamId);
+      }
+      if (stream.id! <= lastStreamId) {
+        forward(stream, headers);
+      }
+    });
+    await checkCalls(t, url);
+  });
+}
+
+test("a reset only ends its own call", async (t) => {
+  const forward = await forwarder(t);
+  const url = await startPeer(t, (stream, headers) => {
+    if (stream.id === 5) {
+      stream.close(http2.constants.NGHTTP2_REFUSED_STREAM);
+    } else {
+      forward(stream, headers);
+    }
+  });
+  await checkCalls(t, url);
+});
+
+test("errors have the codes and texts of RST_STREAM and GOAWAY, and a long message is refused", async (t) => {
+  const cases: [Handler, RegExp][] = [
+    [
+      (stream) => stream.close(NGHTTP2_ENHANCE_YOUR_CALM),
+      /RST_STREAM with ENHANCE_YOUR_CALM/,
+    ],
+    [
+      (stream) =>
+        stream.session!.goaway(
+          NGHTTP2_ENHANCE_YOUR_CALM,
+          stream.id,
+          Buffer.from("too_many\npings"),
+        ),
+      /GOAWAY with ENHANCE_YOUR_CALM: too_many\?pings/,
+    ],
+    [
+      (stream) => {
+        stream.respond(RESPONSE);
+        stream.write(Buffer.from("00ffffffff", "hex"));
+      },
+      /too long/,
+    ],
+  ];
+  for (const [handler, message] of cases) {
+    const client = connect(t, await startPeer(t, handler), { timeoutMs: 0 });
+    await assert.rejects(client.get("k"), { name: "Unavailable", message });
+    await assert.rejects(client.lock("k"), { name: "Unavailable", message });
+  }
+});
+
+test("no call is sent before the peer's SETTINGS have arrived", async (t) => {
+  const received: Buffer[] = [];
+  const silent = createServer((socket) => {
+    socket.on("data", (chunk) => received.push(chunk));
+  });
+  const client = connect(t, await listen(t, silent), { timeoutMs: 0 });
+  await assert.rejects(client.get("k"), { reason: "DEADLINE_EXCEEDED" });
+  // After the preface of 24 bytes, each frame has a header of 9 bytes, which begins with the length and the type.
+  const bytes = Buffer.concat(received);
+  const headersType = 1;
+  for (let at = 24; at < bytes.length; at += 9 + bytes.readUIntBE(at, 3)) {
+    assert.notEqual(bytes[at + 3], headersType);
+  }
+});
