@@ -66,6 +66,30 @@ export class AlreadyDone extends NotAcquired {}
 /** The lock has ended before it was released, so somebody else may hold it now. */
 export class LockLost extends TicketlockError {}
 
+identify(TicketlockError, "TicketlockError");
+identify(Unavailable, "Unavailable");
+identify(NotAcquired, "NotAcquired");
+identify(AlreadyDone, "AlreadyDone");
+identify(LockLost, "LockLost");
+
+/**
+ * Makes `instanceof` and `name` independent of bundlers, which rename classes and can load the package several times. All copies of a class
+ * mark their errors with the same symbol.
+ */
+function identify(kind: typeof TicketlockError, name: string): void {
+  const mark = Symbol.for(`ticketlock.${name}`);
+  function hasInstance(this: unknown, value: unknown): boolean {
+    // The subclasses of an application inherit this function, but have no mark of their own.
+    if (this !== kind) {
+      return Function.prototype[Symbol.hasInstance].call(this, value);
+    }
+    return typeof value === "object" && value !== null && mark in value;
+  }
+  Object.defineProperty(kind, "name", { value: name });
+  Object.defineProperty(kind, Symbol.hasInstance, { value: hasInstance });
+  Object.defineProperty(kind.prototype, mark, { value: true });
+}
+
 export function closed(): TicketlockError {
   return new TicketlockError("CLOSED", "the client is closed");
 }

@@ -24,6 +24,29 @@ async function main() {
   await client.close();
 }
 """
+TWO_COPIES = """
+const assert = require("node:assert/strict");
+const [one, other] = [require("./one.cjs"), require("./other.cjs")];
+const kinds = {
+  TicketlockError: ["TicketlockError"],
+  Unavailable: ["TicketlockError", "Unavailable"],
+  NotAcquired: ["TicketlockError", "NotAcquired"],
+  AlreadyDone: ["TicketlockError", "NotAcquired", "AlreadyDone"],
+  LockLost: ["TicketlockError", "LockLost"],
+};
+const kindsOf = (value) => Object.keys(kinds).filter((name) => value instanceof other[name]);
+for (const [name, expected] of Object.entries(kinds)) {
+  const error = new one[name]("REASON", "text");
+  class Own extends other[name] {}
+  assert.equal(error.name, name);
+  assert.deepEqual(kindsOf(error), expected);
+  assert.deepEqual(kindsOf(new Own("REASON", "text")), expected);
+  assert(new Own("REASON", "text") instanceof Own);
+  assert(!(error instanceof Own));
+}
+assert.deepEqual([null, undefined, "text", new Error()].flatMap(kindsOf), []);
+console.log("has run");
+"""
 IMPORT, REQUIRE = (
     "import { Client, NotAcquired } from 'ticketlock';",
     "const { Client, NotAcquired } = require('ticketlock');",
@@ -117,6 +140,13 @@ class PackageTest(unittest.TestCase):
                 ]
                 run(TOOLS / "esbuild", program, *options, cwd=self.project)
                 self.check("node", Path(elsewhere, name))
+
+    def test_errors_of_another_minified_copy(self) -> None:
+        source = self.write("all.mjs", "export * from 'ticketlock';")
+        for name in ("one.cjs", "other.cjs"):
+            options = ["--bundle", "--minify", "--platform=node", f"--outfile={name}"]
+            run(TOOLS / "esbuild", source, *options, cwd=self.project)
+        self.check("node", self.write("copies.cjs", TWO_COPIES))
 
     def test_jest(self) -> None:
         self.write("lock.test.js", f"{REQUIRE}{MAIN}test('lock', main, 60_000);")
