@@ -257,9 +257,9 @@ export class Lock {
   /** @internal */
   checkHeld(): void {
     if (!this.isHeld) {
-      throw (
-        this.loss ?? new LockLost("EXPIRED", `the lock ${this.key} has ended`)
-      );
+      const reason =
+        this.state === "held" ? this.ticket.expiryReason : "EXPIRED";
+      throw this.loss ?? new LockLost(reason, `the lock ${this.key} has ended`);
     }
   }
 

@@ -417,7 +417,7 @@ export class Session {
     } else if (refused && ticket.phase === "held") {
       this.lose(
         ticket,
-        "EXPIRED",
+        ticket.expiryReason,
         `the lock ${key} has ended while the connection was lost`,
       );
     } else if (refused) {
@@ -596,9 +596,14 @@ export class Session {
 
   /** Tells the holder that its lease has ended without a renewal, and gives the lock up. */
   private expire(ticket: Ticket): void {
-    const problem = ticket.request.autoRenew
-      ? `could not be renewed: ${this.lastError ?? "this program or the server was too busy"}`
-      : "was not extended in time";
+    let problem: string;
+    if (ticket.expiryReason === "MAX_HOLD") {
+      problem = "has reached the end of maxHoldMs";
+    } else if (ticket.request.autoRenew) {
+      problem = `could not be renewed: ${this.lastError ?? "this program or the server was too busy"}`;
+    } else {
+      problem = "was not extended in time";
+    }
     this.notify(ticket, {
       kind: "lost",
       error: new LockLost(

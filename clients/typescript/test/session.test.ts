@@ -458,3 +458,20 @@ test("a repeated unlock does not confirm the success of a job", () => {
   driver.answer({ unlock: { result: "ALREADY_RELEASED" } });
   assert.deepEqual(driver.told(), ["k unlocked UNAVAILABLE"]);
 });
+
+test("the end of maxHoldMs is not reported as a failed renewal", () => {
+  for (const autoRenew of [true, false]) {
+    const driver = new Driver();
+    driver.request("k", { maxHoldMs: 2_000, autoRenew });
+    driver.answer({ granted: { fencingToken: 7, ttl: 2_000 } });
+    assert.deepEqual(driver.told(), ["k granted"]);
+    driver.session.onStreamLost(noResponse(), driver.now);
+    driver.wait(2_000);
+    const notification = driver.session.notifications[0]?.notification;
+    assert(notification?.kind === "lost");
+    assert.equal(
+      notification.error.message,
+      "MAX_HOLD: the lock k has reached the end of maxHoldMs",
+    );
+  }
+});
