@@ -4,12 +4,7 @@ import { clearTimeout, setImmediate, setTimeout } from "node:timers";
 
 import { SESSION, type SessionRequest, type SessionResponse } from "./api.js";
 import { clock, CLOCK_MS, STEP_MS } from "./clock.js";
-import {
-  fromStatus,
-  noResponse,
-  Unavailable,
-  type TicketlockError,
-} from "./errors.js";
+import { fromStatus, Unavailable, type TicketlockError } from "./errors.js";
 import { RETRY_MS, type Servers } from "./servers.js";
 import type { Session } from "./session.js";
 import type { Delivery } from "./ticket.js";
@@ -182,7 +177,7 @@ export class Connection {
   private watch(stream: Stream, now: number): void {
     const { session } = this;
     if (session.runMs - stream.silentSince > SILENCE_MS) {
-      this.fail(stream, noResponse());
+      this.fail(stream, stream.transport.silenceError());
       return;
     }
     if (session.isEmpty && now > this.usedAt + IDLE_MS) {

@@ -152,6 +152,10 @@ export function invalidTtl(ttlMs: number | undefined): TicketlockError {
   );
 }
 
-export function noResponse(): Unavailable {
-  return new Unavailable("DEADLINE_EXCEEDED", "the server does not respond");
+export function noResponse(details = ""): Unavailable {
+  const text = "the server does not respond";
+  return new Unavailable(
+    "DEADLINE_EXCEEDED",
+    details ? `${text} (${details})` : text,
+  );
 }

@@ -9,7 +9,7 @@ import { sleep } from "./clock.js";
 import type { TicketlockError } from "./errors.js";
 import type { Metadata } from "./metadata.js";
 import { parseEndpoint, protectsToken } from "./settings.js";
-import { Addresses } from "./sockets.js";
+import { Addresses, type Network } from "./sockets.js";
 import { Transport } from "./transport.js";
 
 /** The minimum time between two attempts to connect. */
@@ -31,20 +31,25 @@ export class Servers {
   private advertised: string | undefined;
   /** Addresses that are being probed, or were probed a moment ago. */
   private readonly probes = new Map<string, Transport>();
-  private readonly addresses = new Addresses();
+  private readonly network: Network;
 
   /** Throws if an address is invalid, or if the token must not go there. */
   constructor(
     urls: string[],
     private readonly identity: Identity,
   ) {
+    this.network = {
+      addresses: new Addresses(),
+      firstWays: new Map(),
+      tls: identity.tls,
+    };
     this.endpoints = [...new Set(urls.map((url) => this.parse(url)))];
     this.current = this.endpoints[0]!;
   }
 
   /** Connects to the server that is most likely the active one. */
   connect(endpoint = this.current): Transport {
-    return new Transport(new URL(endpoint), this.addresses, this.identity.tls);
+    return new Transport(new URL(endpoint), this.network);
   }
 
   /** Returns the headers for a call, with the current token. */
@@ -56,7 +61,7 @@ export class Servers {
 
   /** Makes the next connection go elsewhere, and looks for the active server. */
   failOver({ endpoint, address }: Transport, error: TicketlockError): void {
-    this.addresses.demote(address);
+    this.network.addresses.demote(address);
     if (endpoint.href === this.current) {
       const next = this.endpoints.indexOf(this.current) + 1;
       this.current = this.endpoints[next % this.endpoints.length]!;
@@ -96,7 +101,7 @@ export class Servers {
     } else if (info) {
       this.advertise(info.activeServer);
     } else {
-      this.addresses.demote(transport.address);
+      this.network.addresses.demote(transport.address);
     }
     await sleep(PROBE_MS);
     this.probes.delete(endpoint);

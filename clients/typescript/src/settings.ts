@@ -6,6 +6,9 @@ import { existsSync, readFileSync, statSync } from "node:fs";
 import { resolve } from "node:path";
 import * as tls from "node:tls";
 
+/** A test compares the version with that in package.json, which a bundle lacks. */
+export const USER_AGENT = "ticketlock-typescript/0.3.0";
+
 /** The certificate authorities of Debian and Alpine, Red Hat, SUSE, and macOS. */
 const SYSTEM_FILES = [
   "/etc/ssl/certs/ca-certificates.crt",
@@ -53,6 +56,17 @@ function splitEndpoints(endpoints: string | string[]): string[] {
 
 export function isLoopback({ hostname }: URL): boolean {
   return /^(localhost|\[::1\]|127(\.\d+){3})$/.test(hostname);
+}
+
+/** An IPv6 address has no brackets in the result. */
+export function hostAndPort({ hostname, port, protocol }: URL): {
+  host: string;
+  port: number;
+} {
+  return {
+    host: hostname.replace(/^\[|\]$/g, ""),
+    port: Number(port || (protocol === "https:" ? 443 : 80)),
+  };
 }
 
 export function protectsToken(endpoint: URL): boolean {

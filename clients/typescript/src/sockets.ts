@@ -3,21 +3,28 @@
 import { lookup, type LookupAddress } from "node:dns";
 import { once } from "node:events";
 import { request, type OutgoingHttpHeaders } from "node:http";
-import {
-  BlockList,
-  connect,
-  isIP,
-  isIPv4,
-  type LookupFunction,
-  type Socket,
-} from "node:net";
+import { connect, isIP, type LookupFunction, type Socket } from "node:net";
+import { unescape } from "node:querystring";
 import * as tls from "node:tls";
 
-import { afterRunning } from "./clock.js";
-import { isLoopback, variable } from "./settings.js";
+import { afterRunning, sleep } from "./clock.js";
+import { proxyFor, type HttpProxy } from "./proxies.js";
+import { hostAndPort, USER_AGENT } from "./settings.js";
 
 /** The time after which the next address of a name is tried, and after which its earlier addresses replace a slow lookup. */
 const ATTEMPT_MS = 500;
+/** With an optional proxy: the time after which the other way is tried, too. */
+const WAY_MS = 1_000;
+
+type Way = "proxy" | "direct";
+
+/** What the connections to a group of servers share. */
+export interface Network {
+  addresses: Addresses;
+  /** For each origin with an optional proxy: the way to try first. Default: the proxy. */
+  firstWays: Map<string, Way>;
+  tls: () => tls.SecureContext;
+}
 
 /** The addresses of names, with those first that have not failed for the longest time. */
 export class Addresses {
@@ -59,59 +66,180 @@ export class Addresses {
   }
 }
 
-/** Returns a socket that is ready for HTTP/2. `onSocket` receives each socket at once, so that the caller can end the attempt. */
-export async function openSocket(
-  endpoint: URL,
-  addresses: Addresses,
-  context: () => tls.SecureContext,
-  onSocket: (socket: Socket) => void,
-): Promise<Socket> {
-  const proxy = proxyFor(endpoint);
-  const options = {
-    lookup: addresses.lookup,
-    autoSelectFamily: true,
-    autoSelectFamilyAttemptTimeout: ATTEMPT_MS,
-    noDelay: true,
-  };
-  const socket = connect({
-    ...hostAndPort(proxy ?? endpoint),
-    ...options,
-  }).unref();
-  onSocket(socket);
-  await once(socket, "connect");
-  if (proxy) {
-    await openTunnel(socket, proxy, endpoint);
+/** Opens the socket of one connection, and owns all sockets that it tries. */
+export class Dialer {
+  /** The IP address of the peer, as soon as it is connected. */
+  address: string | undefined;
+  private readonly proxy: HttpProxy | undefined;
+  private readonly sockets = new Set<Socket>();
+  /** For each way that was tried, why it has not led to the endpoint. */
+  private readonly problemsOfWays = new Map<Way, string>();
+  /** The way that has reached the endpoint first. */
+  private way: Way | undefined;
+  private isClosed = false;
+
+  constructor(
+    private readonly endpoint: URL,
+    private readonly network: Network,
+  ) {
+    this.proxy = proxyFor(endpoint);
   }
-  if (endpoint.protocol !== "https:") {
+
+  /** Describes the ways that were tried, if there is a proxy and no way has led to the endpoint. Otherwise, it is empty. */
+  get problems(): string {
+    if (!this.proxy || this.way) {
+      return "";
+    }
+    const names = {
+      proxy: `through the proxy in ${this.proxy.setting}`,
+      direct: "directly",
+    };
+    const texts = [...this.problemsOfWays].map(
+      ([way, problem]) => `${names[way]}: ${problem}`,
+    );
+    return texts.join("; ");
+  }
+
+  /** Returns a socket that is ready for HTTP/2. */
+  async open(): Promise<Socket> {
+    const socket = await this.reachEndpoint();
+    if (this.endpoint.protocol !== "https:") {
+      return socket;
+    }
+    const { host } = hostAndPort(this.endpoint);
+    const secure = tls.connect({
+      socket,
+      host,
+      // TLS allows neither an address nor a final dot here.
+      servername: isIP(host) ? undefined : host.replace(/\.$/, ""),
+      secureContext: this.network.tls(),
+      ALPNProtocols: ["h2"],
+    });
+    this.own(secure);
+    await once(secure, "secureConnect");
+    return secure;
+  }
+
+  /** Call this if no server has answered on the socket. A proxy can open a tunnel, and then block or intercept it. */
+  preferOtherWay(): void {
+    if (this.way && this.proxy?.isOptional) {
+      this.network.firstWays.set(this.endpoint.origin, otherWay(this.way));
+    }
+  }
+
+  close(): void {
+    this.isClosed = true;
+    this.destroySockets();
+  }
+
+  /** Returns a direct connection or a tunnel. */
+  private async reachEndpoint(): Promise<Socket> {
+    if (!this.proxy) {
+      return this.tryWay("direct");
+    }
+    const ways = this.proxy.isOptional
+      ? this.tryBothWays()
+      : [this.tryWay("proxy")];
+    try {
+      return await Promise.any(ways);
+    } catch {
+      throw new Error(this.problems);
+    }
+  }
+
+  /** Starts the second way if the first one fails or is slow. The first one continues, because it may be the only one that works. */
+  private tryBothWays(): Promise<Socket>[] {
+    const way = this.network.firstWays.get(this.endpoint.origin) ?? "proxy";
+    const first = this.tryWay(way);
+    const turn = Promise.race([first.catch(() => undefined), sleep(WAY_MS)]);
+    const second = turn.then(() => this.tryWay(otherWay(way)));
+    return [first, second];
+  }
+
+  private async tryWay(way: Way): Promise<Socket> {
+    this.checkNeeded();
+    this.problemsOfWays.set(way, "no response");
+    let socket: Socket;
+    try {
+      socket =
+        way === "proxy"
+          ? await this.tunnel()
+          : await this.connectTo(this.endpoint);
+    } catch (error) {
+      this.problemsOfWays.set(way, describe(error as Error));
+      throw error;
+    }
+    this.checkNeeded();
+    this.way = way;
+    this.address = socket.remoteAddress;
+    if (this.proxy?.isOptional) {
+      this.network.firstWays.set(this.endpoint.origin, way);
+    }
+    this.destroySockets(socket);
     return socket;
   }
-  const { host } = hostAndPort(endpoint);
-  const secure = tls.connect({
-    socket,
-    host,
-    // TLS allows neither an address nor a final dot here.
-    servername: isIP(host) ? undefined : host.replace(/\.$/, ""),
-    secureContext: context(),
-    ALPNProtocols: ["h2"],
-  });
-  onSocket(secure.unref());
-  await once(secure, "secureConnect");
-  return secure;
+
+  private checkNeeded(): void {
+    if (this.way || this.isClosed) {
+      throw new Error("the connection is not needed any more");
+    }
+  }
+
+  private async tunnel(): Promise<Socket> {
+    const url = this.proxy?.url;
+    if (!url) {
+      throw new Error(
+        "invalid value; expected http://[USER:PASSWORD@]HOST[:PORT]",
+      );
+    }
+    const socket = await this.connectTo(url);
+    await openTunnel(socket, url, this.endpoint);
+    return socket;
+  }
+
+  private async connectTo(peer: URL): Promise<Socket> {
+    const socket = connect({
+      ...hostAndPort(peer),
+      lookup: this.network.addresses.lookup,
+      autoSelectFamily: true,
+      autoSelectFamilyAttemptTimeout: ATTEMPT_MS,
+      noDelay: true,
+    });
+    this.own(socket);
+    await once(socket, "connect");
+    this.address = socket.remoteAddress;
+    return socket;
+  }
+
+  private own(socket: Socket): void {
+    socket.unref();
+    // The user of a socket handles its errors. One that is no longer used must not end the process.
+    socket.on("error", () => undefined);
+    this.sockets.add(socket);
+  }
+
+  private destroySockets(except?: Socket): void {
+    for (const socket of this.sockets) {
+      if (socket !== except) {
+        socket.destroy();
+      }
+    }
+  }
+}
+
+function otherWay(way: Way): Way {
+  return way === "proxy" ? "direct" : "proxy";
+}
+
+export function describe(error: Error): string {
+  // If a name has several addresses, there is one error for each.
+  const causes: Error[] = (error as AggregateError).errors ?? [error];
+  return causes.map((cause) => cause.message.trim()).join("; ");
 }
 
 /** Returns HOST:PORT, also for a default port. */
 export function authorityOf(endpoint: URL): string {
   return `${endpoint.hostname}:${hostAndPort(endpoint).port}`;
-}
-
-function hostAndPort({ hostname, port, protocol }: URL): {
-  host: string;
-  port: number;
-} {
-  return {
-    host: hostname.replace(/^\[|\]$/g, ""),
-    port: Number(port || (protocol === "https:" ? 443 : 80)),
-  };
 }
 
 /** Asks the HTTP proxy at the other end of the socket to connect it to the endpoint. */
@@ -121,13 +249,10 @@ async function openTunnel(
   endpoint: URL,
 ): Promise<void> {
   const path = authorityOf(endpoint);
-  const headers: OutgoingHttpHeaders = { host: path };
-  const user = decodeURIComponent(
-    password ? `${username}:${password}` : username,
-  );
-  if (user) {
-    headers["proxy-authorization"] =
-      `Basic ${Buffer.from(user).toString("base64")}`;
+  const headers: OutgoingHttpHeaders = { host: path, "user-agent": USER_AGENT };
+  if (username || password) {
+    const login = Buffer.from(unescape(`${username}:${password}`));
+    headers["proxy-authorization"] = `Basic ${login.toString("base64")}`;
   }
   const call = request({
     method: "CONNECT",
@@ -138,39 +263,9 @@ async function openTunnel(
   call.end();
   // `head` has the bytes that arrived together with the response of the proxy.
   const [{ statusCode }, , head] = await once(call, "connect");
-  if (statusCode !== 200) {
+  if (statusCode < 200 || statusCode > 299) {
     throw new Error(`the HTTP proxy has answered with status ${statusCode}`);
   }
   // Without TLS, the server speaks first.
   socket.unshift(head);
-}
-
-/** Returns the HTTP proxy for an endpoint, if it needs one. Reads the same variables as the libraries of gRPC. */
-function proxyFor(endpoint: URL): URL | undefined {
-  const proxy =
-    variable("grpc_proxy") || variable("https_proxy") || variable("http_proxy");
-  const exceptions = (variable("no_grpc_proxy") || variable("no_proxy"))
-    .split(",")
-    .map((exception) => exception.trim())
-    .filter(Boolean);
-  const { host } = hostAndPort(endpoint);
-  const appliesToHost = (exception: string): boolean =>
-    exception === "*" ||
-    host.endsWith(exception) ||
-    isInSubnet(host, exception);
-  if (isLoopback(endpoint) || exceptions.some(appliesToHost)) {
-    return undefined;
-  }
-  const isValid = /^http:\/\//i.test(proxy) && URL.canParse(proxy);
-  return isValid ? new URL(proxy) : undefined;
-}
-
-function isInSubnet(host: string, subnet: string): boolean {
-  const [, network = "", bits] = /^(.+)\/([12]?\d|3[0-2])$/.exec(subnet) ?? [];
-  if (!isIPv4(network) || !isIPv4(host)) {
-    return false;
-  }
-  const list = new BlockList();
-  list.addSubnet(network, Number(bits));
-  return list.check(host);
 }

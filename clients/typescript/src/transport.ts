@@ -11,7 +11,6 @@ import {
 import type { Socket } from "node:net";
 import { unescape } from "node:querystring";
 import { setImmediate } from "node:timers";
-import type { SecureContext } from "node:tls";
 
 import {
   ERROR_INFO,
@@ -27,7 +26,8 @@ import {
   Unavailable,
   type TicketlockError,
 } from "./errors.js";
-import { authorityOf, openSocket, type Addresses } from "./sockets.js";
+import { USER_AGENT } from "./settings.js";
+import { authorityOf, describe, Dialer, type Network } from "./sockets.js";
 import { Writer } from "./wire.js";
 
 /** A server that works responds within this time. */
@@ -74,18 +74,17 @@ interface Call {
 }
 
 export class Transport {
-  /** The IP address of the peer, as soon as it is connected. */
-  address: string | undefined;
   /** Set if the connection has failed or was closed. */
   error: TicketlockError | undefined;
   /** The peer has reset a stream, but has kept the connection. */
   hasResetStream = false;
-  private readonly sockets: Socket[] = [];
+  private readonly dialer: Dialer;
   /** Calls without a stream, oldest first. */
   private readonly waiting = new Set<Call>();
   private readonly running = new Set<Call>();
   /** The peer's limit for concurrent streams. No call starts before its SETTINGS have arrived. */
   private streamsMax = 0;
+  private hasSettings = false;
   private hasStartedCall = false;
   /** Describes the peer's GOAWAY, if it has sent one. */
   private goaway: string | undefined;
@@ -93,19 +92,18 @@ export class Transport {
 
   constructor(
     readonly endpoint: URL,
-    addresses: Addresses,
-    context: () => SecureContext,
+    network: Network,
   ) {
-    const onSocket = (socket: Socket): void => {
-      socket.on("error", this.fail);
-      socket.on("connect", () => {
-        this.address = socket.remoteAddress;
-      });
-      this.sockets.push(socket);
-    };
-    openSocket(endpoint, addresses, context, onSocket)
+    this.dialer = new Dialer(endpoint, network);
+    this.dialer
+      .open()
       .then((socket) => this.startHttp2(socket))
       .catch(this.fail);
+  }
+
+  /** The IP address of the peer, as soon as it is connected. */
+  get address(): string | undefined {
+    return this.dialer.address;
   }
 
   /** False after a failure, and after the peer has asked for a new connection. Open calls continue in the second case. */
@@ -126,6 +124,7 @@ export class Transport {
     const start = (): void => {
       try {
         call.stream = this.http2!.request({
+          "user-agent": USER_AGENT,
           ...headers,
           ":method": "POST",
           ":path": `/ticketlock.v1.LockService/${method.name}`,
@@ -164,7 +163,7 @@ export class Transport {
     request: Request,
   ): Promise<Response> {
     return new Promise((resolve, reject) => {
-      const onSilence = (): void => this.close(noResponse());
+      const onSilence = (): void => this.close(this.silenceError());
       // While this call waits for a stream, the running ones watch the server.
       const onLongWait = (): void => {
         if (this.running.size > 0) {
@@ -195,6 +194,11 @@ export class Transport {
     });
   }
 
+  /** Returns the error for a server that has not responded in time. */
+  silenceError(): Unavailable {
+    return noResponse(this.dialer.problems);
+  }
+
   ping(onResponse: () => void): void {
     if (this.http2 && !this.http2.destroyed) {
       this.http2.ping(onResponse);
@@ -208,11 +212,12 @@ export class Transport {
       "the connection was closed",
     ),
   ): void {
+    if (!this.error && !this.hasSettings) {
+      this.dialer.preferOtherWay();
+    }
     this.error ??= error;
     this.http2?.destroy();
-    for (const socket of this.sockets.splice(0)) {
-      socket.destroy();
-    }
+    this.dialer.close();
     for (const call of [...this.running, ...this.waiting]) {
       this.end(call, error);
     }
@@ -223,12 +228,14 @@ export class Transport {
       socket.destroy();
       return;
     }
+    socket.on("error", this.fail);
     const settings = { enablePush: false, initialWindowSize: WINDOW_BYTES };
     this.http2 = connect(this.endpoint.origin, {
       createConnection: () => socket,
       settings,
     });
     this.http2.on("remoteSettings", ({ maxConcurrentStreams = Infinity }) => {
+      this.hasSettings = true;
       this.streamsMax = maxConcurrentStreams;
       // The same packet can have a GOAWAY.
       setImmediate(this.startWaiting);
@@ -304,9 +311,7 @@ export class Transport {
   };
 
   private readonly fail = (error: Error): void => {
-    // If a name has several addresses, there is one error for each.
-    const causes: Error[] = (error as AggregateError).errors ?? [error];
-    const problems = causes.map((cause) => cause.message.trim());
+    const problems = [describe(error)];
     if (this.goaway) {
       problems.push(this.goaway);
     }

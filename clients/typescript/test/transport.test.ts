@@ -2,11 +2,13 @@
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
+import { readFileSync } from "node:fs";
+import { createServer as createHttpServer } from "node:http";
 import * as http2 from "node:http2";
 import { createServer, type AddressInfo, type Server } from "node:net";
 import { test, type TestContext } from "node:test";
 
-import { connect, serve } from "./servers.js";
+import { connect, script, serve, start } from "./servers.js";
 
 const { NGHTTP2_ENHANCE_YOUR_CALM, NGHTTP2_NO_ERROR } = http2.constants;
 const RESPONSE = { ":status": 200, "content-type": "application/grpc" };
@@ -143,5 +145,42 @@ test("no call is sent before the peer's SETTINGS have arrived", async (t) => {
   const headersType = 1;
   for (let at = 24; at < bytes.length; at += 9 + bytes.readUIntBE(at, 3)) {
     assert.notEqual(bytes[at + 3], headersType);
+  }
+});
+
+test("the user-agent has the version of the package", async (t) => {
+  const manifest = readFileSync(
+    new URL("../package.json", import.meta.url),
+    "utf8",
+  );
+  const forward = await forwarder(t);
+  const agents: unknown[] = [];
+  const url = await startPeer(t, (stream, headers) => {
+    agents.push(headers["user-agent"]);
+    forward(stream, headers);
+  });
+  await connect(t, url).get("k");
+  assert.deepEqual(agents, [
+    `ticketlock-typescript/${JSON.parse(manifest).version}`,
+  ]);
+});
+
+test("if an optional proxy fails, later connections begin with the direct way", async (t) => {
+  const { port } = new URL((await serve(t)).url);
+  // With status 200, the proxy closes the tunnel that it has opened.
+  for (const status of [403, 200]) {
+    let requests = 0;
+    const proxy = createHttpServer().on("connect", (_, socket) => {
+      requests += 1;
+      socket.on("error", () => undefined);
+      socket.end(`HTTP/1.1 ${status} Status\r\n\r\n`);
+    });
+    const variables = ["env", "-i", `HTTPS_PROXY=${await listen(t, proxy)}`];
+    // Linux connects this address to this machine, but it does not count as loopback.
+    const url = `http://0.0.0.0:${port}`;
+    const body =
+      'await client.get("k"); console.log(await client.withLock("k", () => "done"));';
+    await start(t, [...variables, ...script(url, body)]).expect(/done/);
+    assert.equal(requests, 1);
   }
 });
