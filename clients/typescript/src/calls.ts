@@ -1,5 +1,7 @@
 // Calls that belong to no lock of this client. A session cannot carry them, because it only acts for its own owner.
 
+import type { OutgoingHttpHeaders } from "node:http2";
+
 import type { Method } from "./api.js";
 import { clock, sleep } from "./clock.js";
 import { Unavailable } from "./errors.js";
@@ -79,17 +81,14 @@ export class Calls {
     method: Method<Request, Response>,
     request: Request,
   ): Promise<Response> {
+    const headers = await this.headers();
     if (!this.transport?.acceptsCalls) {
       this.transport = this.servers.connect();
     }
     const { transport } = this;
     this.count(transport, 1);
     try {
-      const response = await transport.call(
-        method,
-        this.servers.headers(),
-        request,
-      );
+      const response = await transport.call(method, headers, request);
       this.failingSince = Infinity;
       return response;
     } catch (error) {
@@ -107,6 +106,21 @@ export class Calls {
     } finally {
       this.count(transport, -1);
     }
+  }
+
+  /** Returns the headers for an attempt. A missing token counts for the timeout, but is no reason to try another server. */
+  private async headers(): Promise<OutgoingHttpHeaders> {
+    let headers: OutgoingHttpHeaders;
+    try {
+      headers = await this.servers.headers();
+    } catch (error) {
+      this.failingSince = Math.min(this.failingSince, clock());
+      throw error;
+    }
+    if (this.isClosed) {
+      throw new Unavailable("UNAVAILABLE", "the client is closed");
+    }
+    return headers;
   }
 
   /** Changes the number of calls on a connection, and closes the connections that were replaced and have no calls left. */

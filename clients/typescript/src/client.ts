@@ -14,6 +14,12 @@ import {
   TicketlockError,
   Unavailable,
 } from "./errors.js";
+import {
+  addHeaders,
+  ownTlsSource,
+  ownTokenSource,
+  type Hooks,
+} from "./hooks.js";
 import { toLockInfo, type LockInfo } from "./info.js";
 import { certainUntil } from "./leases.js";
 import { endsWithin, keepAlive } from "./liveness.js";
@@ -51,7 +57,7 @@ import { currentScope, findScope, inScope, type Scope } from "./tasks.js";
 /** Bound: the partitions that one request tries. Two of them can refer to each other until both know of a move. */
 const HOPS_MAX = 8;
 
-export interface ClientOptions extends Credentials {
+export interface ClientOptions extends Credentials, Hooks {
   /** The name that other users see. Default: host and process id. */
   owner?: string;
   /** The time without any server after which a waiting request fails with `Unavailable`. A new one fails after at most 5 s. Default: 30 s. */
@@ -89,10 +95,13 @@ export class Client {
     this.followsPartitions =
       toFlag("followPartitions", options.followPartitions) ?? false;
     const identity = {
-      token: tokenSource(options, urls.map(parseEndpoint)),
-      tls: tlsSource(options),
+      token:
+        ownTokenSource(options) ??
+        tokenSource(options, urls.map(parseEndpoint)),
+      tls: ownTlsSource(options) ?? tlsSource(options),
       metadata: this.metadata,
     };
+    addHeaders(this.metadata, options.headers, identity.token);
     this.partitions = new Partitions(
       urls,
       identity,

@@ -1,8 +1,14 @@
 // Runs a session on a stream: it reconnects, watches for a silent server, and delivers notifications. It knows nothing of the rules of locks.
 
+import type { OutgoingHttpHeaders } from "node:http2";
 import { clearTimeout, setImmediate, setTimeout } from "node:timers";
 
-import { SESSION, type SessionRequest, type SessionResponse } from "./api.js";
+import {
+  SESSION,
+  type SessionEvent,
+  type SessionRequest,
+  type SessionResponse,
+} from "./api.js";
 import { clock, CLOCK_MS, STEP_MS } from "./clock.js";
 import { fromStatus, Unavailable, type TicketlockError } from "./errors.js";
 import { RETRY_MS, type Servers } from "./servers.js";
@@ -32,10 +38,16 @@ interface Stream {
   heardAt: number;
   /** The time of the last check for new credentials. */
   checkedAt: number;
+  /** The number of such checks that wait for the token. */
+  checks: number;
+  /** The number of responses that wait for such a check. */
+  heldBack: number;
 }
 
 export class Connection {
   private stream: Stream | undefined;
+  /** The next stream waits for its token. */
+  private isConnecting = false;
   /** The earliest time of the next attempt to connect. */
   private connectAt = 0;
   /** The last time at which the session had a ticket. */
@@ -79,8 +91,8 @@ export class Connection {
     const now = clock();
     if (!session.isEmpty) {
       this.usedAt = now;
-      if (!this.stream && now >= this.connectAt) {
-        this.stream = this.connect(now);
+      if (!this.stream && !this.isConnecting && now >= this.connectAt) {
+        void this.connect(now);
       }
     }
     const { stream } = this;
@@ -100,7 +112,7 @@ export class Connection {
   private nextCheck(now: number): number {
     const { session, stream } = this;
     if (!stream) {
-      return session.isEmpty ? Infinity : this.connectAt;
+      return session.isEmpty || this.isConnecting ? Infinity : this.connectAt;
     }
     if (session.isAwaiting || stream.isPinging) {
       return now + STEP_MS;
@@ -165,7 +177,8 @@ export class Connection {
     const wasAwaiting = session.isAwaiting;
     session.tick(now);
     if (stream) {
-      if (!wasAwaiting && !stream.isPinging) {
+      // The session also waits for the responses that are held back, but the server has sent them.
+      if ((!wasAwaiting && !stream.isPinging) || stream.heldBack > 0) {
         stream.silentSince = session.runMs;
       }
       this.watch(stream, now);
@@ -184,11 +197,8 @@ export class Connection {
       this.disconnect(endedEarly());
       return;
     }
-    if (now >= stream.checkedAt + PING_MS) {
-      const hasEnded = this.replaceCredentials(stream, now);
-      if (hasEnded) {
-        return;
-      }
+    if (now >= stream.checkedAt + PING_MS && stream.checks === 0) {
+      void this.checkCredentials(stream, []);
     }
     if (
       now >= stream.heardAt + PING_MS &&
@@ -203,9 +213,24 @@ export class Connection {
     }
   }
 
-  private connect(now: number): Stream {
+  /** Gets the token, and opens a stream. Leases are watched meanwhile, because a function of the application can take long. */
+  private async connect(now: number): Promise<void> {
+    this.connectAt = now + RETRY_MS;
+    this.isConnecting = true;
+    try {
+      const headers = await this.servers.headers();
+      if (!this.session.isEmpty) {
+        this.stream = this.openStream(headers, clock());
+      }
+    } catch (error) {
+      this.disconnect(error as TicketlockError);
+    }
+    this.isConnecting = false;
+    this.wake();
+  }
+
+  private openStream(headers: OutgoingHttpHeaders, now: number): Stream {
     const transport = this.servers.connect();
-    const headers = this.servers.headers();
     const stream: Stream = {
       transport,
       credentials: JSON.stringify(headers),
@@ -213,8 +238,9 @@ export class Connection {
       silentSince: this.session.runMs,
       heardAt: now,
       checkedAt: now,
+      checks: 0,
+      heldBack: 0,
     };
-    this.connectAt = now + RETRY_MS;
     const listener = {
       onMessage: (response: SessionResponse) =>
         this.onMessage(stream, response),
@@ -236,16 +262,13 @@ export class Connection {
       response.events
         ?.filter((event) => event.error)
         .map((event) => event.error!) ?? [];
-    const isDenied = errors.some(
-      ({ reason }) =>
-        reason === "UNAUTHENTICATED" || reason === "PERMISSION_DENIED",
-    );
-    if (isDenied) {
-      const hasEnded = this.replaceCredentials(stream, now);
-      if (hasEnded) {
-        // The next stream repeats all calls, so this message is not needed.
-        return;
-      }
+    if (errors.some(isDenial)) {
+      // A new token may help, so these calls do not fail yet. All that concerns a granted lock must keep its order with heartbeats.
+      const mustWait = (event: SessionEvent): boolean =>
+        isDenial(event.error) && !this.session.isGranted(event.id ?? 0);
+      const events = response.events!;
+      response.events = events.filter((event) => !mustWait(event));
+      void this.checkCredentials(stream, events.filter(mustWait));
     }
     stream.heardAt = now;
     stream.silentSince = this.session.runMs;
@@ -259,17 +282,35 @@ export class Connection {
     queueMicrotask(() => this.wake());
   }
 
-  /** A stream keeps the token with which it was opened. Ends it, and returns true, if there is a new one. */
-  private replaceCredentials(stream: Stream, now: number): boolean {
-    stream.checkedAt = now;
-    const hasChanged =
-      JSON.stringify(this.servers.headers()) !== stream.credentials;
-    if (hasChanged) {
+  /**
+   * A stream keeps the token with which it was opened. Ends it if there is a new one, and the next stream repeats the calls that were denied.
+   * Otherwise, passes the denials to the session.
+   */
+  private async checkCredentials(
+    stream: Stream,
+    denials: SessionEvent[],
+  ): Promise<void> {
+    stream.checkedAt = clock();
+    stream.checks += 1;
+    stream.heldBack += denials.length;
+    const credentials = await this.servers.headers().then(
+      (headers) => JSON.stringify(headers),
+      // Without a new token, the stream continues with the one that it has.
+      () => stream.credentials,
+    );
+    stream.checks -= 1;
+    stream.heldBack -= denials.length;
+    if (stream !== this.stream) {
+      return;
+    }
+    if (credentials === stream.credentials) {
+      this.session.onEvents(denials, clock());
+      this.wake();
+    } else {
       this.disconnect(
         new Unavailable("UNAVAILABLE", "the credentials have changed"),
       );
     }
-    return hasChanged;
   }
 
   /** Ends a stream that has failed, unless it was already replaced. If the server is unavailable, the next stream goes to another one. */
@@ -299,6 +340,12 @@ export class Connection {
     this.session.onStreamLost(error, now);
     this.wake();
   }
+}
+
+function isDenial(error: SessionEvent["error"]): boolean {
+  return (
+    error?.reason === "UNAUTHENTICATED" || error?.reason === "PERMISSION_DENIED"
+  );
 }
 
 function notify({ ticket, notification }: Delivery): void {

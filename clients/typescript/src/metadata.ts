@@ -1,5 +1,7 @@
 // Additional headers of a client, for example for a proxy.
 
+import { inspect } from "node:util";
+
 type Value = string | Buffer;
 
 /** Headers, with the methods of the class of the same name in `@grpc/grpc-js`. Names that end with `-bin` have buffers as values. */
@@ -49,6 +51,11 @@ export class Metadata {
 
   toJSON(): Record<string, Value[]> {
     return Object.fromEntries(this.values);
+  }
+
+  /** @internal Values can be secrets, so a log only shows the names. */
+  [inspect.custom](): object {
+    return { names: [...this.values.keys()] };
   }
 
   toHttp2Headers(): Record<string, string[]> {

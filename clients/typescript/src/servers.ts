@@ -2,13 +2,13 @@
 // same address can reach another server.
 
 import type { OutgoingHttpHeaders } from "node:http2";
-import type { SecureContext } from "node:tls";
+import type { ConnectionOptions } from "node:tls";
 
 import { GET_SERVER_INFO } from "./api.js";
 import { sleep } from "./clock.js";
 import type { TicketlockError } from "./errors.js";
 import type { Metadata } from "./metadata.js";
-import { parseEndpoint, protectsToken } from "./settings.js";
+import { parseEndpoint, protectsToken, type TokenSource } from "./settings.js";
 import { Addresses, type Network } from "./sockets.js";
 import { Transport } from "./transport.js";
 
@@ -19,8 +19,8 @@ const PROBE_MS = 1_000;
 
 /** What a client presents to all servers. */
 export interface Identity {
-  token: () => string;
-  tls: () => SecureContext;
+  token: TokenSource;
+  tls: () => ConnectionOptions;
   metadata: Metadata;
 }
 
@@ -52,9 +52,9 @@ export class Servers {
     return new Transport(new URL(endpoint), this.network);
   }
 
-  /** Returns the headers for a call, with the current token. */
-  headers(): OutgoingHttpHeaders {
-    const token = this.identity.token();
+  /** Returns the headers for a call, with the current token. Throws `Unavailable` if the application's function for the token fails. */
+  async headers(): Promise<OutgoingHttpHeaders> {
+    const token = await this.identity.token.current();
     const headers = this.identity.metadata.toHttp2Headers();
     return token ? { authorization: `Bearer ${token}`, ...headers } : headers;
   }
@@ -92,8 +92,8 @@ export class Servers {
     }
     const transport = this.connect(endpoint);
     this.probes.set(endpoint, transport);
-    const info = await transport
-      .call(GET_SERVER_INFO, this.headers(), {})
+    const info = await this.headers()
+      .then((headers) => transport.call(GET_SERVER_INFO, headers, {}))
       .catch(() => undefined);
     transport.close();
     if (info?.active) {
@@ -113,7 +113,7 @@ export class Servers {
     if (endpoint.protocol === "https:") {
       // Reports invalid files at once.
       this.identity.tls();
-    } else if (this.identity.token() && !protectsToken(endpoint)) {
+    } else if (this.identity.token.isSet && !protectsToken(endpoint)) {
       throw new TypeError(
         `endpoint "${url}": the token would be sent without encryption; use https`,
       );

@@ -105,6 +105,11 @@ export class Session {
     );
   }
 
+  /** Returns true if this is the id of a `lock` call that was granted on the current stream. */
+  isGranted(id: number): boolean {
+    return this.outbox.attached.get(id)?.attachment === "granted";
+  }
+
   lock(ticket: Ticket): void {
     ticket.createdAt = this.runMs;
     this.tickets.add(ticket);
@@ -171,7 +176,15 @@ export class Session {
     if (welcome) {
       this.onWelcome(welcome, now);
     }
-    for (const event of events ?? []) {
+    this.onEvents(events ?? [], now);
+    if (heartbeat) {
+      this.leases.onHeartbeatDone(heartbeat, now);
+    }
+  }
+
+  /** Handles the events of a message, or those that the caller has taken out of an earlier message on this stream. */
+  onEvents(events: SessionEvent[], now: number): void {
+    for (const event of events) {
       this.answeredAt = this.runMs;
       const id = event.id ?? 0;
       const ticket = this.outbox.attached.get(id);
@@ -181,9 +194,6 @@ export class Session {
         const error = event.error ? fromStatus(event.error) : undefined;
         this.onResponse(id, event, error, now);
       }
-    }
-    if (heartbeat) {
-      this.leases.onHeartbeatDone(heartbeat, now);
     }
   }
 

@@ -30,6 +30,13 @@ export interface Credentials {
   certKey?: string;
 }
 
+/** Supplies the access token. Unlike a field, it shows nothing when it is logged. */
+export interface TokenSource {
+  isSet: boolean;
+  /** The result is empty if there is no token. */
+  current(): string | Promise<string>;
+}
+
 /** Returns the addresses in the argument, or else those in TICKETLOCK_ENDPOINT, or else the default one. */
 export function listEndpoints(endpoints?: string | string[] | null): string[] {
   endpoints ??= [];
@@ -97,11 +104,11 @@ export function parseEndpoint(url: string): URL {
   return new URL(text);
 }
 
-/** Returns a function for the current token, which is empty if there is none. Unlike a field, it shows nothing when it is logged. */
+/** Returns the source for a token that is given as text or in a file. */
 export function tokenSource(
   options: Credentials,
   endpoints: URL[],
-): () => string {
+): TokenSource {
   // Either option takes precedence over both variables.
   const tokenVariable = options.tokenFile ? "" : variable("TICKETLOCK_TOKEN");
   const fileVariable =
@@ -112,7 +119,7 @@ export function tokenSource(
   );
   const file = options.tokenFile ?? fileVariable;
   if (token || !file) {
-    return () => token;
+    return { isSet: Boolean(token), current: () => token };
   }
   const path = resolve(file);
   try {
@@ -124,9 +131,9 @@ export function tokenSource(
     token = readToken(path);
   } catch (error) {
     ignoreIfInherited(error, options.tokenFile);
-    return () => "";
+    return { isSet: false, current: () => "" };
   }
-  return () => {
+  const current = (): string => {
     try {
       token = readToken(path);
     } catch {
@@ -134,10 +141,11 @@ export function tokenSource(
     }
     return token;
   };
+  return { isSet: true, current };
 }
 
 /** Returns a function for the TLS settings. It reads the files when it is first called, and again whenever one has changed. */
-export function tlsSource(options: Credentials): () => tls.SecureContext {
+export function tlsSource(options: Credentials): () => tls.ConnectionOptions {
   const caSetting = options.ca ?? variable("TICKETLOCK_CA");
   const ca = absolutePath(
     caSetting || variable("GRPC_DEFAULT_SSL_ROOTS_FILE_PATH"),
@@ -181,7 +189,7 @@ export function tlsSource(options: Credentials): () => tls.SecureContext {
         }
       }
     }
-    return context;
+    return { secureContext: context };
   };
 }
 
@@ -273,7 +281,7 @@ function readToken(file: string): string {
 }
 
 /** Removes what editors and shells add. Tokens are ASCII, so UTF-16 only adds a byte order mark and zeros. */
-function cleanToken(text: string, setting: string): string {
+export function cleanToken(text: string, setting: string): string {
   const token = text
     .replaceAll("\0", "")
     .replace(

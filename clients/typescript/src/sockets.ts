@@ -23,7 +23,7 @@ export interface Network {
   addresses: Addresses;
   /** For each origin with an optional proxy: the way to try first. Default: the proxy. */
   firstWays: Map<string, Way>;
-  tls: () => tls.SecureContext;
+  tls: () => tls.ConnectionOptions;
 }
 
 /** The addresses of names, with those first that have not failed for the longest time. */
@@ -107,12 +107,14 @@ export class Dialer {
       return socket;
     }
     const { host } = hostAndPort(this.endpoint);
+    // TLS allows neither an address nor a final dot as a name.
+    const name = isIP(host) ? undefined : host.replace(/\.$/, "");
+    const settings = this.network.tls();
     const secure = tls.connect({
+      ...settings,
       socket,
       host,
-      // TLS allows neither an address nor a final dot here.
-      servername: isIP(host) ? undefined : host.replace(/\.$/, ""),
-      secureContext: this.network.tls(),
+      servername: settings.servername ?? name,
       ALPNProtocols: ["h2"],
     });
     this.own(secure);

@@ -1,6 +1,7 @@
 // The agent program of this client: tests/client_scenarios/agent.rs of the repository describes it.
 
 import { setMaxListeners } from "node:events";
+import { readFileSync } from "node:fs";
 import { createInterface } from "node:readline";
 import { inspect } from "node:util";
 
@@ -49,6 +50,23 @@ function parseOption(name, [option, value]) {
       return value
         ? { [`${camelCase(option)}Ms`]: Number(value) }
         : { [option]: true };
+  }
+}
+
+function parseSetting([setting, hex]) {
+  const value = Buffer.from(hex, "hex").toString();
+  switch (setting) {
+    case "token_function":
+      return ["tokenFunction", async () => value];
+    case "own_tls":
+      return ["tls", { ca: readFileSync(value) }];
+    case "header": {
+      // The name of a pseudo header begins with a colon.
+      const colon = value.indexOf(":", 1);
+      return ["headers", { [value.slice(0, colon)]: value.slice(colon + 1) }];
+    }
+    default:
+      return [camelCase(setting), value];
   }
 }
 
@@ -159,12 +177,7 @@ const actions = {
   },
   slot: async (name) => console.log(`${name} slot ${locks.get(name).slot}`),
   async probe(name, endpoints, ...settings) {
-    const entries = settings
-      .map((it) => it.split("="))
-      .map(([setting, value]) => [
-        camelCase(setting),
-        Buffer.from(value, "hex").toString(),
-      ]);
+    const entries = settings.map((it) => parseSetting(it.split("=")));
     const log = (value) =>
       console.error(inspect(value, { depth: null, showHidden: true }));
     try {

@@ -1,0 +1,150 @@
+// Checks what an application supplies in place of files: a function for the token, TLS settings, and headers. Errors never show a value.
+
+import * as tls from "node:tls";
+
+import { afterRunning } from "./clock.js";
+import { Unavailable } from "./errors.js";
+import type { Metadata } from "./metadata.js";
+import { cleanToken, type Credentials, type TokenSource } from "./settings.js";
+
+/** The time for which an attempt waits for the function that supplies the token. */
+const TOKEN_MS = 5_000;
+/** Headers that belong to gRPC or to the connection. */
+const RESERVED_HEADER =
+  /^(grpc-.*|content-type|content-length|te|host|connection|keep-alive|proxy-connection|transfer-encoding|upgrade|http2-settings)$/;
+
+export interface Hooks {
+  /**
+   * Returns the current token, in place of `token`, `tokenFile` and their variables. It is called for each connection and each call outside
+   * of a session, after a refusal, and every few seconds, so it should cache its result. If it throws or takes 5 s, the client tries again.
+   */
+  tokenFunction?: () => string | Promise<string>;
+  /** Settings for https endpoints, in place of `ca`, `cert`, `certKey` and their variables. The client sets ALPN and the server's name. */
+  tls?: tls.ConnectionOptions;
+  /** The initial content of `client.metadata`: further headers for all calls. Names that end with `-bin` have buffers as values. */
+  headers?: Record<string, string | Buffer>;
+}
+
+/** Returns the source for `tokenFunction`, if that option is set. */
+export function ownTokenSource(
+  options: Hooks & Credentials,
+): TokenSource | undefined {
+  const { tokenFunction } = options;
+  if (tokenFunction === undefined || tokenFunction === null) {
+    return undefined;
+  }
+  if (typeof tokenFunction !== "function") {
+    throw new TypeError(
+      `tokenFunction: expected a function, but its type is ${typeof tokenFunction}`,
+    );
+  }
+  if (options.token || options.tokenFile) {
+    throw new TypeError(
+      "tokenFunction: the client has only one token; remove `token` and `tokenFile`",
+    );
+  }
+  const current = (): Promise<string> =>
+    new Promise((resolve, reject) => {
+      const onTimeout = (): void =>
+        reject(
+          new Unavailable(
+            "UNAVAILABLE",
+            "tokenFunction: it has not returned in time",
+          ),
+        );
+      const cancelTimeout = afterRunning(TOKEN_MS, onTimeout);
+      askForToken(tokenFunction).finally(cancelTimeout).then(resolve, reject);
+    });
+  return { isSet: true, current };
+}
+
+/** Returns the checked result of the function. Throws `Unavailable`, so that the attempt is repeated. */
+async function askForToken(tokenFunction: () => unknown): Promise<string> {
+  let result: unknown;
+  try {
+    result = await tokenFunction();
+  } catch (error) {
+    // The message and the fields of the error can contain secrets.
+    const kind = error instanceof Error ? error.name : typeof error;
+    throw new Unavailable(
+      "UNAVAILABLE",
+      `tokenFunction: it has thrown ${kind}`,
+    );
+  }
+  let token: string;
+  try {
+    token =
+      typeof result === "string" ? cleanToken(result, "tokenFunction") : "";
+  } catch (error) {
+    throw new Unavailable("UNAVAILABLE", (error as Error).message);
+  }
+  if (!token) {
+    throw new Unavailable(
+      "UNAVAILABLE",
+      "tokenFunction: expected a string that is not empty as its result",
+    );
+  }
+  return token;
+}
+
+/** Returns a function for the settings in `tls`, if that option is set. */
+export function ownTlsSource(
+  options: Hooks & Credentials,
+): (() => tls.ConnectionOptions) | undefined {
+  if (options.tls === undefined || options.tls === null) {
+    return undefined;
+  }
+  checkRecord("tls", options.tls);
+  if (options.ca || options.cert || options.certKey) {
+    throw new TypeError(
+      "tls: these settings replace `ca`, `cert` and `certKey`; remove those options",
+    );
+  }
+  const settings = { ...options.tls };
+  try {
+    settings.secureContext ??= tls.createSecureContext(settings);
+  } catch (error) {
+    const { code } = error as NodeJS.ErrnoException;
+    throw new TypeError(
+      `tls: ${code ?? "invalid settings"}; expected options for tls.connect`,
+    );
+  }
+  return () => settings;
+}
+
+/** Checks the option `headers`, and adds it to the metadata. */
+export function addHeaders(
+  metadata: Metadata,
+  headers: Hooks["headers"],
+  token: TokenSource,
+): void {
+  if (headers === undefined || headers === null) {
+    return;
+  }
+  checkRecord("headers", headers);
+  for (const [spelling, value] of Object.entries(headers)) {
+    const name = spelling.toLowerCase();
+    const setting = `headers: ${JSON.stringify(name)}`;
+    if (RESERVED_HEADER.test(name)) {
+      throw new TypeError(`${setting} belongs to the protocol; remove it`);
+    }
+    if (name === "authorization" && token.isSet) {
+      throw new TypeError(
+        `${setting} would replace the token; remove one of them`,
+      );
+    }
+    // HTTP/2 allows no spaces around a value.
+    const isTrimmedText = typeof value === "string" && value === value.trim();
+    if (!isTrimmedText && !Buffer.isBuffer(value)) {
+      throw new TypeError(`${setting} needs a string without spaces around it`);
+    }
+    metadata.set(name, value);
+  }
+}
+
+/** A `Map` or `Headers` has no entries as fields, so it would count as empty. */
+function checkRecord(name: string, value: unknown): void {
+  if (typeof value !== "object" || Symbol.iterator in value!) {
+    throw new TypeError(`${name}: expected a plain object`);
+  }
+}

@@ -1,0 +1,120 @@
+// Goal: a function for the token can change its result, fail or hang without harm to held locks, and no hook reveals a secret.
+
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { writeFileSync } from "node:fs";
+import { join } from "node:path";
+import { test, type TestContext } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+import { inspect } from "node:util";
+
+import { Client, type ClientOptions } from "../dist/index.js";
+import { BINARY, connect, folder, lossOf, run, serve } from "./servers.js";
+
+const SECRET = "Zq7secret";
+
+/** Starts a server at which Ann can lock the keys below ann/, and Bob all keys. */
+async function serveWithTokens(
+  t: TestContext,
+): Promise<{ url: string; ann: string; bob: string }> {
+  const access = join(folder(), "access");
+  writeFileSync(
+    access,
+    '[[rule]]\nidentity = "ann"\nprefix = "ann/"\nallow = ["acquire"]\n[[rule]]\nidentity = "bob"\nallow = ["acquire"]\n',
+  );
+  const ann = await run(BINARY, ["new-token", "ann", "--access", access]);
+  const bob = await run(BINARY, ["new-token", "bob", "--access", access]);
+  const { url } = await serve(t, ["--access", access]);
+  return { url, ann: ann.stdout, bob: bob.stdout };
+}
+
+test("a denied request is repeated if the function has a new token", async (t) => {
+  const { url, ann, bob } = await serveWithTokens(t);
+  let token = ann;
+  const client = connect(t, url, { tokenFunction: () => sleep(20, token) });
+  await assert.rejects(client.lock("k"), { reason: "PERMISSION_DENIED" });
+  token = bob;
+  assert(await (await client.lock("k")).release());
+});
+
+test("a failure of the function only fails one attempt", async (t) => {
+  const { url, ann } = await serveWithTokens(t);
+  let failures = 2;
+  const tokenFunction = (): string => {
+    if (failures > 0) {
+      failures -= 1;
+      throw new Error(SECRET);
+    }
+    return ann;
+  };
+  const client = connect(t, url, { tokenFunction });
+  const detached = await client.lock("ann/detached");
+  failures = 2;
+  assert(await client.unlockToken(detached.key, detached.detach()));
+  const held = await client.lock("ann/held");
+  failures = Infinity;
+  await assert.rejects(client.lock("k"), { reason: "PERMISSION_DENIED" });
+  await held.extend();
+  await held.unlock();
+});
+
+test("if the function keeps failing, the error says so without its text", async (t) => {
+  const { url } = await serve(t);
+  const functions = [
+    () => Promise.reject(new Error(SECRET)),
+    () => `${SECRET}\n${SECRET}`,
+    () => "",
+    () => ({ SECRET }) as never,
+  ];
+  const isExpected = (error: Error): boolean =>
+    /^Unavailable: .*tokenFunction/.test(String(error)) &&
+    !inspect(error).includes(SECRET);
+  for (const tokenFunction of functions) {
+    const client = connect(t, url, { tokenFunction, timeoutMs: 0 });
+    await assert.rejects(client.lock("k"), isExpected);
+    await assert.rejects(client.get("k"), isExpected);
+  }
+});
+
+test("a function that hangs does not delay the report of a loss", async (t) => {
+  const server = await serve(t);
+  let token = Promise.resolve("first");
+  const client = connect(t, server.url, {
+    tokenFunction: () => token,
+    timeoutMs: 0,
+  });
+  const lock = await client.lock("k", { ttlMs: 2_000 });
+  token = new Promise(() => undefined);
+  server.process.kill("SIGKILL");
+  await once(server.process, "exit");
+  const failure = client.get("k").catch(String);
+  assert.equal(await Promise.race([lossOf(lock), failure]), "EXPIRED");
+  assert.match(
+    String(await failure),
+    /tokenFunction: it has not returned in time/,
+  );
+});
+
+test("invalid hooks are named, and no value is shown", () => {
+  const cases: object[] = [
+    { tokenFunction: SECRET },
+    { tls: SECRET },
+    { tls: { key: SECRET } },
+    { headers: SECRET },
+    { headers: new Headers({ "x-team": SECRET }) },
+    { headers: { "x-team": undefined } },
+    { headers: { "x-team": ` ${SECRET}` } },
+  ];
+  for (const options of cases) {
+    const [name] = Object.keys(options);
+    assert.throws(
+      () => new Client(null, options as ClientOptions),
+      (error: Error) =>
+        error.message.startsWith(`${name}: `) &&
+        !inspect(error).includes(SECRET),
+    );
+  }
+  const client = new Client(null, { headers: { "X-Team": SECRET } });
+  assert.deepEqual(client.metadata.get("x-team"), [SECRET]);
+  assert(!inspect([client, client.metadata], { depth: null }).includes(SECRET));
+});
