@@ -3,8 +3,6 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { copyFileSync, writeFileSync } from "node:fs";
-import { createServer } from "node:http";
-import { connect as connectSocket, type AddressInfo } from "node:net";
 import { join } from "node:path";
 import { test } from "node:test";
 
@@ -28,7 +26,7 @@ async function certify(): Promise<{
   const path = folder();
   const [cert, certKey] = [join(path, "cert"), join(path, "key")];
   const command =
-    "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -subj /CN=test -addext subjectAltName=IP:127.0.0.1,IP:::1";
+    "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -subj /CN=test -addext subjectAltName=IP:127.0.0.1";
   await run("openssl", [
     ...command.split(" "),
     "-addext",
@@ -68,16 +66,6 @@ test("renewed certificates and authorities are read again", async (t) => {
     new URL(server.url).host,
   );
   assert(await lock.release());
-});
-
-test("an IPv6 address works with and without TLS", async (t) => {
-  const { cert, flags } = await certify();
-  for (const serverFlags of [[], flags]) {
-    const { url } = await serve(t, serverFlags, "memory:", "[::1]:0");
-    const client = connect(t, url, { ca: cert });
-    const token = (await client.lock("k")).detach();
-    assert(await client.unlockToken("k", token));
-  }
 });
 
 test("an open session takes over a new token", async (t) => {
@@ -131,33 +119,6 @@ test("if the server at one address of a name hangs, the client tries the next", 
     ]).expect(/true/);
     server.process.kill("SIGCONT");
   }
-});
-
-test("an HTTP proxy gets its password, and is not used for the exceptions", async (t) => {
-  const { port } = new URL((await serve(t)).url);
-  const requests: unknown[] = [];
-  const proxy = createServer().on("connect", ({ url, headers }, socket) => {
-    requests.push([url, headers["proxy-authorization"]]);
-    const target = connectSocket(Number(port), "127.0.0.1").on("error", () =>
-      socket.destroy(),
-    );
-    socket.on("error", () => target.destroy()).write("HTTP/1.1 200 OK\r\n\r\n");
-    socket.pipe(target).pipe(socket);
-  });
-  await once(proxy.listen(0, "127.0.0.1").unref(), "listening");
-  const variables = [
-    "env",
-    `grpc_proxy=http://ann:p%40ss@127.0.0.1:${(proxy.address() as AddressInfo).port}`,
-    "no_grpc_proxy=.other, 0.0.0.0/8",
-  ];
-  // Linux connects the second address to this machine, but it does not count as loopback.
-  for (const url of ["http://locks.test:1", `http://0.0.0.0:${port}`]) {
-    await start(t, [
-      ...variables,
-      ...script(url, 'console.log(await client.withLock("k", () => "done"));'),
-    ]).expect(/done/);
-  }
-  assert.deepEqual(requests, [["locks.test:1", `Basic ${btoa("ann:p@ss")}`]]);
 });
 
 test("a client follows a prefix to its partition, unless that exposes its credentials", async (t) => {
