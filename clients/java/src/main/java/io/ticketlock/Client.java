@@ -107,14 +107,14 @@ public final class Client implements AutoCloseable {
 
   /**
    * Returns the lock if it is free, and {@code null} if it is taken or frozen. Throws {@link
-   * NotAcquiredException} if a job must not run: with the reason {@code ALREADY_DONE} for {@link
-   * LockOptions#once}, and {@code REPLACED} for {@link LockOptions#sequence}.
+   * NotAcquiredException} if a job must not run: {@link AlreadyDoneException} for {@link
+   * LockOptions#once}, and one with the reason {@code REPLACED} for {@link LockOptions#sequence}.
    */
   public Lock tryLock(String key, LockOptions options) throws InterruptedException {
     try {
       return lock(key, Arguments.required("options", options).copy().waitTimeout(Duration.ZERO));
     } catch (NotAcquiredException error) {
-      if (error.reason().equals("ALREADY_DONE")
+      if (error instanceof AlreadyDoneException
           || error.reason().equals("REPLACED") && options.terms.hasSequence()) {
         throw error;
       }

@@ -128,9 +128,8 @@ public final class LockOptions {
   /**
    * Names the job, for example by its date: 1 to 128 bytes without control characters. If a holder
    * of the key with the same id has reported a success, the request ends with {@link
-   * NotAcquiredException} and the reason {@code ALREADY_DONE}, also while it waits. Report a
-   * success with {@link Client#withLock} or {@link Lock#unlock(boolean, String)}. Only for
-   * exclusive locks.
+   * AlreadyDoneException}, also while it waits. Report a success with {@link Client#withLock} or
+   * {@link Lock#unlock(boolean, String)}. Only for exclusive locks.
    */
   public LockOptions once(String id) {
     return with(terms.toBuilder().setOnce(Arguments.once(id)));

@@ -1,7 +1,7 @@
 package io.ticketlock;
 
 /** The request has ended without a lock, for example because somebody else holds it. */
-public final class NotAcquiredException extends TicketlockException {
+public class NotAcquiredException extends TicketlockException {
   NotAcquiredException(String reason, String message) {
     super(reason, message);
   }

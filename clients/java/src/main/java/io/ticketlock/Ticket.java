@@ -191,7 +191,9 @@ final class Ticket {
     }
     if (refused.getReason() == RefusedReason.REFUSED_REASON_ALREADY_DONE) {
       text += ", because the job has already succeeded with this id";
-    } else if (refused.getObstacle().hasHolder()) {
+      return new AlreadyDoneException("ALREADY_DONE", text);
+    }
+    if (refused.getObstacle().hasHolder()) {
       text += ", because " + refused.getObstacle().getHolder().getOwner() + " holds it";
     } else if (refused.getObstacle().hasOperator()) {
       Operator operator = refused.getObstacle().getOperator();

@@ -57,14 +57,19 @@ public class TicketlockException extends RuntimeException {
    * errors.
    */
   TicketlockException copy() {
-    return copyAs(
-        this instanceof LockLostException
-            ? LockLostException::new
-            : this instanceof NotAcquiredException
-                ? NotAcquiredException::new
-                : this instanceof UnavailableException
-                    ? UnavailableException::new
-                    : TicketlockException::new);
+    if (this instanceof LockLostException) {
+      return copyAs(LockLostException::new);
+    }
+    if (this instanceof AlreadyDoneException) {
+      return copyAs(AlreadyDoneException::new);
+    }
+    if (this instanceof NotAcquiredException) {
+      return copyAs(NotAcquiredException::new);
+    }
+    if (this instanceof UnavailableException) {
+      return asUnavailable();
+    }
+    return copyAs(TicketlockException::new);
   }
 
   TicketlockException asUnavailable() {

@@ -45,13 +45,13 @@ class JobsIT extends WithServers {
               Future<String> reason =
                   inThread(
                       () ->
-                          assertThrows(NotAcquiredException.class, () -> client.lock("k", options))
+                          assertThrows(AlreadyDoneException.class, () -> client.lock("k", options))
                               .reason());
               queued.join();
               return reason;
             });
     assertEquals("ALREADY_DONE", waiter.get());
-    assertFails("ALREADY_DONE", () -> client.tryLock("k", monday()));
+    assertThrows(AlreadyDoneException.class, () -> client.tryLock("k", monday()));
     assertNotNull(client.tryLock("k", new LockOptions().once("tuesday")));
   }
 

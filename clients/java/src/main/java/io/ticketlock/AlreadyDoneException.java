@@ -1,0 +1,11 @@
+package io.ticketlock;
+
+/**
+ * A job with the same key and the same id in {@link LockOptions#once} has succeeded, so the work
+ * must not run again. The reason is {@code ALREADY_DONE}.
+ */
+public final class AlreadyDoneException extends NotAcquiredException {
+  AlreadyDoneException(String reason, String message) {
+    super(reason, message);
+  }
+}
