@@ -274,9 +274,7 @@ final class Requests {
 
   /** Handles the end of a lease in the client. */
   void giveUp(Ticket ticket) {
-    String cause =
-        ticket.autoRenew ? "could not be renewed: " + problem : "was not extended in time";
-    LockLostException error = ticket.loss(ticket.expiryReason, cause);
+    LockLostException error = ticket.loss(ticket.expiryReason, expiryCause(ticket));
     UnlockRequest.Builder request = ticket.unlockRequest().setAbandoned(true);
     if (Messages.nanos(ticket.terms.getLockDelay()) > 0) {
       // Servers up to version 0.2 ignore `abandoned`, and would skip the lock delay. They refuse
@@ -287,6 +285,13 @@ final class Requests {
     leases.exclude(ticket);
     outbox.addLater(new Call(Kind.UNLOCK, request.build(), ticket, null), ticket.leaseEnd);
     notifications.add(() -> ticket.observer.onLost(error));
+  }
+
+  private String expiryCause(Ticket ticket) {
+    if (ticket.expiryReason.equals("MAX_HOLD")) {
+      return "has reached its maxHold";
+    }
+    return ticket.autoRenew ? "could not be renewed: " + problem : "was not extended in time";
   }
 
   void answer(Call call, Message response, TicketlockException error) {

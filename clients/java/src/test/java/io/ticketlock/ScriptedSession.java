@@ -21,6 +21,7 @@ abstract class ScriptedSession {
 
   final Session session = new Session("owner", seconds(30));
   long now = START;
+  TicketlockException lastError;
   private final List<String> events = new ArrayList<>();
   private long lastSent;
 
@@ -106,10 +107,11 @@ abstract class ScriptedSession {
             getClass().getClassLoader(),
             types,
             (it, method, values) -> {
-              String reason =
-                  values != null && values[0] instanceof TicketlockException error
-                      ? " " + error.reason()
-                      : "";
+              String reason = "";
+              if (values != null && values[0] instanceof TicketlockException error) {
+                lastError = error;
+                reason = " " + error.reason();
+              }
               events.add(
                   key
                       + " "

@@ -277,6 +277,15 @@ class SessionTest extends ScriptedSession {
   }
 
   @Test
+  void theEndOfTheMaximumHoldIsNotBlamedOnTheServer() {
+    request("k", new LockOptions().maxHold(Duration.ofSeconds(2)));
+    answer(onlyCall(), "granted { fencing_token: 7 ttl { seconds: 2 } }");
+    runFor(seconds(2));
+    assertEquals(List.of("k answer", "k lost MAX_HOLD"), events());
+    assertEquals("MAX_HOLD: the lock k has reached its maxHold", lastError.getMessage());
+  }
+
+  @Test
   void anIdleSessionHasNoDeadline() {
     Ticket ticket = hold("k", new LockOptions());
     receive("events { id: %d lost { reason: LOST_REASON_REVOKED } }", ticket.callId);
