@@ -124,6 +124,15 @@ class NewProjectTest(ManualTest):
         path = self.build(blocks(README, "xml")[:1], Example=blocks(README, "java")[0])
         self.assertRegex(self.output_of(f"java -cp {path} Example"), r"(?m)^token \d+$")
 
+    def test_the_first_program_works_in_a_jar_from_the_shade_plugin(self) -> None:
+        self.build(blocks(README, "xml")[:1], Example=blocks(README, "java")[0])
+        shell(
+            "mvn -B package org.apache.maven.plugins:maven-shade-plugin:3.6.0:shade",
+            self.folder,
+        )
+        output = self.output_of(f"java -cp {self.folder}/target/example-1.jar Example")
+        self.assertRegex(output, r"(?m)^token \d+$")
+
     def test_a_task_with_the_spring_beans_holds_its_lock_through_the_shutdown(
         self,
     ) -> None:

@@ -4,6 +4,8 @@ import com.google.protobuf.Message;
 import io.grpc.CallOptions;
 import io.grpc.ChannelCredentials;
 import io.grpc.ClientCall;
+import io.grpc.LoadBalancerProvider;
+import io.grpc.LoadBalancerRegistry;
 import io.grpc.ManagedChannel;
 import io.grpc.Metadata;
 import io.grpc.MethodDescriptor;
@@ -48,6 +50,10 @@ final class Transport {
     void onMessage(SessionResponse message);
 
     void onEnded(TicketlockException error, boolean isUnreachable);
+  }
+
+  static {
+    registerDefaultPolicy();
   }
 
   private final Loop loop;
@@ -173,6 +179,24 @@ final class Transport {
             event.run();
           }
         });
+  }
+
+  /**
+   * Two jars of gRPC list their policies for load balancing in files of the same name. If an
+   * application is packed into one jar, one of the files replaces the other, and gRPC can lack the
+   * policy that all channels use. Its class is only a dependency at run time.
+   */
+  private static void registerDefaultPolicy() {
+    LoadBalancerRegistry registry = LoadBalancerRegistry.getDefaultRegistry();
+    if (registry.getProvider("pick_first") != null) {
+      return;
+    }
+    try {
+      Class<?> type = Class.forName("io.grpc.internal.PickFirstLoadBalancerProvider");
+      registry.register((LoadBalancerProvider) type.getConstructor().newInstance());
+    } catch (ReflectiveOperationException ignored) {
+      // Each channel then reports that the policy is missing.
+    }
   }
 
   private static TicketlockException error(Status status, Metadata trailers) {
