@@ -65,6 +65,7 @@ class JavaTest(unittest.TestCase):
         network = f"127.{1 + os.getpid() // 256 % 254}.{os.getpid() % 256}"
         (folder / "hosts").write_text(
             "127.0.0.1 localhost\n"
+            "127.0.0.1 lock_server.test other_server.test a_b.locks.test a.b_c.locks.test\n"
             + "".join(f"{network}.{it} locks.test\n" for it in (241, 242, 243))
         )
         client, peer, store = (

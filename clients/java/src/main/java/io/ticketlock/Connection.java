@@ -3,7 +3,6 @@ package io.ticketlock;
 import io.ticketlock.v1.SessionRequest;
 import io.ticketlock.v1.SessionResponse;
 import java.net.InetSocketAddress;
-import java.net.URI;
 import java.net.UnknownHostException;
 import java.util.ArrayDeque;
 import java.util.List;
@@ -49,7 +48,7 @@ final class Connection implements Transport.Listener {
   /** The run time since which the server has owed a response. */
   private long silentSince = Clock.NEVER;
 
-  Connection(Loop loop, Settings settings, List<URI> endpoints, Session session) {
+  Connection(Loop loop, Settings settings, List<Endpoint> endpoints, Session session) {
     this.loop = loop;
     this.settings = settings;
     this.session = session;
@@ -144,7 +143,7 @@ final class Connection implements Transport.Listener {
    */
   private void connect(long now) {
     Queue<InetSocketAddress> started = new ArrayDeque<>();
-    URI endpoint = servers.current();
+    Endpoint endpoint = servers.current();
     attempt = started;
     retryAt = now + Requests.RETRY_NANOS;
     Loop.daemon(
@@ -177,7 +176,7 @@ final class Connection implements Transport.Listener {
 
   /** Connects to the next address of the attempt. */
   private void open() {
-    URI endpoint = servers.current();
+    Endpoint endpoint = servers.current();
     InetSocketAddress address = attempt.remove();
     // The last address has no timeout of its own, because that would also count the time in which
     // the client cannot run.
@@ -226,7 +225,6 @@ final class Connection implements Transport.Listener {
   }
 
   private UnavailableException unavailable(String reason, String problem) {
-    return new UnavailableException(
-        reason, servers.current().getHost() + ":" + servers.current().getPort() + ": " + problem);
+    return new UnavailableException(reason, servers.current().authority() + ": " + problem);
   }
 }

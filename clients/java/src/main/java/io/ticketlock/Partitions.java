@@ -1,6 +1,5 @@
 package io.ticketlock;
 
-import java.net.URI;
 import java.util.ArrayList;
 import java.util.LinkedHashMap;
 import java.util.List;
@@ -21,7 +20,7 @@ final class Partitions {
   private final Settings settings;
 
   /** By prefix, the oldest first. */
-  private final Map<String, List<URI>> routes = new LinkedHashMap<>();
+  private final Map<String, List<Endpoint>> routes = new LinkedHashMap<>();
 
   Partitions(Settings settings) {
     this.settings = settings;
@@ -35,9 +34,9 @@ final class Partitions {
     return hops == 0 ? 0 : HOP_NANOS;
   }
 
-  List<URI> endpoints(String key) {
+  List<Endpoint> endpoints(String key) {
     for (int length = key.length(); length >= 0 && !routes.isEmpty(); length--) {
-      List<URI> endpoints = routes.get(key.substring(0, length));
+      List<Endpoint> endpoints = routes.get(key.substring(0, length));
       if (endpoints != null) {
         return endpoints;
       }
@@ -46,13 +45,13 @@ final class Partitions {
   }
 
   /** Learns from the error of the server {@code source}. Returns false if the error is final. */
-  boolean follow(String key, TicketlockException error, URI source, int hops) {
+  boolean follow(String key, TicketlockException error, Endpoint source, int hops) {
     if (!settings.followsPartitions
         || !error.reason().equals("WRONG_PARTITION")
         || hops >= HOPS_MAX) {
       return false;
     }
-    List<URI> endpoints = allowed(error.metadata().getOrDefault("endpoints", ""), source);
+    List<Endpoint> endpoints = allowed(error.metadata().getOrDefault("endpoints", ""), source);
     if (endpoints.isEmpty()) {
       return false;
     }
@@ -69,12 +68,12 @@ final class Partitions {
     return true;
   }
 
-  private List<URI> allowed(String urls, URI source) {
-    List<URI> endpoints = new ArrayList<>();
+  private List<Endpoint> allowed(String urls, Endpoint source) {
+    List<Endpoint> endpoints = new ArrayList<>();
     for (String url : urls.isEmpty() ? new String[0] : urls.split(",")) {
       try {
-        URI endpoint = settings.parseReferral(url);
-        if (Settings.isEncrypted(source) && !Settings.isEncrypted(endpoint)) {
+        Endpoint endpoint = settings.parseReferral(url);
+        if (source.isEncrypted() && !endpoint.isEncrypted()) {
           throw new IllegalArgumentException(
               "endpoint \"" + url + "\": the client does not leave TLS; use https");
         }

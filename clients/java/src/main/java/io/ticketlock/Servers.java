@@ -10,7 +10,6 @@ import java.util.ArrayList;
 import java.util.Comparator;
 import java.util.List;
 import java.util.concurrent.TimeUnit;
-import java.util.stream.Stream;
 
 /**
  * Chooses the address for each attempt to connect to one or more servers with the same store, of
@@ -27,7 +26,7 @@ final class Servers {
   private static final int TRIED_MAX = 256;
 
   private final Settings settings;
-  private final List<URI> endpoints;
+  private final List<Endpoint> endpoints;
 
   /** The IP addresses that have been tried, the latest one last. */
   private final List<InetSocketAddress> tried = new ArrayList<>();
@@ -35,12 +34,12 @@ final class Servers {
   private int index;
 
   /** The active server according to a standby. */
-  private URI advertised;
+  private Endpoint advertised;
 
-  private URI ignored;
+  private Endpoint ignored;
   private long ignoredUntil;
 
-  Servers(Settings settings, List<URI> endpoints) {
+  Servers(Settings settings, List<Endpoint> endpoints) {
     this.settings = settings;
     this.endpoints = endpoints;
   }
@@ -49,22 +48,25 @@ final class Servers {
    * Returns the addresses of a server. Behind an HTTP proxy, only that can resolve the name. This
    * blocks.
    */
-  static List<InetSocketAddress> resolve(URI endpoint) throws UnknownHostException {
+  static List<InetSocketAddress> resolve(Endpoint endpoint) throws UnknownHostException {
     ProxySelector proxies = ProxySelector.getDefault();
     // gRPC asks for the proxy of https, also without TLS.
-    URI target = URI.create("https://" + endpoint.getHost() + ":" + endpoint.getPort());
+    URI target = URI.create("https://" + endpoint.authority());
     if (proxies != null
         && proxies.select(target).stream()
             .limit(1)
             .anyMatch(proxy -> proxy.type() != Proxy.Type.DIRECT)) {
-      return List.of(InetSocketAddress.createUnresolved(endpoint.getHost(), endpoint.getPort()));
+      return List.of(InetSocketAddress.createUnresolved(endpoint.host(), endpoint.port()));
     }
-    return Stream.of(InetAddress.getAllByName(endpoint.getHost()))
-        .map(ip -> new InetSocketAddress(ip, endpoint.getPort()))
-        .toList();
+    List<InetSocketAddress> addresses = new ArrayList<>();
+    for (InetAddress found : InetAddress.getAllByName(endpoint.host())) {
+      // gRPC refuses an address that remembers a name with an underscore.
+      addresses.add(new InetSocketAddress(found.getHostAddress(), endpoint.port()));
+    }
+    return addresses;
   }
 
-  URI current() {
+  Endpoint current() {
     return advertised == null ? endpoints.get(index) : advertised;
   }
 
@@ -99,7 +101,7 @@ final class Servers {
     String named = error.metadata().getOrDefault("active_server", "");
     if (error.reason().equals("NOT_ACTIVE") && !named.isEmpty()) {
       try {
-        URI endpoint = settings.parseReferral(named);
+        Endpoint endpoint = settings.parseReferral(named);
         advertised = endpoint.equals(ignored) && now < ignoredUntil ? null : endpoint;
       } catch (IllegalArgumentException expected) {
         // The configured addresses remain.

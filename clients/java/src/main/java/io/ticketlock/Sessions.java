@@ -1,7 +1,6 @@
 package io.ticketlock;
 
 import com.google.protobuf.Message;
-import java.net.URI;
 import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.HashSet;
@@ -38,7 +37,7 @@ final class Sessions {
   boolean isClosing;
 
   private final Settings settings;
-  private final Map<List<URI>, List<Connection>> byEndpoints = new HashMap<>();
+  private final Map<List<Endpoint>, List<Connection>> byEndpoints = new HashMap<>();
   private final List<Connection> connections = new ArrayList<>();
   private boolean isReleasing;
 
@@ -81,7 +80,7 @@ final class Sessions {
    * limits of the server.
    */
   Connection connection(String key, boolean needsRoom) {
-    List<URI> endpoints = partitions.endpoints(key);
+    List<Endpoint> endpoints = partitions.endpoints(key);
     List<Connection> existing = byEndpoints.computeIfAbsent(endpoints, absent -> new ArrayList<>());
     for (Connection connection : existing) {
       if (!needsRoom || connection.session.hasRoom()) {

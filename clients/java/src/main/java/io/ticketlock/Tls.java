@@ -54,11 +54,16 @@ final class Tls {
     isCertInherited = options.isCertInherited;
   }
 
+  ChannelCredentials credentials(String host) {
+    ChannelCredentials usual = current();
+    return host.contains("_") ? NameCheck.addTo((TlsChannelCredentials) usual, host) : usual;
+  }
+
   /**
    * Reads the files again. If they are unusable, for example in the middle of an update, the
    * previous ones remain.
    */
-  ChannelCredentials current() {
+  private ChannelCredentials current() {
     try {
       credentials = load();
     } catch (IllegalArgumentException error) {

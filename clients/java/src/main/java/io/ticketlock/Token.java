@@ -1,6 +1,5 @@
 package io.ticketlock;
 
-import java.net.URI;
 import java.nio.charset.StandardCharsets;
 import java.util.List;
 import java.util.regex.Pattern;
@@ -15,7 +14,7 @@ final class Token {
   private String file;
   private String value;
 
-  Token(ClientOptions options, List<URI> endpoints) {
+  Token(ClientOptions options, List<Endpoint> endpoints) {
     value = clean(options.token, "token (TICKETLOCK_TOKEN)");
     file = value.isEmpty() ? options.tokenFile : "";
     try {
@@ -32,9 +31,9 @@ final class Token {
   }
 
   /** Throws if the token must not be sent to this address. */
-  void checkEncryption(URI endpoint) {
-    boolean isLocal = endpoint.getHost().matches("localhost|\\[::1]|127(\\.\\d+){3}");
-    if (!value.isEmpty() && !endpoint.getScheme().equals("https") && !isLocal) {
+  void checkEncryption(Endpoint endpoint) {
+    boolean isLocal = endpoint.host().matches("localhost|\\[::1]|127(\\.\\d+){3}");
+    if (!value.isEmpty() && !endpoint.isEncrypted() && !isLocal) {
       throw new IllegalArgumentException(
           "endpoint \"" + endpoint + "\": the token would be sent without encryption; use https");
     }

@@ -21,7 +21,6 @@ import io.ticketlock.v1.SessionResponse;
 import io.ticketlock.v1.UnlockRequest;
 import java.net.InetSocketAddress;
 import java.net.SocketException;
-import java.net.URI;
 import java.util.concurrent.TimeUnit;
 
 /**
@@ -64,15 +63,19 @@ final class Transport {
 
   /** An address that is not resolved is left to the HTTP proxy of the JVM. */
   Transport(
-      Loop loop, URI endpoint, InetSocketAddress address, Settings settings, long connectNanos) {
+      Loop loop,
+      Endpoint endpoint,
+      InetSocketAddress address,
+      Settings settings,
+      long connectNanos) {
     this.loop = loop;
     token = settings.token();
     ChannelCredentials credentials = settings.credentials(endpoint);
     NettyChannelBuilder builder =
         address.isUnresolved()
-            ? NettyChannelBuilder.forAddress(endpoint.getHost(), endpoint.getPort(), credentials)
+            ? NettyChannelBuilder.forAddress(endpoint.host(), endpoint.port(), credentials)
             : NettyChannelBuilder.forAddress(address, credentials)
-                .overrideAuthority(endpoint.getHost() + ":" + endpoint.getPort());
+                .overrideAuthority(endpoint.authority());
     channel =
         builder
             .eventLoopGroup(loop.events)

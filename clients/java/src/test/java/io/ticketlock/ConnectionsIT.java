@@ -105,6 +105,31 @@ class ConnectionsIT extends WithServers {
   }
 
   @Test
+  void aNameWithAnUnderscoreNeedsACertificateForIt() throws Exception {
+    Path cert = folder.resolve("cert");
+    newCertificate("DNS:lock_server.test");
+    Path other = Files.move(cert, folder.resolve("other"));
+    newCertificate("DNS:lock_server.test,DNS:*.locks.test,DNS:*.test");
+    String address = serve("--tls-cert cert --tls-key key --tls-client-ca cert").address();
+    String port = address.replaceFirst(".*:", ":");
+    ClientOptions options = new ClientOptions().ca(cert).certificate(cert, folder.resolve("key"));
+    assertTrue(connect("https://lock_server.test" + port, options).lock("k").release());
+    assertTrue(connect("https://a_b.locks.test" + port, options).lock("k").release());
+
+    options.timeout(Duration.ZERO);
+    for (String name : List.of("other_server.test", "a.b_c.locks.test")) {
+      Client client = connect("https://" + name + port, options);
+      String message = assertThrows(UnavailableException.class, () -> client.get("k")).getMessage();
+      assertTrue(message.contains("no subject alternative name " + name), message);
+    }
+
+    Client distrusting = connect("https://lock_server.test" + port, options.ca(other));
+    String message =
+        assertThrows(UnavailableException.class, () -> distrusting.get("k")).getMessage();
+    assertTrue(message.matches("(?i).*(signature|certification path|trust anchor).*"), message);
+  }
+
+  @Test
   void anIdleHolderNoticesAServerThatHangs() throws Exception {
     Server first = serve("");
     Server second = serve("");
@@ -191,7 +216,7 @@ class ConnectionsIT extends WithServers {
                 .putAllMetadata(Map.of("endpoints", named))
                 .build());
     return new Partitions(new Settings("127.0.0.1:1", options))
-        .follow("k", error, URI.create(source), 0);
+        .follow("k", error, Endpoint.parse(source), 0);
   }
 
   private static long tunnel(Socket client, int port, CompletableFuture<String> request)
@@ -216,10 +241,14 @@ class ConnectionsIT extends WithServers {
 
   /** Replaces the one certificate that servers and clients use and trust. */
   private void newCertificate() throws Exception {
-    run(
-        ("openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -keyout key"
-                + " -out cert -subj /CN=test -addext subjectAltName=IP:127.0.0.1 -addext"
-                + " basicConstraints=critical,CA:FALSE")
-            .split(" "));
+    newCertificate("IP:127.0.0.1");
+  }
+
+  private void newCertificate(String names) throws Exception {
+    String command =
+        "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -keyout key"
+            + " -out cert -subj /CN=test -addext basicConstraints=critical,CA:FALSE"
+            + " -addext subjectAltName=";
+    run((command + names).split(" "));
   }
 }
