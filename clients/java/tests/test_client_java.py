@@ -95,7 +95,8 @@ class JavaTest(unittest.TestCase):
             "PARTITION_DEFAULT": default.grpc,
             "PARTITION_ORDERS": orders.grpc,
         }
-        self.check(BUILD, f"-Djdk.net.hosts.file={folder}/hosts", **partitions)
+        names = [f"-Djdk.net.hosts.file={folder}/hosts", "-Dsun.net.inetaddr.ttl=-1"]
+        self.check(BUILD, *names, **partitions)
 
     def test_the_provider_for_shedlock(self) -> None:
         self.check(

@@ -3,11 +3,11 @@ package io.ticketlock;
 import io.ticketlock.v1.SessionRequest;
 import io.ticketlock.v1.SessionResponse;
 import java.net.InetSocketAddress;
-import java.net.UnknownHostException;
 import java.util.ArrayDeque;
 import java.util.List;
 import java.util.Queue;
 import java.util.Set;
+import java.util.concurrent.Callable;
 import java.util.concurrent.TimeUnit;
 
 /**
@@ -144,21 +144,28 @@ final class Connection implements Transport.Listener {
   private void connect(long now) {
     Queue<InetSocketAddress> started = new ArrayDeque<>();
     Endpoint endpoint = servers.current();
+    HostLookup lookup = servers.lookup(endpoint.host());
+    Callable<List<InetSocketAddress>> resolve = lookup.next(endpoint.port());
     attempt = started;
     retryAt = now + Requests.RETRY_NANOS;
     Loop.daemon(
             () -> {
               Runnable next;
               try {
-                List<InetSocketAddress> addresses = Servers.resolve(endpoint);
+                List<InetSocketAddress> addresses =
+                    Servers.hasProxy(endpoint)
+                        ? List.of(
+                            InetSocketAddress.createUnresolved(endpoint.host(), endpoint.port()))
+                        : resolve.call();
                 next =
                     () -> {
                       started.addAll(servers.inOrder(addresses));
                       open();
                     };
-              } catch (UnknownHostException error) {
+              } catch (Exception error) {
                 next = () -> fail(unavailable("UNAVAILABLE", error.getMessage()), false);
               }
+              postIfCurrent(started, lookup::onAnswered);
               postIfCurrent(started, next);
             },
             "ticketlock-lookup")

@@ -1,14 +1,14 @@
 package io.ticketlock;
 
-import java.net.InetAddress;
 import java.net.InetSocketAddress;
 import java.net.Proxy;
 import java.net.ProxySelector;
 import java.net.URI;
-import java.net.UnknownHostException;
 import java.util.ArrayList;
 import java.util.Comparator;
+import java.util.HashMap;
 import java.util.List;
+import java.util.Map;
 import java.util.concurrent.TimeUnit;
 
 /**
@@ -31,6 +31,7 @@ final class Servers {
   /** The IP addresses that have been tried, the latest one last. */
   private final List<InetSocketAddress> tried = new ArrayList<>();
 
+  private final Map<String, HostLookup> lookups = new HashMap<>();
   private int index;
 
   /** The active server according to a standby. */
@@ -44,26 +45,19 @@ final class Servers {
     this.endpoints = endpoints;
   }
 
-  /**
-   * Returns the addresses of a server. Behind an HTTP proxy, only that can resolve the name. This
-   * blocks.
-   */
-  static List<InetSocketAddress> resolve(Endpoint endpoint) throws UnknownHostException {
+  /** True if the JVM has an HTTP proxy for the server. This can block. */
+  static boolean hasProxy(Endpoint endpoint) {
     ProxySelector proxies = ProxySelector.getDefault();
     // gRPC asks for the proxy of https, also without TLS.
     URI target = URI.create("https://" + endpoint.authority());
-    if (proxies != null
+    return proxies != null
         && proxies.select(target).stream()
             .limit(1)
-            .anyMatch(proxy -> proxy.type() != Proxy.Type.DIRECT)) {
-      return List.of(InetSocketAddress.createUnresolved(endpoint.host(), endpoint.port()));
-    }
-    List<InetSocketAddress> addresses = new ArrayList<>();
-    for (InetAddress found : InetAddress.getAllByName(endpoint.host())) {
-      // gRPC refuses an address that remembers a name with an underscore.
-      addresses.add(new InetSocketAddress(found.getHostAddress(), endpoint.port()));
-    }
-    return addresses;
+            .anyMatch(proxy -> proxy.type() != Proxy.Type.DIRECT);
+  }
+
+  HostLookup lookup(String host) {
+    return lookups.computeIfAbsent(host, HostLookup::new);
   }
 
   Endpoint current() {
@@ -91,6 +85,7 @@ final class Servers {
   }
 
   void failOver(TicketlockException error, long now) {
+    lookup(current().host()).onFailure(now);
     if (advertised != null) {
       ignored = advertised;
       ignoredUntil = now + IGNORE_NANOS;

@@ -18,9 +18,13 @@ import java.net.URI;
 import java.nio.charset.StandardCharsets;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.nio.file.StandardCopyOption;
 import java.time.Duration;
+import java.util.ArrayList;
+import java.util.HashSet;
 import java.util.List;
 import java.util.Map;
+import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Future;
 import java.util.concurrent.TimeUnit;
@@ -102,6 +106,24 @@ class ConnectionsIT extends WithServers {
     serve("--listen " + addresses[2].getHostAddress() + port);
     hang(hanging);
     assertTrue(connect("locks.test" + port).lock("k").release());
+  }
+
+  @Test
+  void aLockSurvivesANewAddressOfItsServer() throws Exception {
+    InetAddress[] addresses = InetAddress.getAllByName("locks.test");
+    String before = addresses[0].getHostAddress();
+    String after = addresses[1].getHostAddress();
+    Server server = serve("--store file:store --listen " + before + ":0");
+    String port = server.address().replaceFirst(".*:", ":");
+    setAddress("new.test", before);
+    Lock lock = connect("new.test" + port).lock("k");
+
+    server.kill();
+    serve("--store file:store --listen " + after + port);
+    setAddress("new.test", after);
+    assertTrue(lock.release());
+    // The application still has its cache, which test_client_java.py tells never to forget.
+    assertEquals(addresses[0], InetAddress.getByName("new.test"));
   }
 
   @Test
@@ -233,6 +255,29 @@ class ConnectionsIT extends WithServers {
       inThread(() -> server.getInputStream().transferTo(client.getOutputStream()));
       return input.transferTo(server.getOutputStream());
     }
+  }
+
+  /** Replaces the JVM's file of hosts in one step, because other tests read it. */
+  private static void setAddress(String name, String address) throws IOException {
+    Path hosts = Path.of(System.getProperty("jdk.net.hosts.file"));
+    List<String> lines = new ArrayList<>(Files.readAllLines(hosts));
+    lines.removeIf(line -> line.contains(" " + name));
+    lines.add(address + " " + String.join(" ", spellings(name)));
+    Path next = Files.write(hosts.resolveSibling("next-hosts"), lines);
+    Files.move(next, hosts, StandardCopyOption.ATOMIC_MOVE);
+  }
+
+  /** Unlike the resolver of a system, the JVM needs the exact spelling in its file of hosts. */
+  private static Set<String> spellings(String name) {
+    if (name.isEmpty()) {
+      return Set.of("");
+    }
+    Set<String> spellings = new HashSet<>();
+    for (String rest : spellings(name.substring(1))) {
+      spellings.add(name.charAt(0) + rest);
+      spellings.add(Character.toUpperCase(name.charAt(0)) + rest);
+    }
+    return spellings;
   }
 
   private void hang(Server server) throws Exception {
