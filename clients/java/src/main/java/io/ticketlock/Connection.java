@@ -3,12 +3,12 @@ package io.ticketlock;
 import io.ticketlock.v1.SessionRequest;
 import io.ticketlock.v1.SessionResponse;
 import java.net.InetSocketAddress;
-import java.util.ArrayDeque;
 import java.util.List;
-import java.util.Queue;
+import java.util.Objects;
 import java.util.Set;
 import java.util.concurrent.Callable;
 import java.util.concurrent.TimeUnit;
+import java.util.function.Consumer;
 
 /**
  * Runs a session on a stream, and replaces the stream if it fails or stays silent. It knows nothing
@@ -20,6 +20,9 @@ final class Connection implements Transport.Listener {
 
   /** The minimum time for each address of a name. A silent one must leave time for the next. */
   private static final long ADDRESS_NANOS = TimeUnit.MILLISECONDS.toNanos(400);
+
+  /** The run time in which a proxy has to open the tunnel, if another route follows. */
+  private static final long TUNNEL_NANOS = TimeUnit.SECONDS.toNanos(1);
 
   /** The minimum time between two reads of the token file. */
   private static final long TOKEN_NANOS = TimeUnit.SECONDS.toNanos(1);
@@ -35,11 +38,11 @@ final class Connection implements Transport.Listener {
   private final Loop loop;
   private final Settings settings;
 
-  /**
-   * The addresses that this attempt to connect has not tried yet. It is null between two attempts,
-   * and identifies each of them.
-   */
-  private Queue<InetSocketAddress> attempt;
+  /** Null between two attempts to connect. */
+  private Attempt attempt;
+
+  /** Changes with each route and each attempt, so that late results of earlier ones are ignored. */
+  private long stage;
 
   private Transport transport;
   private long retryAt;
@@ -62,9 +65,7 @@ final class Connection implements Transport.Listener {
   long step() {
     long now = Clock.now();
     session.tick(now);
-    if (silentSince != Clock.NEVER && session.runTime() - silentSince > SILENCE_NANOS) {
-      fail(unavailable("DEADLINE_EXCEEDED", "the server does not respond"), false);
-    }
+    checkSilence();
     if (session.isWelcomed() && now >= tokenCheckAt) {
       tokenCheckAt = now + TOKEN_NANOS;
       if (!transport.hasToken(settings.token())) {
@@ -92,7 +93,14 @@ final class Connection implements Transport.Listener {
   }
 
   @Override
+  public void onTunnelOpened() {
+    attempt.tunnelDeadline = Clock.NEVER;
+  }
+
+  @Override
   public void onConnected() {
+    attempt.isConnected = true;
+    settings.proxies.prefer(servers.current(), attempt.route);
     silentSince = Clock.NEVER;
   }
 
@@ -108,11 +116,28 @@ final class Connection implements Transport.Listener {
 
   @Override
   public void onEnded(TicketlockException error, boolean isUnreachable) {
-    if (isUnreachable && !attempt.isEmpty()) {
+    if (isUnreachable && !attempt.addresses.isEmpty()) {
       transport.close();
       open();
+    } else if (!attempt.isConnected && error instanceof UnavailableException) {
+      failRoute(error);
     } else {
       fail(error, session.isWelcomed() && RESETS.contains(error.reason()));
+    }
+  }
+
+  private void checkSilence() {
+    if (attempt != null && session.runTime() > attempt.tunnelDeadline) {
+      // If the proxy is only slow, it has more time as the last route of the next attempt.
+      settings.proxies.prefer(servers.current(), Route.DIRECT);
+      failRoute(new UnavailableException("DEADLINE_EXCEEDED", "the proxy does not respond"));
+    } else if (silentSince != Clock.NEVER && session.runTime() - silentSince > SILENCE_NANOS) {
+      String problem = "the server does not respond";
+      if (attempt.isConnected) {
+        fail(unavailable("DEADLINE_EXCEEDED", problem), false);
+      } else {
+        failRoute(new UnavailableException("DEADLINE_EXCEEDED", problem));
+      }
     }
   }
 
@@ -137,87 +162,142 @@ final class Connection implements Transport.Listener {
     }
   }
 
-  /**
-   * Looks up the addresses in another thread, because that blocks. The JVM caches the result, so a
-   * slow lookup helps its retry.
-   */
   private void connect(long now) {
-    Queue<InetSocketAddress> started = new ArrayDeque<>();
-    Endpoint endpoint = servers.current();
-    HostLookup lookup = servers.lookup(endpoint.host());
-    Callable<List<InetSocketAddress>> resolve = lookup.next(endpoint.port());
-    attempt = started;
+    attempt = new Attempt();
     retryAt = now + Requests.RETRY_NANOS;
-    Loop.daemon(
-            () -> {
-              Runnable next;
-              try {
-                List<InetSocketAddress> addresses =
-                    Servers.hasProxy(endpoint)
-                        ? List.of(
-                            InetSocketAddress.createUnresolved(endpoint.host(), endpoint.port()))
-                        : resolve.call();
-                next =
-                    () -> {
-                      started.addAll(servers.inOrder(addresses));
-                      open();
-                    };
-              } catch (Exception error) {
-                next = () -> fail(unavailable("UNAVAILABLE", error.getMessage()), false);
-              }
-              postIfCurrent(started, lookup::onAnswered);
-              postIfCurrent(started, next);
-            },
-            "ticketlock-lookup")
-        .start();
+    findRoutes();
   }
 
-  private void postIfCurrent(Queue<InetSocketAddress> started, Runnable task) {
-    loop.post(
-        () -> {
-          if (attempt == started) {
-            task.run();
-          }
+  private void findRoutes() {
+    Endpoint endpoint = servers.current();
+    inBackground(
+        () -> settings.proxies.routes(endpoint),
+        routes -> {
+          attempt.routes.addAll(routes);
+          startRoute();
         });
   }
 
-  /** Connects to the next address of the attempt. */
+  /** Looks up the addresses of the next route. Only a proxy resolves the name behind it. */
+  private void startRoute() {
+    Route route = attempt.routes.remove();
+    attempt.route = route;
+    if (!route.problem().isEmpty()) {
+      failRoute(new UnavailableException("UNAVAILABLE", route.problem()));
+      return;
+    }
+    if (!route.isDirect() && !attempt.routes.isEmpty()) {
+      attempt.tunnelDeadline = session.runTime() + TUNNEL_NANOS;
+    }
+    Endpoint peer = route.isDirect() ? servers.current() : route.proxy();
+    attempt.lookup = servers.lookup(peer.host());
+    inBackground(
+        attempt.lookup.next(peer.port()),
+        addresses -> {
+          attempt.addresses.addAll(servers.inOrder(addresses));
+          open();
+        });
+  }
+
+  /** Runs work that blocks in another thread. If it throws, the route fails. */
+  private <T> void inBackground(Callable<T> work, Consumer<T> next) {
+    long started = stage;
+    Runnable task =
+        () -> {
+          try {
+            T result = work.call();
+            postIfCurrent(started, () -> next.accept(result));
+          } catch (Exception error) {
+            String problem = Objects.requireNonNullElse(error.getMessage(), error.toString());
+            postIfCurrent(
+                started, () -> failRoute(new UnavailableException("UNAVAILABLE", problem)));
+          }
+        };
+    Loop.daemon(task, "ticketlock-lookup").start();
+  }
+
+  private void postIfCurrent(long started, Runnable task) {
+    loop.post(
+        () -> {
+          if (stage != started) {
+            return;
+          }
+          if (attempt.lookup != null) {
+            attempt.lookup.onAnswered();
+          }
+          task.run();
+        });
+  }
+
+  /** Connects to the next address of the route. */
   private void open() {
-    Endpoint endpoint = servers.current();
-    InetSocketAddress address = attempt.remove();
+    InetSocketAddress address = attempt.addresses.remove();
+    int left = attempt.addresses.size();
     // The last address has no timeout of its own, because that would also count the time in which
     // the client cannot run.
-    long connectNanos =
-        attempt.isEmpty() ? 0 : Math.max(ADDRESS_NANOS, SILENCE_NANOS / (attempt.size() + 1));
+    long connectNanos = left == 0 ? 0 : Math.max(ADDRESS_NANOS, SILENCE_NANOS / (left + 1));
     servers.onTried(address);
     try {
-      transport = new Transport(loop, endpoint, address, settings, connectNanos);
+      transport =
+          new Transport(
+              loop, servers.current(), attempt.route, address, settings, connectNanos, this);
     } catch (IllegalArgumentException error) {
-      fail(unavailable("UNAVAILABLE", error.getMessage()), false);
+      failRoute(new UnavailableException("UNAVAILABLE", error.getMessage()));
       return;
     }
     silentSince = Clock.NEVER;
-    transport.openSession(this);
+    transport.openSession();
     session.onStreamOpened();
   }
 
+  /** Tries the next route. After the last one, the attempt fails with the problems of all. */
+  private void failRoute(TicketlockException error) {
+    boolean isPlain =
+        attempt.route.isDirect() && attempt.routes.isEmpty() && attempt.problems.isEmpty();
+    attempt.problems.add(isPlain ? error.text() : attempt.route + ": " + error.text());
+    if (attempt.routes.isEmpty()) {
+      TicketlockException all = unavailable(error.reason(), String.join("; ", attempt.problems));
+      all.initCause(error.getCause());
+      fail(all, false);
+      return;
+    }
+    distrustAddresses();
+    closeTransport();
+    attempt.addresses.clear();
+    attempt.tunnelDeadline = Clock.NEVER;
+    startRoute();
+  }
+
   private void fail(TicketlockException error, boolean keepsServer) {
-    disconnect();
     if (keepsServer) {
       servers.keep();
     } else {
+      distrustAddresses();
       servers.failOver(error, Clock.now());
     }
+    disconnect();
     session.onStreamLost(error, Clock.now());
     runNotifications();
   }
 
+  private void distrustAddresses() {
+    if (attempt.lookup != null) {
+      attempt.lookup.onFailure(Clock.now());
+      attempt.lookup = null;
+    }
+  }
+
   private void disconnect() {
+    closeTransport();
+    attempt = null;
+  }
+
+  private void closeTransport() {
     if (transport != null) {
       transport.close();
     }
     transport = null;
-    attempt = null;
+    stage++;
     silentSince = Clock.NEVER;
   }
 

@@ -1,9 +1,6 @@
 package io.ticketlock;
 
 import java.net.InetSocketAddress;
-import java.net.Proxy;
-import java.net.ProxySelector;
-import java.net.URI;
 import java.util.ArrayList;
 import java.util.Comparator;
 import java.util.HashMap;
@@ -45,17 +42,6 @@ final class Servers {
     this.endpoints = endpoints;
   }
 
-  /** True if the JVM has an HTTP proxy for the server. This can block. */
-  static boolean hasProxy(Endpoint endpoint) {
-    ProxySelector proxies = ProxySelector.getDefault();
-    // gRPC asks for the proxy of https, also without TLS.
-    URI target = URI.create("https://" + endpoint.authority());
-    return proxies != null
-        && proxies.select(target).stream()
-            .limit(1)
-            .anyMatch(proxy -> proxy.type() != Proxy.Type.DIRECT);
-  }
-
   HostLookup lookup(String host) {
     return lookups.computeIfAbsent(host, HostLookup::new);
   }
@@ -85,7 +71,6 @@ final class Servers {
   }
 
   void failOver(TicketlockException error, long now) {
-    lookup(current().host()).onFailure(now);
     if (advertised != null) {
       ignored = advertised;
       ignoredUntil = now + IGNORE_NANOS;

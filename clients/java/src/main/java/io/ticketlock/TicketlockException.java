@@ -76,6 +76,11 @@ public class TicketlockException extends RuntimeException {
     return copyAs(UnavailableException::new);
   }
 
+  /** Returns the message without the reason. */
+  String text() {
+    return text;
+  }
+
   private TicketlockException copyAs(BiFunction<String, String, TicketlockException> constructor) {
     TicketlockException copy = constructor.apply(reason, text);
     copy.metadata = metadata;

@@ -2,7 +2,6 @@ package io.ticketlock;
 
 import com.google.protobuf.Message;
 import io.grpc.CallOptions;
-import io.grpc.ChannelCredentials;
 import io.grpc.ClientCall;
 import io.grpc.LoadBalancerProvider;
 import io.grpc.LoadBalancerRegistry;
@@ -44,6 +43,8 @@ final class Transport {
 
   /** Its methods are called in the loop. */
   interface Listener {
+    void onTunnelOpened();
+
     void onConnected();
 
     void onMessage(SessionResponse message);
@@ -56,30 +57,34 @@ final class Transport {
   }
 
   private final Loop loop;
+  private final Endpoint endpoint;
+  private final Route route;
+  private final Listener listener;
   private final String token;
   private final ManagedChannel channel;
   private ClientCall<SessionRequest, SessionResponse> stream;
   private boolean isClosed;
 
-  /** An address that is not resolved is left to the HTTP proxy of the JVM. */
+  /** If the route has a proxy, the address is that of the proxy. */
   Transport(
       Loop loop,
       Endpoint endpoint,
+      Route route,
       InetSocketAddress address,
       Settings settings,
-      long connectNanos) {
+      long connectNanos,
+      Listener listener) {
     this.loop = loop;
+    this.endpoint = endpoint;
+    this.route = route;
+    this.listener = listener;
     token = settings.token();
-    ChannelCredentials credentials = settings.credentials(endpoint);
-    NettyChannelBuilder builder =
-        address.isUnresolved()
-            ? NettyChannelBuilder.forAddress(endpoint.host(), endpoint.port(), credentials)
-            : NettyChannelBuilder.forAddress(address, credentials)
-                .overrideAuthority(endpoint.authority());
     channel =
-        builder
+        NettyChannelBuilder.forAddress(address, settings.credentials(endpoint))
+            .overrideAuthority(endpoint.authority())
+            .userAgent(Settings.USER_AGENT)
             .eventLoopGroup(loop.events)
-            .channelType(NioSocketChannel.class)
+            .channelFactory(this::newSocket)
             .withOption(
                 ChannelOption.CONNECT_TIMEOUT_MILLIS,
                 (int) TimeUnit.NANOSECONDS.toMillis(connectNanos))
@@ -89,7 +94,7 @@ final class Transport {
             .build();
   }
 
-  void openSession(Listener listener) {
+  void openSession() {
     stream = channel.newCall(LockServiceGrpc.getSessionMethod(), CallOptions.DEFAULT);
     stream.start(
         new ClientCall.Listener<>() {
@@ -140,6 +145,16 @@ final class Transport {
   void close() {
     isClosed = true;
     channel.shutdownNow();
+  }
+
+  private NioSocketChannel newSocket() {
+    NioSocketChannel socket = new NioSocketChannel();
+    if (!route.isDirect()) {
+      socket
+          .pipeline()
+          .addLast(new Tunnel(endpoint, route, () -> report(listener::onTunnelOpened)));
+    }
+    return socket;
   }
 
   private <Q, R extends Message> void call(

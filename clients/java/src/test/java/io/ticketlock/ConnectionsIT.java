@@ -8,7 +8,9 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 import io.ticketlock.v1.SessionError;
 import java.io.IOException;
 import java.io.InputStream;
+import java.net.Authenticator;
 import java.net.InetAddress;
+import java.net.PasswordAuthentication;
 import java.net.Proxy;
 import java.net.ProxySelector;
 import java.net.ServerSocket;
@@ -29,6 +31,7 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Future;
 import java.util.concurrent.TimeUnit;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.parallel.ResourceLock;
 
 /**
  * Goal: a client finds a server that works, with the credentials of today, and only sends them
@@ -168,9 +171,12 @@ class ConnectionsIT extends WithServers {
   }
 
   @Test
+  @ResourceLock("ProxySelector")
   void theProxyOfTheJvmResolvesTheName() throws Exception {
     int port = URI.create("http://" + serve("").address()).getPort();
     ServerSocket proxy = closedLater(new ServerSocket(0, 1, InetAddress.getByName("127.0.0.1")));
+    ProxySelector usual = ProxySelector.getDefault();
+    closedLater(() -> ProxySelector.setDefault(usual));
     ProxySelector.setDefault(
         new ProxySelector() {
           @Override
@@ -185,6 +191,14 @@ class ConnectionsIT extends WithServers {
           @Override
           public void connectFailed(URI uri, SocketAddress address, IOException error) {}
         });
+    closedLater(() -> Authenticator.setDefault(null));
+    Authenticator.setDefault(
+        new Authenticator() {
+          @Override
+          protected PasswordAuthentication getPasswordAuthentication() {
+            return new PasswordAuthentication("ann", "secret".toCharArray());
+          }
+        });
     CompletableFuture<String> request = new CompletableFuture<>();
     inThread(
         () -> {
@@ -195,6 +209,7 @@ class ConnectionsIT extends WithServers {
         });
     assertTrue(connect("hidden.test:8476").lock("k").release());
     assertTrue(request.get().startsWith("CONNECT hidden.test:8476 "));
+    assertTrue(request.get().contains("Proxy-Authorization: Basic YW5uOnNlY3JldA=="));
   }
 
   @Test

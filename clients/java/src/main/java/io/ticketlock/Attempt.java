@@ -1,0 +1,32 @@
+package io.ticketlock;
+
+import java.net.InetSocketAddress;
+import java.util.ArrayDeque;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.Queue;
+
+/**
+ * The progress of a {@link Connection} with one server. It tries each route, and on a route each
+ * address, until it is connected.
+ */
+final class Attempt {
+  /** The routes that have not been tried yet. */
+  final Queue<Route> routes = new ArrayDeque<>();
+
+  /** The addresses of the server or the proxy on the present route that have not been tried yet. */
+  final Queue<InetSocketAddress> addresses = new ArrayDeque<>();
+
+  /** Why the earlier routes have failed. */
+  final List<String> problems = new ArrayList<>();
+
+  Route route = Route.DIRECT;
+
+  /** The source of the addresses, or null. */
+  HostLookup lookup;
+
+  /** The run time at which the next route replaces a proxy that has not opened the tunnel. */
+  long tunnelDeadline = Clock.NEVER;
+
+  boolean isConnected;
+}

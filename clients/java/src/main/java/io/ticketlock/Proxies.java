@@ -1,0 +1,158 @@
+package io.ticketlock;
+
+import java.net.Authenticator;
+import java.net.InetSocketAddress;
+import java.net.MalformedURLException;
+import java.net.PasswordAuthentication;
+import java.net.Proxy;
+import java.net.ProxySelector;
+import java.net.URI;
+import java.net.URL;
+import java.nio.charset.StandardCharsets;
+import java.util.List;
+import java.util.Map;
+import java.util.Set;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.regex.Matcher;
+import java.util.regex.Pattern;
+import java.util.stream.Stream;
+
+/**
+ * Chooses the routes to a server. The settings of the JVM win over the environment variables. Most
+ * Java programs ignore these variables, and they are often set for other programs, so their proxy
+ * is never the only route. Any thread may use the methods.
+ */
+final class Proxies {
+  private static final List<String> PROXY_VARIABLES =
+      List.of("grpc_proxy", "https_proxy", "HTTPS_PROXY", "http_proxy");
+  private static final List<String> EXCEPTION_VARIABLES =
+      List.of("no_grpc_proxy", "no_proxy", "NO_PROXY");
+  private static final Pattern PROXY_URL =
+      Pattern.compile(
+          "(?i)(http://)?((?<login>[^/]*)@)?(?<host>\\[[\\da-f:.]+]|[\\w.-]+)"
+              + "(:(?<port>\\d{1,5}))?(/[^@]*)?");
+  private static final Pattern ENCODED_BYTE = Pattern.compile("%(\\p{XDigit}{2})");
+
+  /** The route that the variables name. */
+  private final Route configured;
+
+  private final NoProxy exceptions;
+
+  /** The servers for which the direct route comes first. */
+  private final Set<Endpoint> directFirst = ConcurrentHashMap.newKeySet();
+
+  Proxies(Map<String, String> environment) {
+    String name = firstWithValue(PROXY_VARIABLES, environment);
+    configured = name.isEmpty() ? Route.DIRECT : parse(name, environment.get(name).strip());
+    String exceptionsName = firstWithValue(EXCEPTION_VARIABLES, environment);
+    exceptions = new NoProxy(environment.getOrDefault(exceptionsName, ""));
+  }
+
+  /** Returns the routes in the order in which to try them. The application's code can block it. */
+  List<Route> routes(Endpoint endpoint) throws MalformedURLException {
+    ProxySelector selector = ProxySelector.getDefault();
+    if (selector == null) {
+      return List.of(Route.DIRECT);
+    }
+    // A tunnel needs the proxy for https, also without TLS.
+    List<Proxy> selected = selector.select(URI.create("https://" + endpoint.authority()));
+    if (!selected.isEmpty() && selected.get(0).type() != Proxy.Type.DIRECT) {
+      return List.of(routeOfJvm((InetSocketAddress) selected.get(0).address()));
+    }
+    if (configured.isDirect() || exceptions.matches(endpoint) || isChosen(selector, endpoint)) {
+      return List.of(Route.DIRECT);
+    }
+    if (directFirst.contains(endpoint)) {
+      return List.of(Route.DIRECT, configured);
+    }
+    return List.of(configured, Route.DIRECT);
+  }
+
+  /** Later connections to the server begin with this route. */
+  void prefer(Endpoint endpoint, Route route) {
+    if (route.isDirect()) {
+      directFirst.add(endpoint);
+    } else {
+      directFirst.remove(endpoint);
+    }
+  }
+
+  /** True if the selector has no proxy for the server because the application wants that. */
+  private static boolean isChosen(ProxySelector selector, Endpoint endpoint) {
+    if (!selector.getClass().getName().equals("sun.net.spi.DefaultProxySelector")) {
+      return true;
+    }
+    for (String pattern : System.getProperty("http.nonProxyHosts", "").split("\\|")) {
+      String regex = "(?i)" + Pattern.quote(pattern.strip()).replace("*", "\\E.*\\Q");
+      if (endpoint.host().matches(regex)) {
+        return true;
+      }
+    }
+    return Stream.of("https.proxyHost", "proxyHost", "socksProxyHost")
+        .anyMatch(name -> !System.getProperty(name, "").isEmpty());
+  }
+
+  /** Asks the application's {@link Authenticator} for the login, in the same way as gRPC does. */
+  private static Route routeOfJvm(InetSocketAddress proxy) throws MalformedURLException {
+    String name = proxy.getHostString();
+    String host = proxy.isUnresolved() ? name : proxy.getAddress().getHostAddress();
+    int port = proxy.getPort();
+    @SuppressWarnings("deprecation") // The replacement, URI.toURL, refuses more names.
+    URL url = new URL("https", name, port, "");
+    PasswordAuthentication answer =
+        Authenticator.requestPasswordAuthentication(
+            name,
+            proxy.getAddress(),
+            port,
+            "https",
+            "",
+            null,
+            url,
+            Authenticator.RequestorType.PROXY);
+    byte[] login = null;
+    if (answer != null && answer.getUserName() != null) {
+      String text = answer.getUserName() + ":" + new String(answer.getPassword());
+      login = text.getBytes(StandardCharsets.UTF_8);
+    }
+    boolean needsBrackets = host.contains(":") && !host.startsWith("[");
+    return Route.through(needsBrackets ? "[" + host + "]" : host, port, login);
+  }
+
+  /** Returns the name of the first variable that is not empty, or an empty text. */
+  private static String firstWithValue(List<String> names, Map<String, String> environment) {
+    for (String name : names) {
+      if (!environment.getOrDefault(name, "").isBlank()) {
+        return name;
+      }
+    }
+    return "";
+  }
+
+  private static Route parse(String variable, String url) {
+    Matcher parts = PROXY_URL.matcher(url);
+    if (parts.matches()) {
+      int port = parts.group("port") == null ? 80 : Integer.parseInt(parts.group("port"));
+      byte[] login = parts.group("login") == null ? null : decodeLogin(parts.group("login"));
+      if (port <= 65_535) {
+        return Route.through(parts.group("host"), port, login);
+      }
+    }
+    // The value can contain a password.
+    return Route.invalid(variable + ": expected http://[USER:PASSWORD@]HOST[:PORT]");
+  }
+
+  private static byte[] decodeLogin(String encoded) {
+    String login = encoded.contains(":") ? encoded : encoded + ":";
+    // In ISO 8859-1, each character stands for one byte.
+    String bytes = new String(login.getBytes(StandardCharsets.UTF_8), StandardCharsets.ISO_8859_1);
+    String decoded =
+        ENCODED_BYTE
+            .matcher(bytes)
+            .replaceAll(
+                found -> {
+                  int value = Integer.parseInt(found.group(1), 16);
+                  return Matcher.quoteReplacement(Character.toString(value));
+                });
+    return decoded.getBytes(StandardCharsets.ISO_8859_1);
+  }
+}
