@@ -96,7 +96,9 @@ class JavaTest(unittest.TestCase):
             "PARTITION_ORDERS": orders.grpc,
         }
         names = [f"-Djdk.net.hosts.file={folder}/hosts", "-Dsun.net.inetaddr.ttl=-1"]
-        self.check(BUILD, *names, **partitions)
+        nginx = tool_environment("proxies")
+        nginx["PATH"] += f":{TARGET}/tools/proxies/usr/sbin"
+        self.check(BUILD, *names, **(nginx | partitions))
 
     def test_the_provider_for_shedlock(self) -> None:
         self.check(

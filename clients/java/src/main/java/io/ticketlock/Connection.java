@@ -147,7 +147,7 @@ final class Connection implements Transport.Listener {
         message = session.nextMessage(now)) {
       transport.send(message);
     }
-    while (session.isWelcomed() && session.outbox.hasUnary()) {
+    while (session.isWelcomed() && session.outbox.hasUnary() && transport.hasRoomForCall()) {
       Outbox.Unary next = session.outbox.nextUnary();
       transport.call(
           next.call().body,

@@ -22,9 +22,6 @@ final class Outbox {
    */
   private static final int IN_FLIGHT_MAX = 1_000;
 
-  /** Proxies allow about 100 streams on a connection. */
-  private static final int UNARY_MAX = 64;
-
   /** The id of a call, and the tags and lengths around it. */
   private static final int CALL_BYTES = 16;
 
@@ -50,7 +47,6 @@ final class Outbox {
   private final Queue<Call> unary = new ArrayDeque<>();
   private final Queue<Delayed> delayed =
       new PriorityQueue<>(Comparator.comparingLong(Delayed::at).thenComparingLong(Delayed::number));
-  private int unaryInFlight;
   private long lastId;
 
   /** At first, half of the server's default limit for a message. */
@@ -78,7 +74,7 @@ final class Outbox {
   }
 
   boolean hasUnary() {
-    return !unary.isEmpty() && unaryInFlight < UNARY_MAX;
+    return !unary.isEmpty();
   }
 
   long nextRetry() {
@@ -132,17 +128,12 @@ final class Outbox {
   Unary nextUnary() {
     Call call = unary.remove();
     inFlight.put(++lastId, call);
-    unaryInFlight++;
     return new Unary(lastId, call);
   }
 
   /** Returns the call with this id, or null if it has already had a response. */
   Call takeAnswered(long id) {
-    Call call = inFlight.remove(id);
-    if (call != null && call.kind == Call.Kind.UNARY) {
-      unaryInFlight--;
-    }
-    return call;
+    return inFlight.remove(id);
   }
 
   /**
@@ -167,7 +158,6 @@ final class Outbox {
       calls.addAll(queue);
       queue.clear();
     }
-    unaryInFlight = 0;
     largestBytes = 0;
     largestCall = null;
     return calls;

@@ -12,6 +12,7 @@ import io.grpc.Status;
 import io.grpc.netty.shaded.io.grpc.netty.NettyChannelBuilder;
 import io.grpc.netty.shaded.io.netty.channel.ChannelOption;
 import io.grpc.netty.shaded.io.netty.channel.socket.nio.NioSocketChannel;
+import io.grpc.netty.shaded.io.netty.handler.codec.http2.Http2ConnectionHandler;
 import io.ticketlock.v1.GetLockRequest;
 import io.ticketlock.v1.LockServiceGrpc;
 import io.ticketlock.v1.RenewRequest;
@@ -21,6 +22,7 @@ import io.ticketlock.v1.UnlockRequest;
 import java.net.InetSocketAddress;
 import java.net.SocketException;
 import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicReference;
 
 /**
  * One connection of gRPC to one address, with the stream of a session and unary calls. After {@link
@@ -37,6 +39,9 @@ final class Transport {
    * repeated after this time.
    */
   private static final long UNARY_NANOS = 5;
+
+  /** Proxies allow about 100 streams on a connection. */
+  private static final int CALLS_MAX = 64;
 
   /** With a fixed window, the library sends no pings to measure the connection. */
   private static final int WINDOW_BYTES = 4 << 20;
@@ -61,8 +66,18 @@ final class Transport {
   private final Route route;
   private final Listener listener;
   private final String token;
+  private final NettyChannelBuilder builder;
   private final ManagedChannel channel;
+
+  /** The socket that carries the session. gRPC opens further ones after a GOAWAY. */
+  private final AtomicReference<NioSocketChannel> firstSocket = new AtomicReference<>();
+
+  /** See {@link #channelForCalls}. */
+  private ManagedChannel secondChannel;
+
   private ClientCall<SessionRequest, SessionResponse> stream;
+  private int callsInFlight;
+  private int callsAllowed = CALLS_MAX;
   private boolean isClosed;
 
   /** If the route has a proxy, the address is that of the proxy. */
@@ -79,7 +94,7 @@ final class Transport {
     this.route = route;
     this.listener = listener;
     token = settings.token();
-    channel =
+    builder =
         NettyChannelBuilder.forAddress(address, settings.credentials(endpoint))
             .overrideAuthority(endpoint.authority())
             .userAgent(Settings.USER_AGENT)
@@ -90,8 +105,8 @@ final class Transport {
                 (int) TimeUnit.NANOSECONDS.toMillis(connectNanos))
             .flowControlWindow(WINDOW_BYTES)
             .directExecutor()
-            .disableRetry()
-            .build();
+            .disableRetry();
+    channel = builder.build();
   }
 
   void openSession() {
@@ -128,7 +143,14 @@ final class Transport {
     stream.sendMessage(message);
   }
 
+  /** Further calls wait in the session, because their time limit would run out in gRPC's queue. */
+  boolean hasRoomForCall() {
+    int freeStreams = Math.max(1, streamsMax() - 1);
+    return callsInFlight < Math.min(callsAllowed, freeStreams);
+  }
+
   void call(Message request, Call.Done done) {
+    callsInFlight++;
     if (request instanceof GetLockRequest get) {
       call(LockServiceGrpc.getGetLockMethod(), get, done);
     } else if (request instanceof RenewRequest renew) {
@@ -145,10 +167,14 @@ final class Transport {
   void close() {
     isClosed = true;
     channel.shutdownNow();
+    if (secondChannel != null) {
+      secondChannel.shutdownNow();
+    }
   }
 
   private NioSocketChannel newSocket() {
     NioSocketChannel socket = new NioSocketChannel();
+    firstSocket.compareAndSet(null, socket);
     if (!route.isDirect()) {
       socket
           .pipeline()
@@ -157,11 +183,41 @@ final class Transport {
     return socket;
   }
 
+  /**
+   * If a proxy allows only one stream, the session occupies it, and calls need a second connection.
+   * Otherwise they avoid that, because a load balancer could lead it to a standby.
+   */
+  private ManagedChannel channelForCalls() {
+    if (secondChannel == null && streamsMax() <= 1) {
+      secondChannel = builder.build();
+    }
+    return secondChannel == null ? channel : secondChannel;
+  }
+
+  /** Returns the limit in the SETTINGS of the peer. */
+  private int streamsMax() {
+    Http2ConnectionHandler http2 = firstSocket.get().pipeline().get(Http2ConnectionHandler.class);
+    return http2 == null ? Integer.MAX_VALUE : http2.connection().local().maxActiveStreams();
+  }
+
+  /**
+   * A proxy that ends its connections after a few calls refuses the others, which then have to
+   * pause. So calls start one by one after such a failure, and each success allows another one.
+   */
+  private void onCallEnded(Status status) {
+    callsInFlight--;
+    if (status.getCode() == Status.Code.UNAVAILABLE) {
+      callsAllowed = 1;
+    } else if (callsAllowed < CALLS_MAX) {
+      callsAllowed++;
+    }
+  }
+
   private <Q, R extends Message> void call(
       MethodDescriptor<Q, R> method, Q request, Call.Done done) {
     ClientCall<Q, R> call =
-        channel.newCall(
-            method, CallOptions.DEFAULT.withDeadlineAfter(UNARY_NANOS, TimeUnit.SECONDS));
+        channelForCalls()
+            .newCall(method, CallOptions.DEFAULT.withDeadlineAfter(UNARY_NANOS, TimeUnit.SECONDS));
     call.start(
         new ClientCall.Listener<>() {
           private R response;
@@ -173,6 +229,7 @@ final class Transport {
 
           @Override
           public void onClose(Status status, Metadata trailers) {
+            report(() -> onCallEnded(status));
             report(() -> done.accept(response, response == null ? error(status, trailers) : null));
           }
         },
