@@ -34,7 +34,7 @@ PROJECT = """<project>
 SNIPPETS = """import io.ticketlock.*;
 import java.time.Duration;
 class Snippets {{
-    public static void main(String[] arguments) throws InterruptedException {{
+    public static void main(String[] arguments) throws Exception {{
         try (var client = new Client()) {{
             net.javacrumbs.shedlock.core.LockProvider provider = new io.ticketlock.shedlock.TicketlockLockProvider(client);
             {}

@@ -6,8 +6,15 @@ import io.ticketlock.LockOptions;
 import io.ticketlock.NotAcquiredException;
 import io.ticketlock.TicketlockException;
 import io.ticketlock.v1.LockInfo;
+import java.io.IOException;
+import java.io.InputStream;
 import java.nio.charset.StandardCharsets;
+import java.nio.file.Files;
 import java.nio.file.Path;
+import java.security.GeneralSecurityException;
+import java.security.KeyStore;
+import java.security.cert.Certificate;
+import java.security.cert.CertificateFactory;
 import java.time.Duration;
 import java.util.HashMap;
 import java.util.HexFormat;
@@ -15,6 +22,8 @@ import java.util.List;
 import java.util.Map;
 import java.util.Scanner;
 import java.util.concurrent.ConcurrentHashMap;
+import javax.net.ssl.SSLContext;
+import javax.net.ssl.TrustManagerFactory;
 
 /**
  * Runs the commands of the tests that all clients have in common: reads them from standard input,
@@ -232,6 +241,13 @@ final class Agent {
             case "token" -> options.token(value);
             case "token_file" -> options.tokenFile(Path.of(value));
             case "ca" -> options.ca(Path.of(value));
+            case "token_function" -> options.tokenFunction(() -> value);
+            case "own_tls" -> options.sslContext(trusting(Path.of(value)));
+            case "header" -> {
+              // The name of a pseudo header begins with a colon.
+              int colon = value.indexOf(':', 1);
+              options.header(value.substring(0, colon), value.substring(colon + 1));
+            }
             default ->
                 options.certificate(
                     Path.of(settings.get("cert")), Path.of(settings.get("cert_key")));
@@ -244,6 +260,23 @@ final class Agent {
     } catch (RuntimeException error) {
       error.printStackTrace();
       throw error;
+    }
+  }
+
+  private static SSLContext trusting(Path authorities) {
+    try (InputStream file = Files.newInputStream(authorities)) {
+      KeyStore store = KeyStore.getInstance(KeyStore.getDefaultType());
+      store.load(null, null);
+      for (Certificate found : CertificateFactory.getInstance("X.509").generateCertificates(file)) {
+        store.setCertificateEntry("authority" + store.size(), found);
+      }
+      TrustManagerFactory factory = TrustManagerFactory.getInstance("PKIX");
+      factory.init(store);
+      SSLContext context = SSLContext.getInstance("TLS");
+      context.init(null, factory.getTrustManagers(), null);
+      return context;
+    } catch (IOException | GeneralSecurityException error) {
+      throw new IllegalStateException(error);
     }
   }
 

@@ -28,5 +28,8 @@ final class Attempt {
   /** The run time at which the next route replaces a proxy that has not opened the tunnel. */
   long tunnelDeadline = Clock.NEVER;
 
+  /** The run time at which the wait for the application's token function ends. */
+  long tokenDeadline = Clock.NEVER;
+
   boolean isConnected;
 }

@@ -9,6 +9,11 @@ import java.net.InetAddress;
 import java.net.UnknownHostException;
 import java.nio.file.Path;
 import java.time.Duration;
+import java.util.LinkedHashMap;
+import java.util.Locale;
+import java.util.Map;
+import java.util.concurrent.Callable;
+import javax.net.ssl.SSLContext;
 
 /** The options of a {@link Client}. */
 public final class ClientOptions {
@@ -24,7 +29,12 @@ public final class ClientOptions {
   String ca = variable("TICKETLOCK_CA");
   String cert = variable("TICKETLOCK_CERT");
   String certKey = variable("TICKETLOCK_CERT_KEY");
+  Callable<String> tokenFunction;
+  SSLContext sslContext;
+  final Map<String, String> headers = new LinkedHashMap<>();
+  boolean isTokenInherited = true;
   boolean isTokenFileInherited = true;
+  boolean isCaInherited = true;
   boolean isCertInherited = true;
   Duration timeout = Duration.ofSeconds(30);
   boolean followsPartitions;
@@ -40,6 +50,7 @@ public final class ClientOptions {
    */
   public ClientOptions token(String token) {
     this.token = required("token", token);
+    isTokenInherited = false;
     tokenFile = isTokenFileInherited ? "" : tokenFile;
     return this;
   }
@@ -52,6 +63,17 @@ public final class ClientOptions {
     tokenFile = required("tokenFile", file).toString();
     token = "";
     isTokenFileInherited = false;
+    return this;
+  }
+
+  /**
+   * Supplies the token, instead of {@link #token}, {@link #tokenFile} and their variables. The
+   * client calls the function in a separate thread, before each connection and up to once a second,
+   * and reconnects if the result has changed. So return the same token until you have renewed it.
+   * If the function throws, the client keeps the previous token, and asks again.
+   */
+  public ClientOptions tokenFunction(Callable<String> function) {
+    tokenFunction = required("tokenFunction", function);
     return this;
   }
 
@@ -72,6 +94,27 @@ public final class ClientOptions {
    */
   public ClientOptions ca(Path ca) {
     this.ca = required("ca", ca).toString();
+    isCaInherited = false;
+    return this;
+  }
+
+  /**
+   * Your own TLS settings, instead of {@link #ca}, {@link #certificate} and their variables. The
+   * client adds ALPN and checks the server's name. With these settings, Java refuses a name that
+   * has an underscore.
+   */
+  public ClientOptions sslContext(SSLContext context) {
+    sslContext = required("sslContext", context);
+    return this;
+  }
+
+  /**
+   * Adds a header to all calls, for example for a gateway, or replaces its value. The constructor
+   * of the client refuses an invalid header, and those that gRPC or HTTP/2 reserve.
+   */
+  public ClientOptions header(String name, String value) {
+    String lowerCase = required("header", name).toLowerCase(Locale.ROOT);
+    headers.put(lowerCase, required("header " + lowerCase, value));
     return this;
   }
 

@@ -7,6 +7,7 @@ import java.util.List;
 import java.util.Objects;
 import java.util.Set;
 import java.util.concurrent.Callable;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.TimeUnit;
 import java.util.function.Consumer;
 
@@ -24,7 +25,10 @@ final class Connection implements Transport.Listener {
   /** The run time in which a proxy has to open the tunnel, if another route follows. */
   private static final long TUNNEL_NANOS = TimeUnit.SECONDS.toNanos(1);
 
-  /** The minimum time between two reads of the token file. */
+  /**
+   * The minimum time between two checks for a new token, and the run time for which an attempt to
+   * connect waits for the token function.
+   */
   private static final long TOKEN_NANOS = TimeUnit.SECONDS.toNanos(1);
 
   /**
@@ -48,6 +52,12 @@ final class Connection implements Transport.Listener {
   private long retryAt;
   private long tokenCheckAt;
 
+  /**
+   * The call of the token function whose result this connection has not used yet, or null. A slow
+   * call outlasts several attempts.
+   */
+  private CompletableFuture<Void> tokenCall;
+
   /** The run time since which the server has owed a response. */
   private long silentSince = Clock.NEVER;
 
@@ -68,15 +78,20 @@ final class Connection implements Transport.Listener {
     checkSilence();
     if (session.isWelcomed() && now >= tokenCheckAt) {
       tokenCheckAt = now + TOKEN_NANOS;
-      if (!transport.hasToken(settings.token())) {
-        fail(unavailable("UNAVAILABLE", "the token has changed"), true);
+      if (settings.token.function == null) {
+        checkToken();
+      } else {
+        callTokenFunction();
       }
     }
     if (transport != null) {
       send(now);
     }
     runNotifications();
-    if (attempt == null && session.hasWork() && now >= retryAt) {
+    if (attempt == null && !session.hasWork()) {
+      // The result could be out of date by the next request.
+      tokenCall = null;
+    } else if (attempt == null && now >= retryAt) {
       connect(now);
     }
     silentSince =
@@ -127,7 +142,10 @@ final class Connection implements Transport.Listener {
   }
 
   private void checkSilence() {
-    if (attempt != null && session.runTime() > attempt.tunnelDeadline) {
+    if (attempt != null && session.runTime() > attempt.tokenDeadline) {
+      // Locks are worth a try with the previous token. A request would fail if that has expired.
+      endTokenWait(session.hasLocks());
+    } else if (attempt != null && session.runTime() > attempt.tunnelDeadline) {
       // If the proxy is only slow, it has more time as the last route of the next attempt.
       settings.proxies.prefer(servers.current(), Route.DIRECT);
       failRoute(new UnavailableException("DEADLINE_EXCEEDED", "the proxy does not respond"));
@@ -165,7 +183,54 @@ final class Connection implements Transport.Listener {
   private void connect(long now) {
     attempt = new Attempt();
     retryAt = now + Requests.RETRY_NANOS;
-    findRoutes();
+    if (settings.token.function == null) {
+      findRoutes();
+      return;
+    }
+    attempt.tokenDeadline = session.runTime() + TOKEN_NANOS;
+    callTokenFunction();
+    if (tokenCall.isDone()) {
+      onTokenResult(tokenCall);
+    }
+  }
+
+  private void callTokenFunction() {
+    if (tokenCall == null) {
+      CompletableFuture<Void> started = settings.token.function.call();
+      tokenCall = started;
+      started.thenRun(() -> loop.post(() -> onTokenResult(started)));
+    }
+  }
+
+  private void onTokenResult(CompletableFuture<Void> call) {
+    // Between two attempts, the result stays for the next one.
+    if (call != tokenCall || attempt == null) {
+      return;
+    }
+    tokenCall = null;
+    if (attempt.tokenDeadline != Clock.NEVER) {
+      tokenCheckAt = Clock.now() + TOKEN_NANOS;
+      endTokenWait(true);
+    } else if (session.isWelcomed()) {
+      checkToken();
+    }
+  }
+
+  private void endTokenWait(boolean mayConnect) {
+    attempt.tokenDeadline = Clock.NEVER;
+    if (mayConnect && !settings.token.current().isEmpty()) {
+      silentSince = Clock.NEVER;
+      findRoutes();
+    } else {
+      // The server is not at fault, so the next attempt goes to the same one.
+      loseStream(new UnavailableException("UNAVAILABLE", settings.token.function.problem()));
+    }
+  }
+
+  private void checkToken() {
+    if (!transport.hasToken(settings.token.current())) {
+      fail(unavailable("UNAVAILABLE", "the token has changed"), true);
+    }
   }
 
   private void findRoutes() {
@@ -275,6 +340,10 @@ final class Connection implements Transport.Listener {
       distrustAddresses();
       servers.failOver(error, Clock.now());
     }
+    loseStream(error);
+  }
+
+  private void loseStream(TicketlockException error) {
     disconnect();
     session.onStreamLost(error, Clock.now());
     runNotifications();

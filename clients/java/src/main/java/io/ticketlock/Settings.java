@@ -15,7 +15,8 @@ final class Settings {
   final String owner;
   final long timeout;
   final boolean followsPartitions;
-  private final Token token;
+  final Token token;
+  final Headers headers;
   private final Tls tls;
 
   Settings(String endpoints, ClientOptions options) {
@@ -25,6 +26,7 @@ final class Settings {
     followsPartitions = options.followsPartitions;
     tls = new Tls(options);
     token = new Token(options, this.endpoints);
+    headers = new Headers(options.headers, token.exists());
     // The application learns here if it has named files that are unusable.
     for (Endpoint endpoint : this.endpoints) {
       if (endpoint.isEncrypted()) {
@@ -39,11 +41,6 @@ final class Settings {
     Endpoint endpoint = Endpoint.parse(url);
     token.checkEncryption(endpoint);
     return endpoint;
-  }
-
-  /** Returns the token, which is empty if there is none. */
-  String token() {
-    return token.current();
   }
 
   ChannelCredentials credentials(Endpoint endpoint) {

@@ -3,6 +3,11 @@ package io.ticketlock;
 import io.grpc.ChannelCredentials;
 import io.grpc.TlsChannelCredentials;
 import io.grpc.netty.shaded.io.grpc.netty.NettyChannelBuilder;
+import io.grpc.netty.shaded.io.grpc.netty.NettySslContextChannelCredentials;
+import io.grpc.netty.shaded.io.netty.handler.ssl.ApplicationProtocolConfig;
+import io.grpc.netty.shaded.io.netty.handler.ssl.ClientAuth;
+import io.grpc.netty.shaded.io.netty.handler.ssl.IdentityCipherSuiteFilter;
+import io.grpc.netty.shaded.io.netty.handler.ssl.JdkSslContext;
 import java.io.ByteArrayInputStream;
 import java.io.File;
 import java.io.IOException;
@@ -18,17 +23,22 @@ import java.util.List;
 import java.util.regex.Matcher;
 import java.util.regex.Pattern;
 import java.util.stream.Stream;
+import javax.net.ssl.SSLContext;
+import javax.net.ssl.SSLParameters;
 import javax.net.ssl.TrustManager;
 import javax.net.ssl.TrustManagerFactory;
 import javax.net.ssl.X509TrustManager;
 
 /**
- * The files for encrypted connections. Errors have no cause, because the text of a library could
+ * The settings for encrypted connections. Errors have no cause, because the text of a library could
  * quote a key.
  */
 final class Tls {
   private static final Pattern CERTIFICATE =
       Pattern.compile("-BEGIN [A-Z0-9 ]*CERTIFICATE-+([^-]+)");
+
+  /** From the application's {@link SSLContext}, or null. They replace all files. */
+  private final ChannelCredentials own;
 
   private final String ca;
   private final String cert;
@@ -48,6 +58,7 @@ final class Tls {
   private String warning = "";
 
   Tls(ClientOptions options) {
+    own = options.sslContext == null ? null : ownCredentials(options);
     ca = options.ca;
     cert = options.cert;
     certKey = options.certKey;
@@ -55,8 +66,40 @@ final class Tls {
   }
 
   ChannelCredentials credentials(String host) {
+    if (own != null) {
+      return own;
+    }
     ChannelCredentials usual = current();
     return host.contains("_") ? NameCheck.addTo((TlsChannelCredentials) usual, host) : usual;
+  }
+
+  private static ChannelCredentials ownCredentials(ClientOptions options) {
+    if (!options.isCaInherited || !options.isCertInherited) {
+      throw new IllegalArgumentException(
+          "sslContext: it replaces ca and certificate; use only one kind of TLS settings");
+    }
+    SSLParameters defaults;
+    try {
+      defaults = options.sslContext.getDefaultSSLParameters();
+    } catch (IllegalStateException | UnsupportedOperationException error) {
+      throw new IllegalArgumentException("sslContext: it is not initialized; call its init first");
+    }
+    ApplicationProtocolConfig alpn =
+        new ApplicationProtocolConfig(
+            ApplicationProtocolConfig.Protocol.ALPN,
+            ApplicationProtocolConfig.SelectorFailureBehavior.NO_ADVERTISE,
+            ApplicationProtocolConfig.SelectedListenerFailureBehavior.ACCEPT,
+            "h2");
+    return NettySslContextChannelCredentials.create(
+        new JdkSslContext(
+            options.sslContext,
+            /* isClient= */ true,
+            List.of(defaults.getCipherSuites()),
+            IdentityCipherSuiteFilter.INSTANCE,
+            alpn,
+            ClientAuth.NONE,
+            defaults.getProtocols(),
+            /* startTls= */ false));
   }
 
   /**

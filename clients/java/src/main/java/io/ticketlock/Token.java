@@ -11,10 +11,23 @@ final class Token {
       Pattern.compile(
           "(?i)^[\\ufeff\\ufffd\\xef\\xbb\\xbf\\xfe\\xff\\s\"']*(bearer\\s[\\s\"']*)?|[\\s\"']+$");
 
-  private String file;
-  private String value;
+  /** Null unless the application supplies the token with a function. */
+  final TokenFunction function;
+
+  private String file = "";
+  private String value = "";
 
   Token(ClientOptions options, List<Endpoint> endpoints) {
+    if (options.tokenFunction != null) {
+      if (!options.isTokenFileInherited || !options.isTokenInherited && !options.token.isEmpty()) {
+        throw new IllegalArgumentException(
+            "tokenFunction: it replaces token and tokenFile; use only one of them");
+      }
+      function = new TokenFunction(options.tokenFunction);
+      endpoints.forEach(this::checkEncryption);
+      return;
+    }
+    function = null;
     value = clean(options.token, "token (TICKETLOCK_TOKEN)");
     file = value.isEmpty() ? options.tokenFile : "";
     try {
@@ -30,10 +43,15 @@ final class Token {
     }
   }
 
+  /** True if calls carry a token. */
+  boolean exists() {
+    return function != null || !value.isEmpty();
+  }
+
   /** Throws if the token must not be sent to this address. */
   void checkEncryption(Endpoint endpoint) {
     boolean isLocal = endpoint.host().matches("localhost|\\[::1]|127(\\.\\d+){3}");
-    if (!value.isEmpty() && !endpoint.isEncrypted() && !isLocal) {
+    if (exists() && !endpoint.isEncrypted() && !isLocal) {
       throw new IllegalArgumentException(
           "endpoint \"" + endpoint + "\": the token would be sent without encryption; use https");
     }
@@ -41,6 +59,9 @@ final class Token {
 
   /** Returns the token, which is empty if there is none. */
   String current() {
+    if (function != null) {
+      return function.token();
+    }
     try {
       value = read();
     } catch (IllegalArgumentException ignored) {
@@ -63,7 +84,7 @@ final class Token {
     return token;
   }
 
-  private static String clean(String text, String setting) {
+  static String clean(String text, String setting) {
     // Tokens are ASCII, so UTF-16 only adds a byte order mark and zeros.
     String token = WRAPPING.matcher(text.replace("\0", "")).replaceAll("");
     if (!token.matches("[ -~]*")) {

@@ -29,8 +29,6 @@ import java.util.concurrent.atomic.AtomicReference;
  * #close}, it reports nothing.
  */
 final class Transport {
-  private static final Metadata.Key<String> AUTHORIZATION =
-      Metadata.Key.of("authorization", Metadata.ASCII_STRING_MARSHALLER);
   private static final Status ENDED_EARLY =
       Status.UNKNOWN.withDescription("the call has ended without a result");
 
@@ -65,6 +63,7 @@ final class Transport {
   private final Endpoint endpoint;
   private final Route route;
   private final Listener listener;
+  private final Headers headers;
   private final String token;
   private final NettyChannelBuilder builder;
   private final ManagedChannel channel;
@@ -93,11 +92,12 @@ final class Transport {
     this.endpoint = endpoint;
     this.route = route;
     this.listener = listener;
-    token = settings.token();
+    headers = settings.headers;
+    token = settings.token.current();
     builder =
         NettyChannelBuilder.forAddress(address, settings.credentials(endpoint))
             .overrideAuthority(endpoint.authority())
-            .userAgent(Settings.USER_AGENT)
+            .userAgent(headers.userAgent)
             .eventLoopGroup(loop.events)
             .channelFactory(this::newSocket)
             .withOption(
@@ -135,7 +135,7 @@ final class Transport {
             report(() -> listener.onEnded(error(status, trailers), isUnreachable));
           }
         },
-        headers());
+        headers.with(token));
     stream.request(1);
   }
 
@@ -233,18 +233,10 @@ final class Transport {
             report(() -> done.accept(response, response == null ? error(status, trailers) : null));
           }
         },
-        headers());
+        headers.with(token));
     call.request(1);
     call.sendMessage(request);
     call.halfClose();
-  }
-
-  private Metadata headers() {
-    Metadata headers = new Metadata();
-    if (!token.isEmpty()) {
-      headers.put(AUTHORIZATION, "Bearer " + token);
-    }
-    return headers;
   }
 
   private void report(Runnable event) {

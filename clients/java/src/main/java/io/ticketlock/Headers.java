@@ -1,0 +1,74 @@
+package io.ticketlock;
+
+import io.grpc.Metadata;
+import java.util.Map;
+import java.util.Set;
+
+/** The headers of all calls. Errors never quote a value, because it can be a secret. */
+final class Headers {
+  private static final Metadata.Key<String> AUTHORIZATION = key("authorization");
+  private static final String USER_AGENT = "user-agent";
+  private static final Set<String> RESERVED =
+      Set.of(
+          "connection",
+          "content-length",
+          "content-type",
+          "host",
+          "keep-alive",
+          "proxy-connection",
+          "te",
+          "transfer-encoding",
+          "upgrade");
+
+  /** That of the application follows that of the client. gRPC adds this header itself. */
+  final String userAgent;
+
+  private final Metadata further = new Metadata();
+
+  Headers(Map<String, String> headers, boolean hasToken) {
+    for (Map.Entry<String, String> header : headers.entrySet()) {
+      String name = header.getKey();
+      check(name, header.getValue(), hasToken);
+      if (!name.equals(USER_AGENT)) {
+        further.put(key(name), header.getValue());
+      }
+    }
+    userAgent = (Settings.USER_AGENT + " " + headers.getOrDefault(USER_AGENT, "")).strip();
+  }
+
+  /** Returns the headers for one call. The token can be empty. */
+  Metadata with(String token) {
+    Metadata headers = new Metadata();
+    headers.merge(further);
+    if (!token.isEmpty()) {
+      headers.put(AUTHORIZATION, "Bearer " + token);
+    }
+    return headers;
+  }
+
+  private static void check(String name, String value, boolean hasToken) {
+    if (name.startsWith(":") || name.startsWith("grpc-") || RESERVED.contains(name)) {
+      throw refusal(name, "gRPC or HTTP/2 reserves this name");
+    }
+    if (!name.matches("[a-z0-9_.-]+")) {
+      throw refusal(name, "expected a name of letters, digits, and the characters _ . -");
+    }
+    if (name.endsWith(Metadata.BINARY_HEADER_SUFFIX)) {
+      throw refusal(name, "gRPC reserves the ending -bin for binary values");
+    }
+    if (!value.matches("[ -~]*") || !value.equals(value.strip())) {
+      throw refusal(name, "expected a value of printable ASCII without spaces around it");
+    }
+    if (hasToken && name.equals(AUTHORIZATION.name())) {
+      throw refusal(name, "the client also has a token; use only one of them");
+    }
+  }
+
+  private static IllegalArgumentException refusal(String name, String problem) {
+    return new IllegalArgumentException("header \"" + name + "\": " + problem);
+  }
+
+  private static Metadata.Key<String> key(String name) {
+    return Metadata.Key.of(name, Metadata.ASCII_STRING_MARSHALLER);
+  }
+}

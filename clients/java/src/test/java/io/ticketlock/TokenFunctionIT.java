@@ -1,0 +1,121 @@
+package io.ticketlock;
+
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import java.io.IOException;
+import java.nio.file.Files;
+import java.time.Duration;
+import java.util.concurrent.Callable;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.Future;
+import org.junit.jupiter.api.BeforeEach;
+import org.junit.jupiter.api.Test;
+
+/** Goal: a client uses the latest token of a function, and survives one that fails or hangs. */
+class TokenFunctionIT extends WithServers {
+  private static final String FLAGS = "--store file:store --access access";
+
+  private volatile Callable<String> function;
+  private final ClientOptions options = new ClientOptions().tokenFunction(() -> function.call());
+  private String first;
+  private String second;
+  private Server server;
+
+  @BeforeEach
+  void startServer() throws Exception {
+    Files.writeString(
+        folder.resolve("access"), "[[rule]]\nidentity = '*'\nallow = ['acquire', 'inspect']\n");
+    first = run(PROGRAM, "new-token", "first", "--access", "access");
+    second = run(PROGRAM, "new-token", "second", "--access", "access");
+    server = serve(FLAGS);
+    function = () -> first;
+  }
+
+  @Test
+  void aNewTokenIsUsedOnAnOpenConnection() throws Exception {
+    Client client = connect(server.address(), options);
+    Client.Work<String, RuntimeException> owner = lock -> client.get("k").getHolders(0).getOwner();
+    assertTrue(client.withLock("k", owner).startsWith("first"));
+    // While it has a lock, the client keeps asking. At the second call, it has used the first.
+    CompletableFuture<Void> askedAgain = new CompletableFuture<>();
+    function =
+        () -> {
+          function =
+              () -> {
+                askedAgain.complete(null);
+                return second;
+              };
+          return second;
+        };
+    client.lock("busy");
+    askedAgain.get();
+    assertTrue(client.withLock("k", owner).startsWith("second"));
+  }
+
+  @Test
+  void aFailureOnlyEndsTheAttemptAndItsMessageStaysSecret() throws Exception {
+    function = this::throwSecret;
+    Client client = connect(server.address(), options.timeout(Duration.ZERO));
+    String message = assertThrows(UnavailableException.class, () -> client.lock("k")).getMessage();
+    assertTrue(message.contains("tokenFunction"), message);
+    assertFalse(message.contains(first.strip()));
+
+    function =
+        () -> {
+          function = () -> first;
+          return throwSecret();
+        };
+    assertTrue(
+        connect(server.address(), options.timeout(Duration.ofMinutes(1))).lock("k").release());
+  }
+
+  @Test
+  void aLockSurvivesARestartWhileTheFunctionFails() throws Exception {
+    Lock lock = connect(server.address(), options).lock("k");
+    Future<String> warning = warning("previous token");
+    function = this::throwSecret;
+    server.kill();
+    serve(FLAGS + " --listen " + server.address());
+    assertFalse(warning.get().contains(first.strip()));
+    assertTrue(lock.release());
+  }
+
+  @Test
+  void aLockSurvivesARestartWhileTheFunctionHangs() throws Exception {
+    Lock lock = connect(server.address(), options).lock("k");
+    hangInNextCall().get();
+    server.kill();
+    serve(FLAGS + " --listen " + server.address());
+    assertTrue(lock.release());
+  }
+
+  @Test
+  void aFunctionThatHangsDoesNotDelayALoss() throws Exception {
+    CompletableFuture<LockLostException> lost = new CompletableFuture<>();
+    LockOptions brief = new LockOptions().ttl(Duration.ofSeconds(5)).onLost(lost::complete);
+    connect(server.address(), options).lock("k", brief);
+    hangInNextCall().get();
+    server.kill();
+    assertEquals("EXPIRED", lost.get().reason());
+  }
+
+  private String throwSecret() throws IOException {
+    throw new IOException(first);
+  }
+
+  /** The result completes when the function has been called. */
+  private Future<Void> hangInNextCall() {
+    CompletableFuture<Void> called = new CompletableFuture<>();
+    CompletableFuture<String> result = new CompletableFuture<>();
+    closedLater(() -> result.complete(first));
+    function =
+        () -> {
+          called.complete(null);
+          return result.get();
+        };
+    return called;
+  }
+}
