@@ -39,7 +39,7 @@ func NewClient(options ClientOptions) (*Client, error) {
 		return nil, err
 	}
 	return &Client{
-		shared:            &shared{settings: settings},
+		shared:            &shared{settings: settings, directFirst: map[string]bool{}},
 		owner:             options.Owner,
 		timeout:           options.Timeout,
 		followsPartitions: options.FollowPartitions,

@@ -3,6 +3,7 @@ package ticketlock
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"runtime"
 	"sync"
@@ -31,6 +32,8 @@ type shared struct {
 	mu sync.Mutex
 	// Counts the goroutines of the connections.
 	running sync.WaitGroup
+	// The endpoints with an optional proxy whose next connection begins with the direct way.
+	directFirst map[string]bool
 }
 
 func (s *shared) start(work func()) {
@@ -63,6 +66,10 @@ type connection struct {
 // link is one socket with one stream of the session.
 type link struct {
 	endpoint string
+	// The proxy of the way that is being tried or used, or nil.
+	proxy *proxy
+	// Why the other way has failed, if there are two.
+	firstFailure error
 	// Its end closes the socket, and ends all goroutines of the link.
 	ctx    context.Context
 	cancel context.CancelFunc
@@ -173,7 +180,7 @@ func (c *connection) onTimer() {
 	now := now()
 	c.session.tick(now)
 	if c.link != nil && c.session.hasWaited(c.link.silentSince, silenceMax) {
-		c.fail(unavailable(c.link.endpoint+" does not respond"), false)
+		c.fail(c.link.explain(unavailable(c.link.endpoint+" does not respond")), false)
 	}
 	c.step(now)
 }
@@ -194,9 +201,31 @@ func (c *connection) onStreamEnd(cause error) {
 	if errors.Is(cause, io.EOF) {
 		err = unavailable("the stream has ended without a result")
 	}
+	if err.Reason != noReason {
+		c.keepWay(c.link)
+	}
 	// If a proxy resets a stream that has worked, or the server refuses a message, the address is probably still the right one.
 	gone := status.Code(cause) == codes.Unavailable || err.Reason != noReason && err.isTransient()
-	c.fail(err, c.session.welcomed && !gone)
+	c.fail(c.link.explain(err), c.session.welcomed && !gone)
+}
+
+// explain adds what the link knows to an error of the network.
+func (l *link) explain(err *Error) *Error {
+	if err.Reason != noReason || l.firstFailure == nil {
+		return err
+	}
+	if l.proxy == nil {
+		return unavailable(fmt.Sprintf("%v; directly: %s", l.firstFailure, err.Message))
+	}
+	return unavailable(fmt.Sprintf("%s; directly: %v", err.Message, l.firstFailure))
+}
+
+// keepWay lets the next connection begin with the way on which a server has responded.
+func (c *connection) keepWay(l *link) {
+	l.firstFailure = nil
+	if _, hasTwoWays := c.directFirst[l.endpoint]; hasTwoWays {
+		c.directFirst[l.endpoint] = l.proxy == nil
+	}
 }
 
 func (c *connection) fail(err *Error, keepsServer bool) {
@@ -255,6 +284,9 @@ func (c *connection) read(l *link) error {
 			return err
 		}
 		c.update(l, func(now time.Duration) {
+			if !c.session.welcomed {
+				c.keepWay(l)
+			}
 			l.onResponse(now)
 			c.session.onMessage(message, now)
 		})

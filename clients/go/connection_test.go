@@ -8,11 +8,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
-	"net"
 	"net/http"
-	"net/http/httptest"
-	"net/url"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -127,34 +123,6 @@ func TestCallsEndWithTheirContextOrTheTimeout(t *testing.T) {
 		check(t, errors.Is(call(background), ErrUnavailable), true)
 	}
 	check(t, lock.IsHeld(), true)
-}
-
-func TestHTTPProxyIsUsed(t *testing.T) {
-	t.Parallel()
-	server := startServer(t)
-	proxy := httptest.NewServer(http.HandlerFunc(func(response http.ResponseWriter, request *http.Request) {
-		if request.Host != server.address || request.Header.Get("Proxy-Authorization") != "Basic YW5uOnNlY3JldA==" {
-			response.WriteHeader(http.StatusProxyAuthRequired)
-			return
-		}
-		socket, _, err := response.(http.Hijacker).Hijack()
-		must(fmt.Fprint(must(socket, err), "HTTP/1.1 200 OK\r\n\r\n"))
-		upstream := must(net.Dial("tcp", server.address))
-		relay := func(to, from net.Conn) {
-			_, _ = io.Copy(to, from)
-			_ = to.Close()
-		}
-		go relay(upstream, socket)
-		relay(socket, upstream)
-	}))
-	t.Cleanup(proxy.Close)
-	for password, want := range map[string]string{"secret": "<nil>", "wrong": "refuses with status 407"} {
-		client := newTestClient(t, ClientOptions{Endpoints: server.address})
-		client.settings.proxy = http.ProxyURL(&url.URL{Host: proxy.Listener.Addr().String(), User: url.UserPassword("ann", password)})
-		if err := errorOf(client.Lock(background, "k", LockOptions{})); !strings.Contains(fmt.Sprint(err), want) {
-			t.Errorf("got %v, want %s", err, want)
-		}
-	}
 }
 
 var etcdCount atomic.Int32

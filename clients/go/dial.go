@@ -18,8 +18,13 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 )
 
-// The minimum time for each address of a name. One that drops packets must leave time for the next.
-const addressTimeout = 400 * time.Millisecond
+const (
+	// The minimum time for each address of a name. One that drops packets must leave time for the next.
+	addressTimeout = 400 * time.Millisecond
+	// The time in which an optional proxy has to open its tunnel.
+	tunnelTimeout = time.Second
+	userAgent     = "ticketlock-go/0.3.0"
+)
 
 // dial returns a channel with one socket. If gRPC opened the sockets itself, it would always choose the first address that accepts
 // one, even if the server there hangs.
@@ -33,17 +38,7 @@ func (c *connection) dial(l *link) (*grpc.ClientConn, error) {
 		}
 		security = credentials.NewTLS(config)
 	}
-	proxy, err := c.settings.proxy(&http.Request{URL: &url.URL{Scheme: "https", Host: authority}})
-	if err != nil {
-		// The error would show the password of the proxy.
-		return nil, errors.New("https_proxy: expected http://HOST:PORT")
-	}
-	var socket net.Conn
-	if proxy == nil {
-		socket, err = c.openSocket(l, authority)
-	} else {
-		socket, err = c.openTunnel(l, proxy, authority)
-	}
+	socket, err := c.open(l, authority)
 	if err != nil {
 		return nil, err
 	}
@@ -55,12 +50,66 @@ func (c *connection) dial(l *link) (*grpc.ClientConn, error) {
 		return socket, nil
 	}
 	target := url.URL{Scheme: "passthrough", Path: "/" + authority}
-	return grpc.NewClient(target.String(), grpc.WithTransportCredentials(security), grpc.WithContextDialer(dialer))
+	return grpc.NewClient(target.String(), grpc.WithTransportCredentials(security), grpc.WithContextDialer(dialer),
+		grpc.WithUserAgent(userAgent))
+}
+
+// open connects to HOST:PORT directly, through a proxy, or on the first of both ways that works.
+func (c *connection) open(l *link, authority string) (net.Conn, error) {
+	configured := findProxy(authority, c.settings.getenv)
+	if configured == nil || !configured.optional {
+		return c.openWay(l.ctx, l, configured, authority)
+	}
+	ways := []*proxy{configured, nil}
+	c.update(l, func(time.Duration) {
+		if c.directFirst[l.endpoint] {
+			ways = []*proxy{nil, configured}
+		}
+	})
+	socket, err := c.tryWay(l, ways[0], authority)
+	if err == nil {
+		return socket, nil
+	}
+	c.update(l, func(now time.Duration) {
+		l.firstFailure = err
+		// The second way has the full time.
+		l.onResponse(now)
+	})
+	return c.tryWay(l, ways[1], authority)
+}
+
+// tryWay connects on one of two ways. The proxy is nil for the direct one.
+func (c *connection) tryWay(l *link, via *proxy, authority string) (net.Conn, error) {
+	c.update(l, func(time.Duration) {
+		l.proxy = via
+		// Unless a server responds, the next connection begins with the other way. A proxy can also open a tunnel that does not work.
+		c.directFirst[l.endpoint] = via != nil
+	})
+	if via == nil {
+		return c.openWay(l.ctx, l, nil, authority)
+	}
+	ctx, cancel := context.WithTimeout(l.ctx, tunnelTimeout)
+	defer cancel()
+	return c.openWay(ctx, l, via, authority)
+}
+
+// openWay connects through the proxy, or directly if that is nil. The context only limits the attempt.
+func (c *connection) openWay(ctx context.Context, l *link, via *proxy, authority string) (net.Conn, error) {
+	if via == nil {
+		return c.openSocket(ctx, l, authority)
+	} else if via.problem != nil {
+		return nil, via.problem
+	}
+	socket, err := c.openSocket(ctx, l, via.address)
+	if err != nil {
+		return nil, fmt.Errorf("the proxy %s: %w", via.address, err)
+	}
+	return openTunnel(ctx, socket, via, authority)
 }
 
 // openSocket connects to one of the addresses of HOST:PORT. The socket is closed when the link ends.
-func (c *connection) openSocket(l *link, peer string) (net.Conn, error) {
-	addresses, err := c.settings.resolve(l.ctx, peer)
+func (c *connection) openSocket(ctx context.Context, l *link, peer string) (net.Conn, error) {
+	addresses, err := c.settings.resolve(ctx, peer)
 	if err != nil {
 		return nil, err
 	}
@@ -72,7 +121,7 @@ func (c *connection) openSocket(l *link, peer string) (net.Conn, error) {
 			dialer.Timeout = later(addressTimeout, silenceMax/time.Duration(len(addresses)))
 		}
 		var socket net.Conn
-		if socket, err = dialer.DialContext(l.ctx, "tcp", address); err != nil {
+		if socket, err = dialer.DialContext(ctx, "tcp", address); err != nil {
 			continue
 		}
 		// Closing only the channel could wait for a server that does not read.
@@ -102,32 +151,22 @@ func resolve(ctx context.Context, peer string) ([]string, error) {
 	return addresses, err
 }
 
-// openTunnel connects through an HTTP proxy.
-func (c *connection) openTunnel(l *link, proxy *url.URL, authority string) (net.Conn, error) {
-	peer := proxy.Host
-	if proxy.Port() == "" {
-		peer = net.JoinHostPort(proxy.Hostname(), "80")
+// openTunnel asks a proxy for a connection to HOST:PORT, until the deadline of the context. After an error, the socket is closed.
+func openTunnel(ctx context.Context, socket net.Conn, via *proxy, authority string) (net.Conn, error) {
+	// Setting a deadline only fails for a closed socket, which its next use reports.
+	deadline, _ := ctx.Deadline()
+	_ = socket.SetDeadline(deadline)
+	tunnel := &tunnel{Conn: socket, reader: bufio.NewReader(socket)}
+	status, err := tunnel.request(via.login, authority)
+	if err == nil && status/100 == 2 {
+		_ = socket.SetDeadline(time.Time{})
+		return tunnel, nil
 	}
-	socket, err := c.openSocket(l, peer)
+	_ = socket.Close()
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("the proxy %s: %w", via.address, err)
 	}
-	request := &http.Request{Method: http.MethodConnect, URL: &url.URL{Host: authority}, Header: http.Header{}}
-	if proxy.User != nil {
-		password, _ := proxy.User.Password()
-		request.Header.Set("Proxy-Authorization", "Basic "+base64.StdEncoding.EncodeToString([]byte(proxy.User.Username()+":"+password)))
-	}
-	if err := request.Write(socket); err != nil {
-		return nil, err
-	}
-	tunnel := &tunnel{socket, bufio.NewReader(socket)}
-	response, err := http.ReadResponse(tunnel.reader, request)
-	if err != nil {
-		return nil, fmt.Errorf("the proxy %s: %w", peer, err)
-	} else if response.StatusCode/100 != 2 {
-		return nil, fmt.Errorf("the proxy %s refuses with status %d; add the server to no_proxy", peer, response.StatusCode)
-	}
-	return tunnel, nil
+	return nil, fmt.Errorf("the proxy %s refuses with status %d; add the server to no_proxy", via.address, status)
 }
 
 // tunnel keeps the first bytes of the server, which can arrive together with the response of the proxy.
@@ -137,3 +176,21 @@ type tunnel struct {
 }
 
 func (t *tunnel) Read(buffer []byte) (int, error) { return t.reader.Read(buffer) }
+
+// request sends CONNECT, and returns the status of the response.
+func (t *tunnel) request(login *url.Userinfo, authority string) (int, error) {
+	request := &http.Request{Method: http.MethodConnect, URL: &url.URL{Host: authority}, Header: http.Header{}}
+	request.Header.Set("User-Agent", userAgent)
+	if login != nil {
+		password, _ := login.Password()
+		request.Header.Set("Proxy-Authorization", "Basic "+base64.StdEncoding.EncodeToString([]byte(login.Username()+":"+password)))
+	}
+	if err := request.Write(t.Conn); err != nil {
+		return 0, err
+	}
+	response, err := http.ReadResponse(t.reader, request)
+	if err != nil {
+		return 0, err
+	}
+	return response.StatusCode, nil
+}

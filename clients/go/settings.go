@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"log"
 	"net"
-	"net/http"
 	"net/url"
 	"os"
 	"path/filepath"
@@ -33,7 +32,8 @@ type settings struct {
 	token   tokenSource
 	tls     func() (*tls.Config, error)
 	resolve func(ctx context.Context, peer string) ([]string, error)
-	proxy   func(*http.Request) (*url.URL, error)
+	// Reads the variables for proxies.
+	getenv func(name string) string
 }
 
 func newSettings(options ClientOptions) (*settings, error) {
@@ -41,7 +41,7 @@ func newSettings(options ClientOptions) (*settings, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &settings{hasToken: token() != "", token: token, tls: newTLSSource(options), resolve: resolve, proxy: http.ProxyFromEnvironment}
+	s := &settings{hasToken: token() != "", token: token, tls: newTLSSource(options), resolve: resolve, getenv: os.Getenv}
 	urls := splitEndpoints(orVariable(options.Endpoints, "TICKETLOCK_ENDPOINT"))
 	if len(urls) == 0 {
 		urls = []string{"http://127.0.0.1:8476"}

@@ -1,0 +1,169 @@
+//go:build linux
+
+// Goal: the client uses the HTTP proxy that the environment names, and only bypasses an optional one.
+
+package ticketlock
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"sync/atomic"
+	"testing"
+)
+
+// The clients of these tests resolve this name themselves.
+const remoteServer = "locks.test:8476"
+
+// environment returns a getenv for assignments such as "a=1;b=2".
+func environment(assignments string) func(string) string {
+	values := map[string]string{}
+	for _, assignment := range strings.Split(assignments, ";") {
+		name, value, _ := strings.Cut(assignment, "=")
+		values[name] = value
+	}
+	return func(name string) string { return values[name] }
+}
+
+func TestUnusualProxyVariables(t *testing.T) {
+	for assignments, want := range map[string]string{
+		"https_proxy=u:p@b:1":                      "b:1",
+		"https_proxy=https://[::1]:1/":             "[::1]:1",
+		"https_proxy=http://u:1/p@b":               "invalid",
+		"https_proxy=http://u:%zz@b":               "invalid or direct",
+		"http_proxy=socks5://d:1":                  "invalid or direct",
+		"https_proxy=b;no_grpc_proxy=*":            "direct",
+		"https_proxy=b;no_grpc_proxy=x;no_proxy=*": "direct",
+	} {
+		got := "direct"
+		if found := findProxy(remoteServer, environment(assignments)); found != nil {
+			got = orDefault(found.address, "invalid")
+			if found.optional {
+				got += " or direct"
+			}
+		}
+		check(t, assignments+": "+got, assignments+": "+want)
+	}
+}
+
+func TestExceptionsMatchNamesAddressesAndPorts(t *testing.T) {
+	for _, test := range []struct{ authority, matching, others string }{
+		{"a.Locks.test.:1", "* locks.test .LOCKS.test. *.locks.test .a.locks.test a.locks.test:1", "ocks.test locks.test:2 . *. :1 0.0.0.0/0"},
+		{"10.1.2.3:1", "* 10.1.2.3 10.1.2.3:1 10.0.0.0/8", "2.3 10.1.2.3:2 10.1.3.0/24 10.0.0.0/33 ::/0"},
+		{"[fd00::1]:1", "fd00::1 [FD00:0::1] [fd00::1]:1 fd00::/8 [fd00::]/8", "fd00::2 [fd00::1]:2 0.0.0.0/0"},
+		{"xn--bcher-kva.test:1", "bücher.test", "bucher.test"},
+	} {
+		check(t, isException(test.authority, test.others), false)
+		for _, entry := range strings.Fields(test.matching) {
+			if !isException(test.authority, ",other, "+entry) {
+				t.Errorf("%s does not match %s", entry, test.authority)
+			}
+		}
+	}
+	for _, loopback := range []string{"LOCALHOST.:1", "127.1.2.3:1", "[::1]:1"} {
+		check(t, isException(loopback, ""), true)
+	}
+}
+
+// httpProxy leads to one server. The user name of a login selects a fault.
+type httpProxy struct {
+	*httptest.Server
+	requests atomic.Int32
+}
+
+func startHTTPProxy(t *testing.T, server *process) *httpProxy {
+	p := &httpProxy{}
+	p.Server = httptest.NewServer(http.HandlerFunc(func(response http.ResponseWriter, request *http.Request) {
+		p.requests.Add(1)
+		request.Header.Set("Authorization", request.Header.Get("Proxy-Authorization"))
+		user, password, _ := request.BasicAuth()
+		if request.Host != remoteServer || request.UserAgent() != userAgent || password != "s@cret" {
+			response.WriteHeader(http.StatusProxyAuthRequired)
+			return
+		}
+		socket, _, err := response.(http.Hijacker).Hijack()
+		defer must(socket, err).Close()
+		if user == "silent" {
+			_, _ = io.Copy(io.Discard, socket)
+			return
+		}
+		_, _ = fmt.Fprint(socket, "HTTP/1.1 200 OK\r\n\r\n")
+		if user != "broken" {
+			upstream := must(net.Dial("tcp", server.address))
+			go relay(upstream, socket)
+			relay(socket, upstream)
+		}
+	}))
+	t.Cleanup(p.Close)
+	return p
+}
+
+func relay(to, from net.Conn) {
+	_, _ = io.Copy(to, from)
+	_ = to.Close()
+}
+
+// newClient returns a client of remoteServer. Without a direct address, that name is unknown.
+func (p *httpProxy) newClient(t *testing.T, variable, login, directAddress string) *Client {
+	client := newTestClient(t, ClientOptions{Endpoints: remoteServer})
+	client.settings.getenv = environment(fmt.Sprintf("%s=http://%s@%s", variable, login, p.Listener.Addr()))
+	client.settings.resolve = func(_ context.Context, peer string) ([]string, error) {
+		if peer != remoteServer {
+			return []string{peer}, nil
+		} else if directAddress == "" {
+			return nil, fmt.Errorf("%s is unknown", peer)
+		}
+		return []string{directAddress}, nil
+	}
+	return client
+}
+
+func checkError(t *testing.T, err error, want string) {
+	t.Helper()
+	if !strings.Contains(fmt.Sprint(err), want) || strings.Contains(fmt.Sprint(err), "cret") {
+		t.Errorf("got %v, want %s without a secret", err, want)
+	}
+}
+
+func TestOptionalProxyIsBypassed(t *testing.T) {
+	t.Parallel()
+	server := startServer(t)
+	proxy := startHTTPProxy(t, server)
+	for _, test := range []struct{ variable, login, directAddress, want string }{
+		{"http_proxy", "ann:s%40cret", "", "<nil>"},
+		{"http_proxy", "ann:se/cret", server.address, "<nil>"},
+		{"http_proxy", "silent:s%40cret", server.address, "<nil>"},
+		{"http_proxy", "broken:s%40cret", server.address, "<nil>"},
+		{"grpc_proxy", "ann:secret", "", "407; add the server to no_proxy; directly: locks.test:8476 is unknown"},
+		{"grpc_proxy", "ann:se/cret", "", "grpc_proxy: expected http://"},
+	} {
+		test := test
+		t.Run(test.variable+" "+test.login, func(t *testing.T) {
+			t.Parallel()
+			client := proxy.newClient(t, test.variable, test.login, test.directAddress)
+			checkError(t, errorOf(client.Lock(background, "k", LockOptions{Shared: true})), test.want)
+		})
+	}
+}
+
+func TestNextConnectionBeginsWithTheWayThatHasWorked(t *testing.T) {
+	t.Parallel()
+	server := startServer(t)
+	proxy := startHTTPProxy(t, server)
+	client := proxy.newClient(t, "http_proxy", "ann:wrong", server.address)
+	lock := must(client.Lock(background, "k", LockOptions{}))
+	requests := proxy.requests.Load()
+	client.mu.Lock()
+	client.eachConnection(func(conn *connection) { conn.fail(unavailable("broken"), true) })
+	client.mu.Unlock()
+	check(t, lock.Unlock(), nil)
+	check(t, proxy.requests.Load(), requests)
+}
+
+func TestUserAgentHasTheVersionOfTheServer(t *testing.T) {
+	check(t, userAgent, "ticketlock-go/"+strings.Fields(runCommand("--version"))[1])
+}
