@@ -20,6 +20,8 @@ type Client struct {
 	timeout           time.Duration
 	followsPartitions bool
 	closing           *sync.Once
+	// Ends the context of Hooks.Token.
+	cancelHooks context.CancelFunc
 	// Closed when Close has finished its releases.
 	disconnected chan struct{}
 
@@ -34,8 +36,10 @@ func NewClient(options ClientOptions) (*Client, error) {
 	if err := options.complete(); err != nil {
 		return nil, err
 	}
-	settings, err := newSettings(options)
+	ctx, cancelHooks := context.WithCancel(context.Background())
+	settings, err := newSettings(ctx, options)
 	if err != nil {
+		cancelHooks()
 		return nil, err
 	}
 	return &Client{
@@ -44,6 +48,7 @@ func NewClient(options ClientOptions) (*Client, error) {
 		timeout:           options.Timeout,
 		followsPartitions: options.FollowPartitions,
 		closing:           &sync.Once{},
+		cancelHooks:       cancelHooks,
 		disconnected:      make(chan struct{}),
 		routes:            routes{},
 		connections:       map[string][]*connection{},
@@ -108,7 +113,7 @@ func (c *Client) UnlockToken(ctx context.Context, key string, fencingToken uint6
 // in Lock.Err, but does not wait for the work. It returns ErrUnavailable if no server confirms the releases within 5 s. The locks then
 // end with their leases.
 //
-// All goroutines of the client end, except for one in a callback that has not returned.
+// All goroutines of the client end, except for one in a callback or hook that has not returned.
 func (c *Client) Close() error {
 	var err error
 	c.closing.Do(func() {
@@ -125,6 +130,7 @@ func (c *Client) Close() error {
 		}
 		c.eachConnection((*connection).close)
 		c.mu.Unlock()
+		c.cancelHooks()
 		close(c.disconnected)
 		c.running.Wait()
 	})

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
 	pb "ticketlock/v1"
@@ -23,6 +22,10 @@ const (
 	pingInterval = 2500 * time.Millisecond
 	// The minimum time between two reads of the token file.
 	tokenInterval = time.Second
+	// The time for which a connection or a call waits for Hooks.Token. It counts as silence.
+	tokenPatience = 500 * time.Millisecond
+	// The same for the writer and for pings, which must not delay renewals.
+	shortTokenPatience = 10 * time.Millisecond
 )
 
 // shared is the part of a client that all its connections use.
@@ -258,6 +261,10 @@ func (l *link) onResponse(now time.Duration) {
 
 // read connects, and passes the messages of the stream to the session. It returns why the stream has ended.
 func (c *connection) read(l *link) error {
+	token := c.settings.token(l.ctx, tokenPatience)
+	if token.value == "" && token.problem != nil {
+		return token.problem
+	}
 	channel, err := c.dial(l)
 	if err != nil {
 		return err
@@ -268,8 +275,7 @@ func (c *connection) read(l *link) error {
 		_ = channel.Close()
 	})
 	server := pb.NewLockServiceClient(channel)
-	token := c.settings.token()
-	stream, err := server.Session(withToken(l.ctx, token))
+	stream, err := server.Session(c.settings.withHeaders(l.ctx, token))
 	if err != nil {
 		return err
 	}
@@ -277,11 +283,11 @@ func (c *connection) read(l *link) error {
 		l.server = server
 		c.session.onStreamOpened()
 	})
-	c.start(func() { c.write(l, stream, token) })
+	c.start(func() { c.write(l, stream, token.value) })
 	for {
 		message, err := stream.Recv()
 		if err != nil {
-			return err
+			return token.explain(err)
 		}
 		c.update(l, func(now time.Duration) {
 			if !c.session.welcomed {
@@ -305,7 +311,7 @@ func (c *connection) write(l *link, stream pb.LockService_SessionClient, token s
 		runtime.Gosched()
 		if time.Since(tokenRead) >= tokenInterval {
 			tokenRead = time.Now()
-			if c.settings.token() != token {
+			if c.settings.token(l.ctx, shortTokenPatience).value != token {
 				c.update(l, func(time.Duration) { c.fail(unavailable("the token has changed"), true) })
 				return
 			}
@@ -320,11 +326,12 @@ func (c *connection) write(l *link, stream pb.LockService_SessionClient, token s
 }
 
 func (c *connection) invoke(l *link, call *call) {
-	response, cause := call.invoke(withToken(l.ctx, c.settings.token()), l.server)
+	token := c.settings.token(l.ctx, tokenPatience)
+	response, cause := call.invoke(c.settings.withHeaders(l.ctx, token), l.server)
 	c.update(l, func(now time.Duration) {
 		var err *Error
 		if cause != nil {
-			err = fromGRPC(cause)
+			err = fromGRPC(token.explain(cause))
 		}
 		l.onResponse(now)
 		c.session.onUnaryResult(call, response, err, now)
@@ -337,16 +344,10 @@ func (c *connection) invoke(l *link, call *call) {
 
 // ping makes a call, because gRPC for Go sends a ping of HTTP/2 at most every 10 s. An error is a response, too.
 func (c *connection) ping(l *link) {
-	_, _ = l.server.GetServerInfo(withToken(l.ctx, c.settings.token()), &pb.GetServerInfoRequest{})
+	token := c.settings.token(l.ctx, shortTokenPatience)
+	_, _ = l.server.GetServerInfo(c.settings.withHeaders(l.ctx, token), &pb.GetServerInfoRequest{})
 	c.update(l, func(now time.Duration) {
 		l.pinging = false
 		l.onResponse(now)
 	})
-}
-
-func withToken(ctx context.Context, token string) context.Context {
-	if token == "" {
-		return ctx
-	}
-	return metadata.AppendToOutgoingContext(ctx, "authorization", "Bearer "+token)
 }

@@ -189,6 +189,6 @@ func TestClientDoesNotFollowFromTLSToAPlainServer(t *testing.T) {
 
 // Nothing connects here: the settings only read the addresses.
 func TestTokenOnlyFollowsOverTLSOrToLoopback(t *testing.T) {
-	settings := must(newSettings(ClientOptions{Token: "secret"}))
+	settings := must(newSettings(background, ClientOptions{Token: "secret"}))
 	check(t, settings.safeEndpoints("http://a.invalid:1,https://b.invalid:1,127.0.0.1:1,:", false), "https://b.invalid:1,http://127.0.0.1:1")
 }

@@ -51,7 +51,7 @@ func (c *connection) dial(l *link) (*grpc.ClientConn, error) {
 	}
 	target := url.URL{Scheme: "passthrough", Path: "/" + authority}
 	return grpc.NewClient(target.String(), grpc.WithTransportCredentials(security), grpc.WithContextDialer(dialer),
-		grpc.WithUserAgent(userAgent))
+		grpc.WithUserAgent(c.settings.headers().userAgent))
 }
 
 // open connects to HOST:PORT directly, through a proxy, or on the first of both ways that works.

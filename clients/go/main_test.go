@@ -118,6 +118,17 @@ func connect(t *testing.T, flags ...string) (client, other *Client) {
 	return newTestClient(t, options), newTestClient(t, options)
 }
 
+// breakConnections ends the present streams of a client.
+func breakConnections(client *Client) {
+	client.mu.Lock()
+	defer client.mu.Unlock()
+	client.eachConnection(func(conn *connection) {
+		if conn.link != nil {
+			conn.fail(unavailable("broken"), true)
+		}
+	})
+}
+
 // waiter is a request that waits in another goroutine.
 type waiter struct {
 	lock *Lock

@@ -32,6 +32,8 @@ type ClientOptions struct {
 	// FollowPartitions lets the client go to the servers that a WRONG_PARTITION error names, and remember them. It never goes from TLS
 	// to a plain address.
 	FollowPartitions bool
+	// Hooks are a function for the token, a TLS configuration, and further headers. It is a pointer so that options can be compared.
+	Hooks *Hooks `json:"-"`
 }
 
 // Format prints the options without the credentials.

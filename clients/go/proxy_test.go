@@ -157,9 +157,7 @@ func TestNextConnectionBeginsWithTheWayThatHasWorked(t *testing.T) {
 	client := proxy.newClient(t, "http_proxy", "ann:wrong", server.address)
 	lock := must(client.Lock(background, "k", LockOptions{}))
 	requests := proxy.requests.Load()
-	client.mu.Lock()
-	client.eachConnection(func(conn *connection) { conn.fail(unavailable("broken"), true) })
-	client.mu.Unlock()
+	breakConnections(client)
 	check(t, lock.Unlock(), nil)
 	check(t, proxy.requests.Load(), requests)
 }

@@ -14,6 +14,11 @@ import (
 	"regexp"
 	"strings"
 	"sync/atomic"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
 )
 
 var (
@@ -28,20 +33,21 @@ type settings struct {
 	// With commas between them.
 	endpoints string
 	hasToken  bool
-	// Unlike fields, functions show nothing when they are logged. They all can block.
+	// Unlike fields, functions show nothing when they are logged. They can block.
 	token   tokenSource
+	headers func() headers
 	tls     func() (*tls.Config, error)
 	resolve func(ctx context.Context, peer string) ([]string, error)
 	// Reads the variables for proxies.
 	getenv func(name string) string
 }
 
-func newSettings(options ClientOptions) (*settings, error) {
-	token, err := newTokenSource(options.Token, options.TokenFile)
-	if err != nil {
+// newSettings needs a context that ends when the client is closed.
+func newSettings(ctx context.Context, options ClientOptions) (*settings, error) {
+	s := &settings{resolve: resolve, getenv: os.Getenv}
+	if err := s.setCredentials(ctx, options); err != nil {
 		return nil, err
 	}
-	s := &settings{hasToken: token() != "", token: token, tls: newTLSSource(options), resolve: resolve, getenv: os.Getenv}
 	urls := splitEndpoints(orVariable(options.Endpoints, "TICKETLOCK_ENDPOINT"))
 	if len(urls) == 0 {
 		urls = []string{"http://127.0.0.1:8476"}
@@ -62,6 +68,44 @@ func newSettings(options ClientOptions) (*settings, error) {
 	}
 	s.endpoints = strings.Join(endpoints, ",")
 	return s, nil
+}
+
+func (s *settings) setCredentials(ctx context.Context, options ClientOptions) error {
+	var hooks Hooks
+	if options.Hooks != nil {
+		hooks = *options.Hooks
+	}
+	if err := hooks.checkConflicts(options); err != nil {
+		return err
+	}
+	if hooks.Token != nil {
+		function := &tokenFunction{supply: hooks.Token, ctx: ctx, timeout: options.Timeout}
+		s.token = function.get
+		s.hasToken = true
+	} else {
+		read, err := newTokenReader(options.Token, options.TokenFile)
+		if err != nil {
+			return err
+		}
+		s.token = func(context.Context, time.Duration) accessToken { return accessToken{value: read()} }
+		s.hasToken = read() != ""
+	}
+	if hooks.TLS != nil {
+		s.tls = ownTLSSource(hooks.TLS)
+	} else {
+		s.tls = newTLSSource(options)
+	}
+	checked, err := newHeaders(hooks.Headers, s.hasToken)
+	s.headers = func() headers { return checked }
+	return err
+}
+
+// withHeaders returns the context for a call.
+func (s *settings) withHeaders(ctx context.Context, token accessToken) context.Context {
+	if token.value != "" {
+		ctx = metadata.AppendToOutgoingContext(ctx, "authorization", "Bearer "+token.value)
+	}
+	return metadata.AppendToOutgoingContext(ctx, s.headers().pairs...)
 }
 
 func splitEndpoints(list string) []string { return strings.Fields(strings.ReplaceAll(list, ",", " ")) }
@@ -135,10 +179,26 @@ func loadTLS(caFile, certFile, keyFile string) (*tls.Config, error) {
 	return config, nil
 }
 
-// tokenSource returns the current token, which is empty if there is none.
-type tokenSource func() string
+// tokenSource returns the current token. If that takes longer than the patience or the context, it can return the previous one.
+type tokenSource func(ctx context.Context, patience time.Duration) accessToken
 
-func newTokenSource(token, file string) (tokenSource, error) {
+type accessToken struct {
+	// It is empty if there is no token.
+	value string
+	// Why Hooks.Token has not supplied the current token. The value is then the previous one.
+	problem error
+}
+
+// explain makes the refusal of an outdated token a transient error, because the next attempt can have a valid one.
+func (t accessToken) explain(cause error) error {
+	if t.problem == nil || status.Code(cause) != codes.Unauthenticated {
+		return cause
+	}
+	return fmt.Errorf("%w, and the server refuses the previous token", t.problem)
+}
+
+// newTokenReader returns a function for the token of the options or the variables.
+func newTokenReader(token, file string) (func() string, error) {
 	if token == "" && file == "" {
 		token = orVariable("", "TICKETLOCK_TOKEN")
 		file = orVariable("", "TICKETLOCK_TOKEN_FILE")

@@ -4,6 +4,8 @@ package main
 import (
 	"bufio"
 	"context"
+	"crypto/tls"
+	"crypto/x509"
 	"encoding/hex"
 	"errors"
 	"fmt"
@@ -179,13 +181,15 @@ func labels[T interface{ GetMetadata() map[string]string }](tickets []T) string 
 }
 
 func probe(key, endpoints string, settings []string) error {
-	o := ticketlock.ClientOptions{Endpoints: endpoints}
-	fields := map[string]*string{"token": &o.Token, "token_file": &o.TokenFile, "ca": &o.CA, "cert": &o.Cert, "cert_key": &o.CertKey}
+	o := ticketlock.ClientOptions{Endpoints: endpoints, Hooks: &ticketlock.Hooks{Headers: map[string]string{}}}
 	for _, setting := range settings {
-		field, encoded, _ := strings.Cut(setting, "=")
+		name, encoded, _ := strings.Cut(setting, "=")
 		value, _ := hex.DecodeString(encoded)
-		*fields[field] = string(value)
+		if err := applySetting(&o, name, string(value)); err != nil {
+			return err
+		}
 	}
+	log.Printf("%+v %#[1]v", o.Hooks)
 	other, err := ticketlock.NewClient(o)
 	log.Printf("%+v %#[1]v %+v %#[2]v", o, other)
 	if err != nil {
@@ -194,6 +198,28 @@ func probe(key, endpoints string, settings []string) error {
 	defer other.Close()
 	_, err = other.Lock(context.Background(), key, ticketlock.LockOptions{})
 	return err
+}
+
+func applySetting(o *ticketlock.ClientOptions, name, value string) error {
+	switch name {
+	case "token_function":
+		o.Hooks.Token = func(context.Context) (string, error) { return value, nil }
+	case "own_tls":
+		authorities, err := os.ReadFile(value)
+		if err != nil {
+			return err
+		}
+		o.Hooks.TLS = &tls.Config{RootCAs: x509.NewCertPool()}
+		o.Hooks.TLS.RootCAs.AppendCertsFromPEM(authorities)
+	case "header":
+		// The name of a pseudo header begins with a colon.
+		colon := 1 + strings.Index(value[1:], ":")
+		o.Hooks.Headers[value[:colon]] = value[colon+1:]
+	default:
+		fields := map[string]*string{"token": &o.Token, "token_file": &o.TokenFile, "ca": &o.CA, "cert": &o.Cert, "cert_key": &o.CertKey}
+		*fields[name] = value
+	}
+	return nil
 }
 
 // report prints the error, or the event if there is none.

@@ -1,0 +1,99 @@
+package ticketlock
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"regexp"
+	"strings"
+)
+
+// Hooks let a program supply its own credentials and headers. All fields are optional, and NewClient copies them.
+type Hooks struct {
+	// Token returns the current access token. It replaces TICKETLOCK_TOKEN and TICKETLOCK_TOKEN_FILE, and cannot be combined with
+	// ClientOptions.Token or TokenFile.
+	//
+	// The client calls it for each connection, for Get, Renew and UnlockToken, and about once a second while it is busy, but never twice
+	// at the same time. A new token needs a new connection, so return the same one until it is about to expire. While the function fails
+	// or is slow, the client uses the previous token. The context ends after ClientOptions.Timeout, and when the client is closed.
+	Token func(ctx context.Context) (string, error) `json:"-"`
+	// TLS is the configuration for https endpoints. It replaces TICKETLOCK_CA, TICKETLOCK_CERT and TICKETLOCK_CERT_KEY, and cannot be
+	// combined with ClientOptions.CA, Cert or CertKey. The client sets NextProtos, and ServerName if that is empty.
+	TLS *tls.Config `json:"-"`
+	// Headers are sent with all calls, also without TLS. NewClient refuses those that belong to HTTP/2 or gRPC, and "authorization" if
+	// there is a token. A "user-agent" follows that of the client.
+	Headers map[string]string `json:"-"`
+}
+
+// Format prints the hooks without the credentials.
+func (h Hooks) Format(state fmt.State, _ rune) {
+	fmt.Fprintf(state, "{Token:%t TLS:%t Headers:%d}", h.Token != nil, h.TLS != nil, len(h.Headers))
+}
+
+var (
+	// gRPC allows fewer characters than HTTP.
+	headerName = regexp.MustCompile(`^[0-9a-z_.-]+$`)
+	// gRPC would encode the value if the name ends with -bin.
+	reservedHeader = regexp.MustCompile(`^(grpc-.*|.*-bin|content-type|content-length|te|host|` +
+		`connection|keep-alive|proxy-connection|transfer-encoding|upgrade)$`)
+)
+
+// checkConflicts refuses options that a hook would replace.
+func (h Hooks) checkConflicts(options ClientOptions) error {
+	if h.Token != nil && (options.Token != "" || options.TokenFile != "") {
+		return errors.New("Hooks.Token: the function replaces Token and TokenFile; remove them")
+	}
+	if h.TLS != nil && (options.CA != "" || options.Cert != "" || options.CertKey != "") {
+		return errors.New("Hooks.TLS: the configuration replaces CA, Cert and CertKey; remove them")
+	}
+	return nil
+}
+
+// ownTLSSource returns a function with a copy of the program's configuration.
+func ownTLSSource(given *tls.Config) func() (*tls.Config, error) {
+	config := given.Clone()
+	// With the list of an HTTP client, the server could choose HTTP/1.1.
+	config.NextProtos = []string{"h2"}
+	return func() (*tls.Config, error) { return config, nil }
+}
+
+// headers are what each call carries besides the token.
+type headers struct {
+	userAgent string
+	// Names and values in turn.
+	pairs []string
+}
+
+func newHeaders(given map[string]string, hasToken bool) (headers, error) {
+	result := headers{userAgent: userAgent}
+	for name, value := range given {
+		name = strings.ToLower(name)
+		if problem := headerProblem(name, value, hasToken); problem != "" {
+			return headers{}, fmt.Errorf("Hooks.Headers: the header %q %s", name, problem)
+		}
+		// HTTP/2 forbids spaces around a value.
+		value = strings.TrimSpace(value)
+		if name == "user-agent" {
+			result.userAgent += " " + value
+		} else {
+			result.pairs = append(result.pairs, name, value)
+		}
+	}
+	return result, nil
+}
+
+// headerProblem returns "" for a header that can be sent.
+func headerProblem(name, value string, hasToken bool) string {
+	switch {
+	case !headerName.MatchString(name):
+		return "has an invalid name; use letters, digits, '-', '_' and '.'"
+	case reservedHeader.MatchString(name):
+		return "is reserved for HTTP/2 or gRPC; remove it"
+	case name == "authorization" && hasToken:
+		return "carries the token; remove the header or the token"
+	case !printable.MatchString(value):
+		return "has an invalid value; use one line of printable ASCII"
+	}
+	return ""
+}
