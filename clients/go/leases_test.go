@@ -139,6 +139,16 @@ func TestExpiredLockIsAbandonedAfterTheLeaseOfTheServer(t *testing.T) {
 	check(t, unlock.Outcome.Status, pb.OutcomeStatus_OUTCOME_STATUS_LOST)
 }
 
+func TestEndOfMaxHoldDoesNotBlameTheServer(t *testing.T) {
+	for _, isManual := range []bool{true, false} {
+		m := newMachine(t)
+		r := m.request("k", LockOptions{MaxHold: 5 * second, NoAutoRenew: isManual})
+		m.answer(m.onlyCall(), grantEvent(7, 5*second))
+		m.runFor(5 * second)
+		check(t, r.end.Error(), "MAX_HOLD: the lock k has reached the end of MaxHold")
+	}
+}
+
 func TestIdleSessionHasNoDeadline(t *testing.T) {
 	m := newMachine(t)
 	r, call := m.hold("k", LockOptions{})

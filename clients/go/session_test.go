@@ -43,15 +43,21 @@ func reasonOf(err error) string {
 type recorder struct {
 	ticket
 	events []string
+	// The error of onEnded.
+	end error
 }
 
 func (r *recorder) onQueued(WaitStatus)               { r.events = append(r.events, "queued") }
 func (r *recorder) onAnswer(err error)                { r.events = append(r.events, "answer "+reasonOf(err)) }
 func (r *recorder) onContended(uint64)                { r.events = append(r.events, "contended") }
 func (r *recorder) onReleaseRequested(ReleaseRequest) { r.events = append(r.events, "asked") }
-func (r *recorder) onEnded(err error)                 { r.events = append(r.events, "ended "+reasonOf(err)) }
 func (r *recorder) onUnlockOverdue()                  { r.events = append(r.events, "overdue") }
 func (r *recorder) done(_ any, err error)             { r.events = append(r.events, "done "+reasonOf(err)) }
+
+func (r *recorder) onEnded(err error) {
+	r.end = err
+	r.events = append(r.events, "ended "+reasonOf(err))
+}
 
 func (r *recorder) take() string {
 	events := strings.Join(r.events, ", ")

@@ -154,9 +154,10 @@ func (t *ticket) lost(reason, problem string) error {
 	return &Error{Reason: reason, Message: "the lock " + t.key + " " + problem, kind: ErrLockLost}
 }
 
+// expired returns the loss at the end of a lease. At the end of MaxHold, the problem is not the cause.
 func (t *ticket) expired(problem string) error {
 	if t.atMaxHold {
-		return t.lost("MAX_HOLD", problem)
+		return t.lost("MAX_HOLD", "has reached the end of MaxHold")
 	}
 	return t.lost("EXPIRED", problem)
 }
