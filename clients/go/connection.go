@@ -66,19 +66,21 @@ type connection struct {
 	retryAt time.Duration
 }
 
-// link is one socket with one stream of the session.
+// link is one socket with one stream of the session. Unary calls share that socket if they can.
 type link struct {
 	endpoint string
 	// The proxy of the way that is being tried or used, or nil.
 	proxy *proxy
 	// Why the other way has failed, if there are two.
-	firstFailure error
-	// Its end closes the socket, and ends all goroutines of the link.
+	firstFailure      error
+	peer              peer
+	hasSeveralSockets bool
+	// Its end closes the sockets, and ends all goroutines of the link.
 	ctx    context.Context
 	cancel context.CancelFunc
 	// Tells the writer that the session has a message.
 	hasMessage chan struct{}
-	// Set when the stream is open.
+	// For unary calls. Set when the stream is open.
 	server pb.LockServiceClient
 	// The run time since which the server has owed a response, or never.
 	silentSince time.Duration
@@ -214,13 +216,19 @@ func (c *connection) onStreamEnd(cause error) {
 
 // explain adds what the link knows to an error of the network.
 func (l *link) explain(err *Error) *Error {
-	if err.Reason != noReason || l.firstFailure == nil {
+	if err.Reason != noReason {
 		return err
 	}
-	if l.proxy == nil {
-		return unavailable(fmt.Sprintf("%v; directly: %s", l.firstFailure, err.Message))
+	err = err.copy()
+	if goAway := l.peer.goAway.Load(); goAway != nil {
+		err.Message += ", after " + *goAway
 	}
-	return unavailable(fmt.Sprintf("%s; directly: %v", err.Message, l.firstFailure))
+	if l.firstFailure != nil && l.proxy == nil {
+		err.Message = fmt.Sprintf("%v; directly: %s", l.firstFailure, err.Message)
+	} else if l.firstFailure != nil {
+		err.Message = fmt.Sprintf("%s; directly: %v", err.Message, l.firstFailure)
+	}
+	return err
 }
 
 // keepWay lets the next connection begin with the way on which a server has responded.
@@ -265,19 +273,23 @@ func (c *connection) read(l *link) error {
 	if token.value == "" && token.problem != nil {
 		return token.problem
 	}
-	channel, err := c.dial(l)
+	route, socket, err := c.dial(l)
 	if err != nil {
 		return err
 	}
-	c.start(func() {
-		<-l.ctx.Done()
-		// The only error is that of a second call.
-		_ = channel.Close()
-	})
-	server := pb.NewLockServiceClient(channel)
+	server, err := c.newChannel(l, route, socket)
+	if err != nil {
+		return err
+	}
 	stream, err := server.Session(c.settings.withHeaders(l.ctx, token))
 	if err != nil {
 		return err
+	}
+	// gRPC has waited for the settings of the peer. If the session occupies the only stream, other calls need a socket of their own.
+	if l.peer.allowsOneStream.Load() {
+		if server, err = c.newChannel(l, route, nil); err != nil {
+			return err
+		}
 	}
 	c.update(l, func(time.Duration) {
 		l.server = server
@@ -331,12 +343,12 @@ func (c *connection) invoke(l *link, call *call) {
 	c.update(l, func(now time.Duration) {
 		var err *Error
 		if cause != nil {
-			err = fromGRPC(token.explain(cause))
+			err = l.explain(fromGRPC(token.explain(cause)))
 		}
-		l.onResponse(now)
+		c.onUnaryResponse(l, now)
 		c.session.onUnaryResult(call, response, err, now)
-		// After GOAWAY, the stream continues, but further calls need a new connection.
-		if status.Code(cause) == codes.Unavailable && err.Reason == noReason {
+		// The channel may be unable to connect. Replacing it has to wait for the other calls, whose responses would be lost.
+		if status.Code(cause) == codes.Unavailable && err.Reason == noReason && len(c.session.outbox.unaryInFlight) == 0 {
 			c.fail(err, true)
 		}
 	})
@@ -348,6 +360,13 @@ func (c *connection) ping(l *link) {
 	_, _ = l.server.GetServerInfo(c.settings.withHeaders(l.ctx, token), &pb.GetServerInfoRequest{})
 	c.update(l, func(now time.Duration) {
 		l.pinging = false
-		l.onResponse(now)
+		c.onUnaryResponse(l, now)
 	})
+}
+
+// onUnaryResponse ends the silence, unless a response on another socket could hide that the one of the session is dead.
+func (c *connection) onUnaryResponse(l *link, now time.Duration) {
+	if !l.hasSeveralSockets || !c.session.expectsMessage() {
+		l.onResponse(now)
+	}
 }

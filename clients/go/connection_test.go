@@ -125,12 +125,16 @@ func TestCallsEndWithTheirContextOrTheTimeout(t *testing.T) {
 	check(t, lock.IsHeld(), true)
 }
 
-var etcdCount atomic.Int32
+var addressCount atomic.Int32
+
+// ownLoopbackAddress returns an address that nothing else uses, so its ports are free.
+func ownLoopbackAddress() string {
+	return fmt.Sprintf("127.%d.%d.%d", 1+os.Getpid()/256%254, os.Getpid()%256, addressCount.Add(1)%250+1)
+}
 
 // startPartitions returns the server of the default partition, which has the flags, the one that owns "orders/", and their store.
 func startPartitions(t *testing.T, flags ...string) (first, orders *process, store string) {
-	// A loopback address of its own has free ports.
-	host := fmt.Sprintf("127.%d.%d.%d", 1+os.Getpid()/256%254, os.Getpid()%256, etcdCount.Add(1)%250+1)
+	host := ownLoopbackAddress()
 	clients := "http://" + host + ":12379"
 	peers := "http://" + host + ":12380"
 	store = "etcd://" + host + ":12379"

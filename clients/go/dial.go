@@ -16,6 +16,8 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
+
+	pb "ticketlock/v1"
 )
 
 const (
@@ -26,38 +28,110 @@ const (
 	userAgent     = "ticketlock-go/0.3.0"
 )
 
-// dial returns a channel with one socket. If gRPC opened the sockets itself, it would always choose the first address that accepts
-// one, even if the server there hangs.
-func (c *connection) dial(l *link) (*grpc.ClientConn, error) {
+// dial opens the socket for the session. If gRPC did that itself, it would always choose the first address that accepts one, even if
+// the server there hangs.
+func (c *connection) dial(l *link) (*route, net.Conn, error) {
 	scheme, authority, _ := strings.Cut(l.endpoint, "://")
 	security := insecure.NewCredentials()
 	if scheme == "https" {
 		config, err := c.settings.tls()
 		if err != nil {
-			return nil, err
+			return nil, nil, err
 		}
 		security = credentials.NewTLS(config)
 	}
 	socket, err := c.open(l, authority)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
+	return &route{
+		authority: authority,
+		address:   socket.RemoteAddr().String(),
+		security:  watchedSecurity{TransportCredentials: security, peer: &l.peer},
+	}, socket, nil
+}
+
+// route leads further sockets of a link to the same place as its first one.
+type route struct {
+	// HOST:PORT of the endpoint, and IP:PORT of the server or its HTTP proxy.
+	authority, address string
+	security           credentials.TransportCredentials
+}
+
+// newChannel returns a stub whose channel is closed when the link ends. It begins with the socket, unless that is nil. After GOAWAY,
+// gRPC lets the open calls finish, and asks for another socket for the new ones.
+func (c *connection) newChannel(l *link, to *route, socket net.Conn) (pb.LockServiceClient, error) {
 	var used atomic.Bool
-	dialer := func(context.Context, string) (net.Conn, error) {
-		if used.Swap(true) {
-			return nil, errors.New(authority + " closes the connection")
+	dialer := func(ctx context.Context, _ string) (net.Conn, error) {
+		if socket == nil || used.Swap(true) {
+			return c.openAnother(ctx, l, to)
 		}
 		return socket, nil
 	}
-	target := url.URL{Scheme: "passthrough", Path: "/" + authority}
-	return grpc.NewClient(target.String(), grpc.WithTransportCredentials(security), grpc.WithContextDialer(dialer),
+	target := url.URL{Scheme: "passthrough", Path: "/" + to.authority}
+	channel, err := grpc.NewClient(target.String(), grpc.WithTransportCredentials(to.security), grpc.WithContextDialer(dialer),
 		grpc.WithUserAgent(c.settings.headers().userAgent))
+	if err != nil {
+		return nil, err
+	}
+	c.start(func() {
+		<-l.ctx.Done()
+		// The only error is that of a second call.
+		_ = channel.Close()
+	})
+	return pb.NewLockServiceClient(channel), nil
+}
+
+// openAnother opens a socket for unary calls. The session itself only gets another one with a new link, which can choose another server.
+func (c *connection) openAnother(ctx context.Context, l *link, to *route) (net.Conn, error) {
+	var via *proxy
+	welcomed := false
+	c.update(l, func(time.Duration) {
+		via = l.proxy
+		welcomed = c.session.welcomed
+		l.hasSeveralSockets = true
+	})
+	if !welcomed {
+		return nil, errors.New(to.authority + " closes the connection")
+	}
+	var dialer net.Dialer
+	socket, err := dialer.DialContext(ctx, "tcp", to.address)
+	if err != nil {
+		return nil, err
+	}
+	socket = l.adopt(socket)
+	if via == nil {
+		return socket, nil
+	}
+	return openTunnel(ctx, socket, via, to.authority)
+}
+
+// adopt returns a socket that is also closed when the link ends. Closing only the channel could wait for a server that does not read.
+func (l *link) adopt(socket net.Conn) net.Conn {
+	ctx, cancel := context.WithCancel(l.ctx)
+	go func() {
+		<-ctx.Done()
+		_ = socket.Close()
+	}()
+	return &adoptedSocket{Conn: socket, release: cancel}
+}
+
+type adoptedSocket struct {
+	net.Conn
+	// Ends the goroutine of adopt. A link can outlive any number of sockets.
+	release context.CancelFunc
+}
+
+func (s *adoptedSocket) Close() error {
+	defer s.release()
+	return s.Conn.Close()
 }
 
 // open connects to HOST:PORT directly, through a proxy, or on the first of both ways that works.
 func (c *connection) open(l *link, authority string) (net.Conn, error) {
 	configured := findProxy(authority, c.settings.getenv)
 	if configured == nil || !configured.optional {
+		c.update(l, func(time.Duration) { l.proxy = configured })
 		return c.openWay(l.ctx, l, configured, authority)
 	}
 	ways := []*proxy{configured, nil}

@@ -90,6 +90,11 @@ func (s *session) expectsResponse() bool {
 	return !s.welcomed || s.outbox.expectsResponse() || s.heartbeatSent != never
 }
 
+// expectsMessage is like expectsResponse, but ignores unary calls.
+func (s *session) expectsMessage() bool {
+	return !s.welcomed || len(s.outbox.inFlight) > 0 || s.heartbeatSent != never
+}
+
 // waitStart returns the run time for a wait that begins now. The next tick also adds time that has already passed.
 func (s *session) waitStart() time.Duration { return s.runTime + tickMax }
 
