@@ -1,6 +1,7 @@
 package ticketlock
 
 import (
+	"bytes"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -150,7 +151,7 @@ func newTLSSource(options ClientOptions) func() (*tls.Config, error) {
 func loadTLS(caFile, certFile, keyFile string) (*tls.Config, error) {
 	config := &tls.Config{}
 	if caFile != "" {
-		content, err := readFile(caFile, "CA (TICKETLOCK_CA)")
+		content, err := readPEM(caFile, "CA (TICKETLOCK_CA)")
 		if err != nil {
 			return nil, err
 		}
@@ -163,11 +164,11 @@ func loadTLS(caFile, certFile, keyFile string) (*tls.Config, error) {
 		return config, nil
 	}
 	const setting = "Cert and CertKey (TICKETLOCK_CERT, TICKETLOCK_CERT_KEY)"
-	cert, err := readFile(certFile, setting)
+	cert, err := readPEM(certFile, setting)
 	if err != nil {
 		return nil, err
 	}
-	key, err := readFile(keyFile, setting)
+	key, err := readPEM(keyFile, setting)
 	if err != nil {
 		return nil, err
 	}
@@ -240,6 +241,12 @@ func cleanToken(text, setting string) (string, error) {
 		return "", errors.New(setting + ": the token has several lines or invalid characters; use the output of `ticketlock new-token`")
 	}
 	return token, nil
+}
+
+// readPEM removes the byte order mark that some editors add, because it would hide the first block.
+func readPEM(file, setting string) ([]byte, error) {
+	content, err := readFile(file, setting)
+	return bytes.TrimPrefix(content, []byte("\ufeff")), err
 }
 
 func readFile(file, setting string) ([]byte, error) {
