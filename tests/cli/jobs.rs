@@ -136,11 +136,16 @@ fn the_history_selects_entries_and_names_its_gaps() {
 }
 
 #[test]
-fn max_hold_counts_as_a_loss() {
+fn max_hold_counts_as_a_loss_and_as_a_failure() {
     let server = ServerProcess::start();
     check(&server, "lock job --max-hold 200ms sleep 600", 76);
     assert_eq!(metric(&server, r#"ticketlock_losses_total{reason="max_hold"}"#), 1.0);
-    assert!(check(&server, "history job --failed", 0).contains("MAX_HOLD"));
+    assert!(check(&server, "history job --failed", 0).contains("reason=MAX_HOLD outcome=FAILURE"));
+    let history = server.run(&["history", "job", "-o", "json"]);
+    let run: Value = serde_json::from_slice(&history.stdout).expect("JSON");
+    assert_eq!(run["event"], "expired");
+    assert_eq!(run["reason"], "MAX_HOLD");
+    assert_eq!(run["outcome"]["status"], "FAILURE");
 }
 
 #[test]

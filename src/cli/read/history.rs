@@ -4,14 +4,14 @@ use std::io::Write as _;
 use std::process::ExitCode;
 
 use serde_json::{Value, json};
-use ticketlock_client::{Error, History, HistoryQuery, PastEvent};
+use ticketlock_client::{Error, EventEnd, History, HistoryQuery, LostReason, Outcome, PastEvent};
 
-use super::watch::{changed_json, end_fields};
+use super::watch::{changed_json, end_fields, outcome_fields};
 use crate::cli::args::HistoryArgs;
 use crate::cli::client::connect_without_owner;
 use crate::cli::output::{
-    DetailedRow, Format, print_json, print_message, print_scope, printable, short_duration, table_with_details,
-    time_text, with_field,
+    DetailedRow, Format, outcome_json, print_json, print_message, print_scope, printable, short_duration,
+    table_with_details, time_text, with_field,
 };
 
 /// Prints the latest holds and waits that have ended, the latest first.
@@ -91,6 +91,15 @@ fn print_gaps(history: &History, args: &HistoryArgs) {
     }
 }
 
+/// Returns the outcome of a run that has reached its `max_hold`. The server only records the loss, but the job has also failed.
+fn outcome_at_max_hold(past: &PastEvent) -> Option<Outcome> {
+    let has_reached_max = past.event.end == Some(EventEnd::Lost(LostReason::MaxHold));
+    if past.run.is_none() || !has_reached_max {
+        return None;
+    }
+    Some(Outcome::failure(LostReason::MaxHold.to_string()))
+}
+
 fn json_line(past: &PastEvent) -> Value {
     let mut object = changed_json(&past.event);
     if let Some(fields) = object.as_object_mut() {
@@ -100,6 +109,9 @@ fn json_line(past: &PastEvent) -> Value {
         let run = past.run.as_ref();
         let run = run.map(|run| json!({ "once": run.once, "sequence": run.sequence }));
         fields.insert("run".to_owned(), json!(run));
+        if let Some(outcome) = outcome_at_max_hold(past) {
+            fields.insert("outcome".to_owned(), outcome_json(&outcome));
+        }
     }
     object
 }
@@ -109,6 +121,9 @@ fn row(past: &PastEvent) -> DetailedRow {
     let mut details = Vec::new();
     if let Some(end) = &event.end {
         details.extend(end_fields(end));
+    }
+    if let Some(outcome) = outcome_at_max_hold(past) {
+        details.extend(outcome_fields(&outcome));
     }
     if let Some(run) = &past.run {
         if let Some(id) = &run.once {

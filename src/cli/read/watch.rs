@@ -5,7 +5,8 @@ use std::time::{Duration, SystemTime};
 
 use serde_json::{Value, json};
 use ticketlock_client::{
-    Client, Error, EventEnd, LockEvent, LockInfo, LostReason, Mode, Obstacle, OutcomeStatus, WatchChange, WatchEvent,
+    Client, Error, EventEnd, LockEvent, LockInfo, LostReason, Mode, Obstacle, Outcome, OutcomeStatus, WatchChange,
+    WatchEvent,
 };
 use tokio::time::{sleep, timeout};
 
@@ -123,13 +124,8 @@ fn change_fields(event: &LockEvent) -> Vec<String> {
 /// Formats the reason why a hold or a wait ended, and the operator who ended it.
 pub fn end_fields(end: &EventEnd) -> Vec<String> {
     let mut fields = Vec::new();
-    if let EventEnd::Released(outcome) = end
-        && outcome.status != OutcomeStatus::Unspecified
-    {
-        fields.push(pair("outcome", outcome.status.as_str()));
-        if !outcome.note.is_empty() {
-            fields.push(pair("note", &outcome.note));
-        }
+    if let EventEnd::Released(outcome) = end {
+        fields.extend(outcome_fields(outcome));
     }
     if let Some(reason) = end_reason(end) {
         fields.push(pair("reason", reason));
@@ -137,6 +133,18 @@ pub fn end_fields(end: &EventEnd) -> Vec<String> {
     if let Some((by, message)) = operator_and_message(end) {
         fields.push(pair("by", by));
         fields.push(pair("message", message));
+    }
+    fields
+}
+
+/// Formats the result of a holder's work, if it has one.
+pub fn outcome_fields(outcome: &Outcome) -> Vec<String> {
+    if outcome.status == OutcomeStatus::Unspecified {
+        return Vec::new();
+    }
+    let mut fields = vec![pair("outcome", outcome.status.as_str())];
+    if !outcome.note.is_empty() {
+        fields.push(pair("note", &outcome.note));
     }
     fields
 }
