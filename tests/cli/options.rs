@@ -193,6 +193,16 @@ fn a_command_ends_after_max_hold() {
     );
 }
 
+/// The client subtracts 2 % from the lease, which includes the long grace period. So the supervisor acts before the limit.
+#[test]
+fn max_hold_is_named_if_the_supervisor_acts_first() {
+    let server = ServerProcess::start();
+    let ended = server.run(&["lock", "k", "--max-hold=3s", "--grace=2m", "--ttl=10m", "sleep", "1000"]);
+    assert_eq!(exit_code(&ended), 76);
+    let messages = text(&ended.stderr);
+    assert!(messages.contains("its maximum hold time was reached"), "{messages}");
+}
+
 /// `--lock-delay` also applies if the command was ended by its own time limit.
 #[test]
 fn max_hold_is_followed_by_the_lock_delay() {

@@ -11,7 +11,7 @@ use test_support::proxy::{Link, start_proxy};
 use test_support::server::{TestServer, connect as client, serve, start_file_server, start_server_over};
 use ticketlock::ServerConfig;
 use ticketlock::store::MemoryStore;
-use ticketlock_client::{Client, Error, LockEventKind, OnDisconnect, Outcome, Unlocked};
+use ticketlock_client::{Client, Error, LockEventKind, LostReason, OnDisconnect, Outcome, Unlocked};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
@@ -312,4 +312,15 @@ async fn a_short_pause_closes_no_connection() {
         guard.unlock(Outcome::default()).await.expect("answered"),
         Unlocked::Unlocked
     );
+}
+
+/// The first lease already lasts until the end of `max_hold`, so the missing renewals are not the reason of the loss.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_end_of_max_hold_is_named_without_a_server() {
+    let (proxy, link) = start_proxy(serve().await).await;
+    let client = client(proxy, "me").await;
+    let lock = client.lock("k").max_hold(Duration::from_secs(4));
+    let guard = lock.await.expect("granted");
+    link.send_replace(Link::NoResponses);
+    assert_eq!(guard.lost().await, LostReason::MaxHold);
 }

@@ -70,3 +70,16 @@ async fn the_end_of_max_hold_is_named() {
         assert_eq!(guard.lost().await, LostReason::MaxHold, "{plain_streams} {ttl_seconds}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_end_of_max_hold_is_named_if_an_operator_would_take_the_lock_later() {
+    for plain_streams in [false, true] {
+        let client = client_with_own_server(plain_streams).await;
+        let lock = client.lock("k").max_hold(Duration::from_secs(20));
+        let guard = lock.await.expect("granted");
+        let within = Duration::from_secs(60);
+        let asking = client.revoke("k", guard.fencing_token(), "maintenance", "ops", within);
+        asking.await.expect("answered");
+        assert_eq!(guard.lost().await, LostReason::MaxHold, "{plain_streams}");
+    }
+}

@@ -133,9 +133,7 @@ impl<C: LockObserver> SessionState<C> {
                 continue;
             }
             entry.has_expired = true;
-            let is_max_hold =
-                entry.is_last_lease && entry.options.max_hold.is_some() && entry.status.release_request.is_none();
-            let reason = if is_max_hold {
+            let reason = if ends_with_max_hold(entry) {
                 LostReason::MaxHold
             } else {
                 LostReason::Unconfirmed
@@ -190,6 +188,15 @@ impl<C: LockObserver> SessionState<C> {
             self.report_refusal(id, error.clone());
         }
     }
+}
+
+/// Returns true if the current lease lasts until the end of `max_hold`, so that no renewal could extend it.
+fn ends_with_max_hold<C>(entry: &LockEntry<C>) -> bool {
+    let Some(max_hold_end) = entry.max_hold_end else {
+        return false;
+    };
+    let is_revoked_before = entry.revoke_at.is_some_and(|revoke_at| revoke_at < max_hold_end);
+    entry.is_last_lease && !is_revoked_before
 }
 
 /// Sets `minimum` to `value`, unless it already contains a smaller one.

@@ -124,6 +124,7 @@ impl<C: LockObserver> SessionState<C> {
                         message: wire.reason,
                         within: wire.time_left.map(convert::duration).unwrap_or_default(),
                     };
+                    entry.revoke_at = Some(now.saturating_add(request.within));
                     entry.update_status(|status| status.release_request = Some(request));
                 }
             }
@@ -232,11 +233,11 @@ impl<C: LockObserver> SessionState<C> {
         if entry.is_unlocking {
             return;
         }
-        entry.is_last_lease = wire
-            .max_hold_left
-            .is_some_and(|left| convert::duration(left) <= ttl.min(ack_timeout));
         entry.give_up_at = entry.give_up_at.max(Some(now + ttl));
         let guaranteed = if is_immediate { ttl } else { ttl.min(ack_timeout) };
+        let max_hold_left = wire.max_hold_left.map(convert::duration);
+        entry.is_last_lease = max_hold_left.is_some_and(|left| left <= guaranteed);
+        entry.max_hold_end = max_hold_left.map(|left| now.saturating_add(left));
         Self::extend_lease(entry, sent, guaranteed);
         if entry.is_unanswered {
             entry.grant = Some(Grant::new(wire, ttl));

@@ -148,6 +148,10 @@ pub(super) struct LockEntry<C> {
     pub give_up_at: Option<Duration>,
     /// The server has shortened the lease, because it cannot be renewed beyond its end.
     pub is_last_lease: bool,
+    /// The end of `max_hold` on the client's clock, counted from the arrival of the grant.
+    pub max_hold_end: Option<Duration>,
+    /// The time at which an operator takes the lock away, on the client's clock.
+    pub revoke_at: Option<Duration>,
     /// Only `renew` calls extend the lease, not heartbeats.
     pub needs_renew_calls: bool,
     /// The time of the next `renew` call.
@@ -494,6 +498,8 @@ impl<C: LockObserver> LockEntry<C> {
             needs_renew_calls: is_plain || options.on_disconnect == Some(OnDisconnect::Lease),
             give_up_at: None,
             is_last_lease: false,
+            max_hold_end: None,
+            revoke_at: None,
             options,
             status: LockStatus::default(),
             observer,

@@ -361,8 +361,9 @@ async fn wait_for_command(
             event = command.next_event() => match event {
                 CommandEvent::Expiring => {
                     if lost_reason.is_none() {
-                        report_loss(args, &LostReason::Unconfirmed);
-                        lost_reason = Some(LostReason::Unconfirmed);
+                        let reason = reason_of_expiry(args, guard, started);
+                        report_loss(args, &reason);
+                        lost_reason = Some(reason);
                     }
                 }
                 CommandEvent::Ended(code) => return CommandEnd { code: Some(code), lost_reason },
@@ -398,6 +399,18 @@ async fn wait_for_command(
             Ok(()) = new_connections.changed(), if !has_new_connection => has_new_connection = true,
             () = sleep(update_every) => {}
         }
+    }
+}
+
+/// Returns why the lease is about to end. The supervisor can notice the end of `--max-hold` before the timer of this process, because
+/// the server counts from the grant, and this process from `started`.
+fn reason_of_expiry(args: &LockArgs, guard: &Guard, started: Duration) -> LostReason {
+    let lease_end = BootClock.now() + guard.promised_for();
+    let longest_run = lease_end - started + KILL_MARGIN;
+    if args.max_hold.is_some_and(|max_hold| max_hold <= longest_run) {
+        LostReason::MaxHold
+    } else {
+        LostReason::Unconfirmed
     }
 }
 
