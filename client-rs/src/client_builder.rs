@@ -19,6 +19,7 @@ use crate::clock::BootClock;
 use crate::connector::TransportOptions;
 use crate::platform::{Clock, Dial, OsRandom, RESOLVE, Random, Resolve};
 use crate::pool::Pool;
+use crate::proxy::ProxySettings;
 use crate::runtime::Background;
 use crate::session::Session;
 use crate::tls::ClientTls;
@@ -70,6 +71,8 @@ impl Default for ClientBuilder {
                 tls: ClientTls::default(),
                 token: None,
                 resolve: Some(RESOLVE),
+                proxy: None,
+                user_agent: concat!("ticketlock-rust/", env!("CARGO_PKG_VERSION")),
             },
             call_timeout: Duration::from_secs(5),
             clock: Arc::new(BootClock),
@@ -185,6 +188,22 @@ impl ClientBuilder {
     #[must_use]
     pub fn follow_partitions(mut self, follow: bool) -> Self {
         self.follows_partitions = follow;
+        self
+    }
+
+    /// Uses the proxy that the environment names, but no other variables. The command `ticketlock` reads those itself.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn proxy_from_environment(mut self) -> Self {
+        self.transport.proxy = ProxySettings::from_environment();
+        self
+    }
+
+    /// Replaces the name and the version with which the client introduces itself.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn user_agent(mut self, user_agent: &'static str) -> Self {
+        self.transport.user_agent = user_agent;
         self
     }
 

@@ -18,6 +18,7 @@ use tonic::transport::{Channel, Endpoint, Uri};
 
 use crate::error::Error;
 use crate::platform::{Dial, Io, Resolve};
+use crate::proxy::{ProxyRoute, ProxySettings};
 use crate::tls::ClientTls;
 use crate::token::ClientToken;
 
@@ -27,7 +28,7 @@ const WINDOW_BYTES: u32 = 8 * 1024 * 1024;
 pub(crate) const HTTPS: &str = "https://";
 
 /// Timeouts and keepalive settings of the connections.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(crate) struct TransportOptions {
     /// A connection that is silent for this long is pinged.
     pub keepalive_interval: Duration,
@@ -42,14 +43,20 @@ pub(crate) struct TransportOptions {
     pub token: Option<Arc<ClientToken>>,
     /// `None` leaves host names to the function that opens connections.
     pub resolve: Option<Resolve>,
+    pub proxy: Option<Arc<ProxySettings>>,
+    /// Sent with all calls, and to the proxy.
+    pub user_agent: &'static str,
 }
 
 impl TransportOptions {
     /// Returns the connector for an endpoint.
-    fn connector(&self, url: &str, dial: Option<&Dial>) -> Connector {
+    fn connector(&self, url: &str, uri: &Uri, dial: Option<&Dial>) -> Connector {
         let default = || -> Dial { Arc::new(|host, port| Box::pin(connect_tcp(host, port))) };
+        let host = uri.host().unwrap_or_default();
+        let port = uri.port_u16().unwrap_or_default();
         Connector {
             dial: dial.cloned().unwrap_or_else(default),
+            proxy_route: ProxyRoute::new(host, port, self),
             tls: url.starts_with(HTTPS).then(|| self.tls.clone()),
             address: None,
             closing: Arc::new(watch::Sender::new(())),
@@ -71,6 +78,7 @@ impl KnownServer {
     pub(crate) async fn for_each_address(&self, resolve: Option<Resolve>) -> Vec<Self> {
         let host = self.endpoint.uri().host().unwrap_or_default().trim_matches(['[', ']']);
         let mut addresses = match resolve {
+            _ if self.begins_with_proxy() => Vec::new(),
             Some(resolve) if host.parse::<IpAddr>().is_err() => resolve(host.to_owned()).await,
             _ => Vec::new(),
         };
@@ -89,6 +97,12 @@ impl KnownServer {
             .into_iter()
             .map(|address| with_address(Some(address)))
             .collect()
+    }
+
+    /// Returns true if the next connection is first tried through a proxy, which resolves the host name itself.
+    pub(crate) fn begins_with_proxy(&self) -> bool {
+        let route = self.connector.proxy_route.as_ref();
+        route.is_some_and(|route| !route.prefers_direct())
     }
 
     /// The address in use, if the host name has several.
@@ -157,7 +171,10 @@ pub(crate) fn server(url: &str, transport: &TransportOptions, dial: Option<&Dial
         let text = format!("endpoint {shown:?}: the token would be sent without encryption; use https");
         return Err(Error::Argument(text));
     }
+    let connector = transport.connector(url, uri, dial);
     let endpoint = endpoint
+        .user_agent(transport.user_agent)
+        .map_err(|error| Error::Argument(error.to_string()))?
         .connect_timeout(transport.connect_timeout)
         .http2_keep_alive_interval(transport.keepalive_interval)
         .keep_alive_timeout(transport.keepalive_timeout)
@@ -169,7 +186,7 @@ pub(crate) fn server(url: &str, transport: &TransportOptions, dial: Option<&Dial
     Ok(KnownServer {
         url: if may_contain_secrets { shown } else { url.to_owned() },
         endpoint,
-        connector: transport.connector(url, dial),
+        connector,
     })
 }
 
@@ -194,6 +211,8 @@ async fn connect_tcp(host: String, port: u16) -> io::Result<Box<dyn Io>> {
 #[derive(Clone)]
 pub(crate) struct Connector {
     dial: Dial,
+    /// Set if a proxy applies to the endpoint.
+    proxy_route: Option<Arc<ProxyRoute>>,
     tls: Option<ClientTls>,
     /// Set if the host name has several addresses: the one to which all connections go.
     address: Option<IpAddr>,
@@ -218,12 +237,17 @@ impl Service<Uri> for Connector {
             None => host.clone(),
         };
         let port = uri.port_u16().unwrap_or(80);
-        let dialed = (self.dial)(address, port);
+        let dial = Arc::clone(&self.dial);
+        let proxy_route = self.proxy_route.clone();
         let tls = self.tls.clone();
         let mut closing = self.closing.subscribe();
         Box::pin(async move {
+            let dialed = match proxy_route {
+                Some(route) => route.connect(&dial, &address).await?,
+                None => dial(address, port).await?,
+            };
             let io = Box::new(ClosableIo {
-                io: dialed.await?,
+                io: dialed,
                 closed: Box::pin(async move { drop(closing.changed().await) }.fuse()),
             });
             let io = match tls {

@@ -42,11 +42,19 @@ impl Problem {
 
 /// Asks the addresses of an endpoint until one belongs to the active server. Otherwise, returns the answer of a standby.
 pub(crate) async fn probe(server: &KnownServer, transport: &TransportOptions) -> Result<Answer, Problem> {
+    let mut is_unresolved = server.begins_with_proxy();
     let mut unasked = server.for_each_address(transport.resolve).await.into_iter();
     let mut probes = FuturesUnordered::new();
     let mut standby = None;
     let mut problems: Vec<Problem> = Vec::new();
     loop {
+        if is_unresolved && !server.begins_with_proxy() {
+            // The direct way has worked, but may have led to a standby, or to a server that hangs.
+            is_unresolved = false;
+            let mut addresses = server.for_each_address(transport.resolve).await;
+            addresses.retain(|server| server.address().is_some());
+            unasked = addresses.into_iter();
+        }
         if let Some(server) = unasked.next() {
             probes.push(probe_address(server, transport));
         }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use ticketlock_client::{Client, ClientBuilder, Error};
 
-use super::args::connection::{ConnectionArgs, ServerArgs};
+use super::args::connection::{ConnectionArgs, ServerArgs, builder_for};
 
 /// Pause before the next attempt to reconnect to a server.
 pub const RETRY_PAUSE: Duration = Duration::from_millis(500);
@@ -22,12 +22,12 @@ pub fn client_builder(connection: &ConnectionArgs) -> Result<ClientBuilder, Erro
 /// Returns a builder for commands that only need the socket for operators. It ignores the token, which could be invalid.
 pub fn operator_builder(connection: &ConnectionArgs) -> ClientBuilder {
     let owner = connection.owner.clone().unwrap_or_else(default_owner);
-    let builder = Client::builder().endpoints(connection.server.endpoint.iter().cloned());
+    let builder = builder_for(&connection.server.endpoint);
     connection.server.credentials.apply_tls(builder).owner(owner)
 }
 
 pub fn builder_without_owner(server: &ServerArgs) -> Result<ClientBuilder, Error> {
-    let builder = Client::builder().endpoints(server.endpoint.iter().cloned());
+    let builder = builder_for(&server.endpoint);
     server.credentials.apply(builder)
 }
 

@@ -11,6 +11,7 @@ mod lock;
 mod logs;
 mod options;
 mod pools;
+mod proxies;
 mod restart;
 mod revoke;
 mod store;

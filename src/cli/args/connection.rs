@@ -3,12 +3,20 @@
 use std::path::PathBuf;
 
 use clap::builder::{StringValueParser, TypedValueParser as _};
-use ticketlock_client::{ClientBuilder, ClientTls, Error};
+use ticketlock_client::{Client, ClientBuilder, ClientTls, Error};
 
 /// The default address of `ticketlock serve`.
 pub const DEFAULT_ENDPOINT: &str = "http://127.0.0.1:8476";
 /// The settings of all commands on this host that use a server. Jobs of cron have no environment variables.
 pub const HOST_FILE: &str = "/etc/ticketlock/client.toml";
+
+/// Returns a builder without credentials. All clients of the command begin with it.
+pub fn builder_for(endpoints: &[String]) -> ClientBuilder {
+    Client::builder()
+        .endpoints(endpoints)
+        .proxy_from_environment()
+        .user_agent(concat!("ticketlock-command/", env!("CARGO_PKG_VERSION")))
+}
 
 #[derive(Debug, clap::Args)]
 pub struct ServerArgs {

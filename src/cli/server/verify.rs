@@ -14,7 +14,7 @@ use tokio::sync::{RwLock, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Interval, MissedTickBehavior, interval, sleep, timeout};
 
-use crate::cli::args::connection::CredentialArgs;
+use crate::cli::args::connection::{CredentialArgs, builder_for};
 use crate::cli::client::{Redirect, Redirects, default_owner, is_moving};
 use crate::cli::output::{Format, print_json};
 use crate::cli::signals::{ForwardedSignals, exit_code};
@@ -253,7 +253,7 @@ async fn hold_locks(
 async fn connect_clients(args: &VerifyArgs, recorder: &Arc<Recorder>) -> anyhow::Result<Vec<Arc<LoadClient>>> {
     let mut clients = Vec::new();
     for number in 0..args.connections {
-        let builder = Client::builder().endpoints(args.against.iter().cloned());
+        let builder = builder_for(&args.against);
         let client = args
             .credentials
             .apply(builder)?

@@ -8,7 +8,7 @@ use ticketlock_client::platform::{OsRandom, Random as _};
 use ticketlock_client::{Client, Error};
 use tokio::time::sleep;
 
-use crate::cli::args::connection::CredentialArgs;
+use crate::cli::args::connection::{CredentialArgs, builder_for};
 
 /// If this many attempts fail, the lock ends with its lease. The supervisor must not stay for long after its job was killed.
 const ATTEMPTS_MAX: usize = 3;
@@ -53,7 +53,7 @@ impl OpenRequest {
     }
 
     async fn try_to_abandon(&self) -> Result<(), Error> {
-        let builder = Client::builder().endpoints(&self.endpoints).owner(&self.owner);
+        let builder = builder_for(&self.endpoints).owner(&self.owner);
         let client = self.credentials.apply(builder)?.connect().await?;
         client.abandon(&self.key, self.id).await.map(drop)
     }

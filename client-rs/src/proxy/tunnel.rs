@@ -1,0 +1,103 @@
+//! Asks an HTTP proxy for a connection to a server, with the method `CONNECT`.
+
+use std::io;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use percent_encoding::percent_decode_str;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tonic::codegen::http::StatusCode;
+use tonic::codegen::http::uri::Authority;
+
+use crate::platform::{Dial, Io};
+
+const DEFAULT_PORT: u16 = 80;
+/// Bound: the status line and the headers of the proxy's response.
+const HEAD_BYTES_MAX: usize = 16 * 1024;
+
+/// The address of a proxy, and the login for it.
+pub(super) struct HttpProxy {
+    host: String,
+    port: u16,
+    /// `USER:PASSWORD` in Base64.
+    login: Option<String>,
+}
+
+impl HttpProxy {
+    /// Reads `[http://][USER:PASSWORD@]HOST[:PORT]`. Returns `None` for anything else.
+    pub(super) fn parse(url: &str) -> Option<Self> {
+        let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
+        if !scheme.eq_ignore_ascii_case("http") {
+            return None;
+        }
+        let (login, location) = match rest.rsplit_once('@') {
+            Some((login, location)) => (Some(encode_login(login)), location),
+            None => (None, rest),
+        };
+        let address: Authority = location.split('/').next()?.parse().ok()?;
+        let host = address.host();
+        if host.is_empty() {
+            return None;
+        }
+        let port = match address.as_str().strip_prefix(host)? {
+            "" | ":" => DEFAULT_PORT,
+            _ => address.port_u16()?,
+        };
+        let host = host.to_owned();
+        Some(Self { host, port, login })
+    }
+
+    /// Returns `HOST:PORT`, for messages.
+    pub(super) fn address(&self) -> String {
+        format!("{}:{}", self.host, self.port)
+    }
+
+    /// Returns a connection that leads to `target`, which has the form `HOST:PORT`.
+    pub(super) async fn open_tunnel(&self, dial: &Dial, target: &str, user_agent: &str) -> io::Result<Box<dyn Io>> {
+        let mut request = format!("CONNECT {target} HTTP/1.1\r\nHost: {target}\r\nUser-Agent: {user_agent}\r\n");
+        if let Some(login) = &self.login {
+            request += &format!("Proxy-Authorization: Basic {login}\r\n");
+        }
+        request += "\r\n";
+        let mut io = dial(self.host.clone(), self.port).await?;
+        io.write_all(request.as_bytes()).await?;
+        io.flush().await?;
+        let head = read_head(&mut io).await?;
+        match parse_status(&head) {
+            Some(status) if status.is_success() => Ok(io),
+            Some(status) => Err(io::Error::other(format!("HTTP {status}"))),
+            None => Err(io::Error::other("the response is not HTTP")),
+        }
+    }
+}
+
+/// Converts the percent-encoded login of a URL to the form of basic authentication.
+fn encode_login(login: &str) -> String {
+    let mut bytes: Vec<u8> = percent_decode_str(login).collect();
+    if !login.contains(':') {
+        bytes.push(b':');
+    }
+    STANDARD.encode(bytes)
+}
+
+/// Reads up to the empty line. It takes single bytes, because those that follow come from the server.
+async fn read_head(io: &mut Box<dyn Io>) -> io::Result<Vec<u8>> {
+    let mut head = Vec::new();
+    while !head.ends_with(b"\n\r\n") && !head.ends_with(b"\n\n") {
+        if head.len() == HEAD_BYTES_MAX {
+            return Err(io::Error::other("the response is too long"));
+        }
+        let mut byte = [0];
+        if io.read(&mut byte).await? == 0 {
+            return Err(io::Error::other("the connection was closed without a response"));
+        }
+        head.extend(byte);
+    }
+    Ok(head)
+}
+
+fn parse_status(head: &[u8]) -> Option<StatusCode> {
+    let after_protocol = head.strip_prefix(b"HTTP/")?;
+    let code = after_protocol.split(u8::is_ascii_whitespace).nth(1)?;
+    StatusCode::from_bytes(code).ok()
+}
