@@ -22,7 +22,7 @@ use crate::pool::Pool;
 use crate::proxy::ProxySettings;
 use crate::runtime::Background;
 use crate::session::Session;
-use crate::tls::ClientTls;
+use crate::tls::{ClientTls, Encryption};
 use crate::token::ClientToken;
 
 /// Configures a [`Client`].
@@ -39,7 +39,9 @@ use crate::token::ClientToken;
 pub struct ClientBuilder {
     endpoints: Vec<String>,
     owner: Option<String>,
+    /// [`connect`](Self::connect) completes its credentials.
     transport: TransportOptions,
+    tls: ClientTls,
     call_timeout: Duration,
     clock: Arc<dyn Clock>,
     random: Arc<dyn Random>,
@@ -68,12 +70,13 @@ impl Default for ClientBuilder {
                 keepalive_timeout: Duration::from_secs(5),
                 connect_timeout: Duration::from_secs(5),
                 accepts_standby: false,
-                tls: ClientTls::default(),
+                tls: Arc::default(),
                 token: None,
                 resolve: Some(RESOLVE),
                 proxy: None,
                 user_agent: concat!("ticketlock-rust/", env!("CARGO_PKG_VERSION")),
             },
+            tls: ClientTls::default(),
             call_timeout: Duration::from_secs(5),
             clock: Arc::new(BootClock),
             random: Arc::new(OsRandom),
@@ -105,7 +108,7 @@ impl ClientBuilder {
     /// trusted.
     #[must_use]
     pub fn tls(mut self, tls: ClientTls) -> Self {
-        self.transport.tls = tls;
+        self.tls = tls;
         self
     }
 
@@ -254,7 +257,7 @@ impl ClientBuilder {
     /// # Errors
     /// [`Error::Connect`] if no server responds, [`Error::Argument`] if an endpoint, the owner or a certificate is
     /// invalid.
-    pub async fn connect(self) -> Result<Client, Error> {
+    pub async fn connect(mut self) -> Result<Client, Error> {
         let background = Background::choose(self.handle)?;
         let mut urls = self.endpoints;
         if urls.is_empty() {
@@ -262,6 +265,7 @@ impl ClientBuilder {
         }
         let owner = self.owner.unwrap_or_else(|| default_owner(self.random.as_ref()));
         check_owner(&owner)?;
+        self.transport.tls = Arc::new(Encryption::from_files(self.tls));
         self.transport.tls.check_files()?;
         let transport = self.transport.clone();
         let dial = self.dial.clone();

@@ -19,7 +19,7 @@ use tonic::transport::{Channel, Endpoint, Uri};
 use crate::error::Error;
 use crate::platform::{Dial, Io, Resolve};
 use crate::proxy::{ProxyRoute, ProxySettings};
-use crate::tls::ClientTls;
+use crate::tls::Encryption;
 use crate::token::ClientToken;
 
 /// The HTTP/2 stack limits small unread frames. This limit grows with the window, and is never reached with this size.
@@ -39,7 +39,7 @@ pub(crate) struct TransportOptions {
     /// True to use a server even if it is a standby.
     pub accepts_standby: bool,
     /// Used for endpoints that start with `https`.
-    pub tls: ClientTls,
+    pub tls: Arc<Encryption>,
     pub token: Option<Arc<ClientToken>>,
     /// `None` leaves host names to the function that opens connections.
     pub resolve: Option<Resolve>,
@@ -57,7 +57,7 @@ impl TransportOptions {
         Connector {
             dial: dial.cloned().unwrap_or_else(default),
             proxy_route: ProxyRoute::new(host, port, self),
-            tls: url.starts_with(HTTPS).then(|| self.tls.clone()),
+            tls: url.starts_with(HTTPS).then(|| Arc::clone(&self.tls)),
             address: None,
             closing: Arc::new(watch::Sender::new(())),
         }
@@ -213,7 +213,7 @@ pub(crate) struct Connector {
     dial: Dial,
     /// Set if a proxy applies to the endpoint.
     proxy_route: Option<Arc<ProxyRoute>>,
-    tls: Option<ClientTls>,
+    tls: Option<Arc<Encryption>>,
     /// Set if the host name has several addresses: the one to which all connections go.
     address: Option<IpAddr>,
     /// Each message closes all connections.

@@ -1,8 +1,8 @@
 //! TLS for endpoints that start with `https`.
 
 use std::io;
-use std::path::PathBuf;
-use std::sync::Arc;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use rustls::pki_types::ServerName;
 use rustls::{CertificateError, ClientConfig, RootCertStore};
@@ -12,7 +12,8 @@ use tokio_rustls::TlsConnector;
 use crate::Error;
 use crate::platform::Io;
 
-/// Settings for encrypted connections. The files are read for each new connection, so they can be replaced at any time.
+/// Settings for encrypted connections. The files are read for each new connection, so they can be replaced at any time. While
+/// they are unusable, the client keeps using their previous content.
 ///
 /// ```no_run
 /// # async fn f() -> Result<(), ticketlock_client::Error> {
@@ -74,20 +75,85 @@ impl ClientTls {
         self
     }
 
+    pub(crate) fn has_files(&self) -> bool {
+        self.ca_file.is_some() || self.identity.is_some()
+    }
+
+    #[expect(
+        deprecated,
+        reason = "the alternative, aws-lc, cannot be built without additional programs"
+    )]
+    fn read(&self) -> io::Result<ClientConfig> {
+        let roots = match &self.ca_file {
+            Some(path) => read_authorities(path).map_err(|error| in_setting(&error, "TICKETLOCK_CA"))?,
+            None => system_authorities(),
+        };
+        // Explicit, because the process may have no default, or another one.
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let config = ClientConfig::builder_with_provider(Arc::clone(&provider)).with_safe_default_protocol_versions();
+        let config = config.map_err(io::Error::other)?.with_root_certificates(roots);
+        let Some(files) = &self.identity else {
+            return Ok(config.with_no_client_auth());
+        };
+        let identity = pem::identity(&files.certificate, &files.key, &provider);
+        let (chain, key) = identity.map_err(|error| in_setting(&error, "TICKETLOCK_CERT and TICKETLOCK_CERT_KEY"))?;
+        config.with_client_auth_cert(chain, key).map_err(io::Error::other)
+    }
+}
+
+fn read_authorities(path: &Path) -> io::Result<RootCertStore> {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(pem::certificates(path)?);
+    if roots.is_empty() {
+        return Err(io::Error::other(format!(
+            "{}: all certificates are damaged",
+            shown_path(path)
+        )));
+    }
+    Ok(roots)
+}
+
+fn system_authorities() -> RootCertStore {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    roots
+}
+
+/// Adds the setting to an error about a file, whose name can be hidden or can come from an inherited variable.
+fn in_setting(error: &io::Error, variables: &str) -> io::Error {
+    io::Error::other(format!("{error} (the setting {variables})"))
+}
+
+/// Encrypts the connections of one client.
+#[derive(Default)]
+pub(crate) struct Encryption {
+    files: ClientTls,
+    /// The result of the last successful reading of the files.
+    previous: Mutex<Option<Arc<ClientConfig>>>,
+}
+
+impl Encryption {
+    pub(crate) fn from_files(files: ClientTls) -> Self {
+        Self {
+            files,
+            ..Self::default()
+        }
+    }
+
     pub(crate) fn has_certificate(&self) -> bool {
-        self.identity.is_some()
+        self.files.identity.is_some()
     }
 
     /// Returns a message if the client's certificate has expired. A server that refuses it often closes the connection without a reason.
     pub(crate) fn find_expired(&self) -> Option<String> {
-        let path = &self.identity.as_ref()?.certificate;
+        let path = &self.files.identity.as_ref()?.certificate;
         let chain = pem::certificates(path).ok()?;
         pem::find_expired(path, &chain)
     }
 
     /// Reads the files, to report problems before the first connection.
     pub(crate) fn check_files(&self) -> Result<(), Error> {
-        if self.ca_file.is_some() || self.identity.is_some() {
+        if self.files.has_files() {
             self.config().map_err(|error| Error::Argument(error.to_string()))?;
         }
         Ok(())
@@ -97,35 +163,34 @@ impl ClientTls {
     pub(crate) async fn connect(&self, host: &str, io: Box<dyn Io>) -> io::Result<Box<dyn Io>> {
         let name = host.trim_start_matches('[').trim_end_matches(']').to_owned();
         let name = ServerName::try_from(name).map_err(io::Error::other)?;
-        let connector = TlsConnector::from(Arc::new(self.config()?));
+        let connector = TlsConnector::from(self.config()?);
         let stream = connector.connect(name, io).await.map_err(add_advice)?;
         Ok(Box::new(stream))
     }
 
-    #[expect(
-        deprecated,
-        reason = "the alternative, aws-lc, cannot be built without additional programs"
-    )]
-    fn config(&self) -> io::Result<ClientConfig> {
-        let mut roots = RootCertStore::empty();
-        match &self.ca_file {
-            Some(path) => roots.add_parsable_certificates(pem::certificates(path)?),
-            None => roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs),
-        };
-        // Explicit, because the process may have no default, or another one.
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let config = ClientConfig::builder_with_provider(Arc::clone(&provider)).with_safe_default_protocol_versions();
-        let config = config.map_err(io::Error::other)?.with_root_certificates(roots);
-        let mut config = match &self.identity {
-            None => config.with_no_client_auth(),
-            Some(files) => {
-                let (chain, key) = pem::identity(&files.certificate, &files.key, &provider)?;
-                config.with_client_auth_cert(chain, key).map_err(io::Error::other)?
+    /// Returns the settings for a new connection. A certificate and its key are not replaced at the same instant, so unusable files are
+    /// only an error if they have never worked.
+    fn config(&self) -> io::Result<Arc<ClientConfig>> {
+        let read = self.files.read();
+        let mut previous = self.previous.lock().unwrap_or_else(PoisonError::into_inner);
+        match (read, previous.clone()) {
+            (Ok(config), _) => {
+                let config = for_http2(config);
+                *previous = Some(Arc::clone(&config));
+                Ok(config)
             }
-        };
-        config.alpn_protocols = vec![b"h2".to_vec()];
-        Ok(config)
+            (Err(error), Some(config)) => {
+                tracing::warn!("the previous certificates are used: {error}");
+                Ok(config)
+            }
+            (Err(error), None) => Err(error),
+        }
     }
+}
+
+fn for_http2(mut config: ClientConfig) -> Arc<ClientConfig> {
+    config.alpn_protocols = vec![b"h2".to_vec()];
+    Arc::new(config)
 }
 
 /// Replaces the usual errors of a handshake by messages that tell the user what to change.

@@ -3,6 +3,7 @@
 
 #![expect(clippy::expect_used, reason = "tests")]
 
+mod credentials;
 mod failures;
 mod short_leases;
 mod transports;
