@@ -10,11 +10,11 @@ use ticketlock_proto::v1;
 use ticketlock_proto::v1::lock_service_client::LockServiceClient;
 use tonic::Code;
 
+use crate::channel::Channel;
 use crate::client_state::ClientState;
 use crate::connector::{root_cause, server};
 use crate::error::{ConnectFailure, Error};
 use crate::platform::{Dial, Io};
-use crate::token::Channel;
 
 impl ClientState {
     /// Connects as an operator to the server that has sent `info`: over its unix socket if it names one, and otherwise over the current
@@ -35,7 +35,7 @@ impl ClientState {
         let socket = server("http://localhost:80", &self.transport, Some(&dial))?;
         let channel = socket.connect().await.map_err(|error| failed(root_cause(&error)))?;
         // No token is necessary, because the socket tells the server which user has connected.
-        let channel = Channel::new(channel, None);
+        let channel = Channel::new(channel, &self.transport).without_token();
         let request = self.with_timeout(v1::GetServerInfoRequest {});
         let boot_id = match LockServiceClient::new(channel.clone()).get_server_info(request).await {
             Ok(answer) => answer.into_inner().boot_id,

@@ -11,11 +11,11 @@ use ticketlock_proto::v1::admin_service_client::AdminServiceClient;
 use ticketlock_proto::v1::lock_service_client::LockServiceClient;
 use tonic::{Request, Response, Status, Streaming};
 
+use crate::channel::Channel;
 use crate::client::Client;
 use crate::client_state::ClientState;
 use crate::control_types::LockDetails;
 use crate::explanation::Explanation;
-use crate::token::Channel;
 use crate::types::{
     Drained, Holder, LockInfo, Outcome, PartitionScope, RenewResult, ServerInfo, TokenCheck, UnlockResult,
 };

@@ -8,11 +8,12 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::select;
+use rustls::ClientConfig;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::sleep;
+use tonic::codegen::http::header::AUTHORIZATION;
 
-use crate::Error;
 use crate::client::Client;
 use crate::client_state::ClientState;
 use crate::clock::BootClock;
@@ -23,7 +24,8 @@ use crate::proxy::ProxySettings;
 use crate::runtime::Background;
 use crate::session::Session;
 use crate::tls::{ClientTls, Encryption};
-use crate::token::ClientToken;
+use crate::token::{ClientToken, TokenSource};
+use crate::{Error, headers};
 
 /// Configures a [`Client`].
 ///
@@ -42,6 +44,8 @@ pub struct ClientBuilder {
     /// [`connect`](Self::connect) completes its credentials.
     transport: TransportOptions,
     tls: ClientTls,
+    tls_config: Option<ClientConfig>,
+    token_function: Option<TokenSource>,
     call_timeout: Duration,
     clock: Arc<dyn Clock>,
     random: Arc<dyn Random>,
@@ -72,11 +76,14 @@ impl Default for ClientBuilder {
                 accepts_standby: false,
                 tls: Arc::default(),
                 token: None,
+                headers: Arc::default(),
                 resolve: Some(RESOLVE),
                 proxy: None,
                 user_agent: concat!("ticketlock-rust/", env!("CARGO_PKG_VERSION")),
             },
             tls: ClientTls::default(),
+            tls_config: None,
+            token_function: None,
             call_timeout: Duration::from_secs(5),
             clock: Arc::new(BootClock),
             random: Arc::new(OsRandom),
@@ -112,12 +119,20 @@ impl ClientBuilder {
         self
     }
 
+    /// Encrypts with the application's own settings of rustls 0.23, instead of the files of [`tls`](Self::tls). The client sets ALPN and
+    /// the name of the server itself.
+    #[must_use]
+    pub fn tls_config(mut self, config: ClientConfig) -> Self {
+        self.tls_config = Some(config);
+        self
+    }
+
     /// Identifies this client with a token. It is only sent over encrypted connections, or to this machine.
     ///
     /// # Errors
     /// [`Error::Argument`] if the token contains invalid characters.
     pub fn token(mut self, token: &str) -> Result<Self, Error> {
-        self.transport.token = Some(ClientToken::new(token)?);
+        self.transport.token = Some(TokenSource::Stored(ClientToken::new(token)?));
         Ok(self)
     }
 
@@ -126,7 +141,41 @@ impl ClientBuilder {
     /// # Errors
     /// [`Error::Argument`] if the file cannot be read.
     pub fn token_file(mut self, path: impl Into<PathBuf>) -> Result<Self, Error> {
-        self.transport.token = Some(ClientToken::from_file(path.into())?);
+        self.transport.token = Some(TokenSource::Stored(ClientToken::from_file(path.into())?));
+        Ok(self)
+    }
+
+    /// Gets the token from a function, instead of [`token`](Self::token) or [`token_file`](Self::token_file).
+    ///
+    /// The function is called for each call and each new stream, so it should cache its token. It runs in the runtime that renews the
+    /// locks, so it must not block its thread. Its time counts towards the timeout of the call. If it fails, only that attempt fails, with
+    /// an error that contains the function's error. Locks stay held until their leases end, and the client tries again.
+    ///
+    /// ```no_run
+    /// # async fn ask_vault() -> std::io::Result<String> { Ok(String::new()) }
+    /// let builder = ticketlock_client::Client::builder().token_function(|| async { ask_vault().await });
+    /// ```
+    #[must_use]
+    pub fn token_function<F, E>(mut self, function: impl Fn() -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = Result<String, E>> + Send + 'static,
+        E: Into<Box<dyn std::error::Error + Send + Sync>>,
+    {
+        self.token_function = Some(TokenSource::Function(Arc::new(move || {
+            let token = function();
+            Box::pin(async move { token.await.map_err(Into::into) })
+        })));
+        self
+    }
+
+    /// Adds a header to all calls and streams, for example for a gateway. Unlike a token, it is also sent without encryption.
+    ///
+    /// # Errors
+    /// [`Error::Argument`] if the name or the value is invalid, or if HTTP/2 or gRPC reserves the name.
+    pub fn header(mut self, name: &str, value: &str) -> Result<Self, Error> {
+        let parsed_name = headers::parse_name(name)?;
+        let value = headers::parse_value(name, value)?;
+        Arc::make_mut(&mut self.transport.headers).append(parsed_name, value);
         Ok(self)
     }
 
@@ -256,8 +305,10 @@ impl ClientBuilder {
     ///
     /// # Errors
     /// [`Error::Connect`] if no server responds, [`Error::Argument`] if an endpoint, the owner or a certificate is
-    /// invalid.
+    /// invalid, or if two settings exclude each other.
     pub async fn connect(mut self) -> Result<Client, Error> {
+        self.choose_token()?;
+        self.choose_encryption()?;
         let background = Background::choose(self.handle)?;
         let mut urls = self.endpoints;
         if urls.is_empty() {
@@ -265,8 +316,6 @@ impl ClientBuilder {
         }
         let owner = self.owner.unwrap_or_else(|| default_owner(self.random.as_ref()));
         check_owner(&owner)?;
-        self.transport.tls = Arc::new(Encryption::from_files(self.tls));
-        self.transport.tls.check_files()?;
         let transport = self.transport.clone();
         let dial = self.dial.clone();
         let retry_for = self.retry_for;
@@ -307,12 +356,40 @@ impl ClientBuilder {
             }),
         })
     }
+
+    fn choose_token(&mut self) -> Result<(), Error> {
+        if let Some(function) = self.token_function.take() {
+            if self.transport.token.is_some() {
+                return Err(conflict("token_function", "token or token_file"));
+            }
+            self.transport.token = Some(function);
+        }
+        if self.transport.token.is_some() && self.transport.headers.contains_key(AUTHORIZATION) {
+            return Err(conflict("the header authorization", "a token"));
+        }
+        Ok(())
+    }
+
+    fn choose_encryption(&mut self) -> Result<(), Error> {
+        let encryption = match self.tls_config.take() {
+            Some(_) if self.tls.has_files() => return Err(conflict("tls_config", "the files of tls")),
+            Some(config) => Encryption::from_config(config),
+            None => Encryption::from_files(self.tls.clone()),
+        };
+        encryption.check_files()?;
+        self.transport.tls = Arc::new(encryption);
+        Ok(())
+    }
 }
 
 /// The pause between two attempts to connect.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// The server's limit for the length of an owner name.
 const OWNER_BYTES_MAX: usize = 256;
+
+fn conflict(first: &str, second: &str) -> Error {
+    Error::Argument(format!("{first} cannot be combined with {second}"))
+}
 
 /// Checks the owner name, because the server would reject the whole session if it is invalid.
 fn check_owner(owner: &str) -> Result<(), Error> {

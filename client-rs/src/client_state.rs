@@ -8,13 +8,13 @@ use tokio::sync::watch;
 use tonic::{Request, Response, Status};
 
 use crate::Error;
+use crate::channel::Channel;
 use crate::connector::TransportOptions;
 use crate::platform::{Clock, Dial, Random};
 use crate::pool::{Pool, PooledChannel};
 use crate::routes::Routes;
 use crate::runtime::Background;
 use crate::session::Session;
-use crate::token::Channel;
 
 /// The state that a client, its clones and its guards share.
 pub(crate) struct ClientState {

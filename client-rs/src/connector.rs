@@ -14,13 +14,14 @@ use ticketlock_proto::task_group::TaskGroup;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::watch;
 use tonic::codegen::Service;
+use tonic::codegen::http::HeaderMap;
 use tonic::transport::{Channel, Endpoint, Uri};
 
 use crate::error::Error;
 use crate::platform::{Dial, Io, Resolve};
 use crate::proxy::{ProxyRoute, ProxySettings};
 use crate::tls::Encryption;
-use crate::token::ClientToken;
+use crate::token::TokenSource;
 
 /// The HTTP/2 stack limits small unread frames. This limit grows with the window, and is never reached with this size.
 const WINDOW_BYTES: u32 = 8 * 1024 * 1024;
@@ -40,7 +41,9 @@ pub(crate) struct TransportOptions {
     pub accepts_standby: bool,
     /// Used for endpoints that start with `https`.
     pub tls: Arc<Encryption>,
-    pub token: Option<Arc<ClientToken>>,
+    pub token: Option<TokenSource>,
+    /// The further headers of the application.
+    pub headers: Arc<HeaderMap>,
     /// `None` leaves host names to the function that opens connections.
     pub resolve: Option<Resolve>,
     pub proxy: Option<Arc<ProxySettings>>,

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use ticketlock_proto::v1;
 
+use crate::channel::Channel;
 use crate::client::Client;
 use crate::control_types::{Freeze, FreezeScope, Pool, PoolMember, PoolSize, Promotion, Thawed};
 use crate::operator::CallPaths;
-use crate::token::Channel;
 use crate::types::PartitionScope;
 use crate::{Error, convert};
 

@@ -42,6 +42,7 @@
 mod admin_socket;
 pub mod blocking;
 mod calls;
+mod channel;
 mod client;
 mod client_builder;
 mod client_state;
@@ -55,6 +56,7 @@ mod error;
 mod explanation;
 mod first_release;
 mod guard;
+mod headers;
 mod history;
 mod lock;
 mod lock_options;

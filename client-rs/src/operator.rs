@@ -5,9 +5,9 @@ use std::time::{Duration, SystemTime};
 use prost::Message;
 use ticketlock_proto::v1;
 
+use crate::channel::Channel;
 use crate::client::Client;
 use crate::client_state::ClientState;
-use crate::token::Channel;
 use crate::types::ForceUnlockResult;
 use crate::{Error, convert};
 

@@ -14,11 +14,11 @@ use ticketlock_proto::v1;
 use ticketlock_proto::v1::lock_service_client::LockServiceClient;
 use tokio::time::{sleep, timeout};
 
+use crate::channel::Channel;
 use crate::connector::{KnownServer, TransportOptions, server, servers};
 use crate::error::{ConnectFailure, Error};
 use crate::platform::Dial;
 use crate::probe::{ASK_NEXT_AFTER, Answer, Problem, probe};
-use crate::token::Channel;
 
 /// Bound: locks on one connection. Proxies allow 100 streams, and renewals and unlocks need some of them.
 const LOCKS_PER_CHANNEL: usize = 80;
@@ -265,7 +265,7 @@ impl Pool {
     /// Returns a channel that only connects when it is first used.
     fn lazy_channel(&self, server: &KnownServer) -> PooledChannel {
         PooledChannel {
-            channel: Channel::new(server.connect_lazily(), self.transport.token.clone()),
+            channel: Channel::new(server.connect_lazily(), &self.transport),
             usage: Arc::new(()),
         }
     }

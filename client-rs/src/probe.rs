@@ -9,9 +9,10 @@ use ticketlock_proto::v1::lock_service_client::LockServiceClient;
 use tokio::time::timeout;
 use tonic::{Code, Request, Response, Status};
 
+use crate::channel::Channel;
 use crate::connector::{HTTPS, KnownServer, TransportOptions, root_cause};
 use crate::error::Error;
-use crate::token::Channel;
+use crate::token::TokenFunctionError;
 
 /// If an endpoint or an address has not answered within this time, the next one is asked, too.
 pub(crate) const ASK_NEXT_AFTER: Duration = Duration::from_millis(300);
@@ -83,7 +84,7 @@ pub(crate) async fn probe(server: &KnownServer, transport: &TransportOptions) ->
 async fn probe_address(server: KnownServer, transport: &TransportOptions) -> Result<Answer, Problem> {
     let connected = server.connect().await;
     let channel = connected.map_err(|error| Problem::retryable(root_cause(&error)))?;
-    let channel = Channel::new(channel, transport.token.clone());
+    let channel = Channel::new(channel, transport);
     let status = match server_info(channel.clone(), Request::new(v1::GetServerInfoRequest {})).await {
         Ok(info) => {
             return Ok(Answer {
@@ -94,10 +95,12 @@ async fn probe_address(server: KnownServer, transport: &TransportOptions) -> Res
         }
         Err(status) => status,
     };
-    // A status only has a source if the connection has failed.
-    let has_responded = std::error::Error::source(&status).is_none();
+    // A status only has a source if the connection or the token function has failed.
+    let source = std::error::Error::source(&status);
+    let has_responded = source.is_none();
+    let lacks_token = source.is_some_and(|source| source.is::<TokenFunctionError>());
     let error = Error::from(status);
-    let message = if !error.reason().is_empty() {
+    let message = if lacks_token || !error.reason().is_empty() {
         error.to_string()
     } else if has_responded {
         format!("not a Ticketlock server: {error}")

@@ -127,6 +127,8 @@ fn in_setting(error: &io::Error, variables: &str) -> io::Error {
 /// Encrypts the connections of one client.
 #[derive(Default)]
 pub(crate) struct Encryption {
+    /// The settings of the application, which replace the files.
+    own: Option<Arc<ClientConfig>>,
     files: ClientTls,
     /// The result of the last successful reading of the files.
     previous: Mutex<Option<Arc<ClientConfig>>>,
@@ -140,8 +142,16 @@ impl Encryption {
         }
     }
 
+    pub(crate) fn from_config(config: ClientConfig) -> Self {
+        let own = Some(for_http2(config));
+        Self { own, ..Self::default() }
+    }
+
     pub(crate) fn has_certificate(&self) -> bool {
-        self.files.identity.is_some()
+        match &self.own {
+            Some(config) => config.client_auth_cert_resolver.has_certs(),
+            None => self.files.identity.is_some(),
+        }
     }
 
     /// Returns a message if the client's certificate has expired. A server that refuses it often closes the connection without a reason.
@@ -171,6 +181,9 @@ impl Encryption {
     /// Returns the settings for a new connection. A certificate and its key are not replaced at the same instant, so unusable files are
     /// only an error if they have never worked.
     fn config(&self) -> io::Result<Arc<ClientConfig>> {
+        if let Some(config) = &self.own {
+            return Ok(Arc::clone(config));
+        }
         let read = self.files.read();
         let mut previous = self.previous.lock().unwrap_or_else(PoisonError::into_inner);
         match (read, previous.clone()) {

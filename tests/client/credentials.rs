@@ -3,14 +3,19 @@
 use std::fs;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
 
 use rcgen::{CertifiedKey, KeyPair};
+use rustls::pki_types::PrivateKeyDer;
+use rustls::{ClientConfig, RootCertStore};
 use tempfile::TempDir;
 use test_support::proxy::Proxy;
-use test_support::server::{TestServer, start_server};
+use test_support::server::{TestServer, serve, start_server};
 use ticketlock::ServerConfig;
 use ticketlock::config::TlsFiles;
-use ticketlock_client::{Client, ClientBuilder, ClientTls};
+use ticketlock_client::{Client, ClientBuilder, ClientTls, GuardEvent, LostReason};
+use tokio::sync::watch;
 
 /// A server with TLS. It requires its own certificate from its clients.
 struct TlsServer {
@@ -89,4 +94,102 @@ async fn new_connections_use_the_latest_usable_files() {
     while client.get("k").await.is_ok() {}
     site.write_client_files(&site.certified);
     while client.get("k").await.is_err() {}
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[expect(
+    deprecated,
+    reason = "the alternative, aws-lc, cannot be built without additional programs"
+)]
+async fn own_tls_settings_replace_the_files() {
+    let site = TlsServer::start().await;
+    let certificate = site.certified.cert.der();
+    let key = PrivateKeyDer::Pkcs8(site.certified.signing_key.serialize_der().into());
+    let mut roots = RootCertStore::empty();
+    roots.add(certificate.clone()).expect("an authority");
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+    let config = config.expect("supported").with_root_certificates(roots);
+    let config = config
+        .with_client_auth_cert(vec![certificate.clone()], key)
+        .expect("a key");
+    let builder = || encrypted(site.server.address).tls_config(config.clone());
+    builder().connect().await.expect("connected");
+    let both = builder().tls(site.write_client_files(&site.certified)).connect().await;
+    assert_eq!(both.expect_err("a conflict").reason(), "INVALID_ARGUMENT");
+}
+
+/// What the token function of a test does.
+#[derive(Clone, Copy)]
+enum Vault {
+    Works,
+    Fails,
+    Panics,
+    Hangs,
+}
+
+impl Vault {
+    async fn token(self) -> Result<String, &'static str> {
+        match self {
+            Self::Works => Ok("secret".to_owned()),
+            Self::Fails => Err("the vault is sealed"),
+            Self::Panics => std::panic::resume_unwind(Box::new(())),
+            Self::Hangs => std::future::pending().await,
+        }
+    }
+}
+
+async fn client_with_vault(address: SocketAddr) -> (Client, Arc<watch::Sender<Vault>>) {
+    let vault = Arc::new(watch::Sender::new(Vault::Works));
+    let state = Arc::clone(&vault);
+    let builder = Client::builder().endpoint(format!("http://{address}"));
+    let builder = builder.token_function(move || state.borrow().token());
+    (builder.connect().await.expect("connected"), vault)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lock_survives_failures_of_the_token_function() {
+    let proxy = Proxy::start(serve().await).await;
+    let (client, vault) = client_with_vault(proxy.address).await;
+    let guard = client.lock("k").await.expect("granted");
+    let mut events = guard.events();
+    for (state, problem) in [
+        (Vault::Fails, "the vault is sealed"),
+        (Vault::Panics, "it has panicked"),
+    ] {
+        vault.send_replace(state);
+        proxy.cut();
+        assert_eq!(events.next().await, Some(GuardEvent::Suspended));
+        let error = client.get("k").await.expect_err("no token");
+        assert_eq!(error.to_string(), format!("the token function has failed: {problem}"));
+        assert!(error.is_retryable());
+        vault.send_replace(Vault::Works);
+        assert_eq!(events.next().await, Some(GuardEvent::Resumed));
+        assert!(guard.is_held());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_loss_is_reported_while_the_token_function_hangs() {
+    let proxy = Proxy::start(serve().await).await;
+    let (client, vault) = client_with_vault(proxy.address).await;
+    let guard = client.lock("k").ttl(Duration::from_secs(3)).await.expect("granted");
+    vault.send_replace(Vault::Hangs);
+    proxy.cut();
+    assert_eq!(guard.lost().await, LostReason::Unconfirmed);
+}
+
+#[test]
+fn an_invalid_header_is_named_without_its_value() {
+    for (name, value) in [
+        ("x team", "sesame"),
+        (":path", "sesame"),
+        ("Grpc-Timeout", "sesame"),
+        ("x-team", "sesame\n"),
+        ("x-team: sesame", ""),
+    ] {
+        let error = Client::builder().header(name, value).expect_err(name).to_string();
+        assert!(error.contains(name.trim_end_matches(": sesame")), "{error}");
+        assert!(!error.contains("sesame"), "{error}");
+    }
 }

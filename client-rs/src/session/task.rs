@@ -17,8 +17,8 @@ use super::Session;
 use super::plain_streams::PlainTransport;
 use super::state::SessionState;
 use super::unlocks::unlock_call;
+use crate::channel::Channel;
 use crate::client_state::ClientState;
-use crate::token::Channel;
 use crate::types::{LostReason, Outcome};
 use crate::{Error, convert, runtime};
 
