@@ -17,7 +17,7 @@ use tonic::codegen::http::header::AUTHORIZATION;
 use crate::client::Client;
 use crate::client_state::ClientState;
 use crate::clock::BootClock;
-use crate::connector::TransportOptions;
+use crate::connector::{HTTPS, TransportOptions};
 use crate::platform::{Clock, Dial, OsRandom, RESOLVE, Random, Resolve};
 use crate::pool::Pool;
 use crate::proxy::ProxySettings;
@@ -25,7 +25,7 @@ use crate::runtime::Background;
 use crate::session::Session;
 use crate::tls::{ClientTls, Encryption};
 use crate::token::{ClientToken, TokenSource};
-use crate::{Error, headers};
+use crate::{Error, environment, headers};
 
 /// Configures a [`Client`].
 ///
@@ -53,6 +53,7 @@ pub struct ClientBuilder {
     handle: Option<Handle>,
     plain_streams: bool,
     follows_partitions: bool,
+    uses_environment: bool,
     retry_for: Duration,
 }
 
@@ -91,12 +92,32 @@ impl Default for ClientBuilder {
             handle: None,
             plain_streams: false,
             follows_partitions: false,
+            uses_environment: false,
             retry_for: Duration::ZERO,
         }
     }
 }
 
 impl ClientBuilder {
+    /// Takes the settings that this builder does not get otherwise from the environment, as the clients for other languages do. By
+    /// default, the client reads none of these variables. An empty variable counts as missing.
+    ///
+    /// | variables | setting |
+    /// |---|---|
+    /// | `TICKETLOCK_ENDPOINT` | [`endpoints`](Self::endpoints), separated by commas |
+    /// | `TICKETLOCK_TOKEN`, or else `TICKETLOCK_TOKEN_FILE` | [`token`](Self::token), [`token_file`](Self::token_file) |
+    /// | `TICKETLOCK_CA`, `TICKETLOCK_CERT`, `TICKETLOCK_CERT_KEY` | the files of [`tls`](Self::tls) |
+    /// | the first of `grpc_proxy`, `https_proxy`, `HTTPS_PROXY`, `http_proxy` | an HTTP proxy, `http://[USER:PASSWORD@]HOST[:PORT]` |
+    /// | the first of `no_grpc_proxy`, `no_proxy`, `NO_PROXY` | the names, addresses and ranges that need no proxy, besides loopback |
+    ///
+    /// If the proxy fails, or has not opened a tunnel within a second, the client also tries to reach the server directly.
+    /// [`connect`](Self::connect) returns [`Error::Argument`] if a variable with credentials cannot be used.
+    #[must_use]
+    pub fn use_environment(mut self) -> Self {
+        self.uses_environment = true;
+        self.proxy_from_environment()
+    }
+
     /// Adds an endpoint of the form `http://HOST:PORT` or `https://HOST:PORT`. Endpoints are tried in order. Default: `http://127.0.0.1:8476`.
     #[must_use]
     pub fn endpoint(mut self, endpoint: impl Into<String>) -> Self {
@@ -307,6 +328,9 @@ impl ClientBuilder {
     /// [`Error::Connect`] if no server responds, [`Error::Argument`] if an endpoint, the owner or a certificate is
     /// invalid, or if two settings exclude each other.
     pub async fn connect(mut self) -> Result<Client, Error> {
+        if self.uses_environment && self.endpoints.is_empty() {
+            self.endpoints = environment::endpoints();
+        }
         self.choose_token()?;
         self.choose_encryption()?;
         let background = Background::choose(self.handle)?;
@@ -364,6 +388,9 @@ impl ClientBuilder {
             }
             self.transport.token = Some(function);
         }
+        if self.uses_environment && self.transport.token.is_none() {
+            self.transport.token = environment::token()?;
+        }
         if self.transport.token.is_some() && self.transport.headers.contains_key(AUTHORIZATION) {
             return Err(conflict("the header authorization", "a token"));
         }
@@ -371,13 +398,23 @@ impl ClientBuilder {
     }
 
     fn choose_encryption(&mut self) -> Result<(), Error> {
-        let encryption = match self.tls_config.take() {
-            Some(_) if self.tls.has_files() => return Err(conflict("tls_config", "the files of tls")),
-            Some(config) => Encryption::from_config(config),
-            None => Encryption::from_files(self.tls.clone()),
-        };
-        encryption.check_files()?;
-        self.transport.tls = Arc::new(encryption);
+        if let Some(config) = self.tls_config.take() {
+            if self.tls.has_files() {
+                return Err(conflict("tls_config", "the files of tls"));
+            }
+            self.transport.tls = Arc::new(Encryption::from_config(config));
+            return Ok(());
+        }
+        let mut files = self.tls.clone();
+        if self.uses_environment {
+            files = files.or(environment::tls_files()?);
+        }
+        self.transport.tls = Arc::new(Encryption::from_files(files));
+        // A program without encrypted endpoints can inherit variables with files that it may not read.
+        let is_encrypted = self.endpoints.iter().any(|url| url.trim().starts_with(HTTPS));
+        if is_encrypted || self.tls.has_files() {
+            self.transport.tls.check_files()?;
+        }
         Ok(())
     }
 }

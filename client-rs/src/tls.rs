@@ -75,6 +75,14 @@ impl ClientTls {
         self
     }
 
+    /// Takes the files that are not set from `defaults`.
+    pub(crate) fn or(self, defaults: Self) -> Self {
+        Self {
+            ca_file: self.ca_file.or(defaults.ca_file),
+            identity: self.identity.or(defaults.identity),
+        }
+    }
+
     pub(crate) fn has_files(&self) -> bool {
         self.ca_file.is_some() || self.identity.is_some()
     }

@@ -87,9 +87,12 @@ impl ClientToken {
 
     pub(crate) fn from_file(path: PathBuf) -> Result<Arc<Self>, Error> {
         let token = read_text(&path).map_err(|error| Error::Argument(error.to_string()));
-        let value = token
-            .and_then(|token| header(&token))
-            .map_err(|error| Error::Argument(format!("token file {}: {error}", shown_path(&path))))?;
+        let value = token.and_then(|token| header(&token)).map_err(|error| {
+            let name = shown_path(&path);
+            Error::Argument(format!(
+                "token file {name}: {error} (the setting TICKETLOCK_TOKEN_FILE)"
+            ))
+        })?;
         Ok(Arc::new(Self {
             file: Some(path),
             header: Mutex::new(CachedHeader {
@@ -97,6 +100,10 @@ impl ClientToken {
                 read_at: BootClock.now(),
             }),
         }))
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.header() == "Bearer "
     }
 
     /// Returns the header. A file that has changed is used within a second. If it is missing or invalid, the earlier token

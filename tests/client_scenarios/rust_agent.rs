@@ -1,18 +1,23 @@
-//! The agent program of the Rust client: see `agent.rs`. With the argument `plain`, each lock has its own stream. With `patient`, it
-//! waits until it reaches a server.
+//! The agent program of the Rust client: see `agent.rs`. With the argument `plain`, each lock has its own stream. Like the other
+//! agents, it only connects when a command needs a server. With `patient`, it first waits until it reaches one.
 
-#![expect(clippy::print_stdout, reason = "it reports events")]
+#![expect(
+    clippy::print_stdout,
+    clippy::print_stderr,
+    reason = "it reports events, and logs its probes"
+)]
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use rustls::{ClientConfig, RootCertStore};
 use ticketlock_client::{
-    Client, Error, Guard, GuardEvent, LockBuilder, OnDisconnect, Outcome, RenewResult, SameOwner, UnlockResult,
-    Unlocked,
+    Client, ClientBuilder, ClientTls, Error, Guard, GuardEvent, LockBuilder, OnDisconnect, Outcome, RenewResult,
+    SameOwner, UnlockResult, Unlocked,
 };
 use tokio::io::{AsyncBufReadExt as _, BufReader, stdin};
-use tokio::sync::oneshot;
+use tokio::sync::{OnceCell, oneshot};
 
 enum State {
     Waiting {
@@ -22,7 +27,7 @@ enum State {
     Held(Guard),
 }
 
-type AgentResult<T> = Result<T, Box<dyn std::error::Error>>;
+type AgentResult<T> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 type States = Arc<Mutex<HashMap<String, State>>>;
 
 fn set(states: &States, name: &str, state: State) {
@@ -47,15 +52,25 @@ fn is_known(states: &States, name: &str) -> bool {
 
 #[tokio::main]
 async fn main() -> AgentResult<()> {
-    let client = connect().await?;
+    let connection = OnceCell::new();
+    if has_argument("patient") {
+        connection.get_or_try_init(connect).await?;
+    }
     let states = States::default();
     let mut commands = BufReader::new(stdin()).lines();
     while let Some(command) = commands.next_line().await? {
         let words: Vec<&str> = command.split(' ').collect();
         match *words {
             ["lock", name, key, ttl, wait, ref options @ ..] => {
-                let after_grant = AfterGrant::new(&client, name, key, options)?;
-                let client = after_grant.client().unwrap_or(&client);
+                let client = match connection.get_or_try_init(connect).await {
+                    Ok(client) => client,
+                    Err(error) => {
+                        report_failure(name, &error);
+                        continue;
+                    }
+                };
+                let after_grant = AfterGrant::new(client, name, key, options)?;
+                let client = after_grant.client().unwrap_or(client);
                 let reported = name.to_owned();
                 let mut request = client.lock(key).ttl(Duration::from_millis(ttl.parse()?));
                 request = request.on_queued(move |queued| println!("{reported} queued {}", queued.position));
@@ -90,12 +105,16 @@ async fn main() -> AgentResult<()> {
             ["unlock", name] | ["finish", name, "success"] => unlock(&states, name, Outcome::success()),
             ["finish", name, "failure"] => unlock(&states, name, Outcome::failure("")),
             ["close"] => {
+                let client = connection.get_or_try_init(connect).await?;
                 client.close(Duration::from_secs(5)).await?;
                 println!("closed");
             }
+            ["probe", name, endpoints, ref settings @ ..] => {
+                tokio::spawn(probe(name.to_owned(), endpoints.to_owned(), decode_settings(settings)?));
+            }
             ["end"] => break,
             [_, name, ..] => {
-                if let Err(error) = answer(&client, &states, &words).await {
+                if let Err(error) = answer(&connection, &states, &words).await {
                     println!("{name} failed {error}");
                 }
             }
@@ -105,18 +124,94 @@ async fn main() -> AgentResult<()> {
     Ok(())
 }
 
-async fn connect() -> AgentResult<Client> {
-    let endpoints = std::env::var("TICKETLOCK_ENDPOINT")?;
-    let has_argument = |wanted| std::env::args().any(|argument| argument == wanted);
+fn has_argument(wanted: &str) -> bool {
+    std::env::args().any(|argument| argument == wanted)
+}
+
+async fn connect() -> Result<Client, Error> {
     let mut attempts = tokio::time::interval(Duration::from_millis(200));
     loop {
         attempts.tick().await;
-        let builder = Client::builder().endpoints(endpoints.split(','));
+        let builder = Client::builder().use_environment();
         match builder.plain_streams(has_argument("plain")).connect().await {
             Err(error) if error.is_retryable() && has_argument("patient") => {}
-            result => return Ok(result?),
+            result => return result,
         }
     }
+}
+
+/// The settings of a probe, by their names.
+type Settings = HashMap<String, String>;
+
+/// Reads words of the form `SETTING=HEX`.
+fn decode_settings(words: &[&str]) -> AgentResult<Settings> {
+    let mut settings = Settings::new();
+    for word in words {
+        let (name, hex) = word.split_once('=').ok_or("expected SETTING=HEX")?;
+        let mut bytes = Vec::new();
+        for digits in hex.as_bytes().chunks(2) {
+            bytes.push(u8::from_str_radix(str::from_utf8(digits)?, 16)?);
+        }
+        settings.insert(name.to_owned(), String::from_utf8(bytes)?);
+    }
+    Ok(settings)
+}
+
+async fn probe(name: String, endpoints: String, settings: Settings) {
+    match lock_once(&name, &endpoints, &settings).await {
+        Ok(()) => println!("{name} unlocked"),
+        Err(error) => {
+            eprintln!("{error:?}");
+            println!("{name} failed {error}");
+        }
+    }
+}
+
+async fn lock_once(key: &str, endpoints: &str, settings: &Settings) -> AgentResult<()> {
+    let builder = builder_with(settings)?.endpoints(endpoints.split(','));
+    eprintln!("{builder:?}");
+    let client = builder.connect().await?;
+    let guard = client.lock(key).await?;
+    eprintln!("{client:?} {guard:?}");
+    guard.unlock(Outcome::success()).await?;
+    Ok(())
+}
+
+fn builder_with(settings: &Settings) -> AgentResult<ClientBuilder> {
+    let mut builder = Client::builder().use_environment();
+    let mut tls = ClientTls::new();
+    for (name, value) in settings {
+        match name.as_str() {
+            "token" => builder = builder.token(value)?,
+            "token_file" => builder = builder.token_file(value)?,
+            "token_function" => {
+                let token = value.clone();
+                builder = builder.token_function(move || std::future::ready(AgentResult::Ok(token.clone())));
+            }
+            "ca" => tls = tls.ca_file(value),
+            "cert" => tls = tls.certificate(value, settings.get("cert_key").ok_or("no cert_key")?),
+            "cert_key" => {}
+            "own_tls" => builder = builder.tls_config(own_tls(value)?),
+            "header" => {
+                let (name, value) = value.split_once(':').ok_or("expected NAME:VALUE")?;
+                builder = builder.header(name, value)?;
+            }
+            _ => return Err(format!("unknown setting: {name}").into()),
+        }
+    }
+    Ok(builder.tls(tls))
+}
+
+#[expect(
+    deprecated,
+    reason = "the alternative, aws-lc, cannot be built without additional programs"
+)]
+fn own_tls(authorities: &str) -> AgentResult<ClientConfig> {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(ticketlock_input::pem::certificates(authorities.as_ref())?);
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
+    Ok(config.with_root_certificates(roots).with_no_client_auth())
 }
 
 /// What the agent does with a guard before it takes further commands for it.
@@ -181,7 +276,8 @@ fn with_option(request: LockBuilder, option: &str) -> AgentResult<LockBuilder> {
 }
 
 /// Runs a command that has a single response.
-async fn answer(client: &Client, states: &States, words: &[&str]) -> AgentResult<()> {
+async fn answer(connection: &OnceCell<Client>, states: &States, words: &[&str]) -> AgentResult<()> {
+    let client = connection.get_or_try_init(connect).await?;
     let take_guard = |name| match take(states, name) {
         Some(State::Held(guard)) => Ok(guard),
         _ => Err("the lock is not held"),
@@ -265,12 +361,14 @@ async fn lock(
             }
         }
         Err(error @ Error::NotAcquired { .. }) => println!("{name} refused {}", error.reason()),
-        Err(error) => {
-            let delay = error.retry_after().unwrap_or_default().as_millis();
-            let field = error.metadata("field").unwrap_or_default();
-            println!("{name} failed {error} retry_after={delay} field={field}");
-        }
+        Err(error) => report_failure(&name, &error),
     }
+}
+
+fn report_failure(name: &str, error: &Error) {
+    let delay = error.retry_after().unwrap_or_default().as_millis();
+    let field = error.metadata("field").unwrap_or_default();
+    println!("{name} failed {error} retry_after={delay} field={field}");
 }
 
 /// Enters a lock again, leaves it, and returns the token of that entry.
