@@ -16,6 +16,7 @@ use crate::client::Client;
 use crate::client_state::ClientState;
 use crate::control_types::LockDetails;
 use crate::explanation::Explanation;
+use crate::pool::PooledChannel;
 use crate::types::{
     Drained, Holder, LockInfo, Outcome, PartitionScope, RenewResult, ServerInfo, TokenCheck, UnlockResult,
 };
@@ -268,12 +269,19 @@ impl Client {
             prefix: prefix.to_owned(),
             keepalive: true,
         };
-        // Without the deadline of the call, which a proxy would apply to the whole stream.
-        let call = |channel, request: Request<v1::WatchLocksRequest>| async move {
-            LockServiceClient::new(channel).watch_locks(request.into_inner()).await
-        };
-        let events = self.unary(prefix, request, call).await?;
-        Ok(Watch { events, scope: None })
+        let opening = self.run_for(prefix, request, |inner, request| async move {
+            let call = |channel| {
+                let request = request.clone();
+                async move { LockServiceClient::new(channel).watch_locks(request).await }
+            };
+            inner.open_stream(inner.call_timeout, call).await
+        });
+        let (events, _channel) = opening.await?;
+        Ok(Watch {
+            events,
+            scope: None,
+            _channel,
+        })
     }
 
     /// Returns the URL of the server that this client uses at the moment.
@@ -389,6 +397,7 @@ impl Backup {
 pub struct Watch {
     events: Streaming<v1::WatchLocksResponse>,
     scope: Option<PartitionScope>,
+    _channel: PooledChannel,
 }
 
 impl Watch {

@@ -20,6 +20,7 @@ use tonic::transport::{Channel, Endpoint, Uri};
 use crate::error::Error;
 use crate::platform::{Dial, Io, Resolve};
 use crate::proxy::{ProxyRoute, ProxySettings};
+use crate::stream_limit::StreamLimit;
 use crate::tls::Encryption;
 use crate::token::TokenSource;
 
@@ -62,6 +63,7 @@ impl TransportOptions {
             proxy_route: ProxyRoute::new(host, port, self),
             tls: url.starts_with(HTTPS).then(|| Arc::clone(&self.tls)),
             address: None,
+            stream_limit: StreamLimit::unknown(),
             closing: Arc::new(watch::Sender::new(())),
         }
     }
@@ -111,6 +113,11 @@ impl KnownServer {
     /// The address in use, if the host name has several.
     pub(crate) fn address(&self) -> Option<IpAddr> {
         self.connector.address
+    }
+
+    /// The number of streams that the server or its proxy allows on one connection.
+    pub(crate) fn streams_max(&self) -> u32 {
+        self.connector.stream_limit.get()
     }
 
     pub(crate) async fn connect(&self) -> Result<Channel, tonic::transport::Error> {
@@ -219,6 +226,7 @@ pub(crate) struct Connector {
     tls: Option<Arc<Encryption>>,
     /// Set if the host name has several addresses: the one to which all connections go.
     address: Option<IpAddr>,
+    stream_limit: StreamLimit,
     /// Each message closes all connections.
     closing: Arc<watch::Sender<()>>,
 }
@@ -243,6 +251,7 @@ impl Service<Uri> for Connector {
         let dial = Arc::clone(&self.dial);
         let proxy_route = self.proxy_route.clone();
         let tls = self.tls.clone();
+        let stream_limit = self.stream_limit.clone();
         let mut closing = self.closing.subscribe();
         Box::pin(async move {
             let dialed = match proxy_route {
@@ -257,7 +266,7 @@ impl Service<Uri> for Connector {
                 Some(tls) => tls.connect(&host, io).await?,
                 None => io,
             };
-            Ok(TokioIo::new(io))
+            Ok(TokioIo::new(stream_limit.observe(io)))
         })
     }
 }

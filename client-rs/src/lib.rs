@@ -72,6 +72,7 @@ mod refusal;
 mod routes;
 mod runtime;
 mod session;
+mod stream_limit;
 mod tls;
 mod token;
 mod types;

@@ -20,8 +20,8 @@ use crate::error::{ConnectFailure, Error};
 use crate::platform::Dial;
 use crate::probe::{ASK_NEXT_AFTER, Answer, Problem, probe};
 
-/// Bound: locks on one connection. Proxies allow 100 streams, and renewals and unlocks need some of them.
-const LOCKS_PER_CHANNEL: usize = 80;
+/// Bound: the streams on one connection, even if it allows more. A proxy can have a lower limit towards the server than it announces.
+const STREAMS_MAX: u32 = 100;
 /// The time between two searches for a server.
 const SEARCH_PAUSE: Duration = Duration::from_millis(100);
 /// Bound: the number of times that a search follows the address that a standby server reports.
@@ -70,8 +70,8 @@ struct KnownStore {
     url: String,
 }
 
-/// Each clone reserves capacity for the stream of one lock, until it is dropped.
-#[derive(Clone)]
+/// Each clone reserves capacity for one long stream, until it is dropped.
+#[derive(Clone, Debug)]
 pub(crate) struct PooledChannel {
     pub channel: Channel,
     /// The reference count shows the number of clones.
@@ -190,15 +190,20 @@ impl Pool {
         Ok((pooled.channel.clone(), state.generation))
     }
 
-    /// Reserves capacity for one more lock, on a new channel if necessary. Also returns the generation.
+    /// Reserves capacity for a session, a watch or the stream of a lock, on a new channel if necessary. Also returns the generation.
     pub(crate) fn reserve_channel(&self) -> Result<(PooledChannel, u64), Error> {
         let mut state = self.state();
-        // The pool itself has one clone, so the count is one more than the number of locks.
-        let has_room = |pooled: &&PooledChannel| Arc::strong_count(&pooled.usage) <= LOCKS_PER_CHANNEL;
+        let server = state.servers.get(state.index).ok_or(Error::Closed)?;
+        // Renewals, unlocks and other short calls need a fifth of the streams. If there is only one, they need the whole first channel.
+        let long_streams_max = (server.streams_max().min(STREAMS_MAX) * 4 / 5) as usize;
+        if long_streams_max == 0 {
+            return Ok((self.lazy_channel(server), state.generation));
+        }
+        // The pool itself has one clone, so the count is one more than the number of streams.
+        let has_room = |pooled: &&PooledChannel| Arc::strong_count(&pooled.usage) <= long_streams_max;
         if let Some(pooled) = state.channels.iter().find(has_room) {
             return Ok((pooled.clone(), state.generation));
         }
-        let server = state.servers.get(state.index).ok_or(Error::Closed)?;
         let pooled = self.lazy_channel(server);
         state.channels.push(pooled.clone());
         Ok((pooled, state.generation))

@@ -5,5 +5,6 @@
 
 mod credentials;
 mod failures;
+mod gateways;
 mod short_leases;
 mod transports;

@@ -19,6 +19,7 @@ use super::state::SessionState;
 use super::unlocks::unlock_call;
 use crate::channel::Channel;
 use crate::client_state::ClientState;
+use crate::pool::PooledChannel;
 use crate::types::{LostReason, Outcome};
 use crate::{Error, convert, runtime};
 
@@ -47,16 +48,22 @@ pub(super) fn start(inner: &Arc<ClientState>, session: &Arc<Session>) {
 /// The messages of the server.
 enum ResponseStream {
     /// One stream for all locks.
-    Session(Box<Streaming<v1::SessionResponse>>),
+    Session(Box<SessionStream>),
     /// One stream for a single lock.
     Plain(Box<PlainTransport>),
+}
+
+/// The `Session` stream, and the channel that is reserved for it.
+struct SessionStream {
+    responses: Streaming<v1::SessionResponse>,
+    _channel: PooledChannel,
 }
 
 impl ResponseStream {
     /// Returns the next message, or `None` after the last one. Cancel-safe.
     async fn next(&mut self) -> Result<Option<v1::SessionResponse>, Error> {
         match self {
-            Self::Session(stream) => stream.message().await.map_err(Error::from),
+            Self::Session(stream) => stream.responses.message().await.map_err(Error::from),
             Self::Plain(plain) => plain.next().await,
         }
     }
@@ -286,7 +293,7 @@ impl Drop for SessionTask {
 }
 
 /// Opens the stream of a session.
-async fn open(inner: &Arc<ClientState>, session: &Arc<Session>) -> Result<Streaming<v1::SessionResponse>, Error> {
+async fn open(inner: &Arc<ClientState>, session: &Arc<Session>) -> Result<SessionStream, Error> {
     let call = |channel: Channel| {
         let hello = v1::Hello {
             owner: inner.owner.clone(),
@@ -300,7 +307,7 @@ async fn open(inner: &Arc<ClientState>, session: &Arc<Session>) -> Result<Stream
         })
     };
     match inner.open_stream(inner.transport.connect_timeout, call).await {
-        Ok((responses, _)) => Ok(responses),
+        Ok((responses, _channel)) => Ok(SessionStream { responses, _channel }),
         Err(error) => {
             inner.pool.set_error(Some(error.clone()));
             Err(error)

@@ -1,0 +1,119 @@
+//! Learns how many streams a server or its proxy allows on one connection.
+//!
+//! The HTTP/2 stack keeps that limit, but does not reveal it. It lets further calls wait, and they would wait forever behind streams that
+//! never end. So this reads the limit from the first frame of each connection, which is always `SETTINGS` (RFC 9113, sections 3.4 and 6.5).
+
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::task::{Context, Poll, ready};
+
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+use crate::platform::Io;
+
+const FRAME_HEADER_BYTES: usize = 9;
+const SETTINGS_FRAME: u8 = 4;
+const MAX_CONCURRENT_STREAMS: u16 = 3;
+/// Bound: the first frame. A real one has a few settings of six bytes.
+const FRAME_BYTES_MAX: usize = 1024;
+
+/// The limit of the latest connection to a server. Clones share it.
+#[derive(Clone)]
+pub(crate) struct StreamLimit(Arc<AtomicU32>);
+
+impl StreamLimit {
+    pub(crate) fn unknown() -> Self {
+        Self(Arc::new(AtomicU32::new(u32::MAX)))
+    }
+
+    pub(crate) fn get(&self) -> u32 {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    /// Returns the same connection, which updates this limit when its first frame arrives.
+    pub(crate) fn observe(&self, io: Box<dyn Io>) -> Box<dyn Io> {
+        Box::new(ObservedIo {
+            io,
+            start: Some(Vec::new()),
+            limit: self.clone(),
+        })
+    }
+}
+
+struct ObservedIo {
+    io: Box<dyn Io>,
+    /// The bytes that have arrived so far, until they contain the first frame.
+    start: Option<Vec<u8>>,
+    limit: StreamLimit,
+}
+
+impl ObservedIo {
+    fn on_received(&mut self, bytes: &[u8]) {
+        let Some(start) = &mut self.start else { return };
+        start.extend(bytes.iter().take(FRAME_BYTES_MAX));
+        if let Some(limit) = read_limit(start) {
+            self.limit.0.store(limit, Ordering::Relaxed);
+            self.start = None;
+        } else if start.len() >= FRAME_BYTES_MAX {
+            self.start = None;
+        }
+    }
+}
+
+/// Returns `None` unless `bytes` begin with a complete `SETTINGS` frame.
+fn read_limit(bytes: &[u8]) -> Option<u32> {
+    let (header, rest) = bytes.split_first_chunk::<FRAME_HEADER_BYTES>()?;
+    let [0, length_high, length_low, SETTINGS_FRAME, ..] = *header else {
+        return None;
+    };
+    let length = u16::from_be_bytes([length_high, length_low]);
+    let (settings, _) = rest.get(..length.into())?.as_chunks::<6>();
+    let mut limit = u32::MAX;
+    for &[id_high, id_low, value @ ..] in settings {
+        if u16::from_be_bytes([id_high, id_low]) == MAX_CONCURRENT_STREAMS {
+            limit = u32::from_be_bytes(value);
+        }
+    }
+    Some(limit)
+}
+
+impl AsyncRead for ObservedIo {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let filled_before = buffer.filled().len();
+        ready!(Pin::new(&mut self.io).poll_read(context, buffer))?;
+        self.on_received(buffer.filled().get(filled_before..).unwrap_or_default());
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncWrite for ObservedIo {
+    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.io).poll_write(context, data)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        parts: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.io).poll_write_vectored(context, parts)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.io.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.io).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.io).poll_shutdown(context)
+    }
+}
