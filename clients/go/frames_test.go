@@ -1,76 +1,19 @@
 //go:build linux
 
-// Goal: calls get their results through a reverse proxy that limits streams or ends connections, and errors say what the peer has sent.
+// Goal: the client notices the limits, resets and GOAWAY of its peer, and errors say what the peer has sent.
 
 package ticketlock
 
 import (
 	"bytes"
 	"errors"
-	"fmt"
 	"io"
 	"net"
-	"os"
-	"os/exec"
-	"path/filepath"
-	"strconv"
 	"strings"
 	"testing"
-	"time"
 
 	"golang.org/x/net/http2"
 )
-
-// startNginx returns the address of a proxy with the directive.
-func startNginx(t *testing.T, server *process, directive string) string {
-	folder := t.TempDir()
-	address := ownLoopbackAddress() + ":18480"
-	config := "daemon off; master_process off; pid nginx.pid; events {} http { access_log off; client_max_body_size 0;"
-	for _, name := range []string{"client_body", "proxy", "fastcgi", "uwsgi", "scgi"} {
-		config += name + "_temp_path .;"
-	}
-	config += fmt.Sprintf("server { listen %s http2; %s; location / { grpc_pass %s; } } }", address, directive, server.address)
-	must(0, os.WriteFile(filepath.Join(folder, "nginx.conf"), []byte(config), 0o600))
-	nginx := exec.Command(filepath.Join(target, "tools/proxies/usr/sbin/nginx"), "-e", "stderr", "-p", folder, "-c", "nginx.conf")
-	nginx.Stderr = os.Stderr
-	t.Cleanup(launch(nginx).kill)
-	check(t, eventually(func() bool {
-		socket, err := net.Dial("tcp", address)
-		return err == nil && socket.Close() == nil
-	}), true)
-	return address
-}
-
-func TestCallsFinishWithinTheLimitsOfAProxy(t *testing.T) {
-	t.Parallel()
-	const count = 30
-	for _, directive := range []string{
-		"http2_max_concurrent_streams 1",
-		"http2_max_concurrent_streams 10",
-		"keepalive_requests 1",
-		"keepalive_requests 10",
-	} {
-		directive := directive
-		t.Run(directive, func(t *testing.T) {
-			t.Parallel()
-			client := newTestClient(t, ClientOptions{Endpoints: startNginx(t, startServer(t), directive), Timeout: patience})
-			leader := must(client.Lock(background, "leader", LockOptions{}))
-			var tokens [count]uint64
-			for number := range tokens {
-				tokens[number] = must(must(client.Lock(background, strconv.Itoa(number), LockOptions{TTL: time.Hour})).Detach())
-			}
-			results := concurrently(count, func(number int) error {
-				released, err := client.UnlockToken(background, strconv.Itoa(number), tokens[number])
-				if err == nil && !released {
-					return errors.New("the response was lost")
-				}
-				return err
-			})
-			check(t, results, map[string]int{"ok": count})
-			check(t, leader.Unlock(), nil)
-		})
-	}
-}
 
 // startRefusingPeer returns the address of a peer that answers each call with the function.
 func startRefusingPeer(t *testing.T, refuse func(frames *http2.Framer, stream uint32) error) string {

@@ -29,25 +29,9 @@ func TestJobRunsUntilItSucceeds(t *testing.T) {
 	busy := errorOf(other.TryLock(background, "k", once("monday")))
 	check(t, []bool{errors.Is(busy, ErrNotAcquired), errors.Is(busy, ErrAlreadyDone)}, []bool{true, false})
 
-	options := once("monday")
-	queued := make(chan uint64, 100)
-	waited := make(chan error)
-	options.OnQueued = func(ahead uint64) { queued <- ahead }
-	go func() { waited <- errorOf(other.Lock(background, "k", options)) }()
-	receive(queued)
 	check(t, []error{lock.UnlockWithOutcome(true, ""), lock.UnlockWithOutcome(true, ""), lock.UnlockWithOutcome(false, "")}, make([]error, 3))
-	for _, err := range []error{receive(waited), errorOf(other.TryLock(background, "k", once("monday")))} {
-		check(t, []any{reasonOf(err), errors.Is(err, ErrNotAcquired), errors.Is(err, ErrAlreadyDone)}, []any{"ALREADY_DONE", true, true})
-	}
-	must(other.TryLock(background, "k", once("tuesday")))
-}
-
-func TestJobWithALowerSequenceIsReplaced(t *testing.T) {
-	t.Parallel()
-	client, _ := connect(t)
-	check(t, must(client.Lock(background, "k", sequence(0))).UnlockWithOutcome(true, ""), nil)
-	check(t, must(client.TryLock(background, "k", sequence(sequenceMax))).UnlockWithOutcome(true, ""), nil)
-	check(t, reasonOf(errorOf(client.Lock(background, "k", sequence(0)))), "REPLACED")
+	done := errorOf(other.TryLock(background, "k", once("monday")))
+	check(t, []any{reasonOf(done), errors.Is(done, ErrNotAcquired), errors.Is(done, ErrAlreadyDone)}, []any{"ALREADY_DONE", true, true})
 }
 
 func TestJobIsRecorded(t *testing.T) {

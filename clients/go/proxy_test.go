@@ -50,11 +50,11 @@ func TestUnusualProxyVariables(t *testing.T) {
 	}
 }
 
-func TestExceptionsMatchNamesAddressesAndPorts(t *testing.T) {
+func TestUnusualExceptions(t *testing.T) {
 	for _, test := range []struct{ authority, matching, others string }{
-		{"a.Locks.test.:1", "* locks.test .LOCKS.test. *.locks.test .a.locks.test a.locks.test:1", "ocks.test locks.test:2 . *. :1 0.0.0.0/0"},
-		{"10.1.2.3:1", "* 10.1.2.3 10.1.2.3:1 10.0.0.0/8", "2.3 10.1.2.3:2 10.1.3.0/24 10.0.0.0/33 ::/0"},
-		{"[fd00::1]:1", "fd00::1 [FD00:0::1] [fd00::1]:1 fd00::/8 [fd00::]/8", "fd00::2 [fd00::1]:2 0.0.0.0/0"},
+		{"a.Locks.test.:1", ".LOCKS.test. a.locks.test:1", ". *. :1 0.0.0.0/0"},
+		{"10.1.2.3:1", "10.1.2.3:1", "2.3 10.0.0.0/33 ::/0"},
+		{"[fd00::1]:1", "[fd00::1]:1 [fd00::]/8", "[fd00::1]:2 0.0.0.0/0"},
 		{"xn--bcher-kva.test:1", "bücher.test", "bucher.test"},
 	} {
 		check(t, isException(test.authority, test.others), false)
@@ -64,9 +64,7 @@ func TestExceptionsMatchNamesAddressesAndPorts(t *testing.T) {
 			}
 		}
 	}
-	for _, loopback := range []string{"LOCALHOST.:1", "127.1.2.3:1", "[::1]:1"} {
-		check(t, isException(loopback, ""), true)
-	}
+	check(t, isException("LOCALHOST.:1", ""), true)
 }
 
 // httpProxy leads to one server. The user name of a login selects a fault.

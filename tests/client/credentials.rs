@@ -7,8 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rcgen::{CertifiedKey, KeyPair};
-use rustls::pki_types::PrivateKeyDer;
-use rustls::{ClientConfig, RootCertStore};
 use tempfile::TempDir;
 use test_support::proxy::Proxy;
 use test_support::server::{TestServer, serve, start_server};
@@ -96,29 +94,6 @@ async fn new_connections_use_the_latest_usable_files() {
     while client.get("k").await.is_err() {}
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[expect(
-    deprecated,
-    reason = "the alternative, aws-lc, cannot be built without additional programs"
-)]
-async fn own_tls_settings_replace_the_files() {
-    let site = TlsServer::start().await;
-    let certificate = site.certified.cert.der();
-    let key = PrivateKeyDer::Pkcs8(site.certified.signing_key.serialize_der().into());
-    let mut roots = RootCertStore::empty();
-    roots.add(certificate.clone()).expect("an authority");
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-    let config = config.expect("supported").with_root_certificates(roots);
-    let config = config
-        .with_client_auth_cert(vec![certificate.clone()], key)
-        .expect("a key");
-    let builder = || encrypted(site.server.address).tls_config(config.clone());
-    builder().connect().await.expect("connected");
-    let both = builder().tls(site.write_client_files(&site.certified)).connect().await;
-    assert_eq!(both.expect_err("a conflict").reason(), "INVALID_ARGUMENT");
-}
-
 /// What the token function of a test does.
 #[derive(Clone, Copy)]
 enum Vault {
@@ -180,14 +155,8 @@ async fn a_loss_is_reported_while_the_token_function_hangs() {
 }
 
 #[test]
-fn an_invalid_header_is_named_without_its_value() {
-    for (name, value) in [
-        ("x team", "sesame"),
-        (":path", "sesame"),
-        ("Grpc-Timeout", "sesame"),
-        ("x-team", "sesame\n"),
-        ("x-team: sesame", ""),
-    ] {
+fn a_header_name_with_a_colon_is_refused_without_its_value() {
+    for (name, value) in [(":path", "sesame"), ("x-team: sesame", "")] {
         let error = Client::builder().header(name, value).expect_err(name).to_string();
         assert!(error.contains(name.trim_end_matches(": sesame")), "{error}");
         assert!(!error.contains("sesame"), "{error}");

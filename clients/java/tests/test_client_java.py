@@ -96,9 +96,7 @@ class JavaTest(unittest.TestCase):
             "PARTITION_ORDERS": orders.grpc,
         }
         names = [f"-Djdk.net.hosts.file={folder}/hosts", "-Dsun.net.inetaddr.ttl=-1"]
-        nginx = tool_environment("proxies")
-        nginx["PATH"] += f":{TARGET}/tools/proxies/usr/sbin"
-        self.check(BUILD, *names, **(nginx | partitions))
+        self.check(BUILD, *names, **partitions)
 
     def test_the_provider_for_shedlock(self) -> None:
         self.check(

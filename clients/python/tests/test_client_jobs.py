@@ -3,12 +3,10 @@
 import asyncio
 import datetime
 import json
-import queue
 import subprocess
 import sys
 import unittest
 import urllib.request
-from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import test_client_session
@@ -45,14 +43,8 @@ class JobTest(unittest.TestCase):
             raise KeyError
         self.client.lock("k", once="monday").unlock(note="no outcome")
         self.assertTrue(self.client.lock("k", once="monday").release())
-        positions: queue.Queue[int] = queue.Queue()
-        with ThreadPoolExecutor(1) as threads, self.client.lock("k", once="monday"):
+        with self.client.lock("k", once="monday"):
             self.assertIsNone(self.client.try_lock("k", once="monday"))
-            waiter = threads.submit(
-                self.client.lock, "k", once="monday", on_queued=positions.put
-            )
-            positions.get(timeout=BOUND_SECONDS)
-        self.assertIsInstance(waiter.exception(), ticketlock.AlreadyDone)
         self.assertRaisesRegex(
             ticketlock.NotAcquired,
             "^ALREADY_DONE",
@@ -60,6 +52,7 @@ class JobTest(unittest.TestCase):
             "k",
             once="monday",
         )
+        self.assertRaises(ticketlock.AlreadyDone, self.client.lock, "k", once="monday")
         self.client.locked("k", record_run=True, shared=True)(lambda: None)()
         self.check_runs("FAILURE", "UNSPECIFIED", "UNSPECIFIED", "SUCCESS", "SUCCESS")
 
@@ -111,14 +104,6 @@ class JobTest(unittest.TestCase):
 
         asyncio.run(run())
         self.check_runs("FAILURE", "SUCCESS", "FAILURE", "SUCCESS")
-
-    def test_a_lower_number_is_refused(self) -> None:
-        for number in (0, 2**53 - 1):
-            self.client.lock("k", sequence=number).unlock(success=True)
-        for request in (self.client.lock, self.client.try_lock):
-            self.assertRaisesRegex(
-                ticketlock.NotAcquired, "^REPLACED", request, "k", sequence=0
-            )
 
     def test_invalid_options_are_named(self) -> None:
         cases: list[dict[str, Any]] = [

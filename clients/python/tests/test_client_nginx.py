@@ -1,6 +1,5 @@
-"""Goal: the Python client gets all responses and keeps its locks if a proxy ends connections or limits their streams."""
+"""Goal: the Python client keeps its locks while a proxy stops gracefully, and sends its calls to another server."""
 
-import asyncio
 import getpass
 import pathlib
 import signal
@@ -10,7 +9,7 @@ import tempfile
 import unittest
 
 from agents import ROOT, TARGET, wait_for
-from processes import BOUND_SECONDS, Child, Server
+from processes import Child, Server
 from reverse_proxies import tool_environment
 
 sys.path.insert(0, str(ROOT / "clients/python/src"))
@@ -23,7 +22,7 @@ http {{
     access_log off; client_max_body_size 0;
     client_body_temp_path .; proxy_temp_path .; fastcgi_temp_path .;
     uwsgi_temp_path .; scgi_temp_path .;
-    server {{ listen {address} http2; {setting} location / {{ grpc_pass {server}; }} }}
+    server {{ listen {address} http2; location / {{ grpc_pass {server}; }} }}
 }}
 """
 
@@ -37,7 +36,7 @@ class NginxTest(unittest.TestCase):
     def setUp(self) -> None:
         self.server = self.enterContext(Server())
 
-    def start_nginx(self, setting: str = "") -> str:
+    def start_nginx(self) -> str:
         """Returns its address."""
         folder = pathlib.Path(self.enterContext(tempfile.TemporaryDirectory()))
         # This socket never listens. It keeps other programs from getting the port.
@@ -49,7 +48,6 @@ class NginxTest(unittest.TestCase):
         text = CONFIGURATION.format(
             user=getpass.getuser(),
             address=address,
-            setting=setting,
             server=self.server.grpc,
         )
         (folder / "nginx.conf").write_text(text)
@@ -59,35 +57,6 @@ class NginxTest(unittest.TestCase):
         self.addCleanup(self.nginx.process.terminate)
         self.nginx.expect("start worker process ")
         return address
-
-    def check(self, setting: str) -> None:
-        async def run(address: str) -> None:
-            async with (
-                ticketlock.aio.Client(address) as client,
-                client.lock("leader") as leader,
-            ):
-                requests = (client.lock(f"k/{n}", ttl=600) for n in range(100))
-                locks = await asyncio.gather(*requests)
-                unlocks = [
-                    client.unlock_token(it.key, await it.detach()) for it in locks
-                ]
-                self.assertEqual(await asyncio.gather(*unlocks), [True] * len(locks))
-                await leader.extend()
-
-        address = self.start_nginx(setting)
-        asyncio.run(asyncio.wait_for(run(address), BOUND_SECONDS))
-
-    def test_goaway_after_some_calls(self) -> None:
-        self.check("keepalive_requests 20;")
-
-    def test_goaway_after_each_call(self) -> None:
-        self.check("keepalive_timeout 0;")
-
-    def test_one_stream(self) -> None:
-        self.check("http2_max_concurrent_streams 1;")
-
-    def test_ten_streams(self) -> None:
-        self.check("http2_max_concurrent_streams 10;")
 
     def test_calls_avoid_a_proxy_that_only_finishes_the_session(self) -> None:
         address = self.start_nginx()

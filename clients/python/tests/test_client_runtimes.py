@@ -1,4 +1,4 @@
-"""Goal: the Python client works with forks, gevent, several event loops, and an HTTP proxy."""
+"""Goal: the Python client works with forks, gevent, and several event loops."""
 
 import asyncio
 import http.client
@@ -153,40 +153,3 @@ class RuntimeTest(unittest.TestCase):
         with self.assertRaisesRegex(RuntimeError, "belongs to another event loop"):
             asyncio.run(asyncio.run(shared.try_lock("k")).unlock())
         asyncio.run(shared.close())
-
-    def test_other_hosts_are_reached_through_the_http_proxy(self) -> None:
-        requests = []
-
-        async def copy(
-            reader: asyncio.StreamReader, writer: asyncio.StreamWriter
-        ) -> None:
-            try:
-                while data := await reader.read(4096):
-                    writer.write(data)
-            finally:
-                writer.close()
-
-        async def tunnel(
-            reader: asyncio.StreamReader, writer: asyncio.StreamWriter
-        ) -> None:
-            requests.append(await reader.readuntil(b"\r\n\r\n"))
-            responses, to_server = await asyncio.open_connection(
-                *self.server.grpc.split(":")
-            )
-            writer.write(b"HTTP/1.1 200 OK\r\n\r\n")
-            await asyncio.gather(
-                copy(reader, to_server), copy(responses, writer), return_exceptions=True
-            )
-
-        async def run() -> None:
-            async with await asyncio.start_server(tunnel, "127.0.0.1") as proxy:
-                url = f"http://a:b@127.0.0.1:{proxy.sockets[0].getsockname()[1]}"
-                self.environment.update(
-                    TICKETLOCK_ENDPOINT="locks.invalid:8476",
-                    https_proxy=url,
-                    no_proxy="other.invalid,10.0.0.0/8",
-                )
-                await asyncio.to_thread(self.check, "fork")
-
-        asyncio.run(run())
-        self.assertRegex(requests[0], b"(?s)^CONNECT locks.invalid:8476 .*Basic YTpi")

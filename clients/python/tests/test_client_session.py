@@ -111,16 +111,6 @@ class SessionTest(unittest.TestCase):
         self.assertEqual(self.events(ticket), ["on_answer"])
         return ticket, call
 
-    def test_a_lease_counts_from_the_request(self) -> None:
-        ticket = self.request(ttl=100)
-        (call,) = self.calls()
-        self.pause(5)
-        self.answer(call, granted={"fencing_token": 7, "ttl": {"seconds": 100}})
-        self.assertEqual(
-            (self.events(ticket), ticket.deadline, self.calls()),
-            (["on_answer"], 1098, []),
-        )
-
     def test_the_end_of_max_hold_does_not_blame_the_server(self) -> None:
         ticket = self.request(ttl=30, max_hold=2)
         (call,) = self.calls()

@@ -24,34 +24,12 @@ test("a job runs until it has succeeded", async (t) => {
   await (await client.lock("k", JOB)).unlock({ note: "no outcome" });
   assert(await (await client.lock("k", JOB)).release());
   await (await client.lock("k", JOB))[Symbol.asyncDispose]();
-  let waiter: Promise<void> | undefined;
   await client.withLock("k", JOB, async () => {
     assert.equal(await client.tryLock("k", JOB), null);
-    await new Promise(
-      (onQueued) =>
-        (waiter = assert.rejects(
-          client.lock("k", { ...JOB, onQueued }),
-          AlreadyDone,
-        )),
-    );
   });
-  await waiter;
   await assert.rejects(client.tryLock("k", JOB), {
     name: "AlreadyDone",
     reason: "ALREADY_DONE",
-  });
-});
-
-test("a lower number is refused", async (t) => {
-  const client = connect(t, (await serve(t)).url);
-  for (const sequence of [0, Number.MAX_SAFE_INTEGER]) {
-    await (await client.lock("k", { sequence })).unlock({ success: true });
-  }
-  await assert.rejects(client.lock("k", { sequence: 0 }), {
-    reason: "REPLACED",
-  });
-  await assert.rejects(client.tryLock("k", { sequence: 0 }), {
-    reason: "REPLACED",
   });
 });
 

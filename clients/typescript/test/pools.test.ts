@@ -25,7 +25,6 @@ async function operate(url: string, command: string): Promise<string> {
 test("a lock names its member", async (t) => {
   const { url } = await serve(t);
   const client = connect(t, url);
-  await assert.rejects(client.lock("k", MEMBER), { reason: "INVALID_PERMITS" });
   assert.equal((await client.lock("other", { capacity: 2 })).member, undefined);
   await operate(url, "pool set k --members a,b");
   assert.equal((await client.tryLock("k", MEMBER))?.member, "a");

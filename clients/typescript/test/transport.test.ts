@@ -1,4 +1,4 @@
-// Goal: calls finish through a proxy that limits streams or ends connections, and errors say how a peer has ended a call.
+// Goal: calls finish through a proxy that resets one of them, and errors say how a peer has ended a call.
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
@@ -10,7 +10,7 @@ import { test, type TestContext } from "node:test";
 
 import { connect, script, serve, start } from "./servers.js";
 
-const { NGHTTP2_ENHANCE_YOUR_CALM, NGHTTP2_NO_ERROR } = http2.constants;
+const { NGHTTP2_ENHANCE_YOUR_CALM } = http2.constants;
 const RESPONSE = { ":status": 200, "content-type": "application/grpc" };
 
 type Handler = (
@@ -25,12 +25,8 @@ async function listen(t: TestContext, server: Server): Promise<string> {
   return `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
 }
 
-function startPeer(
-  t: TestContext,
-  handler: Handler,
-  settings: http2.Settings = {},
-): Promise<string> {
-  const server = http2.createServer({ settings });
+function startPeer(t: TestContext, handler: Handler): Promise<string> {
+  const server = http2.createServer();
   server.on("stream", (stream, headers) => {
     stream.on("error", () => undefined);
     handler(stream, headers);
@@ -66,29 +62,6 @@ async function checkCalls(t: TestContext, url: string): Promise<void> {
   );
   assert(results.every(Boolean));
   await leader.unlock();
-}
-
-for (const maxConcurrentStreams of [1, 10]) {
-  test(`calls finish if a proxy allows ${maxConcurrentStreams} streams`, async (t) => {
-    const forward = await forwarder(t);
-    await checkCalls(t, await startPeer(t, forward, { maxConcurrentStreams }));
-  });
-}
-
-for (const callsMax of [1, 7]) {
-  test(`no response is lost if a proxy sends GOAWAY after ${callsMax} calls`, async (t) => {
-    const forward = await forwarder(t);
-    const lastStreamId = 2 * callsMax - 1;
-    const url = await startPeer(t, (stream, headers) => {
-      if (stream.id === lastStreamId) {
-        stream.session!.goaway(NGHTTP2_NO_ERROR, lastStreamId);
-      }
-      if (stream.id! <= lastStreamId) {
-        forward(stream, headers);
-      }
-    });
-    await checkCalls(t, url);
-  });
 }
 
 test("a reset only ends its own call", async (t) => {

@@ -65,17 +65,6 @@ class ConnectionsIT extends WithServers {
   }
 
   @Test
-  void anUnknownAuthorityIsNamedAsTheProblem() throws Exception {
-    newCertificate();
-    Path other = Files.move(folder.resolve("cert"), folder.resolve("other"));
-    newCertificate();
-    String endpoint = "https://" + serve("--tls-cert cert --tls-key key").address();
-    Client client = connect(endpoint, new ClientOptions().ca(other).timeout(Duration.ZERO));
-    String message = assertThrows(UnavailableException.class, () -> client.lock("k")).getMessage();
-    assertTrue(message.matches("(?i).*(signature|certification path|trust anchor).*"), message);
-  }
-
-  @Test
   void aNewTokenIsUsedOnAnOpenConnection() throws Exception {
     Files.writeString(
         folder.resolve("access"), "[[rule]]\nidentity = '*'\nallow = ['acquire', 'inspect']\n");

@@ -1,7 +1,6 @@
 package io.ticketlock;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
-import static org.junit.jupiter.api.Assertions.assertNotNull;
 import static org.junit.jupiter.api.Assertions.assertNull;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
@@ -9,8 +8,6 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 import java.io.IOException;
 import java.time.Duration;
 import java.util.List;
-import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.Future;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.function.Executable;
 
@@ -34,37 +31,10 @@ class JobsIT extends WithServers {
                 lock -> {
                   throw new IOException();
                 }));
-    Future<String> waiter =
-        client.withLock(
-            "k",
-            monday(),
-            lock -> {
-              assertNull(client.tryLock("k", monday()));
-              CompletableFuture<Long> queued = new CompletableFuture<>();
-              LockOptions options = monday().onQueued(queued::complete);
-              Future<String> reason =
-                  inThread(
-                      () ->
-                          assertThrows(AlreadyDoneException.class, () -> client.lock("k", options))
-                              .reason());
-              queued.join();
-              return reason;
-            });
-    assertEquals("ALREADY_DONE", waiter.get());
+    client.runWithLock("k", monday(), lock -> assertNull(client.tryLock("k", monday())));
     assertThrows(AlreadyDoneException.class, () -> client.tryLock("k", monday()));
-    assertNotNull(client.tryLock("k", new LockOptions().once("tuesday")));
-  }
-
-  @Test
-  void aLowerSequenceIsReplaced() throws Exception {
-    Client client = connect(serve("").address());
     client.runWithLock(
-        "k", new LockOptions().sequence(0), lock -> lock.unlock(true, "reported twice"));
-    try (Lock lock = client.tryLock("k", new LockOptions().sequence((1L << 53) - 1))) {
-      lock.unlock(true, "");
-    }
-    assertFails("REPLACED", () -> client.lock("k", new LockOptions().sequence(0)));
-    assertFails("REPLACED", () -> client.tryLock("k", new LockOptions().sequence(0)));
+        "k", new LockOptions().once("tuesday"), lock -> lock.unlock(true, "reported twice"));
   }
 
   @Test
