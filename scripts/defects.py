@@ -1,8 +1,9 @@
 #!/usr/bin/env python3
 """Checks that the tests detect defects: changes the code so that it violates a guarantee, one defect after the other.
 
-Each defect replaces a text that occurs once in its file. The file is restored afterwards. Names on the command line select
-defects. The exit status is 1 if the tests do not detect a defect.
+Each defect replaces a text that occurs once in its file. The file is restored afterwards. If the tests run the agent of a changed
+client, it is built again after both steps. Names on the command line select defects. The exit status is 1 if the tests do not
+detect a defect.
 """
 
 import os
@@ -13,6 +14,7 @@ import time
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
+TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
 # All selected tests pass within this time, also on a busy machine.
 HANG_SECONDS = "300"
 CORE = ["-p", "ticketlock-core"]
@@ -27,6 +29,15 @@ PARTITIONS = ["-p", "ticketlock", "--test", "long"]
 DATABASES = ["-p", "ticketlock", "--test", "databases", "partitions::"]
 COMMAND = ["-p", "ticketlock", "--test", "cli"]
 JOURNEYS = ["--workspace", "--test", "journeys"]
+SCENARIOS = ["--workspace", "--test", "client_scenarios"]
+
+# The scenarios and journeys run an agent for each client, which `cargo test` does not build. Python needs no build.
+AGENT_BUILDS = {
+    "client-rs/": ["cargo", "build", "--locked", "--workspace", "--example", "rust_agent"],
+    "clients/typescript/": ["npm", "run", "build", "--prefix", "clients/typescript", "--silent"],
+    "clients/java/": ["clients/java/build.sh", TARGET / "clients/java"],
+    "clients/go/": ["clients/go/build.sh", TARGET / "clients/go"],
+}
 
 RULES = "crates/core/src/shard/"
 SHARD = "src/service/shard/"
@@ -172,16 +183,44 @@ DEFECTS = [
      "0 => Outcome::success(),", "0..=127 => Outcome::success(),", JOURNEYS),
     ("python-forgets-once", "a job in Python does not run after its success", "clients/python/src/ticketlock/_options.py",
      "            once=once,\n", "            once=once and f\"{once}{id(self)}\",\n", JOURNEYS),
+    ("rust-lease-late", "a lease in Rust counts from its request", SESSION + "events.rs",
+     "Self::extend_lease(entry, sent, guaranteed);", "Self::extend_lease(entry, sent.map(|_| now), guaranteed);",
+     [*SCENARIOS, "rust::a_lease_counts_from_its_request"]),
+    ("python-lease-late", "a lease in Python counts from its request", "clients/python/src/ticketlock/_leases.py",
+     "sent + length * LEASE_PART", "now + length * LEASE_PART",
+     [*SCENARIOS, "python::a_lease_counts_from_its_request"]),
+    ("typescript-lease-late", "a lease in TypeScript counts from its request", "clients/typescript/src/leases.ts",
+     "certainUntil(sentAt, leaseMs),", "certainUntil(now, leaseMs),",
+     [*SCENARIOS, "typescript::a_lease_counts_from_its_request"]),
+    ("java-lease-late", "a lease in Java counts from its request", "clients/java/src/main/java/io/ticketlock/Leases.java",
+     "Clock.after(sent, certainPart(length))", "Clock.after(now, certainPart(length))",
+     [*SCENARIOS, "java::a_lease_counts_from_its_request"]),
+    ("go-lease-late", "a lease in Go counts from its request", "clients/go/leases.go",
+     "after(sent, certainPart(length))", "after(now, certainPart(length))",
+     [*SCENARIOS, "go::a_lease_counts_from_its_request"]),
 ]
+
+
+def build(command):
+    built = subprocess.run(command, cwd=ROOT, capture_output=True, text=True)
+    if built.returncode:
+        sys.exit(f"{command[0]} has failed to build the code:\n{built.stdout[-2000:]}{built.stderr[-2000:]}")
+
+
+def build_agent(file, tests):
+    """Builds the agent that contains the file, if the tests run agents."""
+    if "client_scenarios" not in tests and "journeys" not in tests:
+        return
+    for folder, command in AGENT_BUILDS.items():
+        if file.startswith(folder):
+            build(command)
 
 
 def run_tests(tests):
     """Returns True if the tests detect the defect, and the name of the first failed test."""
     command = ["cargo", "test", "--locked", *tests]
     # Compiles first, because the time limit is only for tests that hang.
-    built = subprocess.run([*command, "--no-run"], cwd=ROOT, capture_output=True, text=True)
-    if built.returncode:
-        sys.exit(f"the defect does not compile:\n{built.stderr[-2000:]}")
+    build([*command, "--no-run"])
     # With many threads and without shrinking, a failure does not wait for the long random tests.
     variables = os.environ | {"RUST_TEST_THREADS": "16", "PROPTEST_MAX_SHRINK_ITERS": "0"}
     options = {"cwd": ROOT, "env": variables, "stdout": subprocess.PIPE, "stderr": subprocess.DEVNULL, "text": True}
@@ -208,9 +247,12 @@ def main():
         began = time.monotonic()
         try:
             path.write_text(text.replace(old, new))
+            build_agent(file, tests)
             found, test = run_tests(tests)
         finally:
             path.write_text(text)
+            # Otherwise, later tests would still run the agent with the defect.
+            build_agent(file, tests)
         missed += [] if found else [name]
         print(f"{'noticed' if found else 'MISSED '} {name:<22} {time.monotonic() - began:5.0f} s  {guarantee}  [{test}]", flush=True)
     sys.exit(f"missed: {', '.join(missed)}" if missed else 0)
