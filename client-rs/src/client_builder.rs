@@ -12,7 +12,7 @@ use rustls::ClientConfig;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::sleep;
-use tonic::codegen::http::header::AUTHORIZATION;
+use tonic::codegen::http::header::{AUTHORIZATION, USER_AGENT};
 
 use crate::client::Client;
 use crate::client_state::ClientState;
@@ -24,7 +24,7 @@ use crate::proxy::ProxySettings;
 use crate::runtime::Background;
 use crate::session::Session;
 use crate::tls::{ClientTls, Encryption};
-use crate::token::{ClientToken, TokenSource};
+use crate::token::{ClientToken, TokenFunction, TokenSource};
 use crate::{Error, environment, headers};
 
 /// Configures a [`Client`].
@@ -80,7 +80,7 @@ impl Default for ClientBuilder {
                 headers: Arc::default(),
                 resolve: Some(RESOLVE),
                 proxy: None,
-                user_agent: concat!("ticketlock-rust/", env!("CARGO_PKG_VERSION")),
+                user_agent: concat!("ticketlock-rust/", env!("CARGO_PKG_VERSION")).to_owned(),
             },
             tls: ClientTls::default(),
             tls_config: None,
@@ -169,8 +169,8 @@ impl ClientBuilder {
     /// Gets the token from a function, instead of [`token`](Self::token) or [`token_file`](Self::token_file).
     ///
     /// The function is called for each call and each new stream, so it should cache its token. It runs in the runtime that renews the
-    /// locks, so it must not block its thread. Its time counts towards the timeout of the call. If it fails, only that attempt fails, with
-    /// an error that contains the function's error. Locks stay held until their leases end, and the client tries again.
+    /// locks, so it must not block its thread. If it fails, or needs more than half a second, the client uses the previous token. The client
+    /// never shows the function's error, which can contain secrets, so log it in the function.
     ///
     /// ```no_run
     /// # async fn ask_vault() -> std::io::Result<String> { Ok(String::new()) }
@@ -180,23 +180,24 @@ impl ClientBuilder {
     pub fn token_function<F, E>(mut self, function: impl Fn() -> F + Send + Sync + 'static) -> Self
     where
         F: Future<Output = Result<String, E>> + Send + 'static,
-        E: Into<Box<dyn std::error::Error + Send + Sync>>,
     {
-        self.token_function = Some(TokenSource::Function(Arc::new(move || {
+        let function = TokenFunction::new(Box::new(move || {
             let token = function();
-            Box::pin(async move { token.await.map_err(Into::into) })
-        })));
+            Box::pin(async move { token.await.ok() })
+        }));
+        self.token_function = Some(TokenSource::Function(Arc::new(function)));
         self
     }
 
-    /// Adds a header to all calls and streams, for example for a gateway. Unlike a token, it is also sent without encryption.
+    /// Adds a header to all calls and streams, for example for a gateway. Unlike a token, it is also sent to an endpoint without
+    /// encryption. A later header replaces an earlier one with the same name. A `user-agent` is appended to that of the client.
     ///
     /// # Errors
     /// [`Error::Argument`] if the name or the value is invalid, or if HTTP/2 or gRPC reserves the name.
     pub fn header(mut self, name: &str, value: &str) -> Result<Self, Error> {
         let parsed_name = headers::parse_name(name)?;
         let value = headers::parse_value(name, value)?;
-        Arc::make_mut(&mut self.transport.headers).append(parsed_name, value);
+        Arc::make_mut(&mut self.transport.headers).insert(parsed_name, value);
         Ok(self)
     }
 
@@ -275,8 +276,8 @@ impl ClientBuilder {
     /// Replaces the name and the version with which the client introduces itself.
     #[doc(hidden)]
     #[must_use]
-    pub fn user_agent(mut self, user_agent: &'static str) -> Self {
-        self.transport.user_agent = user_agent;
+    pub fn user_agent(mut self, user_agent: &str) -> Self {
+        user_agent.clone_into(&mut self.transport.user_agent);
         self
     }
 
@@ -333,6 +334,10 @@ impl ClientBuilder {
         }
         self.choose_token()?;
         self.choose_encryption()?;
+        if let Some(own) = Arc::make_mut(&mut self.transport.headers).remove(USER_AGENT) {
+            self.transport.user_agent.push(' ');
+            self.transport.user_agent.push_str(own.to_str().unwrap_or_default());
+        }
         let background = Background::choose(self.handle)?;
         let mut urls = self.endpoints;
         if urls.is_empty() {

@@ -49,7 +49,7 @@ pub(crate) struct TransportOptions {
     pub resolve: Option<Resolve>,
     pub proxy: Option<Arc<ProxySettings>>,
     /// Sent with all calls, and to the proxy.
-    pub user_agent: &'static str,
+    pub user_agent: String,
 }
 
 impl TransportOptions {
@@ -58,9 +58,11 @@ impl TransportOptions {
         let default = || -> Dial { Arc::new(|host, port| Box::pin(connect_tcp(host, port))) };
         let host = uri.host().unwrap_or_default();
         let port = uri.port_u16().unwrap_or_default();
+        let proxy_route = ProxyRoute::new(host, port, self);
         Connector {
             dial: dial.cloned().unwrap_or_else(default),
-            proxy_route: ProxyRoute::new(host, port, self),
+            uses_proxy: proxy_route.is_some(),
+            proxy_route,
             tls: url.starts_with(HTTPS).then(|| Arc::clone(&self.tls)),
             address: None,
             stream_limit: StreamLimit::unknown(),
@@ -83,7 +85,8 @@ impl KnownServer {
     pub(crate) async fn for_each_address(&self, resolve: Option<Resolve>) -> Vec<Self> {
         let host = self.endpoint.uri().host().unwrap_or_default().trim_matches(['[', ']']);
         let mut addresses = match resolve {
-            _ if self.begins_with_proxy() => Vec::new(),
+            // The proxy resolves the name itself.
+            _ if self.proxy().is_some() => Vec::new(),
             Some(resolve) if host.parse::<IpAddr>().is_err() => resolve(host.to_owned()).await,
             _ => Vec::new(),
         };
@@ -104,10 +107,23 @@ impl KnownServer {
             .collect()
     }
 
-    /// Returns true if the next connection is first tried through a proxy, which resolves the host name itself.
-    pub(crate) fn begins_with_proxy(&self) -> bool {
-        let route = self.connector.proxy_route.as_ref();
-        route.is_some_and(|route| !route.prefers_direct())
+    /// The proxy through which the connections go.
+    pub(crate) fn proxy(&self) -> Option<&ProxyRoute> {
+        self.connector.proxy_in_use().map(Arc::as_ref)
+    }
+
+    /// Returns this server without the proxy if it uses one, and otherwise with it. Returns `None` if no proxy applies.
+    pub(crate) fn by_other_way(&self) -> Option<Self> {
+        self.connector.proxy_route.as_ref()?;
+        let mut server = self.clone();
+        server.connector.uses_proxy = !self.connector.uses_proxy;
+        server.connector.address = None;
+        Some(server)
+    }
+
+    /// Returns true if others on the network can read the calls.
+    pub(crate) fn is_exposed(&self) -> bool {
+        self.connector.tls.is_none() && !is_local(self.endpoint.uri())
     }
 
     /// The address in use, if the host name has several.
@@ -175,15 +191,13 @@ pub(crate) fn server(url: &str, transport: &TransportOptions, dial: Option<&Dial
     if uri.scheme_str() != Some("http") || uri.host().is_none() || uri.port().is_none() {
         return Err(Error::Argument(format!("endpoint {shown:?}: {EXPECTED_URL}")));
     }
-    let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
-    let is_local = host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
-    if transport.token.is_some() && !url.starts_with(HTTPS) && !is_local {
+    if transport.token.is_some() && !url.starts_with(HTTPS) && !is_local(uri) {
         let text = format!("endpoint {shown:?}: the token would be sent without encryption; use https");
         return Err(Error::Argument(text));
     }
     let connector = transport.connector(url, uri, dial);
     let endpoint = endpoint
-        .user_agent(transport.user_agent)
+        .user_agent(transport.user_agent.as_str())
         .map_err(|error| Error::Argument(error.to_string()))?
         .connect_timeout(transport.connect_timeout)
         .http2_keep_alive_interval(transport.keepalive_interval)
@@ -198,6 +212,11 @@ pub(crate) fn server(url: &str, transport: &TransportOptions, dial: Option<&Dial
         endpoint,
         connector,
     })
+}
+
+fn is_local(uri: &Uri) -> bool {
+    let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
+    host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
 }
 
 /// Returns the innermost cause of an error, because "Connection refused" is more helpful than "transport error".
@@ -223,12 +242,20 @@ pub(crate) struct Connector {
     dial: Dial,
     /// Set if a proxy applies to the endpoint.
     proxy_route: Option<Arc<ProxyRoute>>,
+    /// False if the connections bypass that proxy.
+    uses_proxy: bool,
     tls: Option<Arc<Encryption>>,
     /// Set if the host name has several addresses: the one to which all connections go.
     address: Option<IpAddr>,
     stream_limit: StreamLimit,
     /// Each message closes all connections.
     closing: Arc<watch::Sender<()>>,
+}
+
+impl Connector {
+    fn proxy_in_use(&self) -> Option<&Arc<ProxyRoute>> {
+        self.proxy_route.as_ref().filter(|_| self.uses_proxy)
+    }
 }
 
 impl Service<Uri> for Connector {
@@ -249,13 +276,13 @@ impl Service<Uri> for Connector {
         };
         let port = uri.port_u16().unwrap_or(80);
         let dial = Arc::clone(&self.dial);
-        let proxy_route = self.proxy_route.clone();
+        let proxy_route = self.proxy_in_use().cloned();
         let tls = self.tls.clone();
         let stream_limit = self.stream_limit.clone();
         let mut closing = self.closing.subscribe();
         Box::pin(async move {
             let dialed = match proxy_route {
-                Some(route) => route.connect(&dial, &address).await?,
+                Some(route) => route.connect(&dial).await?,
                 None => dial(address, port).await?,
             };
             let io = Box::new(ClosableIo {

@@ -19,7 +19,8 @@ pub(crate) fn token() -> Result<Option<TokenSource>, Error> {
     let Some(path) = variable("TICKETLOCK_TOKEN_FILE") else {
         return Ok(None);
     };
-    let token = ClientToken::from_file(path.into())?;
+    let token = ClientToken::from_file(path.into());
+    let token = token.map_err(|error| Error::Argument(format!("TICKETLOCK_TOKEN_FILE: {error}")))?;
     if token.is_empty() {
         return Err(Error::Argument(
             "TICKETLOCK_TOKEN_FILE: the token file is empty".to_owned(),

@@ -28,6 +28,9 @@ pub(crate) fn parse_name(name: &str) -> Result<HeaderName, Error> {
     if parsed.as_str().starts_with("grpc-") || RESERVED_NAMES.contains(&parsed.as_str()) {
         return Err(invalid(name, "this name is reserved for HTTP/2 and gRPC"));
     }
+    if parsed.as_str().ends_with("-bin") {
+        return Err(invalid(name, "names that end with -bin are reserved for binary values"));
+    }
     Ok(parsed)
 }
 

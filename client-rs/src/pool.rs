@@ -15,10 +15,10 @@ use ticketlock_proto::v1::lock_service_client::LockServiceClient;
 use tokio::time::{sleep, timeout};
 
 use crate::channel::Channel;
-use crate::connector::{KnownServer, TransportOptions, server, servers};
+use crate::connector::{HTTPS, KnownServer, TransportOptions, server, servers};
 use crate::error::{ConnectFailure, Error};
 use crate::platform::Dial;
-use crate::probe::{ASK_NEXT_AFTER, Answer, Problem, probe};
+use crate::probe::{ASK_NEXT_AFTER, Answer, Problem, probe, probe_addresses};
 
 /// Bound: the streams on one connection, even if it allows more. A proxy can have a lower limit towards the server than it announces.
 const STREAMS_MAX: u32 = 100;
@@ -377,6 +377,19 @@ impl Pool {
             let Ok(added) = server(active_url, &self.transport, self.dial.as_ref()) else {
                 return;
             };
+            // The headers of the application can be secrets. The user has only chosen the endpoints that are known.
+            let is_encrypted = search
+                .servers
+                .get(standby)
+                .is_some_and(|server| server.url.starts_with(HTTPS));
+            if is_encrypted && added.is_exposed() && !self.transport.headers.is_empty() {
+                let message = format!(
+                    "the headers would be sent to {} without encryption; advertise https",
+                    added.url
+                );
+                search.add_failure(standby, Problem::retryable(message));
+                return;
+            }
             let mut state = self.state();
             if state.generation == search.generation {
                 state.servers.push(added.clone());
@@ -411,7 +424,10 @@ impl Pool {
         };
         let address = servers.get(current).and_then(KnownServer::address);
         // A server only has an address of its own if its host name has several.
-        let has_other_servers = servers.len() > 1 || address.is_some();
+        let has_other_addresses = address.is_some();
+        // A proxy hides the addresses.
+        let uses_proxy = servers.get(current).is_some_and(|server| server.proxy().is_some());
+        let has_other_servers = servers.len() > 1 || has_other_addresses || uses_proxy;
         if !has_other_servers {
             return false;
         }
@@ -425,8 +441,13 @@ impl Pool {
         if timeout(ANSWER_TIMEOUT, &mut reply).await.is_ok() {
             return false;
         }
-        let probes = servers.into_iter().enumerate().map(|(index, server)| async move {
-            let answer = probe(&server, &self.transport).await;
+        let mut ways = Vec::new();
+        for (index, server) in servers.into_iter().enumerate() {
+            ways.extend(server.by_other_way().map(|other| (index, other)));
+            ways.push((index, server));
+        }
+        let probes = ways.into_iter().map(|(index, server)| async move {
+            let answer = probe_addresses(&server, &self.transport).await;
             (index, server, answer)
         });
         let mut probes: FuturesUnordered<_> = probes.collect();

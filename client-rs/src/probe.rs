@@ -6,16 +6,19 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::lock_service_client::LockServiceClient;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 use tonic::{Code, Request, Response, Status};
 
 use crate::channel::Channel;
 use crate::connector::{HTTPS, KnownServer, TransportOptions, root_cause};
 use crate::error::Error;
+use crate::proxy::ProxyRoute;
 use crate::token::TokenFunctionError;
 
 /// If an endpoint or an address has not answered within this time, the next one is asked, too.
 pub(crate) const ASK_NEXT_AFTER: Duration = Duration::from_millis(300);
+/// The same for the two ways to an endpoint, with and without the proxy.
+const TRY_OTHER_WAY_AFTER: Duration = Duration::from_secs(1);
 
 /// A server that has answered, with a new connection to it.
 pub(crate) struct Answer {
@@ -39,45 +42,85 @@ impl Problem {
             is_retryable: true,
         }
     }
+
+    fn join(problems: Vec<Self>, separator: &str) -> Self {
+        let is_retryable = problems.iter().all(|problem| problem.is_retryable);
+        let messages: Vec<String> = problems.into_iter().map(|problem| problem.message).collect();
+        Self {
+            message: messages.join(separator),
+            is_retryable,
+        }
+    }
+}
+
+/// Looks for the active server at an endpoint. Otherwise, returns the answer of a standby.
+///
+/// If a proxy applies, this tries the ways with and without it, beginning with the one in use. Only the answer of a server proves a way,
+/// because a proxy can also accept a tunnel and then close it, or inspect TLS.
+pub(crate) async fn probe(server: &KnownServer, transport: &TransportOptions) -> Result<Answer, Problem> {
+    let Some(other) = server.by_other_way() else {
+        return probe_addresses(server, transport).await;
+    };
+    // The second way needs a part of a short connect timeout.
+    let patience = TRY_OTHER_WAY_AFTER.min(transport.connect_timeout / 2);
+    // End before the caller's timeout. Otherwise, a firewall that drops the direct attempt would hide the answer of the proxy.
+    let deadline = Instant::now() + transport.connect_timeout - transport.connect_timeout / 10;
+    let has_worked_directly = server.proxy().is_none();
+    let probes = [server, &other].map(|way| async move {
+        let deadline = match way.proxy() {
+            // The server is probably restarting. A silent proxy must not delay the next direct attempt.
+            Some(_) if has_worked_directly => deadline.min(Instant::now() + patience),
+            _ => deadline,
+        };
+        probe_way(way, transport, deadline).await
+    });
+    let found = first_active(probes.into(), patience, transport).await;
+    found.map_err(|problems| Problem::join(problems, "; "))
+}
+
+/// Asks an endpoint either through the proxy or directly. A problem names the way.
+async fn probe_way(way: &KnownServer, transport: &TransportOptions, deadline: Instant) -> Result<Answer, Problem> {
+    let mut problem = match timeout_at(deadline, probe_addresses(way, transport)).await {
+        Ok(Ok(answer)) => return Ok(answer),
+        Ok(Err(problem)) => problem,
+        Err(_) => Problem::retryable("no answer in time".to_owned()),
+    };
+    let name = way.proxy().map_or_else(|| "directly".to_owned(), ProxyRoute::describe);
+    problem.message = format!("{name}: {}", problem.message);
+    Err(problem)
 }
 
 /// Asks the addresses of an endpoint until one belongs to the active server. Otherwise, returns the answer of a standby.
-pub(crate) async fn probe(server: &KnownServer, transport: &TransportOptions) -> Result<Answer, Problem> {
-    let mut is_unresolved = server.begins_with_proxy();
-    let mut unasked = server.for_each_address(transport.resolve).await.into_iter();
-    let mut probes = FuturesUnordered::new();
+pub(crate) async fn probe_addresses(server: &KnownServer, transport: &TransportOptions) -> Result<Answer, Problem> {
+    let addresses = server.for_each_address(transport.resolve).await;
+    let probes = addresses.into_iter().map(|server| probe_address(server, transport));
+    let found = first_active(probes.collect(), ASK_NEXT_AFTER, transport).await;
+    found.map_err(|problems| Problem::join(problems, "; at another address: "))
+}
+
+/// Runs the probes until one finds the active server. The next one starts when an earlier one ends, or after `patience`.
+async fn first_active(
+    probes: Vec<impl Future<Output = Result<Answer, Problem>>>,
+    patience: Duration,
+    transport: &TransportOptions,
+) -> Result<Answer, Vec<Problem>> {
+    let mut unstarted = probes.into_iter();
+    let mut running = FuturesUnordered::new();
     let mut standby = None;
-    let mut problems: Vec<Problem> = Vec::new();
+    let mut problems = Vec::new();
     loop {
-        if is_unresolved && !server.begins_with_proxy() {
-            // The direct way has worked, but may have led to a standby, or to a server that hangs.
-            is_unresolved = false;
-            let mut addresses = server.for_each_address(transport.resolve).await;
-            addresses.retain(|server| server.address().is_some());
-            unasked = addresses.into_iter();
-        }
-        if let Some(server) = unasked.next() {
-            probes.push(probe_address(server, transport));
-        }
-        match timeout(ASK_NEXT_AFTER, probes.next()).await {
+        running.extend(unstarted.next());
+        let limit = if standby.is_some() { ASK_NEXT_AFTER } else { patience };
+        match timeout(limit, running.next()).await {
             Ok(Some(Ok(answer))) if answer.info.active || transport.accepts_standby => return Ok(answer),
             Ok(Some(Ok(answer))) => standby = Some(answer),
             Ok(Some(Err(problem))) if problems.contains(&problem) => {}
             Ok(Some(Err(problem))) => problems.push(problem),
-            // After a timeout, keep waiting, unless all addresses were asked and a standby has answered.
-            Err(_) if unasked.len() > 0 || standby.is_none() => {}
-            Ok(None) | Err(_) => break,
+            // After a timeout, keep waiting, unless all probes have started and a standby has answered.
+            Err(_) if unstarted.len() > 0 || standby.is_none() => {}
+            Ok(None) | Err(_) => return standby.ok_or(problems),
         }
     }
-    if let Some(standby) = standby {
-        return Ok(standby);
-    }
-    let is_retryable = problems.iter().all(|problem| problem.is_retryable);
-    let messages: Vec<String> = problems.into_iter().map(|problem| problem.message).collect();
-    Err(Problem {
-        message: messages.join("; at another address: "),
-        is_retryable,
-    })
 }
 
 /// Opens a new connection, and proves that it leads to a Ticketlock server.

@@ -93,7 +93,7 @@ impl ClientTls {
     )]
     fn read(&self) -> io::Result<ClientConfig> {
         let roots = match &self.ca_file {
-            Some(path) => read_authorities(path).map_err(|error| in_setting(&error, "TICKETLOCK_CA"))?,
+            Some(path) => read_authorities(path).map_err(|error| in_setting(&error, "ca or TICKETLOCK_CA"))?,
             None => system_authorities(),
         };
         // Explicit, because the process may have no default, or another one.
@@ -104,7 +104,8 @@ impl ClientTls {
             return Ok(config.with_no_client_auth());
         };
         let identity = pem::identity(&files.certificate, &files.key, &provider);
-        let (chain, key) = identity.map_err(|error| in_setting(&error, "TICKETLOCK_CERT and TICKETLOCK_CERT_KEY"))?;
+        let (chain, key) = identity
+            .map_err(|error| in_setting(&error, "cert and cert key, or TICKETLOCK_CERT and TICKETLOCK_CERT_KEY"))?;
         config.with_client_auth_cert(chain, key).map_err(io::Error::other)
     }
 }
@@ -128,8 +129,8 @@ fn system_authorities() -> RootCertStore {
 }
 
 /// Adds the setting to an error about a file, whose name can be hidden or can come from an inherited variable.
-fn in_setting(error: &io::Error, variables: &str) -> io::Error {
-    io::Error::other(format!("{error} (the setting {variables})"))
+fn in_setting(error: &io::Error, setting: &str) -> io::Error {
+    io::Error::other(format!("{error} ({setting})"))
 }
 
 /// Encrypts the connections of one client.

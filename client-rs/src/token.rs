@@ -1,14 +1,12 @@
 //! The token with which a client identifies itself.
 
-use std::error::Error as StdError;
-use std::panic::AssertUnwindSafe;
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
 use ticketlock_input::{read_text, shown_path};
+use tokio::time::timeout;
 use tonic::codegen::http::HeaderValue;
 
 use crate::clock::BootClock;
@@ -18,39 +16,28 @@ use crate::platform::Clock as _;
 /// The time after which a file is read again.
 const FILE_READ_INTERVAL: Duration = Duration::from_millis(100);
 
-type TokenFuture = Pin<Box<dyn Future<Output = Result<String, Box<dyn StdError + Send + Sync>>> + Send>>;
+/// If the function of the application needs longer, the previous token is used. The server would otherwise seem to be silent.
+const FUNCTION_PATIENCE: Duration = Duration::from_millis(500);
+/// Bound: the time for which a call of that function can hang.
+const FUNCTION_TIME_MAX: Duration = Duration::from_secs(30);
+
+/// Its output is `None` after an error.
+type TokenFuture = Pin<Box<dyn Future<Output = Option<String>> + Send>>;
 
 /// Provides the token for each request.
 #[derive(Clone)]
 pub(crate) enum TokenSource {
     Stored(Arc<ClientToken>),
-    /// A function of the application.
-    Function(Arc<dyn Fn() -> TokenFuture + Send + Sync>),
+    Function(Arc<TokenFunction>),
 }
-
-/// The reason that the function of the application has not provided a token.
-#[derive(Debug, thiserror::Error)]
-#[error("the token function has failed: {0}")]
-pub(crate) struct TokenFunctionError(String);
 
 impl TokenSource {
     /// Returns the `authorization` header for a request.
-    pub(crate) async fn header(&self) -> Result<HeaderValue, TokenFunctionError> {
-        let function = match self {
-            Self::Stored(token) => return Ok(token.header()),
-            Self::Function(function) => function,
-        };
-        // A panic would end the task that renews all locks of the client.
-        let calling = AssertUnwindSafe(async { function().await });
-        let token = match calling.catch_unwind().await {
-            Ok(Ok(token)) => token,
-            Ok(Err(error)) => return Err(TokenFunctionError(error.to_string())),
-            Err(_) => return Err(TokenFunctionError("it has panicked".to_owned())),
-        };
-        if unwrapped(&token).is_empty() {
-            return Err(TokenFunctionError("the token is empty".to_owned()));
+    pub(crate) async fn header(self) -> Result<HeaderValue, TokenFunctionError> {
+        match self {
+            Self::Stored(token) => Ok(token.header()),
+            Self::Function(function) => function.header().await,
         }
-        header(&token).map_err(|error| TokenFunctionError(error.to_string()))
     }
 
     /// Lets the next request read the file, because the server has refused the token.
@@ -58,6 +45,56 @@ impl TokenSource {
         if let Self::Stored(token) = self {
             token.header.lock().unwrap_or_else(PoisonError::into_inner).read_at = Duration::ZERO;
         }
+    }
+}
+
+/// A function of the application that provides the token.
+pub(crate) struct TokenFunction {
+    function: Box<dyn Fn() -> TokenFuture + Send + Sync>,
+    /// The header with the latest valid token.
+    previous: Mutex<Option<HeaderValue>>,
+}
+
+/// The reason that the function of the application has not provided a token.
+#[derive(Debug, thiserror::Error)]
+#[error("the token function has failed: {0}")]
+pub(crate) struct TokenFunctionError(String);
+
+impl TokenFunction {
+    pub(crate) fn new(function: Box<dyn Fn() -> TokenFuture + Send + Sync>) -> Self {
+        let previous = Mutex::default();
+        Self { function, previous }
+    }
+
+    /// Calls the function. Returns the previous header if it fails or is slow.
+    async fn header(self: Arc<Self>) -> Result<HeaderValue, TokenFunctionError> {
+        let previous = self.previous.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        // In its own task, a late result still serves the next request, and a panic does not end the task that renews the locks.
+        let task = tokio::spawn(self.call());
+        let result = async { task.await.unwrap_or_else(|_| Err("it has panicked".to_owned())) };
+        let Some(previous) = previous else {
+            return result.await.map_err(TokenFunctionError);
+        };
+        match timeout(FUNCTION_PATIENCE, result).await {
+            Ok(Ok(header)) => Ok(header),
+            Ok(Err(problem)) => {
+                tracing::warn!("the previous token is used: {}", TokenFunctionError(problem));
+                Ok(previous)
+            }
+            Err(_) => Ok(previous),
+        }
+    }
+
+    async fn call(self: Arc<Self>) -> Result<HeaderValue, String> {
+        let token = timeout(FUNCTION_TIME_MAX, (self.function)()).await;
+        let token = token.map_err(|_| "it has not returned in time")?;
+        let token = token.ok_or("it has returned an error")?;
+        if unwrapped(&token).is_empty() {
+            return Err("the token is empty".to_owned());
+        }
+        let header = header(&token).map_err(|error| error.to_string())?;
+        *self.previous.lock().unwrap_or_else(PoisonError::into_inner) = Some(header.clone());
+        Ok(header)
     }
 }
 
@@ -87,12 +124,9 @@ impl ClientToken {
 
     pub(crate) fn from_file(path: PathBuf) -> Result<Arc<Self>, Error> {
         let token = read_text(&path).map_err(|error| Error::Argument(error.to_string()));
-        let value = token.and_then(|token| header(&token)).map_err(|error| {
-            let name = shown_path(&path);
-            Error::Argument(format!(
-                "token file {name}: {error} (the setting TICKETLOCK_TOKEN_FILE)"
-            ))
-        })?;
+        let value = token
+            .and_then(|token| header(&token))
+            .map_err(|error| Error::Argument(format!("token file {}: {error}", shown_path(&path))))?;
         Ok(Arc::new(Self {
             file: Some(path),
             header: Mutex::new(CachedHeader {

@@ -8,8 +8,9 @@ use std::process::Output;
 
 use test_support::built::binary;
 use test_support::cli_server::{ServerProcess, exit_code};
+use test_support::ports::free_port;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, copy_bidirectional};
-use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::process::Command;
 
 /// Starts a proxy that leads all tunnels to one server, and returns its address.
@@ -35,14 +36,6 @@ async fn serve_tunnel(near: TcpStream, upstream: String) -> std::io::Result<()> 
     Ok(())
 }
 
-/// Returns an endpoint that refuses connections for as long as the socket exists.
-fn closed_endpoint() -> (TcpSocket, String) {
-    let socket = TcpSocket::new_v4().expect("a socket");
-    socket.bind(([127, 0, 0, 1], 0).into()).expect("a port");
-    let port = socket.local_addr().expect("an address").port();
-    (socket, format!("http://0.0.0.0:{port}"))
-}
-
 /// Runs `ticketlock lock` with only these variables.
 async fn lock(endpoint: &str, variables: &[(&str, &str)]) -> Output {
     let mut command = Command::new(binary());
@@ -55,7 +48,7 @@ async fn lock(endpoint: &str, variables: &[(&str, &str)]) -> Output {
 async fn exceptions_are_not_sent_to_the_proxy() {
     let server = ServerProcess::start();
     let proxy = start_tunnel_proxy(&server).await;
-    let (_socket, endpoint) = closed_endpoint();
+    let endpoint = format!("http://0.0.0.0:{}", free_port());
     let with_port = endpoint.replace("http://", "");
     let exceptions = ["0.1.0.0/8", &with_port];
     let others = [",", "0.0", "0.0.0.0:1", "0.1.0.0/16", "0.0.0.0/33", "::/0"];

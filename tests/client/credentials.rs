@@ -12,7 +12,7 @@ use test_support::proxy::Proxy;
 use test_support::server::{TestServer, serve, start_server};
 use ticketlock::ServerConfig;
 use ticketlock::config::TlsFiles;
-use ticketlock_client::{Client, ClientBuilder, ClientTls, GuardEvent, LostReason};
+use ticketlock_client::{Client, ClientBuilder, ClientTls, GuardEvent};
 use tokio::sync::watch;
 
 /// A server with TLS. It requires its own certificate from its clients.
@@ -123,35 +123,31 @@ async fn client_with_vault(address: SocketAddr) -> (Client, Arc<watch::Sender<Va
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lock_survives_failures_of_the_token_function() {
+async fn the_previous_token_is_used_while_the_function_fails() {
     let proxy = Proxy::start(serve().await).await;
     let (client, vault) = client_with_vault(proxy.address).await;
-    let guard = client.lock("k").await.expect("granted");
+    let guard = client.lock("k").ttl(Duration::from_secs(600)).await.expect("granted");
     let mut events = guard.events();
-    for (state, problem) in [
-        (Vault::Fails, "the vault is sealed"),
-        (Vault::Panics, "it has panicked"),
-    ] {
+    for state in [Vault::Fails, Vault::Panics, Vault::Hangs] {
         vault.send_replace(state);
         proxy.cut();
         assert_eq!(events.next().await, Some(GuardEvent::Suspended));
-        let error = client.get("k").await.expect_err("no token");
-        assert_eq!(error.to_string(), format!("the token function has failed: {problem}"));
-        assert!(error.is_retryable());
-        vault.send_replace(Vault::Works);
         assert_eq!(events.next().await, Some(GuardEvent::Resumed));
-        assert!(guard.is_held());
+        client.get("k").await.expect("the previous token is used");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_loss_is_reported_while_the_token_function_hangs() {
-    let proxy = Proxy::start(serve().await).await;
-    let (client, vault) = client_with_vault(proxy.address).await;
-    let guard = client.lock("k").ttl(Duration::from_secs(3)).await.expect("granted");
-    vault.send_replace(Vault::Hangs);
-    proxy.cut();
-    assert_eq!(guard.lost().await, LostReason::Unconfirmed);
+async fn the_error_of_the_token_function_is_not_shown() {
+    let builder = Client::builder().endpoint(format!("http://{}", serve().await));
+    let connected = builder.token_function(|| Vault::Fails.token()).connect().await;
+    let error = connected.expect_err("no token");
+    assert!(error.is_retryable());
+    let text = error.to_string();
+    assert!(
+        text.contains("the token function has failed") && !text.contains("sealed"),
+        "{text}"
+    );
 }
 
 #[test]

@@ -7,8 +7,8 @@ use std::process::{Child, Command};
 use tempfile::TempDir;
 use test_support::agent_programs::prepared;
 use test_support::cli_server::ServerProcess;
-use test_support::databases::free_port;
 use test_support::databases::setups::wait_for;
+use test_support::ports::free_port;
 
 use super::agent::{Agent, Language};
 

@@ -33,7 +33,7 @@ SERVER_ADDRESSES = [
 PROXY_ADDRESS = "10.9.0.9"
 PROXY_PORTS = [80, 3128, 3129]
 NAMES = """
-locks.test locks.test. lock_server.test unlisted.test un_listed.test refused.test silent.test closed.test
+locks.test locks.test. lock_server.test unlisted.test un_listed.test refused.test silent.test closed.test broken.test
 plain.test plain.test. a.plain.test a.b.plain.test explain.test
 dot.test a.dot.test star.test a.star.test capitals.test final.test port.test first.test second.test
 """.split()
@@ -216,6 +216,7 @@ class Network:
                 "nowhere.test",
                 "silent.test",
                 "closed.test",
+                "broken.test",
             )
             _, proxy_port = writer.get_extra_info("sockname")
             entrance = self._entrances[int(port)]
@@ -225,5 +226,7 @@ class Network:
                 await entrance.forward(reader, writer)
             elif host == "silent.test":
                 await reader.read()
+            elif host == "broken.test":
+                writer.write(b"HTTP/1.1 200 Connection established\r\n\r\n")
             elif host != "closed.test":
                 writer.write(b"HTTP/1.1 403 Forbidden\r\nContent-Length: 0\r\n\r\n")
