@@ -136,7 +136,7 @@ func (c *connection) open(l *link, authority string) (net.Conn, error) {
 	}
 	ways := []*proxy{configured, nil}
 	c.update(l, func(time.Duration) {
-		if c.directFirst[l.endpoint] {
+		if directFirst, isKnown := c.directFirst[l.endpoint]; directFirst || !isKnown && configured.isSecond {
 			ways = []*proxy{nil, configured}
 		}
 	})

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"unicode"
 
+	"golang.org/x/net/http/httpproxy"
 	"golang.org/x/net/idna"
 )
 
@@ -21,12 +22,14 @@ type proxy struct {
 	problem error
 	// The client also tries the direct way.
 	optional bool
+	// The endpoint is an exception, so the client begins with the direct way.
+	isSecond bool
 }
 
-// findProxy returns nil if HOST:PORT is reached directly.
+// findProxy returns nil if HOST:PORT is only reached directly.
 //
-// The variables that net/http reads have priority, and their proxy is mandatory. The others are often set for other programs, so their
-// proxy is optional.
+// The variables that net/http reads have priority. Their proxy is mandatory if both net/http and the common rules for exceptions choose
+// it, and optional if only one of them does. The other variables are often set for other programs, so their proxy is always optional.
 func findProxy(authority string, getenv func(string) string) *proxy {
 	variable := firstSet(getenv, "HTTPS_PROXY", "https_proxy")
 	exceptions := firstSet(getenv, "NO_PROXY", "no_proxy", "no_grpc_proxy")
@@ -35,22 +38,29 @@ func findProxy(authority string, getenv func(string) string) *proxy {
 		variable = firstSet(getenv, "grpc_proxy", "http_proxy")
 		exceptions = firstSet(getenv, "no_grpc_proxy", "no_proxy", "NO_PROXY")
 	}
-	if variable == "" || isException(authority, getenv(exceptions)) {
+	if variable == "" || isLoopback(authority) {
 		return nil
 	}
-	value := getenv(variable)
-	optional := !standard || isIgnoredByNetHTTP(value)
-	parsed := parseProxy(value)
+	excepted := isException(authority, getenv(exceptions))
+	usedByNetHTTP := standard && isProxiedByNetHTTP(authority, getenv)
+	if excepted && !usedByNetHTTP {
+		return nil
+	}
+	found := &proxy{optional: excepted || !usedByNetHTTP, isSecond: excepted}
+	parsed := parseProxy(getenv(variable))
 	// In the standard variables, any scheme means http.
 	if parsed == nil || !standard && parsed.Scheme != "http" {
 		// The value can contain a password.
-		return &proxy{problem: errors.New(variable + ": expected http://[USER:PASSWORD@]HOST[:PORT]"), optional: optional}
+		found.problem = errors.New(variable + ": expected http://[USER:PASSWORD@]HOST[:PORT]")
+		return found
 	}
 	port := parsed.Port()
 	if port == "" {
 		port = "80"
 	}
-	return &proxy{address: net.JoinHostPort(parsed.Hostname(), port), login: parsed.User, optional: optional}
+	found.address = net.JoinHostPort(parsed.Hostname(), port)
+	found.login = parsed.User
+	return found
 }
 
 // firstSet returns the name of the first variable that is not empty, or "".
@@ -79,19 +89,25 @@ func parseProxy(value string) *url.URL {
 	return parsed
 }
 
-func isIgnoredByNetHTTP(value string) bool {
-	_, asGiven := url.Parse(value)
-	_, withScheme := url.Parse("http://" + value)
-	return asGiven != nil && withScheme != nil
+func isProxiedByNetHTTP(authority string, getenv func(string) string) bool {
+	config := httpproxy.Config{
+		HTTPSProxy: getenv(firstSet(getenv, "HTTPS_PROXY", "https_proxy")),
+		NoProxy:    getenv(firstSet(getenv, "NO_PROXY", "no_proxy")),
+	}
+	chosen, err := config.ProxyFunc()(&url.URL{Scheme: "https", Host: authority})
+	return err == nil && chosen != nil
 }
 
-// isException returns true if HOST:PORT is a loopback address, or matches an entry of the list.
+func isLoopback(authority string) bool {
+	host, _ := splitPort(authority)
+	host = canonicalName(host)
+	return host == "localhost" || parseAddress(host).IsLoopback()
+}
+
+// isException returns true if HOST:PORT matches an entry of the list.
 func isException(authority, list string) bool {
 	host, port := splitPort(authority)
 	host = canonicalName(host)
-	if host == "localhost" || parseAddress(host).IsLoopback() {
-		return true
-	}
 	isSeparator := func(char rune) bool { return char == ',' || unicode.IsSpace(char) }
 	for _, entry := range strings.FieldsFunc(list, isSeparator) {
 		pattern, onlyPort := splitPort(entry)

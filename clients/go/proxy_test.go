@@ -36,13 +36,18 @@ func TestUnusualProxyVariables(t *testing.T) {
 		"https_proxy=http://u:1/p@b":               "invalid",
 		"https_proxy=http://u:%zz@b":               "invalid or direct",
 		"http_proxy=socks5://d:1":                  "invalid or direct",
-		"https_proxy=b;no_grpc_proxy=*":            "direct",
+		"https_proxy=b;no_grpc_proxy=*":            "direct or b:80",
+		"HTTPS_PROXY=b;NO_PROXY=.locks.test":       "direct or b:80",
+		"HTTPS_PROXY=b;NO_PROXY=x locks.test":      "direct or b:80",
+		"http_proxy=b;NO_PROXY=.locks.test":        "direct",
 		"https_proxy=b;no_grpc_proxy=x;no_proxy=*": "direct",
 	} {
 		got := "direct"
 		if found := findProxy(remoteServer, environment(assignments)); found != nil {
 			got = orDefault(found.address, "invalid")
-			if found.optional {
+			if found.isSecond {
+				got = "direct or " + got
+			} else if found.optional {
 				got += " or direct"
 			}
 		}
@@ -64,7 +69,9 @@ func TestUnusualExceptions(t *testing.T) {
 			}
 		}
 	}
-	check(t, isException("LOCALHOST.:1", ""), true)
+	check(t, findProxy("LOCALHOST.:1", environment("https_proxy=b")), nil)
+	// Only net/http takes the end of an address for a domain.
+	check(t, findProxy("10.1.2.3:1", environment("https_proxy=b;no_proxy=.2.3")), &proxy{address: "b:80", optional: true})
 }
 
 // httpProxy leads to one server. The user name of a login selects a fault.
@@ -146,6 +153,19 @@ func TestOptionalProxyIsBypassed(t *testing.T) {
 			checkError(t, errorOf(client.Lock(background, "k", LockOptions{Shared: true})), test.want)
 		})
 	}
+}
+
+func TestExceptionThatNetHTTPIgnoresCanStillUseTheProxy(t *testing.T) {
+	t.Parallel()
+	server := startServer(t)
+	proxy := startHTTPProxy(t, server)
+	lockWith := func(directAddress string) error {
+		client := proxy.newClient(t, "NO_PROXY=.locks.test;HTTPS_PROXY", "ann:s%40cret", directAddress)
+		return errorOf(client.Lock(background, "k", LockOptions{Shared: true}))
+	}
+	check(t, lockWith(server.address), nil)
+	check(t, proxy.requests.Load(), 0)
+	check(t, lockWith(""), nil)
 }
 
 func TestNextConnectionBeginsWithTheWayThatHasWorked(t *testing.T) {
