@@ -43,7 +43,7 @@ func NewClient(options ClientOptions) (*Client, error) {
 		return nil, err
 	}
 	return &Client{
-		shared:            &shared{settings: settings, directFirst: map[string]bool{}},
+		shared:            &shared{settings: settings, ways: map[string]*wayChoice{}},
 		owner:             options.Owner,
 		timeout:           options.Timeout,
 		followsPartitions: options.FollowPartitions,

@@ -35,8 +35,8 @@ type shared struct {
 	mu sync.Mutex
 	// Counts the goroutines of the connections.
 	running sync.WaitGroup
-	// The endpoints with an optional proxy whose next connection begins with the direct way.
-	directFirst map[string]bool
+	// By the endpoints that have an optional proxy.
+	ways map[string]*wayChoice
 }
 
 func (s *shared) start(work func()) {
@@ -229,14 +229,6 @@ func (l *link) explain(err *Error) *Error {
 		err.Message = fmt.Sprintf("%s; directly: %v", err.Message, l.firstFailure)
 	}
 	return err
-}
-
-// keepWay lets the next connection begin with the way on which a server has responded.
-func (c *connection) keepWay(l *link) {
-	l.firstFailure = nil
-	if _, hasTwoWays := c.directFirst[l.endpoint]; hasTwoWays {
-		c.directFirst[l.endpoint] = l.proxy == nil
-	}
 }
 
 func (c *connection) fail(err *Error, keepsServer bool) {

@@ -23,7 +23,7 @@ import (
 const (
 	// The minimum time for each address of a name. One that drops packets must leave time for the next.
 	addressTimeout = 400 * time.Millisecond
-	// The time in which an optional proxy has to open its tunnel.
+	// The time in which an optional proxy has to open its tunnel, unless the direct way has failed.
 	tunnelTimeout = time.Second
 	userAgent     = "ticketlock-go/0.3.0"
 )
@@ -127,6 +127,14 @@ func (s *adoptedSocket) Close() error {
 	return s.Conn.Close()
 }
 
+// wayChoice is what the client remembers about an endpoint that it can reach both directly and through a proxy.
+type wayChoice struct {
+	// The next connection begins with the direct way.
+	directFirst bool
+	// The client has tried the direct way, and only returns to the proxy if that fails. A slow proxy may then be the only way.
+	hasTriedDirect bool
+}
+
 // open connects to HOST:PORT directly, through a proxy, or on the first of both ways that works.
 func (c *connection) open(l *link, authority string) (net.Conn, error) {
 	configured := findProxy(authority, c.settings.getenv)
@@ -136,7 +144,10 @@ func (c *connection) open(l *link, authority string) (net.Conn, error) {
 	}
 	ways := []*proxy{configured, nil}
 	c.update(l, func(time.Duration) {
-		if directFirst, isKnown := c.directFirst[l.endpoint]; directFirst || !isKnown && configured.isSecond {
+		if c.ways[l.endpoint] == nil {
+			c.ways[l.endpoint] = &wayChoice{directFirst: configured.isSecond}
+		}
+		if c.ways[l.endpoint].directFirst {
 			ways = []*proxy{nil, configured}
 		}
 	})
@@ -154,17 +165,31 @@ func (c *connection) open(l *link, authority string) (net.Conn, error) {
 
 // tryWay connects on one of two ways. The proxy is nil for the direct one.
 func (c *connection) tryWay(l *link, via *proxy, authority string) (net.Conn, error) {
+	hasFullTime := false
 	c.update(l, func(time.Duration) {
 		l.proxy = via
+		choice := c.ways[l.endpoint]
 		// Unless a server responds, the next connection begins with the other way. A proxy can also open a tunnel that does not work.
-		c.directFirst[l.endpoint] = via != nil
+		choice.directFirst = via != nil
+		if via == nil {
+			choice.hasTriedDirect = true
+		}
+		hasFullTime = choice.hasTriedDirect
 	})
-	if via == nil {
-		return c.openWay(l.ctx, l, nil, authority)
+	if hasFullTime {
+		return c.openWay(l.ctx, l, via, authority)
 	}
 	ctx, cancel := context.WithTimeout(l.ctx, tunnelTimeout)
 	defer cancel()
 	return c.openWay(ctx, l, via, authority)
+}
+
+// keepWay lets the next connection begin with the way on which a server has responded.
+func (c *connection) keepWay(l *link) {
+	l.firstFailure = nil
+	if choice := c.ways[l.endpoint]; choice != nil {
+		choice.directFirst = l.proxy == nil
+	}
 }
 
 // openWay connects through the proxy, or directly if that is nil. The context only limits the attempt.

@@ -14,6 +14,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 )
 
 // The clients of these tests resolve this name themselves.
@@ -96,6 +97,9 @@ func startHTTPProxy(t *testing.T, server *process) *httpProxy {
 			_, _ = io.Copy(io.Discard, socket)
 			return
 		}
+		if user == "slow" {
+			time.Sleep(tunnelTimeout + 50*time.Millisecond)
+		}
 		_, _ = fmt.Fprint(socket, "HTTP/1.1 200 OK\r\n\r\n")
 		if user != "broken" {
 			upstream := must(net.Dial("tcp", server.address))
@@ -153,6 +157,13 @@ func TestOptionalProxyIsBypassed(t *testing.T) {
 			checkError(t, errorOf(client.Lock(background, "k", LockOptions{Shared: true})), test.want)
 		})
 	}
+}
+
+func TestSlowProxyIsUsedIfItIsTheOnlyWay(t *testing.T) {
+	t.Parallel()
+	client := startHTTPProxy(t, startServer(t)).newClient(t, "http_proxy", "slow:s%40cret", "")
+	// Unlike a request for a lock, this call has the whole timeout.
+	check(t, errorOf(client.Get(background, "k")), nil)
 }
 
 func TestExceptionThatNetHTTPIgnoresCanStillUseTheProxy(t *testing.T) {
