@@ -58,6 +58,9 @@ type connection struct {
 	// Called after each step, if it is set.
 	onProgress func()
 	closed     bool
+	// Its end also ends the links that have been replaced, but still have unary calls.
+	ctx    context.Context
+	cancel context.CancelFunc
 
 	timer   *time.Timer
 	timerAt time.Duration
@@ -66,7 +69,7 @@ type connection struct {
 	retryAt time.Duration
 }
 
-// link is one socket with one stream of the session. Unary calls share that socket if they can.
+// link is one socket with one stream of the session. Unary calls share that socket if they can, and can outlive the stream.
 type link struct {
 	endpoint string
 	// The proxy of the way that is being tried or used, or nil.
@@ -78,6 +81,11 @@ type link struct {
 	// Its end closes the sockets, and ends all goroutines of the link.
 	ctx    context.Context
 	cancel context.CancelFunc
+	// Its end only ends the stream.
+	streamCtx    context.Context
+	cancelStream context.CancelFunc
+	// The number of unary calls in flight.
+	calls int
 	// Tells the writer that the session has a message.
 	hasMessage chan struct{}
 	// For unary calls. Set when the stream is open.
@@ -89,7 +97,9 @@ type link struct {
 }
 
 func newConnection(shared *shared, endpoints []string, session *session) *connection {
-	return &connection{shared: shared, session: session, servers: newServers(shared.settings, endpoints), timerAt: never}
+	c := &connection{shared: shared, session: session, servers: newServers(shared.settings, endpoints), timerAt: never}
+	c.ctx, c.cancel = context.WithCancel(context.Background())
+	return c
 }
 
 // wake lets the writer send the new calls. All calls until it runs share a message.
@@ -110,6 +120,7 @@ func (l *link) wakeWriter() {
 
 func (c *connection) close() {
 	c.closed = true
+	c.cancel()
 	if c.link != nil {
 		c.fail(unavailable("the client is closed"), true)
 	}
@@ -136,6 +147,7 @@ func (c *connection) step(now time.Duration) {
 		}
 		for call := c.session.nextUnary(now); call != nil; call = c.session.nextUnary(now) {
 			call := call
+			l.calls++
 			c.start(func() { c.invoke(l, call) })
 		}
 		deadline = c.watchSilence(now)
@@ -185,14 +197,17 @@ func (c *connection) onTimer() {
 	now := now()
 	c.session.tick(now)
 	if c.link != nil && c.session.hasWaited(c.link.silentSince, silenceMax) {
-		c.fail(c.link.explain(unavailable(c.link.endpoint+" does not respond")), false)
+		// Unary calls must not wait for this server either.
+		c.link.cancel()
+		c.fail(c.link.silenceError(), false)
 	}
 	c.step(now)
 }
 
 func (c *connection) connect(now time.Duration) {
 	l := &link{endpoint: c.servers.next(), hasMessage: make(chan struct{}, 1), silentSince: never}
-	l.ctx, l.cancel = context.WithCancel(context.Background())
+	l.ctx, l.cancel = context.WithCancel(c.ctx)
+	l.streamCtx, l.cancelStream = context.WithCancel(l.ctx)
 	c.link = l
 	c.retryAt = now + retryPause
 	c.start(func() {
@@ -214,6 +229,8 @@ func (c *connection) onStreamEnd(cause error) {
 	c.fail(c.link.explain(err), c.session.welcomed && !gone)
 }
 
+func (l *link) silenceError() *Error { return l.explain(unavailable(l.endpoint + " does not respond")) }
+
 // explain adds what the link knows to an error of the network.
 func (l *link) explain(err *Error) *Error {
 	if err.Reason != noReason {
@@ -232,7 +249,7 @@ func (l *link) explain(err *Error) *Error {
 }
 
 func (c *connection) fail(err *Error, keepsServer bool) {
-	c.link.cancel()
+	c.link.retire()
 	c.link = nil
 	now := now()
 	if keepsServer {
@@ -241,6 +258,16 @@ func (c *connection) fail(err *Error, keepsServer bool) {
 		c.servers.failOver(err, now)
 	}
 	c.session.onStreamLost(err, now)
+}
+
+// retire ends the stream, but gives the unary calls time to finish. A repeated call can have another result than the first one.
+func (l *link) retire() {
+	l.cancelStream()
+	if l.calls == 0 {
+		l.cancel()
+	} else {
+		time.AfterFunc(silenceMax, l.cancel)
+	}
 }
 
 // update changes the state on behalf of a link, unless that has been replaced.
@@ -273,7 +300,7 @@ func (c *connection) read(l *link) error {
 	if err != nil {
 		return err
 	}
-	stream, err := server.Session(c.settings.withHeaders(l.ctx, token))
+	stream, err := server.Session(c.settings.withHeaders(l.streamCtx, token))
 	if err != nil {
 		return err
 	}
@@ -308,7 +335,7 @@ func (c *connection) write(l *link, stream pb.LockService_SessionClient, token s
 	for {
 		select {
 		case <-l.hasMessage:
-		case <-l.ctx.Done():
+		case <-l.streamCtx.Done():
 			return
 		}
 		// Other callers that are ready to run can add their calls to the same message.
@@ -329,21 +356,41 @@ func (c *connection) write(l *link, stream pb.LockService_SessionClient, token s
 	}
 }
 
+// invoke makes a unary call. It also reports the result if the link has been replaced.
 func (c *connection) invoke(l *link, call *call) {
 	token := c.settings.token(l.ctx, tokenPatience)
 	response, cause := call.invoke(c.settings.withHeaders(l.ctx, token), l.server)
-	c.update(l, func(now time.Duration) {
-		var err *Error
-		if cause != nil {
-			err = l.explain(fromGRPC(token.explain(cause)))
-		}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	now := now()
+	l.calls--
+	var err *Error
+	if cause != nil && l.ctx.Err() != nil {
+		err = l.silenceError()
+	} else if cause != nil {
+		err = l.explain(fromGRPC(token.explain(cause)))
+	}
+	c.session.onUnaryResult(call, response, err, now)
+	if c.link == l {
 		c.onUnaryResponse(l, now)
-		c.session.onUnaryResult(call, response, err, now)
-		// The channel may be unable to connect. Replacing it has to wait for the other calls, whose responses would be lost.
-		if status.Code(cause) == codes.Unavailable && err.Reason == noReason && len(c.session.outbox.unaryInFlight) == 0 {
-			c.fail(err, true)
+		if status.Code(cause) == codes.Unavailable {
+			c.onUnaryUnavailable(err)
 		}
-	})
+	} else if l.calls == 0 {
+		l.cancel()
+	}
+	c.step(now)
+}
+
+// onUnaryUnavailable replaces the link if a retry on the same channel would fail, too.
+func (c *connection) onUnaryUnavailable(err *Error) {
+	switch {
+	case err.Reason == "NOT_ACTIVE":
+		c.fail(err, false)
+	case err.Reason == noReason && c.link.calls == 0:
+		// The channel may be unable to connect.
+		c.fail(err, true)
+	}
 }
 
 // ping makes a call, because gRPC for Go sends a ping of HTTP/2 at most every 10 s. An error is a response, too.

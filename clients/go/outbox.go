@@ -136,12 +136,20 @@ func (o *outbox) onTooLarge() *call {
 	return o.largestCall
 }
 
-// each visits all calls, with or without the delayed ones.
-func (o *outbox) each(withDelayed bool, visit func(*call)) {
-	for _, c := range o.inFlight {
+// each visits all calls.
+func (o *outbox) each(visit func(*call)) {
+	o.eachOfStream(visit)
+	for c := range o.unaryInFlight {
 		visit(c)
 	}
-	for c := range o.unaryInFlight {
+	for _, delayed := range o.delayed {
+		visit(delayed.call)
+	}
+}
+
+// eachOfStream visits the calls that are in flight on the stream, or ready to be sent.
+func (o *outbox) eachOfStream(visit func(*call)) {
+	for _, c := range o.inFlight {
 		visit(c)
 	}
 	for _, queue := range [][]*call{o.urgent, o.requests, o.unary} {
@@ -149,16 +157,12 @@ func (o *outbox) each(withDelayed bool, visit func(*call)) {
 			visit(c)
 		}
 	}
-	for i := 0; withDelayed && i < len(o.delayed); i++ {
-		visit(o.delayed[i].call)
-	}
 }
 
-// takeAll removes the calls of a stream that has ended. Delayed calls stay.
+// takeAll removes the calls of a stream that has ended. Delayed calls stay, and so do the unary calls in flight.
 func (o *outbox) takeAll() (calls []*call) {
-	o.each(false, func(c *call) { calls = append(calls, c) })
+	o.eachOfStream(func(c *call) { calls = append(calls, c) })
 	o.inFlight = map[uint64]*call{}
-	o.unaryInFlight = map[*call]struct{}{}
 	o.urgent = nil
 	o.requests = nil
 	o.unary = nil

@@ -121,7 +121,7 @@ func (s *session) tick(now time.Duration) {
 	// Each retry has a tick of its own, so thousands of them must not each visit all calls.
 	if s.runTime >= s.timeoutCheckAt {
 		s.timeoutCheckAt = s.runTime + tickInterval/2
-		s.outbox.each(true, s.checkTimeout)
+		s.outbox.each(s.checkTimeout)
 	}
 	for c := s.outbox.popRetry(now); c != nil; c = s.outbox.popRetry(now) {
 		if c.kind == lockCall {
@@ -206,12 +206,13 @@ func (s *session) onMessage(message *pb.SessionResponse, now time.Duration) {
 	}
 }
 
+// onUnaryResult must follow each result of nextUnary, even after onStreamLost.
 func (s *session) onUnaryResult(c *call, response any, err *Error, now time.Duration) {
 	delete(s.outbox.unaryInFlight, c)
 	if err == nil {
 		c.finish(response, nil)
 	} else {
-		s.onCallError(c, s.noted(err), now)
+		s.onCallError(c, err, now)
 	}
 }
 

@@ -1,0 +1,110 @@
+//go:build linux
+
+// Goal: behind a gateway, Get, Renew and UnlockToken reach the active server, and keep their results if the session needs a new stream.
+
+package ticketlock
+
+import (
+	"context"
+	"net"
+	"path"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/emptypb"
+)
+
+// startGateway returns the address of a reverse proxy. It calls the function before it passes on a response, or the error instead.
+func startGateway(t *testing.T, server *process, onResponse func(context.Context) error, options ...grpc.ServerOption) string {
+	channel := must(grpc.NewClient("passthrough:///"+server.address, grpc.WithTransportCredentials(insecure.NewCredentials())))
+	forward := func(_ any, downstream grpc.ServerStream) error {
+		ctx := downstream.Context()
+		method, _ := grpc.Method(ctx)
+		upstream, err := channel.NewStream(ctx, &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}, method)
+		if err != nil {
+			return err
+		}
+		go func() {
+			// An empty message keeps all fields as unknown ones.
+			for request := new(emptypb.Empty); downstream.RecvMsg(request) == nil; request = new(emptypb.Empty) {
+				_ = upstream.SendMsg(request)
+			}
+			_ = upstream.CloseSend()
+		}()
+		for response := new(emptypb.Empty); upstream.RecvMsg(response) == nil; response = new(emptypb.Empty) {
+			if err := onResponse(ctx); err != nil {
+				return err
+			}
+			_ = downstream.SendMsg(response)
+		}
+		return nil
+	}
+	gateway := grpc.NewServer(append(options, grpc.UnknownServiceHandler(forward))...)
+	listener := must(net.Listen("tcp", "127.0.0.1:0"))
+	go func() { _ = gateway.Serve(listener) }()
+	t.Cleanup(func() {
+		gateway.Stop()
+		_ = channel.Close()
+	})
+	return listener.Addr().String()
+}
+
+func isCallOf(ctx context.Context, method string) bool {
+	called, _ := grpc.Method(ctx)
+	return path.Base(called) == method
+}
+
+func presentLink(client *Client) *link {
+	client.mu.Lock()
+	defer client.mu.Unlock()
+	return client.connections[client.settings.endpoints][0].link
+}
+
+func TestCallKeepsItsResultIfTheStreamIsReplaced(t *testing.T) {
+	t.Parallel()
+	for _, trigger := range []string{"new token", "reset"} {
+		var resetsSession atomic.Bool
+		var supply tokenSupply
+		supply.set("first", nil)
+		unlocked := make(chan struct{}, 100)
+		replaced := make(chan struct{})
+		gateway := startGateway(t, startServer(t), func(ctx context.Context) error {
+			if isCallOf(ctx, "Unlock") {
+				unlocked <- struct{}{}
+				<-replaced
+			} else if isCallOf(ctx, "Session") && resetsSession.Swap(false) {
+				return status.Error(codes.Internal, "reset")
+			}
+			return nil
+		})
+		client := newTestClient(t, ClientOptions{Endpoints: gateway, Hooks: &Hooks{Token: supply.get}})
+		other := must(client.Lock(background, "other", LockOptions{}))
+		token := must(must(client.Lock(background, "k", LockOptions{})).Detach())
+		released := make(chan bool, 1)
+		go func() { released <- must(client.UnlockToken(background, "k", token)) }()
+		receive(unlocked)
+
+		first := presentLink(client)
+		if trigger == "reset" {
+			resetsSession.Store(true)
+		} else {
+			supply.set("second", nil)
+		}
+		isReplaced := eventually(func() bool {
+			// Both triggers need a message of the session. The test must not wait for the new stream, because the call has a time limit.
+			ctx, cancel := context.WithTimeout(background, 50*time.Millisecond)
+			defer cancel()
+			_ = other.Extend(ctx, 0)
+			return presentLink(client) != first
+		})
+		check(t, isReplaced, true)
+		close(replaced)
+		check(t, receive(released), true)
+		receive(first.ctx.Done())
+	}
+}
