@@ -387,6 +387,9 @@ func (c *connection) onUnaryUnavailable(err *Error) {
 	switch {
 	case err.Reason == "NOT_ACTIVE":
 		c.fail(err, false)
+	case err.Reason == "DRAINING" && c.link.hasSeveralSockets:
+		// Behind a load balancer, the session can be on another server, and would not notice the shutdown.
+		c.fail(err, true)
 	case err.Reason == noReason && c.link.calls == 0:
 		// The channel may be unable to connect.
 		c.fail(err, true)

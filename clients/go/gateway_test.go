@@ -12,9 +12,11 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
+	grpcpeer "google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/emptypb"
 )
@@ -106,5 +108,30 @@ func TestCallKeepsItsResultIfTheStreamIsReplaced(t *testing.T) {
 		close(replaced)
 		check(t, receive(released), true)
 		receive(first.ctx.Done())
+	}
+}
+
+func TestSecondSocketLeavesAServerThatRefusesCalls(t *testing.T) {
+	t.Parallel()
+	for _, reason := range []string{"NOT_ACTIVE", "DRAINING"} {
+		refusal := must(status.New(codes.Unavailable, "refused").WithDetails(&errdetails.ErrorInfo{Domain: "ticketlock", Reason: reason}))
+		// Like a load balancer, the gateway leads the first socket for calls to another server.
+		var refusedSocket atomic.Value
+		onResponse := func(ctx context.Context) error {
+			if !isCallOf(ctx, "GetLock") {
+				return nil
+			}
+			socket, _ := grpcpeer.FromContext(ctx)
+			refusedSocket.CompareAndSwap(nil, socket.Addr.String())
+			if refusedSocket.Load() == socket.Addr.String() {
+				return refusal.Err()
+			}
+			return nil
+		}
+		gateway := startGateway(t, startServer(t), onResponse, grpc.MaxConcurrentStreams(1))
+		client := newTestClient(t, ClientOptions{Endpoints: gateway})
+		lock := must(client.Lock(background, "k", LockOptions{}))
+		check(t, len(must(client.Get(background, "k")).Holders), 1)
+		check(t, lock.Unlock(), nil)
 	}
 }
