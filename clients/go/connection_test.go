@@ -17,6 +17,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"google.golang.org/grpc/codes"
 )
 
 // newCertificate replaces the one certificate that servers and clients use and trust. It returns the flags of a server.
@@ -195,4 +197,25 @@ func TestClientDoesNotFollowFromTLSToAPlainServer(t *testing.T) {
 func TestTokenOnlyFollowsOverTLSOrToLoopback(t *testing.T) {
 	settings := must(newSettings(background, ClientOptions{Token: "secret"}))
 	check(t, settings.safeEndpoints("http://a.invalid:1,https://b.invalid:1,127.0.0.1:1,:", false), "https://b.invalid:1,http://127.0.0.1:1")
+}
+
+// Nothing connects here either.
+func TestHeadersDoNotFollowAStandbyFromTLSToAPlainServer(t *testing.T) {
+	headers := map[string]string{"x-api-key": "secret"}
+	for _, test := range []struct {
+		headers         map[string]string
+		standby, active string
+		follows         bool
+	}{
+		{headers, "https://a.invalid:1", "http://b.invalid:1", false},
+		{headers, "https://a.invalid:1", "https://b.invalid:1", true},
+		{headers, "https://a.invalid:1", "http://[::1]:1", true},
+		{headers, "http://a.invalid:1", "http://b.invalid:1", true},
+		{nil, "https://a.invalid:1", "http://b.invalid:1", true},
+	} {
+		settings := must(newSettings(background, ClientOptions{Hooks: &Hooks{Headers: test.headers}}))
+		servers := newServers(settings, []string{test.standby})
+		servers.failOver(newError(codes.Unavailable, "NOT_ACTIVE", "", map[string]string{"active_server": test.active}), 0)
+		check(t, servers.next() == test.active, test.follows)
+	}
 }

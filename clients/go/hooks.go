@@ -22,7 +22,8 @@ type Hooks struct {
 	// combined with ClientOptions.CA, Cert or CertKey. The client sets NextProtos, and ServerName if that is empty.
 	TLS *tls.Config `json:"-"`
 	// Headers are sent with all calls, also without TLS. NewClient refuses those that belong to HTTP/2 or gRPC, and "authorization" if
-	// there is a token. A "user-agent" follows that of the client.
+	// there is a token. A "user-agent" follows that of the client. With headers, the client does not follow a standby from an https
+	// endpoint to an http one, except to loopback.
 	Headers map[string]string `json:"-"`
 }
 

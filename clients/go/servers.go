@@ -55,14 +55,24 @@ func (s *servers) failOver(err *Error, now time.Duration) {
 		s.advertised = ""
 		return
 	}
+	failed := s.endpoints[s.index]
 	s.index = (s.index + 1) % len(s.endpoints)
 	if err.Reason != "NOT_ACTIVE" {
 		return
 	}
 	named, problem := s.settings.parse(err.Metadata()["active_server"])
-	if problem == nil && (named != s.ignored || now >= s.ignoredUntil) {
+	if problem != nil || s.exposesHeaders(failed, named) {
+		return
+	}
+	if named != s.ignored || now >= s.ignoredUntil {
 		s.advertised = named
 	}
+}
+
+// exposesHeaders returns true if a referral would take the headers of the program, which can be secret, from TLS to a plain connection.
+func (s *servers) exposesHeaders(from, to string) bool {
+	authority := strings.TrimPrefix(to, "http://")
+	return s.settings.hasHeaders && isTLS(from) && !isTLS(to) && !isLoopback(authority)
 }
 
 // sort puts the addresses last that have been tried last, because a server that hangs still accepts connections.

@@ -34,6 +34,8 @@ type settings struct {
 	// With commas between them.
 	endpoints string
 	hasToken  bool
+	// Hooks.Headers is not empty.
+	hasHeaders bool
 	// Unlike fields, functions show nothing when they are logged. They can block.
 	token   tokenSource
 	headers func() headers
@@ -98,6 +100,7 @@ func (s *settings) setCredentials(ctx context.Context, options ClientOptions) er
 	}
 	checked, err := newHeaders(hooks.Headers, s.hasToken)
 	s.headers = func() headers { return checked }
+	s.hasHeaders = len(hooks.Headers) > 0
 	return err
 }
 
