@@ -17,6 +17,7 @@ type Hooks struct {
 	// The client calls it for each connection, for Get, Renew and UnlockToken, and about once a second while it is busy, but never twice
 	// at the same time. A new token needs a new connection, so return the same one until it is about to expire. While the function fails
 	// or is slow, the client uses the previous token. The context ends after ClientOptions.Timeout, and when the client is closed.
+	// The client only reports the type of an error, because the text can contain secrets. Log the details in the function.
 	Token func(ctx context.Context) (string, error) `json:"-"`
 	// TLS is the configuration for https endpoints. It replaces TICKETLOCK_CA, TICKETLOCK_CERT and TICKETLOCK_CERT_KEY, and cannot be
 	// combined with ClientOptions.CA, Cert or CertKey. The client sets NextProtos, and ServerName if that is empty.

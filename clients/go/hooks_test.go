@@ -9,6 +9,8 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
+	"net/url"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -67,8 +69,8 @@ func TestRequestsFailUntilTheTokenFunctionWorks(t *testing.T) {
 	var supply tokenSupply
 	client, token, _ := connectWithSupply(t, &supply)
 	lockError := func() error { return errorOf(client.Lock(background, "k", LockOptions{})) }
-	supply.set("", errors.New("sealed"))
-	checkError(t, lockError(), "UNAVAILABLE: Hooks.Token: sealed")
+	supply.set("", errors.New("secret"))
+	checkError(t, lockError(), "UNAVAILABLE: Hooks.Token: the function has failed with *errors.errorString")
 	supply.set("secret", nil)
 	check(t, eventually(func() bool { return reasonOf(lockError()) == "UNAUTHENTICATED" }), true)
 	supply.set("", nil)
@@ -88,9 +90,10 @@ func TestLockOutlivesATokenFunctionThatFailsOrHangs(t *testing.T) {
 		check(t, lock.Extend(background, 0), nil)
 		check(t, len(must(client.Get(background, "k")).Holders), 1)
 	}
-	supply.set("", errors.New("offline"))
+	supply.set("", &url.Error{URL: "?client_secret=a", Err: io.EOF})
 	checkWorks()
-	check(t, eventually(func() bool { return warnings.contains("the previous token is used: Hooks.Token: offline") }), true)
+	const warning = "the previous token is used: Hooks.Token: the function has failed with *url.Error\n"
+	check(t, eventually(func() bool { return warnings.contains(warning) }), true)
 
 	var hanging atomic.Int32
 	supply.behaviour.Store(func(ctx context.Context) (string, error) {

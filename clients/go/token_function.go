@@ -69,8 +69,8 @@ func (f *tokenFunction) fetch() (string, error) {
 	defer cancel()
 	text, err := f.supply(ctx)
 	if err != nil {
-		// Without wrapping, a gRPC status from the function cannot be taken for one of the server.
-		return "", fmt.Errorf("Hooks.Token: %v", err)
+		// The text can contain secrets, such as the URL of a request or its response.
+		return "", fmt.Errorf("Hooks.Token: the function has failed with %T", err)
 	}
 	value, err := cleanToken(text, "Hooks.Token")
 	if err == nil && value == "" {
