@@ -38,7 +38,7 @@ var (
 	headerName = regexp.MustCompile(`^[0-9a-z_.-]+$`)
 	// gRPC would encode the value if the name ends with -bin.
 	reservedHeader = regexp.MustCompile(`^(grpc-.*|.*-bin|content-type|content-length|te|host|` +
-		`connection|keep-alive|proxy-connection|transfer-encoding|upgrade)$`)
+		`connection|http2-settings|keep-alive|proxy-connection|transfer-encoding|upgrade)$`)
 )
 
 // checkConflicts refuses options that a hook would replace.
@@ -69,11 +69,15 @@ type headers struct {
 
 func newHeaders(given map[string]string, hasToken bool) (headers, error) {
 	result := headers{userAgent: userAgent}
+	seen := map[string]bool{}
 	for name, value := range given {
 		name = strings.ToLower(name)
 		if problem := headerProblem(name, value, hasToken); problem != "" {
-			return headers{}, fmt.Errorf("Hooks.Headers: the header %q %s", name, problem)
+			return headers{}, fmt.Errorf("Hooks.Headers: the header %q %s", withoutValue(name), problem)
+		} else if seen[name] {
+			return headers{}, fmt.Errorf("Hooks.Headers: the header %q is given twice, with different capitals; remove one", name)
 		}
+		seen[name] = true
 		// HTTP/2 forbids spaces around a value.
 		value = strings.TrimSpace(value)
 		if name == "user-agent" {
@@ -83,6 +87,16 @@ func newHeaders(given map[string]string, hasToken bool) (headers, error) {
 		}
 	}
 	return result, nil
+}
+
+// withoutValue cuts a name after its colon, because it may be a whole line with a secret. The colon of a pseudo header does not count.
+func withoutValue(name string) string {
+	for i, char := range name {
+		if char == ':' && i > 0 {
+			return name[:i+1]
+		}
+	}
+	return name
 }
 
 // headerProblem returns "" for a header that can be sent.

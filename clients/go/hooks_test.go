@@ -121,10 +121,15 @@ func TestSlowTokenFunctionIsAwaited(t *testing.T) {
 }
 
 func TestHooksAreCheckedAndNeverPrinted(t *testing.T) {
-	for _, name := range []string{"", ":path", "X-Trace-Bin", "Content-Length", "grpc-timeout"} {
+	for _, name := range []string{"", ":path", "X-Trace-Bin", "Content-Length", "HTTP2-Settings"} {
 		options := ClientOptions{Hooks: &Hooks{Headers: map[string]string{name: "secret"}}}
 		checkError(t, errorOf(NewClient(options)), strconv.Quote(strings.ToLower(name)))
 	}
+	withHeaders := func(headers map[string]string) error {
+		return errorOf(NewClient(ClientOptions{Hooks: &Hooks{Headers: headers}}))
+	}
+	checkError(t, withHeaders(map[string]string{"Authorization: Bearer secret": ""}), `"authorization:" has an invalid name`)
+	checkError(t, withHeaders(map[string]string{"X-Team": "secret", "x-team": "secret"}), `"x-team" is given twice`)
 	hooks := Hooks{Headers: map[string]string{"X-Team": " secret ", "User-Agent": "secret/1"}}
 	options := ClientOptions{Hooks: &hooks}
 	client := newTestClient(t, options)
