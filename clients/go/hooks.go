@@ -26,6 +26,8 @@ type Hooks struct {
 	// there is a token. A "user-agent" follows that of the client. With headers, the client does not follow a standby from an https
 	// endpoint to an http one, except to loopback.
 	Headers map[string]string `json:"-"`
+	// Literals must name their fields, so that more can be added.
+	_ struct{}
 }
 
 // Format prints the hooks without the credentials.
