@@ -20,7 +20,8 @@ type Hooks struct {
 	// The client only reports the type of an error, because the text can contain secrets. Log the details in the function.
 	Token func(ctx context.Context) (string, error) `json:"-"`
 	// TLS is the configuration for https endpoints. It replaces TICKETLOCK_CA, TICKETLOCK_CERT and TICKETLOCK_CERT_KEY, and cannot be
-	// combined with ClientOptions.CA, Cert or CertKey. The client sets NextProtos, and ServerName if that is empty.
+	// combined with ClientOptions.CA, Cert or CertKey. The client sets NextProtos. Leave ServerName empty, so that the client checks the
+	// name of each endpoint. Otherwise, that one name applies to all servers, also to those that a standby or a partition names.
 	TLS *tls.Config `json:"-"`
 	// Headers are sent with all calls, also without TLS. NewClient refuses those that belong to HTTP/2 or gRPC, and "authorization" if
 	// there is a token. A "user-agent" follows that of the client. With headers, the client does not follow a standby from an https
