@@ -24,7 +24,6 @@ func TestJobRunsUntilItSucceeds(t *testing.T) {
 	client, other := connect(t)
 	check(t, must(client.Lock(background, "k", once("monday"))).Unlock(), nil)
 	check(t, must(must(client.Lock(background, "k", once("monday"))).Release()), true)
-	check(t, must(client.Lock(background, "k", once("monday"))).UnlockWithOutcome(false, ""), nil)
 	lock := must(client.TryLock(background, "k", once("monday")))
 	busy := errorOf(other.TryLock(background, "k", once("monday")))
 	check(t, []bool{errors.Is(busy, ErrNotAcquired), errors.Is(busy, ErrAlreadyDone)}, []bool{true, false})

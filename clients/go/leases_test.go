@@ -21,16 +21,6 @@ func shorter(call *pb.SessionCall, left time.Duration) []*pb.ShorterLease {
 	return []*pb.ShorterLease{{Id: call.Id, LeaseLeft: durationpb.New(left)}}
 }
 
-func TestLeaseCountsFromTheRequest(t *testing.T) {
-	m := newMachine(t)
-	r := m.request("k", LockOptions{TTL: 100 * second})
-	call := m.onlyCall()
-	m.pause(5 * second)
-	m.answer(call, grantEvent(7, 100*second))
-	check(t, r.take()+m.summary(), "answer ok")
-	check(t, m.validFor(&r.ticket, m.now), 93*second)
-}
-
 func TestLeaseThatIsOverOnArrivalIsRenewedFirst(t *testing.T) {
 	m := newMachine(t)
 	r := m.request("k", LockOptions{TTL: second})

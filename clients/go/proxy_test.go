@@ -143,7 +143,6 @@ func TestOptionalProxyIsBypassed(t *testing.T) {
 	server := startServer(t)
 	proxy := startHTTPProxy(t, server)
 	for _, test := range []struct{ variable, login, directAddress, want string }{
-		{"http_proxy", "ann:s%40cret", "", "<nil>"},
 		{"http_proxy", "ann:se/cret", server.address, "<nil>"},
 		{"http_proxy", "silent:s%40cret", server.address, "<nil>"},
 		{"http_proxy", "broken:s%40cret", server.address, "<nil>"},

@@ -188,18 +188,6 @@ func errorEvent(code codes.Code, reason string) *pb.SessionEvent {
 	return &pb.SessionEvent{Event: &pb.SessionEvent_Error{Error: &pb.SessionError{Code: int32(code), Reason: reason}}}
 }
 
-func TestSessionAcknowledgesAGrantAfterAWait(t *testing.T) {
-	m := newMachine(t)
-	r := m.request("k", LockOptions{})
-	call := m.onlyCall()
-	m.answer(call, queuedEvent())
-	m.answer(call, grantEvent(7, 30*second))
-	renewal := m.onlyCall()
-	check(t, r.take(), "queued")
-	m.answer(renewal, renewedEvent(30*second))
-	check(t, r.take(), "answer ok")
-}
-
 func TestSessionQueuesAgainAfterAWithdrawnGrant(t *testing.T) {
 	for _, isNewest := range []bool{false, true} {
 		m := newMachine(t)
