@@ -33,7 +33,7 @@ func TestPoolMembersSurviveARestart(t *testing.T) {
 	t.Parallel()
 	store := "file:" + t.TempDir() + "/store"
 	member := LockOptions{PoolMember: true}
-	server := startServer(t, "--store", store)
+	server := startServer(t, "--store", store, "--listen", ownLoopbackAddress()+":0")
 	client := newTestClient(t, ClientOptions{Endpoints: server.address})
 	check(t, reasonOf(errorOf(client.Lock(background, "k", member))), "INVALID_PERMITS")
 	server.operate("pool", "set", "k", "--members", "a,b")
