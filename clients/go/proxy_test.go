@@ -78,13 +78,13 @@ func TestUnusualExceptions(t *testing.T) {
 // httpProxy leads to one server. The user name of a login selects a fault.
 type httpProxy struct {
 	*httptest.Server
-	requests atomic.Int32
+	// The first HOST:PORT to which a client has tried to connect. After a stall of the machine, a client can also try the other way.
+	firstPeer atomic.Pointer[string]
 }
 
 func startHTTPProxy(t *testing.T, server *process) *httpProxy {
 	p := &httpProxy{}
 	p.Server = httptest.NewServer(http.HandlerFunc(func(response http.ResponseWriter, request *http.Request) {
-		p.requests.Add(1)
 		request.Header.Set("Authorization", request.Header.Get("Proxy-Authorization"))
 		user, password, _ := request.BasicAuth()
 		if request.Host != remoteServer || request.UserAgent() != userAgent || password != "s@cret" {
@@ -121,6 +121,7 @@ func (p *httpProxy) newClient(t *testing.T, variable, login, directAddress strin
 	client := newTestClient(t, ClientOptions{Endpoints: remoteServer})
 	client.settings.getenv = environment(fmt.Sprintf("%s=http://%s@%s", variable, login, p.Listener.Addr()))
 	client.settings.resolve = func(_ context.Context, peer string) ([]string, error) {
+		p.firstPeer.CompareAndSwap(nil, &peer)
 		if peer != remoteServer {
 			return []string{peer}, nil
 		} else if directAddress == "" {
@@ -174,7 +175,7 @@ func TestExceptionThatNetHTTPIgnoresCanStillUseTheProxy(t *testing.T) {
 		return errorOf(client.Lock(background, "k", LockOptions{Shared: true}))
 	}
 	check(t, lockWith(server.address), nil)
-	check(t, proxy.requests.Load(), 0)
+	check(t, *proxy.firstPeer.Load(), remoteServer)
 	check(t, lockWith(""), nil)
 }
 
@@ -184,10 +185,10 @@ func TestNextConnectionBeginsWithTheWayThatHasWorked(t *testing.T) {
 	proxy := startHTTPProxy(t, server)
 	client := proxy.newClient(t, "http_proxy", "ann:wrong", server.address)
 	lock := must(client.Lock(background, "k", LockOptions{}))
-	requests := proxy.requests.Load()
+	proxy.firstPeer.Store(nil)
 	breakConnections(client)
 	check(t, lock.Unlock(), nil)
-	check(t, proxy.requests.Load(), requests)
+	check(t, *proxy.firstPeer.Load(), remoteServer)
 }
 
 func TestUserAgentHasTheVersionOfTheServer(t *testing.T) {
