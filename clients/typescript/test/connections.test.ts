@@ -10,6 +10,7 @@ import {
   BINARY,
   connect,
   folder,
+  reserveAddress,
   run,
   script,
   serve,
@@ -45,10 +46,12 @@ test("renewed certificates and authorities are read again", async (t) => {
     await certify(),
     `file:${folder()}`,
   ];
+  const address = await reserveAddress();
   const server = await serve(
     t,
     [...first.flags, "--tls-client-ca", first.cert],
     store,
+    address,
   );
   const lock = await connect(t, server.url, {
     ca: first.cert,
@@ -63,7 +66,7 @@ test("renewed certificates and authorities are read again", async (t) => {
     t,
     [...second.flags, "--tls-client-ca", second.cert],
     store,
-    new URL(server.url).host,
+    address,
   );
   assert(await lock.release());
 });

@@ -6,7 +6,14 @@ import { readFileSync } from "node:fs";
 import { test } from "node:test";
 
 import type { Lock, WaitDetails } from "../dist/index.js";
-import { BINARY, connect, folder, run, serve } from "./servers.js";
+import {
+  BINARY,
+  connect,
+  folder,
+  reserveAddress,
+  run,
+  serve,
+} from "./servers.js";
 
 const MEMBER = { permits: 1 };
 
@@ -44,7 +51,8 @@ test("a lock names its member", async (t) => {
 
 test("members survive a restart", async (t) => {
   const store = `file:${folder()}/store`;
-  const server = await serve(t, [], store);
+  const address = await reserveAddress();
+  const server = await serve(t, [], store, address);
   const client = connect(t, server.url);
   await operate(server.url, "pool set k --members a");
   const held = await client.lock("k", MEMBER);
@@ -54,7 +62,7 @@ test("members survive a restart", async (t) => {
   );
   server.process.kill("SIGKILL");
   await once(server.process, "exit");
-  await serve(t, [], store, new URL(server.url).host);
+  await serve(t, [], store, address);
   await held.unlock();
   assert.deepEqual([held.member, (await waiter).member], ["a", "a"]);
 });

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { execFile, spawn, type ChildProcess } from "node:child_process";
 import { once } from "node:events";
 import { mkdtempSync, rmSync } from "node:fs";
-import { createServer, type AddressInfo } from "node:net";
+import { createConnection, createServer, type AddressInfo } from "node:net";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { createInterface } from "node:readline";
@@ -86,10 +86,8 @@ export async function serve(
 
 /** Returns the URL of a store that can have partitions. */
 export async function startEtcd(test: TestContext): Promise<string> {
-  const [client, peer] = [
-    `127.0.0.1:${await freePort()}`,
-    `http://127.0.0.1:${await freePort()}`,
-  ];
+  const client = await reserveAddress();
+  const peer = `http://${await reserveAddress()}`;
   const urls = ["listen-client-urls", "advertise-client-urls"].map(
     (name) => `--${name}=http://${client}`,
   );
@@ -133,10 +131,18 @@ export async function lossOf({ signal }: Lock): Promise<string> {
   return (signal.reason as LockLost).reason;
 }
 
-async function freePort(): Promise<number> {
-  const server = createServer().listen(0, "127.0.0.1");
-  await once(server, "listening");
+/**
+ * Returns HOST:PORT for a server that starts later, or more than once. The port is left in the state TIME_WAIT, so Linux gives it to
+ * nobody else for 60 s. A server can still bind it with SO_REUSEADDR.
+ */
+export async function reserveAddress(): Promise<string> {
+  // Order: the side that closes first gets that state.
+  const server = createServer((accepted) => accepted.end());
+  await once(server.listen(0, "127.0.0.1"), "listening");
   const { port } = server.address() as AddressInfo;
+  const socket = createConnection(port, "127.0.0.1");
+  socket.resume();
+  await once(socket, "close");
   await once(server.close(), "close");
-  return port;
+  return `127.0.0.1:${port}`;
 }
