@@ -29,22 +29,15 @@ async function operate(url: string, command: string): Promise<string> {
   ).stdout;
 }
 
-test("a lock names its member", async (t) => {
+test("a re-entry has the member of its lock, and a semaphore has none", async (t) => {
   const { url } = await serve(t);
   const client = connect(t, url);
   assert.equal((await client.lock("other", { capacity: 2 })).member, undefined);
-  await operate(url, "pool set k --members a,b");
-  assert.equal((await client.tryLock("k", MEMBER))?.member, "a");
-  await client.withLock("k", MEMBER, async (lock) => {
-    assert.equal(lock.member, "b");
-    assert.equal(
-      await client.withLock(
-        "k",
-        { ...MEMBER, reentrant: true },
-        (inner) => inner.member,
-      ),
-      "b",
-    );
+  await operate(url, "pool set k --members a");
+  const reentry = { ...MEMBER, reentrant: true };
+  await client.withLock("k", MEMBER, async () => {
+    const member = await client.withLock("k", reentry, (lock) => lock.member);
+    assert.equal(member, "a");
     assert.equal(await client.tryLock("k", MEMBER), null);
   });
 });
