@@ -1,6 +1,6 @@
 // Chooses the HTTP proxy for an endpoint from the environment. The value of a variable can have a password, so errors never show it.
 
-import { BlockList, isIP } from "node:net";
+import { BlockList, isIP, isIPv4 } from "node:net";
 
 import { hostAndPort, isLoopback, variable } from "./settings.js";
 
@@ -10,35 +10,49 @@ const PROXY_VARIABLES = [
   "HTTPS_PROXY",
   "http_proxy",
 ];
-/** If the first of these that is set has an http:// URL, programs rely on that proxy. Nothing displaces or bypasses it. */
+/** If the first of these that is set has an http:// URL, programs rely on that proxy. No other variable displaces it. */
 const BINDING_VARIABLES = ["grpc_proxy", "https_proxy", "http_proxy"];
 const EXCEPTION_VARIABLES = ["no_grpc_proxy", "no_proxy", "NO_PROXY"];
+/** Programs rely on the way that `isLiterallyExcepted` chooses with the first of these that is set. */
+const BINDING_EXCEPTION_VARIABLES = ["no_grpc_proxy", "no_proxy"];
+
+export type Way = "proxy" | "direct";
 
 export interface HttpProxy {
   /** The name of the variable that sets it. */
   setting: string;
   /** Missing if the value is invalid. */
   url: URL | undefined;
-  /** The client also tries the direct way, because the variable may be meant for other programs. */
+  /** The client also tries the direct way, because the variables leave open which way works. */
   isOptional: boolean;
+  /** The way to try first, until one has worked. */
+  firstWay: Way;
 }
 
 /** Returns the HTTP proxy for an endpoint, if it has one. */
 export function proxyFor(endpoint: URL): HttpProxy | undefined {
   const setting = PROXY_VARIABLES.find(variable);
-  if (!setting || isLoopback(endpoint) || isExcepted(endpoint)) {
+  const hostname = endpoint.hostname.replace(/\.$/, "");
+  if (!setting || isLoopback({ hostname })) {
     return undefined;
   }
+  const firstWay = isExcepted(endpoint) ? "direct" : "proxy";
   const binding = BINDING_VARIABLES.find(variable);
-  if (binding) {
-    const url = parseProxy(variable(binding));
-    if (url) {
-      return { setting: binding, url, isOptional: false };
+  const bindingUrl = binding ? parseProxy(variable(binding)) : undefined;
+  if (binding && bindingUrl) {
+    const bindingWay = isLiterallyExcepted(endpoint) ? "direct" : "proxy";
+    if (firstWay === "direct" && bindingWay === "direct") {
+      return undefined;
     }
+    const isOptional = firstWay !== bindingWay;
+    return { setting: binding, url: bindingUrl, isOptional, firstWay };
+  }
+  if (firstWay === "direct") {
+    return undefined;
   }
   const value = variable(setting);
   const url = parseProxy(value.includes("://") ? value : `http://${value}`);
-  return { setting, url, isOptional: true };
+  return { setting, url, isOptional: true, firstWay };
 }
 
 function parseProxy(value: string): URL | undefined {
@@ -55,6 +69,18 @@ function isExcepted(endpoint: URL): boolean {
   const list = EXCEPTION_VARIABLES.map(variable).find(Boolean) ?? "";
   const entries = list.toLowerCase().split(/[\s,]+/);
   return entries.filter(Boolean).some((entry) => matches(entry, endpoint));
+}
+
+/** Reads the exceptions literally: only commas separate them, and an entry is `*`, an IPv4 range, or any end of the host. */
+function isLiterallyExcepted(endpoint: URL): boolean {
+  const { host } = hostAndPort(endpoint);
+  const list = BINDING_EXCEPTION_VARIABLES.map(variable).find(Boolean) ?? "";
+  const entries = list.split(",").map((entry) => entry.trim());
+  const matchesHost = (entry: string): boolean =>
+    entry === "*" ||
+    host.endsWith(entry) ||
+    (isIPv4(host) && isInRange(host, entry));
+  return entries.filter(Boolean).some(matchesHost);
 }
 
 /** An entry is `*`, a range, or a name or address with an optional port. */

@@ -61,7 +61,7 @@ function splitEndpoints(endpoints: string | string[]): string[] {
   return urls.map((url) => url.trim()).filter(Boolean);
 }
 
-export function isLoopback({ hostname }: URL): boolean {
+export function isLoopback({ hostname }: { hostname: string }): boolean {
   return /^(localhost|\[::1\]|127(\.\d+){3})$/.test(hostname);
 }
 

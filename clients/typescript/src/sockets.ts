@@ -8,7 +8,7 @@ import { unescape } from "node:querystring";
 import * as tls from "node:tls";
 
 import { afterRunning, sleep } from "./clock.js";
-import { proxyFor, type HttpProxy } from "./proxies.js";
+import { proxyFor, type HttpProxy, type Way } from "./proxies.js";
 import { hostAndPort, USER_AGENT } from "./settings.js";
 
 /** The time after which the next address of a name is tried, and after which its earlier addresses replace a slow lookup. */
@@ -16,12 +16,10 @@ const ATTEMPT_MS = 500;
 /** With an optional proxy: the time after which the other way is tried, too. */
 const WAY_MS = 1_000;
 
-type Way = "proxy" | "direct";
-
 /** What the connections to a group of servers share. */
 export interface Network {
   addresses: Addresses;
-  /** For each origin with an optional proxy: the way to try first. Default: the proxy. */
+  /** For each origin with an optional proxy: the way to try first, in place of the `firstWay` of that proxy. */
   firstWays: Map<string, Way>;
   tls: () => tls.ConnectionOptions;
 }
@@ -140,7 +138,7 @@ export class Dialer {
       return this.tryWay("direct");
     }
     const ways = this.proxy.isOptional
-      ? this.tryBothWays()
+      ? this.tryBothWays(this.proxy)
       : [this.tryWay("proxy")];
     try {
       return await Promise.any(ways);
@@ -150,8 +148,8 @@ export class Dialer {
   }
 
   /** Starts the second way if the first one fails or is slow. The first one continues, because it may be the only one that works. */
-  private tryBothWays(): Promise<Socket>[] {
-    const way = this.network.firstWays.get(this.endpoint.origin) ?? "proxy";
+  private tryBothWays({ firstWay }: HttpProxy): Promise<Socket>[] {
+    const way = this.network.firstWays.get(this.endpoint.origin) ?? firstWay;
     const first = this.tryWay(way);
     const turn = Promise.race([first.catch(() => undefined), sleep(WAY_MS)]);
     const second = turn.then(() => this.tryWay(otherWay(way)));

@@ -5,10 +5,15 @@ import { once } from "node:events";
 import { readFileSync } from "node:fs";
 import { createServer as createHttpServer } from "node:http";
 import * as http2 from "node:http2";
-import { createServer, type AddressInfo, type Server } from "node:net";
+import {
+  createConnection,
+  createServer,
+  type AddressInfo,
+  type Server,
+} from "node:net";
 import { test, type TestContext } from "node:test";
 
-import { connect, script, serve, start } from "./servers.js";
+import { connect, reserveAddress, script, serve, start } from "./servers.js";
 
 const { NGHTTP2_ENHANCE_YOUR_CALM } = http2.constants;
 const RESPONSE = { ":status": 200, "content-type": "application/grpc" };
@@ -156,4 +161,44 @@ test("if an optional proxy fails, later connections begin with the direct way", 
     await start(t, [...variables, ...script(url, body)]).expect(/done/);
     assert.equal(requests, 1);
   }
+});
+
+test("the direct way is tried if an exception only matches the end of the host", async (t) => {
+  const { port } = new URL((await serve(t)).url);
+  const variables = [
+    `https_proxy=http://${await reserveAddress()}`,
+    "no_proxy=.0.0",
+  ];
+  const body = 'console.log(await client.withLock("k", () => "done"));';
+  const program = script(`http://0.0.0.0:${port}`, body);
+  await start(t, ["env", "-i", ...variables, ...program]).expect(/done/);
+});
+
+test("the proxy is tried if a server is only excepted by NO_PROXY or with its port", async (t) => {
+  const server = new URL((await serve(t)).url);
+  const proxy = createHttpServer().on("connect", (_, socket) => {
+    const upstream = createConnection(Number(server.port), server.hostname);
+    upstream.on("error", () => socket.destroy());
+    socket.on("error", () => upstream.destroy());
+    socket.write("HTTP/1.1 200 OK\r\n\r\n");
+    socket.pipe(upstream).pipe(socket);
+  });
+  const setting = `https_proxy=${await listen(t, proxy)}`;
+  // Nothing listens on this port, so only the proxy leads to the server.
+  const { port } = new URL(`http://${await reserveAddress()}`);
+  const body = 'console.log(await client.withLock("k", () => "done"));';
+  const program = script(`http://0.0.0.0:${port}`, body);
+  for (const exception of ["NO_PROXY=0.0.0.0", `no_proxy=0.0.0.0:${port}`]) {
+    await start(t, ["env", "-i", setting, exception, ...program]).expect(
+      /done/,
+    );
+  }
+});
+
+test("localhost with a final dot has no proxy", async (t) => {
+  const module = new URL("../dist/proxies.js", import.meta.url);
+  const body = `import { proxyFor } from "${module}"; console.log("proxy:", proxyFor(new URL("http://localhost.:1")));`;
+  const program = [process.execPath, "--input-type=module", "--eval", body];
+  const setting = `https_proxy=http://${await reserveAddress()}`;
+  await start(t, ["env", "-i", setting, ...program]).expect(/proxy: undefined/);
 });
