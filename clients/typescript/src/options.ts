@@ -16,7 +16,7 @@ const JOB_BYTES = 20;
 /** At least the size of an entry of the metadata without its key and value. */
 const ENTRY_BYTES = 12;
 /** Texts that people write for "no", but that JavaScript counts as true. */
-const NEGATIVE_TEXT = /^\s*(false|0|no?|off|null|undefined)\s*$/i;
+const NEGATIVE_TEXT = /^\s*(0|f|false|n|no|none|null|off|undefined)\s*$/i;
 /** Names that people try, and the options that they mean. A name is removed after its first warning. */
 const MISTAKES = new Map([
   ["ttl", "ttlMs"],
@@ -209,7 +209,7 @@ export function toOutcome(
     "options",
     isDefault ? undefined : options,
   );
-  const isSuccess = toSuccess(success);
+  const isSuccess = toSuccess(success, isJob);
   let status: Outcome["status"];
   if (isSuccess !== undefined) {
     status = isSuccess ? "SUCCESS" : "FAILURE";
@@ -220,12 +220,12 @@ export function toOutcome(
 }
 
 /** Programs in JavaScript pass the result of their work, such as a number of rows, an object, or `null` for none. */
-function toSuccess(value: unknown): boolean | undefined {
+function toSuccess(value: unknown, isJob: boolean): boolean | undefined {
   if (value === undefined) {
     return undefined;
   }
-  // A promise is work that has not ended.
-  if (typeof value === "object" && !(value instanceof Promise)) {
+  // A promise is work that has not ended. Any other object can be a caught error, which must not mark a job as done.
+  if (typeof value === "object" && !(value instanceof Promise) && !isJob) {
     return value !== null;
   }
   return toFlag("success", value) ?? false;

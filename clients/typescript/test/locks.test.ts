@@ -436,11 +436,15 @@ test("the result of the work can serve as its success", async (t) => {
   for (const options of [
     false,
     { success: "false" },
+    { success: "f" },
+    { success: "None" },
     { success: Promise.resolve(false) },
   ]) {
     const lock = await client.lock("k");
     await assert.rejects(lock.unlock(options as never), TypeError);
   }
-  const job = await client.lock("k", { once: "today" });
-  await assert.rejects(job.unlock(true as never), TypeError);
+  for (const options of [true, { success: new Error() }, { success: {} }]) {
+    const job = await client.lock("k", { once: "today" });
+    await assert.rejects(job.unlock(options as never), TypeError);
+  }
 });
