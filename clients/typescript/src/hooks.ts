@@ -19,7 +19,10 @@ export interface Hooks {
    * of a session, after a refusal, and every few seconds, so it should cache its result. If it throws or takes 5 s, the client tries again.
    */
   tokenFunction?: () => string | Promise<string>;
-  /** Settings for https endpoints, in place of `ca`, `cert`, `certKey` and their variables. The client sets ALPN and the server's name. */
+  /**
+   * Settings for https endpoints, in place of `ca`, `cert`, `certKey` and their variables. The client sets ALPN, and checks each
+   * endpoint's name. If the settings have a `servername`, it checks that name instead, for all servers.
+   */
   tls?: tls.ConnectionOptions;
   /** The initial content of `client.metadata`: further headers for all calls. Names that end with `-bin` have buffers as values. */
   headers?: Record<string, string | Buffer>;
@@ -91,7 +94,7 @@ async function askForToken(tokenFunction: () => unknown): Promise<string> {
 export function ownTlsSource(
   options: Hooks & Credentials,
 ): (() => tls.ConnectionOptions) | undefined {
-  if (options.tls === undefined || options.tls === null) {
+  if (!isObject(options.tls)) {
     return undefined;
   }
   checkRecord("tls", options.tls);
@@ -118,7 +121,7 @@ export function addHeaders(
   headers: Hooks["headers"],
   token: TokenSource,
 ): void {
-  if (headers === undefined || headers === null) {
+  if (!isObject(headers)) {
     return;
   }
   checkRecord("headers", headers);
@@ -142,9 +145,14 @@ export function addHeaders(
   }
 }
 
+/** Programs pass their own configuration as options, in which a field such as `tls: true` is not meant for the client. */
+function isObject(value: unknown): value is object {
+  return typeof value === "object" && value !== null;
+}
+
 /** A `Map` or `Headers` has no entries as fields, so it would count as empty. */
-function checkRecord(name: string, value: unknown): void {
-  if (typeof value !== "object" || Symbol.iterator in value!) {
+function checkRecord(name: string, value: object): void {
+  if (Symbol.iterator in value) {
     throw new TypeError(`${name}: expected a plain object`);
   }
 }

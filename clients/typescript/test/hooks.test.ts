@@ -98,9 +98,7 @@ test("a function that hangs does not delay the report of a loss", async (t) => {
 test("invalid hooks are named, and no value is shown", () => {
   const cases: object[] = [
     { tokenFunction: SECRET },
-    { tls: SECRET },
     { tls: { key: SECRET } },
-    { headers: SECRET },
     { headers: new Headers({ "x-team": SECRET }) },
     { headers: { "x-team": undefined } },
     { headers: { "x-team": ` ${SECRET}` } },
@@ -117,4 +115,12 @@ test("invalid hooks are named, and no value is shown", () => {
   const client = new Client(null, { headers: { "X-Team": SECRET } });
   assert.deepEqual(client.metadata.get("x-team"), [SECRET]);
   assert(!inspect([client, client.metadata], { depth: null }).includes(SECRET));
+});
+
+test("tls and headers are ignored unless they are objects", async (t) => {
+  const { url } = await serve(t);
+  for (const value of [true, false, "", "on"]) {
+    const options = { tls: value, headers: value };
+    await connect(t, url, options as never).get("k");
+  }
 });
