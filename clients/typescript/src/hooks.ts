@@ -5,13 +5,18 @@ import * as tls from "node:tls";
 import { afterRunning } from "./clock.js";
 import { Unavailable } from "./errors.js";
 import type { Metadata } from "./metadata.js";
-import { cleanToken, type Credentials, type TokenSource } from "./settings.js";
+import {
+  cleanToken,
+  USER_AGENT,
+  type Credentials,
+  type TokenSource,
+} from "./settings.js";
 
 /** The time for which an attempt waits for the function that supplies the token. */
 const TOKEN_MS = 5_000;
-/** Headers that belong to gRPC or to the connection. */
+/** Headers that belong to gRPC or to the connection. With `-bin`, gRPC expects an encoded value. */
 const RESERVED_HEADER =
-  /^(grpc-.*|content-type|content-length|te|host|connection|keep-alive|proxy-connection|transfer-encoding|upgrade|http2-settings)$/;
+  /^(grpc-.*|.*-bin|content-type|content-length|te|host|connection|keep-alive|proxy-connection|transfer-encoding|upgrade|http2-settings)$/;
 
 export interface Hooks {
   /**
@@ -24,8 +29,8 @@ export interface Hooks {
    * endpoint's name. If the settings have a `servername`, it checks that name instead, for all servers.
    */
   tls?: tls.ConnectionOptions;
-  /** The initial content of `client.metadata`: further headers for all calls. Names that end with `-bin` have buffers as values. */
-  headers?: Record<string, string | Buffer>;
+  /** The initial content of `client.metadata`: further headers for all calls. A `user-agent` is appended to that of the client. */
+  headers?: Record<string, string>;
 }
 
 /** Returns the source for `tokenFunction`, if that option is set. */
@@ -127,7 +132,14 @@ export function addHeaders(
   checkRecord("headers", headers);
   for (const [spelling, value] of Object.entries(headers)) {
     const name = spelling.toLowerCase();
-    const setting = `headers: ${JSON.stringify(name)}`;
+    // A name with a colon can be a whole line of a header, including its value.
+    const shownName = name.replace(/(?<=.):.*/s, ":…");
+    const setting = `headers: ${JSON.stringify(shownName)}`;
+    if (!/^[\w.-]+$/.test(name)) {
+      throw new TypeError(
+        `${setting} is not a valid name; use letters, digits, "-", "_" and "."`,
+      );
+    }
     if (RESERVED_HEADER.test(name)) {
       throw new TypeError(`${setting} belongs to the protocol; remove it`);
     }
@@ -136,12 +148,18 @@ export function addHeaders(
         `${setting} would replace the token; remove one of them`,
       );
     }
-    // HTTP/2 allows no spaces around a value.
-    const isTrimmedText = typeof value === "string" && value === value.trim();
-    if (!isTrimmedText && !Buffer.isBuffer(value)) {
-      throw new TypeError(`${setting} needs a string without spaces around it`);
+    if (metadata.get(name).length > 0) {
+      throw new TypeError(`${setting} occurs twice; remove one spelling`);
     }
-    metadata.set(name, value);
+    if (typeof value !== "string" || /[^ -~]/.test(value.trim())) {
+      throw new TypeError(`${setting} needs a string of printable ASCII`);
+    }
+    // HTTP/2 allows no spaces around a value.
+    let text = value.trim();
+    if (name === "user-agent") {
+      text = `${USER_AGENT} ${text}`.trim();
+    }
+    metadata.set(name, text);
   }
 }
 

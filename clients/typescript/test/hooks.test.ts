@@ -101,7 +101,13 @@ test("invalid hooks are named, and no value is shown", () => {
     { tls: { key: SECRET } },
     { headers: new Headers({ "x-team": SECRET }) },
     { headers: { "x-team": undefined } },
-    { headers: { "x-team": ` ${SECRET}` } },
+    { headers: { "x-team-bin": SECRET } },
+    { headers: { "x-team-bin": Buffer.from(SECRET) } },
+    { headers: { "http2-settings": SECRET } },
+    { headers: { "content-length": SECRET } },
+    { headers: { ":path": SECRET } },
+    { headers: { "X-Team": SECRET, "x-team": SECRET } },
+    { headers: { [`Authorization: Bearer ${SECRET}`]: "" } },
   ];
   for (const options of cases) {
     const [name] = Object.keys(options);
@@ -109,10 +115,10 @@ test("invalid hooks are named, and no value is shown", () => {
       () => new Client(null, options as ClientOptions),
       (error: Error) =>
         error.message.startsWith(`${name}: `) &&
-        !inspect(error).includes(SECRET),
+        !inspect(error).toLowerCase().includes(SECRET.toLowerCase()),
     );
   }
-  const client = new Client(null, { headers: { "X-Team": SECRET } });
+  const client = new Client(null, { headers: { "X-Team": ` ${SECRET} ` } });
   assert.deepEqual(client.metadata.get("x-team"), [SECRET]);
   assert(!inspect([client, client.metadata], { depth: null }).includes(SECRET));
 });

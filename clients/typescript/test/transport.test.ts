@@ -126,7 +126,7 @@ test("no call is sent before the peer's SETTINGS have arrived", async (t) => {
   }
 });
 
-test("the user-agent has the version of the package", async (t) => {
+test("the user-agent has the version of the package, and then that of the program", async (t) => {
   const manifest = readFileSync(
     new URL("../package.json", import.meta.url),
     "utf8",
@@ -138,9 +138,9 @@ test("the user-agent has the version of the package", async (t) => {
     forward(stream, headers);
   });
   await connect(t, url).get("k");
-  assert.deepEqual(agents, [
-    `ticketlock-typescript/${JSON.parse(manifest).version}`,
-  ]);
+  await connect(t, url, { headers: { "User-Agent": "billing/2" } }).get("k");
+  const own = `ticketlock-typescript/${JSON.parse(manifest).version}`;
+  assert.deepEqual(new Set(agents), new Set([own, `${own} billing/2`]));
 });
 
 test("if an optional proxy fails, later connections begin with the direct way", async (t) => {
