@@ -94,14 +94,15 @@ export class Client {
       Infinity;
     this.followsPartitions =
       toFlag("followPartitions", options.followPartitions) ?? false;
+    const token =
+      ownTokenSource(options) ?? tokenSource(options, urls.map(parseEndpoint));
+    addHeaders(this.metadata, options.headers, token);
     const identity = {
-      token:
-        ownTokenSource(options) ??
-        tokenSource(options, urls.map(parseEndpoint)),
+      token,
       tls: ownTlsSource(options) ?? tlsSource(options),
       metadata: this.metadata,
+      hasOwnHeaders: Object.keys(this.metadata.getMap()).length > 0,
     };
-    addHeaders(this.metadata, options.headers, identity.token);
     this.partitions = new Partitions(
       urls,
       identity,

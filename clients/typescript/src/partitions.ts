@@ -5,7 +5,7 @@ import { Connection } from "./connection.js";
 import { TicketlockError } from "./errors.js";
 import { Servers, type Identity } from "./servers.js";
 import { Session } from "./session.js";
-import { parseEndpoint } from "./settings.js";
+import { isEncrypted } from "./settings.js";
 
 /** Bound: remembered prefixes. A store has at most 1,000. */
 const ROUTES_MAX = 2_000;
@@ -119,8 +119,4 @@ export class Partitions {
     this.byEndpoints.set(name, partition);
     return partition;
   }
-}
-
-function isEncrypted(url: string): boolean {
-  return parseEndpoint(url).protocol === "https:";
 }

@@ -8,7 +8,12 @@ import { GET_SERVER_INFO } from "./api.js";
 import { sleep } from "./clock.js";
 import type { TicketlockError } from "./errors.js";
 import type { Metadata } from "./metadata.js";
-import { parseEndpoint, protectsToken, type TokenSource } from "./settings.js";
+import {
+  isEncrypted,
+  parseEndpoint,
+  protectsToken,
+  type TokenSource,
+} from "./settings.js";
 import { Addresses, type Network } from "./sockets.js";
 import { Transport } from "./transport.js";
 
@@ -22,6 +27,8 @@ export interface Identity {
   token: TokenSource;
   tls: () => ConnectionOptions;
   metadata: Metadata;
+  /** The option `headers` is set. Its values can be as secret as a token. */
+  hasOwnHeaders: boolean;
 }
 
 export class Servers {
@@ -76,13 +83,22 @@ export class Servers {
   /** Probes the address that a standby has named as the active server. Without a valid one, probes the one that was named before. */
   private advertise(url: string | undefined): void {
     try {
-      if (url) {
+      if (url && !this.exposesHeaders(url)) {
         this.advertised = this.parse(url);
       }
     } catch {
       // The client continues with the configured addresses.
     }
     void this.probe(this.advertised);
+  }
+
+  /** Returns true if a client that uses TLS would send its own headers to this address without encryption. */
+  private exposesHeaders(url: string): boolean {
+    return (
+      this.identity.hasOwnHeaders &&
+      this.endpoints.some(isEncrypted) &&
+      !protectsToken(parseEndpoint(url))
+    );
   }
 
   /** Switches to this address if the active server responds there. If a standby does, probes the address that it names. */

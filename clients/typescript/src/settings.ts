@@ -76,6 +76,10 @@ export function hostAndPort({ hostname, port, protocol }: URL): {
   };
 }
 
+export function isEncrypted(url: string): boolean {
+  return parseEndpoint(url).protocol === "https:";
+}
+
 export function protectsToken(endpoint: URL): boolean {
   return endpoint.protocol === "https:" || isLoopback(endpoint);
 }

@@ -124,6 +124,22 @@ test("if the server at one address of a name hangs, the client tries the next", 
   }
 });
 
+test("a standby cannot send a client with own headers from https to http", async (t) => {
+  const store = await startEtcd(t);
+  const { cert, flags } = await certify();
+  const address = await reserveAddress();
+  // This form of 127.0.0.1 does not count as loopback.
+  const advertised = `http://${address.replace("127.0.0.1", "[::ffff:127.0.0.1]")}`;
+  const active = await serve(t, ["--advertise", advertised], store, address);
+  await connect(t, active.url).lock("k");
+  const standby = await serve(t, flags, store);
+  const body = `
+    const get = (options) => new Client("${standby.url}", { ca: "${cert}", ...options }).get("k").then(() => "followed", (error) => error.name);
+    console.log(await get({}), await get({ headers: { "x-api-key": "secret" }, timeoutMs: 2_000 }));`;
+  const program = start(t, ["env", "-i", ...script(standby.url, body)]);
+  await program.expect(/^followed Unavailable$/);
+});
+
 test("a client follows a prefix to its partition, unless that exposes its credentials", async (t) => {
   const [store, { cert, flags }] = [await startEtcd(t), await certify()];
   const first = await serve(t, [], `${store}?partition=default`);
