@@ -57,6 +57,8 @@ export class Connection {
   private isFlushPlanned = false;
   /** Results that wait for the next turn of the event loop; see `deliver`. */
   private postponed: Delivery[] = [];
+  /** The requests whose denials were held back. A function can return a new token for each call, so each request gets only one more try. */
+  private readonly denied = new WeakSet<object>();
   private onEmpty: (() => void)[] = [];
 
   constructor(
@@ -263,12 +265,17 @@ export class Connection {
         ?.filter((event) => event.error)
         .map((event) => event.error!) ?? [];
     if (errors.some(isDenial)) {
-      // A new token may help, so these calls do not fail yet. All that concerns a granted lock must keep its order with heartbeats.
-      const mustWait = (event: SessionEvent): boolean =>
-        isDenial(event.error) && !this.session.isGranted(event.id ?? 0);
-      const events = response.events!;
-      response.events = events.filter((event) => !mustWait(event));
-      void this.checkCredentials(stream, events.filter(mustWait));
+      const passed: SessionEvent[] = [];
+      const heldBack: SessionEvent[] = [];
+      for (const event of response.events!) {
+        if (this.holdBack(event)) {
+          heldBack.push(event);
+        } else {
+          passed.push(event);
+        }
+      }
+      response.events = passed;
+      void this.checkCredentials(stream, heldBack);
     }
     stream.heardAt = now;
     stream.silentSince = this.session.runMs;
@@ -280,6 +287,32 @@ export class Connection {
     this.deliver();
     // The callers that have been woken run first, so that their next calls join the message.
     queueMicrotask(() => this.wake());
+  }
+
+  /** Returns true for the first denial of a request, and records it. A new token may help, so that request does not fail yet. */
+  private holdBack({ id = 0, error }: SessionEvent): boolean {
+    // Order: all that concerns a granted lock must keep its order with heartbeats.
+    if (!isDenial(error) || this.session.isGranted(id)) {
+      return false;
+    }
+    const request = this.session.requestOf(id);
+    if (!request || this.denied.has(request)) {
+      return false;
+    }
+    this.denied.add(request);
+    return true;
+  }
+
+  /** Gives the session the denials that were held back. If it repeats their requests, a later token can still help them. */
+  private passDenials(denials: SessionEvent[]): void {
+    for (const { id = 0 } of denials) {
+      const request = this.session.requestOf(id);
+      if (request) {
+        this.denied.delete(request);
+      }
+    }
+    this.session.onEvents(denials, clock());
+    this.wake();
   }
 
   /**
@@ -304,8 +337,7 @@ export class Connection {
       return;
     }
     if (credentials === stream.credentials) {
-      this.session.onEvents(denials, clock());
-      this.wake();
+      this.passDenials(denials);
     } else {
       this.disconnect(
         new Unavailable("UNAVAILABLE", "the credentials have changed"),

@@ -110,6 +110,11 @@ export class Session {
     return this.outbox.attached.get(id)?.attachment === "granted";
   }
 
+  /** Returns an object that stands for the call with this id, and stays the same if another stream repeats the call. */
+  requestOf(id: number): object | undefined {
+    return this.outbox.attached.get(id) ?? this.outbox.calls.get(id);
+  }
+
   lock(ticket: Ticket): void {
     ticket.createdAt = this.runMs;
     this.tickets.add(ticket);

@@ -16,16 +16,17 @@ const SECRET = "Zq7secret";
 /** Starts a server at which Ann can lock the keys below ann/, and Bob all keys. */
 async function serveWithTokens(
   t: TestContext,
-): Promise<{ url: string; ann: string; bob: string }> {
+): Promise<{ url: string; ann: string; annsOther: string; bob: string }> {
   const access = join(folder(), "access");
   writeFileSync(
     access,
     '[[rule]]\nidentity = "ann"\nprefix = "ann/"\nallow = ["acquire"]\n[[rule]]\nidentity = "bob"\nallow = ["acquire"]\n',
   );
   const ann = await run(BINARY, ["new-token", "ann", "--access", access]);
+  const other = await run(BINARY, ["new-token", "ann", "--access", access]);
   const bob = await run(BINARY, ["new-token", "bob", "--access", access]);
   const { url } = await serve(t, ["--access", access]);
-  return { url, ann: ann.stdout, bob: bob.stdout };
+  return { url, ann: ann.stdout, annsOther: other.stdout, bob: bob.stdout };
 }
 
 test("a denied request is repeated if the function has a new token", async (t) => {
@@ -35,6 +36,17 @@ test("a denied request is repeated if the function has a new token", async (t) =
   await assert.rejects(client.lock("k"), { reason: "PERMISSION_DENIED" });
   token = bob;
   assert(await (await client.lock("k")).release());
+});
+
+test("a denial reaches the caller if the function has a new token for each call", async (t) => {
+  const { url, ann, annsOther } = await serveWithTokens(t);
+  let calls = 0;
+  const tokenFunction = (): string => {
+    calls += 1;
+    return calls % 2 === 0 ? ann : annsOther;
+  };
+  const client = connect(t, url, { tokenFunction });
+  await assert.rejects(client.lock("k"), { reason: "PERMISSION_DENIED" });
 });
 
 test("a failure of the function only fails one attempt", async (t) => {
