@@ -1,11 +1,10 @@
 // Calls that belong to no lock of this client. A session cannot carry them, because it only acts for its own owner.
 
-import type { OutgoingHttpHeaders } from "node:http2";
-
 import type { Method } from "./api.js";
 import { clock, sleep } from "./clock.js";
-import { Unavailable } from "./errors.js";
-import { RETRY_MS, type Servers } from "./servers.js";
+import { Unavailable, type TicketlockError } from "./errors.js";
+import { RETRY_MS, type Introduction, type Servers } from "./servers.js";
+import { explainRefusal } from "./tokens.js";
 import { ConnectionUsedUp, type Transport } from "./transport.js";
 
 /** Bound: calls in progress. Further ones wait in the client. A peer can allow fewer on a connection. */
@@ -81,7 +80,7 @@ export class Calls {
     method: Method<Request, Response>,
     request: Request,
   ): Promise<Response> {
-    const headers = await this.headers();
+    const { headers, tokenProblem } = await this.introduction();
     if (!this.transport?.acceptsCalls) {
       this.transport = this.servers.connect();
     }
@@ -91,16 +90,21 @@ export class Calls {
       const response = await transport.call(method, headers, request);
       this.failingSince = Infinity;
       return response;
-    } catch (error) {
+    } catch (cause) {
+      if (cause instanceof ConnectionUsedUp) {
+        throw cause;
+      }
       if (
-        error instanceof Unavailable &&
-        !(error instanceof ConnectionUsedUp)
+        cause instanceof Unavailable &&
+        transport === this.transport &&
+        !this.isClosed
       ) {
+        this.transport = undefined;
+        this.servers.failOver(transport, cause);
+      }
+      const error = explainRefusal(cause as TicketlockError, tokenProblem);
+      if (error instanceof Unavailable) {
         this.failingSince = Math.min(this.failingSince, clock());
-        if (transport === this.transport && !this.isClosed) {
-          this.transport = undefined;
-          this.servers.failOver(transport, error);
-        }
       }
       throw error;
     } finally {
@@ -109,10 +113,10 @@ export class Calls {
   }
 
   /** Returns the headers for an attempt. A missing token counts for the timeout, but is no reason to try another server. */
-  private async headers(): Promise<OutgoingHttpHeaders> {
-    let headers: OutgoingHttpHeaders;
+  private async introduction(): Promise<Introduction> {
+    let introduction: Introduction;
     try {
-      headers = await this.servers.headers();
+      introduction = await this.servers.introduction();
     } catch (error) {
       this.failingSince = Math.min(this.failingSince, clock());
       throw error;
@@ -120,7 +124,7 @@ export class Calls {
     if (this.isClosed) {
       throw new Unavailable("UNAVAILABLE", "the client is closed");
     }
-    return headers;
+    return introduction;
   }
 
   /** Changes the number of calls on a connection, and closes the connections that were replaced and have no calls left. */

@@ -95,7 +95,8 @@ export class Client {
     this.followsPartitions =
       toFlag("followPartitions", options.followPartitions) ?? false;
     const token =
-      ownTokenSource(options) ?? tokenSource(options, urls.map(parseEndpoint));
+      ownTokenSource(options, this.timeoutMs) ??
+      tokenSource(options, urls.map(parseEndpoint));
     addHeaders(this.metadata, options.headers, token);
     const identity = {
       token,

@@ -1,6 +1,5 @@
 // Runs a session on a stream: it reconnects, watches for a silent server, and delivers notifications. It knows nothing of the rules of locks.
 
-import type { OutgoingHttpHeaders } from "node:http2";
 import { clearTimeout, setImmediate, setTimeout } from "node:timers";
 
 import {
@@ -11,9 +10,10 @@ import {
 } from "./api.js";
 import { clock, CLOCK_MS, STEP_MS } from "./clock.js";
 import { fromStatus, Unavailable, type TicketlockError } from "./errors.js";
-import { RETRY_MS, type Servers } from "./servers.js";
+import { RETRY_MS, type Introduction, type Servers } from "./servers.js";
 import type { Session } from "./session.js";
 import type { Delivery } from "./ticket.js";
+import { describeRefusal, explainRefusal } from "./tokens.js";
 import { endedEarly, SILENCE_MS, type Transport } from "./transport.js";
 
 /** A quiet connection is checked at this interval. Otherwise, a server that hangs and a broken network would go unnoticed. */
@@ -24,11 +24,16 @@ const IDLE_MS = 300_000;
 /** From this number of results in one message on, half of the callers get theirs in the next turn of the event loop. */
 const SPLIT_MIN = 16;
 
+/** The status code of gRPC for a temporary failure. */
+const UNAVAILABLE = 14;
+
 /** One attempt to run the session. */
 interface Stream {
   transport: Transport;
   /** The headers with which it was opened, as text. */
   credentials: string;
+  /** Set if it was opened with the previous token. */
+  tokenProblem: string | undefined;
   /** Set as soon as the stream is open. */
   send?: (request: SessionRequest) => void;
   isPinging: boolean;
@@ -220,9 +225,9 @@ export class Connection {
     this.connectAt = now + RETRY_MS;
     this.isConnecting = true;
     try {
-      const headers = await this.servers.headers();
+      const introduction = await this.servers.introduction();
       if (!this.session.isEmpty) {
-        this.stream = this.openStream(headers, clock());
+        this.stream = this.openStream(introduction, clock());
       }
     } catch (error) {
       this.disconnect(error as TicketlockError);
@@ -231,11 +236,15 @@ export class Connection {
     this.wake();
   }
 
-  private openStream(headers: OutgoingHttpHeaders, now: number): Stream {
+  private openStream(
+    { headers, tokenProblem }: Introduction,
+    now: number,
+  ): Stream {
     const transport = this.servers.connect();
     const stream: Stream = {
       transport,
       credentials: JSON.stringify(headers),
+      tokenProblem,
       isPinging: false,
       silentSince: this.session.runMs,
       heardAt: now,
@@ -304,11 +313,18 @@ export class Connection {
   }
 
   /** Gives the session the denials that were held back. If it repeats their requests, a later token can still help them. */
-  private passDenials(denials: SessionEvent[]): void {
-    for (const { id = 0 } of denials) {
-      const request = this.session.requestOf(id);
+  private passDenials(
+    denials: SessionEvent[],
+    tokenProblem: string | undefined,
+  ): void {
+    for (const denial of denials) {
+      const request = this.session.requestOf(denial.id ?? 0);
       if (request) {
         this.denied.delete(request);
+      }
+      if (tokenProblem && denial.error?.reason === "UNAUTHENTICATED") {
+        const message = describeRefusal(tokenProblem);
+        denial.error = { code: UNAVAILABLE, message };
       }
     }
     this.session.onEvents(denials, clock());
@@ -326,18 +342,15 @@ export class Connection {
     stream.checkedAt = clock();
     stream.checks += 1;
     stream.heldBack += denials.length;
-    const credentials = await this.servers.headers().then(
-      (headers) => JSON.stringify(headers),
-      // Without a new token, the stream continues with the one that it has.
-      () => stream.credentials,
-    );
+    // This cannot fail, because the stream has had a token, which serves as the previous one.
+    const { headers, tokenProblem } = await this.servers.introduction();
     stream.checks -= 1;
     stream.heldBack -= denials.length;
     if (stream !== this.stream) {
       return;
     }
-    if (credentials === stream.credentials) {
-      this.passDenials(denials);
+    if (JSON.stringify(headers) === stream.credentials) {
+      this.passDenials(denials, tokenProblem);
     } else {
       this.disconnect(
         new Unavailable("UNAVAILABLE", "the credentials have changed"),
@@ -359,7 +372,7 @@ export class Connection {
     if (error instanceof Unavailable && !isReset) {
       this.servers.failOver(stream.transport, error);
     }
-    this.disconnect(error);
+    this.disconnect(explainRefusal(error, stream.tokenProblem));
   }
 
   private disconnect(error: TicketlockError): void {

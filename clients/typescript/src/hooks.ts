@@ -2,18 +2,10 @@
 
 import * as tls from "node:tls";
 
-import { afterRunning } from "./clock.js";
-import { Unavailable } from "./errors.js";
 import type { Metadata } from "./metadata.js";
-import {
-  cleanToken,
-  USER_AGENT,
-  type Credentials,
-  type TokenSource,
-} from "./settings.js";
+import { USER_AGENT, type Credentials, type TokenSource } from "./settings.js";
+import { TokenFunction } from "./tokens.js";
 
-/** The time for which an attempt waits for the function that supplies the token. */
-const TOKEN_MS = 5_000;
 /** Headers that belong to gRPC or to the connection. With `-bin`, gRPC expects an encoded value. */
 const RESERVED_HEADER =
   /^(grpc-.*|.*-bin|content-type|content-length|te|host|connection|keep-alive|proxy-connection|transfer-encoding|upgrade|http2-settings)$/;
@@ -21,7 +13,8 @@ const RESERVED_HEADER =
 export interface Hooks {
   /**
    * Returns the current token, in place of `token`, `tokenFile` and their variables. It is called for each connection and each call outside
-   * of a session, after a refusal, and every few seconds, so it should cache its result. If it throws or takes 5 s, the client tries again.
+   * of a session, after a refusal, and every few seconds, so it should cache its result. If it throws or takes 1 s, the client uses the
+   * previous token.
    */
   tokenFunction?: () => string | Promise<string>;
   /**
@@ -36,6 +29,7 @@ export interface Hooks {
 /** Returns the source for `tokenFunction`, if that option is set. */
 export function ownTokenSource(
   options: Hooks & Credentials,
+  timeoutMs: number,
 ): TokenSource | undefined {
   const { tokenFunction } = options;
   if (tokenFunction === undefined || tokenFunction === null) {
@@ -51,48 +45,7 @@ export function ownTokenSource(
       "tokenFunction: the client has only one token; remove `token` and `tokenFile`",
     );
   }
-  const current = (): Promise<string> =>
-    new Promise((resolve, reject) => {
-      const onTimeout = (): void =>
-        reject(
-          new Unavailable(
-            "UNAVAILABLE",
-            "tokenFunction: it has not returned in time",
-          ),
-        );
-      const cancelTimeout = afterRunning(TOKEN_MS, onTimeout);
-      askForToken(tokenFunction).finally(cancelTimeout).then(resolve, reject);
-    });
-  return { isSet: true, current };
-}
-
-/** Returns the checked result of the function. Throws `Unavailable`, so that the attempt is repeated. */
-async function askForToken(tokenFunction: () => unknown): Promise<string> {
-  let result: unknown;
-  try {
-    result = await tokenFunction();
-  } catch (error) {
-    // The message and the fields of the error can contain secrets.
-    const kind = error instanceof Error ? error.name : typeof error;
-    throw new Unavailable(
-      "UNAVAILABLE",
-      `tokenFunction: it has thrown ${kind}`,
-    );
-  }
-  let token: string;
-  try {
-    token =
-      typeof result === "string" ? cleanToken(result, "tokenFunction") : "";
-  } catch (error) {
-    throw new Unavailable("UNAVAILABLE", (error as Error).message);
-  }
-  if (!token) {
-    throw new Unavailable(
-      "UNAVAILABLE",
-      "tokenFunction: expected a string that is not empty as its result",
-    );
-  }
-  return token;
+  return new TokenFunction(tokenFunction, timeoutMs);
 }
 
 /** Returns a function for the settings in `tls`, if that option is set. */

@@ -31,6 +31,13 @@ export interface Identity {
   hasOwnHeaders: boolean;
 }
 
+/** What a client presents with one call. */
+export interface Introduction {
+  headers: OutgoingHttpHeaders;
+  /** Set if the headers have the previous token, because the application's function has failed or is slow. */
+  tokenProblem: string | undefined;
+}
+
 export class Servers {
   readonly endpoints: string[];
   private current: string;
@@ -59,11 +66,15 @@ export class Servers {
     return new Transport(new URL(endpoint), this.network);
   }
 
-  /** Returns the headers for a call, with the current token. Throws `Unavailable` if the application's function for the token fails. */
-  async headers(): Promise<OutgoingHttpHeaders> {
+  /** Returns the headers for a call. Throws `Unavailable` if the application's function has not supplied any token yet. */
+  async introduction(): Promise<Introduction> {
     const token = await this.identity.token.current();
-    const headers = this.identity.metadata.toHttp2Headers();
-    return token ? { authorization: `Bearer ${token}`, ...headers } : headers;
+    const headers: OutgoingHttpHeaders =
+      this.identity.metadata.toHttp2Headers();
+    if (token.value) {
+      headers.authorization ??= `Bearer ${token.value}`;
+    }
+    return { headers, tokenProblem: token.problem };
   }
 
   /** Makes the next connection go elsewhere, and looks for the active server. */
@@ -108,8 +119,8 @@ export class Servers {
     }
     const transport = this.connect(endpoint);
     this.probes.set(endpoint, transport);
-    const info = await this.headers()
-      .then((headers) => transport.call(GET_SERVER_INFO, headers, {}))
+    const info = await this.introduction()
+      .then(({ headers }) => transport.call(GET_SERVER_INFO, headers, {}))
       .catch(() => undefined);
     transport.close();
     if (info?.active) {

@@ -30,11 +30,17 @@ export interface Credentials {
   certKey?: string;
 }
 
+export interface Token {
+  /** Empty if there is no token. */
+  value: string;
+  /** Why the source has no current token. `value` is then an earlier one, which may have expired. */
+  problem?: string;
+}
+
 /** Supplies the access token. Unlike a field, it shows nothing when it is logged. */
 export interface TokenSource {
   isSet: boolean;
-  /** The result is empty if there is no token. */
-  current(): string | Promise<string>;
+  current(): Token | Promise<Token>;
 }
 
 /** Returns the addresses in the argument, or else those in TICKETLOCK_ENDPOINT, or else the default one. */
@@ -123,7 +129,7 @@ export function tokenSource(
   );
   const file = options.tokenFile ?? fileVariable;
   if (token || !file) {
-    return { isSet: Boolean(token), current: () => token };
+    return { isSet: Boolean(token), current: () => ({ value: token }) };
   }
   const path = resolve(file);
   try {
@@ -135,15 +141,15 @@ export function tokenSource(
     token = readToken(path);
   } catch (error) {
     ignoreIfInherited(error, options.tokenFile);
-    return { isSet: false, current: () => "" };
+    return { isSet: false, current: () => ({ value: "" }) };
   }
-  const current = (): string => {
+  const current = (): Token => {
     try {
       token = readToken(path);
     } catch {
       // The file is being replaced.
     }
-    return token;
+    return { value: token };
   };
   return { isSet: true, current };
 }

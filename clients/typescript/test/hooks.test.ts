@@ -9,7 +9,15 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { inspect } from "node:util";
 
 import { Client, type ClientOptions } from "../dist/index.js";
-import { BINARY, connect, folder, lossOf, run, serve } from "./servers.js";
+import {
+  BINARY,
+  connect,
+  folder,
+  lossOf,
+  reserveAddress,
+  run,
+  serve,
+} from "./servers.js";
 
 const SECRET = "Zq7secret";
 
@@ -88,23 +96,77 @@ test("if the function keeps failing, the error says so without its text", async 
   }
 });
 
-test("a function that hangs does not delay the report of a loss", async (t) => {
-  const server = await serve(t);
-  let token = Promise.resolve("first");
-  const client = connect(t, server.url, {
+test("while the function fails or hangs, the previous token keeps the locks", async (t) => {
+  const troubles = [
+    () => Promise.reject(new Error(SECRET)),
+    () => new Promise<string>(() => undefined),
+  ];
+  for (const trouble of troubles) {
+    const store = `file:${folder()}/store`;
+    const address = await reserveAddress();
+    const server = await serve(t, [], store, address);
+    let supply = () => Promise.resolve("first");
+    const client = connect(t, server.url, { tokenFunction: () => supply() });
+    const lock = await client.lock("k");
+    supply = trouble;
+    server.process.kill("SIGKILL");
+    await once(server.process, "exit");
+    await serve(t, [], store, address);
+    assert.equal((await client.get("k")).holders.length, 1);
+    assert(await lock.release());
+  }
+});
+
+test("if the server refuses the previous token, the client waits for a new one", async (t) => {
+  const { url, bob } = await serveWithTokens(t);
+  let failures = 0;
+  let token = "outdated";
+  const tokenFunction = (): string => {
+    if (failures > 0) {
+      failures -= 1;
+      throw new Error(SECRET);
+    }
+    return token;
+  };
+  const patient = connect(t, url, { tokenFunction });
+  const impatient = connect(t, url, { tokenFunction, timeoutMs: 0 });
+  for (const client of [patient, impatient]) {
+    await assert.rejects(client.get("k"), { reason: "UNAUTHENTICATED" });
+  }
+  failures = Infinity;
+  const error = {
+    name: "Unavailable",
+    message: /it has thrown Error, and the server refuses the previous token/,
+  };
+  await assert.rejects(impatient.get("k"), error);
+  await assert.rejects(impatient.lock("k"), error);
+  failures = 2;
+  token = bob;
+  assert(await (await patient.lock("k")).release());
+});
+
+test("a call of the function that hangs is given up", async (t) => {
+  let token = new Promise<string>(() => undefined);
+  const client = connect(t, (await serve(t)).url, {
     tokenFunction: () => token,
     timeoutMs: 0,
   });
-  const lock = await client.lock("k", { ttlMs: 2_000 });
-  token = new Promise(() => undefined);
-  server.process.kill("SIGKILL");
-  await once(server.process, "exit");
-  const failure = client.get("k").catch(String);
-  assert.equal(await Promise.race([lossOf(lock), failure]), "EXPIRED");
-  assert.match(
-    String(await failure),
+  await assert.rejects(
+    client.get("k"),
     /tokenFunction: it has not returned in time/,
   );
+  token = Promise.resolve("second");
+  await client.get("k");
+});
+
+test("a function that hangs does not keep a loss from being reported", async (t) => {
+  const server = await serve(t);
+  let token = Promise.resolve("first");
+  const client = connect(t, server.url, { tokenFunction: () => token });
+  const lock = await client.lock("k", { ttlMs: 5_000 });
+  token = new Promise(() => undefined);
+  server.process.kill("SIGKILL");
+  assert.equal(await lossOf(lock), "EXPIRED");
 });
 
 test("invalid hooks are named, and no value is shown", () => {
