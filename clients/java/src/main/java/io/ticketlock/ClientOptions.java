@@ -110,11 +110,12 @@ public final class ClientOptions {
 
   /**
    * Adds a header to all calls, for example for a gateway, or replaces its value. The constructor
-   * of the client refuses an invalid header, and those that gRPC or HTTP/2 reserve.
+   * of the client refuses an invalid header, and those that gRPC or HTTP/2 reserve. It removes
+   * spaces around the value, and appends a {@code user-agent} to its own.
    */
   public ClientOptions header(String name, String value) {
     String lowerCase = required("header", name).toLowerCase(Locale.ROOT);
-    headers.put(lowerCase, required("header " + lowerCase, value));
+    headers.put(lowerCase, required(Headers.describe(lowerCase), value));
     return this;
   }
 

@@ -14,6 +14,7 @@ final class Headers {
           "content-length",
           "content-type",
           "host",
+          "http2-settings",
           "keep-alive",
           "proxy-connection",
           "te",
@@ -30,10 +31,19 @@ final class Headers {
       String name = header.getKey();
       check(name, header.getValue(), hasToken);
       if (!name.equals(USER_AGENT)) {
-        further.put(key(name), header.getValue());
+        further.put(key(name), header.getValue().strip());
       }
     }
-    userAgent = (Settings.USER_AGENT + " " + headers.getOrDefault(USER_AGENT, "")).strip();
+    String application = headers.getOrDefault(USER_AGENT, "").strip();
+    userAgent = (Settings.USER_AGENT + " " + application).strip();
+  }
+
+  /** Names a header in errors. If the name is a whole line, a secret can follow its colon. */
+  static String describe(String name) {
+    // A pseudo header begins with a colon.
+    int colon = name.indexOf(':', 1);
+    String shown = colon < 0 ? name : name.substring(0, colon);
+    return "header \"" + shown + "\"";
   }
 
   /** Returns the headers for one call. The token can be empty. */
@@ -56,8 +66,8 @@ final class Headers {
     if (name.endsWith(Metadata.BINARY_HEADER_SUFFIX)) {
       throw refusal(name, "gRPC reserves the ending -bin for binary values");
     }
-    if (!value.matches("[ -~]*") || !value.equals(value.strip())) {
-      throw refusal(name, "expected a value of printable ASCII without spaces around it");
+    if (!value.matches("[ -~]*")) {
+      throw refusal(name, "expected a value of printable ASCII");
     }
     if (hasToken && name.equals(AUTHORIZATION.name())) {
       throw refusal(name, "the client also has a token; use only one of them");
@@ -65,7 +75,7 @@ final class Headers {
   }
 
   private static IllegalArgumentException refusal(String name, String problem) {
-    return new IllegalArgumentException("header \"" + name + "\": " + problem);
+    return new IllegalArgumentException(describe(name) + ": " + problem);
   }
 
   private static Metadata.Key<String> key(String name) {
