@@ -32,6 +32,11 @@ record Endpoint(boolean isEncrypted, String host, int port) {
         "endpoint \"" + url + "\": expected http://HOST:PORT or https://HOST:PORT");
   }
 
+  /** True if the address is on this machine, so that a secret needs no encryption. */
+  boolean isLoopback() {
+    return host.matches("localhost|\\[::1]|127(\\.\\d+){3}");
+  }
+
   String authority() {
     return host + ":" + port;
   }

@@ -24,9 +24,13 @@ final class Headers {
   /** That of the application follows that of the client. gRPC adds this header itself. */
   final String userAgent;
 
+  /** True if the application has added headers, which can be secret. */
+  final boolean hasFurther;
+
   private final Metadata further = new Metadata();
 
   Headers(Map<String, String> headers, boolean hasToken) {
+    hasFurther = !headers.isEmpty();
     for (Map.Entry<String, String> header : headers.entrySet()) {
       String name = header.getKey();
       check(name, header.getValue(), hasToken);

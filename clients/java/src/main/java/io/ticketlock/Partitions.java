@@ -72,7 +72,7 @@ final class Partitions {
     List<Endpoint> endpoints = new ArrayList<>();
     for (String url : urls.isEmpty() ? new String[0] : urls.split(",")) {
       try {
-        Endpoint endpoint = settings.parseReferral(url);
+        Endpoint endpoint = settings.parseReferral(url, source);
         if (source.isEncrypted() && !endpoint.isEncrypted()) {
           throw new IllegalArgumentException(
               "endpoint \"" + url + "\": the client does not leave TLS; use https");

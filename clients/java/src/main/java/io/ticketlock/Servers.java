@@ -77,11 +77,12 @@ final class Servers {
       advertised = null;
       return;
     }
+    Endpoint source = current();
     index = (index + 1) % endpoints.size();
     String named = error.metadata().getOrDefault("active_server", "");
     if (error.reason().equals("NOT_ACTIVE") && !named.isEmpty()) {
       try {
-        Endpoint endpoint = settings.parseReferral(named);
+        Endpoint endpoint = settings.parseReferral(named, source);
         advertised = endpoint.equals(ignored) && now < ignoredUntil ? null : endpoint;
       } catch (IllegalArgumentException expected) {
         // The configured addresses remain.

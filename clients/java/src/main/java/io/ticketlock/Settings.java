@@ -36,10 +36,18 @@ final class Settings {
     }
   }
 
-  /** Parses an address that a server has named. Throws if the token must not be sent there. */
-  Endpoint parseReferral(String url) {
+  /**
+   * Parses an address that the server {@code source} has named. Throws if the token or the headers
+   * must not be sent there.
+   */
+  Endpoint parseReferral(String url, Endpoint source) {
     Endpoint endpoint = Endpoint.parse(url);
     token.checkEncryption(endpoint);
+    boolean leavesTls = source.isEncrypted() && !endpoint.isEncrypted();
+    if (headers.hasFurther && leavesTls && !endpoint.isLoopback()) {
+      throw new IllegalArgumentException(
+          "endpoint \"" + endpoint + "\": the headers would be sent without encryption; use https");
+    }
     return endpoint;
   }
 

@@ -50,8 +50,7 @@ final class Token {
 
   /** Throws if the token must not be sent to this address. */
   void checkEncryption(Endpoint endpoint) {
-    boolean isLocal = endpoint.host().matches("localhost|\\[::1]|127(\\.\\d+){3}");
-    if (exists() && !endpoint.isEncrypted() && !isLocal) {
+    if (exists() && !endpoint.isEncrypted() && !endpoint.isLoopback()) {
       throw new IllegalArgumentException(
           "endpoint \"" + endpoint + "\": the token would be sent without encryption; use https");
     }

@@ -233,6 +233,30 @@ class ConnectionsIT extends WithServers {
     assertTrue(follows(following, "http://127.0.0.1:1", "http://b.test:1,https://c.test:1"));
   }
 
+  @Test
+  void aStandbyCannotLeadHeadersOutOfTls() {
+    ClientOptions options = new ClientOptions();
+    assertTrue(followsStandby(options, "https://a.test:1", "http://b.test:1"));
+    options.header("x-api-key", "secret");
+    assertFalse(followsStandby(options, "https://a.test:1,http://c.test:1", "http://b.test:1"));
+    assertTrue(followsStandby(options, "https://a.test:1", "https://b.test:1"));
+    assertTrue(followsStandby(options, "https://a.test:1", "http://127.0.0.1:1"));
+    assertTrue(followsStandby(options, "http://a.test:1", "http://b.test:1"));
+  }
+
+  /** The first of the endpoints is the standby. Opens no connection. */
+  private static boolean followsStandby(ClientOptions options, String endpoints, String named) {
+    SessionError error =
+        SessionError.newBuilder()
+            .setReason("NOT_ACTIVE")
+            .putMetadata("active_server", named)
+            .build();
+    Settings settings = new Settings(endpoints, options);
+    Servers servers = new Servers(settings, settings.endpoints);
+    servers.failOver(TicketlockException.fromSession(error), 0);
+    return servers.current().equals(Endpoint.parse(named));
+  }
+
   /** Opens no connection. */
   private static boolean follows(ClientOptions options, String source, String named) {
     TicketlockException error =
