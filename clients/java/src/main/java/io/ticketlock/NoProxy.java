@@ -10,7 +10,7 @@ import java.util.regex.Pattern;
 
 /** The servers that are reached without the proxy of the variables. It never resolves a name. */
 final class NoProxy {
-  private static final String LOOPBACK = "localhost,127.0.0.0/8,::1";
+  private static final String LOOPBACK = "127.0.0.0/8,::1";
 
   /** An IPv6 address needs brackets if a port follows. */
   private static final Pattern WITH_PORT = Pattern.compile("(\\[.*]|[^:]*):(\\d{1,5})");
@@ -28,6 +28,10 @@ final class NoProxy {
 
   boolean matches(Endpoint endpoint) {
     String host = withoutFinalDot(endpoint.host().toLowerCase(Locale.ROOT));
+    // As an entry of the list, this name would also match the names below it.
+    if (host.equals("localhost")) {
+      return true;
+    }
     for (String entry : entries) {
       String pattern = entry;
       Matcher withPort = WITH_PORT.matcher(entry);

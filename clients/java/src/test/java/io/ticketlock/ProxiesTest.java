@@ -27,6 +27,12 @@ class ProxiesTest {
   }
 
   @Test
+  void onlyLocalhostItselfCountsAsLoopback() throws IOException {
+    assertEquals(List.of(Route.DIRECT), proxies.routes(Endpoint.parse("LocalHost.:8476")));
+    assertEquals(List.of(PROXY, Route.DIRECT), proxies.routes(Endpoint.parse("a.localhost:8476")));
+  }
+
+  @Test
   void aSelectorOfTheApplicationWinsAlsoIfItHasNoProxy() throws IOException {
     ProxySelector usual = ProxySelector.getDefault();
     ProxySelector.setDefault(ProxySelector.of(null));
