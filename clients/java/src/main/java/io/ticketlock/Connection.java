@@ -170,13 +170,21 @@ final class Connection implements Transport.Listener {
       transport.call(
           next.call().body,
           (response, error) -> {
-            silentSince = Clock.NEVER;
             session.onUnaryResult(next.id(), response, error, Clock.now());
-            // The session of a server that has become a standby stays open until it has a call.
-            if (error != null && error.reason().equals("NOT_ACTIVE")) {
-              fail(error, false);
-            }
+            onUnaryEnded(error);
           });
+    }
+  }
+
+  /** The error is null after a success. */
+  private void onUnaryEnded(TicketlockException error) {
+    // A response on another socket does not show that the session's socket works.
+    if (!transport.hasSeveralSockets() || !session.expectsMessage()) {
+      silentSince = Clock.NEVER;
+    }
+    // The session of a server that has become a standby stays open until it has a call.
+    if (error != null && error.reason().equals("NOT_ACTIVE")) {
+      fail(error, false);
     }
   }
 

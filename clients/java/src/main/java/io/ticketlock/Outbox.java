@@ -38,7 +38,10 @@ final class Outbox {
   /** The maximum number of calls in a message, from the welcome. */
   int callsMax = 1;
 
+  /** The calls on the session's stream. */
   private final Map<Long, Call> inFlight = new HashMap<>();
+
+  private final Map<Long, Call> unaryInFlight = new TreeMap<>();
 
   /** Calls for existing locks overtake the requests for new ones. */
   private final Queue<Call> urgent = new ArrayDeque<>();
@@ -59,6 +62,7 @@ final class Outbox {
 
   boolean isEmpty() {
     return inFlight.isEmpty()
+        && unaryInFlight.isEmpty()
         && urgent.isEmpty()
         && requests.isEmpty()
         && unary.isEmpty()
@@ -67,6 +71,10 @@ final class Outbox {
 
   boolean hasInFlight() {
     return !inFlight.isEmpty();
+  }
+
+  boolean hasUnaryInFlight() {
+    return !unaryInFlight.isEmpty();
   }
 
   boolean hasBatch() {
@@ -127,13 +135,17 @@ final class Outbox {
 
   Unary nextUnary() {
     Call call = unary.remove();
-    inFlight.put(++lastId, call);
+    unaryInFlight.put(++lastId, call);
     return new Unary(lastId, call);
   }
 
   /** Returns the call with this id, or null if it has already had a response. */
   Call takeAnswered(long id) {
     return inFlight.remove(id);
+  }
+
+  Call takeAnsweredUnary(long id) {
+    return unaryInFlight.remove(id);
   }
 
   /**
@@ -154,6 +166,8 @@ final class Outbox {
   List<Call> takeAll() {
     List<Call> calls = new ArrayList<>(new TreeMap<>(inFlight).values());
     inFlight.clear();
+    calls.addAll(unaryInFlight.values());
+    unaryInFlight.clear();
     for (Queue<Call> queue : List.of(urgent, requests, unary)) {
       calls.addAll(queue);
       queue.clear();

@@ -49,7 +49,7 @@ final class Responses {
   }
 
   void onUnaryResult(long id, Message response, TicketlockException error, long now) {
-    Call call = outbox.takeAnswered(id);
+    Call call = outbox.takeAnsweredUnary(id);
     if (error == null) {
       requests.answer(call, response, null);
     } else {

@@ -150,6 +150,11 @@ final class Session {
   }
 
   boolean expectsResponse() {
+    return expectsMessage() || outbox.hasUnaryInFlight();
+  }
+
+  /** True if the server owes a response on the stream of the session. */
+  boolean expectsMessage() {
     return !requests.isWelcomed || outbox.hasInFlight() || heartbeatSent != Clock.NEVER;
   }
 
@@ -290,7 +295,7 @@ final class Session {
     if (!requests.isWelcomed) {
       return Clock.NEVER;
     }
-    boolean isQuiet = !requests.tickets.isEmpty() && !expectsResponse() && !outbox.hasBatch();
+    boolean isQuiet = !requests.tickets.isEmpty() && !expectsMessage() && !outbox.hasBatch();
     return isQuiet ? Math.min(leases.roundAt, heardAt + QUIET_NANOS) : leases.roundAt;
   }
 
@@ -303,7 +308,7 @@ final class Session {
     needsHeartbeat = hasHeartbeat && heartbeatSent == Clock.NEVER;
     List<Ticket> due = leases.startRound(hasHeartbeat, now);
     due.forEach(requests::renew);
-    if (!hasHeartbeat && due.isEmpty() && !expectsResponse()) {
+    if (!hasHeartbeat && due.isEmpty() && !expectsMessage()) {
       // Proxies end a stream without messages, and only a response shows that the server is alive.
       // The probe cancels a request that does not exist. Unlike a get call, that needs no further
       // permission.

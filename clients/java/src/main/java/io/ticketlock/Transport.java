@@ -71,6 +71,8 @@ final class Transport {
   /** The socket that carries the session. gRPC opens further ones after a GOAWAY. */
   private final AtomicReference<NioSocketChannel> firstSocket = new AtomicReference<>();
 
+  private volatile boolean hasSeveralSockets;
+
   /** See {@link #channelForCalls}. */
   private ManagedChannel secondChannel;
 
@@ -160,6 +162,11 @@ final class Transport {
     }
   }
 
+  /** True if unary calls may use another socket than the session. */
+  boolean hasSeveralSockets() {
+    return hasSeveralSockets;
+  }
+
   boolean hasToken(String current) {
     return token.equals(current);
   }
@@ -174,7 +181,10 @@ final class Transport {
 
   private NioSocketChannel newSocket() {
     NioSocketChannel socket = new NioSocketChannel();
-    firstSocket.compareAndSet(null, socket);
+    boolean isFirst = firstSocket.compareAndSet(null, socket);
+    if (!isFirst) {
+      hasSeveralSockets = true;
+    }
     if (!route.isDirect()) {
       socket
           .pipeline()

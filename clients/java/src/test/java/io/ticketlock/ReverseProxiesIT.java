@@ -1,5 +1,9 @@
 package io.ticketlock;
 
+import static io.ticketlock.FrameRelay.GOAWAY;
+import static io.ticketlock.FrameRelay.HEADERS;
+import static io.ticketlock.FrameRelay.RST_STREAM;
+import static io.ticketlock.FrameRelay.SETTINGS;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
@@ -11,16 +15,31 @@ import java.net.Socket;
 import java.nio.ByteBuffer;
 import java.nio.charset.StandardCharsets;
 import java.time.Duration;
+import java.util.concurrent.TimeUnit;
+import java.util.concurrent.locks.LockSupport;
 import org.junit.jupiter.api.Test;
 
-/** Goal: errors say with which frame a proxy has ended a call. */
+/**
+ * Goal: a client recovers if a proxy interferes with its streams, or says with which frame the
+ * proxy has ended a call.
+ */
 class ReverseProxiesIT extends WithServers {
-  // The types of frames, and an error code, of HTTP/2.
-  private static final int HEADERS = 1;
-  private static final int RST_STREAM = 3;
-  private static final int SETTINGS = 4;
-  private static final int GOAWAY = 7;
+  // An error code of HTTP/2.
   private static final int INADEQUATE_SECURITY = 12;
+
+  @Test
+  void callsOnASecondConnectionDoNotHideASilentSession() throws Exception {
+    FrameRelay relay = closedLater(new FrameRelay(serve("").address()));
+    relay.streamsMax = 1;
+    Client client = connect(relay.address());
+    Lock lock = client.lock("k", new LockOptions().ttl(Duration.ofHours(1)));
+    FrameRelay.Link session = relay.holdResponses();
+    while (!session.closed.isDone()) {
+      client.get("k");
+      LockSupport.parkNanos(TimeUnit.MILLISECONDS.toNanos(100));
+    }
+    assertTrue(lock.release());
+  }
 
   @Test
   void anErrorHasTheCodeOfAReset() throws Exception {
@@ -73,8 +92,6 @@ class ReverseProxiesIT extends WithServers {
 
   private static void writeFrame(Socket socket, int type, int stream, byte[] payload)
       throws IOException {
-    ByteBuffer frame = ByteBuffer.allocate(9 + payload.length);
-    frame.putInt(payload.length << 8 | type).put((byte) 0).putInt(stream).put(payload);
-    socket.getOutputStream().write(frame.array());
+    socket.getOutputStream().write(FrameRelay.frame(type, 0, stream, payload));
   }
 }

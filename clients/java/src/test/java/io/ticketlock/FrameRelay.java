@@ -1,0 +1,155 @@
+package io.ticketlock;
+
+import java.io.ByteArrayOutputStream;
+import java.io.DataInputStream;
+import java.io.IOException;
+import java.net.InetAddress;
+import java.net.ServerSocket;
+import java.net.Socket;
+import java.net.URI;
+import java.nio.ByteBuffer;
+import java.util.List;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CopyOnWriteArrayList;
+import java.util.concurrent.locks.ReentrantLock;
+
+/** Forwards HTTP/2 to a server on this machine, and interferes with its frames like a proxy. */
+final class FrameRelay implements AutoCloseable {
+  // The types of frames, and a setting, of HTTP/2.
+  static final int HEADERS = 1;
+  static final int RST_STREAM = 3;
+  static final int SETTINGS = 4;
+  static final int GOAWAY = 7;
+  private static final short MAX_CONCURRENT_STREAMS = 3;
+
+  /** The limit of streams that new connections announce. */
+  volatile int streamsMax = 100;
+
+  private final ServerSocket listener = new ServerSocket(0, 0, InetAddress.getByName("127.0.0.1"));
+  private final List<Link> links = new CopyOnWriteArrayList<>();
+
+  FrameRelay(String serverAddress) throws IOException {
+    int port = URI.create("http://" + serverAddress).getPort();
+    WithServers.inThread(() -> accept(port));
+  }
+
+  static byte[] frame(int type, int flags, int stream, byte[] payload) {
+    ByteBuffer frame = ByteBuffer.allocate(9 + payload.length);
+    frame.putInt(payload.length << 8 | type).put((byte) flags).putInt(stream).put(payload);
+    return frame.array();
+  }
+
+  String address() {
+    return "127.0.0.1:" + listener.getLocalPort();
+  }
+
+  /** Keeps back all further responses on the latest connection, and returns that connection. */
+  Link holdResponses() {
+    Link link = links.get(links.size() - 1);
+    link.hold();
+    return link;
+  }
+
+  @Override
+  public void close() throws IOException {
+    listener.close();
+    for (Link link : links) {
+      link.client.close();
+    }
+  }
+
+  /** Ends with an exception when the relay is closed. */
+  private Void accept(int serverPort) throws IOException {
+    while (true) {
+      Socket client = listener.accept();
+      Link link = new Link(client, new Socket(listener.getInetAddress(), serverPort));
+      links.add(link);
+      WithServers.inThread(link::forwardRequests);
+      WithServers.inThread(() -> link.forwardResponses(streamsMax));
+    }
+  }
+
+  /** One connection of a client. */
+  static final class Link {
+    /** Completed when the client has closed the connection. */
+    final CompletableFuture<Void> closed = new CompletableFuture<>();
+
+    private final Socket client;
+    private final Socket server;
+
+    /** Guards the following fields, and the writes to the client. */
+    private final ReentrantLock mutex = new ReentrantLock();
+
+    private final ByteArrayOutputStream held = new ByteArrayOutputStream();
+    private boolean isHolding;
+
+    private Link(Socket client, Socket server) {
+      this.client = client;
+      this.server = server;
+    }
+
+    private void hold() {
+      mutex.lock();
+      try {
+        isHolding = true;
+      } finally {
+        mutex.unlock();
+      }
+    }
+
+    private Void forwardRequests() throws IOException {
+      byte[] buffer = new byte[4096];
+      try (client;
+          server) {
+        int count = client.getInputStream().read(buffer);
+        while (count > 0) {
+          sendToServer(buffer, count);
+          count = client.getInputStream().read(buffer);
+        }
+      } finally {
+        closed.complete(null);
+      }
+      return null;
+    }
+
+    private void sendToServer(byte[] buffer, int count) {
+      try {
+        server.getOutputStream().write(buffer, 0, count);
+      } catch (IOException expected) {
+        // The server closes a connection whose pings are held, which the client must not notice.
+      }
+    }
+
+    /** Ends with an exception when the connection is closed. */
+    private Void forwardResponses(int streamsMax) throws IOException {
+      DataInputStream input = new DataInputStream(server.getInputStream());
+      while (true) {
+        int lengthAndType = input.readInt();
+        int type = lengthAndType & 0xff;
+        int flags = input.readByte();
+        int stream = input.readInt();
+        byte[] payload = input.readNBytes(lengthAndType >>> 8);
+        if (type == SETTINGS && flags == 0) {
+          ByteBuffer settings = ByteBuffer.allocate(payload.length + 6);
+          settings.put(payload).putShort(MAX_CONCURRENT_STREAMS).putInt(streamsMax);
+          payload = settings.array();
+        }
+        respond(type, flags, stream, payload);
+      }
+    }
+
+    private void respond(int type, int flags, int stream, byte[] payload) throws IOException {
+      mutex.lock();
+      try {
+        byte[] frame = frame(type, flags, stream, payload);
+        if (isHolding) {
+          held.write(frame);
+        } else {
+          client.getOutputStream().write(frame);
+        }
+      } finally {
+        mutex.unlock();
+      }
+    }
+  }
+}
