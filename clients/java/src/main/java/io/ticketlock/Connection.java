@@ -52,6 +52,9 @@ final class Connection implements Transport.Listener {
   private long retryAt;
   private long tokenCheckAt;
 
+  /** The transport has an earlier token. It gets no further calls, and is about to be replaced. */
+  private boolean hasOldToken;
+
   /**
    * The call of the token function whose result this connection has not used yet, or null. A slow
    * call outlasts several attempts.
@@ -84,7 +87,9 @@ final class Connection implements Transport.Listener {
         callTokenFunction();
       }
     }
-    if (transport != null) {
+    if (hasOldToken) {
+      replaceToken();
+    } else if (transport != null) {
       send(now);
     }
     runNotifications();
@@ -137,6 +142,7 @@ final class Connection implements Transport.Listener {
     } else if (!attempt.isConnected && error instanceof UnavailableException) {
       failRoute(error);
     } else {
+      letCallsFinish();
       fail(error, session.isWelcomed() && RESETS.contains(error.reason()));
     }
   }
@@ -167,11 +173,14 @@ final class Connection implements Transport.Listener {
     }
     while (session.isWelcomed() && session.outbox.hasUnary() && transport.hasRoomForCall()) {
       Outbox.Unary next = session.outbox.nextUnary();
-      transport.call(
+      Transport carrier = transport;
+      carrier.call(
           next.call().body,
           (response, error) -> {
             session.onUnaryResult(next.id(), response, error, Clock.now());
-            onUnaryEnded(error);
+            if (carrier == transport) {
+              onUnaryEnded(error);
+            }
           });
     }
   }
@@ -236,9 +245,25 @@ final class Connection implements Transport.Listener {
   }
 
   private void checkToken() {
-    if (!transport.hasToken(settings.token.current())) {
+    hasOldToken = !transport.hasToken(settings.token.current());
+  }
+
+  /** Waits for the responses on the stream, because only they can confirm the success of a job. */
+  private void replaceToken() {
+    if (!session.outbox.hasInFlight()) {
+      letCallsFinish();
       fail(unavailable("UNAVAILABLE", "the token has changed"), true);
     }
+  }
+
+  /**
+   * Gives up the transport, but not its unary calls. A repeated unlock would find its lock
+   * released.
+   */
+  private void letCallsFinish() {
+    session.outbox.letUnaryFinish();
+    transport.closeAfterCalls();
+    transport = null;
   }
 
   private void findRoutes() {
@@ -374,6 +399,7 @@ final class Connection implements Transport.Listener {
       transport.close();
     }
     transport = null;
+    hasOldToken = false;
     stage++;
     silentSince = Clock.NEVER;
   }

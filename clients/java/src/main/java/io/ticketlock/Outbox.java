@@ -43,6 +43,9 @@ final class Outbox {
 
   private final Map<Long, Call> unaryInFlight = new TreeMap<>();
 
+  /** The unary calls that are still running on the connections of earlier streams. */
+  private final Map<Long, Call> finishing = new HashMap<>();
+
   /** Calls for existing locks overtake the requests for new ones. */
   private final Queue<Call> urgent = new ArrayDeque<>();
 
@@ -63,6 +66,7 @@ final class Outbox {
   boolean isEmpty() {
     return inFlight.isEmpty()
         && unaryInFlight.isEmpty()
+        && finishing.isEmpty()
         && urgent.isEmpty()
         && requests.isEmpty()
         && unary.isEmpty()
@@ -144,8 +148,25 @@ final class Outbox {
     return inFlight.remove(id);
   }
 
+  /** Returns the unary call with this id, or null if the session has been closed. */
   Call takeAnsweredUnary(long id) {
-    return unaryInFlight.remove(id);
+    Call call = unaryInFlight.remove(id);
+    return call == null ? finishing.remove(id) : call;
+  }
+
+  /**
+   * The unary calls in flight will get their results, so the end of the stream does not repeat
+   * them.
+   */
+  void letUnaryFinish() {
+    finishing.putAll(unaryInFlight);
+    unaryInFlight.clear();
+  }
+
+  List<Call> takeFinishing() {
+    List<Call> calls = new ArrayList<>(finishing.values());
+    finishing.clear();
+    return calls;
   }
 
   /**
@@ -160,8 +181,8 @@ final class Outbox {
   }
 
   /**
-   * Removes the calls of a stream that has ended, and returns them in their order. Delayed calls
-   * stay.
+   * Removes the calls of a stream that has ended, and returns them in their order. Delayed and
+   * finishing calls stay.
    */
   List<Call> takeAll() {
     List<Call> calls = new ArrayList<>(new TreeMap<>(inFlight).values());

@@ -132,6 +132,7 @@ final class Requests {
       answer(outbox.takeRetry(), null, error);
     }
     outbox.takeAll().forEach(call -> answer(call, null, error));
+    outbox.takeFinishing().forEach(call -> answer(call, null, error));
     for (Ticket ticket : List.copyOf(tickets)) {
       if (ticket.phase == Phase.UNLOCKING) {
         endUnlock(ticket, error);

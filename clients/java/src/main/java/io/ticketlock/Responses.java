@@ -50,6 +50,9 @@ final class Responses {
 
   void onUnaryResult(long id, Message response, TicketlockException error, long now) {
     Call call = outbox.takeAnsweredUnary(id);
+    if (call == null) {
+      return;
+    }
     if (error == null) {
       requests.answer(call, response, null);
     } else {

@@ -81,6 +81,9 @@ final class Transport {
   private int callsAllowed = CALLS_MAX;
   private boolean isClosed;
 
+  /** The listener gets no more events, but the unary calls may still get their results. */
+  private boolean isSessionClosed;
+
   /** If the route has a proxy, the address is that of the proxy. */
   Transport(
       Loop loop,
@@ -171,7 +174,20 @@ final class Transport {
     return token.equals(current);
   }
 
+  /**
+   * Ends the session's stream. The connection stays until each unary call has reported its result.
+   */
+  void closeAfterCalls() {
+    isSessionClosed = true;
+    stream.cancel("the client replaces the stream", null);
+    channel.shutdown();
+    if (secondChannel != null) {
+      secondChannel.shutdown();
+    }
+  }
+
   void close() {
+    isSessionClosed = true;
     isClosed = true;
     channel.shutdownNow();
     if (secondChannel != null) {
@@ -239,8 +255,13 @@ final class Transport {
 
           @Override
           public void onClose(Status status, Metadata trailers) {
-            report(() -> onCallEnded(status));
-            report(() -> done.accept(response, response == null ? error(status, trailers) : null));
+            loop.post(
+                () -> {
+                  if (!isClosed) {
+                    onCallEnded(status);
+                    done.accept(response, response == null ? error(status, trailers) : null);
+                  }
+                });
           }
         },
         headers.with(token));
@@ -252,7 +273,7 @@ final class Transport {
   private void report(Runnable event) {
     loop.post(
         () -> {
-          if (!isClosed) {
+          if (!isSessionClosed) {
             event.run();
           }
         });

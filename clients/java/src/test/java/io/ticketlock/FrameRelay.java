@@ -15,12 +15,13 @@ import java.util.concurrent.locks.ReentrantLock;
 
 /** Forwards HTTP/2 to a server on this machine, and interferes with its frames like a proxy. */
 final class FrameRelay implements AutoCloseable {
-  // The types of frames, and a setting, of HTTP/2.
+  // The types of frames, a setting and an error code of HTTP/2.
   static final int HEADERS = 1;
   static final int RST_STREAM = 3;
   static final int SETTINGS = 4;
   static final int GOAWAY = 7;
   private static final short MAX_CONCURRENT_STREAMS = 3;
+  private static final int INTERNAL_ERROR = 2;
 
   /** The limit of streams that new connections announce. */
   volatile int streamsMax = 100;
@@ -83,9 +84,35 @@ final class FrameRelay implements AutoCloseable {
     private final ByteArrayOutputStream held = new ByteArrayOutputStream();
     private boolean isHolding;
 
+    /** The first stream with a response, or 0. */
+    private int sessionStream;
+
     private Link(Socket client, Socket server) {
       this.client = client;
       this.server = server;
+    }
+
+    /** Passes on the responses that were held, and all further ones. */
+    void resume() throws IOException {
+      mutex.lock();
+      try {
+        isHolding = false;
+        held.writeTo(client.getOutputStream());
+        held.reset();
+      } finally {
+        mutex.unlock();
+      }
+    }
+
+    /** The reset overtakes the responses that are held. */
+    void resetSession() throws IOException {
+      mutex.lock();
+      try {
+        byte[] code = ByteBuffer.allocate(4).putInt(INTERNAL_ERROR).array();
+        client.getOutputStream().write(frame(RST_STREAM, 0, sessionStream, code));
+      } finally {
+        mutex.unlock();
+      }
     }
 
     private void hold() {
@@ -141,6 +168,9 @@ final class FrameRelay implements AutoCloseable {
     private void respond(int type, int flags, int stream, byte[] payload) throws IOException {
       mutex.lock();
       try {
+        if (sessionStream == 0 && type == HEADERS) {
+          sessionStream = stream;
+        }
         byte[] frame = frame(type, flags, stream, payload);
         if (isHolding) {
           held.write(frame);

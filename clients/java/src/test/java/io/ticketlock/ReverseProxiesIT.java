@@ -15,6 +15,7 @@ import java.net.Socket;
 import java.nio.ByteBuffer;
 import java.nio.charset.StandardCharsets;
 import java.time.Duration;
+import java.util.concurrent.Future;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.locks.LockSupport;
 import org.junit.jupiter.api.Test;
@@ -39,6 +40,22 @@ class ReverseProxiesIT extends WithServers {
       LockSupport.parkNanos(TimeUnit.MILLISECONDS.toNanos(100));
     }
     assertTrue(lock.release());
+  }
+
+  @Test
+  void aCallOutlastsAResetOfTheSession() throws Exception {
+    String address = serve("").address();
+    FrameRelay relay = closedLater(new FrameRelay(address));
+    Client client = connect(relay.address());
+    long token = client.lock("k").detach();
+    Future<Lock> next = queue(connect(address), "k");
+    FrameRelay.Link link = relay.holdResponses();
+    Future<Boolean> isReleased = inThread(() -> client.unlockToken("k", token));
+    next.get();
+    link.resetSession();
+    link.resume();
+    assertTrue(isReleased.get());
+    link.closed.get();
   }
 
   @Test

@@ -56,6 +56,30 @@ class TokenFunctionIT extends WithServers {
   }
 
   @Test
+  void aCallOutlastsAChangeOfTheToken() throws Exception {
+    FrameRelay relay = closedLater(new FrameRelay(server.address()));
+    Client client = connect(relay.address(), options);
+    long token = client.lock("k").detach();
+    // While it has a lock, the client keeps asking for the token.
+    client.lock("busy");
+    assertTrue(changeTokenDuring(client, relay, () -> client.unlockToken("k", token)));
+  }
+
+  @Test
+  void aSuccessIsConfirmedDuringAChangeOfTheToken() throws Exception {
+    FrameRelay relay = closedLater(new FrameRelay(server.address()));
+    Client client = connect(relay.address(), options);
+    Lock job = client.lock("k", new LockOptions().once("monday"));
+    changeTokenDuring(
+        client,
+        relay,
+        () -> {
+          job.unlock(true, "");
+          return null;
+        });
+  }
+
+  @Test
   void aFailureOnlyEndsTheAttemptAndItsMessageStaysSecret() throws Exception {
     function = this::throwSecret;
     Client client = connect(server.address(), options.timeout(Duration.ZERO));
@@ -100,6 +124,28 @@ class TokenFunctionIT extends WithServers {
     hangInNextCall().get();
     server.kill();
     assertEquals("EXPIRED", lost.get().reason());
+  }
+
+  /** Changes the token after the server has unlocked "k", and before its response arrives. */
+  private <T> T changeTokenDuring(Client client, FrameRelay relay, Callable<T> unlock)
+      throws Exception {
+    Future<Lock> next = queue(connect(server.address(), new ClientOptions().token(first)), "k");
+    CompletableFuture<Thread> caller = new CompletableFuture<>();
+    function =
+        () -> {
+          caller.complete(Thread.currentThread());
+          next.get();
+          return second;
+        };
+    Thread thread = caller.get();
+    FrameRelay.Link link = relay.holdResponses();
+    Future<T> result = inThread(unlock);
+    // The thread passes the new token to the loop, which uses it before it reads a response.
+    thread.join();
+    client.sessions.ask(turn -> turn.complete(null));
+    link.resume();
+    link.closed.get();
+    return result.get();
   }
 
   private String throwSecret() throws IOException {
