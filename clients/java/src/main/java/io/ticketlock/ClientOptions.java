@@ -70,7 +70,8 @@ public final class ClientOptions {
    * Supplies the token, instead of {@link #token}, {@link #tokenFile} and their variables. The
    * client calls the function in a separate thread, before each connection and up to once a second,
    * and reconnects if the result has changed. So return the same token until you have renewed it.
-   * If the function throws, the client keeps the previous token, and asks again.
+   * If the function throws, the client keeps the previous token, and asks again. It interrupts a
+   * call after the {@link #timeout}, but no earlier than after 5 s, and ignores its result.
    */
   public ClientOptions tokenFunction(Callable<String> function) {
     tokenFunction = required("tokenFunction", function);

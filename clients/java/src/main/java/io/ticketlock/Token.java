@@ -23,7 +23,7 @@ final class Token {
         throw new IllegalArgumentException(
             "tokenFunction: it replaces token and tokenFile; use only one of them");
       }
-      function = new TokenFunction(options.tokenFunction);
+      function = new TokenFunction(options.tokenFunction, Clock.nanos(options.timeout));
       endpoints.forEach(this::checkEncryption);
       return;
     }

@@ -10,6 +10,7 @@ import java.nio.file.Files;
 import java.time.Duration;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.Future;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
@@ -117,10 +118,33 @@ class TokenFunctionIT extends WithServers {
   }
 
   @Test
+  void aCallThatHangsIsGivenUp() throws Exception {
+    Client client = connect(server.address(), options.timeout(Duration.ofSeconds(5)));
+    client.lock("busy", new LockOptions().ttl(Duration.ofHours(1)));
+    CompletableFuture<Void> askedAgain = new CompletableFuture<>();
+    CountDownLatch interrupted = new CountDownLatch(1);
+    function =
+        () -> {
+          function =
+              () -> {
+                askedAgain.complete(null);
+                return first;
+              };
+          try {
+            return new CompletableFuture<String>().get();
+          } finally {
+            interrupted.countDown();
+          }
+        };
+    interrupted.await();
+    askedAgain.get();
+  }
+
+  @Test
   void aFunctionThatHangsDoesNotDelayALoss() throws Exception {
     CompletableFuture<LockLostException> lost = new CompletableFuture<>();
-    LockOptions brief = new LockOptions().ttl(Duration.ofSeconds(5)).onLost(lost::complete);
-    connect(server.address(), options).lock("k", brief);
+    Client client = connect(server.address(), options.timeout(Duration.ofHours(1)));
+    client.lock("k", new LockOptions().ttl(Duration.ofSeconds(15)).onLost(lost::complete));
     hangInNextCall().get();
     server.kill();
     assertEquals("EXPIRED", lost.get().reason());
