@@ -31,5 +31,8 @@ final class Attempt {
   /** The run time at which the wait for the application's token function ends. */
   long tokenDeadline = Clock.NEVER;
 
+  /** The token function has failed or is late, so the attempt uses its previous result. */
+  boolean usesPreviousToken;
+
   boolean isConnected;
 }

@@ -141,16 +141,26 @@ final class Connection implements Transport.Listener {
       open();
     } else if (!attempt.isConnected && error instanceof UnavailableException) {
       failRoute(error);
+    } else if (isRefusalOfPreviousToken(error)) {
+      // This is not final, because the function can still supply a valid token.
+      String problem =
+          settings.token.function.problem() + ", and the server refuses the previous token";
+      fail(new UnavailableException("UNAVAILABLE", problem), true);
     } else {
       letCallsFinish();
       fail(error, session.isWelcomed() && RESETS.contains(error.reason()));
     }
   }
 
+  private boolean isRefusalOfPreviousToken(TicketlockException error) {
+    return attempt.usesPreviousToken
+        && !session.isWelcomed()
+        && error.reason().equals("UNAUTHENTICATED");
+  }
+
   private void checkSilence() {
     if (attempt != null && session.runTime() > attempt.tokenDeadline) {
-      // Locks are worth a try with the previous token. A request would fail if that has expired.
-      endTokenWait(session.hasLocks());
+      endTokenWait(true);
     } else if (attempt != null && session.runTime() > attempt.tunnelDeadline) {
       // If the proxy is only slow, it has more time as the last route of the next attempt.
       settings.proxies.prefer(servers.current(), Route.DIRECT);
@@ -227,15 +237,16 @@ final class Connection implements Transport.Listener {
     tokenCall = null;
     if (attempt.tokenDeadline != Clock.NEVER) {
       tokenCheckAt = Clock.now() + TOKEN_NANOS;
-      endTokenWait(true);
+      endTokenWait(settings.token.function.hasFailed());
     } else if (session.isWelcomed()) {
       checkToken();
     }
   }
 
-  private void endTokenWait(boolean mayConnect) {
+  private void endTokenWait(boolean usesPreviousToken) {
     attempt.tokenDeadline = Clock.NEVER;
-    if (mayConnect && !settings.token.current().isEmpty()) {
+    attempt.usesPreviousToken = usesPreviousToken;
+    if (!settings.token.current().isEmpty()) {
       silentSince = Clock.NEVER;
       findRoutes();
     } else {

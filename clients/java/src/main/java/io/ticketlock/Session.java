@@ -140,10 +140,6 @@ final class Session {
     return !requests.tickets.isEmpty() || !outbox.isEmpty();
   }
 
-  boolean hasLocks() {
-    return requests.tickets.stream().anyMatch(ticket -> ticket.token != 0);
-  }
-
   boolean hasUnlocks() {
     return requests.tickets.stream()
         .anyMatch(ticket -> ticket.phase == Phase.UNLOCKING || ticket.phase == Phase.GIVEN_UP);

@@ -47,6 +47,10 @@ final class TokenFunction {
     return token;
   }
 
+  boolean hasFailed() {
+    return !problem.isEmpty();
+  }
+
   String problem() {
     return problem.isEmpty() ? LATE.problem() : problem;
   }

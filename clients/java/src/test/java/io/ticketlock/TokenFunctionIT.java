@@ -118,6 +118,29 @@ class TokenFunctionIT extends WithServers {
   }
 
   @Test
+  void aNewRequestUsesThePreviousTokenWhileTheFunctionHangs() throws Exception {
+    Client client = connect(server.address(), options.timeout(Duration.ofHours(1)));
+    client.get("k");
+    hangInNextCall();
+    server.kill();
+    serve(FLAGS + " --listen " + server.address());
+    assertEquals(0, client.get("k").getHoldersCount());
+  }
+
+  @Test
+  void aRefusalOfThePreviousTokenIsNotFinal() throws Exception {
+    function = () -> "expired";
+    Client client = connect(server.address(), options);
+    assertFails("UNAUTHENTICATED", () -> client.get("k"));
+    function =
+        () -> {
+          function = () -> first;
+          return throwSecret();
+        };
+    assertEquals(0, client.get("k").getHoldersCount());
+  }
+
+  @Test
   void aCallThatHangsIsGivenUp() throws Exception {
     Client client = connect(server.address(), options.timeout(Duration.ofSeconds(5)));
     client.lock("busy", new LockOptions().ttl(Duration.ofHours(1)));
