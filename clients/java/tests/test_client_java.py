@@ -6,8 +6,9 @@ import re
 import subprocess
 import tempfile
 import unittest
+from xml.etree import ElementTree
 
-from agents import TARGET, wait_for
+from agents import ROOT, TARGET, wait_for
 from processes import Child, Server
 from proxy_site import is_ready
 from reverse_proxies import tool_environment
@@ -23,6 +24,15 @@ SETTINGS = {
     "timeout.default": "120s",
     "timeout.thread.mode.default": "separate_thread",
 }
+
+
+class VersionTest(unittest.TestCase):
+    def test_the_user_agent_has_the_version_of_the_package(self) -> None:
+        client = ROOT / "clients/java"
+        version = ElementTree.parse(client / "pom.xml").findtext("{*}version")
+        source = (client / "src/main/java/io/ticketlock/Settings.java").read_text()
+        user_agents = re.findall(r'USER_AGENT = "(.*)";', source)
+        self.assertEqual(user_agents, [f"ticketlock-java/{version}"])
 
 
 class JavaTest(unittest.TestCase):
