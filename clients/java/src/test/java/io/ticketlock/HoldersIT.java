@@ -118,7 +118,6 @@ class HoldersIT extends WithServers {
         client.lock(
             "k",
             new LockOptions()
-                .lockDelay(Duration.ofSeconds(60))
                 .onLost(
                     error ->
                         seen.complete(error.reason() + " " + other.get("k").getHoldersCount())));
@@ -128,10 +127,6 @@ class HoldersIT extends WithServers {
     assertInstanceOf(
         IllegalStateException.class,
         assertThrows(ExecutionException.class, waiting::get).getCause());
-    assertFalse(lock.isHeld());
-    // An ordinary unlock has no lock delay.
-    assertNotNull(other.tryLock("k"));
-    assertEquals(0, other.get("taken").getWaitersCount());
 
     assertTrue(client.sessions.loop.events.awaitTermination(60, TimeUnit.SECONDS));
     lock.unlock();

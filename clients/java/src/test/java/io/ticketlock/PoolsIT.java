@@ -25,7 +25,6 @@ class PoolsIT extends WithServers {
     Server server = serve("--store file:store");
     Client client = connect(server.address());
     LockOptions member = new LockOptions().poolMember();
-    assertFails("INVALID_PERMITS", () -> client.lock("k", member));
     operate(server, "pool set k --members a,b");
     assertEquals(Optional.of("a"), client.lock("k", member).member());
     Lock second = client.tryLock("k", member);

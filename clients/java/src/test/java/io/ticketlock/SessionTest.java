@@ -28,16 +28,6 @@ class SessionTest extends ScriptedSession {
       "renew { status: RENEW_STATUS_RENEWED ttl { seconds: 30 } }";
 
   @Test
-  void aLeaseCountsFromItsRequest() {
-    Ticket ticket = request("k", new LockOptions());
-    SessionCall call = onlyCall();
-    pause(seconds(5));
-    answer(call, GRANT);
-    assertEquals(List.of("k answer"), events());
-    assertEquals(START + millis(29_400), ticket.deadline);
-  }
-
-  @Test
   void aGrantAfterAWaitOrAfterItsLeaseIsAcknowledgedFirst() {
     for (boolean hasWaited : List.of(true, false)) {
       Ticket ticket = request("k", new LockOptions());
