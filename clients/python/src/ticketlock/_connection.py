@@ -180,7 +180,9 @@ class Connection:
             return
         self._notify()
         self._send()
-        self._notify()
+        # Sending can end a request or a call.
+        if self.session.notifications:
+            self._notify()
         if self.on_progress:
             self.on_progress()
         if self._is_closed:
@@ -212,10 +214,10 @@ class Connection:
             self._timer_at = deadline
 
     def _expects_response(self, link: Link) -> bool:
-        if link.calls:
+        if link.calls or (link.channel and link.channel.http.awaits_ping):
             return True
         if link is self._main:
-            return self.session.expects_response() or link.awaits_ping()
+            return self.session.expects_response()
         return not link.has_room()
 
     def _notify(self) -> None:
@@ -232,14 +234,19 @@ class Connection:
         if self._spare and self._spare.is_draining():
             self._spare = None
             self._spare_servers.keep()
-        if not self._spare and self.session.has_unary() and self._needs_spare():
+        has_unary = self.session.has_unary()
+        if has_unary and not self._spare and self._needs_spare():
             self._spare = self._open_link(self._spare_servers)
         for link in self._links:
             if link is not self._main and link is not self._spare and not link.calls:
                 self._close_link(link)
             elif link.channel:
                 try:
-                    self._send_on(link, link.channel, now)
+                    if link is self._main:
+                        self._send_session(link, link.channel, now)
+                    if has_unary and link in (self._main, self._spare):
+                        self._send_unary(link, link.channel)
+                    link.flush()
                 except Exception as error:
                     self._fail_link(link, link.error(error))
 
@@ -254,17 +261,13 @@ class Connection:
         http = self._main.channel.http
         return http.is_draining or http.streams_max <= 1
 
-    def _send_on(self, link: Link, channel: Channel, now: float) -> None:
-        if link is self._main:
-            self._send_session(link, channel, now)
-        if link is self._main or link is self._spare:
-            while self.session.has_unary() and link.has_room():
-                call_id, call = self.session.next_unary()
-                stream = channel.start(call.kind, self._headers)
-                link.is_used = True
-                link.calls[stream] = call_id
-                channel.send(stream, call.body, is_last=True)
-        link.flush()
+    def _send_unary(self, link: Link, channel: Channel) -> None:
+        while self.session.has_unary() and link.has_room():
+            call_id, call = self.session.next_unary()
+            stream = channel.start(call.kind, self._headers)
+            link.is_used = True
+            link.calls[stream] = call_id
+            channel.send(stream, call.body, is_last=True)
 
     def _send_session(self, link: Link, channel: Channel, now: float) -> None:
         session = self.session

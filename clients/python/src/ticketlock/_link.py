@@ -59,9 +59,6 @@ class Link:
     def is_draining(self) -> bool:
         return self.channel is not None and self.channel.http.is_draining
 
-    def awaits_ping(self) -> bool:
-        return self.channel is not None and self.channel.http.awaits_ping
-
     def flush(self) -> None:
         """Any exception means that the connection is broken."""
         if self.channel and self._wire and (data := self.channel.data_to_send()):

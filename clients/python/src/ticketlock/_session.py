@@ -83,7 +83,7 @@ class Session:
     def next_deadline(self, now: float) -> float:
         next_retry = self._outbox.next_retry()
         deadline = min(self._leases.expiry_at, next_retry)
-        if next_retry < math.inf or (self.has_work() and self.expects_response()):
+        if next_retry < math.inf or (self.expects_response() and self.has_work()):
             deadline = min(deadline, now + STEP_SECONDS)
         if self.requests.is_welcomed:
             deadline = min(deadline, self._leases.round_at)
