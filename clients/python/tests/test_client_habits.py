@@ -176,6 +176,22 @@ class HabitTest(unittest.IsolatedAsyncioTestCase):
             TypeError, "^fencing_token: ", self.client.unlock_token, "k", "1"
         )
 
+    def test_an_error_names_the_header_without_its_value(self) -> None:
+        cases = {
+            "'x-key-bin'": {"X-Key-Bin": "secret"},
+            "'http2-settings'": {"HTTP2-Settings": "secret"},
+            "'content-length'": {"content-length": "secret"},
+            "':path'": {":path": "secret"},
+            "'Authorization:": {"Authorization: Bearer secret": ""},
+            "'x-key' is given twice": {"X-Key": "secret", "x-key": "secret"},
+        }
+        for expected, headers in cases.items():
+            with self.assertRaisesRegex(
+                ValueError, f"^headers: .*{expected}"
+            ) as raised:
+                ticketlock.Client(self.server.grpc, headers=headers)
+            self.assertNotIn("secret", str(raised.exception))
+
     async def test_an_unlock_with_an_invalid_argument_releases_the_lock(self) -> None:
         class Array:
             def __bool__(self) -> bool:

@@ -15,6 +15,7 @@ _RESERVED = (
     "content-length",
     "content-type",
     "host",
+    "http2-settings",
     "keep-alive",
     "proxy-connection",
     "te",
@@ -49,13 +50,23 @@ def _checked_name(name: object) -> str:
         )
     if not _NAME.fullmatch(name):
         raise ValueError(
-            f"headers: the name {name!r} is invalid; "
+            f"headers: the name {_without_value(name)!r} is invalid; "
             "expected letters, digits, `-`, `_` and `.`"
         )
     name = name.lower()
     if name in _RESERVED or name.startswith("grpc-"):
         raise ValueError(f"headers: {name!r} is reserved for gRPC or HTTP/2")
+    if name.endswith("-bin"):
+        raise ValueError(
+            f"headers: {name!r} is a name for binary values; remove the ending `-bin`"
+        )
     return name
+
+
+def _without_value(name: str) -> str:
+    """A name can be a whole header line. A pseudo header begins with a colon."""
+    colon = name.find(":", 1)
+    return name if colon < 0 else f"{name[:colon]}:..."
 
 
 def _checked_value(name: str, value: object) -> str:
