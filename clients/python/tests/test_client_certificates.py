@@ -158,3 +158,16 @@ class CertificateTest(unittest.TestCase):
         with checked_by_system(is_trusted=False) as unchecked:
             self.check(is_accepted=False)
         self.assertEqual(unchecked, [])
+
+    def test_an_own_context_that_checks_no_name_is_reported(self) -> None:
+        context = ssl.create_default_context()
+        with self.assertNoLogs("ticketlock"):
+            ticketlock.Client(
+                f"https://{REMOTE_HOST}:8476", ssl_context=context
+            ).close()
+        context.check_hostname = False
+        with self.assertLogs("ticketlock") as logs:
+            ticketlock.Client(
+                f"https://{REMOTE_HOST}:8476", ssl_context=context
+            ).close()
+        self.assertIn("ssl.create_default_context()", logs.output[0])

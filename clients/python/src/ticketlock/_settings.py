@@ -229,6 +229,11 @@ def _check_ssl_context(context: object, *, has_files: bool) -> None:
         raise ValueError(
             "ssl_context: it has all TLS settings; remove `ca`, `cert` and `cert_key`"
         )
+    if not getattr(context, "check_hostname", True):
+        logging.getLogger("ticketlock").warning(
+            "ssl_context: it does not check the name of the server, so anybody can "
+            "pose as that server; create it with ssl.create_default_context()"
+        )
 
 
 def _protects_token(endpoint: SplitResult) -> bool:

@@ -77,8 +77,10 @@ class Client:
     busy, so it should cache its result. A coroutine function runs in the event loop,
     and any other function in a thread.
 
-    `ssl_context` replaces `ca`, `cert` and `cert_key`. The client sets its ALPN
-    protocols to HTTP/2, so do not share it with other libraries.
+    `ssl_context` replaces `ca`, `cert` and `cert_key`. Create it with
+    `ssl.create_default_context()`, because a bare `ssl.SSLContext()` accepts any
+    server. The client sets its ALPN protocols to HTTP/2, so do not share it with other
+    libraries.
 
     `headers` are sent with all calls.
 
