@@ -153,8 +153,8 @@ class ConnectionTest(unittest.TestCase):
         has_ended = asyncio.Event()
         asyncio.run(run())
 
-    def start_partitions(self, *flags: object) -> tuple[Server, Server]:
-        """Returns the server of the default partition, which has the flags, and the one that owns `orders/`."""
+    def start_etcd(self) -> str:
+        """Returns the URL of the store."""
         host = f"127.{1 + os.getpid() // 256 % 254}.{os.getpid() % 256}.250"
         client, peer, store = (
             f"http://{host}:12379",
@@ -173,6 +173,40 @@ class ConnectionTest(unittest.TestCase):
         self.enterContext(Child(*etcd, env=tool_environment("servers"))).expect(
             "ready to serve client requests"
         )
+        return store
+
+    def test_headers_do_not_follow_a_standby_from_tls_to_a_plain_server(self) -> None:
+        store = self.start_etcd()
+        active = self.enterContext(
+            Server("--advertise", "http://active.invalid:8476", store=store)
+        )
+        wait_for("the active server", lambda: is_ready(active))
+        standby = self.enterContext(Server(*self.new_certificate(), store=store))
+        hosts = set()
+        getaddrinfo = socket.getaddrinfo
+
+        def resolve(host: str, port: int, **options: int) -> object:
+            hosts.add(host)
+            if host == "active.invalid":
+                return getaddrinfo(*active.grpc.split(":"), **options)
+            return getaddrinfo(host, port, **options)
+
+        self.enterContext(mock.patch("socket.getaddrinfo", resolve))
+        self.enterContext(mock.patch.dict(os.environ, no_grpc_proxy="*"))
+        url = f"https://{standby.grpc}"
+        ca = self.folder / "cert"
+        with ticketlock.Client(url, ca=ca) as client:
+            client.get("k")
+        hosts.clear()
+        with ticketlock.Client(
+            url, ca=ca, headers={"x-key": "secret"}, timeout=3
+        ) as client:
+            self.assertRaises(ticketlock.Unavailable, client.get, "k")
+        self.assertEqual(hosts, {"127.0.0.1"})
+
+    def start_partitions(self, *flags: object) -> tuple[Server, Server]:
+        """Returns the server of the default partition, which has the flags, and the one that owns `orders/`."""
+        store = self.start_etcd()
         default = self.enterContext(Server(*flags, store=f"{store}?partition=default"))
         orders = self.enterContext(Server(store=f"{store}?partition=orders"))
         wait_for("both partitions", lambda: is_ready(default) and is_ready(orders))

@@ -56,10 +56,11 @@ class Servers:
             self._ignored_until = now + _IGNORE_SECONDS
             self._advertised = None
             return
+        source = self.current()
         self._index = (self._index + 1) % len(self._endpoints)
         named = error.metadata.get("active_server")
         if error.reason == "NOT_ACTIVE" and named:
             with contextlib.suppress(ValueError):
-                endpoint = self._settings.parse(named)
+                endpoint = self._settings.parse_referral(named, source)
                 if endpoint != self._ignored or now >= self._ignored_until:
                     self._advertised = endpoint

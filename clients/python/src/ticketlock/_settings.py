@@ -134,6 +134,19 @@ class Settings:
             )
         return endpoint
 
+    def parse_referral(self, url: str, source: SplitResult) -> SplitResult:
+        """Like `parse`, for the address that the standby `source` names.
+
+        Further headers can be secrets, so they must not lose their encryption.
+        """
+        endpoint = self.parse(url)
+        if self._headers and source.scheme == "https" and not _protects_token(endpoint):
+            raise ValueError(
+                f"endpoint {url!r}: the headers would be sent without encryption; "
+                "use https"
+            )
+        return endpoint
+
     def tls(self) -> ssl.SSLContext:
         """Returns the context for a new connection.
 
