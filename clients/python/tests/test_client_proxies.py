@@ -12,6 +12,7 @@ from unittest import mock
 
 import tomllib
 from agents import ROOT
+from pauses import pause
 from processes import Server
 
 sys.path.insert(0, str(ROOT / "clients/python/src"))
@@ -32,6 +33,7 @@ class ProxyTest(unittest.TestCase):
     def setUp(self) -> None:
         self.is_reachable_directly = True
         self.proxy_forwards = True
+        self.proxy_delay_seconds = 0.0
         self.requests: list[bytes] = []
         self.getaddrinfo = socket.getaddrinfo
         self.enterContext(mock.patch("socket.getaddrinfo", self.resolve))
@@ -56,6 +58,7 @@ class ProxyTest(unittest.TestCase):
 
     def tunnel(self, client: socket.socket, *_: object) -> None:
         self.requests.append(client.recv(4096))
+        pause(self.proxy_delay_seconds)
         client.sendall(b"HTTP/1.1 200 OK\r\n\r\n")
         if self.proxy_forwards:
             with socket.create_connection(self.server.grpc.split(":")) as server:
@@ -73,6 +76,14 @@ class ProxyTest(unittest.TestCase):
             with Server() as self.server:
                 client.get("k")
         self.assertEqual(len(self.requests), 1)
+
+    def test_a_slow_proxy_works_if_it_is_the_only_way(self) -> None:
+        os.environ["HTTPS_PROXY"] = self.proxy
+        self.is_reachable_directly = False
+        self.proxy_delay_seconds = 1.2
+        self.server = self.enterContext(Server())
+        with ticketlock.Client(ENDPOINT) as client:
+            self.assertEqual(client.get("k").holders, [])
 
     def test_capital_exceptions_do_not_cut_off_a_server_behind_the_proxy(self) -> None:
         os.environ.update(https_proxy=self.proxy, NO_PROXY="locks.invalid")

@@ -17,7 +17,7 @@ _AddressInfo = tuple[int, int, int, str, tuple[object, ...]]
 # must leave time for the next.
 _CONNECT_SECONDS = 2.0
 _ADDRESS_SECONDS = 0.4
-# The time in which a proxy that is not binding has to open the tunnel.
+# The time in which a proxy has to open the tunnel, if the direct way is still untried.
 _OPTIONAL_PROXY_SECONDS = 1.0
 # A socket with a timeout of 0 would not block.
 _TIMEOUT_MIN_SECONDS = 0.01
@@ -53,7 +53,7 @@ class Attempt:
         """Blocks until one of the ways has led to a connection."""
         ways = ways_to(self._endpoint)
         if ways == [None]:
-            return self._connect(self._endpoint, _CONNECT_SECONDS)
+            return self._connect(self._endpoint)
         starts_with_proxy = ways[0] is not None
         prefers_proxy = self._prefers_proxy.get(self._endpoint, starts_with_proxy)
         if prefers_proxy != starts_with_proxy:
@@ -82,12 +82,15 @@ class Attempt:
 
     def _connect_on_present_way(self) -> socket.socket:
         if not self._proxy:
-            return self._connect(self._endpoint, _CONNECT_SECONDS)
-        if self._proxy.is_binding:
-            return self._connect(self._proxy.url(), _CONNECT_SECONDS)
-        return self._connect(self._proxy.url(), _OPTIONAL_PROXY_SECONDS)
+            return self._connect(self._endpoint)
+        # After an earlier attempt, the proxy has worked, the direct way has failed, or
+        # the proxy comes last. It may be the only way then, so it gets the whole time.
+        is_first_attempt = self._endpoint not in self._prefers_proxy
+        is_hurried = is_first_attempt and not self._proxy.is_binding
+        return self._connect(self._proxy.url(), is_hurried=is_hurried)
 
-    def _connect(self, peer: SplitResult, seconds: float) -> socket.socket:
+    def _connect(self, peer: SplitResult, *, is_hurried: bool = False) -> socket.socket:
+        seconds = _OPTIONAL_PROXY_SECONDS if is_hurried else _CONNECT_SECONDS
         deadline = time.monotonic() + seconds
         addresses = _resolve(peer)
         ranks = {address: rank for rank, address in enumerate(list(self._tried))}
@@ -109,7 +112,11 @@ class Attempt:
                     )
                     connection.connect(address)
                     if self._proxy:
-                        self._open_tunnel(connection, self._proxy, deadline)
+                        time_left = max(
+                            _TIMEOUT_MIN_SECONDS, deadline - time.monotonic()
+                        )
+                        connection.settimeout(time_left if is_hurried else seconds)
+                        self._open_tunnel(connection, self._proxy)
                     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
                     connection.setblocking(False)
                     on_error.pop_all()
@@ -120,19 +127,12 @@ class Attempt:
                     break
         raise last_error
 
-    def _open_tunnel(
-        self, connection: socket.socket, proxy: Proxy, deadline: float
-    ) -> None:
+    def _open_tunnel(self, connection: socket.socket, proxy: Proxy) -> None:
         _, _, target = self._endpoint.netloc.rpartition("@")
         request = f"CONNECT {target} HTTP/1.1\r\nHost: {target}\r\n"
         request += f"User-Agent: {USER_AGENT}\r\n"
         if authorization := proxy.authorization():
             request += f"Proxy-Authorization: {authorization}\r\n"
-        if proxy.is_binding:
-            connection.settimeout(_CONNECT_SECONDS)
-        else:
-            time_left = deadline - time.monotonic()
-            connection.settimeout(max(_TIMEOUT_MIN_SECONDS, time_left))
         connection.sendall(f"{request}\r\n".encode())
         status = _read_status(connection)
         if not status.startswith("2"):
