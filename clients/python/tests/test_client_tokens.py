@@ -1,6 +1,8 @@
 """Goal: the Python clients use the latest token of the application's function, and keep their promises if it fails or hangs."""
 
 import asyncio
+import contextlib
+import itertools
 import os
 import pathlib
 import subprocess
@@ -29,14 +31,32 @@ class TokenFunctionTest(unittest.TestCase):
             self.tokens[name] = subprocess.check_output(
                 command, text=True, stderr=subprocess.DEVNULL
             )
-        self.server = self.enterContext(Server("--access", access))
+        self.access = access
+        self.store = f"file:{folder}/store"
+        self.server = self.enterContext(Server("--access", access, store=self.store))
         self.function = mock.Mock(return_value=self.tokens["first"])
+        self.is_hanging = threading.Event()
+        self.test_has_ended = threading.Event()
+        self.addCleanup(self.test_has_ended.set)
 
     def client(self, timeout: float = 30) -> ticketlock.Client:
         client = ticketlock.Client(
             self.server.grpc, token_function=self.function, timeout=timeout
         )
         return self.enterContext(client)
+
+    def restart_server(self) -> None:
+        self.server.process.kill()
+        self.server.process.wait()
+        server = Server(
+            "--access", self.access, store=self.store, listen=self.server.grpc
+        )
+        self.server = self.enterContext(server)
+
+    def hang(self) -> str:
+        self.is_hanging.set()
+        self.test_has_ended.wait()
+        return self.tokens["first"]
 
     def test_a_new_token_is_used_on_an_open_connection(self) -> None:
         client = self.client()
@@ -66,24 +86,70 @@ class TokenFunctionTest(unittest.TestCase):
             lock.unlock()
         self.assertNotIn("secret", str(logs.output))
 
+    def test_a_new_stream_uses_the_last_valid_token(self) -> None:
+        client = self.client()
+        for trouble in (KeyError, self.hang):
+            lock = client.lock("k", ttl=600)
+            self.function.side_effect = trouble
+            self.restart_server()
+            self.assertTrue(lock.release())
+
+    def test_the_refusal_of_the_last_valid_token_is_not_final(self) -> None:
+        self.function.return_value = "expired"
+        client = self.client()
+        self.assertRaisesRegex(ticketlock.Error, "^UNAUTHENTICATED", client.get, "k")
+        self.function.side_effect = itertools.chain(
+            [KeyError] * 2, itertools.repeat(self.tokens["first"])
+        )
+        with self.assertLogs("ticketlock"):
+            self.assertEqual(client.get("k").holders, [])
+
     def test_a_function_that_hangs_does_not_hide_a_loss(self) -> None:
         client = self.client()
-        lock = client.lock("k", ttl=3, auto_renew=False)
-        is_called = threading.Event()
-        test_has_ended = threading.Event()
-        self.addCleanup(test_has_ended.set)
-
-        def hang() -> str:
-            is_called.set()
-            test_has_ended.wait()
-            return self.tokens["first"]
-
-        self.function.side_effect = hang
+        client.get("k")
+        self.function.side_effect = self.hang
+        wait_for("the call", lambda: client.get("k") and self.is_hanging.is_set())
         with self.assertLogs("ticketlock"):
-            wait_for("the call", lambda: client.get("k") and is_called.is_set())
+            lock = client.lock("k", ttl=3, auto_renew=False)
             self.assertEqual(lock.lost().reason, "EXPIRED")
         with self.assertRaisesRegex(ticketlock.Unavailable, "has not returned"):
-            self.client(timeout=0).lock("k")
+            self.client(timeout=0).get("k")
+
+    def test_a_call_that_hangs_is_given_up(self) -> None:
+        def hang_once() -> str:
+            return self.tokens["first"] if self.is_hanging.is_set() else self.hang()
+
+        def is_served() -> bool:
+            with contextlib.suppress(ticketlock.Unavailable):
+                return client.get("k") is not None
+            return False
+
+        self.function.side_effect = hang_once
+        client = self.client(timeout=1)
+        with self.assertLogs("ticketlock") as logs:
+            wait_for("the second call", is_served)
+        self.assertIn("has not returned", logs.output[0])
+
+    def test_a_coroutine_that_hangs_is_cancelled(self) -> None:
+        tasks = []
+
+        async def token() -> str:
+            tasks.append(asyncio.current_task())
+            if len(tasks) == 1:
+                await asyncio.Event().wait()
+            return self.tokens["first"]
+
+        async def run() -> None:
+            async with ticketlock.aio.Client(
+                self.server.grpc, token_function=token, timeout=1
+            ) as client:
+                while len(tasks) < 2:
+                    with contextlib.suppress(ticketlock.Unavailable):
+                        await client.get("k")
+                self.assertTrue(tasks[0].cancelled())
+
+        with self.assertLogs("ticketlock"):
+            asyncio.run(asyncio.wait_for(run(), BOUND_SECONDS))
 
     def test_a_coroutine_function_runs_in_the_loop_of_the_client(self) -> None:
         loops = set()

@@ -122,7 +122,11 @@ class Sessions:
         if connections:
             session.requests.tickets_max = connections[0].session.requests.tickets_max
         connection = Connection(
-            self.loop, self._configuration.settings, endpoints, session
+            self.loop,
+            self._configuration.settings,
+            endpoints,
+            session,
+            self._configuration.timeout,
         )
         connections.append(connection)
         return connection

@@ -24,7 +24,7 @@ from ticketlock._requests import RETRY_SECONDS
 from ticketlock._servers import Servers
 from ticketlock._session import STEP_SECONDS, Session
 from ticketlock._settings import Settings
-from ticketlock._tokens import TokenSource
+from ticketlock._tokens import LATE_TOKEN, TokenSource
 from ticketlock.errors import Error, Unavailable
 
 if TYPE_CHECKING:
@@ -49,6 +49,7 @@ class Connection:
         settings: Settings,
         endpoints: Sequence[SplitResult],
         session: Session,
+        timeout: float,
     ) -> None:
         self.session = session
         self.servers = Servers(settings, endpoints)
@@ -71,9 +72,11 @@ class Connection:
         # A proxy that is stopping serves the session, but refuses new connections. So
         # spare links look for a server by themselves.
         self._spare_servers = self.servers.branch()
-        self._tokens = TokenSource(loop, settings, self._on_token_result)
+        self._tokens = TokenSource(loop, settings, timeout, self._on_token_result)
         # The headers with which the stream of the session has started.
         self._headers: dict[str, str] = {}
+        # Why that stream had to start with an earlier token.
+        self._token_problem: str | None = None
         self._ping_at = 0.0
 
     def wake(self) -> None:
@@ -115,12 +118,24 @@ class Connection:
         now = clock()
         while link.channel and link.channel.responses:
             stream, response = link.channel.responses.popleft()
+            if isinstance(response, Error):
+                response = self._explain(response)
             if link is self._main and stream == self._stream:
                 self._on_session_response(response, now)
             elif call_id := link.calls.pop(stream, None):
                 self._on_unary_response(link, call_id, response, now)
         if self._main and self.session.requests.failure:
             self._fail_session(self.session.requests.failure)
+
+    def _explain(self, error: Error) -> Error:
+        """The refusal of an earlier token is not final, because the token function can
+        still supply a valid one.
+        """
+        problem = self._tokens.problem or self._token_problem
+        if problem and error.reason == "UNAUTHENTICATED":
+            text = f"{problem}, and the server refuses the previous token"
+            return Unavailable("UNAVAILABLE", text)
+        return error
 
     def _on_session_response(
         self, response: _messages.Message | Error, now: float
@@ -170,7 +185,7 @@ class Connection:
     def _on_silence(self, link: Link) -> None:
         text = f"{link.endpoint.netloc} does not respond"
         if link is self._main and not self._stream and link.has_room():
-            text = "token_function: it has not returned in time"
+            text = LATE_TOKEN
         self._fail_link(link, Unavailable("DEADLINE_EXCEEDED", text))
 
     def _step(self) -> None:
@@ -251,7 +266,7 @@ class Connection:
                     self._fail_link(link, link.error(error))
 
     def _leave_old_token(self) -> None:
-        if self._main and self._stream and self._tokens.headers() != self._headers:
+        if self._main and self._stream and self._settings.headers() != self._headers:
             error = self._main.error("the token has changed")
             self._fail_session(error, keeps_server=True)
 
@@ -272,13 +287,16 @@ class Connection:
     def _send_session(self, link: Link, channel: Channel, now: float) -> None:
         session = self.session
         if not self._stream:
-            if not link.has_room() or self._tokens.is_pending:
+            if not link.has_room() or self._tokens.delays_stream(now):
                 return
-            if self._tokens.problem:
-                raise ConnectionError(self._tokens.problem)
-            self._headers = self._tokens.headers()
+            self._token_problem = self._tokens.stream_problem()
+            if self._token_problem and not self._settings.token_of_function:
+                raise ConnectionError(self._token_problem)
+            self._headers = self._settings.headers()
             self._stream = channel.start("Session", self._headers)
             link.is_used = True
+            # The wait for the token does not count against the server.
+            link.silent_since = None
             self._spare_servers = self.servers.branch()
             session.on_stream_opened()
         while message := session.next_message(now):

@@ -58,6 +58,8 @@ class Settings:
         if ssl_context is not None:
             _check_ssl_context(ssl_context, has_files=bool(ca or cert or cert_key))
         self.token_function = token_function
+        # Its last valid result, in any session of the client.
+        self.token_of_function: str | None = None
         self._ssl_context = ssl_context
         self._headers = _headers.checked(headers)
         may_inherit_file = token not in ("", b"") and not token_function
@@ -102,14 +104,14 @@ class Settings:
         if any(endpoint.scheme == "https" for endpoint in self.endpoints):
             self.tls()
 
-    def headers(self, token_of_function: str | None) -> dict[str, str]:
+    def headers(self) -> dict[str, str]:
         """Returns the headers for a call.
 
         While the token file is being replaced, they contain the previous token.
         """
         with contextlib.suppress(OSError, ValueError):
             self._read_token_file()
-        if token := token_of_function or self._token:
+        if token := self.token_of_function or self._token:
             return self._headers | {"authorization": f"Bearer {token}"}
         return self._headers
 

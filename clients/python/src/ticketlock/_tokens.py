@@ -11,51 +11,61 @@ import functools
 import inspect
 import logging
 import math
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 
 from ticketlock._loops import AsyncioLoop, Loop, Task
 from ticketlock._process import clock
 from ticketlock._settings import Settings, TokenFunction, clean_token
 from ticketlock._threads import start_thread
 
+LATE_TOKEN = "token_function: it has not returned in time"
 # The minimum time between two checks for a new token on an open stream.
 _CHECK_SECONDS = 1.0
+# The time for which a new stream waits for a call, if there is an earlier token.
+_PATIENCE_SECONDS = 1.0
+# A call gets at least this time, even if the client has a shorter timeout.
+_TIMEOUT_MIN_SECONDS = 5.0
+# A thread cannot be stopped, so a function that always hangs would use up all of them.
+_RUNNING_CALLS_MAX = 8
 
 
 class TokenSource:
-    """Has the headers for the calls of one session, with the latest token.
+    """Calls the token function for one session, and stores its token in the settings.
 
     Only the loop may call the methods. It runs `on_result` after each call of the token
     function.
     """
 
-    def __init__(self, loop: Loop, settings: Settings, on_result: Task) -> None:
+    def __init__(
+        self, loop: Loop, settings: Settings, timeout: float, on_result: Task
+    ) -> None:
         self.check_at = 0.0
-        # The token function has not returned yet.
-        self.is_pending = False
-        # Why its last call has failed.
+        # Why the last call of the token function has failed.
         self.problem: str | None = None
         self._loop = loop
         self._settings = settings
+        self._timeout = max(timeout, _TIMEOUT_MIN_SECONDS)
         self._on_result = on_result
-        self._token: str | None = None
+        # The call whose result is awaited.
+        self._pending: _FunctionCall | None = None
+        # This also counts the calls that have been given up.
+        self._running_calls = 0
         # Until this time, a new stream can use the result of the last call.
         self._fresh_until = -math.inf
-
-    def headers(self) -> dict[str, str]:
-        return self._settings.headers(self._token)
 
     def check(self, now: float) -> None:
         """Asks for the present token."""
         self.check_at = now + _CHECK_SECONDS
         function = self._settings.token_function
-        if not function or self.is_pending:
+        if self._pending and now >= self._pending.started + self._timeout:
+            self._pending.cancel()
+            self._pending = None
+            self._report(LATE_TOKEN)
+        if not function or self._pending or self._running_calls >= _RUNNING_CALLS_MAX:
             return
-        self.is_pending = True
-        try:
-            start_thread(functools.partial(self._call, function), daemon=True)
-        except RuntimeError as error:
-            self._post(error)
+        self._running_calls += 1
+        self._pending = _FunctionCall(self._loop, now, self._on_returned)
+        self._pending.start(function)
 
     def prepare_stream(self, now: float) -> None:
         """Like `check`, but a token that has just changed needs no second call."""
@@ -63,13 +73,72 @@ class TokenSource:
             self.check(now)
         self._fresh_until = -math.inf
 
-    def _call(self, function: TokenFunction) -> None:
+    def delays_stream(self, now: float) -> bool:
+        """Returns true if a new stream should wait for the token function."""
+        if not self._pending:
+            return False
+        if not self._settings.token_of_function:
+            return True
+        return now < self._pending.started + _PATIENCE_SECONDS
+
+    def stream_problem(self) -> str | None:
+        """Returns why a stream that starts now does not get the present token."""
+        return LATE_TOKEN if self._pending else self.problem
+
+    def _on_returned(self, call: _FunctionCall, result: object) -> None:
+        self._running_calls -= 1
+        if call is not self._pending:
+            return
+        self._pending = None
+        self.check_at = clock() + _CHECK_SECONDS
+        try:
+            token = _token_of(result)
+        except ValueError as error:
+            self._report(str(error))
+        else:
+            if self._settings.token_of_function not in (None, token):
+                self._fresh_until = self.check_at
+            self._settings.token_of_function = token
+            self.problem = None
+        self._on_result()
+
+    def _report(self, problem: str) -> None:
+        if problem != self.problem:
+            logging.getLogger("ticketlock").warning("%s", problem)
+        self.problem = problem
+
+
+class _FunctionCall:
+    """One call of the token function. The loop passes its result to `done`."""
+
+    def __init__(
+        self, loop: Loop, started: float, done: Callable[[_FunctionCall, object], None]
+    ) -> None:
+        self.started = started
+        self._loop = loop
+        self._done = done
+        self._task: concurrent.futures.Future[object] | None = None
+
+    def start(self, function: TokenFunction) -> None:
+        try:
+            start_thread(functools.partial(self._run, function), daemon=True)
+        except RuntimeError as error:
+            self._post(error)
+
+    def cancel(self) -> None:
+        """Only a coroutine can be stopped."""
+        if self._task:
+            self._task.cancel()
+
+    def _run(self, function: TokenFunction) -> None:
         """Runs in a thread of its own."""
         try:
             result = function()
             if inspect.isawaitable(result) and isinstance(self._loop, AsyncioLoop):
-                task = asyncio.run_coroutine_threadsafe(_await(result), self._loop.loop)
-                task.add_done_callback(self._on_awaited)
+                self._task = asyncio.run_coroutine_threadsafe(
+                    _await(result), self._loop.loop
+                )
+                self._task.add_done_callback(self._on_awaited)
             else:
                 self._post(result)
         except BaseException as error:
@@ -82,23 +151,7 @@ class TokenSource:
             self._post(error)
 
     def _post(self, result: object) -> None:
-        self._loop.post(functools.partial(self._on_returned, result))
-
-    def _on_returned(self, result: object) -> None:
-        self.is_pending = False
-        self.check_at = clock() + _CHECK_SECONDS
-        try:
-            token = _token_of(result)
-        except ValueError as error:
-            if self.problem != str(error):
-                logging.getLogger("ticketlock").warning("%s", error)
-            self.problem = str(error)
-        else:
-            if self._token and token != self._token:
-                self._fresh_until = self.check_at
-            self._token = token
-            self.problem = None
-        self._on_result()
+        self._loop.post(functools.partial(self._done, self, result))
 
 
 async def _await(result: Awaitable[object]) -> object:
