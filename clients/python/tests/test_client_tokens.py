@@ -5,6 +5,7 @@ import contextlib
 import itertools
 import os
 import pathlib
+import socket
 import subprocess
 import sys
 import tempfile
@@ -69,6 +70,22 @@ class TokenFunctionTest(unittest.TestCase):
         self.assertEqual(identity(), "first")
         self.function.return_value = self.tokens["second"]
         wait_for("the new token", lambda: identity() == "second")
+        self.function.return_value = self.tokens["first"]
+        wait_for("a further new token", lambda: identity() == "first")
+
+    def test_a_new_token_for_each_call_does_not_keep_the_client_reconnecting(
+        self,
+    ) -> None:
+        # This server accepts any token.
+        self.server = self.enterContext(Server())
+        self.function.side_effect = map(str, itertools.count())
+        client = self.client()
+        with mock.patch("socket.getaddrinfo", wraps=socket.getaddrinfo) as lookup:
+            wait_for(
+                "eight calls", lambda: client.get("k") and self.function.call_count >= 8
+            )
+        # Two connections are needed, but a busy machine can cause further ones.
+        self.assertLess(lookup.call_count, 6)
 
     def test_a_failure_only_fails_the_attempt(self) -> None:
         self.function.side_effect = KeyError("secret")

@@ -73,8 +73,10 @@ class Connection:
         # spare links look for a server by themselves.
         self._spare_servers = self.servers.branch()
         self._tokens = TokenSource(loop, settings, timeout, self._on_token_result)
-        # The headers with which the stream of the session has started.
+        # The headers with the latest token, for unary calls.
         self._headers: dict[str, str] = {}
+        # The headers with which the stream of the session has started.
+        self._stream_headers: dict[str, str] = {}
         # Why that stream had to start with an earlier token.
         self._token_problem: str | None = None
         self._ping_at = 0.0
@@ -162,7 +164,7 @@ class Connection:
         self.session.on_unary_result(call_id, response, now)
 
     def _on_token_result(self) -> None:
-        self._leave_old_token()
+        self._leave_old_token(clock())
         self._step()
 
     def _on_woken(self) -> None:
@@ -245,7 +247,7 @@ class Connection:
         now = clock()
         if now >= self._tokens.check_at and self.session.requests.is_welcomed:
             self._tokens.check(now)
-            self._leave_old_token()
+            self._leave_old_token(now)
         if self._spare and self._spare.is_draining():
             self._spare = None
             self._spare_servers.keep()
@@ -265,8 +267,12 @@ class Connection:
                 except Exception as error:
                     self._fail_link(link, link.error(error))
 
-    def _leave_old_token(self) -> None:
-        if self._main and self._stream and self._settings.headers() != self._headers:
+    def _leave_old_token(self, now: float) -> None:
+        self._headers = self._settings.headers()
+        if not self._main or not self._stream or self._headers == self._stream_headers:
+            return
+        if self._tokens.allows_change(now):
+            self._tokens.on_change(now)
             error = self._main.error("the token has changed")
             self._fail_session(error, keeps_server=True)
 
@@ -293,6 +299,7 @@ class Connection:
             if self._token_problem and not self._settings.token_of_function:
                 raise ConnectionError(self._token_problem)
             self._headers = self._settings.headers()
+            self._stream_headers = self._headers
             self._stream = channel.start("Session", self._headers)
             link.is_used = True
             # The wait for the token does not count against the server.

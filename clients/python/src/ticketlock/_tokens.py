@@ -23,6 +23,9 @@ LATE_TOKEN = "token_function: it has not returned in time"
 _CHECK_SECONDS = 1.0
 # The time for which a new stream waits for a call, if there is an earlier token.
 _PATIENCE_SECONDS = 1.0
+# A function can sign a new token for each call. Such tokens replace a stream that works
+# at most once in this time.
+_CHANGE_SECONDS = 60.0
 # A call gets at least this time, even if the client has a shorter timeout.
 _TIMEOUT_MIN_SECONDS = 5.0
 # A thread cannot be stopped, so a function that always hangs would use up all of them.
@@ -50,6 +53,10 @@ class TokenSource:
         self._pending: _FunctionCall | None = None
         # This also counts the calls that have been given up.
         self._running_calls = 0
+        self._last_token: str | None = None
+        # The last two calls have returned different tokens.
+        self._is_changing = False
+        self._changed_at = -math.inf
         # Until this time, a new stream can use the result of the last call.
         self._fresh_until = -math.inf
 
@@ -66,6 +73,15 @@ class TokenSource:
         self._running_calls += 1
         self._pending = _FunctionCall(self._loop, now, self._on_returned)
         self._pending.start(function)
+
+    def allows_change(self, now: float) -> bool:
+        """Returns true if a new token may replace a stream that works."""
+        return not self._is_changing or now >= self._changed_at + _CHANGE_SECONDS
+
+    def on_change(self, now: float) -> None:
+        """A new token replaces the stream."""
+        self._changed_at = now
+        self._fresh_until = now + _CHECK_SECONDS
 
     def prepare_stream(self, now: float) -> None:
         """Like `check`, but a token that has just changed needs no second call."""
@@ -96,8 +112,8 @@ class TokenSource:
         except ValueError as error:
             self._report(str(error))
         else:
-            if self._settings.token_of_function not in (None, token):
-                self._fresh_until = self.check_at
+            self._is_changing = token != self._last_token
+            self._last_token = token
             self._settings.token_of_function = token
             self.problem = None
         self._on_result()
