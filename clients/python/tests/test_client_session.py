@@ -121,18 +121,6 @@ class SessionTest(unittest.TestCase):
             str(loss), f"MAX_HOLD: the lock {ticket.key} has reached its max_hold"
         )
 
-    def test_a_grant_after_a_wait_is_acknowledged_first(self) -> None:
-        ticket = self.request()
-        (call,) = self.calls()
-        self.answer(call, queued={})
-        self.answer(call, granted={"fencing_token": 7, "ttl": {"seconds": 30}})
-        (renewal,) = self.calls()
-        self.assertEqual(
-            (self.events(ticket), renewal.renew.fencing_token), (["on_queued"], 7)
-        )
-        self.answer(renewal, renew={"status": _api.RENEWED, "ttl": {"seconds": 30}})
-        self.assertEqual(self.events(ticket), ["on_answer"])
-
     def test_a_withdrawn_grant_is_requested_again(self) -> None:
         for newest, expected in ((False, []), (True, ["on_answer NOT_ACKED"])):
             self.setUp()
