@@ -16,10 +16,11 @@ use tonic::codegen::Service;
 use tonic::codegen::http::header::{AUTHORIZATION, CONTENT_TYPE};
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::codegen::http::{HeaderMap, Request, Response};
-use tonic::{Status, Streaming, transport};
+use tonic::{Code, Status, Streaming, transport};
 
 use crate::connector::TransportOptions;
-use crate::token::{TokenFunctionError, TokenSource};
+use crate::token::TokenSource;
+use crate::token_function::TokenFunctionError;
 
 /// A channel that adds the token and the further headers of the client to each request.
 #[derive(Clone)]
@@ -94,11 +95,26 @@ impl Service<Request<Body>> for Channel {
         let mut ready = std::mem::replace(&mut self.inner, clone);
         let token = self.token.clone();
         Box::pin(async move {
-            if let Some(token) = token {
-                let header = token.header().await.map_err(unavailable)?;
-                request.headers_mut().insert(AUTHORIZATION, header);
+            let mut function_failure = None;
+            match token {
+                Some(TokenSource::Stored(token)) => {
+                    request.headers_mut().insert(AUTHORIZATION, token.header());
+                }
+                Some(TokenSource::Function(function)) => {
+                    let provided = function.provide().await.map_err(unavailable)?;
+                    request.headers_mut().insert(AUTHORIZATION, provided.header);
+                    function_failure = provided.failure;
+                }
+                None => {}
             }
-            Ok(require_grpc(ready.call(request).await?))
+            let response = ready.call(request).await?;
+            if let Some(failure) = function_failure
+                && is_unauthenticated(&response)
+            {
+                // The previous token has expired, but the function can still provide a new one.
+                return Err(unavailable(failure).into());
+            }
+            Ok(require_grpc(response))
         })
     }
 }
@@ -108,6 +124,10 @@ fn unavailable(error: TokenFunctionError) -> Status {
     let mut status = Status::unavailable(error.to_string());
     status.set_source(Arc::new(error));
     status
+}
+
+fn is_unauthenticated(response: &Response<Body>) -> bool {
+    Status::from_header_map(response.headers()).is_some_and(|status| status.code() == Code::Unauthenticated)
 }
 
 /// Replaces the web page of a proxy by an error. The gRPC library would take it for the start of a stream, and try to decode it.

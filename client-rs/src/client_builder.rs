@@ -24,7 +24,8 @@ use crate::proxy::ProxySettings;
 use crate::runtime::Background;
 use crate::session::Session;
 use crate::tls::{ClientTls, Encryption};
-use crate::token::{ClientToken, TokenFunction, TokenSource};
+use crate::token::{ClientToken, TokenSource};
+use crate::token_function::TokenFunction;
 use crate::{Error, environment, headers};
 
 /// Configures a [`Client`].
@@ -169,8 +170,8 @@ impl ClientBuilder {
     /// Gets the token from a function, instead of [`token`](Self::token) or [`token_file`](Self::token_file).
     ///
     /// The function is called for each call and each new stream, so it should cache its token. It runs in the runtime that renews the
-    /// locks, so it must not block its thread. If it fails, or needs more than half a second, the client uses the previous token. The client
-    /// never shows the function's error, which can contain secrets, so log it in the function.
+    /// locks, so it must not block its thread. If it fails, or needs more than half a second, the client uses the previous token. It drops a
+    /// call after 10 s. The client never shows the function's error, which can contain secrets, so log it in the function.
     ///
     /// ```no_run
     /// # async fn ask_vault() -> std::io::Result<String> { Ok(String::new()) }

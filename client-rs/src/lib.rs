@@ -75,6 +75,7 @@ mod session;
 mod stream_limit;
 mod tls;
 mod token;
+mod token_function;
 mod types;
 mod watch_events;
 

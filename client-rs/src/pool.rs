@@ -18,7 +18,7 @@ use crate::channel::Channel;
 use crate::connector::{HTTPS, KnownServer, TransportOptions, server, servers};
 use crate::error::{ConnectFailure, Error};
 use crate::platform::Dial;
-use crate::probe::{ASK_NEXT_AFTER, Answer, Problem, probe, probe_addresses};
+use crate::probe::{ASK_NEXT_AFTER, Answer, Problem, TRY_OTHER_WAY_AFTER, probe, probe_addresses};
 
 /// Bound: the streams on one connection, even if it allows more. A proxy can have a lower limit towards the server than it announces.
 const STREAMS_MAX: u32 = 100;
@@ -104,6 +104,17 @@ impl Search {
             redirects_left: REDIRECTS_MAX,
             has_standby: false,
         }
+    }
+
+    /// The time to wait for the next answer. After a standby has answered, the round ends with it.
+    fn patience(&self) -> Duration {
+        let mut unanswered = self.unanswered.iter().filter_map(|index| self.servers.get(*index));
+        let awaits_proxy = unanswered.any(|server| server.proxy().is_some());
+        if self.unasked.is_empty() && awaits_proxy {
+            // The direct way may not have been tried yet.
+            return TRY_OTHER_WAY_AFTER + ASK_NEXT_AFTER;
+        }
+        ASK_NEXT_AFTER
     }
 
     /// Records why the server with this index cannot be used.
@@ -337,7 +348,7 @@ impl Pool {
                 search.unanswered.push(index);
                 probes.push(async move { (index, probe(&server, &self.transport).await) });
             }
-            let (index, answer) = match timeout(ASK_NEXT_AFTER, probes.next()).await {
+            let (index, answer) = match timeout(search.patience(), probes.next()).await {
                 Ok(Some(answer)) => answer,
                 // Keep waiting, unless a standby has to be asked again.
                 Err(_) if !search.unasked.is_empty() || !search.has_standby => continue,
@@ -462,6 +473,11 @@ impl Pool {
                 }
                 // A server with another store cannot replace this one.
                 Ok(answer) if answer.info.active && has_same_store(&answer) => {
+                    // Another way can lead to the same server, which may only have been paused.
+                    let is_other_way = index == current && server.proxy().is_some() != uses_proxy;
+                    if is_other_way && timeout(ANSWER_TIMEOUT, &mut reply).await.is_ok() {
+                        return false;
+                    }
                     let has_switched = self.state().switch_to(generation, index, answer).is_ok();
                     // The addresses of one endpoint are closed together. The new connection is then opened again.
                     if has_switched && index == current {

@@ -13,12 +13,12 @@ use crate::channel::Channel;
 use crate::connector::{HTTPS, KnownServer, TransportOptions, root_cause};
 use crate::error::Error;
 use crate::proxy::ProxyRoute;
-use crate::token::TokenFunctionError;
+use crate::token_function::TokenFunctionError;
 
 /// If an endpoint or an address has not answered within this time, the next one is asked, too.
 pub(crate) const ASK_NEXT_AFTER: Duration = Duration::from_millis(300);
 /// The same for the two ways to an endpoint, with and without the proxy.
-const TRY_OTHER_WAY_AFTER: Duration = Duration::from_secs(1);
+pub(crate) const TRY_OTHER_WAY_AFTER: Duration = Duration::from_secs(1);
 
 /// A server that has answered, with a new connection to it.
 pub(crate) struct Answer {

@@ -1,28 +1,19 @@
 //! The token with which a client identifies itself.
 
 use std::path::PathBuf;
-use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use ticketlock_input::{read_text, shown_path};
-use tokio::time::timeout;
 use tonic::codegen::http::HeaderValue;
 
 use crate::clock::BootClock;
 use crate::error::Error;
 use crate::platform::Clock as _;
+use crate::token_function::TokenFunction;
 
 /// The time after which a file is read again.
 const FILE_READ_INTERVAL: Duration = Duration::from_millis(100);
-
-/// If the function of the application needs longer, the previous token is used. The server would otherwise seem to be silent.
-const FUNCTION_PATIENCE: Duration = Duration::from_millis(500);
-/// Bound: the time for which a call of that function can hang.
-const FUNCTION_TIME_MAX: Duration = Duration::from_secs(30);
-
-/// Its output is `None` after an error.
-type TokenFuture = Pin<Box<dyn Future<Output = Option<String>> + Send>>;
 
 /// Provides the token for each request.
 #[derive(Clone)]
@@ -32,69 +23,11 @@ pub(crate) enum TokenSource {
 }
 
 impl TokenSource {
-    /// Returns the `authorization` header for a request.
-    pub(crate) async fn header(self) -> Result<HeaderValue, TokenFunctionError> {
-        match self {
-            Self::Stored(token) => Ok(token.header()),
-            Self::Function(function) => function.header().await,
-        }
-    }
-
     /// Lets the next request read the file, because the server has refused the token.
     pub(crate) fn expire(&self) {
         if let Self::Stored(token) = self {
             token.header.lock().unwrap_or_else(PoisonError::into_inner).read_at = Duration::ZERO;
         }
-    }
-}
-
-/// A function of the application that provides the token.
-pub(crate) struct TokenFunction {
-    function: Box<dyn Fn() -> TokenFuture + Send + Sync>,
-    /// The header with the latest valid token.
-    previous: Mutex<Option<HeaderValue>>,
-}
-
-/// The reason that the function of the application has not provided a token.
-#[derive(Debug, thiserror::Error)]
-#[error("the token function has failed: {0}")]
-pub(crate) struct TokenFunctionError(String);
-
-impl TokenFunction {
-    pub(crate) fn new(function: Box<dyn Fn() -> TokenFuture + Send + Sync>) -> Self {
-        let previous = Mutex::default();
-        Self { function, previous }
-    }
-
-    /// Calls the function. Returns the previous header if it fails or is slow.
-    async fn header(self: Arc<Self>) -> Result<HeaderValue, TokenFunctionError> {
-        let previous = self.previous.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        // In its own task, a late result still serves the next request, and a panic does not end the task that renews the locks.
-        let task = tokio::spawn(self.call());
-        let result = async { task.await.unwrap_or_else(|_| Err("it has panicked".to_owned())) };
-        let Some(previous) = previous else {
-            return result.await.map_err(TokenFunctionError);
-        };
-        match timeout(FUNCTION_PATIENCE, result).await {
-            Ok(Ok(header)) => Ok(header),
-            Ok(Err(problem)) => {
-                tracing::warn!("the previous token is used: {}", TokenFunctionError(problem));
-                Ok(previous)
-            }
-            Err(_) => Ok(previous),
-        }
-    }
-
-    async fn call(self: Arc<Self>) -> Result<HeaderValue, String> {
-        let token = timeout(FUNCTION_TIME_MAX, (self.function)()).await;
-        let token = token.map_err(|_| "it has not returned in time")?;
-        let token = token.ok_or("it has returned an error")?;
-        if unwrapped(&token).is_empty() {
-            return Err("the token is empty".to_owned());
-        }
-        let header = header(&token).map_err(|error| error.to_string())?;
-        *self.previous.lock().unwrap_or_else(PoisonError::into_inner) = Some(header.clone());
-        Ok(header)
     }
 }
 
@@ -142,7 +75,7 @@ impl ClientToken {
 
     /// Returns the header. A file that has changed is used within a second. If it is missing or invalid, the earlier token
     /// remains in use.
-    fn header(&self) -> HeaderValue {
+    pub(crate) fn header(&self) -> HeaderValue {
         let mut current = self.header.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(path) = &self.file
             && BootClock.now() - current.read_at > FILE_READ_INTERVAL
@@ -160,7 +93,7 @@ impl ClientToken {
     }
 }
 
-fn header(token: &str) -> Result<HeaderValue, Error> {
+pub(crate) fn header(token: &str) -> Result<HeaderValue, Error> {
     let mut value = HeaderValue::from_str(&format!("Bearer {}", unwrapped(token)))
         .map_err(|_| Error::Argument("the token has several lines or invalid characters".to_owned()))?;
     value.set_sensitive(true);
@@ -168,7 +101,7 @@ fn header(token: &str) -> Result<HeaderValue, Error> {
 }
 
 /// Removes what editors and shells add to a token: a byte order mark, spaces, quotes, and the word `Bearer`.
-fn unwrapped(token: &str) -> &str {
+pub(crate) fn unwrapped(token: &str) -> &str {
     let is_wrapping = |letter: char| letter.is_whitespace() || "\u{feff}\"'".contains(letter);
     let token = token.trim_matches(is_wrapping);
     match token.split_once(' ') {

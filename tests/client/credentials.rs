@@ -3,11 +3,14 @@
 use std::fs;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
 use rcgen::{CertifiedKey, KeyPair};
 use tempfile::TempDir;
+use test_support::built::binary;
+use test_support::cli_server::ServerProcess;
 use test_support::proxy::Proxy;
 use test_support::server::{TestServer, serve, start_server};
 use ticketlock::ServerConfig;
@@ -135,6 +138,42 @@ async fn the_previous_token_is_used_while_the_function_fails() {
         assert_eq!(events.next().await, Some(GuardEvent::Resumed));
         client.get("k").await.expect("the previous token is used");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_refusal_of_the_previous_token_is_retryable() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let access = write(
+        &folder,
+        "access.toml",
+        "[[rule]]\nidentity = \"*\"\nallow = [\"inspect\"]\n",
+    );
+    let mut new_token = Command::new(binary());
+    let created = new_token.args(["new-token", "ann", "--access"]).arg(&access).output();
+    let valid = String::from_utf8(created.expect("it runs").stdout).expect("a token");
+    let mut serve = Command::new(binary());
+    serve.args([
+        "serve",
+        "--store=memory:",
+        "--listen=127.0.0.1:0",
+        "--http=off",
+        "--log=error",
+    ]);
+    let server = ServerProcess::spawn(serve.arg("--access").arg(&access));
+    let (vault, token) = watch::channel(Ok(valid));
+    let builder = Client::builder().endpoint(&server.endpoint);
+    let builder = builder.token_function(move || std::future::ready(token.borrow().clone()));
+    let client = builder.connect().await.expect("connected");
+
+    vault.send_modify(|token| *token = Ok("expired".to_owned()));
+    // On a busy machine, the first calls can still use the previous token.
+    while !client.get("k").await.is_err_and(|error| !error.is_retryable()) {}
+    vault.send_modify(|token| *token = Err("the vault is sealed"));
+    let error = client.get("k").await.expect_err("no valid token");
+    assert!(
+        error.is_retryable() && error.to_string().contains("token function"),
+        "{error}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
