@@ -94,6 +94,8 @@ type link struct {
 	silentSince time.Duration
 	pingAt      time.Duration
 	pinging     bool
+	// The run time since which the stream has had an earlier token, or never. Such a stream gets no further messages.
+	oldTokenSince time.Duration
 }
 
 func newConnection(shared *shared, endpoints []string, session *session) *connection {
@@ -137,6 +139,9 @@ func (c *connection) step(now time.Duration) {
 	if c.session.failure != nil {
 		c.fail(c.session.failure, false)
 	}
+	if c.link != nil && c.link.oldTokenSince != never {
+		c.replaceToken()
+	}
 	if c.link == nil && c.session.hasWork() && now >= c.retryAt {
 		c.connect(now)
 	}
@@ -155,6 +160,13 @@ func (c *connection) step(now time.Duration) {
 	c.setTimer(earlier(deadline, c.session.nextDeadline(now)), now)
 	if c.onProgress != nil {
 		c.onProgress()
+	}
+}
+
+// replaceToken first waits for the responses on the stream, because only they can confirm the success of a job.
+func (c *connection) replaceToken() {
+	if len(c.session.outbox.inFlight) == 0 || c.session.hasWaited(c.link.oldTokenSince, silenceMax) {
+		c.fail(unavailable("the token has changed"), true)
 	}
 }
 
@@ -205,7 +217,7 @@ func (c *connection) onTimer() {
 }
 
 func (c *connection) connect(now time.Duration) {
-	l := &link{endpoint: c.servers.next(), hasMessage: make(chan struct{}, 1), silentSince: never}
+	l := &link{endpoint: c.servers.next(), hasMessage: make(chan struct{}, 1), silentSince: never, oldTokenSince: never}
 	l.ctx, l.cancel = context.WithCancel(c.ctx)
 	l.streamCtx, l.cancelStream = context.WithCancel(l.ctx)
 	c.link = l
@@ -343,7 +355,7 @@ func (c *connection) write(l *link, stream pb.LockService_SessionClient, token s
 		if time.Since(tokenRead) >= tokenInterval {
 			tokenRead = time.Now()
 			if c.settings.token(l.ctx, shortTokenPatience).value != token {
-				c.update(l, func(time.Duration) { c.fail(unavailable("the token has changed"), true) })
+				c.update(l, func(time.Duration) { l.oldTokenSince = c.session.waitStart() })
 				return
 			}
 		}

@@ -111,6 +111,47 @@ func TestCallKeepsItsResultIfTheStreamIsReplaced(t *testing.T) {
 	}
 }
 
+func TestNewTokenWaitsForTheConfirmationOfAJob(t *testing.T) {
+	t.Parallel()
+	var holdsResponse atomic.Bool
+	var supply tokenSupply
+	supply.set("first", nil)
+	unlocked := make(chan struct{})
+	noticed := make(chan struct{})
+	gateway := startGateway(t, startServer(t), func(ctx context.Context) error {
+		if isCallOf(ctx, "Session") && holdsResponse.Swap(false) {
+			close(unlocked)
+			<-noticed
+		}
+		return nil
+	})
+	client := newTestClient(t, ClientOptions{Endpoints: gateway, Hooks: &Hooks{Token: supply.get}})
+	lock := must(client.Lock(background, "k", LockOptions{RecordRun: true, TTL: time.Hour}))
+	// Without its timer, the connection sends no heartbeat, and waits for any length of time.
+	client.mu.Lock()
+	conn := client.connections[client.settings.endpoints][0]
+	conn.timer.Stop()
+	conn.timer = time.AfterFunc(time.Hour, func() {})
+	first := conn.link
+	client.mu.Unlock()
+
+	holdsResponse.Store(true)
+	result := make(chan error, 1)
+	go func() { result <- lock.UnlockWithOutcome(true, "") }()
+	receive(unlocked)
+	supply.set("second", nil)
+	isNoticed := eventually(func() bool {
+		first.wakeWriter()
+		client.mu.Lock()
+		defer client.mu.Unlock()
+		return first.oldTokenSince != never
+	})
+	close(noticed)
+	check(t, isNoticed, true)
+	check(t, receive(result), nil)
+	receive(first.ctx.Done())
+}
+
 func TestSecondSocketLeavesAServerThatRefusesCalls(t *testing.T) {
 	t.Parallel()
 	for _, reason := range []string{"NOT_ACTIVE", "DRAINING"} {
