@@ -1,6 +1,7 @@
 """Goal: the Python clients use the latest token of the application's function, and keep their promises if it fails or hangs."""
 
 import asyncio
+import concurrent.futures
 import contextlib
 import itertools
 import os
@@ -19,6 +20,7 @@ from processes import BOUND_SECONDS, Server, binary
 sys.path.insert(0, str(ROOT / "clients/python/src"))
 
 import ticketlock  # noqa: E402
+from ticketlock import _connection  # noqa: E402
 
 
 class TokenFunctionTest(unittest.TestCase):
@@ -86,6 +88,34 @@ class TokenFunctionTest(unittest.TestCase):
             )
         # Two connections are needed, but a busy machine can cause further ones.
         self.assertLess(lookup.call_count, 6)
+
+    def test_a_new_token_waits_for_the_confirmation_of_a_job(self) -> None:
+        self.server = self.enterContext(Server())
+        self.function.return_value = "first"
+        self.enterContext(mock.patch.object(_connection, "_SILENCE_SECONDS", 3600))
+        pool = self.enterContext(concurrent.futures.ThreadPoolExecutor())
+        observer = self.enterContext(ticketlock.Client(self.server.grpc))
+        client = self.client(timeout=BOUND_SECONDS)
+        lock = client.lock("k", once="monday", ttl=600)
+        read = _connection.Connection._read_responses
+        held_back = []
+
+        def read_unless_first(connection, link) -> None:
+            if connection._settings.token_of_function == "first":
+                held_back.append(connection._settings)
+            else:
+                read(connection, link)
+
+        with mock.patch.object(
+            _connection.Connection, "_read_responses", read_unless_first
+        ):
+            unlock = pool.submit(lock.__exit__, None, None, None)
+            wait_for("the unlock", lambda: held_back and not observer.get("k").holders)
+            self.function.return_value = "second"
+            wait_for("the token", lambda: held_back[0].token_of_function == "second")
+        # The response to this call makes the client read the earlier ones.
+        client.get("k")
+        unlock.result(BOUND_SECONDS)
 
     def test_a_failure_only_fails_the_attempt(self) -> None:
         self.function.side_effect = KeyError("secret")

@@ -79,6 +79,9 @@ class Connection:
         self._stream_headers: dict[str, str] = {}
         # Why that stream had to start with an earlier token.
         self._token_problem: str | None = None
+        # The run time at which a new token replaces that stream at the latest. Until
+        # then, the stream gets no further messages.
+        self._replace_at: float | None = None
         self._ping_at = 0.0
 
     def wake(self) -> None:
@@ -164,7 +167,7 @@ class Connection:
         self.session.on_unary_result(call_id, response, now)
 
     def _on_token_result(self) -> None:
-        self._leave_old_token(clock())
+        self._notice_new_token(clock())
         self._step()
 
     def _on_woken(self) -> None:
@@ -247,7 +250,8 @@ class Connection:
         now = clock()
         if now >= self._tokens.check_at and self.session.requests.is_welcomed:
             self._tokens.check(now)
-            self._leave_old_token(now)
+            self._notice_new_token(now)
+        self._leave_old_token(now)
         if self._spare and self._spare.is_draining():
             self._spare = None
             self._spare_servers.keep()
@@ -267,11 +271,21 @@ class Connection:
                 except Exception as error:
                     self._fail_link(link, link.error(error))
 
-    def _leave_old_token(self, now: float) -> None:
+    def _notice_new_token(self, now: float) -> None:
         self._headers = self._settings.headers()
         if not self._main or not self._stream or self._headers == self._stream_headers:
             return
-        if self._tokens.allows_change(now):
+        if self._replace_at is None and self._tokens.allows_change(now):
+            self._replace_at = self.session.requests.run_time + _SILENCE_SECONDS
+
+    def _leave_old_token(self, now: float) -> None:
+        """First waits for the responses on the stream, because only they can confirm
+        the success of a job.
+        """
+        if not self._main or self._replace_at is None:
+            return
+        is_overdue = self.session.requests.run_time >= self._replace_at
+        if is_overdue or not self.session.has_in_flight():
             self._tokens.on_change(now)
             error = self._main.error("the token has changed")
             self._fail_session(error, keeps_server=True)
@@ -292,6 +306,8 @@ class Connection:
 
     def _send_session(self, link: Link, channel: Channel, now: float) -> None:
         session = self.session
+        if self._replace_at is not None:
+            return
         if not self._stream:
             if not link.has_room() or self._tokens.delays_stream(now):
                 return
@@ -348,6 +364,7 @@ class Connection:
             self._main.channel.http.cancel(self._stream)
         self._main = None
         self._stream = 0
+        self._replace_at = None
         self._spare = None
         if keeps_server:
             self.servers.keep()

@@ -72,6 +72,10 @@ class Session:
     def has_unary(self) -> bool:
         return self.requests.is_welcomed and self._outbox.has_unary()
 
+    def has_in_flight(self) -> bool:
+        """Returns true if a call on the stream has no response yet."""
+        return bool(self._outbox.in_flight)
+
     def expects_response(self) -> bool:
         """Only concerns the stream of the session, and not the unary calls."""
         return (
