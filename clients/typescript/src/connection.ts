@@ -45,8 +45,10 @@ interface Stream {
   checkedAt: number;
   /** The number of such checks that wait for the token. */
   checks: number;
-  /** The number of responses that wait for such a check. */
+  /** The number of responses that wait for such a check, or for the next stream. */
   heldBack: number;
+  /** On the session's `runMs`: the latest time at which new credentials replace the stream. If this is set, it gets no further messages. */
+  replaceAt?: number;
 }
 
 export class Connection {
@@ -95,6 +97,7 @@ export class Connection {
   private readonly flush = (): void => {
     this.isFlushPlanned = false;
     const { session } = this;
+    this.leaveOldCredentials();
     const now = clock();
     if (!session.isEmpty) {
       this.usedAt = now;
@@ -103,7 +106,7 @@ export class Connection {
       }
     }
     const { stream } = this;
-    if (stream?.send) {
+    if (stream?.send && stream.replaceAt === undefined) {
       let message = session.nextMessage(now);
       while (message) {
         stream.send(message);
@@ -332,7 +335,7 @@ export class Connection {
   }
 
   /**
-   * A stream keeps the token with which it was opened. Ends it if there is a new one, and the next stream repeats the calls that were denied.
+   * A stream keeps the token with which it was opened. Plans its end if there is a new one, and the next stream repeats the calls that were denied.
    * Otherwise, passes the denials to the session.
    */
   private async checkCredentials(
@@ -345,13 +348,26 @@ export class Connection {
     // This cannot fail, because the stream has had a token, which serves as the previous one.
     const { headers, tokenProblem } = await this.servers.introduction();
     stream.checks -= 1;
-    stream.heldBack -= denials.length;
     if (stream !== this.stream) {
       return;
     }
     if (JSON.stringify(headers) === stream.credentials) {
+      stream.heldBack -= denials.length;
       this.passDenials(denials, tokenProblem);
     } else {
+      stream.replaceAt ??= this.session.runMs + SILENCE_MS;
+      this.wake();
+    }
+  }
+
+  /** First waits for the responses on the stream, because only they can confirm the success of a job. */
+  private leaveOldCredentials(): void {
+    const { session, stream } = this;
+    if (stream?.replaceAt === undefined) {
+      return;
+    }
+    const isAnswered = session.inFlight <= stream.heldBack;
+    if (isAnswered || session.runMs >= stream.replaceAt) {
       this.disconnect(
         new Unavailable("UNAVAILABLE", "the credentials have changed"),
       );

@@ -96,6 +96,11 @@ export class Session {
     return this.tickets.size === 0;
   }
 
+  /** The number of calls on the stream that have no response yet. */
+  get inFlight(): number {
+    return this.outbox.inFlight;
+  }
+
   /** True if a server that works would send something now. */
   get isAwaiting(): boolean {
     return (

@@ -1,11 +1,12 @@
 // Goal: a function for the token can change its result, fail or hang without harm to held locks, and no hook reveals a secret.
 
 import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
 import { once } from "node:events";
 import { writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { test, type TestContext } from "node:test";
-import { setTimeout as sleep } from "node:timers/promises";
+import { setImmediate, setTimeout as sleep } from "node:timers/promises";
 import { inspect } from "node:util";
 
 import { Client, type ClientOptions } from "../dist/index.js";
@@ -55,6 +56,26 @@ test("a denial reaches the caller if the function has a new token for each call"
   };
   const client = connect(t, url, { tokenFunction });
   await assert.rejects(client.lock("k"), { reason: "PERMISSION_DENIED" });
+});
+
+test("a new token waits for the confirmation of a job", async (t) => {
+  const { url } = await serve(t);
+  let supply = () => Promise.resolve("first");
+  const client = connect(t, url, { tokenFunction: () => supply() });
+  await client.withLock("k", { once: "monday" }, async () => {
+    await new Promise<void>((endJob) => {
+      supply = async () => {
+        supply = () => Promise.resolve("second");
+        endJob();
+        await setImmediate();
+        await setImmediate();
+        // The event loop is blocked until the server has executed the unlock, so the token arrives before the response.
+        const command = ["lock", "k", "--endpoint", url, "--", "true"];
+        execFileSync(BINARY, command, { timeout: 60_000 });
+        return "second";
+      };
+    });
+  });
 });
 
 test("a failure of the function only fails one attempt", async (t) => {
