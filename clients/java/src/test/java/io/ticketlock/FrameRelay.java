@@ -1,5 +1,7 @@
 package io.ticketlock;
 
+import io.ticketlock.v1.SessionEvent;
+import io.ticketlock.v1.SessionResponse;
 import java.io.ByteArrayOutputStream;
 import java.io.DataInputStream;
 import java.io.IOException;
@@ -20,6 +22,7 @@ final class FrameRelay implements AutoCloseable {
   static final int RST_STREAM = 3;
   static final int SETTINGS = 4;
   static final int GOAWAY = 7;
+  private static final int DATA = 0;
   private static final short MAX_CONCURRENT_STREAMS = 3;
   private static final int INTERNAL_ERROR = 2;
 
@@ -51,6 +54,13 @@ final class FrameRelay implements AutoCloseable {
     return link;
   }
 
+  /** Like {@link #holdResponses}, but only from the response to the next unlock or unary call. */
+  Link holdFromUnlock() {
+    Link link = links.get(links.size() - 1);
+    link.awaitsUnlock = true;
+    return link;
+  }
+
   @Override
   public void close() throws IOException {
     listener.close();
@@ -75,6 +85,10 @@ final class FrameRelay implements AutoCloseable {
     /** Completed when the client has closed the connection. */
     final CompletableFuture<Void> closed = new CompletableFuture<>();
 
+    /** Completed when the response that {@link #holdFromUnlock} waits for is held. */
+    final CompletableFuture<Void> unlockHeld = new CompletableFuture<>();
+
+    private volatile boolean awaitsUnlock;
     private final Socket client;
     private final Socket server;
 
@@ -171,6 +185,11 @@ final class FrameRelay implements AutoCloseable {
         if (sessionStream == 0 && type == HEADERS) {
           sessionStream = stream;
         }
+        if (awaitsUnlock && type == DATA && (stream != sessionStream || hasUnlock(payload))) {
+          awaitsUnlock = false;
+          isHolding = true;
+          unlockHeld.complete(null);
+        }
         byte[] frame = frame(type, flags, stream, payload);
         if (isHolding) {
           held.write(frame);
@@ -180,6 +199,21 @@ final class FrameRelay implements AutoCloseable {
       } finally {
         mutex.unlock();
       }
+    }
+
+    /** The payload consists of whole messages of a session. */
+    private static boolean hasUnlock(byte[] payload) throws IOException {
+      ByteBuffer messages = ByteBuffer.wrap(payload);
+      while (messages.hasRemaining()) {
+        messages.get(); // The flag for compression.
+        byte[] message = new byte[messages.getInt()];
+        messages.get(message);
+        List<SessionEvent> events = SessionResponse.parseFrom(message).getEventsList();
+        if (events.stream().anyMatch(SessionEvent::hasUnlocked)) {
+          return true;
+        }
+      }
+      return false;
     }
   }
 }

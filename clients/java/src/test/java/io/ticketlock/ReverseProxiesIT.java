@@ -44,14 +44,12 @@ class ReverseProxiesIT extends WithServers {
 
   @Test
   void aCallOutlastsAResetOfTheSession() throws Exception {
-    String address = serve("").address();
-    FrameRelay relay = closedLater(new FrameRelay(address));
+    FrameRelay relay = closedLater(new FrameRelay(serve("").address()));
     Client client = connect(relay.address());
     long token = client.lock("k").detach();
-    Future<Lock> next = queue(connect(address), "k");
-    FrameRelay.Link link = relay.holdResponses();
+    FrameRelay.Link link = relay.holdFromUnlock();
     Future<Boolean> isReleased = inThread(() -> client.unlockToken("k", token));
-    next.get();
+    link.unlockHeld.get();
     link.resetSession();
     link.resume();
     assertTrue(isReleased.get());

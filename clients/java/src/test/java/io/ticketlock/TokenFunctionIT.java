@@ -176,16 +176,15 @@ class TokenFunctionIT extends WithServers {
   /** Changes the token after the server has unlocked "k", and before its response arrives. */
   private <T> T changeTokenDuring(Client client, FrameRelay relay, Callable<T> unlock)
       throws Exception {
-    Future<Lock> next = queue(connect(server.address(), new ClientOptions().token(first)), "k");
+    FrameRelay.Link link = relay.holdFromUnlock();
     CompletableFuture<Thread> caller = new CompletableFuture<>();
     function =
         () -> {
           caller.complete(Thread.currentThread());
-          next.get();
+          link.unlockHeld.get();
           return second;
         };
     Thread thread = caller.get();
-    FrameRelay.Link link = relay.holdResponses();
     Future<T> result = inThread(unlock);
     // The thread passes the new token to the loop, which uses it before it reads a response.
     thread.join();
