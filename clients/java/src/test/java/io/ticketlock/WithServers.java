@@ -5,6 +5,8 @@ import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.io.IOException;
+import java.net.InetSocketAddress;
+import java.net.Socket;
 import java.nio.charset.StandardCharsets;
 import java.nio.file.Path;
 import java.util.ArrayDeque;
@@ -22,6 +24,7 @@ import java.util.logging.Logger;
 import java.util.regex.Matcher;
 import java.util.regex.Pattern;
 import org.junit.jupiter.api.AfterEach;
+import org.junit.jupiter.api.condition.OS;
 import org.junit.jupiter.api.function.Executable;
 import org.junit.jupiter.api.io.TempDir;
 
@@ -60,7 +63,7 @@ abstract class WithServers {
   /** The flags are separated by spaces. */
   final Server serve(String flags) throws IOException {
     String store = flags.contains("--store") ? "" : " --store memory:";
-    String listen = flags.contains("--listen") ? "" : " --listen 127.0.0.1:0";
+    String listen = flags.contains("--listen") ? "" : " --listen 127.0.0.1:" + reservePort();
     List<String> command = new ArrayList<>(List.of(PROGRAM));
     command.addAll(
         List.of(
@@ -75,6 +78,21 @@ abstract class WithServers {
         Pattern.compile("grpc=(\\S+)").matcher(String.valueOf(process.inputReader().readLine()));
     assertTrue(listening.find(), flags);
     return new Server(process, listening.group(1));
+  }
+
+  /**
+   * On Linux, no other test gets the port while its server restarts. A socket stays bound to it
+   * without listening, which does not hinder a server that also sets SO_REUSEADDR.
+   */
+  private int reservePort() throws IOException {
+    // Other systems would refuse the port to the server.
+    if (!OS.LINUX.isCurrentOs()) {
+      return 0;
+    }
+    Socket socket = closedLater(new Socket());
+    socket.setReuseAddress(true);
+    socket.bind(new InetSocketAddress("127.0.0.1", 0));
+    return socket.getLocalPort();
   }
 
   final Client connect(String endpoints) {

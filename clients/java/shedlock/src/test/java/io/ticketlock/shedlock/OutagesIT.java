@@ -10,6 +10,8 @@ import io.ticketlock.ClientOptions;
 import io.ticketlock.LockOptions;
 import io.ticketlock.NotAcquiredException;
 import java.io.IOException;
+import java.net.InetSocketAddress;
+import java.net.Socket;
 import java.nio.file.Path;
 import java.time.Duration;
 import java.time.Instant;
@@ -25,6 +27,7 @@ import net.javacrumbs.shedlock.core.LockConfiguration;
 import net.javacrumbs.shedlock.core.SimpleLock;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.condition.OS;
 import org.junit.jupiter.api.io.TempDir;
 
 /**
@@ -132,12 +135,29 @@ class OutagesIT {
   }
 
   private void start(String ttlMax) throws IOException {
+    port = reservePort();
     serve(ttlMax);
     resources.push(() -> server.destroyForcibly().waitFor());
     relay = new Relay(port);
     resources.push(relay);
     other = new Client("127.0.0.1:" + port);
     resources.push(other);
+  }
+
+  /**
+   * On Linux, no other test gets the port while its server restarts. A socket stays bound to it
+   * without listening, which does not hinder a server that also sets SO_REUSEADDR.
+   */
+  private int reservePort() throws IOException {
+    // Other systems would refuse the port to the server.
+    if (!OS.LINUX.isCurrentOs()) {
+      return 0;
+    }
+    Socket socket = new Socket();
+    resources.push(socket);
+    socket.setReuseAddress(true);
+    socket.bind(new InetSocketAddress("127.0.0.1", 0));
+    return socket.getLocalPort();
   }
 
   /** A second call uses the same port and store. */
