@@ -142,10 +142,7 @@ final class Connection implements Transport.Listener {
     } else if (!attempt.isConnected && error instanceof UnavailableException) {
       failRoute(error);
     } else if (isRefusalOfPreviousToken(error)) {
-      // This is not final, because the function can still supply a valid token.
-      String problem =
-          settings.token.function.problem() + ", and the server refuses the previous token";
-      fail(new UnavailableException("UNAVAILABLE", problem), true);
+      fail(previousTokenRefused(), true);
     } else {
       letCallsFinish();
       fail(error, session.isWelcomed() && RESETS.contains(error.reason()));
@@ -156,6 +153,22 @@ final class Connection implements Transport.Listener {
     return attempt.usesPreviousToken
         && !session.isWelcomed()
         && error.reason().equals("UNAUTHENTICATED");
+  }
+
+  /** The function may have recovered while the call was on its way. */
+  private boolean isRefusalOfPreviousToken(TicketlockException error, Transport carrier) {
+    TokenFunction function = settings.token.function;
+    if (function == null || error == null || !error.reason().equals("UNAUTHENTICATED")) {
+      return false;
+    }
+    return function.hasFailed() || !carrier.hasToken(function.token());
+  }
+
+  /** This is not final, because the function can still supply a valid token. */
+  private UnavailableException previousTokenRefused() {
+    String problem =
+        settings.token.function.problem() + ", and the server refuses the previous token";
+    return new UnavailableException("UNAVAILABLE", problem);
   }
 
   private void checkSilence() {
@@ -187,7 +200,9 @@ final class Connection implements Transport.Listener {
       carrier.call(
           next.call().body,
           (response, error) -> {
-            session.onUnaryResult(next.id(), response, error, Clock.now());
+            TicketlockException reported =
+                isRefusalOfPreviousToken(error, carrier) ? previousTokenRefused() : error;
+            session.onUnaryResult(next.id(), response, reported, Clock.now());
             if (carrier == transport) {
               onUnaryEnded(error);
             }

@@ -12,12 +12,15 @@ import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.Future;
+import java.util.concurrent.TimeUnit;
+import java.util.concurrent.locks.LockSupport;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 
 /** Goal: a client uses the latest token of a function, and survives one that fails or hangs. */
 class TokenFunctionIT extends WithServers {
   private static final String FLAGS = "--store file:store --access access";
+  private static final String RULES = "[[rule]]\nidentity = '*'\nallow = ['acquire', 'inspect']\n";
 
   private volatile Callable<String> function;
   private final ClientOptions options = new ClientOptions().tokenFunction(() -> function.call());
@@ -27,8 +30,7 @@ class TokenFunctionIT extends WithServers {
 
   @BeforeEach
   void startServer() throws Exception {
-    Files.writeString(
-        folder.resolve("access"), "[[rule]]\nidentity = '*'\nallow = ['acquire', 'inspect']\n");
+    Files.writeString(folder.resolve("access"), RULES);
     first = run(PROGRAM, "new-token", "first", "--access", "access");
     second = run(PROGRAM, "new-token", "second", "--access", "access");
     server = serve(FLAGS);
@@ -141,6 +143,27 @@ class TokenFunctionIT extends WithServers {
   }
 
   @Test
+  void aRefusalOfThePreviousTokenIsNotFinalOnAnOpenSession() throws Exception {
+    Client client = connect(server.address(), options.timeout(Duration.ofSeconds(10)));
+    client.lock("busy", new LockOptions().ttl(Duration.ofHours(1)));
+    CountDownLatch calls = new CountDownLatch(2);
+    function =
+        () -> {
+          calls.countDown();
+          return throwSecret();
+        };
+    // At the second call, the client knows that the first has failed.
+    calls.await();
+    Files.writeString(folder.resolve("access"), RULES);
+    String third = run(PROGRAM, "new-token", "third", "--access", "access");
+    // The server refuses calls up to a second before it ends the session.
+    assertThrows(UnavailableException.class, () -> getUntilFailure(client));
+
+    function = () -> third;
+    assertEquals(0, client.get("k").getHoldersCount());
+  }
+
+  @Test
   void aCallThatHangsIsGivenUp() throws Exception {
     Client client = connect(server.address(), options.timeout(Duration.ofSeconds(5)));
     client.lock("busy", new LockOptions().ttl(Duration.ofHours(1)));
@@ -192,6 +215,13 @@ class TokenFunctionIT extends WithServers {
     link.resume();
     link.closed.get();
     return result.get();
+  }
+
+  private static void getUntilFailure(Client client) {
+    while (true) {
+      client.get("k");
+      LockSupport.parkNanos(TimeUnit.MILLISECONDS.toNanos(10));
+    }
   }
 
   private String throwSecret() throws IOException {
