@@ -20,6 +20,7 @@ export class TokenFunction implements TokenSource {
   // Unlike `private` fields, these do not appear if the client is logged.
   readonly #supply: () => unknown;
   #lastValid = "";
+  #hasFailed = false;
   /** Set while a call runs. All attempts share it, and so wait no longer than the first one. */
   #result: Promise<Token> | undefined;
   /** The time after which a call is given up, so that the next attempt starts another one. */
@@ -45,7 +46,10 @@ export class TokenFunction implements TokenSource {
     const token = await within(this.callMs, askForToken(this.#supply));
     if (token.value) {
       this.#lastValid = token.value;
+    } else if (this.#lastValid && !this.#hasFailed) {
+      process.emitWarning(`the previous token is used: ${token.problem}`);
     }
+    this.#hasFailed = !token.value;
     this.#result = undefined;
     return token;
   }
