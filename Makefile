@@ -31,6 +31,7 @@
 #   image            builds the container image without Docker, and tests it.
 #
 # Others:
+#   test-programs    builds the tests and the agents of the clients, without running them.
 #   samples          records the stored data and the interface of the release VERSION=….
 #   bench            runs the benchmarks of the rules, and compares the server with Redis, Valkey, databases and a plain gRPC service.
 #   bench-clients    compares the client libraries with Redis locks, and puts them under load. ARGUMENTS=--help lists the options.
