@@ -265,7 +265,11 @@ func openTunnel(ctx context.Context, socket net.Conn, via *proxy, authority stri
 	if err != nil {
 		return nil, fmt.Errorf("the proxy %s: %w", via.address, err)
 	}
-	return nil, fmt.Errorf("the proxy %s refuses with status %d; add the server to no_proxy", via.address, status)
+	advice := "add the server to no_proxy"
+	if status == http.StatusProxyAuthRequired {
+		advice = "check the user and password for the proxy"
+	}
+	return nil, fmt.Errorf("the proxy %s refuses with status %d; %s", via.address, status, advice)
 }
 
 // tunnel keeps the first bytes of the server, which can arrive together with the response of the proxy.

@@ -147,7 +147,7 @@ func TestOptionalProxyIsBypassed(t *testing.T) {
 		{"http_proxy", "ann:se/cret", server.address, "<nil>"},
 		{"http_proxy", "silent:s%40cret", server.address, "<nil>"},
 		{"http_proxy", "broken:s%40cret", server.address, "<nil>"},
-		{"grpc_proxy", "ann:secret", "", "407; add the server to no_proxy; directly: locks.test:8476 is unknown"},
+		{"grpc_proxy", "ann:secret", "", "407; check the user and password for the proxy; directly: locks.test:8476 is unknown"},
 		{"grpc_proxy", "ann:se/cret", "", "grpc_proxy: expected http://"},
 	} {
 		test := test

@@ -217,6 +217,7 @@ class Network:
                 "silent.test",
                 "closed.test",
                 "broken.test",
+                "login.test",
             )
             _, proxy_port = writer.get_extra_info("sockname")
             entrance = self._entrances[int(port)]
@@ -226,6 +227,8 @@ class Network:
                 await entrance.forward(reader, writer)
             elif host == "silent.test":
                 await reader.read()
+            elif host == "login.test":
+                writer.write(b"HTTP/1.1 407 Proxy Authentication Required\r\n\r\n")
             elif host == "broken.test":
                 writer.write(b"HTTP/1.1 200 Connection established\r\n\r\n")
             elif host != "closed.test":

@@ -263,6 +263,11 @@ async function openTunnel(
   call.end();
   // `head` has the bytes that arrived together with the response of the proxy.
   const [{ statusCode }, , head] = await once(call, "connect");
+  if (statusCode === 407) {
+    throw new Error(
+      "the HTTP proxy has answered with status 407; check the user and password for the proxy",
+    );
+  }
   if (statusCode < 200 || statusCode > 299) {
     throw new Error(`the HTTP proxy has answered with status ${statusCode}`);
   }

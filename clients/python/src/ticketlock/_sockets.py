@@ -136,9 +136,11 @@ class Attempt:
         connection.sendall(f"{request}\r\n".encode())
         status = _read_status(connection)
         if not status.startswith("2"):
+            advice = "add the server to no_proxy"
+            if status.startswith("407"):
+                advice = "check the user and password for the proxy"
             raise ConnectionError(
-                f"the proxy {proxy.url().hostname} refuses with status {status!r}; "
-                "add the server to no_proxy"
+                f"the proxy {proxy.url().hostname} refuses with status {status!r}; {advice}"
             )
 
 

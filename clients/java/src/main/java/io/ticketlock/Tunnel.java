@@ -58,6 +58,10 @@ final class Tunnel extends ByteToMessageDecoder {
     Matcher status = STATUS.matcher(text);
     if (!isComplete || !status.lookingAt()) {
       fail(context, "the proxy has sent an invalid response");
+    } else if (status.group(1).equals("407")) {
+      fail(
+          context,
+          "the proxy has responded with the status 407; check the user and password for the proxy");
     } else if (!status.group(1).startsWith("2")) {
       // The rest of the response could quote the login.
       fail(context, "the proxy has responded with the status " + status.group(1));
