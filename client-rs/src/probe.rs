@@ -6,7 +6,7 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::lock_service_client::LockServiceClient;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::timeout;
 use tonic::{Code, Request, Response, Status};
 
 use crate::channel::Channel;
@@ -64,23 +64,23 @@ pub(crate) async fn probe(server: &KnownServer, transport: &TransportOptions) ->
     // The second way needs a part of a short connect timeout.
     let patience = TRY_OTHER_WAY_AFTER.min(transport.connect_timeout / 2);
     // End before the caller's timeout. Otherwise, a firewall that drops the direct attempt would hide the answer of the proxy.
-    let deadline = Instant::now() + transport.connect_timeout - transport.connect_timeout / 10;
-    let has_worked_directly = server.proxy().is_none();
-    let probes = [server, &other].map(|way| async move {
-        let deadline = match way.proxy() {
-            // The server is probably restarting. A silent proxy must not delay the next direct attempt.
-            Some(_) if has_worked_directly => deadline.min(Instant::now() + patience),
-            _ => deadline,
-        };
-        probe_way(way, transport, deadline).await
-    });
-    let found = first_active(probes.into(), patience, transport).await;
+    let first_limit = transport.connect_timeout - transport.connect_timeout / 10;
+    let second_limit = match other.proxy() {
+        // The direct way has worked before, so the server is probably restarting. A silent proxy must not delay the next attempt.
+        Some(_) => patience,
+        None => first_limit - patience,
+    };
+    let probes = vec![
+        probe_way(server, transport, first_limit),
+        probe_way(&other, transport, second_limit),
+    ];
+    let found = first_active(probes, patience, transport).await;
     found.map_err(|problems| Problem::join(problems, "; "))
 }
 
 /// Asks an endpoint either through the proxy or directly. A problem names the way.
-async fn probe_way(way: &KnownServer, transport: &TransportOptions, deadline: Instant) -> Result<Answer, Problem> {
-    let mut problem = match timeout_at(deadline, probe_addresses(way, transport)).await {
+async fn probe_way(way: &KnownServer, transport: &TransportOptions, limit: Duration) -> Result<Answer, Problem> {
+    let mut problem = match timeout(limit, probe_addresses(way, transport)).await {
         Ok(Ok(answer)) => return Ok(answer),
         Ok(Err(problem)) => problem,
         Err(_) => Problem::retryable("no answer in time".to_owned()),

@@ -3,10 +3,10 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared};
+use futures_util::{FutureExt as _, TryFutureExt as _};
 use tokio::task::AbortHandle;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::timeout;
 use tonic::codegen::http::HeaderValue;
 
 use crate::token::{header, unwrapped};
@@ -18,6 +18,7 @@ const CALL_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// Returns `None` after an error, whose text can contain secrets.
 type Function = Box<dyn Fn() -> BoxFuture<'static, Option<String>> + Send + Sync>;
+type SharedResult = Shared<BoxFuture<'static, Result<HeaderValue, TokenFunctionError>>>;
 
 /// Runs at most one call of the function at a time, which all requests share.
 pub(crate) struct TokenFunction {
@@ -29,9 +30,10 @@ pub(crate) struct TokenFunction {
 
 #[derive(Clone)]
 struct FunctionCall {
-    started: Instant,
     task: AbortHandle,
-    result: Shared<BoxFuture<'static, Result<HeaderValue, TokenFunctionError>>>,
+    result: SharedResult,
+    /// The same result, or an error if it has not come within [`PATIENCE`] after the start of the call.
+    prompt_result: SharedResult,
 }
 
 /// The `authorization` header for a request.
@@ -70,8 +72,7 @@ impl TokenFunction {
         let previous = self.previous.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let call = self.running_call();
         let result = if previous.is_some() {
-            let in_time = timeout_at(call.started + PATIENCE, call.result).await;
-            in_time.unwrap_or_else(|_| Err(TokenFunctionError::too_slow()))
+            call.prompt_result.await
         } else {
             call.result.await
         };
@@ -95,14 +96,16 @@ impl TokenFunction {
             return call.clone();
         }
         // In its own task, a late result still serves the next request, and a panic does not end the task that renews the locks.
-        let task = tokio::spawn(Arc::clone(self).call());
+        let running = tokio::spawn(Arc::clone(self).call());
+        let task = running.abort_handle();
+        let result = running.unwrap_or_else(|_| Err(TokenFunctionError::new("it has panicked")));
+        let result = result.boxed().shared();
+        let prompt_result = timeout(PATIENCE, result.clone()).unwrap_or_else(|_| Err(TokenFunctionError::too_slow()));
+        let prompt_result = prompt_result.boxed().shared();
         let call = FunctionCall {
-            started: Instant::now(),
-            task: task.abort_handle(),
-            result: task
-                .map(|joined| joined.unwrap_or_else(|_| Err(TokenFunctionError::new("it has panicked"))))
-                .boxed()
-                .shared(),
+            task,
+            result,
+            prompt_result,
         };
         latest.insert(call).clone()
     }
