@@ -1,14 +1,16 @@
 //! Goal: a request that cannot succeed fails within its time limit, with an error that describes the problem. If the client gives
 //! up a request, it also ends on the server.
 
+use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Stdio;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use test_support::built::binary;
+use test_support::ports::free_port;
 use test_support::proxy::{Link, start_proxy};
-use test_support::server::{TestServer, connect as client, serve, start_file_server, start_server_over};
+use test_support::server::{TestServer, connect as client, serve, start_file_server, start_server_on};
 use ticketlock::ServerConfig;
 use ticketlock::store::MemoryStore;
 use ticketlock_client::{Client, Error, LockEventKind, LostReason, OnDisconnect, Outcome, Unlocked};
@@ -137,12 +139,14 @@ async fn a_rejected_outcome_does_not_keep_the_lock() {
 async fn two_stores_never_grant_the_same_lock() {
     let dir = tempfile::tempdir().expect("a directory");
     let server = start_file_server(dir.path(), None).await;
-    let first = server.address;
+    // The second server only starts later, because a client on a busy machine could choose it first.
+    let second = SocketAddr::from(([127, 0, 0, 1], free_port()));
+    let urls = [server.endpoint.clone(), format!("http://{second}")];
+    let client = connect(&urls).await;
     let config = ServerConfig::default();
     let other = Arc::new(MemoryStore::new([2; 16], config.shards, 1));
-    let second = start_server_over(other, config).await.detach();
-    let urls = [format!("http://{first}"), format!("http://{second}")];
-    let client = connect(&urls).await;
+    let listener = TcpListener::bind(second).await.expect("the address is free");
+    start_server_on(listener, other, config).await.detach();
     client.drain("the end", "test").await.expect("answered");
     server.drained().await;
     let error = client

@@ -62,6 +62,7 @@ async fn interrupted(
     let until_interrupted = async { while control.query(&interrupt, &[]).await.expect("it responds").is_empty() {} };
     let mut append = std::pin::pin!(append);
     tokio::select! {
+        biased;
         () = until_interrupted => append.await,
         // On a busy machine, a timeout can end the append first.
         result = &mut append => result,
