@@ -60,7 +60,9 @@ class Agent:
 
     def lock(self, name: str, key: str, ttl_seconds: int) -> None:
         if not self._processes:
-            self._start(self.client, PROGRAMS[self.client])
+            # Rust would only try to connect for 5 s, and the other clients try for 30 s.
+            arguments = ["patient"] if self.client.startswith("Rust") else []
+            self._start(self.client, [*PROGRAMS[self.client], *arguments])
         self._send(self.client, f"lock {name} {key} {ttl_seconds * 1000} -")
 
     def unlock(self, name: str) -> None:
@@ -89,7 +91,9 @@ class Agent:
             f"{name} {kind}",
             lambda: self.events(name, kind, "lost", "refused", "failed"),
         )
-        assert self.events(name, kind), f"{name} has ended, and was not {kind}"
+        assert self.events(name, kind), (
+            f"{self.client}: {name} has ended, and was not {kind}: {self.output[-8:]}"
+        )
         return self.events(name, kind)[0]
 
     def signal(self, number: int) -> None:

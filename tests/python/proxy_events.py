@@ -106,6 +106,9 @@ class Timeout(Silence):
 class Refusal(Event):
     """The proxy answers all requests itself, for so long that each holder has to renew."""
 
+    # By default, a waiter keeps its place for only a second more than the refusal lasts.
+    SERVER_FLAGS = ("--grace-default", "20s")
+
     def __init__(self, status: int) -> None:
         self.name, self.status = f"status {status}", status
 

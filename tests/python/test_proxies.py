@@ -179,6 +179,8 @@ def start_sites(stack: contextlib.ExitStack) -> Iterator[tuple[Site, list[Event]
             ]:
                 kinds = set(map(type, group))
                 flags = Silence.SERVER_FLAGS if Silence in kinds else ()
+                if Refusal in kinds:
+                    flags += Refusal.SERVER_FLAGS
                 yield (
                     Site(
                         stack,
