@@ -5,7 +5,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use crate::types::{TicketId, Time};
+use crate::types::{TicketId, Time, Token};
 
 /// The `capacity` of a request for permits that leaves it to the pool of its key (M1).
 pub const POOL_CAPACITY: u32 = u32::MAX;
@@ -69,6 +69,17 @@ pub struct Freeze {
     pub duration: Duration,
     /// The start on the wall clock, since 1970. Only a recovery and a move use it.
     pub unix_time: Duration,
+    /// The prefix that the operator has frozen, if this is only the part of it that has moved here from another partition (P5).
+    pub part_of: Option<Arc<str>>,
+}
+
+impl Freeze {
+    /// Returns true if this is the freeze of exactly this scope, or a part of it.
+    #[must_use]
+    pub fn belongs_to(&self, scope: &Scope) -> bool {
+        let is_part = !scope.is_exact && self.part_of.as_ref() == Some(&scope.prefix);
+        self.scope == *scope || is_part
+    }
 }
 
 /// A freeze with its end on the clock of this server.
@@ -100,6 +111,9 @@ pub struct Pool {
     pub members: Vec<Member>,
     /// The latest change of the list of members.
     pub notice: Notice,
+    /// The members that were out when they were removed, the latest last. They are out again if they are added again (M2). Their slots
+    /// have no meaning, and the oldest are forgotten if the pool needs their room.
+    pub removed_while_out: Vec<Member>,
 }
 
 impl Pool {
@@ -117,14 +131,8 @@ impl Pool {
     /// Returns the size to which [`POOL_TEXT_BYTES_MAX`] applies.
     #[must_use]
     pub fn text_bytes(&self) -> usize {
-        let mut bytes = 0;
-        for member in &self.members {
-            bytes += member.name.len();
-            if let Some(notice) = &member.out {
-                bytes += notice.by.len() + notice.reason.len();
-            }
-        }
-        bytes
+        let all = self.members.iter().chain(&self.removed_while_out);
+        all.map(Member::text_bytes).sum()
     }
 }
 
@@ -133,12 +141,28 @@ impl Pool {
 #[non_exhaustive]
 pub struct Member {
     pub name: Arc<str>,
-    /// The number that its holders get (G6). It never changes.
+    /// The number that its holders get (G6). It only changes while the member is free, for a request that needs a lower one (M1).
     pub slot: u32,
     /// Set while it is taken out.
     pub out: Option<Notice>,
     /// True if it was removed while it was in use. It keeps its slot, so that it gets no second holder if it is added again (M2).
     pub is_removed: bool,
+}
+
+impl Member {
+    pub(crate) fn text_bytes(&self) -> usize {
+        let notice_bytes = self.out.as_ref().map_or(0, |out| out.by.len() + out.reason.len());
+        self.name.len() + notice_bytes
+    }
+}
+
+/// The record of the members that a holder of several permits has beside that of its own slot (M1). It ends with the hold and its lock delay.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct FurtherMembers {
+    pub key: Arc<str>,
+    pub token: Token,
+    pub slots: Vec<u32>,
 }
 
 /// A change of a pool.

@@ -1,7 +1,11 @@
-//! Jobs: requests whose holds are recorded as runs, and which may depend on earlier runs (rules R1 to R3).
+//! Jobs: requests whose holds are recorded as runs, and which may depend on earlier runs (rules R1 to R5).
 
 use alloc::sync::Arc;
+use alloc::vec::Vec;
+use core::time::Duration;
 
+use crate::cause::Cause;
+use crate::control::Notice;
 use crate::record::TicketEnd;
 use crate::types::{LockSpec, OutcomeStatus, TicketId, Token};
 
@@ -32,12 +36,19 @@ pub struct Run {
     pub ticket: TicketId,
     pub token: Token,
     pub spec: Arc<LockSpec>,
+    /// The conditions that count for later requests. They are those of the request, unless there is a `correction`.
     pub job: Arc<Job>,
     pub end: TicketEnd,
-    /// The time of the end on the wall clock, in seconds since 1970. No rule uses it.
+    /// The time of the end on the wall clock, in seconds since 1970. It only decides what is forgotten first.
     pub unix_seconds: u64,
     /// True if earlier runs of the key may have been forgotten.
     pub follows_gap: bool,
+    /// True if the work was stopped on purpose. Never true for a job with conditions.
+    pub is_stopped: bool,
+    /// The names of the members of the key's pool that the job had (M1).
+    pub members: Vec<Arc<str>>,
+    /// The latest correction by an operator (R5).
+    pub correction: Option<Arc<Correction>>,
 }
 
 impl Run {
@@ -53,6 +64,9 @@ impl Run {
             end,
             unix_seconds: 0,
             follows_gap: false,
+            is_stopped: false,
+            members: Vec::new(),
+            correction: None,
         }
     }
 
@@ -67,6 +81,95 @@ impl Run {
     pub fn is_binding(&self) -> bool {
         self.is_success() && self.job.has_conditions()
     }
+
+    /// Returns true for a success that was neither stopped nor removed by an operator.
+    #[must_use]
+    pub fn has_finished_its_work(&self) -> bool {
+        self.is_success() && !self.is_stopped && self.job.once == self.requested_job().once
+    }
+
+    /// Returns true if the holder has lost its lock, or has reported a failure without being stopped.
+    #[must_use]
+    pub fn is_failure(&self) -> bool {
+        let has_reported_failure = self.end.outcome.status == OutcomeStatus::Failure && !self.is_stopped;
+        self.end.reason.is_some() || has_reported_failure
+    }
+
+    /// Returns the conditions of the request, whatever an operator has made of them.
+    #[must_use]
+    pub fn requested_job(&self) -> &Arc<Job> {
+        match &self.correction {
+            Some(correction) => &correction.requested,
+            None => &self.job,
+        }
+    }
+}
+
+/// What an operator wants a key to forget (R5).
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Forget {
+    /// The success with this id.
+    Once(Arc<str>),
+    /// All numbers above this one. Their successes count as this number.
+    Above(u64),
+}
+
+/// The fact that an operator has changed the conditions of a run (R5).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Correction {
+    /// The conditions of the request.
+    pub requested: Arc<Job>,
+    pub notice: Notice,
+    /// The time of the correction on the wall clock, in seconds since 1970.
+    pub unix_seconds: u64,
+}
+
+/// The request of a job that was refused in favour of another one (R4).
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Skip {
+    /// Identifies this record within the shard. Later records have higher numbers.
+    pub number: u64,
+    /// Zero if the request was refused at once.
+    pub ticket: TicketId,
+    pub spec: Arc<LockSpec>,
+    pub job: Arc<Job>,
+    pub cause: Arc<Cause>,
+    pub waited: Duration,
+    /// The time of the refusal on the wall clock, in seconds since 1970.
+    pub unix_seconds: u64,
+}
+
+impl Skip {
+    /// Returns a skip whose other fields have their defaults.
+    #[must_use]
+    pub fn new(spec: Arc<LockSpec>, job: Arc<Job>, cause: Arc<Cause>) -> Self {
+        Self {
+            number: 0,
+            ticket: TicketId::default(),
+            spec,
+            job,
+            cause,
+            waited: Duration::ZERO,
+            unix_seconds: 0,
+        }
+    }
+}
+
+/// What a key remembers of its jobs, as returned by reads.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct JobRecord {
+    pub latest_success: Option<Arc<Run>>,
+    /// The success with the highest `sequence` (R3).
+    pub highest: Option<Arc<Run>>,
+    /// The number of successes with `once` (R2).
+    pub ids: usize,
+    pub latest_skip: Option<Arc<Skip>>,
+    /// The number of remembered skips.
+    pub skips: usize,
 }
 
 /// The size of the memory of runs.
@@ -75,8 +178,14 @@ impl Run {
 pub struct RunLimits {
     /// Bound: the keys with a [binding](Run::is_binding) run. The other keys have a budget of the same size, so they cannot push these out.
     pub keys_max: usize,
-    /// Bound: the runs of a key. Its latest success with `once` and its highest one with `sequence` are never forgotten for this limit.
+    /// Bound: the latest runs of a key. Of the older ones, it keeps the successes with `once`, the latest success, and the highest one.
     pub runs_per_key_max: usize,
+    /// Bound: the successes with `once` of a key.
+    pub ids_per_key_max: usize,
+    /// Bound: the successes with `once` of all keys, without those that are among the latest runs of their key.
+    pub ids_max: usize,
+    /// True if each owner begins with the identity of its client and a `/`. The identity that has the most then has to make room.
+    pub has_identities: bool,
 }
 
 impl Default for RunLimits {
@@ -84,16 +193,26 @@ impl Default for RunLimits {
         Self {
             keys_max: 10_000,
             runs_per_key_max: 20,
+            ids_per_key_max: 1_000,
+            ids_max: 100_000,
+            has_identities: false,
         }
     }
 }
 
 impl RunLimits {
-    /// Returns the limits of one of several shards. Keys are not spread evenly, so each gets five standard deviations more than its share.
+    /// Returns the limits of one of several shards. Keys are not spread evenly, so each gets five standard deviations more than its share
+    /// of the keys, and the ids of one key more than its share of the ids.
     #[must_use]
     pub fn for_one_of(self, shards: usize) -> Self {
         let share = self.keys_max.div_ceil(shards);
         let keys_max = self.keys_max.min(share.saturating_add(5 * share.isqrt() + 8));
-        Self { keys_max, ..self }
+        let ids_share = self.ids_max.div_ceil(shards);
+        let ids_max = self.ids_max.min(ids_share.saturating_add(self.ids_per_key_max));
+        Self {
+            keys_max,
+            ids_max,
+            ..self
+        }
     }
 }

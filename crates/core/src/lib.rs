@@ -164,6 +164,7 @@
 
 extern crate alloc;
 
+pub mod cause;
 pub mod command;
 pub mod config;
 pub mod control;

@@ -3,6 +3,7 @@
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::sync::Arc;
+use alloc::vec::Vec;
 use core::ops::{Deref, DerefMut};
 use core::time::Duration;
 
@@ -26,6 +27,18 @@ pub struct RequestOptions {
     pub is_max_hold_reached: bool,
     /// For an unlock: the client has died or lost the lock, so its request ends as after a disconnect (T7).
     pub is_abandoned: bool,
+    /// For an unlock: the work was stopped on purpose, so the run of a job without conditions is neither a success nor a failure (R1).
+    pub is_stopped: bool,
+    /// For a lock: the keys of the locks that are only released after this request has ended, if the client knows them.
+    pub enclosing: Option<Arc<EnclosingLocks>>,
+}
+
+/// The locks within which a request is made. No rule uses them, but they show who waits for whom.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct EnclosingLocks {
+    /// The innermost lock is the last one.
+    pub keys: Vec<Arc<str>>,
 }
 
 impl RequestOptions {

@@ -5,11 +5,12 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use crate::cause::Cause;
 use crate::command::Reply;
-use crate::control::{ActiveFreeze, Member, Pool, Promotion};
+use crate::control::{ActiveFreeze, Member, Notice, Pool, Promotion};
 use crate::deadlock::DeadlockStep;
-use crate::job::Run;
-use crate::record::{Change, Extra, Revoke};
+use crate::job::{JobRecord, Run};
+use crate::record::{Change, Extra, Revoke, TicketExtras};
 use crate::types::{LockSpec, LostReason, Outcome, RefusedReason, StreamId, TicketId, Time, Token};
 
 /// The result of a command, or of timers that have expired.
@@ -39,6 +40,8 @@ pub struct Step {
     pub(crate) lengths: VecDeque<StepLength>,
     /// The number of tickets that were granted in the latest step. Bound: `batch_max`.
     pub(crate) grant_count: usize,
+    /// True if the latest step must not be forgotten (S1).
+    pub(crate) needs_sync: bool,
 }
 
 /// The details of the effect with this number.
@@ -70,6 +73,14 @@ impl Step {
         &self.extras
     }
 
+    /// Returns true if the store must sync all changes so far before the latest step is released, even if that has none. It is always
+    /// false without [`Shard::set_unsynced_lease_max`](crate::Shard::set_unsynced_lease_max).
+    #[must_use]
+    #[inline]
+    pub fn needs_sync(&self) -> bool {
+        self.needs_sync
+    }
+
     /// Removes the first `count` changes for a commit, together with their extras.
     pub fn take_changes(&mut self, count: usize) -> (Vec<Change>, Vec<(usize, Extra)>) {
         let taken = self.extras.partition_point(|(index, _)| *index < count);
@@ -85,6 +96,26 @@ impl Step {
     pub(crate) fn add_details(&mut self, details: EffectDetails) {
         let effect_number = self.first_effect + self.effects.len() - 1;
         self.details.push_back(NumberedDetails { effect_number, details });
+    }
+
+    /// Adds the cause of a refusal to the latest effect, if it has one.
+    pub(crate) fn add_cause(&mut self, cause: Option<&Arc<Cause>>) {
+        if let Some(cause) = cause {
+            self.add_details(EffectDetails::of_cause(cause));
+        }
+    }
+
+    /// Adds the change that records the end of a request, together with its cause if it has one.
+    #[inline]
+    pub(crate) fn push_end(&mut self, change: Change, cause: Option<&Arc<Cause>>) {
+        if let Some(cause) = cause {
+            let extras = TicketExtras {
+                cause: Some(Arc::clone(cause)),
+                ..TicketExtras::default()
+            };
+            self.extras.push((self.changes.len(), Extra::Ticket(extras)));
+        }
+        self.changes.push(change);
     }
 
     /// Returns the streams that will receive a grant of the latest step.
@@ -118,18 +149,28 @@ pub enum Effect {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct EffectDetails {
-    /// For a refusal with `Replaced`: a run with the same `once` has succeeded (R2). If false, a newer request has replaced this one.
+    /// For a refusal, and for the published end of a wait: why the request has ended.
+    pub cause: Option<Arc<Cause>>,
+    /// True if the `cause` is [`Cause::Done`].
     pub is_done: bool,
     /// For the published end of a hold: its record (R1).
     pub run: Option<Arc<Run>>,
     /// The keys with a binding run that were forgotten to make room for it.
     pub forgotten_keys: Vec<Arc<str>>,
-    /// For a grant on a key with a pool: the name of the member (M1).
+    /// The same for single successes with `once`.
+    pub forgotten_ids: Vec<Arc<Run>>,
+    /// For a grant: true if the key has a pool.
+    pub has_pool: bool,
+    /// The first of `members`.
     pub member: Option<Arc<str>>,
+    /// For a grant on a key with a pool: the names of the members (M1).
+    pub members: Vec<Arc<str>>,
     /// For a request that waits, must not wait, or has waited too long: the freeze of its key (F1).
     pub freeze: Option<ActiveFreeze>,
     /// For a waiter: the latest promotion since it has joined the queue, which can be its own (Q7).
     pub promotion: Option<Arc<Promotion>>,
+    /// For a waiter: the rest of the pause after a power loss (S2).
+    pub paused_for: Option<Duration>,
 }
 
 /// The state of a pool, as returned by reads.
@@ -146,6 +187,42 @@ pub struct PoolView {
     /// The key with its first waiters, and without its holders.
     pub key: KeyView,
     pub freeze: Option<ActiveFreeze>,
+    pub availability: Availability,
+    /// The number of members that a request would be granted now.
+    pub available: usize,
+}
+
+/// Tells if a request would be granted now: one for a single permit if the key has a pool, and otherwise an exclusive one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Availability {
+    #[default]
+    Free,
+    Held,
+    /// Other tickets are ahead.
+    Waiters,
+    LockDelay,
+    Frozen,
+    /// All members of the pool are out, or its first waiter needs more than are in service.
+    TooFewMembers,
+    /// The key is being moved to another partition. Only the caller can know that.
+    Moving,
+    /// Nothing is granted for some time after a power loss (S2).
+    Paused,
+}
+
+/// The result of [`Shard::promote_and_report`](crate::Shard::promote_and_report).
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Promoted {
+    pub promotion: Arc<Promotion>,
+    /// True if the ticket holds the lock now.
+    pub is_held: bool,
+    /// The first of the waiters that have joined the queue before it, without manual holds.
+    pub overtaken: Vec<WaiterView>,
+    pub overtaken_total: usize,
+    /// The number of overtaken tickets that were removed.
+    pub skipped_total: usize,
 }
 
 /// The state of a member of a pool.
@@ -166,12 +243,17 @@ pub struct KeyDetails {
     pub pool: Option<Arc<Pool>>,
     /// The promotions of the holders and waiters in the view.
     pub promotions: Vec<Arc<Promotion>>,
+    /// The names of the members that the holders in the view have, in the order of their tokens.
+    pub members: Vec<(Token, Vec<Arc<str>>)>,
+    pub availability: Availability,
+    pub jobs: JobRecord,
 }
 
 impl EffectDetails {
-    pub(crate) fn done() -> Self {
+    pub(crate) fn of_cause(cause: &Arc<Cause>) -> Self {
         Self {
-            is_done: true,
+            cause: Some(Arc::clone(cause)),
+            is_done: matches!(**cause, Cause::Done(_)),
             ..Self::default()
         }
     }
@@ -283,6 +365,33 @@ pub enum Obstacle {
     },
     /// The owners that would wait for each other, beginning with that of the refused request (I3).
     Deadlock(Arc<[DeadlockStep]>),
+}
+
+impl Obstacle {
+    /// Returns who has removed a request for this cause. The released events have no room for more.
+    pub(crate) fn of_cause(cause: &Cause) -> Option<Self> {
+        match cause {
+            Cause::Replaced(winner) => Some(Self::Operator {
+                by: Arc::clone(&winner.owner),
+                message: winner.describe(),
+            }),
+            Cause::Cancelled(notice) => Some(Self::Operator {
+                by: Arc::clone(&notice.by),
+                message: Arc::clone(&notice.reason),
+            }),
+            Cause::Done(_) | Cause::Frozen(_) => None,
+        }
+    }
+
+    /// Returns the cause of a ticket that this party has removed, if it is an operator.
+    pub(crate) fn to_cause(&self, reason: RefusedReason) -> Option<Cause> {
+        match self {
+            Self::Operator { by, message } if reason == RefusedReason::Revoked => {
+                Some(Cause::Cancelled(Notice::new(Arc::clone(by), Arc::clone(message))))
+            }
+            _ => None,
+        }
+    }
 }
 
 /// The state of a holder, as returned by reads.

@@ -253,6 +253,60 @@ impl Assignment {
         self.run_transfers.extend(added);
     }
 
+    /// Prepares a partition whose journal is restored from a backup with an `earlier` assignment. It has to copy the runs, freezes and pools
+    /// of the prefixes that it has received since then (P4, P5). Returns these transfers.
+    pub fn catch_up(&mut self, partition: &str, earlier: &Self) -> Vec<RunTransfer> {
+        let unfinished = earlier.run_transfers.iter().filter(|transfer| transfer.to == partition);
+        self.run_transfers.extend(unfinished.cloned());
+        let prefixes = BTreeSet::from_iter(self.prefixes.keys().chain(earlier.prefixes.keys()).cloned());
+        let mut owners = BTreeMap::new();
+        let mut received = Vec::new();
+        for prefix in prefixes {
+            let (Some((_, owner)), Some((_, before))) = (self.find(&prefix), earlier.find(&prefix)) else {
+                continue;
+            };
+            let mut owner = owner.clone();
+            if owner.partition == partition && before.partition != partition {
+                received.push(RunTransfer {
+                    to: partition.into(),
+                    from: before.partition.clone(),
+                    prefix: prefix.clone(),
+                });
+            }
+            if self.has_definitions
+                && owner.keeper() == partition
+                && owner.partition == partition
+                && before.keeper() != partition
+            {
+                owner.definitions_at = Some(before.keeper().into());
+            }
+            owners.insert(prefix, owner);
+        }
+        // Order: shorter prefixes come first, because a longer one is only listed if it differs from them.
+        for (prefix, owner) in owners {
+            // An unchanged prefix inside of one that is being moved must not become a move of its own.
+            if self.find(&prefix).is_some_and(|(_, present)| *present != owner) {
+                self.set_owner(&prefix, owner);
+            }
+        }
+        self.run_transfers.extend(received.iter().cloned());
+        received
+    }
+
+    /// Lets the owner of a key copy its runs from the partition `from`, unless that is its owner (P4).
+    pub fn fetch_runs(&mut self, key: &str, from: &str) {
+        if let Some((prefix, owner)) = self.find(key)
+            && owner.partition != from
+        {
+            let transfer = RunTransfer {
+                to: owner.partition.clone(),
+                from: from.into(),
+                prefix: prefix.into(),
+            };
+            self.run_transfers.insert(transfer);
+        }
+    }
+
     /// Completes the move of a prefix (P2). `last_token` is the greatest number that its owner has assigned.
     pub fn hand_over(&mut self, prefix: &str, last_token: u64) {
         if let Some(owner) = self.prefixes.get(prefix).cloned()

@@ -10,8 +10,9 @@ use core::time::Duration;
 
 use smallvec::SmallVec;
 
-use crate::control::{Freeze, MemberRelease, Pool, Promotion};
-use crate::job::{Job, Run};
+use crate::cause::Cause;
+use crate::control::{Freeze, FurtherMembers, MemberRelease, Pool, Promotion};
+use crate::job::{Job, Run, Skip};
 use crate::types::{LockSpec, LostReason, Mode, Outcome, RefusedReason, RequestId, TicketId, Token};
 
 /// A change to the records of a shard.
@@ -81,7 +82,7 @@ impl TicketRecord {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Extra {
-    /// Belongs to a [`Change::PutTicket`].
+    /// Belongs to a [`Change::PutTicket`], or with only a `cause` to a [`Change::DeleteTicket`] or a [`Change::PutEnd`].
     Ticket(TicketExtras),
     /// Inserts the record. Its `number` is new.
     PutRun(Arc<Run>),
@@ -93,6 +94,10 @@ pub enum Extra {
     PutRelease(u64, MemberRelease),
     /// Deletes the record with this number.
     Delete(u64),
+    /// Inserts the record. Its `number` is new.
+    PutSkip(Arc<Skip>),
+    /// Inserts the record with this number, which is new.
+    PutMembers(u64, Arc<FurtherMembers>),
 }
 
 impl Extra {
@@ -101,7 +106,11 @@ impl Extra {
     pub fn inserted_number(&self) -> Option<u64> {
         match self {
             Self::PutRun(run) => Some(run.number),
-            Self::PutFreeze(number, _) | Self::PutPool(number, _) | Self::PutRelease(number, _) => Some(*number),
+            Self::PutSkip(skip) => Some(skip.number),
+            Self::PutFreeze(number, _)
+            | Self::PutPool(number, _)
+            | Self::PutRelease(number, _)
+            | Self::PutMembers(number, _) => Some(*number),
             Self::Ticket(_) | Self::Delete(_) => None,
         }
     }
@@ -124,6 +133,8 @@ pub struct ShardExtras {
     pub spent_by_tickets: Vec<(TicketId, Duration)>,
     /// The same for the lock delays of these keys and tokens.
     pub spent_by_delays: Vec<(Arc<str>, Token, Duration)>,
+    /// The causes of the [`EndRecord`]s with these numbers.
+    pub causes_of_ends: Vec<(u64, Arc<Cause>)>,
 }
 
 /// The facts about a ticket for which the released [`TicketRecord`] has no field. They are written, replaced and deleted with that record.
@@ -136,6 +147,10 @@ pub struct TicketExtras {
     /// For a grant that is not acknowledged: the highest ticket that may receive its `previous_outcome` if it is withdrawn (G5). `None`
     /// stands for the number before its token.
     pub outcome_last_ticket: Option<u64>,
+    /// The outcome of a job whose own claim has ended while a re-entry keeps the hold (R1).
+    pub job_outcome: Option<Outcome>,
+    /// Why a wait has ended.
+    pub cause: Option<Arc<Cause>>,
 }
 
 /// The request of an operator to release a lock within some time (T9).

@@ -79,6 +79,7 @@ impl Shard {
             if let Some(slot) = hold.permit_slot {
                 slots.push(slot);
             }
+            slots.extend(self.further_slots(hold.token));
             assert!(hold.token > last, "the holders are not sorted by token");
             last = hold.token;
             assert_eq!(self.tickets_by_number.get(&hold.token.0), Some(&index));
@@ -96,6 +97,7 @@ impl Shard {
         );
         for delay in &key.lock_delays {
             occupied.add(delay.record.mode);
+            slots.extend(self.further_slots(delay.record.token));
         }
         assert_eq!(occupied, key.occupied);
         slots.extend(key.lock_delays.iter().filter_map(|delay| delay.record.permit_slot));
@@ -151,7 +153,7 @@ impl Shard {
             return;
         };
         let is_frozen = head.promotion.is_none() && self.freezes.contains(&key.name);
-        if is_frozen || key.occupied.exclusive > 0 {
+        if is_frozen || self.pause_end.is_some() || key.occupied.exclusive > 0 {
             return;
         }
         if head.is_connected() {

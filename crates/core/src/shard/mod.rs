@@ -13,10 +13,10 @@
 //! - **Q3** Creating a ticket and connecting its stream are one step. A client that disconnects at any time leaves no ticket
 //!   behind.
 //! - **Q4** A key exists only while it has a holder, a waiter or a lock delay.
-//! - **Q5** `TryLock` is refused whenever `Lock` would have to wait. The refusal contains the reason and has no side effects.
+//! - **Q5** `TryLock` is refused whenever `Lock` would have to wait. The refusal contains the reason, and changes no lock.
 //! - **Q6** Of the requests for a key that set `newest`, only the latest one waits.
 //! - **Q7** An operator can promote a waiting ticket. It moves to the front of its queue, and no freeze applies to it. The other waiters
-//!   are told. The promotion ends if the ticket moves to the tail (Q2).
+//!   are told. The promotion ends if the ticket moves to the tail (Q2). The operator can remove the overtaken tickets in the same step.
 //!
 //! Grants
 //! - **G1** No event, reply or read reveals a change before it is committed.
@@ -56,20 +56,31 @@
 //!   contain keys of several shards ([`deadlock`](crate::deadlock)).
 //!
 //! Jobs
-//! - **R1** The hold of a job is recorded as a run, in the step that ends it. The runs have a budget of their own.
+//! - **R1** The hold of a job is recorded as a run, in the step that ends it. A re-entry cannot undo its failure. The runs have a
+//!   budget of their own, and beyond it, the identity that has the most loses its oldest.
 //! - **R2** A request with `once` is never granted after a remembered run of its key with the same id has succeeded.
 //! - **R3** A request with `sequence` is refused if one with a higher number waits, holds the key, or has succeeded.
+//! - **R4** A job that is refused by R2, R3 or Q6 is recorded as a skip, with its cause. Skips push out no runs.
+//! - **R5** An operator can remove the id of a success, or lower its number. R2 and R3 then use the corrected run, also after a move.
 //!
 //! Freezes
 //! - **F1** While a freeze contains a key, only promoted tickets are granted. Holders may renew and re-enter, and waiters keep their places.
 //! - **F2** A freeze ends at a fixed time. A recovery finds that time by the wall clock, but never leaves more than the whole duration.
 //!
 //! Pools
-//! - **M1** On a key with a pool, each holder of permits has a member of its own. A request is granted if a member is free, and all permits
-//!   in use then fit into the pool, without the free members that are out. A stated capacity only limits the slots that the request accepts.
+//! - **M1** On a key with a pool, each holder has a member of its own for each permit. A request is granted if all permits in use then fit
+//!   into the pool, without the free members that are out. Removed members that are still in use only count in a numbered pool. A stated
+//!   capacity only limits the slot that the request accepts. If necessary, a free named member moves to a vacant slot below it.
 //! - **M2** A change of a pool ends no hold, and grants at once what has become available. A member never has two holders, even if it is
-//!   removed and added again.
+//!   removed and added again. A member that is out stays out then.
 //! - **M3** The member that has been free for the longest time is chosen, also after a recovery.
+//!
+//! Stores that sync in the background
+//! - **S1** A step may only be released before its sync if all its effects end within a bound, and no hold ends in it except by an unlock
+//!   with its request id. A power loss may remove such steps, but only together with all later ones.
+//! - **S2** After such a loss, nothing is granted for the bound.
+//! - **S3** Until its client renews or resumes it, a recovered hold whose release may be lost is in doubt, and nothing else confirms it. A
+//!   client that resumes a hold whose grant was lost is told that it has none.
 //!
 //! # Files
 //!
@@ -81,27 +92,32 @@
 //! | `state/timer_heap.rs` | the order of the timers | |
 //! | `state/freeze_index.rs` | the search for the freezes of a key | F1 |
 //! | `state/pool_state.rs` | the free members of a pool | M3 |
-//! | `state/run_memory.rs` | the latest runs of each key | R1 |
+//! | `state/run_memory.rs`, `fair_budget.rs` | the remembered runs of each key, and which ones exceed the limits | R1 |
+//! | `state/skip_memory.rs` | the latest skips of each key | R4 |
 //! | `rules/lock.rs` | new requests and retries | Q1, Q5, I1, I2 |
 //! | `rules/grant.rs` | grants to waiters, and withdrawn grants | Q1, Q2, G2, G3, G5 |
 //! | `rules/release.rs` | the events of committed steps | G1 |
 //! | `rules/lease.rs` | the start and the extension of leases | T1, T2, T6 |
 //! | `rules/hold_end.rs` | when a hold ends, and why | T1 to T3, T8, G3 |
 //! | `rules/timers.rs` | expired leases and other deadlines | T1 to T3 |
-//! | `rules/end.rs` | the end of a hold or a wait | Q2, Q4, Q6, G4, G5, T7 |
+//! | `rules/end.rs` | the end of a hold or a wait | Q2, Q4, G4, G5, T7 |
 //! | `rules/disconnect.rs` | the end of a stream | T3 |
 //! | `rules/lock_delay.rs` | ended holds that keep a key locked | T5 |
 //! | `rules/ended_requests.rs` | the memory of ended requests | I1 |
-//! | `rules/jobs.rs` | runs, and the requests that depend on them | R1 to R3 |
+//! | `rules/runs.rs` | the record of runs | R1 |
+//! | `rules/jobs.rs` | the requests that are skipped | Q6, R2 to R4 |
 //! | `rules/recover.rs` | the creation of a shard from its records | T4 |
 //! | `rules/extras.rs` | the deadlines of operators, and what else is stored beside the records | T4, T9 |
+//! | `rules/unsynced.rs` | the steps that need no sync, and the pause after a power loss | S1 to S3 |
 //! | `operators/manual.rs` | locks that are taken by hand | T8 |
 //! | `operators/freezes.rs` | freezes | F1, F2 |
-//! | `operators/pools.rs` | pools and permit slots | G6, M1 to M3 |
+//! | `operators/pools.rs` | the definitions of pools | M2 |
+//! | `operators/members.rs` | permit slots, and the members of holders | G6, M1, M3 |
+//! | `operators/corrections.rs` | corrected runs, and those of other partitions | R5 |
 //! | `operators/promotions.rs` | promotions | Q7 |
 //! | `reads/view.rs` | the state of keys and tokens | |
 //! | `reads/survey.rs` | the longest holds and waits | |
-//! | `reads/details.rs` | what events and views say about freezes, pools and promotions | |
+//! | `reads/details.rs` | what events and views say about jobs, freezes, pools and promotions | |
 //! | `scan.rs` | the public module [`scan`], which reads many keys without copying them | |
 //! | `invariants.rs` | checks for tests | |
 //!
@@ -114,6 +130,7 @@
 //! Invariant: after each step, one of the following is true for every key with waiters, so no ticket that could be granted is
 //! forgotten:
 //! - The ticket at the head is incompatible with the holders or lock delays, its pool has no member for it, or the key is frozen.
+//! - The shard pauses after a power loss (S2).
 //! - The client at the head is disconnected, and a timer will fire when the queue has to skip it.
 //! - The key is in `grant_backlog`, because it has more grants to make than a single step may contain.
 
@@ -135,6 +152,7 @@ use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use core::time::Duration;
 
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
@@ -148,8 +166,9 @@ use crate::record::{ActivePeriod, Change, HoldRecord};
 use crate::types::{EventOptions, LockSpec, StreamId, TicketId, Time, Token};
 use state::freeze_index::Freezes;
 use state::hash_index::HashIndex;
-use state::pool_state::PoolState;
+use state::pool_state::{PoolState, StoredMembers};
 use state::run_memory::RunMemory;
+use state::skip_memory::SkipMemory;
 use state::ticket_list::{ALL_HOLDS, TicketList};
 use state::timer_heap::TimerHeap;
 use state::{Hold, Key, KeyIndex, RememberedEnd, Spares, Ticket, TicketIndex, UNSORTED_KEYS};
@@ -204,8 +223,11 @@ pub struct Shard {
     manual_tickets: BTreeSet<TicketIndex>,
     revokes: BTreeMap<Token, PendingRevoke>,
     runs: RunMemory,
+    skips: SkipMemory,
     freezes: Freezes,
     pools: HashMap<Arc<str>, PoolState, FixedState>,
+    /// The further members of the holds and lock delays that have several permits of a pool.
+    further_members: BTreeMap<Token, StoredMembers>,
     /// The number of tickets that are jobs.
     job_tickets: usize,
     /// The time of the wall clock, for the records of runs.
@@ -214,6 +236,12 @@ pub struct Shard {
     now: Time,
     /// The time of the last stall. Deadlines up to this time are not extended again (T1).
     stall_handled_until: Time,
+    /// The longest lease that needs no sync, or `None` if the store syncs each step (S1).
+    unsynced_lease_max: Option<Duration>,
+    /// The same for the steps that the store may have lost, or `None` if it has lost none (S3).
+    lost_lease_max: Option<Duration>,
+    /// Nothing is granted while this is set (S2).
+    pause_end: Option<Time>,
 }
 
 /// The size of a shard, for metrics.
@@ -267,8 +295,10 @@ impl Shard {
         assert!(now >= self.now, "`now` is earlier than in the previous step");
         let earlier_effects = steps.effects.len();
         let earlier_lease_starts = steps.lease_starts.len();
+        let earlier_changes = steps.changes.len();
         steps.now = now;
         steps.grant_count = 0;
+        steps.needs_sync = false;
         if self.next_deadline().is_some_and(|deadline| deadline <= now) {
             self.handle_due_timers(steps);
             // The command has a separate limit: it must not fail because many leases have expired in the same step.
@@ -277,6 +307,7 @@ impl Shard {
         self.now = now;
         let reply = run(self, steps);
         self.write_records(steps);
+        self.sync_lasting_changes(earlier_changes, steps);
         steps.lengths.push_back(StepLength {
             effects: steps.effects.len() - earlier_effects,
             lease_starts: steps.lease_starts.len() - earlier_lease_starts,
@@ -288,7 +319,10 @@ impl Shard {
         let WithOptions { request, options } = command;
         match request {
             Command::Lock(request) => Reply::Lock(self.lock(&request.with(options), step)),
-            Command::TryLock(request) => Reply::TryLock(self.try_lock(&request.with(options), step)),
+            Command::TryLock(request) => {
+                let tried = self.try_lock(&request.with(options), step);
+                Reply::TryLock(tried.map(|tried| tried.reply))
+            }
             Command::Unlock(unlock) => Reply::Unlock(self.unlock(unlock.with(options), step)),
             Command::Renew(renew) => Reply::Renew(self.renew(&renew, step)),
             Command::Heartbeat(holds) => Reply::Heartbeat(self.heartbeat(&holds, step)),
@@ -342,7 +376,7 @@ impl Shard {
             (Some(one), Some(other)) => Some(one.min(other)),
             (one, other) => one.or(other),
         };
-        earlier(earlier(timer, memory), self.freezes.next_end)
+        earlier(earlier(timer, memory), earlier(self.freezes.next_end, self.pause_end))
     }
 
     /// Returns true if the request waits or holds the lock. Repeating it then attaches to this ticket and creates no new one.
@@ -388,6 +422,7 @@ impl Shard {
                 self.write_extras(index, step);
             }
             step.changes.push(Change::PutTicket(record));
+            self.sync_if_lasting(index, step);
         }
     }
 

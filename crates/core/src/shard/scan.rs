@@ -4,15 +4,49 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::ops::Range;
 
+use crate::options::EnclosingLocks;
 use crate::shard::Shard;
-use crate::shard::state::Key;
-use crate::types::{LockSpec, Time};
+use crate::shard::state::{Key, Ticket};
+use crate::types::{LockSpec, TicketId, Time};
 
 /// A key that is in use. Each method only reads what it returns.
 #[derive(Clone, Copy)]
 pub struct KeyRef<'a> {
     shard: &'a Shard,
     key: &'a Key,
+}
+
+/// A holder or a waiter of a key.
+#[derive(Clone, Copy)]
+pub struct TicketRef<'a>(&'a Ticket);
+
+impl<'a> TicketRef<'a> {
+    #[must_use]
+    pub fn id(&self) -> TicketId {
+        self.0.id
+    }
+
+    #[must_use]
+    pub fn spec(&self) -> &'a Arc<LockSpec> {
+        &self.0.spec
+    }
+
+    /// Returns the time at which it has joined the queue.
+    #[must_use]
+    pub fn requested_at(&self) -> Time {
+        self.0.wait.since
+    }
+
+    #[must_use]
+    pub fn is_promoted(&self) -> bool {
+        self.0.promotion.is_some()
+    }
+
+    /// Returns the locks within which it was requested, if its client has stated them since the last recovery.
+    #[must_use]
+    pub fn enclosing(&self) -> Option<&'a Arc<EnclosingLocks>> {
+        self.0.claims.first()?.options.enclosing.as_ref()
+    }
 }
 
 impl<'a> KeyRef<'a> {
@@ -34,6 +68,13 @@ impl<'a> KeyRef<'a> {
         self.key.queue.len()
     }
 
+    /// Returns the number of the waiters to which a freeze applies.
+    #[must_use]
+    pub fn unpromoted_waiters(&self) -> u64 {
+        let promoted = self.waiting_tickets().take_while(TicketRef::is_promoted);
+        self.waiters_total() - promoted.count() as u64
+    }
+
     /// Returns the holders with the times of their grants, the oldest first.
     #[inline]
     pub fn holders(&self) -> impl Iterator<Item = (&'a LockSpec, Time)> + use<'a> {
@@ -46,6 +87,18 @@ impl<'a> KeyRef<'a> {
     pub fn waiters(&self) -> impl Iterator<Item = (&'a LockSpec, Time)> + use<'a> {
         let waiters = self.key.queue.iter(&self.shard.tickets);
         waiters.map(|(_, ticket)| (&*ticket.spec, ticket.wait.since))
+    }
+
+    /// Returns the tickets of the holders, the oldest first.
+    pub fn holding_tickets(&self) -> impl Iterator<Item = TicketRef<'a>> + use<'a> {
+        let holders = self.key.holders.iter(&self.shard.tickets);
+        holders.map(|(_, ticket)| TicketRef(ticket))
+    }
+
+    /// Returns the tickets of the waiters, in the order of the queue.
+    pub fn waiting_tickets(&self) -> impl Iterator<Item = TicketRef<'a>> + use<'a> {
+        let waiters = self.key.queue.iter(&self.shard.tickets);
+        waiters.map(|(_, ticket)| TicketRef(ticket))
     }
 }
 
@@ -66,6 +119,22 @@ impl Shard {
     pub fn scan_in_order(&self, prefix: &str, after: Option<&str>, limit: usize) -> Vec<KeyRef<'_>> {
         let keys = self.page_of_keys(prefix, after, limit).into_iter();
         keys.map(|key| KeyRef { shard: self, key }).collect()
+    }
+
+    /// Returns a key if it is in use.
+    #[must_use]
+    pub fn scan_key(&self, name: &str) -> Option<KeyRef<'_>> {
+        let key = &self.keys[self.find_key(name)?];
+        Some(KeyRef { shard: self, key })
+    }
+
+    /// Returns the next `count` keys for which somebody waits. Begin with the cursor 0, and continue with the returned one until it is `None`.
+    #[must_use]
+    pub fn scan_contended_from(&self, cursor: usize, count: usize) -> (Vec<KeyRef<'_>>, Option<usize>) {
+        let mut indexes = self.contended_keys.range(cursor..);
+        let keys = indexes.by_ref().take(count).map(|&index| &self.keys[index]);
+        let found = keys.map(|key| KeyRef { shard: self, key }).collect();
+        (found, indexes.next().copied())
     }
 
     /// Returns the keys for which somebody waits.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use proptest::prelude::*;
 use ticketlock_core::control::{ActiveFreeze, Freeze, Notice, PoolChange, Scope};
+use ticketlock_core::job::Forget;
 use ticketlock_core::types::TicketId;
 
 use crate::harness::{SentEvent, ShardHarness};
@@ -15,7 +16,12 @@ pub enum Control {
     Thaw(Scope),
     Pool(Arc<str>, PoolChange),
     /// Promotes the waiter at this position.
-    Promote(Arc<str>, usize),
+    Promote {
+        key: Arc<str>,
+        position: usize,
+        skips_overtaken: bool,
+    },
+    Forget(Arc<str>, Forget),
 }
 
 pub fn notice() -> Notice {
@@ -42,11 +48,19 @@ impl Control {
                         .err()
                         .map(|it| format!("{it:?}"));
                 }
-                Self::Promote(key, position) => {
+                Self::Promote {
+                    key,
+                    position,
+                    skips_overtaken,
+                } => {
                     let waiters = shard.get(key, usize::MAX, None, now).waiters;
                     let ticket = waiters.get(*position).map_or(TicketId(0), |it| it.ticket);
-                    let promotion = shard.promote(key, ticket, notice(), now, step);
+                    let promotion = shard.promote_and_report(key, ticket, notice(), *skips_overtaken, now, step);
                     return promotion.is_none().then(|| "NoTicket".to_owned());
+                }
+                Self::Forget(key, what) => {
+                    let corrected = shard.forget(key, what, notice(), now, step);
+                    return corrected.is_none().then(|| "NoSuccess".to_owned());
                 }
             }
             shard.set_freezes(&freezes, now, step);
@@ -69,20 +83,33 @@ impl Control {
 pub fn any_control() -> impl Strategy<Value = Control> {
     let key = || prop_oneof![3 => Just("a"), 1 => Just("b")].prop_map(Arc::<str>::from);
     let scope = || (0..4_usize).prop_map(|it| Scope::new(["", "a", "a", "b"][it], it == 2));
+    prop_oneof![
+        1 => (scope(), 1..4_000_u64).prop_map(|(scope, millis)| Control::Freeze(scope, Duration::from_millis(millis))),
+        1 => scope().prop_map(Control::Thaw),
+        3 => (key(), any_pool_change()).prop_map(|(key, change)| Control::Pool(key, change)),
+        2 => (key(), 0..4_usize, any::<bool>())
+            .prop_map(|(key, position, skips_overtaken)| Control::Promote { key, position, skips_overtaken }),
+        1 => (key(), any_correction()).prop_map(|(key, what)| Control::Forget(key, what)),
+    ]
+}
+
+pub fn any_pool_change() -> impl Strategy<Value = PoolChange> {
     let names = ["p", "q", "r", "s", "0", "1"].map(Arc::<str>::from).to_vec();
     let name = || proptest::sample::select(names.clone());
     let members = proptest::sample::subsequence(names[..4].to_vec(), 1..=4).prop_shuffle();
-    let change = prop_oneof![
+    prop_oneof![
         4 => members.prop_map(|it| PoolChange::Members(it, notice())),
         2 => (1..6_u32).prop_map(|it| PoolChange::Capacity(it, notice())),
         2 => name().prop_map(|it| PoolChange::TakeOut(it, notice())),
         2 => name().prop_map(PoolChange::PutBack),
         1 => Just(PoolChange::Remove),
-    ];
+    ]
+}
+
+/// Returns corrections for the ids and numbers of the random jobs.
+pub fn any_correction() -> impl Strategy<Value = Forget> {
     prop_oneof![
-        1 => (scope(), 1..4_000_u64).prop_map(|(scope, millis)| Control::Freeze(scope, Duration::from_millis(millis))),
-        1 => scope().prop_map(Control::Thaw),
-        3 => (key(), change).prop_map(|(key, change)| Control::Pool(key, change)),
-        2 => (key(), 0..4_usize).prop_map(|(key, position)| Control::Promote(key, position)),
+        prop_oneof![Just("monday"), Just("tuesday")].prop_map(|id| Forget::Once(id.into())),
+        (0..4_u64).prop_map(Forget::Above),
     ]
 }

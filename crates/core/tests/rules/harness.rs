@@ -1,16 +1,18 @@
 //! A shard together with the records that a store would keep for it. All tests of the rules use it.
 //!
 //! After each step, it applies the changes to the records, checks the invariants of the shard, and checks properties that depend
-//! on earlier steps: tokens increase, a ticket is never granted after its end, and the records match the tickets.
+//! on earlier steps: tokens increase, a ticket is never granted after its end, and the records match the tickets. A wait
+//! that ends must have the same cause on its stream, in the published event and in the store.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use ticketlock_core::cause::Cause;
 use ticketlock_core::command::{Command, ForceReply, LockRequest, Reply};
 use ticketlock_core::job::{Run, RunLimits};
 use ticketlock_core::options::WithOptions;
-use ticketlock_core::output::{Effect, EffectDetails, Event};
+use ticketlock_core::output::{Availability, Effect, EffectDetails, Event, KeyEventKind};
 use ticketlock_core::record::{ActivePeriod, Change, Extra, Records, Revoke, ShardExtras, TicketExtras};
 use ticketlock_core::shard::ManualChange;
 use ticketlock_core::types::{LockSpec, RequestId, Stream, StreamId, StreamKind, TicketId, Time, Token};
@@ -22,6 +24,9 @@ const START: Time = Time(1 << 50);
 /// An event and the stream that receives it.
 pub type SentEvent = (u64, Event);
 
+/// The tickets that a step has deleted, with the causes that were stored for them.
+type DeletedTickets = BTreeMap<TicketId, Option<Arc<Cause>>>;
+
 /// A shard, its records, and what its clients have received so far.
 pub struct ShardHarness {
     pub shard: Shard,
@@ -30,6 +35,8 @@ pub struct ShardHarness {
     extras: BTreeMap<TicketId, TicketExtras>,
     /// The extras with a record of their own, by its number.
     pub extra_records: BTreeMap<u64, Extra>,
+    /// The causes of the remembered ends, by the numbers of their records.
+    causes_of_ends: BTreeMap<u64, Arc<Cause>>,
     run_limits: RunLimits,
     /// The active time at which the times of each ticket and lock delay have started, by their number.
     starts: BTreeMap<u64, Duration>,
@@ -39,12 +46,16 @@ pub struct ShardHarness {
     pub done_streams: BTreeSet<u64>,
     /// The details of each event that was sent, in their order.
     pub details: VecDeque<Option<EffectDetails>>,
+    /// The details of the published events that had some, in their order.
+    pub published: Vec<EffectDetails>,
     /// The time since 1970 at the start of the test.
     pub wall_clock: Duration,
     /// The open streams, with the keys and tickets that they follow.
     pub streams: BTreeMap<u64, (Arc<str>, TicketId)>,
     /// All grants that were sent so far, in the order of their tokens for each key.
     pub grants: Vec<Grant>,
+    /// True if the latest step had to be synced.
+    pub needed_sync: bool,
     config: Config,
     ended_tickets: BTreeSet<TicketId>,
     next_stream: u64,
@@ -67,15 +78,18 @@ impl ShardHarness {
             records: Records::default(),
             extras: BTreeMap::new(),
             extra_records: BTreeMap::new(),
+            causes_of_ends: BTreeMap::new(),
             run_limits: RunLimits::default(),
             starts: BTreeMap::new(),
             delay_starts: BTreeMap::new(),
             downtime: Duration::ZERO,
             done_streams: BTreeSet::new(),
             details: VecDeque::new(),
+            published: Vec::new(),
             wall_clock: Duration::from_secs(1 << 30),
             streams: BTreeMap::new(),
             grants: Vec::new(),
+            needed_sync: false,
             config,
             ended_tickets: BTreeSet::new(),
             next_stream: 0,
@@ -83,7 +97,14 @@ impl ShardHarness {
     }
 
     pub fn set_run_limits(&mut self, keys_max: usize, runs_per_key_max: usize) {
-        (self.run_limits.keys_max, self.run_limits.runs_per_key_max) = (keys_max, runs_per_key_max);
+        self.change_run_limits(|limits| {
+            limits.keys_max = keys_max;
+            limits.runs_per_key_max = runs_per_key_max;
+        });
+    }
+
+    pub fn change_run_limits(&mut self, change: impl FnOnce(&mut RunLimits)) {
+        change(&mut self.run_limits);
         self.shard.set_run_limits(self.run_limits);
     }
 
@@ -94,12 +115,23 @@ impl ShardHarness {
     /// Lets `change` add a step, and commits and releases it.
     pub fn change<T>(&mut self, change: impl FnOnce(&mut Shard, Time, &mut Step) -> T) -> (T, Vec<SentEvent>) {
         let mut step = Step::default();
+        self.tell_wall_clock();
         let result = change(&mut self.shard, self.now, &mut step);
         (result, self.commit_and_release(step))
     }
 
     pub fn unix_time(&self) -> Duration {
         self.wall_clock + self.now.since(START)
+    }
+
+    fn tell_wall_clock(&mut self) {
+        self.shard.set_unix_seconds(self.unix_time().as_secs());
+    }
+
+    /// Returns what the shard says about a request for this key.
+    pub fn availability(&self, key: &str) -> Availability {
+        let view = self.shard.get(key, 0, None, self.now);
+        self.shard.details_of_view(&view).availability
     }
 
     pub fn runs(&self) -> Vec<Arc<Run>> {
@@ -134,6 +166,7 @@ impl ShardHarness {
             _ => (Arc::from(""), Arc::from(""), None),
         };
         let mut step = Step::default();
+        self.tell_wall_clock();
         let reply = self.shard.apply_with_options(command, self.now, &mut step);
         if let (Reply::Lock(Ok(Some(ticket))), Some(stream)) = (&reply, stream) {
             self.streams.insert(stream.id.0, (key.clone(), *ticket));
@@ -181,6 +214,7 @@ impl ShardHarness {
 
     /// Handles the timers that are due now.
     pub fn expire_due(&mut self) -> Vec<SentEvent> {
+        self.tell_wall_clock();
         let step = self.shard.expire_due(self.now);
         self.commit_and_release(step)
     }
@@ -195,6 +229,7 @@ impl ShardHarness {
         let (mut extras, active) = (ShardExtras::default(), self.active_time());
         extras.tickets.extend(self.extras.clone());
         extras.records.extend(self.extra_records.values().cloned());
+        extras.causes_of_ends.extend(self.causes_of_ends.clone());
         for record in self.records.tickets.iter().filter(|it| it.has_running_time()) {
             let spent = active - self.starts[&record.ticket.0];
             extras.spent_by_tickets.push((record.ticket, spent));
@@ -236,11 +271,17 @@ impl ShardHarness {
             tickets.is_empty() && ends.is_empty() && outcomes.is_empty() && delays.is_empty(),
             "the store still has a record"
         );
+        let has_members = |record: &Extra| matches!(record, Extra::PutMembers(..));
+        assert!(
+            !self.extra_records.values().any(has_members),
+            "further members are left"
+        );
     }
 
     /// Stores the changes of a step, and returns the tickets that it has deleted.
-    fn commit(&mut self, step: &mut Step) -> BTreeSet<TicketId> {
-        let mut deleted = BTreeSet::new();
+    fn commit(&mut self, step: &mut Step) -> DeletedTickets {
+        self.needed_sync = step.needs_sync();
+        let mut deleted = DeletedTickets::new();
         assert!(step.changes.len() < 4_000, "the step has too many changes");
         let (changes, extras) = step.take_changes(step.changes.len());
         let mut of_tickets = BTreeMap::new();
@@ -258,7 +299,8 @@ impl ShardHarness {
         for (index, change) in changes.into_iter().enumerate() {
             match &change {
                 Change::DeleteTicket(ticket, _) => {
-                    deleted.insert(*ticket);
+                    let cause = of_tickets.remove(&index).and_then(|extras| extras.cause);
+                    deleted.insert(*ticket, cause);
                     self.extras.remove(ticket);
                 }
                 Change::PutTicket(record) => {
@@ -269,11 +311,18 @@ impl ShardHarness {
                         self.starts.insert(record.ticket.0, self.active_time());
                     }
                 }
+                Change::PutEnd(end) => {
+                    if let Some(cause) = of_tickets.remove(&index).and_then(|extras| extras.cause) {
+                        self.causes_of_ends.insert(end.number, cause);
+                    }
+                }
+                Change::DeleteEnd(number) => _ = self.causes_of_ends.remove(number),
                 Change::PutDelay(delay) => _ = self.delay_starts.insert(delay.token, self.active_time()),
                 _ => {}
             }
             self.store_change(change);
         }
+        assert!(of_tickets.is_empty(), "extras belong to a change that cannot have any");
         deleted
     }
 
@@ -284,8 +333,11 @@ impl ShardHarness {
             if let (Effect::Push { stream, .. }, Some(EffectDetails { is_done: true, .. })) = (&effect, details) {
                 self.done_streams.insert(stream.0);
             }
+            check_cause(&effect, details, &deleted);
             if matches!(effect, Effect::Push { .. }) {
                 self.details.push_back(details.cloned());
+            } else {
+                self.published.extend(details.cloned());
             }
             effects.push(effect);
         };
@@ -315,7 +367,7 @@ impl ShardHarness {
                             self.record_grant(&key, &owner, granted.token);
                         }
                         // The ticket was granted and has ended in the same step.
-                        None => assert!(deleted.contains(&ticket), "the granted ticket has no record"),
+                        None => assert!(deleted.contains_key(&ticket), "the granted ticket has no record"),
                     }
                 }
                 Event::Lost { .. } | Event::Refused { .. } | Event::Unlocked
@@ -342,22 +394,30 @@ impl ShardHarness {
         sent
     }
 
-    /// Checks that the runs, freezes and pools are those of the records, and that no release outlives its member.
+    /// Checks that the runs, skips, freezes and pools are those of the records, and that no other record outlives its member or hold.
     fn check_extra_records(&self) {
         let is_current = |record: &Extra| match record {
             Extra::PutRun(run) => self.shard.runs_of(&run.spec.key).contains(run),
             Extra::PutFreeze(_, freeze) => self.shard.freezes().any(|it| it.freeze == *freeze),
             Extra::PutPool(_, pool) => self.shard.pool(&pool.key) == Some(pool),
             Extra::PutRelease(_, it) => self.shard.member_name(&it.key, Some(it.slot)).is_some(),
+            Extra::PutSkip(skip) => self.shard.skips_of(&skip.spec.key).contains(skip),
+            Extra::PutMembers(_, members) => self.has_hold_or_delay(members.token),
             _ => false,
         };
         assert!(self.extra_records.values().all(is_current), "a record is outdated");
         let records = self
             .extra_records
             .values()
-            .filter(|it| !matches!(it, Extra::PutRelease(..)));
-        let expected = self.runs().len() + self.shard.freezes().len() + self.shard.pools().len();
+            .filter(|it| !matches!(it, Extra::PutRelease(..) | Extra::PutMembers(..)));
+        let of_jobs = self.runs().len() + self.shard.skips_below("").count();
+        let expected = of_jobs + self.shard.freezes().len() + self.shard.pools().len();
         assert_eq!(records.count(), expected, "a record is missing");
+    }
+
+    fn has_hold_or_delay(&self, token: Token) -> bool {
+        let mut holds = self.records.tickets.iter().filter_map(|record| record.hold.as_ref());
+        holds.any(|hold| hold.token == token) || self.records.delays.iter().any(|delay| delay.token == token)
     }
 
     /// Checks that a new token is greater than every earlier token of the key (G2).
@@ -417,6 +477,23 @@ impl ShardHarness {
                 assert!(records.delays.len() < before, "the deleted lock delay has no record");
             }
         }
+    }
+}
+
+/// Checks that an effect which reports the end of a wait has the cause that was stored.
+fn check_cause(effect: &Effect, details: Option<&EffectDetails>, deleted: &DeletedTickets) {
+    let ticket = match effect {
+        Effect::Push {
+            ticket,
+            event: Event::Refused { .. },
+            ..
+        } => ticket,
+        Effect::Publish(event) if matches!(event.kind, KeyEventKind::Left { .. }) => &event.ticket,
+        _ => return,
+    };
+    if let Some(stored) = deleted.get(ticket) {
+        let reported = details.and_then(|details| details.cause.clone());
+        assert_eq!(reported, *stored, "the cause of {effect:?}");
     }
 }
 

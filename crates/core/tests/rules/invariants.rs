@@ -27,6 +27,11 @@ proptest! {
             claims_max: 3,
             ..Config::default()
         });
+        harness.change_run_limits(|limits| {
+            limits.keys_max = 1;
+            limits.runs_per_key_max = 2;
+            limits.ids_per_key_max = 1;
+        });
         for (number, operation) in (1..).zip(&operations) {
             operation.run(&mut harness, number);
             for key in harness.shard.list("", None, 10, 10, harness.now) {

@@ -7,6 +7,7 @@
     reason = "tests"
 )]
 
+mod causes;
 mod control;
 mod deadlocks;
 mod harness;
@@ -24,6 +25,7 @@ mod script;
 mod script_arguments;
 mod script_texts;
 mod survey;
+mod unsynced;
 
 use proptest::test_runner::{Config, RngSeed};
 

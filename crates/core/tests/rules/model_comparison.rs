@@ -4,14 +4,15 @@ use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 use ticketlock_core::Config;
+use ticketlock_core::cause::Cause;
 use ticketlock_core::command::{Command, ForceReply, Refusal, Reply, TryReply, UnlockReply};
 use ticketlock_core::options::WithOptions;
-use ticketlock_core::output::Event;
+use ticketlock_core::output::{Availability, Event};
 use ticketlock_core::types::{LostReason, Token};
 
 use crate::harness::{SentEvent, ShardHarness};
-use crate::model::{AWAY_WAIT, Model, ModelEvent, ModelReply};
-use crate::operations::{Operation, OperationResult, operation_on_time};
+use crate::model::{AWAY_WAIT, Model, ModelEvent, ModelReply, ModelSkip};
+use crate::operations::{Operation, OperationResult, operation_of_jobs, operation_of_pools, operation_on_time};
 use crate::proptest_config;
 
 proptest! {
@@ -20,10 +21,28 @@ proptest! {
     /// The shard behaves like the model, for any sequence of commands, disconnects, restarts and waiting times.
     #[test]
     fn shard_behaves_like_the_model(operations in proptest::collection::vec(operation_on_time(), 1..200)) {
-        let mut comparison = Comparison::new();
-        for (number, operation) in (1..).zip(&operations) {
-            comparison.apply(operation, number);
-        }
+        check(&operations);
+    }
+}
+
+proptest! {
+    #![proptest_config(proptest_config(300))]
+
+    #[test]
+    fn jobs_behave_like_the_model(operations in proptest::collection::vec(operation_of_jobs(), 1..200)) {
+        check(&operations);
+    }
+
+    #[test]
+    fn pools_behave_like_the_model(operations in proptest::collection::vec(operation_of_pools(), 1..200)) {
+        check(&operations);
+    }
+}
+
+fn check(operations: &[Operation]) {
+    let mut comparison = Comparison::new();
+    for (number, operation) in (1..).zip(operations) {
+        comparison.apply(operation, number);
     }
 }
 
@@ -49,7 +68,7 @@ impl Comparison {
             ..Model::default()
         };
         let mut harness = ShardHarness::new(config);
-        harness.set_run_limits(2, 1_000);
+        harness.set_run_limits(1_000, 3);
         Self {
             harness,
             model,
@@ -99,6 +118,10 @@ impl Comparison {
         self.match_tokens();
         self.compare_events(events);
         self.compare_views();
+        for key in ["a", "b"] {
+            self.compare_members(key);
+            self.compare_skips(key);
+        }
     }
 
     fn apply_to_model(&mut self, command: &WithOptions<Command>) -> ModelReply {
@@ -243,9 +266,6 @@ impl Comparison {
                 (ticket.hold.as_ref().unwrap().grant, ticket.claims.len())
             });
             assert_eq!(holders, expected.collect::<Vec<_>>(), "the holders of {key}");
-            let member = |slot| self.harness.shard.member_name(key, slot).cloned();
-            let members = Vec::from_iter(view.holders.iter().map(|it| (it.permit_slot, member(it.permit_slot))));
-            assert_eq!(members, self.model.members_held(key), "the members of {key}");
             let waiters = view
                 .waiters
                 .iter()
@@ -267,6 +287,39 @@ impl Comparison {
             );
             let is_delayed = self.model.lock_delays.iter().any(|delay| *delay.key == *key);
             assert_eq!(view.lock_delay_left.is_some(), is_delayed, "the lock delay of {key}");
+            let is_free = self.harness.availability(key) == Availability::Free;
+            assert_eq!(is_free, self.model.is_free(key), "the availability of {key}");
         }
+    }
+
+    fn compare_members(&self, key: &str) {
+        let shard = &self.harness.shard;
+        let view = shard.get(key, 0, None, self.harness.now);
+        let slots = Vec::from_iter(view.holders.iter().map(|holder| holder.permit_slot));
+        assert_eq!(slots, self.model.slots_held(key), "the slots of {key}");
+        if let Some(pool) = shard.pool_view(key, |_, _| false, 0, self.harness.now) {
+            let members = shard.details_of_view(&view).members;
+            let names = Vec::from_iter(members.into_iter().map(|(_, names)| names));
+            assert_eq!(names, self.model.members_held(key), "the members of {key}");
+            assert_eq!(
+                pool.available,
+                self.model.available(key),
+                "the available members of {key}"
+            );
+        }
+    }
+
+    fn compare_skips(&self, key: &str) {
+        let skips = self.harness.shard.skips_of(key).iter().map(|skip| ModelSkip {
+            key: skip.spec.key.clone(),
+            owner: skip.spec.owner.clone(),
+            winner: skip.cause.winner().unwrap().owner.clone(),
+            is_done: matches!(*skip.cause, Cause::Done(_)),
+        });
+        assert_eq!(
+            Vec::from_iter(skips),
+            self.model.latest_skips(key),
+            "the skips of {key}"
+        );
     }
 }

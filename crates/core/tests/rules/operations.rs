@@ -8,16 +8,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use proptest::prelude::*;
-use ticketlock_core::command::{Command, LockRequest, Reattach, Renew, Reply, Unlock};
+use ticketlock_core::command::{Command, LockRequest, Reattach, Refusal, Renew, Reply, TryReply, Unlock};
 use ticketlock_core::control::POOL_CAPACITY;
 use ticketlock_core::job::Job;
 use ticketlock_core::options::WithOptions;
+use ticketlock_core::output::Availability;
 use ticketlock_core::types::{
     DetachCause, EventOptions, LockSpec, Mode, OnDisconnect, Outcome, OutcomeStatus, SameOwner, Stream, StreamId,
     StreamKind, Time,
 };
 
-use crate::control::{Control, any_control};
+use crate::control::{Control, any_control, any_correction, any_pool_change};
 use crate::harness::{Grant, SentEvent, ShardHarness, request, request_id};
 
 const KEYS: [&str; 2] = ["a", "b"];
@@ -58,6 +59,10 @@ pub enum Operation {
     Restart,
     /// Only the shard restarts, and its streams are connected again.
     RestartShard,
+    /// Reads the availability of a key, and checks it with a try.
+    TryIfFree {
+        key: usize,
+    },
 }
 
 /// The random fields of a lock request. All times are in milliseconds.
@@ -89,7 +94,50 @@ pub fn operation_on_time() -> impl Strategy<Value = Operation> {
 /// Returns operations for a server that may handle timers late, with requests that receive all optional events.
 pub fn any_operation() -> impl Strategy<Value = Operation> {
     let stall = (1..4_000_u16).prop_map(|millis| Operation::Stall { millis });
-    prop_oneof![18 => operations(true), 2 => stall, 1 => Just(Operation::RestartShard)]
+    let try_if_free = (0..KEYS.len()).prop_map(|key| Operation::TryIfFree { key });
+    prop_oneof![18 => operations(true), 2 => stall, 1 => Just(Operation::RestartShard), 1 => try_if_free]
+}
+
+/// As [`operation_on_time`], but most requests are jobs for one key, so that they meet successes and corrections.
+pub fn operation_of_jobs() -> impl Strategy<Value = Operation> {
+    let job = lock_request(false).prop_map(|mut request| {
+        request.key = 0;
+        request.mode = Mode::Exclusive;
+        request.newest = request.ttl % 2 == 0;
+        if request.same_owner != SameOwner::Reenter {
+            request.request_id = None;
+        }
+        Operation::Lock(request)
+    });
+    let forget = any_correction().prop_map(|what| Operation::Control(Control::Forget(KEYS[0].into(), what)));
+    prop_oneof![5 => job, 4 => unlock_of_recent_grant(1), 1 => forget, 5 => operations(false)]
+}
+
+/// As [`operation_on_time`], but most requests are for the permits of one key, whose pool often changes.
+pub fn operation_of_pools() -> impl Strategy<Value = Operation> {
+    let capacity = prop_oneof![2 => Just(POOL_CAPACITY), 1 => 1..4_u32];
+    let lock = (lock_request(false), 1..3_u32, capacity).prop_map(|(mut request, permits, capacity)| {
+        request.key = 0;
+        request.mode = Mode::Permits {
+            permits: permits.min(capacity),
+            capacity,
+        };
+        Operation::Lock(request)
+    });
+    let change = any_pool_change().prop_map(|change| Operation::Control(Control::Pool(KEYS[0].into(), change)));
+    prop_oneof![5 => lock, 3 => unlock_of_recent_grant(3), 3 => change, 5 => operations(false)]
+}
+
+/// Returns valid unlocks for one of the last `count` grants.
+fn unlock_of_recent_grant(count: usize) -> impl Strategy<Value = Operation> {
+    let id = proptest::option::weighted(0.2, 0..5_u8);
+    (0..count, id, true_in_ten(7)).prop_map(|(grant, id, is_success)| Operation::Unlock {
+        grant,
+        id,
+        is_owner: true,
+        has_token: true,
+        is_success,
+    })
 }
 
 fn operations(events: bool) -> impl Strategy<Value = Operation> {
@@ -264,6 +312,7 @@ impl Operation {
                 restart_shard(harness);
                 return OperationResult::Restarted;
             }
+            Self::TryIfFree { key } => return try_if_free(harness, KEYS[*key]),
             _ => self.command(harness, number),
         };
         let Some(command) = command else {
@@ -360,6 +409,32 @@ impl Operation {
             _ => return None,
         })
     }
+}
+
+/// Checks that a key is `Free` exactly if the request that this refers to is granted.
+fn try_if_free(harness: &mut ShardHarness, key: &str) -> OperationResult {
+    harness.advance(Duration::ZERO, |_, _, _| {});
+    let mut spec = LockSpec::exclusive(key, "w");
+    spec.on_disconnect = OnDisconnect::Lease;
+    if harness.shard.pool(key).is_some() {
+        spec.mode = Mode::Permits {
+            permits: 1,
+            capacity: POOL_CAPACITY,
+        };
+    }
+    let availability = harness.availability(key);
+    let command = Command::TryLock(Box::new(LockRequest::new(spec, Duration::from_millis(300))));
+    let (reply, sent) = harness.apply(command.clone());
+    // Disconnected clients are no obstacle, but they can fill the queue.
+    if !matches!(reply, Reply::TryLock(Err(Refusal::QueueFull { .. }))) {
+        let is_granted = matches!(reply, Reply::TryLock(Ok(TryReply::Granted(_))));
+        assert_eq!(
+            availability == Availability::Free,
+            is_granted,
+            "{availability:?}, but {reply:?}"
+        );
+    }
+    OperationResult::Command(Box::new(command.into()), reply, sent)
 }
 
 fn restart_shard(harness: &mut ShardHarness) {

@@ -2,7 +2,7 @@
 
 use proptest::prelude::*;
 use ticketlock_core::Config;
-use ticketlock_core::partition::{Assignment, MoveRefusal, PrefixOwner};
+use ticketlock_core::partition::{Assignment, MoveRefusal, PrefixOwner, RunTransfer};
 
 use crate::harness::ShardHarness;
 use crate::manual::lock;
@@ -15,6 +15,31 @@ fn assignment(prefixes: &[String]) -> Assignment {
             .insert(prefix.clone(), PrefixOwner::new("other".into(), None));
     }
     assignment
+}
+
+fn three_partitions() -> Assignment {
+    let mut assignment = Assignment::initial();
+    for name in ["default", "second", "third"] {
+        assignment.add_server(name, name, true);
+    }
+    assignment
+}
+
+fn move_prefix(assignment: &mut Assignment, prefix: &str, target: &str) {
+    assert_eq!(assignment.start_move(prefix, target), Ok(()));
+    assignment.hand_over(prefix, 1);
+}
+
+/// As `move_prefix`, after which the target copies the runs, freezes and pools.
+fn complete_move(assignment: &mut Assignment, prefix: &str, target: &str) {
+    move_prefix(assignment, prefix, target);
+    assignment.run_transfers.clear();
+    assignment.end_definition_transfers(target);
+}
+
+fn describe<'a>(transfers: impl IntoIterator<Item = &'a RunTransfer>) -> Vec<String> {
+    let text = |transfer: &RunTransfer| format!("{} from {} to {}", transfer.prefix, transfer.from, transfer.to);
+    transfers.into_iter().map(text).collect()
 }
 
 proptest! {
@@ -72,21 +97,77 @@ fn tokens_continue_after_those_of_the_earlier_owner() {
 
 #[test]
 fn runs_follow_a_prefix_over_several_moves() {
-    let mut assignment = Assignment::initial();
-    for name in ["default", "second", "third"] {
-        assignment.add_server(name, name, true);
-    }
-    for (prefix, target) in [("a/", "second"), ("a/b/", "third")] {
-        assert_eq!(assignment.start_move(prefix, target), Ok(()));
-        assignment.hand_over(prefix, 1);
-    }
-    let transfers = assignment.run_transfers.iter();
-    let transfers = Vec::from_iter(transfers.map(|it| format!("{} from {} to {}", it.prefix, it.from, it.to)));
+    let mut assignment = three_partitions();
+    move_prefix(&mut assignment, "a/", "second");
+    move_prefix(&mut assignment, "a/b/", "third");
     let expected = [
         "a/ from default to second",
         "a/b/ from default to third",
         "a/b/ from second to third",
     ];
-    assert_eq!(transfers, expected);
+    assert_eq!(describe(&assignment.run_transfers), expected);
     assert!(assignment.lacks_runs("third", "a/b/1") && !assignment.lacks_runs("third", "a/1"));
+}
+
+#[test]
+fn a_restored_partition_copies_what_it_has_received_since_its_backup() {
+    let mut assignment = three_partitions();
+    assignment.has_definitions = true;
+    complete_move(&mut assignment, "a/own/", "second");
+    complete_move(&mut assignment, "a/other/", "third");
+    let backup = assignment.clone();
+    complete_move(&mut assignment, "a/", "second");
+    complete_move(&mut assignment, "a/other/", "second");
+    complete_move(&mut assignment, "b/", "third");
+
+    let received = assignment.catch_up("second", &backup);
+    assert_eq!(
+        describe(&received),
+        ["a/ from default to second", "a/other/ from third to second"]
+    );
+    assert_eq!(describe(&assignment.run_transfers), describe(&received));
+    for (key, keeper) in [
+        ("a/1", "default"),
+        ("a/other/1", "third"),
+        ("a/own/1", "second"),
+        ("b/1", "third"),
+    ] {
+        assert_eq!(assignment.find(key).unwrap().1.keeper(), keeper, "{key}");
+    }
+    assignment.end_definition_transfers("second");
+    assert_eq!(assignment.find("a/other/1").unwrap().1.keeper(), "second");
+}
+
+#[test]
+fn a_restored_partition_repeats_the_transfers_that_its_backup_had_not_finished() {
+    let mut backup = three_partitions();
+    backup.has_definitions = true;
+    move_prefix(&mut backup, "a/", "second");
+    let mut assignment = backup.clone();
+    assignment.run_transfers.clear();
+    assignment.end_definition_transfers("second");
+    assignment.catch_up("second", &backup);
+    assert_eq!(assignment, backup);
+}
+
+#[test]
+fn a_restore_splits_no_move() {
+    let mut assignment = three_partitions();
+    complete_move(&mut assignment, "a/b/", "second");
+    let backup = assignment.clone();
+    complete_move(&mut assignment, "a/b/", "default");
+    assert_eq!(assignment.start_move("a/", "third"), Ok(()));
+    let before = assignment.clone();
+    assert_eq!(assignment.catch_up("second", &backup), []);
+    assert_eq!(assignment, before);
+}
+
+#[test]
+fn only_another_partition_fetches_runs() {
+    let mut assignment = three_partitions();
+    complete_move(&mut assignment, "a/", "second");
+    for key in ["a/1", "a/2", "b/1"] {
+        assignment.fetch_runs(key, "default");
+    }
+    assert_eq!(describe(&assignment.run_transfers), ["a/ from default to second"]);
 }

@@ -11,16 +11,18 @@
 //!   (`grace` or `nothing`: what keeps the hold besides renewals), `patience=` (further time to acknowledge), `job`, `once=` and
 //!   `sequence=`.
 //! - `unlock`, `renew`, `ack` (the same as `renew`) and `beat` (a heartbeat) refer to a hold by `token=` or `id=`. An unlock can have
-//!   `outcome=`, and `overtime` if `max_hold` has ended the work.
+//!   `outcome=`, `stopped`, and `overtime` if `max_hold` has ended the work.
 //! - `close` ends the stream, and `cut` makes the client unreachable.
 //!
 //! Other commands:
 //! - `force token=` and `cancel ticket=` are commands of an operator, with the reason in `owner=`.
-//! - `freeze 5s` and `thaw` have `prefix=` and `exact`. `promote 2` names a position. `pool` has one of `members=a,b`, `capacity=`, `out=`,
-//!   `back=` and `remove`. A request with `permits=` and without `of=` takes a member.
+//! - `freeze 5s` and `thaw` have `prefix=` and `exact`. `promote 2` names a position, and can `skip` the overtaken tickets.
+//! - `pool` has one of `members=a,b`, `capacity=`, `out=`, `back=` and `remove`. A request with `permits=` and without `of=` takes a member.
+//! - `forget` has `once=` or `above=`.
 //! - `wait 5s` lets time pass, and `stall 5s` does so without handling timers.
 //! - `restart` recovers the shard without its streams, `restart 5s` does so after a downtime, `clock-back 5s` sets the wall clock back, and `reattach` connects a stream again.
-//! - `show` prints the holders and waiters of a key, and `runs` its runs. The shard remembers three runs of two keys.
+//! - `show` prints the holders and waiters of a key, and `availability`, `runs` and `skips` print these. The shard remembers three runs
+//!   of two keys, and two skips.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -35,7 +37,7 @@ use ticketlock_core::types::{DetachCause, OnDisconnect, RefusedReason, Stream, S
 
 use crate::harness::{SentEvent, ShardHarness, request_id};
 use crate::script_arguments::{Arguments, control, duration, lock_request, outcome, with_options};
-use crate::script_texts::{details_text, event_text, reply_text};
+use crate::script_texts::{details_text, event_text, reply_text, run_text, skip_text};
 
 /// The results in all scripts match those of the shard.
 #[test]
@@ -73,7 +75,7 @@ fn every_rule_has_a_script() {
         .collect();
     for rule in [
         "q1", "q2", "q3", "q4", "q5", "g1", "g2", "g3", "g4", "g5", "t1", "t2", "t3", "t4", "t5", "t6", "t7", "i1",
-        "i2", "r1", "r2", "r3", "q7", "f1", "f2", "m1", "m2", "m3",
+        "i2", "r1", "r2", "r3", "r4", "r5", "q7", "f1", "f2", "m1", "m2", "m3",
     ] {
         assert!(names.iter().any(|name| name.starts_with(rule)), "no script for {rule}");
     }
@@ -184,7 +186,7 @@ impl ExampleRunner {
                     message: owner,
                 },
             },
-            "freeze" | "thaw" | "promote" | "pool" => {
+            "freeze" | "thaw" | "promote" | "pool" | "forget" => {
                 let (refusal, sent) = control(command_name, name, key, &options).run(&mut self.harness);
                 return refusal
                     .map(|it| format!("-> {it}"))
@@ -235,7 +237,21 @@ impl ExampleRunner {
             }
             "reattach" => self.reattach(argument),
             "show" => self.show(key),
-            "runs" => self.runs(key),
+            "availability" => vec![format!("{:?}", self.harness.availability(key))],
+            "runs" => self
+                .harness
+                .shard
+                .runs_of(key)
+                .iter()
+                .map(|run| run_text(run))
+                .collect(),
+            "skips" => self
+                .harness
+                .shard
+                .skips_of(key)
+                .iter()
+                .map(|skip| skip_text(skip))
+                .collect(),
             _ => panic!("no such command: {command_name}"),
         }
     }
@@ -302,17 +318,6 @@ impl ExampleRunner {
             ),
         };
         sent.into_iter().map(text).collect()
-    }
-
-    fn runs(&self, key: &str) -> Vec<String> {
-        let runs = self.harness.shard.runs_of(key).iter();
-        let lines = runs.map(|run| {
-            let status = format!("{:?}", run.end.outcome.status);
-            let end = run.end.reason.as_ref().map_or(status, |it| format!("{it:?}"));
-            let gap = if run.follows_gap { " after a gap" } else { "" };
-            format!("{} {end} lasted={:?}{gap}", run.spec.owner, run.end.lasted)
-        });
-        lines.collect()
     }
 
     fn show(&self, key: &str) -> Vec<String> {

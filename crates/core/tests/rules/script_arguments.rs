@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ticketlock_core::command::{Command, LockRequest};
 use ticketlock_core::control::{POOL_CAPACITY, PoolChange, Scope};
-use ticketlock_core::job::Job;
+use ticketlock_core::job::{Forget, Job};
 use ticketlock_core::options::WithOptions;
 use ticketlock_core::types::{EventOptions, KeptBy, LockSpec, Mode, OnDisconnect, Outcome, OutcomeStatus, SameOwner};
 
@@ -57,7 +57,15 @@ pub fn control(command: &str, argument: &str, key: Arc<str>, options: &Arguments
     match command {
         "freeze" => Control::Freeze(scope, duration(argument)),
         "thaw" => Control::Thaw(scope),
-        "promote" => Control::Promote(key, argument.parse().unwrap()),
+        "promote" => Control::Promote {
+            key,
+            position: argument.parse().unwrap(),
+            skips_overtaken: options.has("skip"),
+        },
+        "forget" => match options.number("above") {
+            Some(number) => Control::Forget(key, Forget::Above(number)),
+            None => Control::Forget(key, Forget::Once(options.text("once", "").into())),
+        },
         _ => Control::Pool(key, change),
     }
 }
@@ -79,6 +87,7 @@ pub fn with_options(command: Command, arguments: &Arguments<'_>) -> WithOptions<
     let mut command = WithOptions::from(command);
     command.options.ack_patience = arguments.duration("patience").unwrap_or_default();
     command.options.is_max_hold_reached = arguments.has("overtime");
+    command.options.is_stopped = arguments.has("stopped");
     let mut job = Job::default();
     job.once = arguments.0.get("once").map(|it| Arc::from(*it));
     job.sequence = arguments.number("sequence");

@@ -1,6 +1,8 @@
-//! The replies and events as the scripts show them.
+//! The replies, events and records as the scripts show them.
 
+use ticketlock_core::cause::Cause;
 use ticketlock_core::command::{Reply, TryReply};
+use ticketlock_core::job::{Job, Run, Skip};
 use ticketlock_core::output::{EffectDetails, Event, Obstacle};
 use ticketlock_core::types::{Outcome, OutcomeStatus};
 
@@ -37,10 +39,57 @@ fn obstacle_text(obstacle: Option<Obstacle>) -> String {
 
 pub fn details_text(details: Option<EffectDetails>) -> String {
     let details = details.unwrap_or_default();
-    let member = details.member.map(|name| format!(" member={name}"));
+    assert_eq!(details.member.as_ref(), details.members.first());
+    let member = details.member.map(|_| format!(" member={}", details.members.join(",")));
     let freeze = details.freeze.map(|it| format!(" frozen={:?}", it.freeze.scope.prefix));
     let promotion = details.promotion.map(|it| format!(" promoted={}", it.owner));
     [member, freeze, promotion].into_iter().flatten().collect()
+}
+
+pub fn run_text(run: &Run) -> String {
+    let status = format!("{:?}", run.end.outcome.status);
+    let end = run.end.reason.as_ref().map_or(status, |reason| format!("{reason:?}"));
+    let mut text = format!("{} {end} lasted={:?}", run.spec.owner, run.end.lasted);
+    if run.is_stopped {
+        text += " stopped";
+    }
+    if !run.members.is_empty() {
+        text += &format!(" member={}", run.members.join(","));
+    }
+    if let Some(correction) = &run.correction {
+        let requested = job_text(&correction.requested);
+        text += &format!(
+            " corrected by {} from {requested} to {}",
+            correction.notice.by,
+            job_text(&run.job)
+        );
+    }
+    if run.follows_gap {
+        text += " after a gap";
+    }
+    text
+}
+
+pub fn skip_text(skip: &Skip) -> String {
+    let winner = skip.cause.winner().unwrap();
+    let verb = match *skip.cause {
+        Cause::Done(_) => "done",
+        _ => "replaced",
+    };
+    let loser = format!("{} {} waited={:?}", skip.spec.owner, job_text(&skip.job), skip.waited);
+    format!(
+        "{loser}: {verb} by {} {} {:?}",
+        winner.owner,
+        job_text(&winner.job),
+        winner.state
+    )
+}
+
+fn job_text(job: &Job) -> String {
+    let once = job.once.as_ref().map(|id| format!("once={id}"));
+    let sequence = job.sequence.map(|number| format!("sequence={number}"));
+    let conditions: Vec<String> = once.into_iter().chain(sequence).collect();
+    format!("({})", conditions.join(" "))
 }
 
 pub fn event_text(event: Event) -> String {

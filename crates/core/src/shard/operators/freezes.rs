@@ -6,6 +6,7 @@ use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use crate::cause::Cause;
 use crate::control::{ActiveFreeze, Scope};
 use crate::record::Extra;
 use crate::shard::{Shard, Step};
@@ -31,6 +32,12 @@ impl Shard {
         matching
             .map(|(_, stored)| &stored.active)
             .max_by_key(|active| active.end)
+    }
+
+    /// Returns the cause for a request that cannot wait any longer, if its key is frozen.
+    pub(crate) fn frozen_cause(&self, key: &str) -> Option<Arc<Cause>> {
+        let active = self.freeze_of(key)?;
+        Some(Arc::new(Cause::Frozen(Arc::clone(&active.freeze))))
     }
 
     /// Replaces all freezes. Of two with the same scope, the last one counts. The step is appended as by [`Shard::apply_into`].
@@ -82,21 +89,13 @@ impl Shard {
         scopes
     }
 
-    /// Lets later steps grant the keys of the changed scopes and inform their waiters, one key at a time.
     fn apply_freezes(&mut self, changed: &[Scope]) {
         if changed.is_empty() {
             return;
         }
         self.freezes.update_index();
-        for &index in &self.contended_keys {
-            let key = &mut self.keys[index];
-            if changed.len() > COMPARED_SCOPES_MAX || changed.iter().any(|scope| scope.contains(&key.name)) {
-                key.has_news = true;
-                if !key.is_in_backlog {
-                    key.is_in_backlog = true;
-                    self.grant_backlog.push_back(index);
-                }
-            }
-        }
+        self.revisit_contended_keys(|name| {
+            changed.len() > COMPARED_SCOPES_MAX || changed.iter().any(|scope| scope.contains(name))
+        });
     }
 }

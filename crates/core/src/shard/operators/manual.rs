@@ -45,7 +45,7 @@ impl Shard {
                 ManualChange::Release(note) if shard.tickets[index].hold.is_some() => {
                     shard.end_manual(index, note, step)
                 }
-                ManualChange::Release(_) => shard.end_wait(index, RefusedReason::Cancelled, None, step),
+                ManualChange::Release(_) => shard.end_wait(index, RefusedReason::Cancelled, step),
             }
             true
         })
@@ -68,7 +68,7 @@ impl Shard {
     pub(crate) fn end_manual(&mut self, index: TicketIndex, note: String, step: &mut Step) {
         // The status is not a success, because waiting clients may skip their work after one.
         let status = OutcomeStatus::Unspecified;
-        self.end_unlocked(index, Outcome { status, note }, step);
+        self.end_unlocked(index, Outcome { status, note }, false, step);
     }
 
     /// Returns the manual ticket of the key with this number. Without a number, the key must have exactly one.

@@ -1,6 +1,8 @@
-//! The rules for what operators control: manual holds, freezes, pools and promotions. Each file adds methods to `Shard`.
+//! The rules for what operators control: manual holds, freezes, pools, promotions and corrections. Each file adds methods to `Shard`.
 
+mod corrections;
 mod freezes;
 pub(super) mod manual;
+mod members;
 mod pools;
 mod promotions;

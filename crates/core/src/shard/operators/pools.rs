@@ -1,19 +1,15 @@
-//! Pools, which define the permits of a key, and the choice of a slot for each holder of permits (rules G6, M1 to M3).
+//! The definitions of pools, and their changes (rule M2).
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use crate::command::Refusal;
-use crate::control::{
-    MEMBERS_MAX, Member, MemberRelease, Notice, POOL_CAPACITY, POOL_TEXT_BYTES_MAX, Pool, PoolChange, PoolRefusal,
-};
+use crate::control::{MEMBERS_MAX, Member, Notice, POOL_TEXT_BYTES_MAX, Pool, PoolChange, PoolRefusal};
 use crate::record::Extra;
 use crate::shard::rules::grant::GrantCause;
 use crate::shard::state::pool_state::PoolState;
-use crate::shard::state::{KeyIndex, Occupancy};
 use crate::shard::{Shard, Step};
-use crate::types::{LockSpec, Mode, Time};
+use crate::types::Time;
 
 impl Shard {
     /// Returns all pools, in any order.
@@ -46,6 +42,9 @@ impl Shard {
             let pool = shard.changed_pool(key, change)?;
             if pool.as_ref() != shard.pool(key) {
                 shard.replace_pool(key, pool, step);
+                if let Some(key) = shard.find_key(key) {
+                    shard.grant_waiters(key, GrantCause::Other, step);
+                }
             }
             Ok(())
         })
@@ -68,7 +67,7 @@ impl Shard {
             member.out = out;
             Ok(pool)
         };
-        let pool = match change {
+        let mut pool = match change {
             PoolChange::Import(pool) => return Ok(Some(pool)),
             PoolChange::Remove if present.is_none() => return Err(PoolRefusal::NoPool),
             PoolChange::Remove if is_in_use => return Err(PoolRefusal::InUse),
@@ -85,7 +84,8 @@ impl Shard {
                     None => &[],
                 };
                 let is_taken = |slot| state.is_some_and(|state| state.is_slot_taken(slot));
-                let members = new_members(earlier, names.unwrap_or_default(), is_taken);
+                let mut members = new_members(earlier, names.unwrap_or_default(), is_taken);
+                let removed_while_out = keep_members_out(present.map(Arc::as_ref), &mut members);
                 // If the members stay the same, so does the notice. A repeated definition then changes nothing.
                 let present_members = members.iter().filter(|member| !member.is_removed);
                 let notice = match same_kind {
@@ -97,18 +97,19 @@ impl Shard {
                     is_numbered,
                     notice,
                     members,
+                    removed_while_out,
                 }
             }
         };
+        make_room(&mut pool);
         if pool.present_members().count() > MEMBERS_MAX || pool.text_bytes() > POOL_TEXT_BYTES_MAX {
             return Err(PoolRefusal::TooLarge);
         }
         Ok(Some(Arc::new(pool)))
     }
 
-    /// Stores or removes the pool of a key, and grants what has become available. A slot that has the same member as before keeps the
-    /// record of its latest release (M3).
-    fn replace_pool(&mut self, key: &Arc<str>, pool: Option<Arc<Pool>>, step: &mut Step) {
+    /// Stores or removes the pool of a key. A slot that has the same member as before keeps the record of its latest release (M3).
+    pub(crate) fn replace_pool(&mut self, key: &Arc<str>, pool: Option<Arc<Pool>>, step: &mut Step) {
         let mut releases = BTreeMap::new();
         let mut extras = Vec::new();
         if let Some(earlier) = self.pools.remove(key) {
@@ -129,9 +130,6 @@ impl Shard {
             self.add_pool(number, pool, releases);
         }
         self.write_records_of_extras(extras, step);
-        if let Some(key) = self.find_key(key) {
-            self.grant_waiters(key, GrantCause::Other, step);
-        }
     }
 
     /// Adds a new or recovered pool with the number of its record. `releases` has the number of the latest release of each slot.
@@ -141,94 +139,6 @@ impl Shard {
         let is_taken = |slot| key.is_some_and(|index| self.keys[index].is_slot_taken(slot));
         let state = PoolState::new(number, pool, releases, is_taken);
         self.pools.insert(name, state);
-    }
-
-    /// Returns true if `mode` is compatible with all that is occupied of a key, and its pool has a member for it (Q1, M1).
-    #[inline]
-    pub(crate) fn admits(&self, key: &str, occupied: Occupancy, mode: Mode) -> bool {
-        if let Mode::Permits { permits, capacity } = mode
-            && let Some(state) = self.pool_state(key)
-        {
-            let has_room = occupied.permits + u64::from(permits) <= u64::from(state.size - state.idle_out);
-            return occupied.is_compatible(mode) && has_room && state.longest_free(capacity).is_some();
-        }
-        occupied.admits(mode)
-    }
-
-    /// Refuses a request for permits that the pool of its key could never grant, or that differs from the other tickets of a key without one.
-    #[inline]
-    pub(crate) fn check_capacity(&self, spec: &LockSpec) -> Result<(), Refusal> {
-        let Mode::Permits { permits, capacity } = spec.mode else {
-            return Ok(());
-        };
-        if let Some(state) = self.pool_state(&spec.key) {
-            let first_member = state.pool.present_members().next();
-            let has_slot = first_member.is_some_and(|member| member.slot < capacity);
-            if permits > state.size || !has_slot {
-                return Err(Refusal::CapacityMismatch { capacity: state.size });
-            }
-        } else if capacity == POOL_CAPACITY {
-            return Err(Refusal::CapacityMismatch { capacity: 0 });
-        } else if let Some(key) = self.find_key(&spec.key)
-            && let Some(present) = self.keys[key].capacity()
-            && present != capacity
-        {
-            return Err(Refusal::CapacityMismatch { capacity: present });
-        }
-        Ok(())
-    }
-
-    /// Assigns the slot of a new holder, whose request the key admits.
-    pub(crate) fn take_slot(&mut self, key: KeyIndex, capacity: u32) -> u32 {
-        let slot = match self.pool_state(&self.keys[key].name) {
-            Some(state) => state.longest_free(capacity).expect("the pool has no free member"),
-            None => self.keys[key].permit_slots.get_or_insert_default().lowest_free(),
-        };
-        self.reserve_slot(key, slot);
-        slot
-    }
-
-    /// Assigns a specific slot, which must be free.
-    pub(crate) fn reserve_slot(&mut self, key: KeyIndex, slot: u32) {
-        let key = &mut self.keys[key];
-        key.permit_slots.get_or_insert_default().reserve(slot);
-        if let Some(state) = self.pools.get_mut(&key.name) {
-            state.mark_taken(slot);
-        }
-    }
-
-    /// Frees a slot. If it belongs to a member of a pool, this also stores the release, so that the order of the free members survives a
-    /// restart (M3).
-    pub(crate) fn release_slot(&mut self, key: KeyIndex, slot: u32, step: &mut Step) {
-        self.keys[key].permit_slots.get_or_insert_default().release(slot);
-        if self.member_name(&self.keys[key].name, Some(slot)).is_none() {
-            return;
-        }
-        let number = self.next_number(step);
-        let key = Arc::clone(&self.keys[key].name);
-        let Some(state) = self.pools.get_mut(&key) else { return };
-        let earlier = state.releases.insert(slot, number).map(Extra::Delete);
-        state.mark_free(slot);
-        let release = Extra::PutRelease(number, MemberRelease { key, slot });
-        self.write_records_of_extras(earlier.into_iter().chain([release]), step);
-    }
-
-    /// Returns the name of the member that a holder with this slot has, if the key has a pool.
-    #[must_use]
-    pub fn member_name(&self, key: &str, slot: Option<u32>) -> Option<&Arc<str>> {
-        let slot = slot?;
-        let member = self.pool(key)?.member_at(slot)?;
-        Some(&member.name)
-    }
-
-    /// Panics if the free members of a pool do not match the slots of its key.
-    pub(crate) fn check_pools(&self) {
-        for (name, state) in &self.pools {
-            let key = self.find_key(name).map(|index| &self.keys[index]);
-            let is_taken = |slot| key.is_some_and(|key| key.is_slot_taken(slot));
-            let expected = PoolState::new(state.number, Arc::clone(&state.pool), state.releases.clone(), is_taken);
-            assert_eq!(*state, expected, "the free members of a pool");
-        }
     }
 }
 
@@ -268,4 +178,37 @@ fn new_members(earlier: &[Member], names: Vec<Arc<str>>, is_taken: impl Fn(u32) 
     }
     members.sort_unstable_by_key(|member| member.slot);
     members
+}
+
+/// Takes those of the new `members` out that were out in the earlier pool, or when it has removed them. Returns the others of these (M2).
+fn keep_members_out(earlier: Option<&Pool>, members: &mut [Member]) -> Vec<Member> {
+    let Some(earlier) = earlier else { return Vec::new() };
+    let present = members.iter_mut().filter(|member| !member.is_removed);
+    let mut by_name = BTreeMap::from_iter(present.map(|member| (Arc::clone(&member.name), member)));
+    let mut removed = Vec::new();
+    for member in earlier.removed_while_out.iter().chain(&earlier.members) {
+        if member.out.is_none() {
+            continue;
+        }
+        match by_name.get_mut(&member.name) {
+            Some(added) => added.out.clone_from(&member.out),
+            None => removed.push(member.clone()),
+        }
+    }
+    removed
+}
+
+/// Forgets the oldest of the members that were removed while they were out, as far as the limits of a pool require it.
+fn make_room(pool: &mut Pool) {
+    let mut excess_bytes = pool.text_bytes().saturating_sub(POOL_TEXT_BYTES_MAX);
+    let excess_count = pool.removed_while_out.len().saturating_sub(MEMBERS_MAX);
+    let mut forgotten = 0;
+    for member in &pool.removed_while_out {
+        if excess_bytes == 0 && forgotten >= excess_count {
+            break;
+        }
+        excess_bytes = excess_bytes.saturating_sub(member.text_bytes());
+        forgotten += 1;
+    }
+    pool.removed_while_out.drain(..forgotten);
 }

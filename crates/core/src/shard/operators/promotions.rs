@@ -1,12 +1,19 @@
 //! Tickets that an operator has moved to the front of their queue (rule Q7).
 
 use alloc::sync::Arc;
+use alloc::vec::Vec;
 
 use crate::control::{Notice, Promotion};
+use crate::output::{Obstacle, Promoted, WaiterView};
 use crate::shard::rules::grant::GrantCause;
 use crate::shard::state::TicketIndex;
 use crate::shard::{Shard, Step};
-use crate::types::{TicketId, Time};
+use crate::types::{RefusedReason, TicketId, Time};
+
+/// Bound: overtaken tickets that are listed.
+const LISTED_MAX: usize = 20;
+/// Bound: overtaken tickets that one step removes.
+const SKIPPED_MAX: usize = 1_000;
 
 impl Shard {
     /// Moves a waiting ticket to the front of its queue, where no freeze applies to it. Returns its promotion, also if it holds the lock
@@ -19,23 +26,71 @@ impl Shard {
         now: Time,
         steps: &mut Step,
     ) -> Option<Arc<Promotion>> {
+        let promoted = self.promote_and_report(key, ticket, notice, false, now, steps)?;
+        Some(promoted.promotion)
+    }
+
+    /// As [`Shard::promote`], but also returns the overtaken tickets. With `skips_overtaken`, the operator removes them in the same step.
+    pub fn promote_and_report(
+        &mut self,
+        key: &str,
+        ticket: TicketId,
+        notice: Notice,
+        skips_overtaken: bool,
+        now: Time,
+        steps: &mut Step,
+    ) -> Option<Promoted> {
         self.add_step(now, steps, |shard, step| {
             let index = shard.find_ticket(key, ticket)?;
-            if shard.tickets[index].hold.is_some() {
-                return shard.tickets[index].promotion.clone();
+            if shard.tickets[index].hold.is_none() {
+                shard.move_to_front(index, notice.clone(), step);
             }
-            let promotion = Arc::new(Promotion {
-                number: shard.next_number(step),
-                key: Arc::clone(&shard.tickets[index].spec.key),
-                ticket,
-                owner: Arc::clone(&shard.tickets[index].spec.owner),
-                notice,
-            });
-            shard.set_promotion(index, Arc::clone(&promotion));
-            shard.mark_dirty(index);
+            let promotion = shard.tickets[index].promotion.clone()?;
+            let mut overtaken = shard.overtaken_by(index, now);
+            let overtaken_total = overtaken.len();
+            let mut skipped_total = 0;
+            if skips_overtaken {
+                let by = Obstacle::Operator {
+                    by: notice.by,
+                    message: notice.reason,
+                };
+                // Order: from the last to the first, because the end of a wait can let the next ticket through.
+                for waiter in overtaken.iter().take(SKIPPED_MAX).rev() {
+                    let removed = shard.cancel_ticket(key, waiter.ticket, RefusedReason::Revoked, by.clone(), step);
+                    skipped_total += usize::from(removed.is_some());
+                }
+            }
             shard.grant_waiters(shard.tickets[index].key, GrantCause::Other, step);
-            Some(promotion)
+            overtaken.truncate(LISTED_MAX);
+            Some(Promoted {
+                promotion,
+                is_held: shard.tickets[index].hold.is_some(),
+                overtaken,
+                overtaken_total,
+                skipped_total,
+            })
         })
+    }
+
+    fn move_to_front(&mut self, index: TicketIndex, notice: Notice, step: &mut Step) {
+        let promotion = Arc::new(Promotion {
+            number: self.next_number(step),
+            key: Arc::clone(&self.tickets[index].spec.key),
+            ticket: self.tickets[index].id,
+            owner: Arc::clone(&self.tickets[index].spec.owner),
+            notice,
+        });
+        self.set_promotion(index, promotion);
+        self.mark_dirty(index);
+    }
+
+    /// Returns the waiters that have joined the queue before a promoted ticket, without manual holds.
+    fn overtaken_by(&self, promoted: TicketIndex, now: Time) -> Vec<WaiterView> {
+        let promoted = &self.tickets[promoted];
+        let queue = self.keys[promoted.key].queue.iter(&self.tickets).zip(0..);
+        let earlier = queue.filter(|((_, waiter), _)| waiter.id < promoted.id && !waiter.is_manual);
+        let views = earlier.map(|((index, _), position)| self.waiter_view(index, position, now));
+        views.collect()
     }
 
     /// Returns true if this ticket waits for the key.

@@ -1,15 +1,16 @@
-//! The facts about freezes, pools and promotions for which the released events and views have no room.
+//! The facts about jobs, freezes, pools and promotions for which the released events and views have no room.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use crate::cause::Cause;
 use crate::command::{LockRequest, Refusal, TryReply};
-use crate::control::Member;
+use crate::control::{Member, POOL_CAPACITY};
 use crate::options::WithOptions;
-use crate::output::{EffectDetails, Event, KeyDetails, KeyView, MemberView, PoolView};
+use crate::output::{Availability, EffectDetails, Event, Granted, KeyDetails, KeyView, MemberView, Obstacle, PoolView};
 use crate::shard::state::TicketIndex;
 use crate::shard::{Shard, Step};
-use crate::types::{RefusedReason, StreamId, Time};
+use crate::types::{Mode, StreamId, Time};
 
 impl Shard {
     /// Returns the details of a view that was read just now.
@@ -21,10 +22,59 @@ impl Shard {
             let index = self.find_ticket(&view.key, id)?;
             self.tickets[index].promotion.clone()
         };
+        let mut members = Vec::new();
+        if self.pool(&view.key).is_some() {
+            for holder in &view.holders {
+                let names = self.members_of(&view.key, holder.token, holder.permit_slot);
+                members.push((holder.token, names));
+            }
+        }
         KeyDetails {
+            members,
+            availability: self.availability(&view.key, self.now),
+            jobs: self.job_record(&view.key),
             freeze: self.freeze_of(&view.key).cloned(),
             pool: self.pool(&view.key).cloned(),
             promotions: holders.chain(waiters).filter_map(promotion_of).collect(),
+        }
+    }
+
+    /// Tells if a request would be granted now: one for a single permit if the key has a pool, and otherwise an exclusive one.
+    fn availability(&self, name: &str, now: Time) -> Availability {
+        if self.freezes.contains(name) {
+            return Availability::Frozen;
+        }
+        if self.pause_end.is_some() {
+            return Availability::Paused;
+        }
+        let mut mode = Mode::Exclusive;
+        if let Some(state) = self.pool_state(name) {
+            if self.permits_of_next_grant(name, now) as usize > state.in_service() {
+                return Availability::TooFewMembers;
+            }
+            mode = Mode::Permits {
+                permits: 1,
+                capacity: POOL_CAPACITY,
+            };
+        }
+        match self.find_obstacle(name, mode, now) {
+            None => Availability::Free,
+            Some(Obstacle::Holder(_)) => Availability::Held,
+            Some(Obstacle::LockDelay { .. }) => Availability::LockDelay,
+            Some(Obstacle::Waiter(_) | Obstacle::Deadlock(_)) => Availability::Waiters,
+            Some(Obstacle::Operator { .. }) => Availability::TooFewMembers,
+        }
+    }
+
+    /// Returns the permits that the first waiter of a key has requested, or 1 if there is no such request.
+    fn permits_of_next_grant(&self, name: &str, now: Time) -> u32 {
+        let first = self.find_key(name).and_then(|key| {
+            let mut queue = self.keys[key].queue.iter(&self.tickets);
+            queue.find(|(_, waiter)| !waiter.is_skipped(now))
+        });
+        match first.map(|(_, waiter)| waiter.spec.mode) {
+            Some(Mode::Permits { permits, .. }) => permits,
+            _ => 1,
         }
     }
 
@@ -58,17 +108,25 @@ impl Shard {
         let mut key_view = KeyView::default();
         if let Some(key) = key {
             for (index, ticket) in key.holders.iter(&self.tickets) {
-                if let Some(slot) = ticket.hold().permit_slot
-                    && let Ok(position) = members.binary_search_by_key(&slot, |view| view.member.slot)
-                {
-                    members[position].holder = Some(self.holder_view(index, now));
+                let hold = ticket.hold();
+                for slot in hold.permit_slot.iter().chain(self.further_slots(hold.token)) {
+                    if let Ok(position) = members.binary_search_by_key(slot, |view| view.member.slot) {
+                        members[position].holder = Some(self.holder_view(index, now));
+                    }
                 }
             }
             // The holders are already in `members`.
             let holders_limit = 0;
             key_view = self.key_view(key, holders_limit, waiters_limit, now);
         }
+        let availability = self.availability(name, now);
+        let available = match availability {
+            Availability::Free => state.available(key.map(|key| key.occupied).unwrap_or_default()),
+            _ => 0,
+        };
         Some(PoolView {
+            availability,
+            available: usize::try_from(available).unwrap_or(usize::MAX),
             pool: Arc::clone(&state.pool),
             free: state.free.len(),
             members_total: listed.count(),
@@ -88,37 +146,44 @@ impl Shard {
         now: Time,
         steps: &mut Step,
     ) -> Result<(TryReply, Option<EffectDetails>), Refusal> {
-        let reply = self.add_step(now, steps, |shard, step| shard.try_lock(request, step))?;
-        let details = match &reply {
-            TryReply::Granted(granted) => self.details_of_grant(&request.spec.key, granted.permit_slot),
-            TryReply::Refused { reason, .. } => self.details_of_refusal(&request.spec.key, *reason),
+        let tried = self.add_step(now, steps, |shard, step| shard.try_lock(request, step))?;
+        let details = match &tried.reply {
+            TryReply::Granted(granted) => self.details_of_grant(&request.spec.key, granted),
+            TryReply::Refused { .. } => tried.cause.map(|cause| self.details_of_refusal(&cause)),
         };
-        Ok((reply, details))
+        Ok((tried.reply, details))
     }
 
-    /// Returns the freeze of the key, if a request is refused because it cannot wait any longer.
-    pub(crate) fn details_of_refusal(&self, key: &str, reason: RefusedReason) -> Option<EffectDetails> {
-        if !matches!(reason, RefusedReason::WouldWait | RefusedReason::WaitTimeout) {
-            return None;
+    /// Adds the cause to the refusal that was pushed last, if it has one.
+    pub(crate) fn add_details_of_refusal(&self, cause: Option<&Arc<Cause>>, step: &mut Step) {
+        if let Some(cause) = cause {
+            step.add_details(self.details_of_refusal(cause));
         }
-        let freeze = self.freeze_of(key)?;
-        Some(EffectDetails {
-            freeze: Some(freeze.clone()),
-            ..EffectDetails::default()
-        })
     }
 
-    /// Returns the name of the granted member, if the key has a pool.
+    fn details_of_refusal(&self, cause: &Arc<Cause>) -> EffectDetails {
+        let mut details = EffectDetails::of_cause(cause);
+        if let Cause::Frozen(freeze) = &**cause {
+            let stored = self.freezes.all.get(&freeze.scope);
+            details.freeze = stored.map(|stored| stored.active.clone());
+        }
+        details
+    }
+
+    /// Returns the names of the granted members, if the key has a pool.
     #[inline]
-    fn details_of_grant(&self, key: &str, slot: Option<u32>) -> Option<EffectDetails> {
-        let name = self.member_name(key, slot)?;
+    fn details_of_grant(&self, key: &str, granted: &Granted) -> Option<EffectDetails> {
+        self.pool(key)?;
+        let members = self.members_of(key, granted.token, granted.permit_slot);
         Some(EffectDetails {
-            member: Some(Arc::clone(name)),
+            has_pool: true,
+            member: members.first().cloned(),
+            members,
             ..EffectDetails::default()
         })
     }
 
-    /// Returns the freeze that applies to a waiter, and the latest promotion since it has joined the queue, if there is one of them.
+    /// Returns the freeze and the pause that apply to a waiter, and the latest promotion since it has joined the queue, if there is any.
     fn details_of_wait(&self, index: TicketIndex) -> Option<EffectDetails> {
         let ticket = &self.tickets[index];
         let key = &self.keys[ticket.key];
@@ -130,12 +195,14 @@ impl Shard {
             .last_promotion
             .clone()
             .filter(|promotion| promotion.number > ticket.id.0);
-        if freeze.is_none() && promotion.is_none() {
+        let paused_for = self.pause_left(self.now);
+        if freeze.is_none() && promotion.is_none() && paused_for.is_none() {
             return None;
         }
         Some(EffectDetails {
             freeze,
             promotion,
+            paused_for,
             ..EffectDetails::default()
         })
     }
@@ -145,9 +212,8 @@ impl Shard {
     pub(crate) fn push_ticket_event(&self, index: TicketIndex, stream: StreamId, event: Event, step: &mut Step) {
         let ticket = &self.tickets[index];
         let details = match &event {
-            Event::Granted(granted) => self.details_of_grant(&ticket.spec.key, granted.permit_slot),
+            Event::Granted(granted) => self.details_of_grant(&ticket.spec.key, granted),
             Event::Queued(_) => self.details_of_wait(index),
-            Event::Refused { reason, .. } => self.details_of_refusal(&ticket.spec.key, *reason),
             _ => None,
         };
         Self::push_event(step, stream, ticket.id, event);

@@ -6,7 +6,8 @@ use crate::shard::rules::grant::GrantCause;
 use crate::shard::state::{Claim, Hold, TicketIndex};
 use crate::shard::{Shard, Step};
 use crate::types::{
-    DetachCause, KeptBy, LostReason, OnDisconnect, RefusedReason, StreamId, StreamKind, TicketId, Time,
+    DetachCause, KeptBy, LostReason, OnDisconnect, Outcome, OutcomeStatus, RefusedReason, StreamId, StreamKind,
+    TicketId, Time,
 };
 
 impl Shard {
@@ -36,19 +37,25 @@ impl Shard {
         } else if is_holder {
             self.end_lost_claim(index, claim_index, step);
         } else {
-            self.end_wait(index, RefusedReason::Disconnected, None, step);
+            self.end_wait(index, RefusedReason::Disconnected, step);
         }
     }
 
     /// Ends a claim whose client is gone. The hold ends with its last claim.
     pub(crate) fn end_lost_claim(&mut self, index: TicketIndex, claim_index: usize, step: &mut Step) {
+        self.sync_step(step);
         if self.tickets[index].claims.len() == 1 {
             self.end_lost(index, LostReason::Disconnected, step);
             return;
         }
         let token = self.tickets[index].hold().token;
         let reason = LostReason::Disconnected;
-        self.remember_end(index, claim_index, None, &EndReason::Lost(reason.clone()), step);
+        self.remember_end(index, claim_index, None, &EndReason::Lost(reason.clone()), None, step);
+        let outcome = Outcome {
+            status: OutcomeStatus::Failure,
+            note: "the client of the job has disconnected".into(),
+        };
+        self.keep_job_outcome(index, claim_index, outcome);
         let claim = self.remove_claim(index, claim_index, step.now);
         if let Some(stream) = claim.stream {
             Self::push_event(step, stream.id, self.tickets[index].id, Event::Lost { token, reason });

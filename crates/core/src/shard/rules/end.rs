@@ -4,15 +4,16 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use core::time::Duration;
 
+use crate::cause::Cause;
 use crate::command::{ForceReply, Refusal, Unlock, UnlockReply};
 use crate::options::WithOptions;
-use crate::output::{EffectDetails, Event, KeyEventKind, Obstacle};
+use crate::output::{Event, KeyEventKind, Obstacle};
 use crate::record::{Change, EndReason, TicketEnd};
 use crate::shard::rules::grant::GrantCause;
 use crate::shard::state::timer_heap::Timer;
 use crate::shard::state::{Claim, KeyIndex, PendingOutcome, TicketIndex};
 use crate::shard::{Shard, Step};
-use crate::types::{LockSpec, LostReason, Mode, Outcome, OutcomeStatus, RefusedReason, TicketId, Time, Token};
+use crate::types::{LostReason, Mode, Outcome, OutcomeStatus, RefusedReason, TicketId, Time, Token};
 
 impl Shard {
     /// Releases the claim that the unlock names by its token or request id. A request that still waits leaves the queue.
@@ -50,7 +51,7 @@ impl Shard {
             && self.tickets[index].hold.is_none()
             && self.tickets[index].wait.withdrawn_token == token
         {
-            self.end_wait(index, RefusedReason::Cancelled, None, step);
+            self.end_wait(index, RefusedReason::Cancelled, step);
             let ended_by = Some(LostReason::NotAcked);
             return UnlockReply::AlreadyReleased { ended_by };
         }
@@ -61,7 +62,7 @@ impl Shard {
     fn unlock_by_request_id(&mut self, unlock: WithOptions<Unlock>, step: &mut Step) -> UnlockReply {
         let identity = self.identity(&unlock.key, &unlock.owner, unlock.request_id);
         let Some((index, claim_index)) = self.find_request(identity) else {
-            return match self.find_end(identity).map(|record| record.end.clone()) {
+            return match self.find_end(identity).map(|end| end.record.end.clone()) {
                 Some(EndReason::Lost(reason)) => UnlockReply::AlreadyReleased { ended_by: Some(reason) },
                 Some(EndReason::Refused(RefusedReason::Cancelled)) => UnlockReply::Cancelled,
                 Some(EndReason::Refused(_)) | None => UnlockReply::NotFound,
@@ -73,7 +74,7 @@ impl Shard {
             } else {
                 RefusedReason::Cancelled
             };
-            self.end_wait(index, reason, None, step);
+            self.end_wait(index, reason, step);
             return UnlockReply::Cancelled;
         }
         let reason = self.tickets[index].lost_reason(step.now);
@@ -105,18 +106,27 @@ impl Shard {
         unlock: WithOptions<Unlock>,
         step: &mut Step,
     ) -> UnlockReply {
+        self.sync_if_lasting(index, step);
+        if unlock.request_id.is_none() {
+            // Others know the token, too, so the holder may still renew (S1).
+            self.sync_step(step);
+        }
         let claims_left = u32::try_from(self.tickets[index].claims.len() - 1).unwrap_or(u32::MAX);
         if unlock.options.is_abandoned {
             self.end_lost_claim(index, claim_index, step);
         } else if claims_left > 0 {
+            self.keep_job_outcome(index, claim_index, unlock.request.outcome);
             let claim = self.remove_claim(index, claim_index, step.now);
             if let Some(stream) = claim.stream {
                 Self::push_event(step, stream.id, self.tickets[index].id, Event::Unlocked);
             }
         } else if unlock.options.is_max_hold_reached && self.tickets[index].spec.max_hold.is_some() {
-            self.end_as_loss(index, LostReason::MaxHold, Some(unlock.request.outcome), step);
+            let outcome = self.outcome_of_hold(index, unlock.request.outcome);
+            self.end_as_loss(index, LostReason::MaxHold, Some(outcome), step);
         } else {
-            self.end_unlocked(index, unlock.request.outcome, step);
+            let outcome = self.outcome_of_hold(index, unlock.request.outcome);
+            let is_stopped = unlock.options.is_stopped && !self.has_job_failed(index);
+            self.end_unlocked(index, outcome, is_stopped, step);
         }
         UnlockReply::Released { claims: claims_left }
     }
@@ -182,29 +192,13 @@ impl Shard {
             return None;
         }
         let owner = self.tickets[index].spec.owner.clone();
-        self.end_wait(index, reason, Some(by), step);
+        let cause = by.to_cause(reason).map(Arc::new);
+        self.end_wait_because(index, reason, Some(by), cause, step);
         Some(owner)
     }
 
-    /// Removes the waiting request that is replaced by a newer one, if both set `newest` (Q6).
-    pub(crate) fn replace_older(&mut self, newer: &LockSpec, step: &mut Step) {
-        if let Some(index) = self.newest_waiter(&newer.key) {
-            let by = Obstacle::Operator {
-                by: newer.owner.clone(),
-                message: Arc::from(""),
-            };
-            self.end_wait(index, RefusedReason::Replaced, Some(by), step);
-        }
-    }
-
-    /// Returns the waiter of the key that has set `newest` (Q6).
-    pub(crate) fn newest_waiter(&self, key: &str) -> Option<TicketIndex> {
-        let key = self.find_key(key)?;
-        self.keys[key].queue.newest()
-    }
-
     /// Ends a hold by an unlock, and passes its outcome to the next holder (G5). Only `min_hold` can keep the key locked afterwards (T5).
-    pub(crate) fn end_unlocked(&mut self, index: TicketIndex, outcome: Outcome, step: &mut Step) {
+    pub(crate) fn end_unlocked(&mut self, index: TicketIndex, outcome: Outcome, is_stopped: bool, step: &mut Step) {
         let held = step.now.since(self.tickets[index].hold().since);
         self.push_to_claims(index, || Event::Unlocked, step);
         let released = KeyEventKind::Released {
@@ -218,7 +212,7 @@ impl Shard {
             outcome: outcome.clone(),
         };
         if let Some(job) = self.tickets[index].job.clone() {
-            self.record_run(index, job, &end, step);
+            self.record_run(index, job, &end, is_stopped, step);
         }
         let key = self.tickets[index].key;
         self.update_mean_hold(key, held);
@@ -253,7 +247,11 @@ impl Shard {
         };
         self.publish(index, lost, step);
         let end_reason = EndReason::Lost(reason.clone());
-        self.remember_ends(index, Some(token), &end_reason, step);
+        // A client that has never received a grant in doubt is still repeating its request, which then joins the queue again (S3).
+        let has_run_out = matches!(reason, LostReason::Expired | LostReason::Disconnected);
+        if !(has_run_out && self.is_in_doubt(index)) {
+            self.remember_ends(index, Some(token), &end_reason, step);
+        }
         let end = TicketEnd {
             lasted: held,
             reason: Some(end_reason),
@@ -263,7 +261,7 @@ impl Shard {
         if reason != LostReason::NotAcked
             && let Some(job) = self.tickets[index].job.clone()
         {
-            self.record_run(index, job, &end, step);
+            self.record_run(index, job, &end, false, step);
         }
         let hold = self.remove_hold(index, step);
         let note = String::from(match &reason {
@@ -273,6 +271,7 @@ impl Shard {
             LostReason::MaxHold => "the maximum duration of the hold was reached",
             // A withdrawn grant causes no lock delay, and the next holder receives the outcome that was meant for this one.
             LostReason::NotAcked => {
+                self.end_further_members(token, step);
                 let outcome = self.keys[key].outcome.clone();
                 self.finish_hold(index, end, outcome, step);
                 return;
@@ -297,50 +296,47 @@ impl Shard {
         let key = self.tickets[index].key;
         let outcome = if self.keys[key].queue.is_empty() { None } else { outcome };
         self.set_outcome(key, outcome, step);
-        self.remove_ticket(index, end, step);
+        self.remove_ticket(index, end, None, step);
         self.grant_or_remove_key(key, GrantCause::Handoff, step);
     }
 
     /// Removes a waiter from the queue. It cannot be granted afterwards, because its ticket no longer exists.
-    pub(crate) fn end_wait(
+    pub(crate) fn end_wait(&mut self, index: TicketIndex, reason: RefusedReason, step: &mut Step) {
+        self.end_wait_because(index, reason, None, None, step);
+    }
+
+    /// As `end_wait`, with the party that has removed the ticket. The stream, retries, watchers and the store all get the same `cause`.
+    pub(crate) fn end_wait_because(
         &mut self,
         index: TicketIndex,
         reason: RefusedReason,
         by: Option<Obstacle>,
+        cause: Option<Arc<Cause>>,
         step: &mut Step,
     ) {
-        let obstacle = by.clone();
-        let event = Event::Refused { reason, obstacle };
-        self.push_to_claims(index, || event.clone(), step);
-        if reason != RefusedReason::Disconnected {
-            self.remember_ends(index, None, &EndReason::Refused(reason), step);
-        }
-        self.remove_waiter(index, reason, by, step);
-    }
-
-    /// Removes a waiter whose job is done (R2). Its end is not remembered, because the run gives a retry the same answer.
-    pub(crate) fn end_done_wait(&mut self, index: TicketIndex, step: &mut Step) {
-        let reason = RefusedReason::Replaced;
+        let cause = cause.as_ref();
         let ticket = &self.tickets[index];
+        let key = ticket.key;
+        // A waiter has exactly one claim.
         if let Some(stream) = ticket.claims[0].stream {
-            let event = Event::Refused { reason, obstacle: None };
-            Self::push_event(step, stream.id, ticket.id, event);
-            step.add_details(EffectDetails::done());
+            let obstacle = by.clone();
+            Self::push_event(step, stream.id, ticket.id, Event::Refused { reason, obstacle });
+            self.add_details_of_refusal(cause, step);
         }
-        self.remove_waiter(index, reason, None, step);
-    }
-
-    /// Removes the ticket of a waiter whose stream has received its last event, and grants those that it has blocked.
-    fn remove_waiter(&mut self, index: TicketIndex, reason: RefusedReason, by: Option<Obstacle>, step: &mut Step) {
-        let key = self.tickets[index].key;
+        // A retry of a finished job gets the same answer from its run, as long as no operator has corrected that.
+        let is_done = cause.is_some_and(|cause| matches!(**cause, Cause::Done(_)));
+        if reason != RefusedReason::Disconnected && !is_done {
+            self.remember_end(index, 0, None, &EndReason::Refused(reason), cause, step);
+        }
         self.keys[key].queue.remove(&mut self.tickets, index);
         self.publish(index, KeyEventKind::Left { reason, by }, step);
+        step.add_cause(cause);
         let end = TicketEnd {
             lasted: step.now.since(self.tickets[index].wait.since),
             reason: Some(EndReason::Refused(reason)),
             outcome: Outcome::default(),
         };
-        self.remove_ticket(index, end, step);
+        self.remove_ticket(index, end, cause, step);
         if self.keys[key].queue.is_empty() {
             self.set_outcome(key, None, step);
         }
@@ -360,7 +356,8 @@ impl Shard {
     }
 
     /// Removes a ticket that is neither in the queue nor in the list of holders.
-    fn remove_ticket(&mut self, index: TicketIndex, end: TicketEnd, step: &mut Step) {
+    fn remove_ticket(&mut self, index: TicketIndex, end: TicketEnd, cause: Option<&Arc<Cause>>, step: &mut Step) {
+        self.sync_if_lasting(index, step);
         let mut ticket = self.tickets.remove(index);
         self.timers.cancel(Timer::Ticket(ticket.id, index));
         for claim in &ticket.claims {
@@ -376,7 +373,7 @@ impl Shard {
             self.keys[ticket.key].permit_tickets -= 1;
         }
         if ticket.is_stored {
-            step.changes.push(Change::DeleteTicket(ticket.id, end));
+            step.push_end(Change::DeleteTicket(ticket.id, end), cause);
         }
         // The box is kept for reuse, but must not count as a ticket of its client.
         ticket.client_tickets = None;

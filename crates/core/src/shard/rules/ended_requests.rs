@@ -3,17 +3,20 @@
 //! The exception is a request that left the queue because its client disconnected: a retry gets a new ticket at the
 //! tail.
 
+use alloc::sync::Arc;
+
+use crate::cause::Cause;
 use crate::record::{Change, EndReason, EndRecord};
 use crate::shard::state::{RememberedEnd, TicketIndex};
 use crate::shard::{Shard, Step};
 use crate::types::{Time, Token};
 
 impl Shard {
-    /// Remembers the end of all claims on a ticket. Only the record of the first one contains the token.
+    /// Remembers the end of all claims on a hold. Only the record of the first one contains the token.
     pub(crate) fn remember_ends(&mut self, index: TicketIndex, token: Option<Token>, end: &EndReason, step: &mut Step) {
         for claim_index in 0..self.tickets[index].claims.len() {
             let token = if claim_index == 0 { token } else { None };
-            self.remember_end(index, claim_index, token, end, step);
+            self.remember_end(index, claim_index, token, end, None, step);
         }
     }
 
@@ -24,6 +27,7 @@ impl Shard {
         claim_index: usize,
         token: Option<Token>,
         end: &EndReason,
+        cause: Option<&Arc<Cause>>,
         step: &mut Step,
     ) {
         let id = self.tickets[index].claims[claim_index].spec.request_id;
@@ -44,12 +48,12 @@ impl Shard {
             token,
             end: end.clone(),
         };
-        step.changes.push(Change::PutEnd(record.clone()));
-        self.index_end(record, step.now);
+        step.push_end(Change::PutEnd(record.clone()), cause);
+        self.index_end(record, cause.cloned(), step.now);
     }
 
     /// Lets retries find a new or recovered end, for `request_memory` from now.
-    pub(crate) fn index_end(&mut self, record: EndRecord, now: Time) {
+    pub(crate) fn index_end(&mut self, record: EndRecord, cause: Option<Arc<Cause>>, now: Time) {
         if record.request_id.is_some() {
             let identity = self.identity(&record.key, &record.owner, record.request_id);
             self.ended_requests.insert(identity.hash, record.number);
@@ -58,7 +62,12 @@ impl Shard {
             self.ended_tokens.insert(token, record.number);
         }
         let forget_at = now.after(self.config.request_memory);
-        self.ends.insert(record.number, RememberedEnd { record, forget_at });
+        let end = RememberedEnd {
+            record,
+            cause,
+            forget_at,
+        };
+        self.ends.insert(end.record.number, end);
     }
 
     pub(crate) fn forget_oldest_end(&mut self, step: &mut Step) {

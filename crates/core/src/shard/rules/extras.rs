@@ -1,5 +1,6 @@
 //! The deadlines of operators (rule T9), and the other facts that a store keeps beside the records.
 
+use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -41,6 +42,11 @@ impl Shard {
             self.restore_ticket(ticket, extras, unix_time);
         }
         self.restore_records(extras.records, unix_time);
+        for (number, cause) in extras.causes_of_ends {
+            if let Some(end) = self.ends.get_mut(&number) {
+                end.cause = Some(cause);
+            }
+        }
         for (ticket, spent) in extras.spent_by_tickets {
             self.continue_times(ticket, self.now.before(spent));
         }
@@ -49,14 +55,17 @@ impl Shard {
         }
     }
 
-    /// Restores the runs, freezes and pools. The records come in any order, so a pool is only added when all its releases are known.
+    /// Restores the runs, freezes and pools. The records come in any order, so a pool is only added when the use of its members is known.
     fn restore_records(&mut self, records: Vec<Extra>, unix_time: Duration) {
         let mut pools = Vec::new();
+        let mut runs = Vec::new();
         // For each key, the number of the latest release of each slot.
         let mut releases: BTreeMap<Arc<str>, BTreeMap<u32, u64>> = BTreeMap::new();
         for record in records {
             match record {
-                Extra::PutRun(run) => self.runs.insert(run),
+                Extra::PutRun(run) => runs.push(run),
+                Extra::PutSkip(skip) => self.skips.insert(skip),
+                Extra::PutMembers(number, members) => self.add_further_members(number, members),
                 Extra::PutFreeze(number, freeze) => {
                     let active = ActiveFreeze::new(freeze, unix_time, self.now);
                     self.freezes.insert(number, active);
@@ -68,6 +77,7 @@ impl Shard {
                 Extra::Ticket(_) | Extra::Delete(_) => {}
             }
         }
+        self.runs.restore(runs);
         self.freezes.update_index();
         for (number, pool) in pools {
             let releases = releases.remove(&pool.key).unwrap_or_default();
@@ -130,6 +140,7 @@ impl Shard {
         let Some(hold) = &mut self.tickets[index].hold else {
             return;
         };
+        hold.job_outcome = extras.job_outcome.map(Box::new);
         hold.outcome_last_ticket = extras.outcome_last_ticket.or(hold.outcome_last_ticket);
         if let Some(revoke) = extras.revoke
             && revoke.token == hold.token
@@ -165,6 +176,7 @@ impl Shard {
         };
         if let Some(hold) = &ticket.hold {
             let may_pass_on = hold.ack_deadline.is_some() && hold.previous_outcome != Outcome::default();
+            extras.job_outcome = hold.job_outcome.as_deref().cloned();
             extras.revoke = self.revokes.get(&hold.token).map(|pending| pending.revoke.clone());
             if may_pass_on {
                 // A recovery assumes the number before the token, so that one is not stored.

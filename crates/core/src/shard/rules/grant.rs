@@ -55,6 +55,20 @@ impl Shard {
         self.schedule_updates(key, step.now);
     }
 
+    /// Lets later steps grant the selected keys and inform their waiters, one key at a time.
+    pub(crate) fn revisit_contended_keys(&mut self, is_selected: impl Fn(&str) -> bool) {
+        for &index in &self.contended_keys {
+            let key = &mut self.keys[index];
+            if is_selected(&key.name) {
+                key.has_news = true;
+                if !key.is_in_backlog {
+                    key.is_in_backlog = true;
+                    self.grant_backlog.push_back(index);
+                }
+            }
+        }
+    }
+
     /// Keeps the key in `contended_keys` while it has waiters. Call this after tickets were added to its queue or removed from it.
     pub(crate) fn update_contended_keys(&mut self, key: KeyIndex) {
         let state = &mut self.keys[key];
@@ -77,7 +91,7 @@ impl Shard {
     /// key is locked exclusively, or for a ticket that a freeze keeps waiting (F1).
     fn next_grantable(&mut self, key: KeyIndex, now: Time) -> Option<TicketIndex> {
         let occupied = self.keys[key].occupied;
-        if occupied.exclusive > 0 {
+        if occupied.exclusive > 0 || self.pause_end.is_some() {
             return None;
         }
         let mut cursor = self.keys[key].queue.after_skipped(&self.tickets);
@@ -130,7 +144,11 @@ impl Shard {
         let outcome_last_ticket = pending.as_ref().map(|pending| pending.last_ticket);
         let ack_deadline = now.after(self.config.ack_timeout);
         let permit_slot = match self.tickets[index].spec.mode {
-            Mode::Permits { capacity, .. } => Some(self.take_slot(key, capacity)),
+            Mode::Permits { permits, capacity } => {
+                let slot = self.take_slot(key, capacity, step);
+                self.take_further_members(key, token, permits - 1, step);
+                Some(slot)
+            }
             Mode::Exclusive | Mode::Shared => None,
         };
         let ticket = &mut self.tickets[index];
@@ -178,6 +196,7 @@ impl Shard {
     /// Starts or extends the lease when the step is released, because the grant is sent at that time (T2). Call this whenever the
     /// step reports a grant. The hold cannot expire before the step is released.
     pub(crate) fn start_lease_on_release(&mut self, index: TicketIndex, step: &mut Step) {
+        self.sync_if_lasting(index, step);
         let ticket = &mut self.tickets[index];
         let id = ticket.id;
         if let Some(hold) = &mut ticket.hold {
@@ -255,6 +274,7 @@ impl Shard {
     /// Withdraws a grant that was not acknowledged in time (G3). Its token is never used again, and it causes no lock delay. If
     /// the client may still return within its grace period, the ticket goes back to the queue.
     pub(crate) fn withdraw_grant(&mut self, index: TicketIndex, step: &mut Step) {
+        self.sync_step(step);
         let ticket = &self.tickets[index];
         let key = ticket.key;
         assert!(
@@ -278,6 +298,7 @@ impl Shard {
         }
         self.publish(index, KeyEventKind::Withdrawn, step);
         let withdrawn_token = self.remove_hold(index, step).token;
+        self.end_further_members(withdrawn_token, step);
         let wait = &mut self.tickets[index].wait;
         wait.withdrawn_token = withdrawn_token;
         wait.withdrawal_count += 1;
@@ -318,7 +339,7 @@ impl Shard {
         (self.tickets[index].spec.owner == *owner).then_some(index)
     }
 
-    /// Removes the hold from a ticket, which invalidates its token.
+    /// Removes the hold from a ticket, which invalidates its token. Its further members stay taken until `end_further_members`.
     #[inline]
     pub(crate) fn remove_hold(&mut self, index: TicketIndex, step: &mut Step) -> Box<Hold> {
         let ticket = &mut self.tickets[index];

@@ -109,7 +109,7 @@ impl Claim {
     }
 
     /// Returns true if the server itself renews the lease, because a plain stream is not known to be dead (T3).
-    fn is_kept_by_stream(&self) -> bool {
+    pub(crate) fn is_kept_by_stream(&self) -> bool {
         self.options.kept_by == KeptBy::StreamAndGrace
             && self.spec.on_disconnect != OnDisconnect::Lease
             && self.has_stream(StreamKind::Plain)

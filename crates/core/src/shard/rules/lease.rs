@@ -101,6 +101,10 @@ impl Shard {
         if new_ttl.is_some() || is_first_ack || is_first_in_period {
             self.mark_dirty(index);
         }
+        if new_ttl.is_some() || is_first_in_period {
+            // Otherwise, a recovery could end the hold before this lease (T4).
+            self.sync_step(step);
+        }
         self.arm_ticket_timer(index, now);
         Some(left)
     }

@@ -3,25 +3,39 @@
 //! A re-entry and an attach with a plain stream acknowledge a grant (G3), because their responses contain the token.
 
 use alloc::boxed::Box;
+use alloc::format;
 use alloc::sync::Arc;
 use core::time::Duration;
 
+use crate::cause::Cause;
 use crate::command::{LockRequest, Refusal, TryReply};
 use crate::control::Notice;
 use crate::options::{RequestOptions, WithOptions};
-use crate::output::{EffectDetails, Event, Granted, KeyEventKind, Obstacle, Queued, WaitReason};
+use crate::output::{Event, Granted, KeyEventKind, Obstacle, Queued, WaitReason};
 use crate::record::EndReason;
 use crate::shard::rules::grant::GrantCause;
-use crate::shard::rules::jobs::Obsolete;
 use crate::shard::state::lookup::RequestIdentity;
 use crate::shard::state::ticket_list::TicketList;
-use crate::shard::state::{Claim, Key, KeyIndex, Occupancy, Ticket, TicketIndex, Wait};
+use crate::shard::state::{Claim, Key, KeyIndex, Occupancy, RememberedEnd, Ticket, TicketIndex, Wait};
 use crate::shard::{Shard, Step};
 use crate::types::{
     EventOptions, LockSpec, Mode, OnDisconnect, RefusedReason, SameOwner, Stream, StreamKind, TicketId, Time,
 };
 
 type Request = WithOptions<LockRequest>;
+
+/// The reply to a try, and the cause if it is a refusal that has one.
+pub(crate) struct Tried {
+    pub reply: TryReply,
+    pub cause: Option<Arc<Cause>>,
+}
+
+impl Tried {
+    fn refused(reason: RefusedReason, obstacle: Option<Obstacle>, cause: Option<Arc<Cause>>) -> Self {
+        let reply = TryReply::Refused { reason, obstacle };
+        Self { reply, cause }
+    }
+}
 
 impl Shard {
     /// Returns the ticket whose events the stream receives from now on, or `None` if the stream has already received its last
@@ -30,29 +44,31 @@ impl Shard {
         let refused = |reason, obstacle| Event::Refused { reason, obstacle };
         let identity = self.identity_of(&request.spec);
         if let Some((index, claim_index)) = self.find_retried(identity, request, step)? {
+            if request.attach_only && self.tickets[index].hold.is_none() && self.is_in_doubt(index) {
+                // The client may hold a grant that was forgotten (S3).
+                self.end_wait(index, RefusedReason::Disconnected, step);
+                self.push_final_event(request, refused(RefusedReason::NotHeld, None), None, step);
+                return Ok(None);
+            }
             self.attach(index, claim_index, request, step)?;
             return Ok(Some(self.tickets[index].id));
         }
-        if let Some(record) = self.find_end(identity) {
+        if let Some(RememberedEnd { record, cause, .. }) = self.find_end(identity) {
             let token = record.token.unwrap_or_default();
             let event = match record.end.clone() {
                 EndReason::Lost(reason) => Event::Lost { token, reason },
-                EndReason::Refused(reason) => refused(reason, None),
+                EndReason::Refused(reason) => refused(reason, cause.as_deref().and_then(Obstacle::of_cause)),
             };
-            push_final_event(request, event, step);
+            self.push_final_event(request, event, cause.as_ref(), step);
             return Ok(None);
         }
-        if let Some(obsolete) = self.check_job(request) {
-            let is_done = matches!(obsolete, Obsolete::Done) && request.stream.is_some();
-            let event = refused(RefusedReason::Replaced, obsolete.into_obstacle());
-            push_final_event(request, event, step);
-            if is_done {
-                step.add_details(EffectDetails::done());
-            }
+        if let Some(cause) = self.check_job(request, step) {
+            let event = refused(RefusedReason::Replaced, Obstacle::of_cause(&cause));
+            self.push_final_event(request, event, Some(&cause), step);
             return Ok(None);
         }
         if request.attach_only {
-            push_final_event(request, refused(RefusedReason::NotHeld, None), step);
+            self.push_final_event(request, refused(RefusedReason::NotHeld, None), None, step);
             return Ok(None);
         }
         if let Some(index) = self.reenter(request, identity.hash, step)? {
@@ -67,65 +83,93 @@ impl Shard {
         if request.spec.wait_timeout == Some(Duration::ZERO)
             && let Some(obstacle) = self.find_obstacle(&request.spec.key, request.spec.mode, step.now)
         {
-            push_final_event(request, refused(RefusedReason::WouldWait, Some(obstacle)), step);
-            if request.stream.is_some()
-                && let Some(details) = self.details_of_refusal(&request.spec.key, RefusedReason::WouldWait)
-            {
-                step.add_details(details);
-            }
+            let event = refused(RefusedReason::WouldWait, Some(obstacle));
+            self.push_final_event(request, event, self.frozen_cause(&request.spec.key).as_ref(), step);
             return Ok(None);
         }
         if request.spec.newest {
-            self.replace_older(&request.spec, step);
+            self.replace_older(&request.spec, request.options.job.as_ref(), step);
         }
         let index = self.enqueue(request, identity.hash, step)?;
         Ok(Some(self.tickets[index].id))
     }
 
     /// Grants the lock if `lock` would not have to wait, and refuses it otherwise (Q5).
-    pub(crate) fn try_lock(&mut self, request: &Request, step: &mut Step) -> Result<TryReply, Refusal> {
-        let refused = |reason, obstacle| TryReply::Refused { reason, obstacle };
-        let would_wait = |obstacle| refused(RefusedReason::WouldWait, obstacle);
+    pub(crate) fn try_lock(&mut self, request: &Request, step: &mut Step) -> Result<Tried, Refusal> {
         let identity = self.identity_of(&request.spec);
         if let Some((index, _)) = self.find_retried(identity, request, step)? {
-            return Ok(match self.tickets[index].hold {
-                Some(_) => TryReply::Granted(self.granted_event(index, step.now)),
-                None => would_wait(self.find_obstacle(&request.spec.key, request.spec.mode, step.now)),
-            });
+            if self.tickets[index].hold.is_some() {
+                // This lease can include a grace period (S1).
+                self.sync_step(step);
+                return Ok(self.granted_try(index, step.now));
+            }
+            let obstacle = self.find_obstacle(&request.spec.key, request.spec.mode, step.now);
+            return Ok(self.waiting_try(request, obstacle));
         }
         if self.find_end(identity).is_some() {
-            return Ok(refused(RefusedReason::NotHeld, None));
+            return Ok(Tried::refused(RefusedReason::NotHeld, None, None));
         }
-        if let Some(obsolete) = self.check_job(request) {
-            return Ok(refused(RefusedReason::Replaced, obsolete.into_obstacle()));
+        if let Some(cause) = self.check_job(request, step) {
+            return Ok(Tried::refused(
+                RefusedReason::Replaced,
+                Obstacle::of_cause(&cause),
+                Some(cause),
+            ));
         }
         if let Some(index) = self.reenter(request, identity.hash, step)? {
-            return Ok(TryReply::Granted(self.granted_event(index, step.now)));
+            return Ok(self.granted_try(index, step.now));
         }
         self.check_capacity(&request.spec)?;
         if let Some(obstacle) = self.find_obstacle(&request.spec.key, request.spec.mode, step.now) {
-            return Ok(would_wait(Some(obstacle)));
+            return Ok(self.waiting_try(request, Some(obstacle)));
         }
         let index = self.enqueue(request, identity.hash, step)?;
         assert!(
             self.tickets[index].hold.is_some(),
             "no obstacle was found, but the lock was not granted"
         );
-        Ok(TryReply::Granted(self.granted_event(index, step.now)))
+        Ok(self.granted_try(index, step.now))
     }
 
-    /// Returns the reason why the request must not run, if it is a job (R2, R3).
+    fn granted_try(&self, index: TicketIndex, now: Time) -> Tried {
+        let reply = TryReply::Granted(self.granted_event(index, now));
+        Tried { reply, cause: None }
+    }
+
+    fn waiting_try(&self, request: &Request, obstacle: Option<Obstacle>) -> Tried {
+        Tried::refused(RefusedReason::WouldWait, obstacle, self.frozen_cause(&request.spec.key))
+    }
+
+    /// Skips the request if it is a job that must not run, and returns the cause (R2 to R4).
     #[inline]
-    fn check_job(&self, request: &Request) -> Option<Obsolete> {
+    fn check_job(&mut self, request: &Request, step: &mut Step) -> Option<Arc<Cause>> {
         let job = request.options.job.as_ref()?;
-        self.check_new_job(&request.spec.key, job)
+        self.skip_new_job(&request.spec, job, step)
     }
 
-    /// Returns the reason why a request with this mode would have to wait. A freeze comes first, then holders, lock delays and waiters.
+    /// Sends the only event that the stream of this request receives, because it follows no ticket.
+    fn push_final_event(&self, request: &Request, event: Event, cause: Option<&Arc<Cause>>, step: &mut Step) {
+        if let Some(stream) = request.stream {
+            Self::push_event(step, stream.id, TicketId::default(), event);
+            self.add_details_of_refusal(cause, step);
+        }
+    }
+
+    /// Returns the reason why a request with this mode would have to wait. A freeze comes first, then a pause, holders, lock delays
+    /// and waiters.
     pub(crate) fn find_obstacle(&self, name: &str, mode: Mode, now: Time) -> Option<Obstacle> {
         if let Some(active) = self.freeze_of(name) {
             let Notice { by, reason } = active.freeze.notice.clone();
             return Some(Obstacle::Operator { by, message: reason });
+        }
+        if let Some(left) = self.pause_left(now) {
+            let seconds = left.as_secs() + 1;
+            let message =
+                format!("nothing is granted for {seconds} s, because a crash may have made the server forget locks");
+            return Some(Obstacle::Operator {
+                by: "server".into(),
+                message: message.into(),
+            });
         }
         let key = self.find_key(name).map(|index| &self.keys[index]);
         let occupied = key.map(|key| key.occupied).unwrap_or_default();
@@ -213,6 +257,10 @@ impl Shard {
         request: &Request,
         step: &mut Step,
     ) -> Result<(), Refusal> {
+        if self.tickets[index].seen_in != self.period {
+            // Otherwise, the next recovery could take the client for silent (T4).
+            self.sync_step(step);
+        }
         let ticket = &mut *self.tickets[index];
         let claim = &mut ticket.claims[claim_index];
         if request.attach_number < claim.attach_number {
@@ -324,6 +372,8 @@ impl Shard {
                 limit: self.config.claims_max,
             });
         }
+        // A forgotten claim could still renew with the token, and would not notice that it keeps nothing (S1).
+        self.sync_step(step);
         let ticket = &mut self.tickets[index];
         ticket.ttl = ticket.ttl.max(request.ttl);
         ticket.claims.push(new_claim(request, hash));
@@ -437,13 +487,6 @@ impl Shard {
                 self.live_requests.insert(claim.hash, index);
             }
         }
-    }
-}
-
-/// Sends the only event that the stream of this request receives, because it follows no ticket.
-fn push_final_event(request: &Request, event: Event, step: &mut Step) {
-    if let Some(stream) = request.stream {
-        Shard::push_event(step, stream.id, TicketId::default(), event);
     }
 }
 

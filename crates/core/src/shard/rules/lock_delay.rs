@@ -17,6 +17,7 @@ impl Shard {
         let ticket = &self.tickets[index];
         let until = now.after(lock_delay).max(hold.min_hold_end);
         if until <= now {
+            self.end_further_members(hold.token, step);
             return;
         }
         let record = DelayRecord {
@@ -68,6 +69,7 @@ impl Shard {
             if let Some(slot) = record.permit_slot {
                 self.release_slot(key, slot, step);
             }
+            self.end_further_members(record.token, step);
             owner = Some(record.owner);
         }
         owner

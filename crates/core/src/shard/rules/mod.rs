@@ -13,4 +13,6 @@ mod lock;
 mod lock_delay;
 mod recover;
 mod release;
+mod runs;
 mod timers;
+mod unsynced;

@@ -22,6 +22,7 @@ use crate::record::{ActivePeriod, ClaimRecord, HoldRecord, Records, TicketRecord
 use crate::shard::state::freeze_index::Freezes;
 use crate::shard::state::hash_index::HashIndex;
 use crate::shard::state::run_memory::RunMemory;
+use crate::shard::state::skip_memory::SkipMemory;
 use crate::shard::state::ticket_list::TicketList;
 use crate::shard::state::timer_heap::TimerHeap;
 use crate::shard::state::{Claim, Hold, PendingOutcome, Spares, Ticket, UNSORTED_KEYS, Wait};
@@ -65,12 +66,17 @@ impl Shard {
             manual_tickets: BTreeSet::new(),
             revokes: BTreeMap::new(),
             runs: RunMemory::default(),
+            skips: SkipMemory::default(),
+            further_members: BTreeMap::new(),
             freezes: Freezes::default(),
             pools: HashMap::with_hasher(hasher()),
             job_tickets: 0,
             unix_seconds: 0,
             now,
             stall_handled_until: now,
+            unsynced_lease_max: None,
+            lost_lease_max: None,
+            pause_end: None,
             config,
         };
         // The time at which time spans start for a client that was last seen in this period.
@@ -98,7 +104,7 @@ impl Shard {
         }
         records.ends.sort_by_key(|end| end.number);
         for end in records.ends {
-            shard.index_end(end, now);
+            shard.index_end(end, None, now);
         }
         // A key may have waiters but no holder. Its first waiter is granted in the next step.
         for (index, key) in &mut shard.keys {

@@ -20,6 +20,7 @@ impl Shard {
         let changes_end = step.changes.len() + CHANGES_MAX;
         self.extend_after_stall(now);
         self.end_due_freezes(step);
+        self.end_due_pause(now);
         for _ in 0..self.config.batch_max {
             let Some(TimerEntry { at, timer }) = self.timers.first() else {
                 break;
@@ -89,16 +90,23 @@ impl Shard {
         }
     }
 
-    /// Ends a wait if its timeout is reached, or if its client has not returned in time.
+    /// Ends a wait if its job is unnecessary, if its timeout is reached, or if its client has not returned in time.
     fn handle_wait_timer(&mut self, index: TicketIndex, step: &mut Step) {
         let now = step.now;
+        let wait = &self.tickets[index].wait;
+        if (wait.is_dismissed || wait.timeout_at <= now) && self.skip_if_obsolete(index, step) {
+            return;
+        }
         let ticket = &self.tickets[index];
         let key = ticket.key;
         let is_gone = |claim: &Claim| claim.stream.is_none() && claim.kept_until <= now;
         if ticket.wait.timeout_at <= now {
-            self.end_expired_wait(index, step);
+            let cause = self
+                .frozen_cause(&ticket.spec.key)
+                .filter(|_| ticket.promotion.is_none());
+            self.end_wait_because(index, RefusedReason::WaitTimeout, None, cause, step);
         } else if ticket.claims.iter().all(is_gone) {
-            self.end_wait(index, RefusedReason::Disconnected, None, step);
+            self.end_wait(index, RefusedReason::Disconnected, step);
         } else {
             // The queue may have waited long enough for this client, so that the next ticket can be granted.
             self.arm_ticket_timer(index, now);
@@ -213,6 +221,9 @@ impl Shard {
         let ticket = &self.tickets[index];
         let away = ticket.claims.iter().filter(|claim| claim.stream.is_none());
         let Some(hold) = &ticket.hold else {
+            if ticket.wait.is_dismissed {
+                return now;
+            }
             let disconnect = away.map(|claim| claim.kept_until).max().unwrap_or(Time::NEVER);
             let skip_at = ticket.wait.skip_at.filter(|until| *until > now).unwrap_or(Time::NEVER);
             return ticket.wait.timeout_at.min(disconnect).min(skip_at);

@@ -7,7 +7,7 @@ use core::ops::Bound;
 
 use crate::record::EndRecord;
 use crate::shard::Shard;
-use crate::shard::state::{Key, KeyIndex, TicketIndex, UNSORTED_KEYS};
+use crate::shard::state::{Key, KeyIndex, RememberedEnd, TicketIndex, UNSORTED_KEYS};
 use crate::types::{LockSpec, RequestId};
 
 /// Retries have the same key, owner and request id. A request without an id cannot be retried, so it is never found.
@@ -51,14 +51,14 @@ impl Shard {
     }
 
     /// Returns the remembered end of a request.
-    pub(crate) fn find_end(&self, request: RequestIdentity<'_>) -> Option<&EndRecord> {
+    pub(crate) fn find_end(&self, request: RequestIdentity<'_>) -> Option<&RememberedEnd> {
         let id = request.id?;
         let is_same =
             |end: &EndRecord| end.request_id == Some(id) && *end.key == *request.key && *end.owner == *request.owner;
         let number = self
             .ended_requests
             .find(request.hash, |number| is_same(&self.ends[&number].record))?;
-        Some(&self.ends[&number].record)
+        Some(&self.ends[&number])
     }
 
     pub(crate) fn find_key(&self, name: &str) -> Option<KeyIndex> {

@@ -1,11 +1,13 @@
 //! The data structures of a shard: keys, tickets, claims, holds and waits. The child modules contain their lists and indexes.
 
+pub(super) mod fair_budget;
 pub(super) mod freeze_index;
 pub(super) mod hash_index;
 pub(super) mod lookup;
 pub(super) mod pool_state;
 pub(super) mod queue;
 pub(super) mod run_memory;
+pub(super) mod skip_memory;
 pub(super) mod ticket_list;
 pub(super) mod timer_heap;
 
@@ -17,6 +19,7 @@ use core::time::Duration;
 
 use smallvec::SmallVec;
 
+use crate::cause::Cause;
 use crate::control::Promotion;
 use crate::job::Job;
 use crate::options::RequestOptions;
@@ -132,6 +135,7 @@ pub(crate) struct PendingOutcome {
 #[derive(Debug)]
 pub(crate) struct RememberedEnd {
     pub record: EndRecord,
+    pub cause: Option<Arc<Cause>>,
     pub forget_at: Time,
 }
 
@@ -410,6 +414,8 @@ pub(crate) struct Wait {
     pub withdrawn_token: Token,
     /// The position in the last `Queued` event that was sent.
     pub sent_position: u64,
+    /// True if a success has made the job unnecessary, so that its timer ends the wait at once (R2, R3).
+    pub is_dismissed: bool,
 }
 
 impl Wait {
@@ -459,6 +465,8 @@ pub(crate) struct Hold {
     pub permit_slot: Option<u32>,
     /// True if the shard was recovered since the grant, and has not received a message from the client since then.
     pub recovered: bool,
+    /// The outcome of a job whose own claim has ended while a re-entry keeps the hold (R1).
+    pub job_outcome: Option<Box<Outcome>>,
 }
 
 impl Hold {

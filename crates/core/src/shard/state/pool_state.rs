@@ -3,7 +3,8 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 
-use crate::control::{Member, Pool};
+use crate::control::{FurtherMembers, Member, Pool};
+use crate::shard::state::{KeyIndex, Occupancy};
 
 /// A pool, and the use of its members.
 #[derive(Debug, Default, PartialEq)]
@@ -19,6 +20,16 @@ pub(crate) struct PoolState {
     pub free: BTreeSet<FreeSlot>,
     /// The members that are out and not in use. Their permits cannot be granted.
     pub idle_out: u32,
+    /// The members that are removed, but still in use.
+    removed_in_use: u32,
+}
+
+/// The further members of a hold, with the number of their record.
+#[derive(Debug)]
+pub(crate) struct StoredMembers {
+    pub number: u64,
+    pub key: KeyIndex,
+    pub members: Arc<FurtherMembers>,
 }
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -42,18 +53,39 @@ impl PoolState {
             releases,
             ..Self::default()
         };
-        for member in pool.present_members() {
-            state.size += 1;
-            if !is_taken(member.slot) {
-                state.mark_free(member.slot);
+        for member in &pool.members {
+            state.size += u32::from(!member.is_removed);
+            match (member.is_removed, is_taken(member.slot)) {
+                (true, true) => state.removed_in_use += 1,
+                (false, false) => state.mark_free(member.slot),
+                (true, false) | (false, true) => {}
             }
         }
         state
     }
 
-    /// Records that a slot is in use. Removed members are not counted.
+    /// Returns the number of members that can be granted beside what is `occupied` (M1).
+    ///
+    /// A permit can be in use without a member, for example if it is older than the pool. It takes the room of one. So does a removed
+    /// member of a numbered pool, because its size is what the operator has set.
+    pub(crate) fn available(&self, occupied: Occupancy) -> u64 {
+        let mut in_use = occupied.permits;
+        if !self.pool.is_numbered {
+            in_use = in_use.saturating_sub(self.removed_in_use.into());
+        }
+        u64::from(self.size - self.idle_out).saturating_sub(in_use)
+    }
+
+    /// Returns the number of members that are neither removed nor out.
+    pub(crate) fn in_service(&self) -> usize {
+        let members = self.pool.present_members();
+        members.filter(|member| member.out.is_none()).count()
+    }
+
+    /// Records that a slot is in use.
     pub(crate) fn mark_taken(&mut self, slot: u32) {
-        match self.present_member(slot) {
+        match self.pool.member_at(slot) {
+            Some(member) if member.is_removed => self.removed_in_use += 1,
             Some(member) if member.out.is_some() => self.idle_out -= 1,
             Some(_) => {
                 self.free.remove(&self.free_slot(slot));
@@ -64,7 +96,8 @@ impl PoolState {
 
     /// Records that a slot is not in use. It can be granted again, unless its member is out or removed.
     pub(crate) fn mark_free(&mut self, slot: u32) {
-        match self.present_member(slot) {
+        match self.pool.member_at(slot) {
+            Some(member) if member.is_removed => self.removed_in_use -= 1,
             Some(member) if member.out.is_some() => self.idle_out += 1,
             Some(_) => {
                 self.free.insert(self.free_slot(slot));
@@ -73,7 +106,7 @@ impl PoolState {
         }
     }
 
-    fn present_member(&self, slot: u32) -> Option<&Member> {
+    pub(crate) fn present_member(&self, slot: u32) -> Option<&Member> {
         self.pool.member_at(slot).filter(|member| !member.is_removed)
     }
 
@@ -84,6 +117,11 @@ impl PoolState {
 
     /// Returns the slot below `capacity` that has been free for the longest time (M3).
     pub(crate) fn longest_free(&self, capacity: u32) -> Option<u32> {
-        self.free.iter().map(|free| free.slot).find(|slot| *slot < capacity)
+        self.free_slots().find(|slot| *slot < capacity)
+    }
+
+    /// Returns the slots that can be granted, beginning with the one that has been free for the longest time.
+    pub(crate) fn free_slots(&self) -> impl Iterator<Item = u32> {
+        self.free.iter().map(|free| free.slot)
     }
 }

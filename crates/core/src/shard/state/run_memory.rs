@@ -1,4 +1,4 @@
-//! The latest runs of each key, within their limits (rule R1).
+//! The remembered runs of each key, and the choice of those that exceed the limits (rule R1).
 
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
@@ -6,38 +6,35 @@ use alloc::vec::Vec;
 use core::ops::Bound;
 
 use crate::job::{Run, RunLimits};
-
-/// Bound: runs of its key, and other keys, that a new run pushes out. More than one, so that the memory follows a lower limit.
-const FORGOTTEN_AT_ONCE: usize = 2;
+use crate::shard::state::fair_budget::{Age, FairBudget, Usage};
 
 #[derive(Debug, Default)]
 pub(crate) struct RunMemory {
-    pub limits: RunLimits,
+    limits: RunLimits,
     /// The runs of each key, in the order of their tokens.
     by_key: BTreeMap<Arc<str>, Vec<Arc<Run>>>,
+    budgets: Budgets,
+}
+
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Budgets {
     /// The keys that have a binding run. They have a budget of their own, so that other keys cannot push them out.
-    binding_keys: Budget,
-    other_keys: Budget,
-}
-
-/// Keys by the number of their latest run. If there are more than `keys_max`, the first one is forgotten.
-type Budget = BTreeMap<u64, Arc<str>>;
-
-/// The place of a key in the budgets.
-struct Place {
-    is_binding: bool,
-    latest_number: u64,
-}
-
-/// What a new run has pushed out.
-#[derive(Default)]
-pub(crate) struct Forgotten {
-    pub runs: Vec<Arc<Run>>,
-    /// The keys that had a binding run.
-    pub binding_keys: Vec<Arc<str>>,
+    binding_keys: FairBudget,
+    other_keys: FairBudget,
+    /// The runs that are only kept for their ids.
+    ids: FairBudget,
 }
 
 impl RunMemory {
+    pub(crate) fn limits(&self) -> RunLimits {
+        self.limits
+    }
+
+    pub(crate) fn set_limits(&mut self, limits: RunLimits) {
+        self.limits = limits;
+        self.budgets = self.count_budgets();
+    }
+
     pub(crate) fn of_key(&self, key: &str) -> &[Arc<Run>] {
         self.by_key.get(key).map_or(&[], Vec::as_slice)
     }
@@ -50,95 +47,135 @@ impl RunMemory {
 
     /// Returns true if keys may have been forgotten.
     pub(crate) fn is_full(&self) -> bool {
-        self.binding_keys.len() >= self.limits.keys_max || self.other_keys.len() >= self.limits.keys_max
+        let keys_max = self.limits.keys_max;
+        self.budgets.binding_keys.total() >= keys_max || self.budgets.other_keys.total() >= keys_max
     }
 
-    /// Adds a run, regardless of the limits.
-    pub(crate) fn insert(&mut self, run: Arc<Run>) {
+    /// Adds the runs of a store, which come in any order.
+    pub(crate) fn restore(&mut self, runs: Vec<Arc<Run>>) {
+        for run in runs {
+            self.by_key.entry(Arc::clone(&run.spec.key)).or_default().push(run);
+        }
+        for runs in self.by_key.values_mut() {
+            runs.sort_by_key(|run| run.token);
+        }
+        self.budgets = self.count_budgets();
+    }
+
+    /// Adds a run, regardless of the limits. Returns the one with the same token that it replaces.
+    pub(crate) fn insert(&mut self, run: Arc<Run>) -> Option<Arc<Run>> {
         self.change(&Arc::clone(&run.spec.key), |runs| {
-            let position = runs.partition_point(|other| other.token < run.token);
-            runs.insert(position, run);
-        });
-    }
-
-    /// Adds the latest run of a key, and forgets what exceeds the limits.
-    pub(crate) fn add(&mut self, mut run: Run) -> (Arc<Run>, Forgotten) {
-        let key = Arc::clone(&run.spec.key);
-        let limits = self.limits;
-        let mut forgotten = Forgotten::default();
-        run.follows_gap = match self.of_key(&key) {
-            [] => self.is_full(),
-            runs => runs.len() >= limits.runs_per_key_max || runs.iter().any(|earlier| earlier.follows_gap),
-        };
-        let run = Arc::new(run);
-        self.insert(Arc::clone(&run));
-        self.change(&key, |runs| {
-            let excess = runs.len().saturating_sub(limits.runs_per_key_max);
-            for _ in 0..excess.min(FORGOTTEN_AT_ONCE) {
-                if let Some(position) = oldest_dispensable(runs) {
-                    forgotten.runs.push(runs.remove(position));
+            match runs.binary_search_by_key(&run.token, |other| other.token) {
+                Ok(position) => Some(core::mem::replace(&mut runs[position], run)),
+                Err(position) => {
+                    runs.insert(position, run);
+                    None
                 }
             }
-        });
-        let place = place_of(self.of_key(&key));
-        let excess = self.budget_of(&place).len().saturating_sub(limits.keys_max.max(1));
-        for _ in 0..excess.min(FORGOTTEN_AT_ONCE) {
-            let Some((_, oldest)) = self.budget_of(&place).pop_first() else {
-                break;
-            };
-            if let Some(runs) = self.by_key.remove(&oldest) {
-                forgotten.runs.extend(runs);
-            }
-            if place.is_binding {
-                forgotten.binding_keys.push(oldest);
-            }
-        }
-        (run, forgotten)
+        })
     }
 
-    fn budget_of(&mut self, place: &Place) -> &mut Budget {
-        if place.is_binding {
+    /// Removes a run of this key that is neither among its latest ones nor needed, or else its oldest id if it has too many.
+    pub(crate) fn remove_excess_run(&mut self, key: &Arc<str>) -> Option<Arc<Run>> {
+        let runs = self.of_key(key);
+        let ids = runs.iter().filter(|run| has_id(run)).count();
+        let has_too_many_ids = ids > self.limits.ids_per_key_max;
+        let position = old_positions(runs, &self.limits).find(|&old| !has_id(&runs[old]) || has_too_many_ids)?;
+        Some(self.change(key, |runs| runs.remove(position)))
+    }
+
+    /// Removes one id if all keys together have too many.
+    pub(crate) fn remove_excess_id(&mut self) -> Option<Arc<Run>> {
+        if self.budgets.ids.total() <= self.limits.ids_max {
+            return None;
+        }
+        let key = Arc::clone(self.budgets.ids.first_to_lose(|_| true)?);
+        let position = old_id_positions(self.of_key(&key), &self.limits).next()?;
+        Some(self.change(&key, |runs| runs.remove(position)))
+    }
+
+    /// Removes all runs of another key if the budget of `key` has too many keys.
+    pub(crate) fn remove_excess_key(&mut self, key: &str) -> Option<Vec<Arc<Run>>> {
+        let is_binding = is_binding(self.of_key(key));
+        let budget = self.budgets.of_keys(is_binding);
+        if budget.total() <= self.limits.keys_max {
+            return None;
+        }
+        let losing_key = Arc::clone(budget.first_to_lose(|other| other != key)?);
+        Some(self.change(&losing_key, core::mem::take))
+    }
+
+    /// Changes the runs of a key, and updates its usage of the budgets.
+    fn change<T>(&mut self, key: &Arc<str>, change: impl FnOnce(&mut Vec<Arc<Run>>) -> T) -> T {
+        let runs = self.by_key.entry(Arc::clone(key)).or_default();
+        self.budgets.update(runs, &self.limits, FairBudget::remove);
+        let result = change(runs);
+        self.budgets
+            .update(runs, &self.limits, |budget, usage| budget.add(key, usage));
+        if runs.is_empty() {
+            self.by_key.remove(key);
+        }
+        result
+    }
+
+    fn count_budgets(&self) -> Budgets {
+        let mut budgets = Budgets::default();
+        for (key, runs) in &self.by_key {
+            budgets.update(runs, &self.limits, |budget, usage| budget.add(key, usage));
+        }
+        budgets
+    }
+
+    /// Panics unless the budgets match the runs.
+    pub(crate) fn check_invariants(&self) {
+        for runs in self.by_key.values() {
+            let is_sorted = runs.is_sorted_by(|one, next| one.token < next.token);
+            assert!(is_sorted && !runs.is_empty(), "the runs of a key are not sorted");
+        }
+        assert_eq!(self.budgets, self.count_budgets());
+    }
+}
+
+impl Budgets {
+    fn of_keys(&mut self, is_binding: bool) -> &mut FairBudget {
+        if is_binding {
             &mut self.binding_keys
         } else {
             &mut self.other_keys
         }
     }
 
-    /// Changes the runs of a key, of which at least one remains, and updates its place in the budgets.
-    fn change(&mut self, key: &Arc<str>, change: impl FnOnce(&mut Vec<Arc<Run>>)) {
-        let runs = self.by_key.entry(Arc::clone(key)).or_default();
-        let before = place_of(runs);
-        change(runs);
-        let after = place_of(runs);
-        self.budget_of(&before).remove(&before.latest_number);
-        self.budget_of(&after).insert(after.latest_number, Arc::clone(key));
-    }
-
-    /// Panics unless each key has its place in exactly one budget.
-    pub(crate) fn check_invariants(&self) {
-        for (key, runs) in &self.by_key {
-            let place = place_of(runs);
-            let budget = if place.is_binding {
-                &self.binding_keys
-            } else {
-                &self.other_keys
-            };
-            assert_eq!(budget.get(&place.latest_number), Some(key));
-            assert!(
-                runs.is_sorted_by_key(|run| run.token),
-                "the runs of a key are not sorted"
-            );
+    /// Calls `update` with each budget that the runs of one key use. They count for the identity of the latest one.
+    fn update(&mut self, runs: &[Arc<Run>], limits: &RunLimits, update: impl Fn(&mut FairBudget, &Usage)) {
+        let Some(latest) = runs.last() else { return };
+        let identity = match latest.spec.owner.split_once('/') {
+            Some((identity, _)) if limits.has_identities => Arc::from(identity),
+            _ => Arc::default(),
+        };
+        let usage = |run: &Run, amount| Usage {
+            identity: Arc::clone(&identity),
+            age: Age {
+                unix_seconds: run.unix_seconds,
+                number: run.number,
+            },
+            amount,
+        };
+        update(self.of_keys(is_binding(runs)), &usage(latest, 1));
+        let mut old_ids = old_id_positions(runs, limits);
+        if let Some(oldest) = old_ids.next() {
+            update(&mut self.ids, &usage(&runs[oldest], 1 + old_ids.count()));
         }
-        assert_eq!(self.binding_keys.len() + self.other_keys.len(), self.by_key.len());
     }
 }
 
-/// Returns the place of the key that has these runs.
-fn place_of(runs: &[Arc<Run>]) -> Place {
-    Place {
-        is_binding: runs.iter().any(|run| run.is_binding()),
-        latest_number: runs.iter().map(|run| run.number).max().unwrap_or(0),
-    }
+/// Returns true if one of these runs refuses requests, or has a correction, without which a move could bring its success back.
+fn is_binding(runs: &[Arc<Run>]) -> bool {
+    runs.iter().any(|run| run.is_binding() || has_id(run))
+}
+
+/// Returns true if the run is kept beyond the latest ones of its key. A corrected run is, because an earlier partition may still have it.
+fn has_id(run: &Run) -> bool {
+    (run.is_success() && run.job.once.is_some()) || run.correction.is_some()
 }
 
 /// Returns the success with the highest `sequence`, and the latest one of several.
@@ -147,11 +184,20 @@ pub(crate) fn highest_success(runs: &[Arc<Run>]) -> Option<&Arc<Run>> {
     numbered.max_by_key(|run| run.job.sequence)
 }
 
-/// Returns the position of the oldest run that may be forgotten. The latest run stays. So do the latest success with `once` and the
-/// highest one with `sequence`, because a series of failures must not let an earlier job or an older deployment run again.
-fn oldest_dispensable(runs: &[Arc<Run>]) -> Option<usize> {
+pub(crate) fn latest_success(runs: &[Arc<Run>]) -> Option<&Arc<Run>> {
+    runs.iter().rfind(|run| run.has_finished_its_work())
+}
+
+/// Returns the positions of the runs that may be forgotten, the oldest first. The latest runs stay. So do the latest and the highest
+/// success, because a series of failures must not let an earlier job or an older deployment run again.
+fn old_positions<'a>(runs: &'a [Arc<Run>], limits: &RunLimits) -> impl Iterator<Item = usize> + use<'a> {
     let latest_once = runs.iter().rfind(|run| run.is_success() && run.job.once.is_some());
-    let kept = [runs.last(), latest_once, highest_success(runs)];
-    let is_kept = |number: u64| kept.iter().flatten().any(|run| run.number == number);
-    runs.iter().position(|run| !is_kept(run.number))
+    let kept = [latest_once, latest_success(runs), highest_success(runs)];
+    let old_count = runs.len().saturating_sub(limits.runs_per_key_max.max(1));
+    let is_kept = move |run: &Arc<Run>| kept.iter().flatten().any(|other| Arc::ptr_eq(other, run));
+    (0..old_count).filter(move |&position| !is_kept(&runs[position]))
+}
+
+fn old_id_positions<'a>(runs: &'a [Arc<Run>], limits: &RunLimits) -> impl Iterator<Item = usize> + use<'a> {
+    old_positions(runs, limits).filter(|&position| has_id(&runs[position]))
 }

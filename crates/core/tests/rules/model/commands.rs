@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use ticketlock_core::command::{LockRequest, Renew, Unlock};
+use ticketlock_core::control::POOL_CAPACITY;
 use ticketlock_core::options::WithOptions;
 use ticketlock_core::types::{
-    DetachCause, LostReason, OnDisconnect, OutcomeStatus, RefusedReason, SameOwner, StreamId, StreamKind,
+    DetachCause, LostReason, Mode, OnDisconnect, OutcomeStatus, RefusedReason, SameOwner, StreamId, StreamKind,
 };
 
 use super::{ACK_TIMEOUT, Model, ModelClaim, ModelEvent, ModelReply, ModelTicket};
@@ -17,7 +18,7 @@ impl Model {
         if let Some(answer) = self.answer_retry(request) {
             return answer;
         }
-        if let Some(event) = self.refusal_of_job(&request.spec.key, request.options.job.as_deref()) {
+        if let Some(event) = self.skip_new_job(request) {
             self.push_event(request.stream, event);
             return ModelReply::Attached(false);
         }
@@ -36,11 +37,11 @@ impl Model {
         if self.capacity_differs(&request.spec.key, request.spec.mode) {
             return ModelReply::Denied("capacity");
         }
-        if request.spec.wait_timeout == Some(Duration::ZERO) && self.would_wait(request) {
+        if request.spec.wait_timeout == Some(Duration::ZERO) && self.would_wait(&request.spec.key, request.spec.mode) {
             return self.refuse_stream(request, RefusedReason::WouldWait);
         }
         if let Some(index) = self.newest_waiter(&request.spec.key).filter(|_| request.spec.newest) {
-            self.end_wait(index, RefusedReason::Replaced);
+            self.replace_waiter(index, &request.spec.owner);
         }
         if self.queue(&request.spec.key).len() >= self.waiters_max {
             return ModelReply::Denied("full");
@@ -76,7 +77,7 @@ impl Model {
         {
             return ModelReply::Refused(RefusedReason::NotHeld);
         }
-        if let Some(ModelEvent::AlreadyDone) = self.refusal_of_job(&request.spec.key, request.options.job.as_deref()) {
+        if self.skip_new_job(request).is_some() {
             return ModelReply::Refused(RefusedReason::Replaced);
         }
         let own = match self.reenter(request) {
@@ -91,7 +92,7 @@ impl Model {
         if self.capacity_differs(&request.spec.key, request.spec.mode) {
             return ModelReply::Denied("capacity");
         }
-        if self.would_wait(request) {
+        if self.would_wait(&request.spec.key, request.spec.mode) {
             return ModelReply::Refused(RefusedReason::WouldWait);
         }
         if self.queue(&request.spec.key).len() >= self.waiters_max {
@@ -104,13 +105,21 @@ impl Model {
     }
 
     /// Returns true if a request with this mode would have to wait (Q5).
-    fn would_wait(&self, request: &Request) -> bool {
-        self.is_frozen(&request.spec.key)
-            || !self.admits(&request.spec.key, request.spec.mode)
-            || self
-                .queue(&request.spec.key)
-                .into_iter()
-                .any(|index| !self.is_skipped(index))
+    fn would_wait(&self, key: &str, mode: Mode) -> bool {
+        let has_waiter = self.queue(key).into_iter().any(|index| !self.is_skipped(index));
+        self.is_frozen(key) || !self.admits(key, mode) || has_waiter
+    }
+
+    /// Returns true if a request would be granted: one for a single permit if the key has a pool, and otherwise an exclusive one.
+    pub fn is_free(&self, key: &str) -> bool {
+        let mut mode = Mode::Exclusive;
+        if self.pools.contains_key(key) {
+            mode = Mode::Permits {
+                permits: 1,
+                capacity: POOL_CAPACITY,
+            };
+        }
+        !self.would_wait(key, mode)
     }
 
     fn refuse_stream(&mut self, request: &Request, reason: RefusedReason) -> ModelReply {
@@ -325,7 +334,7 @@ impl Model {
             None => 0,
         };
         if claims.len() > 1 {
-            let claim = self.remove_claim(index, claim_index);
+            let claim = self.remove_claim(index, claim_index, unlock.outcome.status);
             self.push_event(claim.stream, ModelEvent::Unlocked);
             return ModelReply::Released {
                 claims: self.tickets[index].claims.len(),
@@ -333,12 +342,15 @@ impl Model {
         }
         let ticket = self.tickets.remove(index);
         self.push_to_claims(&ticket, &ModelEvent::Unlocked);
-        if unlock.outcome.status == OutcomeStatus::Success {
-            self.successes
-                .extend(ticket.job.clone().map(|job| (ticket.key.clone(), job)));
+        let status = match ticket.hold.as_ref().unwrap().job_outcome {
+            Some(OutcomeStatus::Failure) => OutcomeStatus::Failure,
+            _ => unlock.outcome.status,
+        };
+        if status == OutcomeStatus::Success {
+            self.record_success(&ticket);
         }
         self.start_lock_delay(&ticket, self.now);
-        self.set_outcome(&ticket.key, unlock.outcome.status);
+        self.set_outcome(&ticket.key, status);
         self.grant_waiters(&ticket.key, None);
         ModelReply::Released { claims: 0 }
     }

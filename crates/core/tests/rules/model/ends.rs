@@ -37,11 +37,11 @@ impl Model {
     pub(super) fn start_lock_delay(&mut self, ticket: &ModelTicket, delay_end: Time) {
         let until = delay_end.max(ticket.times_since.after(ticket.min_hold));
         if until > self.now {
-            let ModelHold { grant, slot, .. } = *ticket.hold.as_ref().unwrap();
+            let ModelHold { grant, slots, .. } = ticket.hold.clone().unwrap();
             self.lock_delays.push(ModelLockDelay {
                 key: ticket.key.clone(),
                 mode: ticket.mode,
-                slot,
+                slots,
                 until,
                 grant,
             });
@@ -97,13 +97,16 @@ impl Model {
         if self.tickets[index].claims.len() == 1 {
             return self.end_lost(index, LostReason::Disconnected);
         }
-        let claim = self.remove_claim(index, claim_index);
+        let claim = self.remove_claim(index, claim_index, OutcomeStatus::Failure);
         let ticket = self.tickets[index].clone();
         self.remember(&ticket, claim.id, None, Err(LostReason::Disconnected));
     }
 
-    pub(super) fn remove_claim(&mut self, index: usize, claim_index: usize) -> ModelClaim {
+    pub(super) fn remove_claim(&mut self, index: usize, claim_index: usize, outcome: OutcomeStatus) -> ModelClaim {
         let ticket = &mut self.tickets[index];
+        if ticket.job.is_some() && claim_index == 0 {
+            ticket.hold.as_mut().unwrap().job_outcome.get_or_insert(outcome);
+        }
         let claim = ticket.claims.remove(claim_index);
         ticket.longest_lease = ticket.longest_lease.max(ticket.ttl);
         ticket.ttl = ticket.claims.iter().map(|claim| claim.ttl).max().unwrap();
@@ -112,13 +115,19 @@ impl Model {
 
     /// Removes a waiter without a grant (Q2).
     pub(super) fn end_wait(&mut self, index: usize, reason: RefusedReason) {
+        let key = self.tickets[index].key.clone();
+        self.remove_waiter(index, reason);
+        self.grant_waiters(&key, None);
+    }
+
+    /// As `end_wait`, but grants nothing yet.
+    pub(super) fn remove_waiter(&mut self, index: usize, reason: RefusedReason) {
         let ticket = self.tickets.remove(index);
         self.push_to_claims(&ticket, &ModelEvent::Refused(reason));
         if reason != RefusedReason::Disconnected {
             self.remember(&ticket, ticket.claims[0].id, None, Ok(reason));
         }
         self.delete_outcome_if_queue_is_empty(&ticket.key);
-        self.grant_waiters(&ticket.key, None);
     }
 
     /// Deletes the outcome if nobody is left who could receive it.

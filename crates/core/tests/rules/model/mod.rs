@@ -7,6 +7,7 @@ mod commands;
 mod control;
 mod ends;
 mod jobs;
+mod pools;
 mod restart;
 
 use std::collections::BTreeMap;
@@ -18,6 +19,8 @@ use ticketlock_core::job::Job;
 use ticketlock_core::types::{
     LostReason, Mode, OnDisconnect, OutcomeStatus, RefusedReason, RequestId, SameOwner, Stream, StreamKind, Time,
 };
+
+pub use jobs::ModelSkip;
 
 /// This differs from all other time spans, so that deadlines that start at the same time do not end at the same time.
 pub const AWAY_WAIT: Duration = Duration::from_millis(700);
@@ -90,7 +93,10 @@ pub struct ModelHold {
     previous_outcome: OutcomeStatus,
     /// Until the grant is acknowledged: tickets below this number may receive `previous_outcome`, if the grant is withdrawn.
     outcome_limit: Option<usize>,
-    slot: Option<u32>,
+    /// The slot of a holder of permits, followed by those of its further members.
+    slots: Vec<u32>,
+    /// The outcome of a job whose own claim has ended before a re-entry.
+    job_outcome: Option<OutcomeStatus>,
 }
 
 #[derive(Clone, Debug)]
@@ -138,7 +144,7 @@ pub struct ModelEnd {
 pub struct ModelLockDelay {
     pub key: Arc<str>,
     mode: Mode,
-    slot: Option<u32>,
+    slots: Vec<u32>,
     until: Time,
     /// The hold that has left the delay behind.
     grant: usize,
@@ -159,11 +165,11 @@ pub struct Model {
     pub claims_max: usize,
     pub ends: Vec<ModelEnd>,
     pub next_number: usize,
-    /// The key and the options of each job that has succeeded.
-    pub successes: Vec<(Arc<str>, Arc<Job>)>,
+    pub successes: Vec<jobs::ModelSuccess>,
+    pub skips: Vec<ModelSkip>,
     /// The end of each freeze.
     pub freezes: BTreeMap<Scope, Time>,
-    pub pools: BTreeMap<Arc<str>, control::ModelPool>,
+    pub pools: BTreeMap<Arc<str>, pools::ModelPool>,
 }
 
 /// Returns true if holds with these modes are compatible, regardless of the number of permits.
@@ -267,18 +273,20 @@ impl Model {
         })
     }
 
-    /// Returns true if `mode` is compatible with all holders and lock delays (Q1, T5).
-    fn admits(&self, key: &str, mode: Mode) -> bool {
+    /// Returns the modes of all holders and lock delays.
+    fn occupied(&self, key: &str) -> Vec<Mode> {
         let holders = self.holders(key).into_iter().map(|index| self.tickets[index].mode);
         let lock_delays = self
             .lock_delays
             .iter()
             .filter(|delay| *delay.key == *key)
             .map(|delay| delay.mode);
-        let occupied: Vec<Mode> = holders.chain(lock_delays).collect();
-        let taken: u32 = occupied.iter().map(|mode| permits(*mode)).sum();
-        let room = permits(mode) == 0 || self.choose_slot(key, mode, taken).is_some();
-        room && occupied.iter().all(|other| are_compatible(mode, *other))
+        holders.chain(lock_delays).collect()
+    }
+
+    /// Returns true if `mode` is compatible with all holders and lock delays (Q1, T5).
+    fn admits(&self, key: &str, mode: Mode) -> bool {
+        self.has_room(key, mode) && self.occupied(key).iter().all(|other| are_compatible(mode, *other))
     }
 
     fn is_skipped(&self, index: usize) -> bool {
@@ -370,7 +378,8 @@ impl Model {
         if outcome.is_some() {
             self.outcomes.remove(&key);
         }
-        let (grant, slot) = (self.grants.len(), self.choose_slot(&key, self.tickets[index].mode, 0));
+        let grant = self.grants.len();
+        let slots = self.choose_slots(&key, self.tickets[index].mode);
         self.grants.push(key);
         let ticket = &mut self.tickets[index];
         ticket.longest_lease = ticket.ttl;
@@ -384,7 +393,8 @@ impl Model {
             ack_deadline: (is_on_session && !is_new).then(|| now.after(ACK_TIMEOUT)),
             previous_outcome: outcome.map(|(status, _)| status).unwrap_or_default(),
             outcome_limit: outcome.map(|(_, number)| number),
-            slot,
+            slots,
+            job_outcome: None,
         });
         self.update_members();
         let ticket = self.tickets[index].clone();

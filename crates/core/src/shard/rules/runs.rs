@@ -1,0 +1,184 @@
+//! Records the holds of jobs as runs, and forgets those that exceed the limits (rule R1).
+
+use alloc::boxed::Box;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
+use crate::job::{Job, JobRecord, Run, RunLimits};
+use crate::output::EffectDetails;
+use crate::record::{Extra, TicketEnd};
+use crate::shard::state::TicketIndex;
+use crate::shard::state::run_memory::{highest_success, latest_success};
+use crate::shard::{Shard, Step};
+use crate::types::{Outcome, OutcomeStatus};
+
+/// Bound: runs, ids and keys that a new run pushes out. More than one of each, so that the memory follows a lower limit.
+const FORGOTTEN_AT_ONCE: usize = 2;
+
+impl Shard {
+    /// Sets the limits of this shard. Runs beyond lower limits are forgotten gradually, as new ones end.
+    pub fn set_run_limits(&mut self, limits: RunLimits) {
+        self.runs.set_limits(limits);
+    }
+
+    /// Returns true if a ticket of a job exists. The shard needs [`Shard::set_unix_seconds`] then, and before the request of a job.
+    #[must_use]
+    #[inline]
+    pub fn has_jobs(&self) -> bool {
+        self.job_tickets > 0
+    }
+
+    /// Sets the time of the wall clock for the runs, skips and corrections of the next steps.
+    pub fn set_unix_seconds(&mut self, unix_seconds: u64) {
+        self.unix_seconds = unix_seconds;
+    }
+
+    /// Returns the remembered runs of a key, the latest one last.
+    #[must_use]
+    pub fn runs_of(&self, key: &str) -> &[Arc<Run>] {
+        self.runs.of_key(key)
+    }
+
+    /// As [`Shard::runs_of`], for each key with this prefix.
+    pub fn runs_below<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a [Arc<Run>]> {
+        self.runs.with_prefix(prefix)
+    }
+
+    /// Returns true if the limit of keys with runs is reached, so that the runs of other keys may have been forgotten.
+    #[must_use]
+    pub fn may_have_forgotten_keys(&self) -> bool {
+        self.runs.is_full()
+    }
+
+    /// Returns what a key remembers of its jobs.
+    #[must_use]
+    pub fn job_record(&self, key: &str) -> JobRecord {
+        let runs = self.runs_of(key);
+        let skips = self.skips_of(key);
+        let ids = runs.iter().filter(|run| run.is_success() && run.job.once.is_some());
+        JobRecord {
+            latest_success: latest_success(runs).cloned(),
+            highest: highest_success(runs).cloned(),
+            ids: ids.count(),
+            latest_skip: skips.last().cloned(),
+            skips: skips.len(),
+        }
+    }
+
+    /// Makes a ticket a job, unless it is one. Returns true if this has changed the ticket.
+    pub(crate) fn adopt_job(&mut self, index: TicketIndex, job: Option<&Arc<Job>>) -> bool {
+        let is_new = job.is_some() && self.tickets[index].job.is_none();
+        if is_new {
+            self.tickets[index].job = job.cloned();
+            self.job_tickets += 1;
+        }
+        is_new
+    }
+
+    /// Keeps the outcome of a claim that ends before the others, if it is the job's own. That claim is the first one until it ends.
+    pub(crate) fn keep_job_outcome(&mut self, index: TicketIndex, claim_index: usize, outcome: Outcome) {
+        let ticket = &mut *self.tickets[index];
+        if let Some(hold) = &mut ticket.hold
+            && ticket.job.is_some()
+            && claim_index == 0
+            && hold.job_outcome.is_none()
+        {
+            hold.job_outcome = Some(Box::new(outcome));
+        }
+    }
+
+    /// Returns the outcome of a hold whose last claim has reported `last`. A re-entry can turn the result of a job into a failure, but
+    /// cannot undo one.
+    #[inline]
+    pub(crate) fn outcome_of_hold(&self, index: TicketIndex, last: Outcome) -> Outcome {
+        match self.tickets[index].hold().job_outcome.as_deref() {
+            Some(own) if own.status == OutcomeStatus::Failure => own.clone(),
+            Some(own) if last.status == OutcomeStatus::Unspecified => own.clone(),
+            _ => last,
+        }
+    }
+
+    /// Returns true if the job's own claim has ended with a failure. A re-entry that is stopped later must not hide that.
+    pub(crate) fn has_job_failed(&self, index: TicketIndex) -> bool {
+        let own = self.tickets[index].hold().job_outcome.as_deref();
+        own.is_some_and(|own| own.status == OutcomeStatus::Failure)
+    }
+
+    /// Stores the hold of a job as a run. Call this directly after its end was published, because the run becomes a detail of that event.
+    pub(crate) fn record_run(
+        &mut self,
+        index: TicketIndex,
+        job: Arc<Job>,
+        end: &TicketEnd,
+        is_stopped: bool,
+        step: &mut Step,
+    ) {
+        let ticket = &self.tickets[index];
+        let key = Arc::clone(&ticket.spec.key);
+        let run = Run {
+            ticket: ticket.id,
+            token: ticket.hold().token,
+            unix_seconds: self.unix_seconds,
+            follows_gap: match self.runs_of(&key) {
+                [] => self.runs.is_full(),
+                runs => runs.iter().any(|earlier| earlier.follows_gap),
+            },
+            is_stopped: is_stopped && !job.has_conditions(),
+            members: self.members_of(&key, ticket.hold().token, ticket.hold().permit_slot),
+            ..Run::new(Arc::clone(&ticket.spec), job, end.clone())
+        };
+        let run = self.put_run(run, step);
+        let mut details = EffectDetails::default();
+        for _ in 0..FORGOTTEN_AT_ONCE {
+            self.forget_excess(&key, &mut details, step);
+        }
+        if run.is_binding() {
+            self.dismiss_waiters_after(&run, self.tickets[index].key, step.now);
+        }
+        // `mark_gap` may have replaced the record.
+        let stored = self.runs_of(&key).last().filter(|latest| latest.token == run.token);
+        details.run = Some(stored.cloned().unwrap_or(run));
+        step.add_details(details);
+    }
+
+    /// Stores a run under a new number, instead of the one with the same token.
+    pub(crate) fn put_run(&mut self, mut run: Run, step: &mut Step) -> Arc<Run> {
+        run.number = self.next_number(step);
+        let run = Arc::new(run);
+        let replaced = self.runs.insert(Arc::clone(&run));
+        let deleted = replaced.map(|earlier| Extra::Delete(earlier.number));
+        self.write_records_of_extras(deleted.into_iter().chain([Extra::PutRun(Arc::clone(&run))]), step);
+        run
+    }
+
+    /// Forgets a run of this key, an id and a key, if they exceed their limits. Adds the forgotten successes to `details`.
+    fn forget_excess(&mut self, key: &Arc<str>, details: &mut EffectDetails, step: &mut Step) {
+        let mut forgotten = Vec::new();
+        forgotten.extend(self.runs.remove_excess_run(key));
+        forgotten.extend(self.runs.remove_excess_id());
+        for run in &forgotten {
+            self.mark_gap(&run.spec.key, step);
+            if run.is_success() && run.job.once.is_some() {
+                details.forgotten_ids.push(Arc::clone(run));
+            }
+        }
+        if let Some(runs) = self.runs.remove_excess_key(key) {
+            if let Some(binding) = runs.iter().find(|run| run.is_binding()) {
+                details.forgotten_keys.push(Arc::clone(&binding.spec.key));
+            }
+            forgotten.extend(runs);
+        }
+        self.write_records_of_extras(forgotten.iter().map(|run| Extra::Delete(run.number)), step);
+    }
+
+    /// Records in the latest run of a key that earlier ones are missing.
+    fn mark_gap(&mut self, key: &str, step: &mut Step) {
+        if let Some(latest) = self.runs_of(key).last()
+            && !latest.follows_gap
+        {
+            let mut marked = Run::clone(latest);
+            marked.follows_gap = true;
+            self.put_run(marked, step);
+        }
+    }
+}

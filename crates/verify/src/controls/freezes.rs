@@ -1,0 +1,157 @@
+//! A round with a freeze and promotions.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use ticketlock_client::{Error, FreezeScope, Guard};
+use ticketlock_history::Property;
+
+use super::round::{Found, GrantedRequest, NAME, Round, Wanted, is_unsupported};
+
+const FREEZE_DURATION: Duration = Duration::from_secs(30);
+/// A freeze is only relied on for this time, because the clocks of servers may differ.
+const FREEZE_RELIABLE: Duration = Duration::from_secs(20);
+const REQUESTS: usize = 4;
+
+/// The tickets of a round, by what the operator has done with them.
+#[derive(Default)]
+struct Tickets {
+    /// In the order of the queue.
+    waiting: Vec<u64>,
+    promoted: Vec<u64>,
+    /// Those that a promotion has overtaken and removed.
+    skipped: Vec<u64>,
+    /// The number of all tickets that the server says it has removed.
+    skipped_total: u64,
+}
+
+/// Freezes the key, lets requests wait, and promotes two of them. Only those may be granted before the thaw, and they come first.
+pub(super) async fn check(round: &mut Round<'_>) -> Result<Found, Error> {
+    let scope = if round.random.below(2) == 0 {
+        FreezeScope::Prefix(round.key.clone())
+    } else {
+        FreezeScope::Key(round.key.clone())
+    };
+    let may_skip = round.is_server_recent().await;
+    let reliable_until = round.clock.now() + FREEZE_RELIABLE;
+    round.client.freeze(&scope, FREEZE_DURATION, NAME, NAME).await?;
+    round.pause(round.ttl).await;
+    let mut tickets = Tickets::default();
+    for _ in 0..REQUESTS {
+        tickets.waiting.extend(round.request(Wanted::WholeKey).await);
+    }
+    let mut held = Vec::new();
+    for _ in 0..2 {
+        let skips = may_skip && round.random.below(3) == 0;
+        promote_any(round, &mut tickets, skips).await?;
+        held.extend(round.next_grant(round.ttl / 20).await.map(|granted| granted.guard));
+    }
+    held.extend(round.next_grant(round.ttl / 20).await.map(|granted| granted.guard));
+    let early = held
+        .iter()
+        .map(Guard::ticket)
+        .find(|ticket| !tickets.promoted.contains(ticket));
+    if let Some(ticket) = early
+        && round.clock.now() < reliable_until
+    {
+        let text = format!("the ticket {ticket} was granted during a freeze, but was not promoted");
+        return Ok(Some((Property::NothingLost, text)));
+    }
+    round.client.thaw(&scope, NAME, NAME).await?;
+    // The tickets by their tokens, which show the order of the grants.
+    let mut granted = BTreeMap::new();
+    for guard in held {
+        granted.insert(guard.fencing_token(), guard.ticket());
+    }
+    while let Some(GrantedRequest { guard, .. }) = round.next_grant(round.ttl).await {
+        granted.insert(guard.fencing_token(), guard.ticket());
+    }
+    if round.clock.now() >= reliable_until {
+        return Ok(None);
+    }
+    let granted: Vec<u64> = granted.into_values().collect();
+    if let Some(found) = tickets.check_skipped(&granted) {
+        return Ok(Some(found));
+    }
+    if round.was_suspended() {
+        return Ok(None);
+    }
+    Ok(tickets.check_order(&granted).or(tickets.check_removals(round.removals)))
+}
+
+/// Promotes one of the waiting tickets, if there is one.
+async fn promote_any(round: &Round<'_>, tickets: &mut Tickets, mut skips: bool) -> Result<(), Error> {
+    if tickets.waiting.is_empty() {
+        return Ok(());
+    }
+    let position = round.random.below(tickets.waiting.len() as u64) as usize;
+    let ticket = tickets.waiting.remove(position);
+    let promote = |skips| round.client.promote_and_report(&round.key, ticket, skips, NAME, NAME);
+    let result = match promote(skips).await {
+        Err(error) if skips && is_unsupported(&error) => {
+            skips = false;
+            promote(skips).await?
+        }
+        result => result?,
+    };
+    tickets.promoted.push(ticket);
+    if let Some(promoted) = result
+        && skips
+    {
+        tickets.skipped.extend(tickets.waiting.drain(..position));
+        tickets.skipped_total += promoted.skipped_total;
+    }
+    Ok(())
+}
+
+impl Tickets {
+    /// Checks that the tickets were granted in the expected order. Requests that have ended or were sent again do not count.
+    fn check_order(&self, granted: &[u64]) -> Found {
+        let expected = [self.promoted.as_slice(), &self.waiting].concat();
+        let position_in_queue = |ticket: &u64| expected.iter().position(|queued| queued == ticket);
+        if granted.iter().filter_map(position_in_queue).is_sorted() {
+            return None;
+        }
+        let text = format!("the tickets were granted in the order {granted:?}, but the queue was {expected:?}");
+        Some((Property::Fifo, text))
+    }
+
+    fn check_skipped(&self, granted: &[u64]) -> Found {
+        let ticket = granted.iter().find(|ticket| self.skipped.contains(ticket))?;
+        let text = format!("the ticket {ticket} was granted, although a promotion has skipped it");
+        Some((Property::NothingLost, text))
+    }
+
+    /// Checks that no other tickets were removed. The second promotion can also overtake the first one.
+    fn check_removals(&self, removals: usize) -> Found {
+        let overtaken_max = self.skipped.len() + usize::from(!self.promoted.is_sorted());
+        let removed = self.skipped_total.max(removals as u64);
+        if removed <= overtaken_max as u64 {
+            return None;
+        }
+        let text = format!("promotions have removed {removed} tickets, but only had to skip {overtaken_max}");
+        Some((Property::NoLostWaiter, text))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Goal: each rule is found to be violated, and only then.
+    #[test]
+    fn violations_are_found() {
+        let tickets = Tickets {
+            waiting: vec![2, 4],
+            promoted: vec![3],
+            skipped: vec![1],
+            skipped_total: 1,
+        };
+        assert!(tickets.check_order(&[3, 9, 4]).is_none());
+        assert!(tickets.check_order(&[2, 3, 4]).is_some());
+        assert!(tickets.check_skipped(&[3, 2, 4]).is_none());
+        assert!(tickets.check_skipped(&[3, 1]).is_some());
+        assert!(tickets.check_removals(1).is_none());
+        assert!(tickets.check_removals(2).is_some());
+    }
+}
