@@ -38,6 +38,9 @@ mod generate {
             .boxed("wait_details")
             .boxed("Refused.freeze")
             .boxed("LockInfo.freeze")
+            .boxed("Refused.winner")
+            .boxed("LockInfo.jobs")
+            .boxed("LockRequest.enclosing")
             .compile_fds(descriptors)?;
         for name in ["descriptors.bin", "ticketlock.v1.rs"] {
             let (new, committed) = (fs::read(out.join(name))?, PathBuf::from("generated").join(name));

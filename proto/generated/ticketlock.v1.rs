@@ -127,6 +127,17 @@ pub struct LockRequest {
     /// Keeps the end of this lock in the history, in a budget that other locks cannot use up. Default false.
     #[prost(bool, tag = "23")]
     pub record_run: bool,
+    /// The locks within which this request is made. If it is set, also with no keys, the client promises that all requests within this
+    /// lock will name it. ExplainWait and GetOverview then need not guess by the owner. A repeated request replaces it. Default: unknown.
+    #[prost(message, optional, boxed, tag = "24")]
+    pub enclosing: ::core::option::Option<::prost::alloc::boxed::Box<EnclosingLocks>>,
+}
+/// The locks that cannot be released until a request has ended.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EnclosingLocks {
+    /// Their keys, at most 100. The server ignores those that the client may not acquire.
+    #[prost(string, repeated, tag = "1")]
+    pub keys: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// An event of a waiting ticket or a lock.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -276,9 +287,15 @@ pub struct Granted {
     /// Each lock has one slot, regardless of its number of permits.
     #[prost(uint32, optional, tag = "9")]
     pub slot: ::core::option::Option<u32>,
-    /// PERMITS only: the name of a member of the key's pool that no other holder has. Empty if the key has no pool.
+    /// PERMITS only: the first of `members`. Empty if the key has no pool.
     #[prost(string, tag = "10")]
     pub member: ::prost::alloc::string::String,
+    /// PERMITS only: the names of the members of the key's pool that this holder has, one for each permit. No other holder has them.
+    #[prost(string, repeated, tag = "11")]
+    pub members: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// True if the key has a pool. A lock in another mode than PERMITS then has no member, but keeps all of them from others.
+    #[prost(bool, tag = "12")]
+    pub has_pool: bool,
 }
 /// The lease was renewed. Not sent by this version of the server.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -346,6 +363,72 @@ pub struct Refused {
     /// WOULD_WAIT and WAIT_TIMEOUT only: set if the key is frozen.
     #[prost(message, optional, boxed, tag = "3")]
     pub freeze: ::core::option::Option<::prost::alloc::boxed::Box<Freeze>>,
+    /// ALREADY_DONE and REPLACED only: the request or the run because of which this one was skipped.
+    #[prost(message, optional, boxed, tag = "4")]
+    pub winner: ::core::option::Option<::prost::alloc::boxed::Box<JobSummary>>,
+}
+/// A request for a job, or its run.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct JobSummary {
+    /// What has become of the request.
+    #[prost(enumeration = "JobState", tag = "1")]
+    pub state: i32,
+    /// The name of the client. In ALREADY_DONE, it is empty if the receiver may not inspect the key.
+    #[prost(string, tag = "2")]
+    pub owner: ::prost::alloc::string::String,
+    /// See `once` in LockRequest. Missing if an operator has removed this success.
+    #[prost(string, optional, tag = "3")]
+    pub once: ::core::option::Option<::prost::alloc::string::String>,
+    /// See `sequence` in LockRequest. If an operator has lowered it, this is the new number.
+    #[prost(uint64, optional, tag = "4")]
+    pub sequence: ::core::option::Option<u64>,
+    /// SUCCEEDED and SKIPPED only: the time of its end, according to the clock of the server, in whole seconds.
+    #[prost(message, optional, tag = "5")]
+    pub time: ::core::option::Option<::prost_types::Timestamp>,
+    /// Set if an operator has corrected the run.
+    #[prost(message, optional, tag = "6")]
+    pub correction: ::core::option::Option<Correction>,
+}
+/// An operator has changed what a successful run means for later requests, with the call Forget.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Correction {
+    /// The name of the operator.
+    #[prost(string, tag = "1")]
+    pub by: ::prost::alloc::string::String,
+    /// The operator's reason.
+    #[prost(string, tag = "2")]
+    pub reason: ::prost::alloc::string::String,
+    /// The time of the call, according to the clock of the server, in whole seconds.
+    #[prost(message, optional, tag = "3")]
+    pub time: ::core::option::Option<::prost_types::Timestamp>,
+    /// The id that can run again. Missing if only the number was lowered.
+    #[prost(string, optional, tag = "4")]
+    pub forgotten_once: ::core::option::Option<::prost::alloc::string::String>,
+    /// The number with which the job has run. Missing if it was not lowered.
+    #[prost(uint64, optional, tag = "5")]
+    pub lowered_from: ::core::option::Option<u64>,
+    /// The number as which the run counts now. Missing if it was not lowered.
+    #[prost(uint64, optional, tag = "6")]
+    pub lowered_to: ::core::option::Option<u64>,
+}
+/// What a key remembers of its jobs.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct JobRecord {
+    /// The latest run that has succeeded.
+    #[prost(message, optional, tag = "1")]
+    pub latest_success: ::core::option::Option<JobSummary>,
+    /// The success with the highest `sequence`. Requests with a lower number are skipped.
+    #[prost(message, optional, tag = "2")]
+    pub highest: ::core::option::Option<JobSummary>,
+    /// The number of successful `once` ids. Requests with one of them are skipped.
+    #[prost(uint32, tag = "3")]
+    pub ids_total: u32,
+    /// The latest request that was skipped.
+    #[prost(message, optional, tag = "4")]
+    pub latest_skip: ::core::option::Option<JobSummary>,
+    /// The number of skipped requests that the history has, at most 10.
+    #[prost(uint32, tag = "5")]
+    pub skips_total: u32,
 }
 /// The server is about to stop. Waiting tickets and locks are kept as `on_disconnect` says.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -467,13 +550,13 @@ pub struct TryLockResponse {
     /// The id of the store, 16 bytes.
     #[prost(bytes = "vec", tag = "1")]
     pub store_id: ::prost::alloc::vec::Vec<u8>,
-    /// The grant or the refusal. A refusal changes nothing, and the server does not remember it.
+    /// The grant or the refusal. A refusal changes no lock, and only ALREADY_DONE appears in the history.
     #[prost(oneof = "try_lock_response::Result", tags = "2, 3")]
     pub result: ::core::option::Option<try_lock_response::Result>,
 }
 /// Nested message and enum types in `TryLockResponse`.
 pub mod try_lock_response {
-    /// The grant or the refusal. A refusal changes nothing, and the server does not remember it.
+    /// The grant or the refusal. A refusal changes no lock, and only ALREADY_DONE appears in the history.
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Result {
         /// The client holds the lock. Its lease counts from when it sent the request.
@@ -511,6 +594,16 @@ pub struct UnlockRequest {
     /// no `lock_delay`, and the next holder receives `outcome`. Ignored for a lock without `max_hold`. Default false.
     #[prost(bool, tag = "7")]
     pub max_hold_reached: bool,
+    /// The work was stopped on purpose, for example by SIGTERM. Its recorded run then counts neither as a success nor as a failure, and
+    /// keeps its `outcome`. Ignored for a job with `once` or `sequence`, which should report FAILURE. Default false.
+    #[prost(bool, tag = "8")]
+    pub stopped: bool,
+    /// The sender is not the holder, and does not know whether a holder that is still at work has finished. The lock ends with FAILURE
+    /// instead of `outcome` if its holder is at work. A lock with LEASE counts as such if it is connected and has the metadata `pid`, like a
+    /// running `ticketlock lock`. For any other lock, one of the two is enough.
+    /// Needs `fencing_token`, and is not possible on a session. Default false.
+    #[prost(bool, tag = "9")]
+    pub outcome_if_detached: bool,
 }
 /// The response to an unlock.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -524,6 +617,9 @@ pub struct UnlockResponse {
     /// The number of requests that still share the lock.
     #[prost(uint32, tag = "3")]
     pub hold_count: u32,
+    /// RELEASED only: true if the lock has ended with FAILURE because of `outcome_if_detached`.
+    #[prost(bool, tag = "4")]
+    pub was_connected: bool,
 }
 /// Renews the leases of locks.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -615,6 +711,9 @@ pub struct Holder {
     /// See `member` in Granted. Only set where `freeze` in LockInfo can be.
     #[prost(string, tag = "14")]
     pub member: ::prost::alloc::string::String,
+    /// See `members` in Granted. Only GetLock, ExplainWait and GetKeyReport set it, as far as it fits into the response.
+    #[prost(string, repeated, tag = "15")]
+    pub members: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Somebody who waits for a key.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -691,6 +790,12 @@ pub struct LockInfo {
     /// True if an operator has defined a pool for the key.
     #[prost(bool, tag = "12")]
     pub has_pool: bool,
+    /// Tells if a request would be granted now.
+    #[prost(enumeration = "Availability", tag = "13")]
+    pub availability: i32,
+    /// Missing if the key has neither a successful nor a skipped job.
+    #[prost(message, optional, boxed, tag = "14")]
+    pub jobs: ::core::option::Option<::prost::alloc::boxed::Box<JobRecord>>,
 }
 /// Asks why a request has to wait.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -699,7 +804,8 @@ pub struct ExplainWaitRequest {
     #[prost(string, tag = "1")]
     pub key: ::prost::alloc::string::String,
 }
-/// The keys that delay a request. Clients with the same owner count as one.
+/// The keys that delay a request. A holder waits for the requests that name its key in `enclosing`. If one of the two has not set that
+/// field, the server guesses that clients with the same owner are one.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ExplainWaitResponse {
     /// The key of the request, and each key for which a holder of an earlier one waits. At most 100.
@@ -708,6 +814,10 @@ pub struct ExplainWaitResponse {
     /// Keys whose holders wait for each other, so that none of them can continue. Empty if there is no such deadlock.
     #[prost(string, repeated, tag = "2")]
     pub cycle: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// True if `cycle` need not be a deadlock, because only the name of an owner links one of its waits to a holder, or because another
+    /// holder of permits can make room.
+    #[prost(bool, tag = "3")]
+    pub is_cycle_guessed: bool,
 }
 /// A key that delays a request.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -721,6 +831,12 @@ pub struct WaitStep {
     /// The number of keys between this one and that of the request.
     #[prost(uint32, tag = "3")]
     pub depth: u32,
+    /// The ticket with which `owner` waits. 0 for the key of the request.
+    #[prost(uint64, tag = "4")]
+    pub ticket: u64,
+    /// True if only the name of the owner links this wait to the previous key.
+    #[prost(bool, tag = "5")]
+    pub is_guessed: bool,
 }
 /// Reads the history of keys.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -734,10 +850,10 @@ pub struct GetHistoryRequest {
     /// The maximum number of events, up to 1,000. Default 100.
     #[prost(uint32, tag = "3")]
     pub limit: u32,
-    /// Only locks that were lost, or whose holders reported FAILURE. Default false.
+    /// Only locks that were lost, or whose holders reported FAILURE without being `stopped`. Default false.
     #[prost(bool, tag = "4")]
     pub only_failures: bool,
-    /// Only recorded runs: see `record_run` in LockRequest. Default false.
+    /// Only recorded runs: see `record_run` in LockRequest. Skipped requests are no runs. Default false.
     #[prost(bool, tag = "5")]
     pub only_runs: bool,
 }
@@ -775,6 +891,9 @@ pub struct PastEvent {
     /// Only set if this is a recorded run.
     #[prost(message, optional, tag = "4")]
     pub run: ::core::option::Option<RecordedRun>,
+    /// Only set if a job was skipped. `winner` in `event.refused` says why. A request that was refused at once has the ticket 0.
+    #[prost(message, optional, tag = "5")]
+    pub skipped: ::core::option::Option<JobSummary>,
 }
 /// The options of a request whose lock was recorded.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -785,6 +904,12 @@ pub struct RecordedRun {
     /// See `sequence` in LockRequest.
     #[prost(uint64, optional, tag = "2")]
     pub sequence: ::core::option::Option<u64>,
+    /// See `members` in Granted.
+    #[prost(string, repeated, tag = "3")]
+    pub members: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Set if an operator has corrected the run. `once` and `sequence` stay those of the request.
+    #[prost(message, optional, tag = "4")]
+    pub correction: ::core::option::Option<Correction>,
 }
 /// Checks if a fencing token is valid.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -986,6 +1111,9 @@ pub struct LockEvent {
     /// LEFT only: the reason, and who removed the ticket.
     #[prost(message, optional, tag = "13")]
     pub refused: ::core::option::Option<Refused>,
+    /// RELEASED only: true if this is a recorded run that was stopped on purpose. See `stopped` in UnlockRequest.
+    #[prost(bool, tag = "14")]
+    pub stopped: bool,
 }
 /// Requests information about the server.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1032,6 +1160,9 @@ pub struct GetServerInfoResponse {
     /// The name of the partition of this server. Empty if the store has no partitions.
     #[prost(string, tag = "13")]
     pub partition: ::prost::alloc::string::String,
+    /// The time for which the server still grants nothing, because a crash may have made it forget locks. Usually absent.
+    #[prost(message, optional, tag = "14")]
+    pub paused_for: ::core::option::Option<::prost_types::Duration>,
 }
 /// Determines who else can hold the same key at the same time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -1239,6 +1370,8 @@ pub enum WaitReason {
     LockDelay = 3,
     /// An operator has frozen the key. `wait_details` says who, why, and until when.
     Frozen = 4,
+    /// The server grants nothing for the time in `eta`, because a crash may have made it forget locks.
+    Paused = 5,
 }
 impl WaitReason {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -1252,6 +1385,7 @@ impl WaitReason {
             Self::Queue => "WAIT_REASON_QUEUE",
             Self::LockDelay => "WAIT_REASON_LOCK_DELAY",
             Self::Frozen => "WAIT_REASON_FROZEN",
+            Self::Paused => "WAIT_REASON_PAUSED",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1262,6 +1396,7 @@ impl WaitReason {
             "WAIT_REASON_QUEUE" => Some(Self::Queue),
             "WAIT_REASON_LOCK_DELAY" => Some(Self::LockDelay),
             "WAIT_REASON_FROZEN" => Some(Self::Frozen),
+            "WAIT_REASON_PAUSED" => Some(Self::Paused),
             _ => None,
         }
     }
@@ -1376,6 +1511,47 @@ impl RefusedReason {
         }
     }
 }
+/// The state of a request for a job.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum JobState {
+    /// Never sent by this server.
+    Unspecified = 0,
+    /// It waits in the queue.
+    Waiting = 1,
+    /// It holds the lock.
+    Running = 2,
+    /// It has unlocked with the outcome SUCCESS.
+    Succeeded = 3,
+    /// It was refused with ALREADY_DONE or REPLACED.
+    Skipped = 4,
+}
+impl JobState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "JOB_STATE_UNSPECIFIED",
+            Self::Waiting => "JOB_STATE_WAITING",
+            Self::Running => "JOB_STATE_RUNNING",
+            Self::Succeeded => "JOB_STATE_SUCCEEDED",
+            Self::Skipped => "JOB_STATE_SKIPPED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "JOB_STATE_UNSPECIFIED" => Some(Self::Unspecified),
+            "JOB_STATE_WAITING" => Some(Self::Waiting),
+            "JOB_STATE_RUNNING" => Some(Self::Running),
+            "JOB_STATE_SUCCEEDED" => Some(Self::Succeeded),
+            "JOB_STATE_SKIPPED" => Some(Self::Skipped),
+            _ => None,
+        }
+    }
+}
 /// The result of an unlock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -1454,6 +1630,63 @@ impl RenewStatus {
             "RENEW_STATUS_RENEWED" => Some(Self::Renewed),
             "RENEW_STATUS_NOT_HELD" => Some(Self::NotHeld),
             "RENEW_STATUS_INVALID_TTL" => Some(Self::InvalidTtl),
+            _ => None,
+        }
+    }
+}
+/// Tells if a request would be granted now: one for a single permit if the key has a pool, and otherwise an exclusive one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Availability {
+    /// The call or the server does not tell.
+    Unspecified = 0,
+    /// The request would be granted.
+    Free = 1,
+    /// It would wait for a holder.
+    Held = 2,
+    /// It would wait behind other tickets.
+    Waiters = 3,
+    /// It would wait for the `lock_delay` or `min_hold` of an earlier lock.
+    LockDelay = 4,
+    /// An operator has frozen the key.
+    Frozen = 5,
+    /// It would wait until an operator changes the pool: all members are out, or the first waiter needs more than are in service.
+    TooFewMembers = 6,
+    /// The key is being moved to another partition.
+    Moving = 7,
+    /// The server grants nothing for some time, because a crash may have made it forget locks.
+    Paused = 8,
+}
+impl Availability {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "AVAILABILITY_UNSPECIFIED",
+            Self::Free => "AVAILABILITY_FREE",
+            Self::Held => "AVAILABILITY_HELD",
+            Self::Waiters => "AVAILABILITY_WAITERS",
+            Self::LockDelay => "AVAILABILITY_LOCK_DELAY",
+            Self::Frozen => "AVAILABILITY_FROZEN",
+            Self::TooFewMembers => "AVAILABILITY_TOO_FEW_MEMBERS",
+            Self::Moving => "AVAILABILITY_MOVING",
+            Self::Paused => "AVAILABILITY_PAUSED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "AVAILABILITY_UNSPECIFIED" => Some(Self::Unspecified),
+            "AVAILABILITY_FREE" => Some(Self::Free),
+            "AVAILABILITY_HELD" => Some(Self::Held),
+            "AVAILABILITY_WAITERS" => Some(Self::Waiters),
+            "AVAILABILITY_LOCK_DELAY" => Some(Self::LockDelay),
+            "AVAILABILITY_FROZEN" => Some(Self::Frozen),
+            "AVAILABILITY_TOO_FEW_MEMBERS" => Some(Self::TooFewMembers),
+            "AVAILABILITY_MOVING" => Some(Self::Moving),
+            "AVAILABILITY_PAUSED" => Some(Self::Paused),
             _ => None,
         }
     }
@@ -3671,6 +3904,9 @@ pub struct GetOverviewResponse {
     /// The last hour of the whole server in up to 120 intervals, the oldest first. Empty if there is a prefix, or the server has no metrics.
     #[prost(message, repeated, tag = "17")]
     pub activity: ::prost::alloc::vec::Vec<ActivityInterval>,
+    /// For each key, the latest job that has given way to a higher number or a newer request within the last 24 hours. The latest is first.
+    #[prost(message, repeated, tag = "18")]
+    pub skipped_jobs: ::prost::alloc::vec::Vec<PastEvent>,
 }
 /// A deadlock.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3678,6 +3914,12 @@ pub struct KeyCycle {
     /// A holder of each key waits for the next one, and a holder of the last one for the first.
     #[prost(string, repeated, tag = "1")]
     pub keys: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// See `is_cycle_guessed` in ExplainWaitResponse.
+    #[prost(bool, tag = "2")]
+    pub is_guessed: bool,
+    /// The time since the last of these holds and waits began, which closed the cycle.
+    #[prost(message, optional, tag = "3")]
+    pub lasted: ::core::option::Option<::prost_types::Duration>,
 }
 /// What has happened on the server in about 30 s. The last interval of a list ends now, so it is shorter.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3704,8 +3946,8 @@ pub struct Viewer {
     /// False if the server has no access file, so that nobody can act over the network.
     #[prost(bool, tag = "2")]
     pub has_access_file: bool,
-    /// Those of the permissions `revoke`, `cancel`, `hold`, `freeze`, `pool` and `promote` that it has for the key or the prefix of the
-    /// request.
+    /// Those of the permissions `revoke`, `cancel`, `hold`, `freeze`, `pool`, `promote` and `forget` that it has for the key or the prefix
+    /// of the request.
     #[prost(string, repeated, tag = "3")]
     pub permissions: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -3745,6 +3987,9 @@ pub struct KeySummary {
     /// The freeze of the key that ends last.
     #[prost(message, optional, tag = "11")]
     pub freeze: ::core::option::Option<Freeze>,
+    /// Tells if a request would be granted now.
+    #[prost(enumeration = "Availability", tag = "12")]
+    pub availability: i32,
 }
 /// Selects the key of a report.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3812,6 +4057,9 @@ pub struct PastSpan {
     /// Only for a wait that ended without a grant: the reason.
     #[prost(message, optional, tag = "7")]
     pub refused: ::core::option::Option<Refused>,
+    /// See `stopped` in LockEvent.
+    #[prost(bool, tag = "8")]
+    pub stopped: bool,
 }
 /// Takes a lock by hand. Its `address` is `by hand`, and its metadata contains `reason` and `until`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3891,7 +4139,7 @@ pub struct ReleaseHoldResponse {
     #[prost(bool, tag = "1")]
     pub released: bool,
 }
-/// Freezes keys. A server has at most 1,000 freezes.
+/// Freezes keys. If a server has 1,000 freezes, it only accepts those of identities that have fewer than 10.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FreezeRequest {
     /// The start of the keys, which need not exist yet. Required. An empty text, unlike a missing one, stands for all keys.
@@ -3909,9 +4157,12 @@ pub struct FreezeRequest {
     /// The name of the operator, as in HoldRequest.
     #[prost(string, tag = "5")]
     pub by: ::prost::alloc::string::String,
+    /// Fails with ALREADY_FROZEN instead of replacing a freeze that has another operator or reason. Default false.
+    #[prost(bool, tag = "6")]
+    pub no_replace: bool,
 }
 /// The response to a Freeze call.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FreezeResponse {
     /// The new freeze.
     #[prost(message, optional, tag = "1")]
@@ -3919,6 +4170,51 @@ pub struct FreezeResponse {
     /// Missing if the store has no partitions. The keys of its `other_partitions` are not frozen: repeat the call on their servers.
     #[prost(message, optional, tag = "2")]
     pub scope: ::core::option::Option<PartitionScope>,
+    /// The earlier freeze of the same keys, which has ended now. Missing if there was none.
+    #[prost(message, optional, tag = "3")]
+    pub replaced: ::core::option::Option<Freeze>,
+    /// The keys that the freeze applies to.
+    #[prost(message, optional, tag = "4")]
+    pub covered: ::core::option::Option<FrozenKeys>,
+}
+/// The known keys of a freeze: those that are held or awaited, or have recorded runs or a pool. The lists have at most 20 entries, and
+/// are empty unless the client may inspect the keys.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct FrozenKeys {
+    /// The number of known keys.
+    #[prost(uint64, tag = "1")]
+    pub keys_total: u64,
+    /// False if there are so many keys that the server has only counted some of them.
+    #[prost(bool, tag = "2")]
+    pub is_total_exact: bool,
+    /// Keys in which the last word of the prefix goes on, such as `deploy/webhooks` for `deploy/web`.
+    #[prost(string, repeated, tag = "3")]
+    pub longer_keys: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The `permanent-prefixes` of the server that have keys in common with the freeze. Their holders cannot be replaced.
+    #[prost(string, repeated, tag = "4")]
+    pub permanent_prefixes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Keys that are held. Their holders go on, but have to wait if they request another frozen key.
+    #[prost(string, repeated, tag = "5")]
+    pub held_keys: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The requests for frozen keys that are made within another lock, which therefore stays held.
+    #[prost(message, repeated, tag = "6")]
+    pub nested_waits: ::prost::alloc::vec::Vec<NestedWait>,
+}
+/// A request that waits within another lock.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NestedWait {
+    /// The key for which it waits.
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+    /// The number of its ticket.
+    #[prost(uint64, tag = "2")]
+    pub ticket: u64,
+    /// The name of the client.
+    #[prost(string, tag = "3")]
+    pub owner: ::prost::alloc::string::String,
+    /// The last key of its `enclosing`. Empty if the client may not inspect that key.
+    #[prost(string, tag = "4")]
+    pub held_key: ::prost::alloc::string::String,
 }
 /// Ends the freeze of exactly these keys.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3948,6 +4244,12 @@ pub struct ThawResponse {
     /// Missing if the store has no partitions. Its `other_partitions` have their own freezes.
     #[prost(message, optional, tag = "3")]
     pub scope: ::core::option::Option<PartitionScope>,
+    /// The number of waiting tickets that only this freeze has stopped. They are granted in the order of their queues.
+    #[prost(uint64, tag = "4")]
+    pub waiters_total: u64,
+    /// The number of keys for which they wait.
+    #[prost(uint64, tag = "5")]
+    pub keys_total: u64,
 }
 /// Selects the freezes of a list.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3972,7 +4274,8 @@ pub struct ListFreezesResponse {
     #[prost(message, optional, tag = "3")]
     pub scope: ::core::option::Option<PartitionScope>,
 }
-/// Defines a pool, with either `members` or `capacity`. A server has at most 10,000 pools, with 200,000 members in all.
+/// Defines a pool, with either `members` or `capacity`. If a server has 10,000 pools or 200,000 members, each identity can
+/// still have 10 pools with 10,000 members in all.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetPoolRequest {
     /// The key of the pool. Required.
@@ -4126,6 +4429,12 @@ pub struct Pool {
     /// Set if the key is frozen.
     #[prost(message, optional, tag = "13")]
     pub freeze: ::core::option::Option<Freeze>,
+    /// The number of members that a request would be granted now. It is 0 unless `availability` is FREE.
+    #[prost(uint32, tag = "14")]
+    pub available_total: u32,
+    /// Tells if a request for one member would be granted now.
+    #[prost(enumeration = "Availability", tag = "15")]
+    pub availability: i32,
 }
 /// One member of a pool.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -4133,7 +4442,7 @@ pub struct PoolMember {
     /// The name that its holder gets with the grant.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// The `slot` that its holder gets.
+    /// The `slot` that its holder gets. A free member can get a lower one, for a request with a `capacity`.
     #[prost(uint32, tag = "2")]
     pub slot: u32,
     /// The client that has it. Missing if there is none.
@@ -4164,9 +4473,12 @@ pub struct PromoteRequest {
     /// The name of the operator, as in HoldRequest.
     #[prost(string, tag = "4")]
     pub by: ::prost::alloc::string::String,
+    /// Removes the first 1,000 of the overtaken tickets, as CancelTicket does. This also needs the permission `cancel`. Default false.
+    #[prost(bool, tag = "5")]
+    pub skip_overtaken: bool,
 }
 /// The response to a Promote call.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PromoteResponse {
     /// Missing if the ticket neither waits for this key nor holds it after an earlier promotion; then nothing was changed.
     #[prost(message, optional, tag = "1")]
@@ -4174,6 +4486,46 @@ pub struct PromoteResponse {
     /// True if the ticket holds the lock now. Otherwise it waits for the present holders.
     #[prost(bool, tag = "2")]
     pub is_held: bool,
+    /// The first 20 tickets that have joined the queue before this one, and would now be granted after it, without manual holds. Owners
+    /// and metadata are empty unless the client may inspect the key.
+    #[prost(message, repeated, tag = "3")]
+    pub overtaken: ::prost::alloc::vec::Vec<Waiter>,
+    /// The number of all such tickets.
+    #[prost(uint64, tag = "4")]
+    pub overtaken_total: u64,
+    /// The number of those that `skip_overtaken` has removed.
+    #[prost(uint64, tag = "5")]
+    pub skipped_total: u64,
+}
+/// Corrects what a key remembers. Exactly one of `once` and `lower_to` is required.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ForgetRequest {
+    /// The name of the key. Required.
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+    /// The id whose success is removed, so that it can run again.
+    #[prost(string, optional, tag = "2")]
+    pub once: ::core::option::Option<::prost::alloc::string::String>,
+    /// The successes with a higher `sequence` count as this number from now on. With 0, all numbers can run again.
+    #[prost(uint64, optional, tag = "3")]
+    pub lower_to: ::core::option::Option<u64>,
+    /// The reason for the history and the log, 1 to 256 bytes. Required.
+    #[prost(string, tag = "4")]
+    pub reason: ::prost::alloc::string::String,
+    /// The name of the operator, as in HoldRequest.
+    #[prost(string, tag = "5")]
+    pub by: ::prost::alloc::string::String,
+}
+/// The response to a Forget call.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ForgetResponse {
+    /// The run that this call or an earlier one has corrected as requested. Missing if there is no success with this id or with a higher
+    /// number; then nothing was changed.
+    #[prost(message, optional, tag = "1")]
+    pub corrected: ::core::option::Option<JobSummary>,
+    /// What the key remembers now.
+    #[prost(message, optional, tag = "2")]
+    pub jobs: ::core::option::Option<JobRecord>,
 }
 /// Has no fields.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4208,6 +4560,9 @@ pub struct GetServerSummaryResponse {
     /// Where the client has the permission `inspect`, and those of operators. At most 100 of each permission.
     #[prost(message, repeated, tag = "9")]
     pub permissions: ::prost::alloc::vec::Vec<PrefixPermission>,
+    /// As in GetServerInfoResponse.
+    #[prost(message, optional, tag = "10")]
+    pub paused_for: ::core::option::Option<::prost_types::Duration>,
 }
 /// A permission for the keys with a prefix.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4259,6 +4614,12 @@ pub struct BrowseLocksResponse {
     /// False if the server has more than about 100,000 keys, and `total` and the folders only count some of them.
     #[prost(bool, tag = "5")]
     pub are_counts_exact: bool,
+    /// Only on the first page of a `search`: up to 20 keys with recorded runs whose names contain the text, the shortest first.
+    #[prost(message, repeated, tag = "6")]
+    pub jobs: ::prost::alloc::vec::Vec<JobRuns>,
+    /// The same for the keys of pools.
+    #[prost(string, repeated, tag = "7")]
+    pub pools: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// One row of a page.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -4319,13 +4680,23 @@ pub struct ListJobsResponse {
     /// The partition that has answered. Missing if the store has no partitions.
     #[prost(message, optional, tag = "3")]
     pub scope: ::core::option::Option<PartitionScope>,
+    /// Only on the first page: up to 50 jobs that run or wait now, the oldest first. They can also be in `jobs`. A key without runs is only
+    /// found if its first holder or waiter has the metadata `command`, and is among the oldest few thousand of the server.
+    #[prost(message, repeated, tag = "4")]
+    pub current: ::prost::alloc::vec::Vec<JobRuns>,
 }
-/// A key that has recorded runs.
+/// A key that has recorded runs, or whose first run has not ended yet.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct JobRuns {
     /// The latest 10 runs, the latest first.
     #[prost(message, repeated, tag = "1")]
     pub runs: ::prost::alloc::vec::Vec<PastEvent>,
+    /// The name of the key.
+    #[prost(string, tag = "2")]
+    pub key: ::prost::alloc::string::String,
+    /// Only in ListJobsResponse, and only if somebody holds the key or waits for it.
+    #[prost(message, optional, tag = "3")]
+    pub now: ::core::option::Option<KeySummary>,
 }
 /// The order of a list of keys. Keys that are equal in it are sorted by name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -5145,8 +5516,8 @@ pub mod control_service_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Controls which requests are granted, with freezes, pools and promotions. The server offers it like OperatorService, with the same rules
-    /// for tokens and the audit log. All changes are stored, and it is safe to repeat each call.
+    /// Controls which requests are granted, with freezes, pools, promotions and corrections of jobs. The server offers it like
+    /// OperatorService, with the same rules for tokens and the audit log. All changes are stored, and it is safe to repeat each call.
     #[derive(Debug, Clone)]
     pub struct ControlServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -5239,7 +5610,7 @@ pub mod control_service_client {
                 .insert(GrpcMethod::new("ticketlock.v1.ControlService", "Freeze"));
             self.inner.unary(req, path, codec).await
         }
-        /// Ends a freeze. Needs the permission `freeze`.
+        /// Ends a freeze, also the parts of it that have moved here from another partition. Needs the permission `freeze`.
         pub async fn thaw(
             &mut self,
             request: impl tonic::IntoRequest<super::ThawRequest>,
@@ -5437,6 +5808,29 @@ pub mod control_service_client {
                 .insert(GrpcMethod::new("ticketlock.v1.ControlService", "Promote"));
             self.inner.unary(req, path, codec).await
         }
+        /// Lets jobs run again that a success would skip. The history keeps the run, and shows the correction. A repeated call also corrects
+        /// the successes since the first one. Needs the permission `forget`.
+        pub async fn forget(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ForgetRequest>,
+        ) -> std::result::Result<tonic::Response<super::ForgetResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/ticketlock.v1.ControlService/Forget",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("ticketlock.v1.ControlService", "Forget"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -5458,7 +5852,7 @@ pub mod control_service_server {
             &self,
             request: tonic::Request<super::FreezeRequest>,
         ) -> std::result::Result<tonic::Response<super::FreezeResponse>, tonic::Status>;
-        /// Ends a freeze. Needs the permission `freeze`.
+        /// Ends a freeze, also the parts of it that have moved here from another partition. Needs the permission `freeze`.
         async fn thaw(
             &self,
             request: tonic::Request<super::ThawRequest>,
@@ -5511,9 +5905,15 @@ pub mod control_service_server {
             &self,
             request: tonic::Request<super::PromoteRequest>,
         ) -> std::result::Result<tonic::Response<super::PromoteResponse>, tonic::Status>;
+        /// Lets jobs run again that a success would skip. The history keeps the run, and shows the correction. A repeated call also corrects
+        /// the successes since the first one. Needs the permission `forget`.
+        async fn forget(
+            &self,
+            request: tonic::Request<super::ForgetRequest>,
+        ) -> std::result::Result<tonic::Response<super::ForgetResponse>, tonic::Status>;
     }
-    /// Controls which requests are granted, with freezes, pools and promotions. The server offers it like OperatorService, with the same rules
-    /// for tokens and the audit log. All changes are stored, and it is safe to repeat each call.
+    /// Controls which requests are granted, with freezes, pools, promotions and corrections of jobs. The server offers it like
+    /// OperatorService, with the same rules for tokens and the audit log. All changes are stored, and it is safe to repeat each call.
     #[derive(Debug)]
     pub struct ControlServiceServer<T> {
         inner: Arc<T>,
@@ -5979,6 +6379,51 @@ pub mod control_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = PromoteSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/ticketlock.v1.ControlService/Forget" => {
+                    #[allow(non_camel_case_types)]
+                    struct ForgetSvc<T: ControlService>(pub Arc<T>);
+                    impl<
+                        T: ControlService,
+                    > tonic::server::UnaryService<super::ForgetRequest>
+                    for ForgetSvc<T> {
+                        type Response = super::ForgetResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ForgetRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ControlService>::forget(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ForgetSvc(inner);
                         let codec = crate::codec::Codec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

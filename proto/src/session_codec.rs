@@ -263,8 +263,10 @@ fn encode_event<'a>(fields: &'a mut Fields, event: &SessionEvent) -> &'a mut Fie
             result,
             ended_by,
             hold_count,
+            was_connected,
         })) => fields.message(11, |nested| {
-            nested.signed(1, *result).signed(2, *ended_by).number(3, *hold_count)
+            nested.signed(1, *result).signed(2, *ended_by);
+            nested.number(3, *hold_count).number(4, *was_connected)
         }),
         Some(other) => {
             other.encode(&mut fields.0);
@@ -287,6 +289,8 @@ fn encode_grant<'a>(fields: &'a mut Fields, granted: &Granted) -> &'a mut Fields
         max_hold_left,
         slot,
         ref member,
+        ref members,
+        has_pool,
     } = granted;
     fields.number(1, ticket);
     fields.number(2, fencing_token);
@@ -299,7 +303,11 @@ fn encode_grant<'a>(fields: &'a mut Fields, granted: &Granted) -> &'a mut Fields
     }
     fields.duration(8, max_hold_left);
     fields.optional(9, slot);
-    fields.text(10, member)
+    fields.text(10, member);
+    for name in members {
+        fields.bytes(11, Some(name.as_bytes()));
+    }
+    fields.number(12, has_pool)
 }
 
 #[cfg(test)]
@@ -385,9 +393,12 @@ mod tests {
                 max_hold_left: duration(0),
                 slot: Some(0),
                 member: note.into(),
+                members: vec![note.into(); note.len() / 2],
+                has_pool: id == 0,
             };
             let unlock = UnlockResponse {
                 result: status,
+                was_connected: id == 1,
                 ..Default::default()
             };
             let events = [
