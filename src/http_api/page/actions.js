@@ -1,9 +1,22 @@
 // What operators can do. Each action has the name of its command.
 
-import { clockTime, shownKey } from "./text.js";
+import {
+  freezeConsequences,
+  promoteConsequences,
+  thawConsequences,
+} from "./consequences.js";
+import {
+  clockTime,
+  describe,
+  freezeText,
+  listText,
+  scopeText,
+} from "./text.js";
 
 const STOP =
   "The holder is told so, and ticketlock lock then ends its command.";
+/** The number of overtaken waiters that the dialog names. */
+const OVERTAKEN_SHOWN = 20;
 
 /** Returns the fields of a request for a freeze, which has a prefix instead of a key. */
 const scopeFields = ({ key, is_exact }) => ({
@@ -19,17 +32,20 @@ function scopeOperands({ key, is_exact }) {
   return ["--all"];
 }
 
-/** Describes the keys to which a freeze applies. */
-export function scopeText(prefix, isExact) {
-  if (isExact) return shownKey(prefix);
-  if (prefix) return `all keys that start with ${shownKey(prefix)}`;
-  return "all keys";
-}
-
 const otherPartitions = (scope) =>
   scope?.other_partitions.length
     ? ` This does not apply to the keys of ${scope.other_partitions.join(", ")}.`
     : "";
+
+function overtakenWarning({ overtaken, skipsOvertaken }) {
+  if (!overtaken.length) return "";
+  const names = overtaken.slice(0, OVERTAKEN_SHOWN).map(describe);
+  const fate = skipsOvertaken
+    ? "Overtaken requests leave the queue, and fail with your reason."
+    : "Unless you skip them, overtaken requests get the lock after it, so an older deployment can overwrite a hotfix.";
+  return `It overtakes ${listText(names, overtaken.length)}. ${fate}`;
+}
+
 const memberNames = (members) =>
   members.split(",").filter((name) => name.trim());
 /** Instead of names, the user can enter the number of members. */
@@ -37,17 +53,21 @@ const isCapacity = (members) => /^\s*\d+\s*$/.test(members);
 
 /**
  * The actions by the names of their commands. `inputs` lists the further fields of the dialog, and `keyInput` is the label for the key.
+ * `newLabel` replaces `label` if the user enters the key. `command` is only set if the name is not that of the command.
  *
  * These functions get the subject of the action with the values of the dialog:
  * - `effect` returns the text that tells the user what will happen.
+ * - `warning` returns a further text if that affects the requests or freezes of others.
  * - `fields` returns the request for `path`, without key and reason.
  * - `options` and `operands` return the arguments of the command that does the same.
  *
  * `result` gets the response and the subject. It returns the text for the user, or nothing if the subject had already ended.
+ * `consequences` returns the notes below that text. `unchanged` replaces the usual text for a missing result.
  */
 export const ACTIONS = {
   revoke: {
     label: "Revoke",
+    isDangerous: true,
     permission: "revoke",
     path: "force-unlock",
     inputs: ["within"],
@@ -59,6 +79,7 @@ export const ACTIONS = {
   },
   "force-unlock": {
     label: "Force unlock",
+    isDangerous: true,
     permission: "revoke",
     path: "force-unlock",
     effect: ({ owner }) =>
@@ -76,6 +97,7 @@ export const ACTIONS = {
   },
   cancel: {
     label: "Cancel",
+    isDangerous: true,
     permission: "cancel",
     path: "cancel-ticket",
     effect: ({ owner }) =>
@@ -90,8 +112,17 @@ export const ACTIONS = {
     path: "promote",
     effect: ({ owner }) =>
       `This lets ${owner} through: the request moves to the front of the queue, and past a freeze. It still waits for the holders.`,
-    fields: ({ ticket }) => ({ ticket }),
-    options: ({ ticket }) => ["--ticket", ticket],
+    warning: overtakenWarning,
+    fields: ({ ticket, skipsOvertaken }) => ({
+      ticket,
+      skip_overtaken: skipsOvertaken,
+    }),
+    options: ({ ticket, skipsOvertaken }) => [
+      "--ticket",
+      ticket,
+      ...(skipsOvertaken ? ["--skip-overtaken"] : []),
+    ],
+    consequences: promoteConsequences,
     result: ({ promotion, is_held }) =>
       promotion &&
       `${promotion.owner} ${is_held ? "has the lock now" : "is next"}.`,
@@ -139,9 +170,20 @@ export const ACTIONS = {
     inputs: ["until"],
     keyInput: "Keys that start with",
     effect: ({ key, is_exact }) =>
-      `This stops the grants for ${scopeText(key, is_exact)}. Holders finish their work, and waiting clients keep their places and see your reason.`,
-    fields: (subject) => ({ ...scopeFields(subject), duration: subject.time }),
-    options: ({ time }) => ["--for", time],
+      `This stops the grants for ${scopeText(key, is_exact)}. Holders keep their locks, but have to wait if they request another frozen key. Waiting clients keep their places and see your reason.`,
+    warning: ({ replaced }) =>
+      replaced && `This replaces the freeze ${freezeText(replaced)}`,
+    fields: (subject) => ({
+      ...scopeFields(subject),
+      duration: subject.time,
+      no_replace: !subject.replaced,
+    }),
+    options: ({ time, replaced }) => [
+      "--for",
+      time,
+      ...(replaced ? [] : ["--no-replace"]),
+    ],
+    consequences: freezeConsequences,
     operands: scopeOperands,
     result: ({ freeze, scope }) =>
       `Frozen until ${clockTime(freeze.until)}: ${scopeText(freeze.prefix, freeze.is_exact)}.${otherPartitions(scope)}`,
@@ -151,25 +193,52 @@ export const ACTIONS = {
     permission: "freeze",
     path: "thaw",
     effect: ({ key, is_exact }) =>
-      `This ends the freeze of ${scopeText(key, is_exact)}. Waiting clients get their locks.`,
+      `This ends the freeze of ${scopeText(key, is_exact)}. Waiting clients get their locks, unless another freeze applies to them.`,
     fields: scopeFields,
     operands: scopeOperands,
-    result({ thawed, remaining, scope }) {
-      if (!thawed) return null;
-      const others = remaining.length
-        ? " Other freezes still apply to some of its keys."
-        : "";
-      return `The freeze has ended.${others}${otherPartitions(scope)}`;
-    },
+    consequences: thawConsequences,
+    result: ({ thawed, scope }) =>
+      thawed && `The freeze has ended.${otherPartitions(scope)}`,
+  },
+  "forget id": {
+    label: "Forget an id",
+    command: "forget",
+    isDangerous: true,
+    permission: "forget",
+    path: "forget",
+    inputs: ["once"],
+    effect: () =>
+      "The success with this id no longer counts, so the job can run again. You have to start it yourself.",
+    fields: ({ once }) => ({ once }),
+    options: ({ once }) => [`--once=${once}`],
+    result: ({ corrected }, { once }) =>
+      corrected && `The id ${once} can run again.`,
+    unchanged: "Nothing was changed, because no success has this id.",
+  },
+  "forget number": {
+    label: "Lower the number",
+    command: "forget",
+    isDangerous: true,
+    permission: "forget",
+    path: "forget",
+    inputs: ["number"],
+    effect: () =>
+      "Successes with a higher number count as this number from now on. Requests from this number on can run again, and lower ones are still skipped. This deploys nothing.",
+    fields: ({ number }) => ({ lower_to: number }),
+    options: ({ number }) => ["--lower-to", number || "NUMBER"],
+    result: ({ corrected }, { number }) =>
+      corrected && `Numbers from ${number} on can run again.`,
+    unchanged: "Nothing was changed, because no success has a higher number.",
   },
   "pool set": {
-    label: "Set pool",
+    label: "Edit pool",
+    newLabel: "New pool",
     permission: "pool",
     path: "set-pool",
     inputs: ["members"],
     keyInput: "Key",
     effect: () =>
-      "Each job gets one of these members. They replace those that the key has now, but holders keep theirs.",
+      "Each job gets one of these members for each of its permits. They replace those that the key has now, but holders keep theirs.",
     fields: ({ members }) =>
       isCapacity(members)
         ? { capacity: members.trim() }
@@ -184,6 +253,7 @@ export const ACTIONS = {
   },
   "pool remove": {
     label: "Remove pool",
+    isDangerous: true,
     permission: "pool",
     path: "remove-pool",
     effect: () =>

@@ -2,19 +2,24 @@
 
 import { ACTIONS } from "./actions.js";
 import { call } from "./api.js";
-import { $, button } from "./elements.js";
+import { $, button, element } from "./elements.js";
 import { openSignIn } from "./session.js";
 import { may, request, state } from "./state.js";
 import { quoted, shownKey, visible } from "./text.js";
 
 const GONE = "Nothing was changed, because that has ended in the meantime.";
+const UNSEEN =
+  "Nothing was changed, because these keys have a freeze that you have not seen yet. Confirm again to replace it.";
 const MINUTE_MS = 60 * 1000;
 const HOUR_MS = 60 * MINUTE_MS;
 /** The longest time that the dialog offers for a hold or a freeze. */
 const UNTIL_MS_MAX = 30 * 24 * HOUR_MS;
 
-/** The action of the open dialog. It does not change when the view does. */
+/** The action of the open dialog, and the freeze that it shows as `replaced`. It does not change when the view does. */
 let pending;
+
+const labelOf = (action, { asksKey }) =>
+  (asksKey && action.newLabel) || action.label;
 
 /**
  * Returns the button for an action. `subject` is a holder, a waiter or whatever else the action needs. With `asksKey`, the user can change
@@ -24,11 +29,12 @@ export function actionButton(name, key, subject = {}) {
   const action = ACTIONS[name];
   const target = subject.member || subject.owner || subject.title;
   const attributes = {
+    class: action.isDangerous && "danger",
     "aria-label": target ? `${action.label}: ${visible(target)}` : null,
   };
   return button(
     `${name} ${key} ${subject.ticket ?? target}`,
-    action.label,
+    labelOf(action, subject),
     () => openAction({ name, action, subject: { ...subject, key } }),
     attributes,
   );
@@ -55,30 +61,55 @@ function openAction(chosen) {
   const earlier = name === "extend" ? subject.metadata : {};
   $("action-title").textContent =
     subject.asksKey || !subject.key
-      ? action.label
+      ? labelOf(action, subject)
       : `${action.label}: ${shownKey(subject.key)}`;
-  $("confirm").textContent = action.label;
   $("action-problem").textContent = "";
   $("key-label").textContent = action.keyInput ?? "";
   showInput("key", subject.asksKey);
-  for (const input of ["members", "within", "until"]) {
+  for (const input of ["members", "once", "number", "within", "until"]) {
     showInput(input, action.inputs?.includes(input));
   }
+  showInput("skip", subject.overtaken?.length > 0);
+  $("skip").checked = false;
   $("key").value = subject.key;
   $("members").value = subject.members ?? "";
+  $("once").value = subject.once ?? "";
+  $("number").value = "";
+  $("confirm").className = action.isDangerous ? "primary danger" : "primary";
   $("reason").value = earlier.reason ?? "";
   const latest = Date.now() + UNTIL_MS_MAX;
   const start = earlier.until ? Date.parse(earlier.until) : Date.now();
   $("until").min = inputTime(Date.now() + MINUTE_MS);
   $("until").max = inputTime(latest);
   $("until").value = inputTime(Math.min(latest, start + HOUR_MS));
-  updateAction();
+  showReplaced();
   $("action").showModal();
+}
+
+/** Returns the freeze of exactly these keys. If it cannot be read, this returns nothing, and the server then refuses to replace it. */
+async function findFreeze({ key, is_exact = false }) {
+  const response = await call("freezes", { prefix: key }).catch(() => null);
+  return response?.freezes.find(
+    (freeze) => freeze.prefix === key && freeze.is_exact === is_exact,
+  );
+}
+
+/** Updates the dialog for a new key. The dialog for a freeze then looks for the one that it would replace. */
+async function showReplaced() {
+  const chosen = pending;
+  chosen.replaced = undefined;
+  updateAction();
+  if (chosen.name !== "freeze") return;
+  const subject = entered();
+  const freeze = await findFreeze(subject);
+  if (pending !== chosen || entered().key !== subject.key) return;
+  chosen.replaced = freeze;
+  updateAction();
 }
 
 /** Returns the subject of the action with the values that the user has entered. */
 function entered() {
-  const { action, subject } = pending;
+  const { action, subject, replaced } = pending;
   const length = action.inputs?.includes("until")
     ? Math.ceil((Date.parse($("until").value) - Date.now()) / 1000)
     : $("within").value;
@@ -86,7 +117,11 @@ function entered() {
     ...subject,
     key: subject.asksKey ? $("key").value : subject.key,
     members: $("members").value,
+    once: $("once").value,
+    number: $("number").value,
     time: `${length || 0}s`,
+    skipsOvertaken: $("skip").checked,
+    replaced,
   };
 }
 
@@ -106,7 +141,17 @@ export function updateAction() {
   const { name, action } = pending;
   const subject = entered();
   const { identity, has_access_file } = state.server;
-  const isAllowed = may(action.permission, subject.key);
+  const needed = [action.permission];
+  if (subject.skipsOvertaken) needed.push("cancel");
+  const missing = needed.find((permission) => !may(permission, subject.key));
+  const isAllowed = !missing;
+  // Screen readers repeat an alert whenever it is set.
+  const warningText = visible(action.warning?.(subject) ?? "");
+  if ($("action-warning").textContent !== warningText)
+    $("action-warning").textContent = warningText;
+  $("confirm").textContent = subject.replaced
+    ? "Replace freeze"
+    : labelOf(action, subject);
   $("action-effect").textContent = visible(action.effect(subject));
   $("confirm").hidden = !isAllowed;
   $("operator").hidden = !isAllowed;
@@ -115,38 +160,63 @@ export function updateAction() {
   $("instead").hidden = isAllowed;
   $("action-sign-in").hidden = isAllowed || !has_access_file;
   $("refusal").textContent =
-    `${refusalCause(action.permission)} On the machine of the server, its user can run:`;
+    `${refusalCause(missing ?? action.permission)} On the machine of the server, its user can run:`;
   const words = [
     ...(action.options?.(subject) ?? []),
     `--reason=${$("reason").value || "REASON"}`,
     ...(action.operands?.(subject) ?? ["--", subject.key]),
   ];
-  const command = `ticketlock ${name} ${words.map(quoted).join(" ")}`;
+  const command = `ticketlock ${action.command ?? name} ${words.map(quoted).join(" ")}`;
   // The time in a command changes every second, and a new text would end the selection of a user who copies it.
   const isSelected = $("command").contains(getSelection().anchorNode);
   if ($("command").textContent !== command && !isSelected)
     $("command").textContent = command;
 }
 
-/** Sends the action of the dialog to the server. After a failure, the dialog stays open and shows the problem. */
+/** Sends an action to the server, shows its result, and closes the dialog. */
+async function send(action, subject) {
+  const body = {
+    key: subject.key,
+    reason: $("reason").value,
+    ...action.fields?.(subject),
+  };
+  const response = await call(action.path, {}, { body });
+  const result = action.result(response, subject);
+  const text = result
+    ? `${result} Done by ${state.server.identity}.`
+    : (action.unchanged ?? GONE);
+  const notes = result && action.consequences?.(response);
+  $("result").replaceChildren(element("span", {}, text, notes));
+  $("action").close();
+}
+
+/** Sends a freeze, unless it would replace another one than the dialog has shown. That can have changed while the dialog was open. */
+async function sendFreeze(chosen, subject) {
+  const current = await findFreeze(subject);
+  // The user can have closed the dialog or changed the key in the meantime.
+  const isWanted =
+    $("action").open && pending === chosen && entered().key === subject.key;
+  if (!isWanted) return;
+  chosen.replaced = current;
+  updateAction();
+  if (current && JSON.stringify(current) !== JSON.stringify(subject.replaced)) {
+    $("action-problem").textContent = UNSEEN;
+    return;
+  }
+  await send(chosen.action, { ...subject, replaced: current });
+}
+
+/** Performs the action of the dialog. After a failure, the dialog stays open and shows the problem. */
 async function perform(event) {
   event.preventDefault();
   if ($("confirm").hidden || $("confirm").disabled) return;
-  const { action } = pending;
-  const subject = entered();
   $("confirm").disabled = true;
   try {
-    const body = {
-      key: subject.key,
-      reason: $("reason").value,
-      ...action.fields?.(subject),
-    };
-    const response = await call(action.path, {}, { body });
-    const result = action.result(response, subject);
-    $("result").textContent = visible(
-      result ? `${result} Done by ${state.server.identity}.` : GONE,
-    );
-    $("action").close();
+    if (pending.name === "freeze") {
+      await sendFreeze(pending, entered());
+    } else {
+      await send(pending.action, entered());
+    }
   } catch (error) {
     const isUnknown = !error.status || error.status >= 500;
     $("action-problem").textContent =
@@ -164,4 +234,5 @@ $("action").addEventListener("input", () => {
   if (getSelection().containsNode($("command"), true)) getSelection().empty();
   updateAction();
 });
+$("key").addEventListener("input", showReplaced);
 $("action-sign-in").addEventListener("click", openSignIn);

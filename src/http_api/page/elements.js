@@ -121,7 +121,8 @@ function tableHead(
 
 /**
  * Returns a section with a table, or nothing if there are no rows. A column has a `title` and a `cell`. The page sorts by its `value`, or
- * the server does if it has `sort` and `direction`. The roles are explicit, because the layout for phones would remove them.
+ * the server does if it has `sort` and `direction`. Phones leave it out if it `isMinor`.
+ * The roles are explicit, because the layout for phones would remove them.
  */
 export function table(
   title,
@@ -131,14 +132,14 @@ export function table(
 ) {
   if (!rows.length) return null;
   const cells = (row) =>
-    columns.map(({ title, value, cell = value }) => {
+    columns.map(({ title, value, cell = value, isMinor }) => {
       const content = element("div", {}, cell(row));
       return element(
         "td",
         {
           role: "cell",
           "data-title": title,
-          class: !content.textContent && "empty",
+          class: content.textContent ? isMinor && "minor" : "empty",
         },
         content,
       );

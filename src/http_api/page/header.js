@@ -48,6 +48,16 @@ function serverFacts({
   ].filter(Boolean);
 }
 
+/** Returns a banner for each state of the whole server that the user has to know in every view. */
+function serverNotices({ is_active }) {
+  const texts = [];
+  if (!is_active)
+    texts.push(
+      "This server is a standby. The page of the active server shows the locks.",
+    );
+  return texts.map((text) => element("p", { class: "banner waiting" }, text));
+}
+
 export function renderHeader() {
   const { server, token } = state;
   const place = currentPlace();
@@ -55,7 +65,8 @@ export function renderHeader() {
   const name = visible(server?.name || location.host);
   const current = place.key ? "locks" : place.view;
   $("home").href = link({ prefix });
-  $("home").textContent = name;
+  $("name").textContent = name;
+  $("logo").style.backgroundImage = `url("${$("mark").href}")`;
   // Each name has its own colour, so that two servers are hard to confuse.
   const hue = [...name].reduce(
     (sum, letter) => (sum * 31 + letter.codePointAt(0)) % 360,
@@ -68,6 +79,7 @@ export function renderHeader() {
   const title = place.key ? shownKey(place.key) : (TABS[current] ?? "");
   document.title = `${title} – ${name} – Ticketlock`;
   patch($("facts"), server ? serverFacts(server) : []);
+  patch($("notices"), server ? serverNotices(server) : []);
   const tab = ([view, label]) =>
     element(
       "a",

@@ -4,7 +4,7 @@ import { call } from "./api.js";
 import { updateAction } from "./dialog.js";
 import { $, clicks, patch } from "./elements.js";
 import { renderHeader } from "./header.js";
-import { keepToken, restoreToken, signOut } from "./session.js";
+import { keepToken, renderSignIn, restoreToken, signOut } from "./session.js";
 import { currentPlace, link, may, prefixesOf, rootOf, state } from "./state.js";
 import { clockTime } from "./text.js";
 import { freezesView } from "./views/freezes.js";
@@ -68,6 +68,8 @@ async function load() {
       const tookMs = performance.now() - start;
       pause = Math.min(REFRESH_MS_MAX, Math.max(pause, PAUSE_FACTOR * tookMs));
     }
+    if (!state.data || link(place) !== link(state.place)) state.extra = null;
+    state.needsToken = false;
     state.data = data;
     state.place = place;
     state.loadedAt = Date.now();
@@ -81,7 +83,19 @@ async function load() {
     noteLoadFailure(error);
   }
   render();
-  timer = setTimeout(refresh, pause);
+  if (state.data && !state.problem) await loadExtra(number);
+  if (number === requests) timer = setTimeout(refresh, pause);
+}
+
+/** Adds the further data of a view that is already shown. If that fails, the view does without it. */
+async function loadExtra(number) {
+  const { place } = state;
+  const loading = viewOf(place).loadExtra?.(place);
+  if (!loading) return;
+  const extra = await loading.catch(() => null);
+  if (number !== requests) return;
+  state.extra = extra;
+  render();
 }
 
 /** Records the message for a failed request. The earlier data stays, unless it would mislead or the user may not see it. */
@@ -91,8 +105,10 @@ function noteLoadFailure(error) {
   const hasMoved = error.status === 421;
   const isOtherPlace = link(currentPlace()) !== link(state.place);
   if (isDenied || hasMoved || isOtherPlace) state.data = null;
-  if (isDenied && !state.token) {
-    state.problem = "Sign in to see these locks.";
+  state.needsToken =
+    isDenied && !state.token && state.server?.has_access_file !== false;
+  if (state.needsToken) {
+    state.problem = "";
   } else if (state.data) {
     state.problem = `${error.message} This is the state of ${clockTime(state.loadedAt)}. The page keeps trying.`;
   } else {
@@ -110,7 +126,7 @@ function render() {
   const view = $("view");
   const focusedId =
     view.contains(document.activeElement) && document.activeElement.dataset.id;
-  const parts = data ? viewOf(place).render(data, place) : [];
+  const parts = data ? viewOf(place).render(data, place, state.extra) : [];
   patch(view, parts.flat().filter(Boolean));
   if (focusedId && document.activeElement.dataset.id !== focusedId) {
     const controls = [...view.querySelectorAll("a, button")];
@@ -124,6 +140,7 @@ function render() {
   const problem = state.signedOut || state.problem;
   if ($("problem").textContent !== problem) $("problem").textContent = problem;
   renderHeader();
+  renderSignIn();
   updateAction();
 }
 

@@ -2,6 +2,11 @@
 //
 // Other applications below the same host name can read cookies and the storage of the tab, but not the state of our history entries. So the
 // storage only has the token XOR random bytes, and those are in the history. Signing out deletes the first half, for all entries at once.
+//
+// Tabs can also pass the token to each other. Every page of the same origin can take part in that, so below a path prefix the user has to
+// ask for it.
+
+/* global BroadcastChannel */
 
 import { base, call } from "./api.js";
 import { $ } from "./elements.js";
@@ -10,6 +15,29 @@ import { request, state } from "./state.js";
 const STORAGE_KEY = `ticketlock ${base}`;
 /** The random bytes that hide the stored token. */
 let pad = history.state?.pad;
+/** True if the user's other tabs may have the token. */
+let isShared = false;
+const otherTabs = openChannel();
+
+/** Returns the channel to the other tabs of this page, or nothing if the browser allows none. */
+function openChannel() {
+  try {
+    return new BroadcastChannel(STORAGE_KEY);
+  } catch {
+    return undefined;
+  }
+}
+
+/** Answers a new tab that asks for the token, and follows another tab that signs in or out. */
+function hearOtherTab({ data }) {
+  if (data.asks && state.token && isShared) {
+    otherTabs.postMessage({ token: state.token });
+  } else if (typeof data.token === "string" && !state.token) {
+    acceptToken(data.token, true);
+  } else if (data.signsOut && state.token && isShared) {
+    signOut("");
+  }
+}
 
 /** Calls `use` with the storage of the tab. Returns nothing if the browser allows no storage. The token then lasts until a reload. */
 function withStorage(use) {
@@ -26,12 +54,16 @@ const xor = (bytes) => bytes.map((byte, index) => byte ^ pad[index]);
 const storedToken = () =>
   withStorage((storage) => JSON.parse(storage.getItem(STORAGE_KEY)));
 
-/** Signs the user in again after a reload, if the storage and the history have the two halves of a token. */
+/** Signs the user in again after a reload, if the storage and the history have the two halves of a token. Otherwise it asks the other tabs. */
 export function restoreToken() {
   const stored = storedToken();
   // The history may be that of an earlier sign-in.
-  if (pad && stored?.id === history.state.id)
+  if (pad && stored && stored.id === history.state.id) {
     state.token = String.fromCharCode(...xor(stored.bytes));
+    isShared = stored.isShared;
+  } else {
+    otherTabs?.postMessage({ asks: true });
+  }
 }
 
 /** Puts the random bytes into the current entry of the history, so that a reload finds them. Call this for each new entry. */
@@ -42,7 +74,16 @@ export function keepToken() {
 
 export function openSignIn() {
   $("sign-in-problem").textContent = "";
-  $("sign-in").showModal();
+  if ($("sign-in").open) {
+    $("token").focus();
+  } else {
+    $("sign-in").showModal();
+  }
+}
+
+/** Shows the form in place of a view that needs a token. */
+export function renderSignIn() {
+  if (!$("sign-in").matches(":modal")) $("sign-in").open = state.needsToken;
 }
 
 async function signIn(event) {
@@ -54,16 +95,26 @@ async function signIn(event) {
         "This is not a token: it contains other characters than ASCII.",
       );
     state.server = await call("server", {}, { token });
-    state.token = token;
-    state.signedOut = "";
   } catch (error) {
     $("sign-in-problem").textContent = error.message;
     return;
   }
+  acceptToken(token, $("share").checked);
+  if (isShared) otherTabs?.postMessage({ token });
+}
+
+function acceptToken(token, mayShare) {
+  state.token = token;
+  state.signedOut = "";
+  state.needsToken = false;
+  isShared = mayShare;
   pad = [...crypto.getRandomValues(new Uint8Array(token.length))];
   const bytes = xor([...token].map((letter) => letter.charCodeAt(0)));
   withStorage((storage) =>
-    storage.setItem(STORAGE_KEY, JSON.stringify({ id: Math.random(), bytes })),
+    storage.setItem(
+      STORAGE_KEY,
+      JSON.stringify({ id: Math.random(), bytes, isShared }),
+    ),
   );
   keepToken();
   $("sign-in").close();
@@ -77,6 +128,7 @@ export function signOut(cause) {
   state.token = "";
   state.signedOut = cause;
   state.data = null;
+  $("result").textContent = "";
   if (state.server) {
     state.server = { ...state.server, identity: "", permissions: [] };
   }
@@ -85,11 +137,15 @@ export function signOut(cause) {
 
 $("account").addEventListener("click", () => {
   if (state.token) {
+    if (isShared) otherTabs?.postMessage({ signsOut: true });
     signOut("");
   } else {
     openSignIn();
   }
 });
+otherTabs?.addEventListener("message", hearOtherTab);
+$("share").checked = base === location.origin;
+$("share-risk").hidden = base === location.origin;
 $("sign-in").addEventListener("submit", signIn);
 $("sign-in").addEventListener("close", () => {
   $("token").value = "";

@@ -8,9 +8,13 @@ export const state = {
   server: null,
   /** The data of the view, the place that it belongs to, and the time at which it arrived. */
   data: null,
+  /** What the view loads after its data, so that it never has to wait for that. */
+  extra: null,
   place: {},
   loadedAt: 0,
   problem: "",
+  /** True if the view can only be seen with a token. */
+  needsToken: false,
   isPaused: false,
 };
 

@@ -76,38 +76,40 @@ export function modeText({ mode, permits }) {
   return mode === "LOCK_MODE_SHARED" ? "shared" : "exclusive";
 }
 
-const END_REASONS = {
-  LOST_REASON_EXPIRED: "lost: the lease was not renewed",
-  LOST_REASON_DISCONNECTED: "lost: the client disconnected",
-  LOST_REASON_MAX_HOLD: "lost: reached its maximum time",
-  LOST_REASON_NOT_ACKED: "lost: the client did not confirm the grant",
-  REFUSED_REASON_WAIT_TIMEOUT: "gave up: waited too long",
-  REFUSED_REASON_REVOKED: "cancelled by an operator",
-  REFUSED_REASON_REPLACED: "replaced by a newer request",
-  OUTCOME_STATUS_SUCCESS: "succeeded",
-  OUTCOME_STATUS_FAILURE: "failed",
-  OUTCOME_STATUS_UNSPECIFIED: "released",
-};
-
-/** Describes the end of a hold or a wait. */
-export function endText({ lost, refused, outcome }) {
-  if (lost?.reason === "LOST_REASON_REVOKED")
-    return `taken away by ${lost.by || "an operator"}: ${lost.message}`;
-  const reason = lost?.reason ?? refused?.reason ?? outcome?.status;
-  if (!reason) return "granted";
-  // Other reasons are shown as words, without a prefix such as LOST_REASON_.
-  const text =
-    END_REASONS[reason] ??
-    reason
-      .replace(/^[A-Z]+_[A-Z]+_/, "")
-      .toLowerCase()
-      .replaceAll("_", " ");
-  return outcome?.note ? `${text}: ${outcome.note}` : text;
+/** Names the members of a pool that a holder or a run has. */
+export function membersText(members) {
+  if (!members.length) return "";
+  return `${members.length === 1 ? "member" : "members"} ${members.join(", ")}`;
 }
 
-/** True if a hold was lost, or if its holder has reported a failure. */
-export const isFailure = ({ lost, outcome }) =>
-  Boolean(lost) || outcome?.status === "OUTCOME_STATUS_FAILURE";
+/** Joins the first names of a list that has `total` entries. */
+export function listText(names, total = names.length) {
+  const hidden = total - names.length;
+  return names.join(", ") + (hidden > 0 ? ` and ${count(hidden)} more` : "");
+}
+
+export const isFree = ({ availability }) =>
+  availability === "AVAILABILITY_FREE";
+
+const OBSTACLES = {
+  AVAILABILITY_HELD: "A request would wait for a holder.",
+  AVAILABILITY_WAITERS: "A request would wait behind others.",
+  AVAILABILITY_LOCK_DELAY:
+    "A request would wait for the delay of an earlier holder.",
+  AVAILABILITY_FROZEN: "A request would wait for the end of the freeze.",
+  AVAILABILITY_TOO_FEW_MEMBERS:
+    "A request would wait, because too few members of the pool are in service.",
+};
+
+/** Says why a request for a key or a pool would not be granted now. The text is empty if it would be. */
+export const obstacleText = ({ availability }) => OBSTACLES[availability] ?? "";
+
+/** Describes the keys to which a freeze applies. */
+export function scopeText(prefix, isExact) {
+  if (isExact) return shownKey(prefix);
+  if (prefix) return `all keys that start with ${shownKey(prefix)}`;
+  return "all keys";
+}
 
 export const freezeText = ({ by, reason, until }) =>
   `by ${by || "an operator"} until ${clockTime(until)}: ${reason}`;

@@ -2,8 +2,15 @@
 
 import { actionButton } from "../dialog.js";
 import { element, note } from "../elements.js";
-import { age, count, freezeText, isManual, seconds } from "../text.js";
-import { buttons, clientLink, keyLink, thawButton } from "./parts.js";
+import {
+  age,
+  count,
+  freezeText,
+  isManual,
+  obstacleText,
+  seconds,
+} from "../text.js";
+import { buttons, clientLink, keyLink, thawButton, urlNote } from "./parts.js";
 
 const HOLDERS_SHOWN = 3;
 
@@ -22,110 +29,191 @@ const branches = (items) => items.some(Boolean) && element("ul", {}, items);
 
 /**
  * Converts the steps, which the server lists depth first, into a tree, and returns its root. Each step has one key, and `following` gets
- * the steps of the keys for which its holders wait.
+ * the steps of the keys for which its holders wait. `isCertain` is false if a guess leads to the step.
  */
 function toTree(steps) {
   // The latest node at each depth.
   const path = [];
   for (const step of steps) {
-    const node = { ...step, following: [] };
-    path[step.depth - 1]?.following.push(node);
+    const previous = path[step.depth - 1];
+    const isCertain = !step.is_guessed && (previous?.isCertain ?? true);
+    const node = { ...step, isCertain, following: [] };
+    previous?.following.push(node);
     path[step.depth] = node;
   }
   return path[0];
 }
 
-/** Returns the picture of one holder, and of the keys for which it waits. `why` has the `steps` and the `cycle` of the server. */
-function holderBranch(step, holder, why) {
-  const { key } = step.lock;
-  const awaited = step.following.filter((next) => next.owner === holder.owner);
-  const requestOf = ({ lock }) =>
-    lock.waiters.find((waiter) => waiter.owner === holder.owner);
-  // The server lists each key once. If the holder also waits for a key that is elsewhere in the picture, that key is only named here.
-  const repeated = why.steps.filter(
-    (other) =>
-      other.lock.key !== key &&
-      requestOf(other) &&
-      !awaited.some((next) => next.lock.key === other.lock.key),
-  );
-  const repeatedBox = (other) => {
-    const otherKey = other.lock.key;
-    const isDeadlock = why.cycle.includes(key) && why.cycle.includes(otherKey);
-    if (!isDeadlock) return box("", keyLink(otherKey));
-    return box(
-      "cause",
-      keyLink(otherKey),
-      note("deadlock", "bad"),
-      note(`request of ${holder.owner}`),
-      buttons(actionButton("cancel", otherKey, requestOf(other))),
+/** Returns the key after `key` in a cycle, or nothing if `key` is not in it. */
+function nextInCycle(cycle, key) {
+  const index = cycle.indexOf(key);
+  return index < 0 ? undefined : cycle[(index + 1) % cycle.length];
+}
+
+/** Returns the box for the wait that closes a cycle. It offers to cancel the request if that is certain to be a part of a deadlock. */
+function cycleBox(key, requests, why) {
+  if (why.is_cycle_guessed)
+    return box("", keyLink(key), note("possible deadlock"));
+  const [request] = requests;
+  const cancel = requests.length === 1 && [
+    note(`request of ${request.owner}`),
+    buttons(actionButton("cancel", key, request)),
+  ];
+  return box("cause", keyLink(key), note("deadlock", "bad"), cancel);
+}
+
+/**
+ * Returns the waits of the holders of a step, each with its `owner` and the `picture` of the awaited key. `why` is the response of the
+ * server. It lists each key once, so a key that is elsewhere in the picture is only named here.
+ */
+function waitsOf(step, why) {
+  const { key, holders } = step.lock;
+  const waits = step.following.map((next) => ({
+    owner: next.owner,
+    isGuess: next.is_guessed,
+    picture: keyNode(next, why),
+  }));
+  for (const { lock } of why.steps) {
+    if (lock.key === key) continue;
+    const followed = step.following.find((next) => next.lock.key === lock.key);
+    const requests = lock.waiters.filter(
+      ({ owner }) =>
+        owner !== followed?.owner &&
+        holders.some((holder) => holder.owner === owner),
     );
-  };
-  const isCause = !awaited.length && !repeated.length;
+    if (!followed && nextInCycle(why.cycle, key) === lock.key) {
+      waits.push({
+        owner: requests[0]?.owner,
+        isGuess: why.is_cycle_guessed,
+        picture: cycleBox(lock.key, requests, why),
+      });
+      continue;
+    }
+    for (const owner of new Set(requests.map((request) => request.owner)))
+      waits.push({ owner, isGuess: true, picture: box("", keyLink(lock.key)) });
+  }
+  return waits;
+}
+
+/** Returns the holder to which a wait belongs, if only one can be meant. A request within a lock can have another owner than that lock. */
+function holderOf(wait, { holders, holders_total }) {
+  if (Number(holders_total) === 1) return holders[0];
+  const named = holders.filter((holder) => holder.owner === wait.owner);
+  return named.length === 1 ? named[0] : undefined;
+}
+
+const waitArrow = ({ isGuess, picture }) =>
+  arrow(isGuess ? "may wait for (a guess)" : "waits for", picture);
+
+/** Returns the picture of one holder, and of its waits. Only a holder that is certain to be the cause gets buttons. */
+function holderBranch(step, holder, waits) {
+  const isCause = step.isCertain && !waits.length;
   const facts = [
     clientLink(holder.owner),
     note(`for ${age(seconds(holder.held))}`),
     note(holder.metadata.command ?? holder.metadata.reason ?? ""),
+    urlNote(holder),
   ];
   return arrow(
     "held by",
-    box(isCause ? "cause" : "", facts, isCause && holderButtons(key, holder)),
-    branches([
-      ...awaited.map((next) => arrow("waits for", keyNode(next, why))),
-      ...repeated.map((other) => arrow("waits for", repeatedBox(other))),
-    ]),
+    box(
+      isCause ? "cause" : "",
+      facts,
+      isCause && holderButtons(step.lock.key, holder),
+    ),
+    branches(waits.map(waitArrow)),
   );
 }
 
-/** Returns the picture of a step's key, and of all that blocks it: a freeze, its holders, and a lock delay. */
-function keyNode(step, why) {
-  const {
-    key,
-    holders,
-    holders_total,
-    waiters_total,
-    freeze,
-    lock_delay_left,
-  } = step.lock;
-  const waits = (holder) =>
-    step.following.some((next) => next.owner === holder.owner);
+/** Returns the pictures of the first holders of a step's key. The waits of the others, and those of an unknown holder, come after them. */
+function holderBranches(step, why) {
+  const { lock } = step;
+  const waits = waitsOf(step, why);
+  const waitsOfHolder = (holder) =>
+    waits.filter((wait) => holderOf(wait, lock) === holder);
   // Holders that wait themselves come first, because the chain continues with them.
-  const shown = holders
-    .toSorted((a, b) => Number(waits(b)) - Number(waits(a)))
+  const shown = lock.holders
+    .toSorted((a, b) => waitsOfHolder(b).length - waitsOfHolder(a).length)
     .slice(0, HOLDERS_SHOWN);
-  const hidden = holders_total - shown.length;
+  const hidden = lock.holders_total - shown.length;
+  const otherWaits = waits.filter(
+    (wait) => !shown.includes(holderOf(wait, lock)),
+  );
+  return [
+    ...shown.map((holder) => holderBranch(step, holder, waitsOfHolder(holder))),
+    hidden > 0 && arrow("held by", box("", `${count(hidden)} more`)),
+    otherWaits.length > 0 &&
+      arrow(
+        "held by",
+        box("", "one of these holders"),
+        branches(otherWaits.map(waitArrow)),
+      ),
+  ];
+}
+
+/** Returns the picture of a step's key, and of all that blocks it: a freeze, its holders, a lock delay, and a lack of members. */
+function keyNode(step, why) {
+  const { key, waiters_total, freeze, lock_delay_left, availability } =
+    step.lock;
+  const kind = step.isCertain ? "cause" : "";
   return [
     box("lock", keyLink(key), note(`${count(waiters_total)} waiting`)),
     branches([
       freeze &&
         arrow(
           "frozen",
-          box("cause", freezeText(freeze), buttons(thawButton(freeze))),
+          box(
+            kind,
+            freezeText(freeze),
+            step.isCertain && buttons(thawButton(freeze)),
+          ),
         ),
-      ...shown.map((holder) => holderBranch(step, holder, why)),
-      hidden > 0 && arrow("held by", box("", `${count(hidden)} more`)),
+      ...holderBranches(step, why),
       lock_delay_left &&
         arrow(
           "blocked",
           box(
-            "cause",
+            kind,
             `by its last holder, for another ${age(seconds(lock_delay_left))}`,
           ),
         ),
+      availability === "AVAILABILITY_TOO_FEW_MEMBERS" &&
+        arrow("blocked", box(kind, obstacleText(step.lock))),
     ]),
   ];
+}
+
+/** Returns the title of the picture, and the text that explains it. */
+function chainCaption({ steps, cycle, is_cycle_guessed }) {
+  if (cycle.length && !is_cycle_guessed)
+    return {
+      title: "Deadlock",
+      kind: "bad",
+      text: "The holders wait for each other, so none of them can continue. Cancel one of their requests, and its client can release what it holds.",
+    };
+  if (cycle.length)
+    return {
+      title: "Possible deadlock",
+      text: "This is a guess. Clients with the same name can be independent programs, and another holder of permits can make room. Then these waits end by themselves.",
+    };
+  const hasGuess = steps.some((step) => step.is_guessed);
+  return {
+    title: "Why it waits",
+    text:
+      hasGuess &&
+      "A part of this is a guess: a holder and a waiter have the same name, but can be independent programs.",
+  };
 }
 
 /** Returns the section with the picture. If no holder waits, it returns nothing, because the rest of the view already says everything. */
 export function chain(why) {
   if (!why || why.steps.length < 2) return null;
-  const title = why.cycle.length ? "Deadlock" : "Why it waits";
-  const advice =
-    "The holders wait for each other, so none of them can continue. Cancel one of their requests, and its client can release what it holds.";
+  const { title, kind, text } = chainCaption(why);
   return element(
     "section",
     { "data-id": "chain", "aria-label": title },
-    element("h2", { class: why.cycle.length > 0 && "bad" }, title),
-    why.cycle.length > 0 && element("p", {}, advice),
+    element("h2", { class: kind }, title),
+    text && element("p", {}, text),
     element("div", { class: "chain" }, keyNode(toTree(why.steps), why)),
   );
 }

@@ -1,30 +1,19 @@
 // The list of freezes.
 
-import { scopeText } from "../actions.js";
 import { call } from "../api.js";
 import { actionButton } from "../dialog.js";
 import { element, table } from "../elements.js";
-import { link } from "../state.js";
 import { clockTime } from "../text.js";
 import {
+  frozenKeys,
   heading,
-  keyLink,
   nextOffset,
   pageLinks,
   scopeBanner,
   thawButton,
 } from "./parts.js";
 
-const frozenKeys = ({ prefix, is_exact }) =>
-  is_exact
-    ? keyLink(prefix)
-    : element(
-        "a",
-        { class: "key", href: link({ view: "locks", prefix }) },
-        scopeText(prefix),
-      );
-
-const FREEZE_COLUMNS = [
+export const FREEZE_COLUMNS = [
   { title: "Keys", cell: frozenKeys, isWide: true },
   { title: "Reason", cell: (freeze) => freeze.reason },
   { title: "By", cell: (freeze) => freeze.by },

@@ -4,10 +4,21 @@ import { element, note } from "../elements.js";
 import { age, seconds } from "../text.js";
 
 /** The graphs of a server that has just started are this long, so that their first bars can be seen. */
-const INTERVALS_MIN = 10;
+const INTERVALS_MIN = 30;
 const INTERVAL_SECONDS = 30;
 /** The figure above a graph is for this number of intervals, the last of which has only begun. */
 const RECENT_INTERVALS = 3;
+
+/** Bars are cut off at this multiple of the usual peak, so that a single outlier does not flatten the others. */
+const OUTLIER_FACTOR = 2;
+
+/** Returns the value that gets a full bar. The usual peak is the value that nine of ten bars do not exceed. */
+export function fullBar(values) {
+  const sorted = values.filter((value) => value > 0).sort((a, b) => a - b);
+  if (!sorted.length) return 1;
+  const usualPeak = sorted[Math.floor(0.9 * (sorted.length - 1))];
+  return Math.min(sorted.at(-1), OUTLIER_FACTOR * usualPeak);
+}
 
 const sum = (intervals, value) =>
   intervals.reduce((total, interval) => total + Number(value(interval)), 0);
@@ -46,15 +57,21 @@ const GRAPHS = [
   },
 ];
 
-/** Returns a bar chart with room for `width` bars. The last value is at the right edge, and `highest` has the full height. */
-function bars(values, width, highest, label) {
+/** Returns a bar chart with room for `width` bars. The last value is at the right edge, and values from `top` on have the full height. */
+function bars(values, width, top, label) {
   const bar = (value, index) => {
     if (Number.isNaN(value) || value <= 0) return "";
     const left = width - values.length + index;
-    const height = Number(Math.max(2, (100 * value) / highest).toFixed(1));
-    // This path is a rectangle of width 1 that stands on the bottom edge.
-    return `M${left} 100h1v${-height}h-1z`;
+    const height = Number(
+      Math.max(2, 100 * Math.min(1, value / top)).toFixed(1),
+    );
+    // This path is a rectangle that stands on the bottom edge.
+    return `M${left} 100h.8v${-height}h-.8z`;
   };
+  const track = Array.from(
+    { length: width },
+    (_, left) => `M${left} 100h.8v-100h-.8z`,
+  );
   const picture = {
     viewBox: `0 0 ${width} 100`,
     preserveAspectRatio: "none",
@@ -64,6 +81,7 @@ function bars(values, width, highest, label) {
   return element(
     "svg",
     picture,
+    element("path", { class: "track", d: track.join("") }),
     element("path", { d: values.map(bar).join("") }),
   );
 }
@@ -76,6 +94,7 @@ export function graphs(activity) {
   return GRAPHS.map(({ title, text, of }) => {
     const values = activity.map((interval) => of([interval]));
     const highest = Math.max(0, ...values.filter(Number.isFinite));
+    const top = fullBar(values);
     const recent = of(activity.slice(-RECENT_INTERVALS));
     const peak =
       highest > 0
@@ -86,12 +105,7 @@ export function graphs(activity) {
       { class: "tile" },
       element("h2", {}, title),
       element("strong", {}, Number.isNaN(recent) ? "–" : text(recent)),
-      bars(
-        values,
-        width,
-        highest,
-        `${title} in the ${period}, ${peak || "none"}`,
-      ),
+      bars(values, width, top, `${title} in the ${period}, ${peak || "none"}`),
       element("div", { class: "axis" }, note(period), note(peak)),
     );
   });

@@ -2,11 +2,13 @@
 
 import { call } from "../api.js";
 import { element, note, table } from "../elements.js";
+import { correctionText, endText, isFailure, runId } from "../endings.js";
+import { badge } from "../icons.js";
 import {
   age,
   clockTime,
-  endText,
-  isFailure,
+  count,
+  membersText,
   seconds,
   visible,
 } from "../text.js";
@@ -17,82 +19,131 @@ import {
   nextOffset,
   pageLinks,
   scopeBanner,
+  urlNote,
 } from "./parts.js";
 
-const runId = ({ once, sequence }) =>
-  [once != null && `once ${once}`, sequence != null && `sequence ${sequence}`]
-    .filter(Boolean)
-    .join(", ");
+const RUN_SIGNS = { bad: "✕", good: "✓", neutral: "–" };
+
+function resultKind(event) {
+  if (isFailure(event)) return "bad";
+  return event.outcome?.status === "OUTCOME_STATUS_SUCCESS"
+    ? "good"
+    : "neutral";
+}
 
 /** Returns the sign for the result of one run. Its tooltip has the details. */
-function runMark({ event, time }) {
-  const label = visible(`${clockTime(time)}: ${endText(event)}`);
-  let kind = "";
-  let sign = "–";
-  if (isFailure(event)) {
-    kind = "bad";
-    sign = "✕";
-  } else if (event.outcome?.status === "OUTCOME_STATUS_SUCCESS") {
-    kind = "good";
-    sign = "✓";
-  }
+function runMark({ event, time, run }) {
+  const details = [endText(event), membersText(run.members)].filter(Boolean);
+  const label = visible(`${clockTime(time)}: ${details.join("; ")}`);
+  const kind = resultKind(event);
   return element(
     "span",
     { class: `mark ${kind}`, role: "img", "aria-label": label, title: label },
-    sign,
+    RUN_SIGNS[kind],
   );
 }
 
-/** Describes the latest run, which is the first of `runs`. If it has not failed, this also describes the latest failure. */
+/** Describes the latest run, which is the first of `runs`. This also describes an earlier failure, and the corrections of all runs. */
 function resultCell(runs) {
   const failure = runs.find((run) => isFailure(run.event));
-  const earlier =
-    failure &&
-    failure !== runs[0] &&
-    note(`earlier, ${clockTime(failure.time)}: ${endText(failure.event)}`);
+  const earlier = failure &&
+    failure !== runs[0] && [
+      note(
+        `earlier, ${clockTime(failure.time)}: ${endText(failure.event)}`,
+        "minor",
+      ),
+      urlNote(failure.event),
+    ];
+  const corrections = runs.map(({ run }) => run.correction).filter(Boolean);
   return [
-    element(
-      "span",
-      { class: failure === runs[0] && "bad" },
-      endText(runs[0].event),
-    ),
+    badge(resultKind(runs[0].event), endText(runs[0].event)),
     note(runId(runs[0].run)),
+    note(membersText(runs[0].run.members)),
     earlier,
+    corrections.map((correction) => note(correctionText(correction))),
   ];
 }
 
+/** Says whether a job runs or waits now, and for how long. */
+function presentCell({ now }) {
+  if (!now) return null;
+  const { holder, waiter, waiters_total, is_unusual, usual_hold, freeze } = now;
+  if (!holder)
+    return [
+      badge("waiting", `waiting for ${age(seconds(waiter?.waited))}`),
+      freeze && note("frozen", "frozen"),
+    ];
+  return [
+    badge(
+      is_unusual ? "bad" : "running",
+      `running for ${age(seconds(holder.held))}`,
+    ),
+    is_unusual && note(`usually ${age(seconds(usual_hold))}`, "bad minor"),
+    waiters_total > 0 && note(`${count(waiters_total)} waiting`, "minor"),
+  ];
+}
+
+/** Describes the client of the present run, or else that of the latest one. */
+function jobClientCell({ now, runs }) {
+  const client = now?.holder ?? now?.waiter ?? runs[0]?.event;
+  return (
+    client && [
+      clientLink(client.owner),
+      note(client.metadata.command ?? ""),
+      urlNote(client),
+    ]
+  );
+}
+
+const JOB_KEY_COLUMN = { title: "Key", cell: (job) => keyLink(job.key) };
+const LAST_RESULT_COLUMN = {
+  title: "Last result",
+  cell: ({ runs }) => (runs.length ? resultCell(runs) : note("none yet")),
+};
+const RUNS_COLUMN = {
+  title: "Runs, latest first",
+  cell: ({ runs }) => runs.map(runMark),
+  isMinor: true,
+};
+/** The columns for a search, which does not tell what runs now. */
+export const FOUND_JOB_COLUMNS = [
+  JOB_KEY_COLUMN,
+  LAST_RESULT_COLUMN,
+  RUNS_COLUMN,
+];
+
 const JOB_COLUMNS = [
-  { title: "Key", cell: ([last]) => keyLink(last.event.key) },
-  { title: "Last result", cell: resultCell, isWide: true },
+  JOB_KEY_COLUMN,
+  { title: "Now", cell: presentCell },
+  LAST_RESULT_COLUMN,
   {
     title: "Ended",
-    cell: ([last]) => [
-      clockTime(last.time),
-      note(`after ${age(seconds(last.lasted))}`),
-    ],
+    cell: ({ runs: [last] }) =>
+      last && [
+        clockTime(last.time),
+        note(`after ${age(seconds(last.lasted))}`),
+      ],
     isNarrow: true,
+    isMinor: true,
   },
-  {
-    title: "Client",
-    cell: ([last]) => [
-      clientLink(last.event.owner),
-      note(last.event.metadata.command ?? ""),
-    ],
-  },
-  { title: "Runs, latest first", cell: (runs) => runs.map(runMark) },
+  { title: "Client", cell: jobClientCell, isMinor: true },
+  RUNS_COLUMN,
 ];
+
+/** Returns the jobs that run or wait now, and then the others. */
+function currentFirst(current, jobs) {
+  const keys = new Set(current.map((job) => job.key));
+  return [...current, ...jobs.filter((job) => !keys.has(job.key))];
+}
 
 export const jobsView = {
   load: ({ prefix, offset }) => call("jobs", { prefix, offset }),
-  render: ({ jobs, total, scope }, place) => [
+  render: ({ jobs, current, total, scope }, place) => [
     heading("Jobs", place),
     scopeBanner(scope),
-    table(
-      "Jobs",
-      JOB_COLUMNS,
-      jobs.map((job) => job.runs),
-      { hasTitle: false },
-    ) ??
+    table("Jobs", JOB_COLUMNS, currentFirst(current, jobs), {
+      hasTitle: false,
+    }) ??
       element(
         "p",
         {},

@@ -3,42 +3,53 @@
 import { call } from "../api.js";
 import { actionButton } from "../dialog.js";
 import { element, note, table } from "../elements.js";
+import { endText, isFailure, isSkip } from "../endings.js";
 import { state } from "../state.js";
 import {
   age,
   clockTime,
   count,
-  endText,
   freezeText,
-  isFailure,
+  isFree,
   isManual,
+  membersText,
   modeText,
+  obstacleText,
   seconds,
   shownKey,
 } from "../text.js";
 import { chain, holderButtons } from "./chain.js";
+import { fullBar } from "./graphs.js";
 import {
   buttons,
   clientLink,
+  clientName,
   heading,
   keyMode,
   startTime,
   thawButton,
   timeSince,
+  webLink,
 } from "./parts.js";
 import { poolSection } from "./pools.js";
+import { recordSection, skipSentence } from "./record.js";
+
+/** The number of runs whose corrections are shown. */
+const RUNS_READ = 20;
 
 /** Returns one paragraph that says who blocks the key, since when, and whether that is normal. */
-function verdict(summary, why) {
+function verdict({ summary, lock, why }) {
   const { holder, waiter, waiters_total, is_unusual } = summary;
-  const isDeadlock = Boolean(why?.cycle?.length);
-  const sentences = [holdSentence(summary)];
+  const isDeadlock = Boolean(why?.cycle?.length) && !why.is_cycle_guessed;
+  const skips = skipSentence(lock.jobs);
+  const sentences = [holdSentence(summary, Boolean(skips))];
   if (holder && !isManual(holder))
     sentences.push(assessment(summary, isDeadlock));
   if (waiter)
     sentences.push(
       `${count(waiters_total)} waiting, the first for ${age(seconds(waiter.waited))}.`,
     );
+  if (skips) sentences.push(skips);
   let kind = "";
   if (is_unusual || isDeadlock) {
     kind = "bad";
@@ -48,22 +59,34 @@ function verdict(summary, why) {
   return element(
     "p",
     { id: "verdict", class: `banner ${kind}` },
-    sentences.join(" "),
+    sentences.flatMap((sentence, index) => [index > 0 && " ", sentence]),
   );
 }
 
-/** Says who holds the key, or what else blocks it. */
-function holdSentence({ holder, holders_total, lock_delay_left, freeze }) {
+/** Says who holds the key, or what else blocks it. A key that skips some requests is not called free. */
+function holdSentence(summary, skipsRequests) {
+  const { holder, holders_total, lock_delay_left, freeze } = summary;
   if (holder && isManual(holder))
-    return `Held by ${holder.owner} until ${clockTime(holder.metadata.until)}: ${holder.metadata.reason}.`;
+    return [
+      "Held by ",
+      clientName(holder.owner),
+      ` until ${clockTime(holder.metadata.until)}: ${holder.metadata.reason}.`,
+    ];
   if (holder) {
     const others =
       holders_total > 1 ? ` and ${count(holders_total - 1)} more` : "";
-    return `Held by ${holder.owner}${others} for ${age(seconds(holder.held))}, since ${startTime(holder.held)}.`;
+    return [
+      "Held by ",
+      clientName(holder.owner),
+      `${others} for ${age(seconds(holder.held))}, since ${startTime(holder.held)}.`,
+    ];
   }
+  if (isFree(summary)) return skipsRequests ? "Not held." : "Free.";
   if (lock_delay_left)
     return `Not held, but blocked by the last holder for another ${age(seconds(lock_delay_left))}.`;
-  return freeze ? "Not held, but frozen." : "Free.";
+  return freeze
+    ? "Not held, but frozen."
+    : `Not held. ${obstacleText(summary)}`;
 }
 
 /** Says whether the length of the current hold is normal for its key. */
@@ -90,16 +113,24 @@ function processCell(client) {
   ];
   const rest = Object.entries(others)
     .sort()
-    .map(([name, value]) => note(`${name}=${value}`));
+    .map(([name, value]) =>
+      note([`${name}=`, name === "url" ? webLink(value) : value]),
+    );
   return [command && element("code", {}, command), note(place), rest];
 }
 
 /** Returns the buttons for a holder or a waiter. A request by hand gets those of a holder, even while it waits. */
-function actionButtons(key, client) {
+function actionButtons({ key, waiters }, client) {
   if (client.fencing_token || isManual(client))
     return holderButtons(key, client);
+  // Tickets are numbered in the order of their requests, and can be too large for a Number.
+  const overtaken = waiters.filter(
+    (waiter) =>
+      BigInt(waiter.ticket) < BigInt(client.ticket) && !isManual(waiter),
+  );
   return buttons(
-    ["promote", "cancel"].map((name) => actionButton(name, key, client)),
+    actionButton("promote", key, { ...client, overtaken }),
+    actionButton("cancel", key, client),
   );
 }
 
@@ -107,7 +138,7 @@ function actionButtons(key, client) {
  * Returns the columns for the holders or the waiters of a key. `length` returns for how long a client has held or waited, and `title` names
  * that column. `details` returns the notes below the mode of a client.
  */
-function clientColumns(key, title, length, details) {
+function clientColumns(lock, title, length, details) {
   const connection = (client) =>
     !client.connected &&
     note(
@@ -139,19 +170,16 @@ function clientColumns(key, title, length, details) {
       cell: (client) => timeSince(length(client)),
       isNarrow: true,
     },
-    { title: "Actions", cell: (client) => actionButtons(key, client) },
+    { title: "Actions", cell: (client) => actionButtons(lock, client) },
   ];
 }
 
 /** Returns a table with one bar for each hold or wait. Manual holds do not set the scale, because they would hide all others. */
 function timeline(title, spans) {
-  const longest = Math.max(
-    0.001,
-    ...spans
-      .filter((span) => !span.is_manual)
-      .map((span) => seconds(span.lasted)),
-  );
-  const isBad = (span) => span.isUnusual || span.refused || isFailure(span);
+  const ofClients = spans.filter((span) => !span.is_manual);
+  const longest = fullBar(ofClients.map((span) => seconds(span.lasted)));
+  const isBad = (span) =>
+    span.isUnusual || (span.refused && !isSkip(span)) || isFailure(span);
   const bar = (span) => {
     let kind = "";
     if (span.is_manual) {
@@ -166,7 +194,7 @@ function timeline(title, spans) {
     created.style.width = `${Math.min(100, (100 * seconds(span.lasted)) / longest)}%`;
     return [age(seconds(span.lasted)), created];
   };
-  const end = (span) => (span.time ? endText(span) : "still held");
+  const end = (span) => (span.time ? endText(span) : "holding");
   return table(
     title,
     [
@@ -176,7 +204,12 @@ function timeline(title, spans) {
         cell: (span) => span.time && clockTime(span.time),
         isNarrow: true,
       },
-      { title: "Client", value: (span) => span.owner, isWide: true },
+      {
+        title: "Client",
+        value: (span) => span.owner,
+        cell: (span) => clientName(span.owner),
+        isWide: true,
+      },
       {
         title: "Duration",
         value: (span) => seconds(span.lasted),
@@ -238,25 +271,29 @@ export const keyView = {
   async load({ key }) {
     const report = await call("report", { key });
     const { holders, has_pool } = report.lock;
-    const [why, { pool }] = await Promise.all([
+    const [why, { pool }, { events }] = await Promise.all([
       holders.length > 0 && call("why", { key }),
       has_pool && call("pool", { key }),
+      call("history", { key, only_runs: true, limit: RUNS_READ }),
     ]);
-    return { ...report, why, pool };
+    return { ...report, why, pool, runs: events };
   },
-  render(report) {
-    const { summary, lock, holds, waits, why, pool } = report;
+  loadExtra: ({ key }) =>
+    state.data.lock.jobs?.latest_skip ? call("history", { key }) : null,
+  render(report, _place, history) {
+    const { summary, lock, holds, waits, why, pool, runs } = report;
     const { key, holder } = summary;
     const hidden = (total, shown) =>
       total > shown.length && `and ${count(total - shown.length)} more`;
     // A connected client renews its lease, so its end would only mislead.
     const lease = (client) => [
+      note(membersText(client.members)),
       note(`fencing token ${client.fencing_token}`),
       !client.connected &&
         note(`lease ends in ${age(seconds(client.lease_left))}`),
     ];
     const place = (client) => [
-      note(`number ${count(Number(client.position) + 1)} in the queue`),
+      note(`place ${count(Number(client.position) + 1)} in the queue`),
       note(`ticket ${client.ticket}`),
     ];
     const current = holder
@@ -271,8 +308,9 @@ export const keyView = {
       : [];
     return [
       heading(shownKey(key), { view: "locks", key }, keyButtons(lock)),
-      verdict(summary, why),
+      verdict(report),
       notices(report),
+      recordSection(lock, runs, history?.events ?? []),
       chain(why),
       pool
         ? poolSection(pool, "Pool")
@@ -280,13 +318,13 @@ export const keyView = {
           element("p", {}, `${keyMode(summary)} in use`),
       table(
         "Holders",
-        clientColumns(key, "Held for", (client) => client.held, lease),
+        clientColumns(lock, "Held for", (client) => client.held, lease),
         lock.holders,
         { footer: hidden(lock.holders_total, lock.holders) },
       ),
       table(
         "Queue",
-        clientColumns(key, "Waiting for", (client) => client.waited, place),
+        clientColumns(lock, "Waiting for", (client) => client.waited, place),
         lock.waiters,
         { rowsShown: 10, footer: hidden(lock.waiters_total, lock.waiters) },
       ),

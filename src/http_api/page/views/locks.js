@@ -1,9 +1,9 @@
 // The keys that are in use: as folders, or as one list if they are sorted or searched.
 
-import { scopeText } from "../actions.js";
 import { call } from "../api.js";
 import { actionButton } from "../dialog.js";
 import { element, note, table } from "../elements.js";
+import { badge, icon } from "../icons.js";
 import { link, may } from "../state.js";
 import {
   age,
@@ -11,33 +11,39 @@ import {
   counted,
   freezeText,
   isManual,
+  obstacleText,
+  scopeText,
   seconds,
   shownKey,
 } from "../text.js";
+import { findings } from "./findings.js";
+import { FREEZE_COLUMNS } from "./freezes.js";
+import { FOUND_JOB_COLUMNS } from "./jobs.js";
 import {
   clientLink,
+  clientName,
   heading,
   keyLink,
   keyMode,
   pageLinks,
   scopeBanner,
   thawButton,
+  urlNote,
 } from "./parts.js";
 
 const ORDERS = ["holder", "held", "waiters"];
 
-function holderCell({ holder, holders_total, lock_delay_left }) {
-  if (!holder)
-    return [
-      "nobody",
-      lock_delay_left &&
-        note(
-          `blocked by the last holder for another ${age(seconds(lock_delay_left))}`,
-        ),
-    ];
+function holderCell(summary) {
+  const { holder, holders_total, lock_delay_left } = summary;
+  if (!holder) {
+    const obstacle = lock_delay_left
+      ? `blocked by the last holder for another ${age(seconds(lock_delay_left))}`
+      : obstacleText(summary);
+    return ["nobody", note(obstacle)];
+  }
   if (isManual(holder))
     return [
-      element("span", { class: "manual" }, holder.owner),
+      element("span", { class: "manual" }, clientName(holder.owner)),
       note(holder.metadata.reason),
     ];
   const { host, command } = holder.metadata;
@@ -46,14 +52,15 @@ function holderCell({ holder, holders_total, lock_delay_left }) {
     host && [" on ", clientLink(host)],
     holders_total > 1 && `, and ${count(holders_total - 1)} more`,
     command && note(command),
+    urlNote(holder),
   ];
 }
 
 /**
  * Returns the columns of the list, in which each row has either a `key` or a `folder`. `least` is the text before each count, which says
- * if the server has not counted all keys.
+ * if the server has not counted all keys. `found` has what needs attention.
  */
-function lockColumns(place, hasFolders, least) {
+function lockColumns(place, { hasFolders, least, found, freezes }) {
   // In a folder, a name does not repeat the path of that folder.
   const name = (path) => {
     if (!hasFolders) return path;
@@ -68,6 +75,7 @@ function lockColumns(place, hasFolders, least) {
         href: link({ view: "locks", prefix }),
         "data-id": prefix,
       },
+      icon("folder"),
       shownKey(name(prefix)),
     );
   // The server sorts by `order`. A column without one cannot be sorted.
@@ -93,8 +101,7 @@ function lockColumns(place, hasFolders, least) {
       isNarrow,
     };
   };
-  const frozen = ({ freeze }) =>
-    freeze && [" ", element("span", { class: "badge frozen" }, "frozen")];
+  const frozen = ({ freeze }) => freeze && [" ", badge("frozen", "frozen")];
   const heldCell = ({ holder, is_unusual, usual_hold }) =>
     holder && [
       age(seconds(holder.held)),
@@ -112,6 +119,7 @@ function lockColumns(place, hasFolders, least) {
       ofKey: (summary) => [
         keyLink(summary.key, name(summary.key)),
         frozen(summary),
+        findingBadges(found, (key) => key === summary.key),
       ],
       ofFolder: (folder) => [
         folderLink(folder),
@@ -121,6 +129,11 @@ function lockColumns(place, hasFolders, least) {
           { class: "muted" },
           least + counted(folder.keys_total, "key"),
         ),
+        freezes.some((freeze) => touchesFolder(freeze, folder.prefix)) && [
+          " ",
+          badge("frozen", "freeze"),
+        ],
+        findingBadges(found, (key) => key.startsWith(folder.prefix)),
       ],
     }),
     column({ title: "Mode", ofKey: keyMode, isNarrow: true }),
@@ -147,15 +160,43 @@ function lockColumns(place, hasFolders, least) {
   ];
 }
 
-/** Returns a link to the key or folder that the user has searched for. It may not be in use, but its past can still be seen. */
-function searchedLink(search) {
-  if (search.endsWith("/")) {
-    const href = link({ view: "locks", prefix: search });
-    return element("a", { href }, `Open the folder ${shownKey(search)}`);
-  }
-  const href = link({ key: search });
-  return element("a", { href }, `Open the key ${shownKey(search)}`);
+/** Returns the jobs, pools and freezes that a search has found, and the key with exactly that name if it only has a past. */
+function otherMatches({ rows, jobs, pools, freezes }, { search }, past) {
+  const names = [
+    ...rows.map((row) => row.key.key),
+    ...jobs.map((job) => job.key),
+    ...pools,
+  ];
+  const earlier =
+    past?.events.length > 0 && !names.includes(search) ? [search] : [];
+  const keyColumns = [{ title: "Key", cell: (key) => keyLink(key) }];
+  const isMatch = ({ prefix, is_exact, reason }) =>
+    prefix.includes(search) ||
+    reason.includes(search) ||
+    (!is_exact && search.startsWith(prefix));
+  return [
+    table("Jobs", FOUND_JOB_COLUMNS, jobs),
+    table("Pools", keyColumns, pools),
+    table("Freezes", FREEZE_COLUMNS, freezes.filter(isMatch)),
+    table("Used earlier", keyColumns, earlier),
+  ].filter(Boolean);
 }
+
+/** Returns a badge for each kind of finding about the keys that `isMeant` selects. */
+function findingBadges(found, isMeant) {
+  const kinds = new Map();
+  for (const { keys, what, kind } of found) {
+    if (keys.some(isMeant)) kinds.set(what, kind);
+  }
+  return [...kinds].map(([what, kind]) => [
+    " ",
+    badge(kind, what.toLowerCase()),
+  ]);
+}
+
+/** True if a freeze applies to some or all keys of a folder. */
+const touchesFolder = ({ prefix, is_exact }, folder) =>
+  prefix.startsWith(folder) || (!is_exact && folder.startsWith(prefix));
 
 /** Says what the list contains. */
 function listSummary(
@@ -164,7 +205,12 @@ function listSummary(
   least,
 ) {
   const filter = client ? ` of ${client}` : search && ` for “${search}”`;
-  const direct = search && may("inspect", search) && searchedLink(search);
+  const folder = link({ view: "locks", prefix: search });
+  const direct =
+    search.endsWith("/") &&
+    keys_total > 0 &&
+    may("inspect", search) &&
+    element("a", { href: folder }, `Open the folder ${shownKey(search)}`);
   const all =
     client &&
     element("a", { href: link({ view: "locks", prefix }) }, "Show all clients");
@@ -186,20 +232,18 @@ export const locksView = {
       call("browse", query),
       call("freezes", { prefix }),
     ]);
-    return {
-      ...page,
-      freezes: freezes.filter(
-        (freeze) => !freeze.is_exact && prefix.startsWith(freeze.prefix),
-      ),
-    };
+    return { ...page, freezes };
   },
-  render(
-    { rows, total, next_offset, scope, freezes, are_counts_exact },
-    place,
-  ) {
+  loadExtra: ({ prefix, search }) =>
+    search
+      ? call("history", { key: search, limit: 1 })
+      : call("overview", { prefix }),
+  render(data, place, extra) {
+    const { rows, total, next_offset, scope, freezes, are_counts_exact } = data;
     const least = are_counts_exact ? "" : "at least ";
     const hasFolders =
       !place.search && !place.client && !ORDERS.includes(place.order);
+    const found = extra && !place.search ? findings(extra) : [];
     const banner = (freeze) =>
       element(
         "p",
@@ -214,17 +258,28 @@ export const locksView = {
         actionButton("freeze", place.prefix, { asksKey: true }),
       ),
       scopeBanner(scope),
-      freezes.map(banner),
+      freezes
+        .filter(
+          (freeze) =>
+            !freeze.is_exact && place.prefix.startsWith(freeze.prefix),
+        )
+        .map(banner),
       listSummary(total, place, least),
-      table("Locks", lockColumns(place, hasFolders, least), rows, {
-        hasTitle: false,
-      }) ??
+      table(
+        "Locks",
+        lockColumns(place, { hasFolders, least, found, freezes }),
+        rows,
+        {
+          hasTitle: false,
+        },
+      ) ??
         element(
           "p",
           {},
           `Nobody holds or waits for such a lock${scope ? " in this partition" : ""}.`,
         ),
       pageLinks(place, next_offset),
+      place.search && otherMatches(data, place, extra),
     ];
   },
 };

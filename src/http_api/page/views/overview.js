@@ -1,128 +1,68 @@
 // The first screen: how busy the server is, and what needs attention.
 
-import { scopeText } from "../actions.js";
 import { call } from "../api.js";
 import { element, note, table } from "../elements.js";
+import { endText, runId } from "../endings.js";
+import { badge, icon } from "../icons.js";
 import { link, state } from "../state.js";
-import {
-  age,
-  clockTime,
-  count,
-  describe,
-  endText,
-  freezeText,
-  isManual,
-  quoted,
-  seconds,
-  shownKey,
-} from "../text.js";
+import { clockTime, count, freezeText, isFree, quoted } from "../text.js";
+import { findingKeys, findings } from "./findings.js";
 import { graphs } from "./graphs.js";
-import { heading, keyLink, scopeBanner, startTime } from "./parts.js";
+import { frozenKeys, heading, keyLink, scopeBanner } from "./parts.js";
 
-const ROWS_SHOWN = 7;
-/** A shorter wait needs no attention. */
-const LONG_WAIT_SECONDS = 60;
-
-const waitingText = ({ waiters_total }) =>
-  waiters_total > 0 ? `; ${count(waiters_total)} waiting` : "";
-
-/** Returns all that needs attention, the most urgent first. Each key only appears for its first reason. */
-function findings(data) {
-  const found = [];
-  const seen = new Set();
-  const add = (keys, finding) => {
-    if (!keys.some((key) => seen.has(key)))
-      found.push({
-        subject: keys.map((key) => element("div", {}, keyLink(key))),
-        ...finding,
-      });
-    for (const key of keys) seen.add(key);
-  };
-  const addEnded = (what, { event, time }) =>
-    add([event.key], {
-      what,
-      kind: "bad",
-      text: `${describe(event)}: ${endText(event)}`,
-      when: clockTime(time),
-    });
-  // `client` is the holder or waiter of the row whose start is shown.
-  const addOngoing = (row, { what, kind, client, text }) =>
-    add([row.key], {
-      what,
-      kind,
-      text: text + waitingText(row),
-      when: `since ${startTime(client.held ?? client.waited)}`,
-    });
-  for (const { keys } of data.deadlocks)
-    add(keys, {
-      what: "Deadlock",
-      kind: "bad",
-      text: "The holders of these keys wait for each other.",
-      when: "now",
-    });
-  for (const row of data.unusual) {
-    if (!row.holder) continue;
-    addOngoing(row, {
-      what: "Unusual hold",
-      kind: "bad",
-      client: row.holder,
-      text: `${describe(row.holder)} for ${age(seconds(row.holder.held))}, usually ${age(seconds(row.usual_hold))}`,
-    });
-  }
-  for (const run of data.failed_jobs) addEnded("Failed job", run);
-  for (const freeze of data.freezes) {
-    const { prefix, is_exact } = freeze;
-    const folder = element(
-      "a",
-      { class: "key", href: link({ view: "locks", prefix }) },
-      shownKey(prefix) || scopeText(prefix),
-    );
-    add([], {
-      what: "Freeze",
-      kind: "frozen",
-      subject: is_exact ? keyLink(prefix) : folder,
-      text: freezeText(freeze),
-      when: "now",
-    });
-  }
-  for (const loss of data.losses) addEnded("Lost lock", loss);
-  for (const row of data.manual) {
-    const manual = [row.holder, row.waiter].find(
-      (client) => client && isManual(client),
-    );
-    const text = manual
-      ? `${describe(manual)}, until ${clockTime(manual.metadata.until)}`
-      : "A request by hand waits in the queue";
-    addOngoing(row, {
-      what: "Held by hand",
-      kind: "manual",
-      client: manual ?? row.holder ?? row.waiter,
-      text,
-    });
-  }
-  for (const row of data.longest_waits) {
-    const isLong = seconds(row.waiter?.waited) >= LONG_WAIT_SECONDS;
-    if (!isLong || row.freeze) continue;
-    addOngoing(row, {
-      what: "Long wait",
-      kind: "",
-      client: row.waiter,
-      text: row.holder ? `held by ${describe(row.holder)}` : "not held",
-    });
-  }
-  return found;
-}
+/** No row is lower than this, so a list with a row for each such part of the window fills it. */
+const ROW_PIXELS_MIN = 36;
 
 const FINDING_COLUMNS = [
-  {
-    title: "What",
-    cell: (row) => element("span", { class: `badge ${row.kind}` }, row.what),
-    isNarrow: true,
-  },
-  { title: "Key", cell: (row) => row.subject, isWide: true },
+  { title: "What", cell: (row) => badge(row.kind, row.what), isNarrow: true },
+  { title: "Key", cell: findingKeys },
   { title: "Details", cell: (row) => row.text },
   { title: "When", cell: (row) => row.when, isNarrow: true },
 ];
+
+/** Returns a short list beside the findings, so that they can never push it out of sight. `none` is the text for an empty list. */
+function sideList(title, kind, items, none) {
+  const list = element(
+    "ul",
+    {},
+    items.map((item) => element("li", {}, item)),
+  );
+  return element(
+    "section",
+    { class: "tile side", "aria-label": title },
+    element("h2", { class: items.length > 0 && kind }, icon(kind), title),
+    items.length ? list : note(none),
+  );
+}
+
+const freezeItem = (freeze) => [frozenKeys(freeze), note(freezeText(freeze))];
+
+const skipItem = ({ event, skipped, time }) => [
+  keyLink(event.key),
+  ` ${runId(skipped)}`,
+  note(`${clockTime(time)}, ${endText(event)}`),
+];
+
+const emptyPoolItem = ({ key, capacity, out_total, waiters_total }) => [
+  keyLink(key),
+  note(
+    `0 of ${count(capacity)} free, ${count(out_total)} out, ${count(waiters_total)} waiting`,
+  ),
+];
+
+/** Returns the list of the pools in which a request would have to wait. `listed` is missing until the pools are loaded. */
+function emptyPools(listed) {
+  const { pools, total } = listed ?? { pools: [] };
+  const items = pools.filter((pool) => !isFree(pool)).map(emptyPoolItem);
+  if (total > pools.length)
+    items.push(note(`Only the first ${pools.length} pools were checked.`));
+  return sideList(
+    "Empty pools",
+    "waiting",
+    items,
+    listed ? "No pool is empty." : "…",
+  );
+}
 
 /** Returns the tile with the numbers of holders and waiters. Each number links to the list of locks in the matching order. */
 function totals(
@@ -179,18 +119,21 @@ function attention(found, { are_lists_exact }) {
     return element(
       "p",
       { class: "banner good" },
-      "Nothing needs attention: no deadlock, unusual hold, failed job, freeze or lost lock. ",
+      "Nothing needs attention: no deadlock, unusual hold, failed job or lost lock. ",
       partial,
     );
   return table("Needs attention", FINDING_COLUMNS, found, {
-    rowsShown: ROWS_SHOWN,
+    rowsShown: Math.ceil(
+      document.documentElement.clientHeight / ROW_PIXELS_MIN,
+    ),
     footer: partial,
   });
 }
 
 export const overviewView = {
   load: ({ prefix }) => call("overview", { prefix }),
-  render(data, place) {
+  loadExtra: ({ prefix }) => call("pools", { prefix }),
+  render(data, place, pools) {
     const found = findings(data);
     const isUnused =
       !found.length &&
@@ -205,7 +148,28 @@ export const overviewView = {
         totals(data, place),
         graphs(data.activity),
       ),
-      isUnused ? firstSteps(place) : attention(found, data),
+      element(
+        "div",
+        { class: "columns" },
+        isUnused ? firstSteps(place) : attention(found, data),
+        element(
+          "div",
+          { class: "sides" },
+          sideList(
+            "Freezes",
+            "frozen",
+            data.freezes.map(freezeItem),
+            "Nothing is frozen.",
+          ),
+          sideList(
+            "Skipped deployments",
+            "skipped",
+            data.skipped_jobs.map(skipItem),
+            "None in the last 24 hours.",
+          ),
+          emptyPools(pools),
+        ),
+      ),
     ];
   },
 };

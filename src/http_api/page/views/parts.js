@@ -3,7 +3,15 @@
 import { actionButton } from "../dialog.js";
 import { element, note } from "../elements.js";
 import { link, may, prefixesOf, rootOf, state } from "../state.js";
-import { age, clockTime, count, modeText, seconds, shownKey } from "../text.js";
+import {
+  age,
+  clockTime,
+  count,
+  modeText,
+  scopeText,
+  seconds,
+  shownKey,
+} from "../text.js";
 
 /** The server has no pages after this row. */
 const OFFSET_MAX = 10000;
@@ -18,6 +26,22 @@ export const keyLink = (key, label = key) =>
     shownKey(label),
   );
 
+/** Returns the name of an owner. On a server with an access file, it begins with an identity, which becomes a label. */
+export function clientName(owner) {
+  const [, identity, name] = /^([^/]+)\/(.+)$/s.exec(owner) ?? [];
+  if (!identity || !state.server.has_access_file) return owner;
+  return [
+    element(
+      "span",
+      { class: "identity", title: "The identity of its token" },
+      identity,
+    ),
+    // The slash is only for screen readers and for copying, because the name would look like a key.
+    element("span", { class: "unseen" }, "/"),
+    name,
+  ];
+}
+
 /** Returns a link to all locks of an owner or a host. */
 export function clientLink(client) {
   return element(
@@ -30,9 +54,25 @@ export function clientLink(client) {
         client,
       }),
     },
-    client,
+    clientName(client),
   );
 }
+
+/** Returns a link for an HTTP or HTTPS address. Clients choose this text, so all others, such as `javascript:`, stay text. */
+export function webLink(text) {
+  const url = URL.canParse(text) && new URL(text);
+  if (!url || !["http:", "https:"].includes(url.protocol)) return text;
+  const attributes = {
+    href: url.href,
+    target: "_blank",
+    rel: "noopener noreferrer",
+  };
+  return element("a", attributes, url.href);
+}
+
+/** Returns the metadata `url` of a holder, a waiter or a run, if it has one. */
+export const urlNote = ({ metadata }) =>
+  metadata.url ? note(webLink(metadata.url)) : null;
 
 /** Returns the heading of a view. Each folder of its prefix or key links to the keys in it. */
 export function heading(title, { view, prefix, key }, ...controls) {
@@ -127,6 +167,16 @@ export const timeSince = (duration) => [
   age(seconds(duration)),
   note(`since ${startTime(duration)}`),
 ];
+
+/** Returns a link to the keys of a freeze. */
+export const frozenKeys = ({ prefix, is_exact }) =>
+  is_exact
+    ? keyLink(prefix)
+    : element(
+        "a",
+        { href: link({ view: "locks", prefix }) },
+        scopeText(prefix),
+      );
 
 export const thawButton = ({ prefix, is_exact }) =>
   actionButton("thaw", prefix, { is_exact, title: prefix || "all keys" });

@@ -3,7 +3,15 @@
 import { call } from "../api.js";
 import { actionButton } from "../dialog.js";
 import { element, note, table } from "../elements.js";
-import { age, count, freezeText, seconds } from "../text.js";
+import { badge } from "../icons.js";
+import {
+  age,
+  count,
+  freezeText,
+  isFree,
+  obstacleText,
+  seconds,
+} from "../text.js";
 import {
   buttons,
   clientLink,
@@ -12,40 +20,45 @@ import {
   nextOffset,
   pageLinks,
   scopeBanner,
+  urlNote,
 } from "./parts.js";
 
-function memberBadge({ holder, is_blocked, out }) {
+function memberBadge({ holder, is_blocked, out }, pool) {
   if (out) return { kind: "bad", text: "out" };
-  if (holder) return { kind: "", text: "in use" };
-  if (is_blocked) return { kind: "", text: "blocked" };
+  if (holder) return { kind: "running", text: "in use" };
+  if (is_blocked) return { kind: "waiting", text: "blocked" };
+  // A member without a holder is not granted during a freeze, or while a pool that has shrunk has too many holders.
+  const isGrantable = isFree(pool) && pool.available_total >= pool.free_total;
+  if (!isGrantable) return { kind: "neutral", text: "unused" };
   return { kind: "good", text: "free" };
 }
 
-function memberState(member) {
+function memberState(member, pool) {
   const { out, is_removed } = member;
-  const { kind, text } = memberBadge(member);
+  const { kind, text } = memberBadge(member, pool);
   return [
-    element("span", { class: `badge ${kind}` }, text),
+    badge(kind, text),
     out && note(`by ${out.by || "an operator"}: ${out.message}`),
     is_removed && note("removed from the pool"),
   ];
 }
 
-function memberColumns(key) {
+function memberColumns(pool) {
   const action = ({ name, out, is_removed }) =>
     !is_removed &&
-    actionButton(out ? "pool put-back" : "pool take-out", key, {
+    actionButton(out ? "pool put-back" : "pool take-out", pool.key, {
       member: name,
     });
   return [
     { title: "Member", cell: (member) => member.name },
-    { title: "State", cell: memberState },
+    { title: "State", cell: (member) => memberState(member, pool) },
     {
       title: "Holder",
       cell: ({ holder }) =>
         holder && [
           clientLink(holder.owner),
           note(holder.metadata.command ?? ""),
+          urlNote(holder),
         ],
       isWide: true,
     },
@@ -78,7 +91,7 @@ export function poolSection(pool, title) {
     members,
     members_total,
     capacity,
-    free_total,
+    available_total,
     out_total,
     waiters,
     waiters_total,
@@ -108,12 +121,13 @@ export function poolSection(pool, title) {
     element(
       "p",
       {},
-      `${count(free_total)} of ${count(capacity)} free${out_total ? `, ${count(out_total)} out` : ""}.`,
+      `${count(available_total)} of ${count(capacity)} free${out_total ? `, ${count(out_total)} out` : ""}.`,
+      !isFree(pool) && ` ${obstacleText(pool)}`,
       queue,
       freeze &&
         element("span", { class: "frozen" }, ` Frozen ${freezeText(freeze)}`),
     ),
-    table(`Members of ${key}`, memberColumns(key), members, {
+    table(`Members of ${key}`, memberColumns(pool), members, {
       hasTitle: false,
       rowsShown: 20,
       footer: more(members_total, members),
@@ -127,7 +141,6 @@ export const poolsView = {
     heading(
       "Pools",
       place,
-      note("For a new pool:"),
       actionButton("pool set", place.prefix, { asksKey: true }),
     ),
     scopeBanner(scope),

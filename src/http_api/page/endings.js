@@ -1,0 +1,89 @@
+// Describes how holds, waits and jobs have ended.
+
+import { clockTime, freezeText } from "./text.js";
+
+const END_REASONS = {
+  LOST_REASON_EXPIRED: "expired: the lease was not renewed",
+  LOST_REASON_DISCONNECTED: "disconnected",
+  LOST_REASON_MAX_HOLD: "expired: reached its longest hold",
+  LOST_REASON_NOT_ACKED: "withdrawn: the client did not confirm the grant",
+  REFUSED_REASON_WAIT_TIMEOUT: "timed out",
+  REFUSED_REASON_WOULD_WAIT: "timed out: busy",
+  REFUSED_REASON_CANCELLED: "withdrawn",
+  REFUSED_REASON_REVOKED: "cancelled by an operator",
+  REFUSED_REASON_REPLACED: "replaced by a newer request",
+  REFUSED_REASON_ALREADY_DONE: "skipped: already done",
+  OUTCOME_STATUS_SUCCESS: "succeeded",
+  OUTCOME_STATUS_FAILURE: "failed",
+  OUTCOME_STATUS_UNSPECIFIED: "released",
+};
+
+/** Returns the words for a reason. An unknown one is shown without its prefix, such as LOST_REASON_. */
+const reasonText = (reason) =>
+  END_REASONS[reason] ??
+  reason
+    .replace(/^[A-Z]+_[A-Z]+_/, "")
+    .toLowerCase()
+    .replaceAll("_", " ");
+
+/** Describes the end of a hold or a wait. */
+export function endText({ lost, refused, outcome, stopped }) {
+  if (refused) return refusalText(refused);
+  if (lost?.reason === "LOST_REASON_REVOKED")
+    return `revoked by ${lost.by || "an operator"}: ${lost.message}`;
+  const reason = lost?.reason ?? outcome?.status;
+  if (!reason) return "granted";
+  const text = stopped ? "stopped" : reasonText(reason);
+  return outcome?.note ? `${text}: ${outcome.note}` : text;
+}
+
+/** Says why a wait has ended without a grant. */
+function refusalText({ reason, obstacle, freeze, winner }) {
+  const operator = obstacle?.operator;
+  if (freeze) return `timed out: frozen ${freezeText(freeze)}`;
+  if (reason === "REFUSED_REASON_REVOKED" && operator)
+    return `cancelled by ${operator.by || "an operator"}: ${operator.message}`;
+  if (reason === "REFUSED_REASON_ALREADY_DONE" && winner)
+    return `skipped: already done by ${winner.owner} (${clockTime(winner.time)})`;
+  if (winner?.sequence != null)
+    return `skipped: number ${winner.sequence} of ${winner.owner} ${progressText(winner)}`;
+  if (winner) return `replaced by a newer request of ${winner.owner}`;
+  return reasonText(reason);
+}
+
+/** Says how far a job had come when another one was skipped because of it. */
+function progressText({ state, time }) {
+  if (state === "JOB_STATE_SUCCEEDED")
+    return `had succeeded (${clockTime(time)})`;
+  return state === "JOB_STATE_RUNNING" ? "was running" : "was waiting";
+}
+
+/** True if a hold was lost, or if its holder has reported a failure without being stopped on purpose. */
+export function isFailure({ lost, outcome, stopped }) {
+  if (stopped) return false;
+  return Boolean(lost) || outcome?.status === "OUTCOME_STATUS_FAILURE";
+}
+
+/** True if a wait has ended because its work is not needed any more. */
+export const isSkip = ({ refused }) =>
+  ["REFUSED_REASON_ALREADY_DONE", "REFUSED_REASON_REPLACED"].includes(
+    refused?.reason,
+  );
+
+/** Names the id and the number of a job, as far as it has them. */
+export const runId = ({ once, sequence }) =>
+  [once != null && `id ${once}`, sequence != null && `number ${sequence}`]
+    .filter(Boolean)
+    .join(", ");
+
+/** Says what an operator has changed with `ticketlock forget`. */
+export function correctionText(correction) {
+  const { by, reason, time, forgotten_once, lowered_from, lowered_to } =
+    correction;
+  const changes = [];
+  if (forgotten_once != null)
+    changes.push(`removed the success of ${forgotten_once}`);
+  if (lowered_from != null)
+    changes.push(`lowered the number ${lowered_from} to ${lowered_to}`);
+  return `${by || "an operator"} ${changes.join(" and ")} (${clockTime(time)}): ${reason}`;
+}

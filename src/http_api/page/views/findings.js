@@ -1,0 +1,123 @@
+// Selects what needs attention in an overview. The first screen lists it, and the folders sum it up.
+
+import { element, note } from "../elements.js";
+import { endText } from "../endings.js";
+import {
+  age,
+  clockTime,
+  count,
+  isManual,
+  obstacleText,
+  seconds,
+} from "../text.js";
+import { clientName, keyLink, startTime, urlNote } from "./parts.js";
+
+/** A shorter wait needs no attention. */
+const LONG_WAIT_SECONDS = 60;
+
+const waitingText = ({ waiters_total }) =>
+  waiters_total > 0 ? `; ${count(waiters_total)} waiting` : "";
+
+/** Returns the name of a client, and the command that it runs. */
+const clientAndCommand = ({ owner, metadata }) => [
+  clientName(owner),
+  metadata.command && ` (${metadata.command})`,
+];
+
+const deadlockFinding = ({ keys, is_guessed, lasted }) => ({
+  keys,
+  what: is_guessed ? "Deadlock?" : "Deadlock",
+  kind: is_guessed ? "waiting" : "bad",
+  text: is_guessed
+    ? "This is a guess: the holders of these keys have the same names as their waiters, but can be independent programs."
+    : `The holders of these keys have waited for each other for ${age(seconds(lasted))}.`,
+  when: `since ${startTime(lasted)}`,
+});
+
+const endedFinding = (what, { event, time }) => ({
+  keys: [event.key],
+  what,
+  kind: "bad",
+  text: [clientAndCommand(event), `: ${endText(event)}`, urlNote(event)],
+  when: clockTime(time),
+});
+
+/** `client` is the holder or waiter of the row whose start is shown. */
+const ongoingFinding = (row, { what, kind, client, text }) => ({
+  keys: [row.key],
+  what,
+  kind,
+  text: [
+    text,
+    waitingText(row),
+    row.holder ? urlNote(row.holder) : note(obstacleText(row)),
+  ],
+  when: `since ${startTime(client.held ?? client.waited)}`,
+});
+
+const unusualFinding = (row) =>
+  ongoingFinding(row, {
+    what: "Unusual hold",
+    kind: "bad",
+    client: row.holder,
+    text: [
+      clientAndCommand(row.holder),
+      ` for ${age(seconds(row.holder.held))}, usually ${age(seconds(row.usual_hold))}`,
+    ],
+  });
+
+function manualFinding(row) {
+  const manual = [row.holder, row.waiter].find(
+    (client) => client && isManual(client),
+  );
+  const text = manual
+    ? [
+        clientName(manual.owner),
+        `: ${manual.metadata.reason}, until ${clockTime(manual.metadata.until)}`,
+      ]
+    : "A request by hand waits in the queue";
+  const client = manual ?? row.holder ?? row.waiter;
+  return ongoingFinding(row, {
+    what: "Held by hand",
+    kind: "manual",
+    client,
+    text,
+  });
+}
+
+const longWaitFinding = (row) =>
+  ongoingFinding(row, {
+    what: "Long wait",
+    kind: "waiting",
+    client: row.waiter,
+    text: row.holder ? ["held by ", clientAndCommand(row.holder)] : "not held",
+  });
+
+const isLongWait = ({ waiter, freeze }) =>
+  !freeze && seconds(waiter?.waited) >= LONG_WAIT_SECONDS;
+
+/** Returns all that needs attention, the most urgent first. Each key only appears for its first reason. */
+export function findings(overview) {
+  const { deadlocks, unusual, failed_jobs, losses, manual, longest_waits } =
+    overview;
+  const all = [
+    ...deadlocks.filter((cycle) => !cycle.is_guessed).map(deadlockFinding),
+    ...unusual.filter((row) => row.holder).map(unusualFinding),
+    ...failed_jobs.map((run) => endedFinding("Failed job", run)),
+    ...losses.map((loss) => endedFinding("Lost lock", loss)),
+    ...manual.map(manualFinding),
+    // A guess comes late, so that it hides no fact about the same keys.
+    ...deadlocks.filter((cycle) => cycle.is_guessed).map(deadlockFinding),
+    ...longest_waits.filter(isLongWait).map(longWaitFinding),
+  ];
+  const found = [];
+  const seen = new Set();
+  for (const finding of all) {
+    if (!finding.keys.some((key) => seen.has(key))) found.push(finding);
+    for (const key of finding.keys) seen.add(key);
+  }
+  return found;
+}
+
+export const findingKeys = ({ keys }) =>
+  keys.map((key) => element("div", {}, keyLink(key)));

@@ -1,0 +1,108 @@
+// What a key remembers of its jobs, and which requests it skips because of that.
+
+import { actionButton } from "../dialog.js";
+import { element, note } from "../elements.js";
+import { correctionText, endText, isFailure, runId } from "../endings.js";
+import { clockTime, counted } from "../text.js";
+import { buttons, clientName } from "./parts.js";
+
+/** Says which requests a key skips. The text is empty if it skips none. */
+export function skipSentence(jobs) {
+  const skipped = [];
+  if (jobs?.highest?.sequence > 0)
+    skipped.push(`a number below ${jobs.highest.sequence}`);
+  if (jobs?.ids_total > 0) skipped.push("an id that has succeeded");
+  if (!skipped.length) return "";
+  return `Requests with ${skipped.join(" or ")} are skipped.`;
+}
+
+/** Returns one fact of the record, with the run or the request that it comes from. */
+const recordTile = (title, value, job, ...details) =>
+  element(
+    "div",
+    { class: "tile" },
+    element("h2", {}, title),
+    element("strong", {}, value),
+    note([clientName(job.owner), `, ${clockTime(job.time)}`]),
+    details,
+  );
+
+/** Returns the tile of the latest success. A correction changes what is skipped, but not the number that has run. */
+function successTile(key, { latest_success, ids_total }, runs) {
+  const { once, sequence, correction } = latest_success;
+  const number = correction?.lowered_from ?? sequence;
+  const parts = [
+    number != null && `number ${number}`,
+    once != null && `id ${once}`,
+  ].filter(Boolean);
+  let title = "Latest success";
+  if (number != null) {
+    title = "Deployed";
+  } else if (once != null) {
+    title = "Done";
+  }
+  const [latest] = runs;
+  return recordTile(
+    title,
+    parts.join(", ") || "no number or id",
+    latest_success,
+    latest &&
+      isFailure(latest.event) &&
+      note(`A later run: ${endText(latest.event)}`, "bad"),
+    ids_total > 0 && [
+      note(`${counted(ids_total, "id")} done in all`),
+      buttons(actionButton("forget id", key, { once })),
+    ],
+  );
+}
+
+const highestTile = (key, highest) =>
+  recordTile(
+    "Highest number",
+    highest.sequence,
+    highest,
+    buttons(actionButton("forget number", key)),
+  );
+
+/** Returns the tile of the latest skip. Only the `events` of the history have its reason. */
+function skipTile({ latest_skip, skips_total }, events) {
+  const past = events.find((event) => event.skipped);
+  return recordTile(
+    "Latest skip",
+    runId(latest_skip) || "no number or id",
+    latest_skip,
+    past && element("p", {}, endText(past.event)),
+    note(`the history has ${counted(skips_total, "skipped request")}`),
+  );
+}
+
+/** A run whose success was removed is not in `jobs`, so its correction is only known from `runs`. */
+function correctionBanners(jobs, runs) {
+  const all = [
+    ...runs.map(({ run }) => run),
+    jobs?.latest_success,
+    jobs?.highest,
+  ];
+  const corrections = all.map((run) => run?.correction).filter(Boolean);
+  const texts = new Set(corrections.map(correctionText));
+  return [...texts].map((text) =>
+    element("p", { class: "banner" }, `Correction: ${text}`),
+  );
+}
+
+/** Returns the section for the `jobs` of a key and the corrections of its latest `runs`, or nothing if it has neither. */
+export function recordSection({ key, jobs }, runs, events) {
+  const tiles = [
+    jobs?.latest_success && successTile(key, jobs, runs),
+    jobs?.highest?.sequence > 0 && highestTile(key, jobs.highest),
+    jobs?.latest_skip && skipTile(jobs, events),
+  ].filter(Boolean);
+  const corrections = correctionBanners(jobs, runs);
+  if (!tiles.length && !corrections.length) return null;
+  return element(
+    "section",
+    { "data-id": "record", "aria-label": "What this key remembers" },
+    element("div", { class: "tiles record" }, tiles),
+    corrections,
+  );
+}
