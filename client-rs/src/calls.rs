@@ -20,8 +20,8 @@ use crate::pool::PooledChannel;
 use crate::types::{
     Drained, Holder, LockInfo, Outcome, PartitionScope, RenewResult, ServerInfo, TokenCheck, UnlockResult,
 };
-use crate::watch_events::WatchEvent;
-use crate::{Error, convert, probe};
+use crate::watch_events::{EventDetails, WatchEvent};
+use crate::{Error, convert, convert_events, probe};
 
 impl ClientState {
     pub(crate) async fn get_server_info(&self) -> Result<v1::GetServerInfoResponse, Error> {
@@ -32,12 +32,6 @@ impl ClientState {
     async fn admin_client(&self) -> Result<AdminServiceClient<Channel>, Error> {
         let info = self.get_server_info().await?;
         Ok(AdminServiceClient::new(self.admin_channel(&info).await?))
-    }
-
-    /// Ends the hold or the wait that `request` names.
-    pub(crate) async fn send_unlock(&self, request: v1::UnlockRequest) -> Result<UnlockResult, Error> {
-        let call = |channel, request| async move { LockServiceClient::new(channel).unlock(request).await };
-        convert::unlock(self.unary(request, call).await?)
     }
 
     /// Extends the lease of one hold.
@@ -124,17 +118,44 @@ impl Client {
     /// # Errors
     /// An error if the server does not respond. It is not an error if the lock is not held.
     pub async fn unlock_token(&self, key: &str, token: u64, outcome: Outcome) -> Result<UnlockResult, Error> {
+        convert::unlock(self.send_unlock(self.unlock_request(key, token, outcome)).await?)
+    }
+
+    /// As [`unlock_token`](Self::unlock_token), for a caller that is not the holder, and does not know whether that is still at work.
+    /// `outcome` only counts if the lock is [detached](crate::Guard::detach), or its holder has gone. Otherwise it ends as a failure.
+    /// Any other lock ends with a failure, and the second value is then true. An older server accepts `outcome` for all locks.
+    ///
+    /// # Errors
+    /// The same errors as `unlock_token`.
+    pub async fn unlock_for_holder(
+        &self,
+        key: &str,
+        token: u64,
+        outcome: Outcome,
+    ) -> Result<(UnlockResult, bool), Error> {
         let request = v1::UnlockRequest {
+            outcome_if_detached: true,
+            ..self.unlock_request(key, token, outcome)
+        };
+        let response = self.send_unlock(request).await?;
+        Ok((convert::unlock(response)?, response.was_connected))
+    }
+
+    fn unlock_request(&self, key: &str, token: u64, outcome: Outcome) -> v1::UnlockRequest {
+        v1::UnlockRequest {
             key: key.to_owned(),
             owner: self.inner.owner_for_tokens(),
             fencing_token: token,
             outcome: Some(convert::outcome_to_wire(outcome)),
             ..Default::default()
-        };
-        self.run_for(key, request, |inner, request| async move {
-            inner.send_unlock(request).await
-        })
-        .await
+        }
+    }
+
+    /// Ends the hold or the wait that `request` names.
+    async fn send_unlock(&self, request: v1::UnlockRequest) -> Result<v1::UnlockResponse, Error> {
+        let key = request.key.clone();
+        let call = |channel, request| async move { LockServiceClient::new(channel).unlock(request).await };
+        self.unary(&key, request, call).await
     }
 
     /// Ends the lock or the wait of a process that has died, and that had the same owner and this
@@ -146,20 +167,16 @@ impl Client {
         let request = v1::UnlockRequest {
             key: key.to_owned(),
             owner: self.inner.owner.clone(),
-            fencing_token: 0,
             request_id: request_id.to_vec(),
             abandoned: true,
-            max_hold_reached: false,
             // A server that does not know `abandoned` refuses this outcome. Otherwise, it would skip the lock delay.
             outcome: Some(v1::Outcome {
                 status: v1::OutcomeStatus::Lost.into(),
                 note: String::new(),
             }),
+            ..Default::default()
         };
-        self.run_for(key, request, |inner, request| async move {
-            inner.send_unlock(request).await
-        })
-        .await
+        convert::unlock(self.send_unlock(request).await?)
     }
 
     /// Checks if a fencing token is currently valid, for a resource that cannot store tokens. The result may be
@@ -185,7 +202,7 @@ impl Client {
         Ok(info)
     }
 
-    /// As [`get`](Self::get), with the freeze, the pool and the promotions of the key.
+    /// As [`get`](Self::get), with the freeze, the pool, the promotions and the jobs of the key.
     ///
     /// # Errors
     /// The same errors as `get`.
@@ -200,7 +217,18 @@ impl Client {
     /// # Errors
     /// An error if the key is malformed or the server does not respond.
     pub async fn holders(&self, key: &str) -> Result<Vec<Holder>, Error> {
-        Ok(convert::lock_info(self.get_with_limit(key, 1).await?).holders)
+        let (holders, _) = self.holders_with_details(key).await?;
+        Ok(holders)
+    }
+
+    /// As [`holders`](Self::holders), with the details of the key. Its promotions are only those of the holders and the first waiter.
+    ///
+    /// # Errors
+    /// The same errors as `holders`.
+    pub async fn holders_with_details(&self, key: &str) -> Result<(Vec<Holder>, LockDetails), Error> {
+        let wire = self.get_with_limit(key, 1).await?;
+        let details = LockDetails::new(&wire);
+        Ok((convert::lock_info(wire).holders, details))
     }
 
     async fn get_with_limit(&self, key: &str, waiters_limit: u32) -> Result<v1::LockInfo, Error> {
@@ -221,7 +249,7 @@ impl Client {
     pub async fn explain_wait(&self, key: &str) -> Result<Explanation, Error> {
         let request = v1::ExplainWaitRequest { key: key.to_owned() };
         let call = |channel, request| async move { LockServiceClient::new(channel).explain_wait(request).await };
-        Ok(convert::explanation(self.unary(key, request, call).await?))
+        Ok(Explanation::new(self.unary(key, request, call).await?))
     }
 
     /// Returns all keys under `prefix` that have holders or waiters, in byte order. The server reads the keys in pages,
@@ -309,6 +337,15 @@ impl Client {
             return Ok(None);
         }
         Ok(Some(info.partition))
+    }
+
+    /// Returns the time for which the server still grants nothing, because a crash may have made it forget locks.
+    ///
+    /// # Errors
+    /// An error if the server does not respond.
+    pub async fn paused_for(&self) -> Result<Option<Duration>, Error> {
+        let info = self.run(|inner| async move { inner.get_server_info().await }).await?;
+        Ok(info.paused_for.and_then(|left| left.try_into().ok()))
     }
 
     /// Returns a copy of the server's store at one point in time. Its parts form a file for `ticketlock restore`.
@@ -413,6 +450,15 @@ impl Watch {
     /// # Errors
     /// An error if the connection is lost or the server ends the watch with an error. The watch is then over.
     pub async fn next(&mut self) -> Option<Result<WatchEvent, Error>> {
+        let next = self.next_with_details().await?;
+        Some(next.map(|(event, _)| event))
+    }
+
+    /// As [`next`](Self::next), with further facts about the end of a lock or a wait.
+    ///
+    /// # Errors
+    /// The same errors as `next`.
+    pub async fn next_with_details(&mut self) -> Option<Result<(WatchEvent, EventDetails), Error>> {
         loop {
             match self.events.message().await {
                 Ok(Some(mut message)) => {
@@ -420,7 +466,7 @@ impl Watch {
                         self.scope = Some(convert::scope(scope));
                     }
                     // Skip events that this version of the client does not know.
-                    if let Some(event) = convert::watch_event(message) {
+                    if let Some(event) = convert_events::watch_event(message) {
                         return Some(Ok(event));
                     }
                 }

@@ -119,7 +119,8 @@ impl ClientBuilder {
         self.proxy_from_environment()
     }
 
-    /// Adds an endpoint of the form `http://HOST:PORT` or `https://HOST:PORT`. Endpoints are tried in order. Default: `http://127.0.0.1:8476`.
+    /// Adds an endpoint of the form `http://HOST:PORT` or `https://HOST[:PORT]`, whose default port is 443. Endpoints are tried in order.
+    /// Default: `http://127.0.0.1:8476`.
     #[must_use]
     pub fn endpoint(mut self, endpoint: impl Into<String>) -> Self {
         self.endpoints.push(endpoint.into());

@@ -181,7 +181,7 @@ pub(crate) fn server(url: &str, transport: &TransportOptions, dial: Option<&Dial
     let shown = ticketlock_input::without_secrets(url);
     // The connector encrypts the connection, so the endpoint itself never uses TLS.
     let with_scheme = match url.strip_prefix(HTTPS) {
-        Some(address) => format!("http://{address}"),
+        Some(address) => format!("http://{}", with_https_port(address)),
         None if url.contains("://") => url.to_owned(),
         None => format!("http://{url}"),
     };
@@ -212,6 +212,19 @@ pub(crate) fn server(url: &str, transport: &TransportOptions, dial: Option<&Dial
         endpoint,
         connector,
     })
+}
+
+/// Adds the port 443 to the part of a URL after its scheme, unless that has a port.
+fn with_https_port(address: &str) -> String {
+    let authority_end = address.find(['/', '?', '#']).unwrap_or(address.len());
+    let (authority, rest) = address.split_at(authority_end);
+    // A login and an IPv6 address contain colons, too.
+    let after_login = authority.rsplit('@').next().unwrap_or_default();
+    let has_port = after_login.contains(':') && !after_login.ends_with(']');
+    if has_port || after_login.is_empty() {
+        return address.to_owned();
+    }
+    format!("{authority}:443{rest}")
 }
 
 fn is_local(uri: &Uri) -> bool {

@@ -1,13 +1,18 @@
-//! Freezes, pools and promotions, with which operators control the grants. Changes use the unix socket of the server, or else the token of
-//! the client. It is safe to repeat each of them.
+//! Freezes, pools, promotions and corrections of jobs, with which operators control the grants. Changes use the unix socket of the server,
+//! or else the token of the client. It is safe to repeat each of them.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use ticketlock_proto::v1;
 
 use crate::channel::Channel;
 use crate::client::Client;
-use crate::control_types::{Freeze, FreezeScope, Pool, PoolMember, PoolSize, Promotion, Thawed};
+use crate::client_state::ClientState;
+use crate::control_types::{
+    Freeze, FreezeScope, Frozen, FrozenKeys, Pool, PoolMember, PoolSize, Promoted, Promotion, Thawed,
+};
+use crate::job_record::{Forget, Forgotten, JobRecord, JobSummary};
 use crate::operator::CallPaths;
 use crate::types::PartitionScope;
 use crate::{Error, convert};
@@ -18,6 +23,7 @@ const SET_POOL: CallPaths = CallPaths::same("/ticketlock.v1.ControlService/SetPo
 const SET_MEMBER: CallPaths = CallPaths::same("/ticketlock.v1.ControlService/SetMember");
 const REMOVE_POOL: CallPaths = CallPaths::same("/ticketlock.v1.ControlService/RemovePool");
 const PROMOTE: CallPaths = CallPaths::same("/ticketlock.v1.ControlService/Promote");
+const FORGET: CallPaths = CallPaths::same("/ticketlock.v1.ControlService/Forget");
 
 impl Client {
     /// Stops all grants in a scope for `duration` from now, at most 30 days. Holders keep their locks, and waiting clients see `reason` and
@@ -32,7 +38,30 @@ impl Client {
         reason: &str,
         by: &str,
     ) -> Result<(Freeze, Option<PartitionScope>), Error> {
+        let no_replace = false;
+        let frozen = self.freeze_and_report(scope, duration, no_replace, reason, by).await?;
+        Ok((frozen.freeze, frozen.scope))
+    }
+
+    /// As [`freeze`](Self::freeze), but also returns the keys that the freeze covers, and the freeze that it has replaced.
+    ///
+    /// # Errors
+    /// The same errors as `freeze`. With `no_replace`, also `ALREADY_FROZEN` if these keys have a freeze with another operator or reason,
+    /// and `UNIMPLEMENTED` if the server is too old for that option.
+    pub async fn freeze_and_report(
+        &self,
+        scope: &FreezeScope,
+        duration: Duration,
+        no_replace: bool,
+        reason: &str,
+        by: &str,
+    ) -> Result<Frozen, Error> {
+        if no_replace {
+            self.check_control_option(scope.text(), "a freeze that must not replace another one")
+                .await?;
+        }
         let request = v1::FreezeRequest {
+            no_replace,
             prefix: Some(scope.text().to_owned()),
             is_exact: matches!(scope, FreezeScope::Key(_)),
             duration: Some(convert::duration_to_wire(duration)),
@@ -40,8 +69,12 @@ impl Client {
             by: by.to_owned(),
         };
         let answer: v1::FreezeResponse = self.operate(FREEZE, scope.text(), request).await?;
-        let freeze = Freeze::new(answer.freeze.unwrap_or_default());
-        Ok((freeze, answer.scope.map(convert::scope)))
+        Ok(Frozen {
+            freeze: Freeze::new(answer.freeze.unwrap_or_default()),
+            replaced: answer.replaced.map(Freeze::new),
+            covered: answer.covered.map(FrozenKeys::new),
+            scope: answer.scope.map(convert::scope),
+        })
     }
 
     /// Ends the freeze of exactly this scope.
@@ -60,6 +93,8 @@ impl Client {
             was_frozen: answer.thawed,
             remaining: answer.remaining.into_iter().map(Freeze::new).collect(),
             scope: answer.scope.map(convert::scope),
+            waiters_total: answer.waiters_total,
+            keys_total: answer.keys_total,
         })
     }
 
@@ -196,15 +231,92 @@ impl Client {
         reason: &str,
         by: &str,
     ) -> Result<Option<(Promotion, bool)>, Error> {
+        let skip_overtaken = false;
+        let promoted = self.promote_and_report(key, ticket, skip_overtaken, reason, by).await?;
+        Ok(promoted.map(|promoted| (promoted.promotion, promoted.is_held)))
+    }
+
+    /// As [`promote`](Self::promote), but also returns the tickets that it overtakes. With `skip_overtaken`, the server removes the first
+    /// 1,000 of them, which also needs the permission `cancel`.
+    ///
+    /// # Errors
+    /// The same errors as `promote`, and `UNIMPLEMENTED` if the server is too old for `skip_overtaken`.
+    pub async fn promote_and_report(
+        &self,
+        key: &str,
+        ticket: u64,
+        skip_overtaken: bool,
+        reason: &str,
+        by: &str,
+    ) -> Result<Option<Promoted>, Error> {
+        if skip_overtaken {
+            self.check_control_option(key, "skipping the overtaken tickets").await?;
+        }
         let request = v1::PromoteRequest {
+            skip_overtaken,
             key: key.to_owned(),
             ticket,
             reason: reason.to_owned(),
             by: by.to_owned(),
         };
         let answer: v1::PromoteResponse = self.operate(PROMOTE, key, request).await?;
-        Ok(answer.promotion.map(|wire| (Promotion::new(wire), answer.is_held)))
+        let Some(promotion) = answer.promotion else {
+            return Ok(None);
+        };
+        let waiter = |wire| convert::waiter(wire, convert::UNKNOWN_CAPACITY);
+        Ok(Some(Promoted {
+            promotion: Promotion::new(promotion),
+            is_held: answer.is_held,
+            overtaken: answer.overtaken.into_iter().map(waiter).collect(),
+            overtaken_total: answer.overtaken_total,
+            skipped_total: answer.skipped_total,
+        }))
     }
+
+    /// Lets jobs run again that a success would skip. The history keeps the run, and shows the correction with `reason` and `by`.
+    ///
+    /// # Errors
+    /// The same errors as [`freeze`](Self::freeze). It is not an error if no success matches.
+    pub async fn forget(&self, key: &str, what: &Forget, reason: &str, by: &str) -> Result<Forgotten, Error> {
+        let (once, lower_to) = match what {
+            Forget::Once(id) => (Some(id.clone()), None),
+            Forget::LowerTo(number) => (None, Some(*number)),
+        };
+        let request = v1::ForgetRequest {
+            key: key.to_owned(),
+            once,
+            lower_to,
+            reason: reason.to_owned(),
+            by: by.to_owned(),
+        };
+        let answer: v1::ForgetResponse = self.operate(FORGET, key, request).await?;
+        Ok(Forgotten {
+            corrected: answer.corrected.map(JobSummary::new),
+            jobs: answer.jobs.map(JobRecord::new).unwrap_or_default(),
+        })
+    }
+
+    /// Refuses `no_replace` or `skip_overtaken` before a server can ignore it.
+    async fn check_control_option(&self, key: &str, option: &str) -> Result<(), Error> {
+        let get_info = |inner: Arc<ClientState>, ()| async move { inner.get_server_info().await };
+        let info = self.run_for(key, (), get_info).await?;
+        if !may_lack_control_options(&info.version) {
+            return Ok(());
+        }
+        // The servers that know these options also know the call Forget. They reject one without a key before they check its permission
+        // or write an audit record, but they log the refusal. All calls that would tell the same need the permission `inspect`.
+        let answer: Result<v1::ForgetResponse, Error> = self.operate(FORGET, key, v1::ForgetRequest::default()).await;
+        match answer {
+            Err(error) if error.reason() == "UNIMPLEMENTED" => Err(Error::too_old_for(option)),
+            Err(error) if error.reason() != "INVALID_KEY" => Err(error),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Returns false if each server of this version knows `no_replace` and `skip_overtaken`.
+fn may_lack_control_options(version: &str) -> bool {
+    ["0.1.", "0.2.", "0.3."].iter().any(|start| version.starts_with(start))
 }
 
 /// Returns the offset of the page that follows the items that were read so far.
@@ -218,4 +330,17 @@ fn is_complete<T>(items: &[T], offset: u32, total: u32) -> bool {
     let next_offset = offset_after(items);
     let was_page_empty = next_offset == offset;
     next_offset >= total || was_page_empty
+}
+
+#[cfg(test)]
+mod tests {
+    use super::may_lack_control_options;
+
+    /// Goal: servers after 0.3 get no probe, which they would log as a refused request.
+    #[test]
+    fn only_old_versions_are_probed() {
+        for (version, is_probed) in [("0.3.0", true), ("0.4.0", false), ("0.30.0", false), ("1.0.3", false)] {
+            assert_eq!(may_lack_control_options(version), is_probed, "{version}");
+        }
+    }
 }

@@ -6,7 +6,8 @@ use std::time::SystemTime;
 use ticketlock_proto::v1;
 
 use crate::convert;
-use crate::types::{Holder, PartitionScope};
+use crate::job_record::JobRecord;
+use crate::types::{Holder, PartitionScope, Waiter};
 
 /// The keys of a freeze.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,6 +58,77 @@ impl Freeze {
     }
 }
 
+/// The result of [`Client::freeze_and_report`](crate::Client::freeze_and_report).
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Frozen {
+    /// The new freeze.
+    pub freeze: Freeze,
+    /// The earlier freeze of the same keys, which has ended now.
+    pub replaced: Option<Freeze>,
+    /// The keys that the freeze applies to. `None` if the server is too old to tell them, or a replaced freeze.
+    pub covered: Option<FrozenKeys>,
+    /// `None` if the store has no partitions. The keys of its `other_partitions` are not frozen.
+    pub scope: Option<PartitionScope>,
+}
+
+/// The known keys of a freeze: those that are held or awaited, or have recorded runs or a pool. The lists have at most 20 entries, and
+/// are empty unless the client may inspect the keys.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct FrozenKeys {
+    /// The number of known keys.
+    pub keys_total: u64,
+    /// False if there are so many keys that the server has only counted some of them.
+    pub is_total_exact: bool,
+    /// Keys in which the last word of the prefix goes on, such as `deploy/webhooks` for `deploy/web`.
+    pub longer_keys: Vec<String>,
+    /// The `permanent-prefixes` of the server that have keys in common with the freeze. Their holders cannot be replaced.
+    pub permanent_prefixes: Vec<String>,
+    /// Keys that are held. Their holders go on, but have to wait if they request another frozen key.
+    pub held_keys: Vec<String>,
+    /// The requests for frozen keys that are made within another lock, which therefore stays held.
+    pub nested_waits: Vec<NestedWait>,
+}
+
+impl FrozenKeys {
+    pub(crate) fn new(wire: v1::FrozenKeys) -> Self {
+        Self {
+            keys_total: wire.keys_total,
+            is_total_exact: wire.is_total_exact,
+            longer_keys: wire.longer_keys,
+            permanent_prefixes: wire.permanent_prefixes,
+            held_keys: wire.held_keys,
+            nested_waits: wire.nested_waits.into_iter().map(NestedWait::new).collect(),
+        }
+    }
+}
+
+/// A request that waits within another lock.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct NestedWait {
+    /// The key for which it waits.
+    pub key: String,
+    /// The number of its ticket.
+    pub ticket: u64,
+    /// The owner of the request.
+    pub owner: String,
+    /// The key of the innermost lock around it. Empty if the client may not inspect that key.
+    pub held_key: String,
+}
+
+impl NestedWait {
+    fn new(wire: v1::NestedWait) -> Self {
+        Self {
+            key: wire.key,
+            ticket: wire.ticket,
+            owner: wire.owner,
+            held_key: wire.held_key,
+        }
+    }
+}
+
 /// The result of [`Client::thaw`](crate::Client::thaw).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -67,6 +139,10 @@ pub struct Thawed {
     pub remaining: Vec<Freeze>,
     /// `None` if the store has no partitions. Each partition has its own freezes.
     pub scope: Option<PartitionScope>,
+    /// The number of waiting tickets that only this freeze has stopped. An older server reports 0.
+    pub waiters_total: u64,
+    /// The number of keys for which they wait.
+    pub keys_total: u64,
 }
 
 /// An operator has moved a ticket to the front of its queue, and past all freezes.
@@ -94,6 +170,22 @@ impl Promotion {
     }
 }
 
+/// The result of [`Client::promote_and_report`](crate::Client::promote_and_report).
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+pub struct Promoted {
+    /// The promotion of the ticket.
+    pub promotion: Promotion,
+    /// True if the ticket holds the lock now. Otherwise it waits for the present holders.
+    pub is_held: bool,
+    /// The first 20 tickets that have joined the queue before it. Their owners are empty unless the client may inspect the key.
+    pub overtaken: Vec<Waiter>,
+    /// The number of all such tickets. An older server reports 0.
+    pub overtaken_total: u64,
+    /// The number of those that were removed from the queue.
+    pub skipped_total: u64,
+}
+
 /// What operators have done that affects a waiting request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -113,6 +205,63 @@ impl WaitDetails {
     }
 }
 
+/// Tells if a request would be granted now: one for a single member if the key has a pool, and otherwise an exclusive one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Availability {
+    /// The server does not tell, or this version of the client does not know its answer.
+    #[default]
+    Unknown,
+    /// The request would be granted.
+    Free,
+    /// It would wait for a holder.
+    Held,
+    /// It would wait behind other tickets.
+    Waiters,
+    /// It would wait for the lock delay or the minimum hold of an earlier lock.
+    LockDelay,
+    /// An operator has frozen the key.
+    Frozen,
+    /// It would wait until an operator changes the pool: all members are out, or the first waiter needs more than are in service.
+    TooFewMembers,
+    /// The key is being moved to another partition.
+    Moving,
+    /// The server grants nothing for some time, because a crash may have made it forget locks.
+    Paused,
+}
+
+impl Availability {
+    fn new(wire: v1::Availability) -> Self {
+        match wire {
+            v1::Availability::Unspecified => Self::Unknown,
+            v1::Availability::Free => Self::Free,
+            v1::Availability::Held => Self::Held,
+            v1::Availability::Waiters => Self::Waiters,
+            v1::Availability::LockDelay => Self::LockDelay,
+            v1::Availability::Frozen => Self::Frozen,
+            v1::Availability::TooFewMembers => Self::TooFewMembers,
+            v1::Availability::Moving => Self::Moving,
+            v1::Availability::Paused => Self::Paused,
+        }
+    }
+
+    /// Returns the name in the API.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Unknown => "UNKNOWN",
+            Self::Free => "FREE",
+            Self::Held => "HELD",
+            Self::Waiters => "WAITERS",
+            Self::LockDelay => "LOCK_DELAY",
+            Self::Frozen => "FROZEN",
+            Self::TooFewMembers => "TOO_FEW_MEMBERS",
+            Self::Moving => "MOVING",
+            Self::Paused => "PAUSED",
+        }
+    }
+}
+
 /// The facts about a key that [`LockInfo`](crate::LockInfo) does not contain.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -121,20 +270,35 @@ pub struct LockDetails {
     pub freeze: Option<Freeze>,
     /// True if an operator has defined a pool for the key.
     pub has_pool: bool,
-    /// The member of the pool that each holder has, by its ticket.
+    /// The first member of the pool that each holder has, by its ticket.
     pub members: BTreeMap<u64, String>,
     /// The promotions of holders and waiters.
     pub promotions: Vec<Promotion>,
+    /// All members of the pool that each holder has, by its ticket.
+    pub all_members: BTreeMap<u64, Vec<String>>,
+    /// Tells if a request would be granted now.
+    pub availability: Availability,
+    /// What the key remembers of its jobs.
+    pub jobs: JobRecord,
 }
 
 impl LockDetails {
     pub(crate) fn new(wire: &v1::LockInfo) -> Self {
-        let holders = wire.holders.iter().filter(|holder| !holder.member.is_empty());
+        let mut members = BTreeMap::new();
+        let mut all_members = BTreeMap::new();
+        for holder in wire.holders.iter().filter(|holder| !holder.member.is_empty()) {
+            members.insert(holder.ticket, holder.member.clone());
+            let names = convert::members(holder.member.clone(), holder.members.clone());
+            all_members.insert(holder.ticket, names);
+        }
         Self {
             freeze: wire.freeze.as_deref().cloned().map(Freeze::new),
             has_pool: wire.has_pool,
-            members: holders.map(|holder| (holder.ticket, holder.member.clone())).collect(),
+            members,
             promotions: wire.promotions.iter().cloned().map(Promotion::new).collect(),
+            all_members,
+            availability: Availability::new(wire.availability()),
+            jobs: wire.jobs.as_deref().cloned().map(JobRecord::new).unwrap_or_default(),
         }
     }
 }
@@ -169,11 +333,17 @@ pub struct Pool {
     pub members: Vec<PoolMember>,
     /// Set if the key is frozen.
     pub freeze: Option<Freeze>,
+    /// Tells if a request for one member would be granted now.
+    pub availability: Availability,
+    /// The number of members that a request would be granted now. It is 0 unless `availability` is [`Availability::Free`].
+    pub available_total: u32,
 }
 
 impl Pool {
     pub(crate) fn new(wire: v1::Pool) -> Self {
         Self {
+            availability: Availability::new(wire.availability()),
+            available_total: wire.available_total,
             key: wire.key,
             capacity: wire.capacity,
             free_total: wire.free_total,

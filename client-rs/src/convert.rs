@@ -5,14 +5,11 @@ use std::time::{Duration, SystemTime};
 
 use ticketlock_proto::v1;
 
-use crate::control_types::LockDetails;
-use crate::explanation::{Explanation, WaitStep};
 use crate::refusal::{DeadlockStep, Obstacle, RefusedReason};
 use crate::types::{
     ForceUnlockResult, Holder, LockInfo, LostReason, Mode, OnDisconnect, Outcome, OutcomeStatus, PartitionScope,
     Queued, RenewResult, SameOwner, ServerInfo, TokenCheck, UnlockResult, WaitReason, Waiter,
 };
-use crate::watch_events::{EventEnd, LockEvent, LockEventKind, PastEvent, RecordedRun, WatchChange, WatchEvent};
 
 /// The server's limit for the note of an outcome.
 const NOTE_BYTES_MAX: usize = 256;
@@ -48,7 +45,7 @@ pub(crate) fn mode_to_wire(mode: Mode) -> (i32, u32, u32) {
     }
 }
 
-fn mode(mode: v1::LockMode, permits: u32, capacity: u32) -> Mode {
+pub(crate) fn mode(mode: v1::LockMode, permits: u32, capacity: u32) -> Mode {
     match mode {
         v1::LockMode::Unspecified | v1::LockMode::Exclusive | v1::LockMode::ExclusiveJob => Mode::Exclusive,
         v1::LockMode::Shared => Mode::Shared,
@@ -109,6 +106,7 @@ pub(crate) fn queued(wire: v1::Queued) -> Queued {
         v1::WaitReason::Queue => WaitReason::Queue,
         v1::WaitReason::LockDelay => WaitReason::LockDelay,
         v1::WaitReason::Frozen => WaitReason::Frozen,
+        v1::WaitReason::Paused => WaitReason::Paused,
         v1::WaitReason::Unspecified => WaitReason::Unknown,
     };
     Queued {
@@ -166,7 +164,7 @@ pub(crate) fn refused(wire: v1::Refused) -> crate::Error {
     crate::Error::NotAcquired { reason, obstacle }
 }
 
-fn refusal(wire: v1::Refused) -> (RefusedReason, Option<Obstacle>) {
+pub(crate) fn refusal(wire: v1::Refused) -> (RefusedReason, Option<Obstacle>) {
     let reason = refused_reason(wire.reason());
     let kind = wire.obstacle.and_then(|obstacle| obstacle.kind);
     (reason, kind.map(obstacle))
@@ -272,7 +270,15 @@ impl Holder {
     }
 }
 
-fn waiter(wire: v1::Waiter, capacity: u32) -> Waiter {
+/// Returns all members of a holder. An older server, or a shortened response, only has the first one, which is empty without a pool.
+pub(crate) fn members(first: String, all: Vec<String>) -> Vec<String> {
+    if all.is_empty() && !first.is_empty() {
+        return vec![first];
+    }
+    all
+}
+
+pub(crate) fn waiter(wire: v1::Waiter, capacity: u32) -> Waiter {
     let mode = mode(wire.mode(), wire.permits, capacity);
     Waiter {
         owner: wire.owner,
@@ -283,19 +289,6 @@ fn waiter(wire: v1::Waiter, capacity: u32) -> Waiter {
         connected: wire.connected,
         metadata: wire.metadata.into_iter().collect(),
         address: wire.address,
-    }
-}
-
-pub(crate) fn explanation(wire: v1::ExplainWaitResponse) -> Explanation {
-    let steps = wire.steps.into_iter().map(|step| WaitStep {
-        details: step.lock.as_ref().map(LockDetails::new).unwrap_or_default(),
-        lock: lock_info(step.lock.unwrap_or_default()),
-        owner: (!step.owner.is_empty()).then_some(step.owner),
-        depth: step.depth as usize,
-    });
-    Explanation {
-        steps: steps.collect(),
-        cycle: wire.cycle,
     }
 }
 
@@ -311,70 +304,6 @@ pub(crate) fn lock_info(wire: v1::LockInfo) -> LockInfo {
         lock_delay_left: wire.lock_delay_left.map(duration).filter(|left| !left.is_zero()),
         lock_delay_token: (wire.lock_delay_token != 0).then_some(wire.lock_delay_token),
         pending_outcome: wire.pending_outcome.map(outcome),
-    }
-}
-
-pub(crate) fn watch_event(wire: v1::WatchLocksResponse) -> Option<WatchEvent> {
-    use v1::watch_locks_response::Event;
-    let change = match wire.event? {
-        Event::Snapshot(info) => WatchChange::Snapshot(lock_info(info)),
-        Event::SnapshotEnd(_) => WatchChange::SnapshotEnd,
-        Event::Changed(event) => WatchChange::Changed(lock_event(event)),
-        Event::Resync(_) => WatchChange::Resync,
-    };
-    Some(WatchEvent {
-        shard: wire.shard,
-        epoch: wire.epoch,
-        revision: wire.revision,
-        change,
-    })
-}
-
-pub(crate) fn past_event(wire: v1::PastEvent) -> PastEvent {
-    PastEvent {
-        time: time(wire.time),
-        lasted: wire.lasted.map(duration).unwrap_or_default(),
-        event: lock_event(wire.event.unwrap_or_default()),
-        run: wire
-            .run
-            .map(|v1::RecordedRun { once, sequence }| RecordedRun { once, sequence }),
-    }
-}
-
-fn lock_event(wire: v1::LockEvent) -> LockEvent {
-    let kind = match wire.kind() {
-        v1::LockEventKind::Unspecified => LockEventKind::Unknown,
-        v1::LockEventKind::Queued => LockEventKind::Queued,
-        v1::LockEventKind::Granted => LockEventKind::Granted,
-        v1::LockEventKind::Released => LockEventKind::Released,
-        v1::LockEventKind::Expired => LockEventKind::Expired,
-        v1::LockEventKind::Revoked => LockEventKind::Revoked,
-        v1::LockEventKind::Disconnected => LockEventKind::Disconnected,
-        v1::LockEventKind::Left => LockEventKind::Left,
-        v1::LockEventKind::Withdrawn => LockEventKind::Withdrawn,
-    };
-    let mode = mode(wire.mode(), wire.permits, UNKNOWN_CAPACITY);
-    let end = if let Some(reported) = wire.outcome {
-        Some(EventEnd::Released(outcome(reported)))
-    } else if let Some(loss) = wire.lost {
-        Some(EventEnd::Lost(lost(loss)))
-    } else if let Some(refused) = wire.refused {
-        let (reason, obstacle) = refusal(refused);
-        Some(EventEnd::Refused(reason, obstacle))
-    } else {
-        None
-    };
-    LockEvent {
-        kind,
-        key: wire.key,
-        owner: wire.owner,
-        ticket: wire.ticket,
-        fencing_token: (wire.fencing_token != 0).then_some(wire.fencing_token),
-        waiters: wire.waiters,
-        mode,
-        metadata: wire.metadata.into_iter().collect(),
-        address: wire.address,
-        end,
     }
 }
 

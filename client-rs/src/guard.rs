@@ -89,11 +89,22 @@ impl Guard {
         self.grant.slot
     }
 
-    /// For a key with a pool: the name of a member that no other holder has.
+    /// For a key with a pool: the first of the [`members`](Self::members).
     #[must_use]
     pub fn member(&self) -> Option<&str> {
-        let member = self.grant.member.as_str();
-        if member.is_empty() { None } else { Some(member) }
+        self.members().first().map(String::as_str)
+    }
+
+    /// For a key with a pool: the names of the members that no other holder has, one for each permit. An older server only names one.
+    #[must_use]
+    pub fn members(&self) -> &[String] {
+        &self.grant.members
+    }
+
+    /// Returns true if the key has a pool, also if this lock has no permits, and therefore no member. An older server does not tell.
+    #[must_use]
+    pub fn has_pool(&self) -> bool {
+        self.grant.has_pool
     }
 
     /// The outcome that the previous holder reported.
@@ -228,6 +239,17 @@ impl Guard {
     pub async fn unlock_at_max_hold(self) -> Result<Unlocked, Error> {
         self.handle.set_max_hold_reached();
         self.unlock(Outcome::failure(LostReason::MaxHold.to_string())).await
+    }
+
+    /// Unlocks after the work was stopped on purpose, for example by SIGTERM. Its [recorded run](crate::LockBuilder::record_run) keeps
+    /// `outcome`, but counts neither as a success nor as a failure. For a job with `once` or `sequence`, and on an older server, this is
+    /// the same as [`unlock`](Self::unlock).
+    ///
+    /// # Errors
+    /// The same errors as `unlock`.
+    pub async fn unlock_stopped(self, outcome: Outcome) -> Result<Unlocked, Error> {
+        self.handle.set_stopped();
+        self.unlock(outcome).await
     }
 
     fn lost_reason(&self) -> Option<LostReason> {

@@ -6,7 +6,7 @@ use ticketlock_proto::v1::lock_service_client::LockServiceClient;
 use crate::client::Client;
 use crate::types::PartitionScope;
 use crate::watch_events::PastEvent;
-use crate::{Error, convert};
+use crate::{Error, convert, convert_events};
 
 /// Selects the events for [`Client::search_history`].
 #[derive(Clone, Debug)]
@@ -88,7 +88,7 @@ impl Client {
             return Err(Error::too_old_for("a history of only failures or runs"));
         }
         Ok(History {
-            events: answer.events.into_iter().map(convert::past_event).collect(),
+            events: answer.events.into_iter().map(convert_events::past_event).collect(),
             has_more: answer.has_more,
             may_lack_runs: answer.may_lack_runs,
             scope: answer.scope.map(convert::scope),

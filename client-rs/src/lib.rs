@@ -51,6 +51,7 @@ mod connector;
 mod control;
 mod control_types;
 mod convert;
+mod convert_events;
 mod environment;
 mod error;
 mod explanation;
@@ -58,6 +59,7 @@ mod first_release;
 mod guard;
 mod headers;
 mod history;
+mod job_record;
 mod lock;
 mod lock_options;
 mod lock_status;
@@ -82,12 +84,16 @@ mod watch_events;
 pub use calls::{Backup, Watch};
 pub use client::Client;
 pub use client_builder::ClientBuilder;
-pub use control_types::{Freeze, FreezeScope, LockDetails, Pool, PoolMember, PoolSize, Promotion, Thawed, WaitDetails};
+pub use control_types::{
+    Availability, Freeze, FreezeScope, Frozen, FrozenKeys, LockDetails, NestedWait, Pool, PoolMember, PoolSize,
+    Promoted, Promotion, Thawed, WaitDetails,
+};
 pub use error::{ConnectFailure, Error, Failure, FailureKind};
 pub use explanation::{Explanation, WaitStep};
 pub use first_release::*;
 pub use guard::{Guard, GuardEvent, GuardEvents};
 pub use history::{History, HistoryQuery};
+pub use job_record::{Correction, Forget, Forgotten, JobRecord, JobState, JobSummary};
 pub use lock::{LockBuilder, LockFuture, TryLockBuilder};
 pub use operator::{ManualHold, PendingRevoke};
 pub use refusal::{DeadlockStep, Obstacle, RefusedReason};

@@ -10,6 +10,7 @@ use crate::Error;
 use crate::client_state::ClientState;
 use crate::control_types::WaitDetails;
 use crate::guard::Guard;
+use crate::job_record::JobSummary;
 use crate::lock_options::LockOptions;
 use crate::lock_status::Grant;
 use crate::refusal::RefusedReason;
@@ -204,6 +205,14 @@ impl LockBuilder {
         self
     }
 
+    /// Names the locks that cannot be released until this request has ended, the innermost last. An empty list is a statement, too. If
+    /// all requests within this lock use this option, [`explain_wait`](crate::Client::explain_wait) need not guess by their owners. Only
+    /// the last 100 keys are sent, with at most 6 KiB.
+    pub fn enclosing<K: Into<String>>(mut self, keys: impl IntoIterator<Item = K>) -> Self {
+        self.options().set_enclosing(keys.into_iter().map(Into::into).collect());
+        self
+    }
+
     /// Sets the policy for a ticket or a hold if this process ends or its connection is lost. By default, a ticket
     /// is kept for 10 s, and a hold until its lease ends. If the server has removed the ticket, the client joins the queue
     /// again, at its end, except with [`newest`](Self::newest).
@@ -235,6 +244,13 @@ impl LockBuilder {
     /// must not block.
     pub fn on_suspended(mut self, callback: impl Fn() + Send + Sync + 'static) -> Self {
         self.options().on_suspended = Some(Arc::new(callback));
+        self
+    }
+
+    /// Calls `callback` with the request or the run that has won, before this request ends with [`RefusedReason::AlreadyDone`] or
+    /// [`RefusedReason::Replaced`]. An older server does not name it. The callback must not block.
+    pub fn on_skipped(mut self, callback: impl Fn(JobSummary) + Send + Sync + 'static) -> Self {
+        self.options().on_skipped = Some(Arc::new(callback));
         self
     }
 }
@@ -274,7 +290,11 @@ impl IntoFuture for LockBuilder {
                     }) if !handle.options.has_chosen_id && !handle.options.depends_on_arrival() => {
                         handle = request_again(handle)
                     }
-                    result => return Ok(Guard::new(handle, result?)),
+                    Err(error) => {
+                        report_winner(&handle);
+                        return Err(error);
+                    }
+                    Ok(grant) => return Ok(Guard::new(handle, grant)),
                 }
             }
         })
@@ -307,6 +327,14 @@ where
         };
         inner.in_partition(&options.key, attempt).await
     })
+}
+
+/// Calls the callback of [`LockBuilder::on_skipped`] if the server has named a winner.
+fn report_winner(handle: &LockHandle) {
+    let winner = handle.status.read().winner.clone();
+    if let (Some(callback), Some(winner)) = (&handle.options.on_skipped, winner) {
+        callback(Arc::unwrap_or_clone(winner));
+    }
 }
 
 /// Repeats a request with a new id.

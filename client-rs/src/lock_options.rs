@@ -6,17 +6,24 @@ use std::time::Duration;
 
 use crate::Error;
 use crate::control_types::WaitDetails;
+use crate::job_record::JobSummary;
 use crate::types::{Mode, OnDisconnect, Queued, SameOwner};
 
 /// Bound: the text bytes of a request, so that it always fits into a message. The server accepts up to 1,920
 /// bytes.
 const TEXT_BYTES_MAX: usize = 2_800;
+/// Bound: the number of enclosing locks that the server accepts, and the bytes of their keys that fit into a message beside that text.
+const ENCLOSING_KEYS_MAX: usize = 100;
+const ENCLOSING_BYTES_MAX: usize = 6 * 1024;
 
 /// Called with each update of the queue position.
 pub(crate) type OnQueued = Arc<dyn Fn(Queued, WaitDetails) + Send + Sync>;
 
 /// Called when the connection to the server is lost during the wait.
 pub(crate) type OnSuspended = Arc<dyn Fn() + Send + Sync>;
+
+/// Called with the request or the run because of which a request is skipped.
+pub(crate) type OnSkipped = Arc<dyn Fn(JobSummary) + Send + Sync>;
 
 /// The key and the options of a lock request.
 #[derive(Clone, Default)]
@@ -41,9 +48,12 @@ pub(crate) struct LockOptions {
     pub sequence: Option<u64>,
     pub record_run: bool,
     pub detect_deadlock: bool,
+    /// The keys of the locks around this request, the innermost last. `None` if they are unknown.
+    pub enclosing: Option<Vec<String>>,
     pub metadata: BTreeMap<String, String>,
     pub on_queued: Option<OnQueued>,
     pub on_suspended: Option<OnSuspended>,
+    pub on_skipped: Option<OnSkipped>,
     pub report_contention: bool,
 }
 
@@ -62,6 +72,7 @@ impl LockOptions {
             on_disconnect: _,
             same_owner: _,
             on_suspended: _,
+            on_skipped: _,
             lock_delay,
             max_hold,
             min_hold,
@@ -70,6 +81,7 @@ impl LockOptions {
             sequence: _,
             record_run,
             detect_deadlock,
+            enclosing,
             metadata,
             on_queued,
             report_contention,
@@ -77,7 +89,23 @@ impl LockOptions {
         let has_times = !lock_delay.is_zero() || max_hold.is_some() || !min_hold.is_zero();
         let has_events = on_queued.is_some() || *report_contention;
         let is_job = *record_run || self.depends_on_runs();
-        has_times || has_events || is_job || *newest || *detect_deadlock || !metadata.is_empty()
+        let is_about_deadlocks = *detect_deadlock || enclosing.is_some();
+        has_times || has_events || is_job || *newest || is_about_deadlocks || !metadata.is_empty()
+    }
+
+    /// Sets `enclosing` to the last of `keys`, as many as the server accepts and a message has room for.
+    pub(crate) fn set_enclosing(&mut self, keys: Vec<String>) {
+        let mut innermost = Vec::new();
+        let mut bytes = 0;
+        for key in keys.into_iter().rev().take(ENCLOSING_KEYS_MAX) {
+            bytes += key.len();
+            if bytes > ENCLOSING_BYTES_MAX {
+                break;
+            }
+            innermost.push(key);
+        }
+        innermost.reverse();
+        self.enclosing = Some(innermost);
     }
 
     /// Returns true if the server's record of earlier runs of the job decides whether the request is granted.

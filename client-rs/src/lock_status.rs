@@ -12,6 +12,7 @@ use std::time::Duration;
 use ticketlock_proto::v1;
 use tokio::sync::Notify;
 
+use crate::job_record::JobSummary;
 use crate::types::{LostReason, Outcome, ReleaseRequest, Unlocked};
 use crate::{Error, convert};
 
@@ -26,7 +27,8 @@ pub(crate) struct Grant {
     pub waited: Duration,
     pub previous_outcome: Outcome,
     pub slot: Option<u32>,
-    pub member: String,
+    pub members: Vec<String>,
+    pub has_pool: bool,
 }
 
 impl Grant {
@@ -40,7 +42,8 @@ impl Grant {
             waited: wire.waited.map(convert::duration).unwrap_or_default(),
             previous_outcome: wire.previous_outcome.map(convert::outcome).unwrap_or_default(),
             slot: wire.slot,
-            member: wire.member,
+            has_pool: wire.has_pool,
+            members: convert::members(wire.member, wire.members),
         }
     }
 }
@@ -68,6 +71,8 @@ pub(crate) struct LockStatus {
     pub is_unlocked: bool,
     /// The reason that the lock is lost, which is final.
     pub lost_reason: Option<LostReason>,
+    /// The request or the run because of which the server has skipped this request.
+    pub winner: Option<Arc<JobSummary>>,
 }
 
 #[derive(Debug, Default)]

@@ -226,6 +226,8 @@ pub enum WaitReason {
     Unknown,
     /// An operator has frozen the key.
     Frozen,
+    /// The server grants nothing for the time in [`Queued::eta`], because a crash may have made it forget locks.
+    Paused,
 }
 
 /// The result of [`Guard::unlock`](crate::Guard::unlock).

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
+use crate::control_types::Freeze;
+use crate::job_record::{Correction, JobSummary};
 use crate::refusal::{Obstacle, RefusedReason};
 use crate::types::{LockInfo, LostReason, Mode, Outcome};
 
@@ -58,6 +60,18 @@ pub struct LockEvent {
     pub end: Option<EventEnd>,
 }
 
+/// The facts about the end of a lock or a wait that [`LockEvent`] does not contain.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct EventDetails {
+    /// The request or the run because of which this one was skipped.
+    pub winner: Option<JobSummary>,
+    /// Set if the key was frozen when the wait timed out.
+    pub freeze: Option<Freeze>,
+    /// True if the work was [stopped on purpose](crate::Guard::unlock_stopped).
+    pub is_stopped: bool,
+}
+
 /// A lock or a wait that has ended, from the history of a key.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
@@ -70,6 +84,10 @@ pub struct PastEvent {
     pub event: LockEvent,
     /// Set if this is the [recorded run](crate::LockBuilder::record_run) of a job.
     pub run: Option<RecordedRun>,
+    /// Set if this is a job that was skipped. If that happened at once, its event has the ticket 0.
+    pub skipped: Option<JobSummary>,
+    /// Further facts about the end.
+    pub details: EventDetails,
 }
 
 /// The options of a request whose lock was recorded.
@@ -80,6 +98,10 @@ pub struct RecordedRun {
     pub once: Option<String>,
     /// See [`LockBuilder::sequence`](crate::LockBuilder::sequence).
     pub sequence: Option<u64>,
+    /// See [`Guard::members`](crate::Guard::members).
+    pub members: Vec<String>,
+    /// Set if an operator has corrected the run. `once` and `sequence` stay those of the request.
+    pub correction: Option<Correction>,
 }
 
 /// The reason for the end of a hold or of a wait.

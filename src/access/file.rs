@@ -93,7 +93,7 @@ fn check_rules(rules: &[Spanned<Rule>], tokens: &HashMap<String, Token>, warn: i
         if identity == ANONYMOUS && allow.iter().any(needs_token) {
             warn(
                 rule,
-                "revoke, cancel, hold, freeze, pool and promote need a token, so this rule does not allow them",
+                "revoke, cancel, hold, freeze, pool, promote and forget need a token, so this rule does not allow them",
             );
         }
         if prefix.contains('*') {

@@ -45,16 +45,18 @@ pub(crate) enum Action {
     Freeze,
     Pool,
     Promote,
+    Forget,
 }
 
 impl Action {
-    pub(crate) const ALL: [Self; 6] = [
+    pub(crate) const ALL: [Self; 7] = [
         Self::Revoke,
         Self::Cancel,
         Self::Hold,
         Self::Freeze,
         Self::Pool,
         Self::Promote,
+        Self::Forget,
     ];
 
     pub(crate) fn name(self) -> &'static str {
@@ -65,6 +67,7 @@ impl Action {
             Self::Freeze => "freeze",
             Self::Pool => "pool",
             Self::Promote => "promote",
+            Self::Forget => "forget",
         }
     }
 }
@@ -82,6 +85,7 @@ enum Allowed {
     Freeze,
     Pool,
     Promote,
+    Forget,
 }
 
 impl From<Permission> for Allowed {
@@ -103,6 +107,7 @@ impl From<Action> for Allowed {
             Action::Freeze => Self::Freeze,
             Action::Pool => Self::Pool,
             Action::Promote => Self::Promote,
+            Action::Forget => Self::Forget,
         }
     }
 }

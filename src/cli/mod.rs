@@ -21,12 +21,12 @@ use std::process::ExitCode;
 
 use ticketlock_client::{ConnectFailure, Error};
 
-use act::{by_number, drain, freeze, hold, pool};
+use act::{by_number, drain, forget, freeze, hold, pool, queue};
 use args::Command;
 use args::connection::DEFAULT_ENDPOINT;
 use exit::block_on;
 use output::{Format, print_message};
-use read::{history, state, wait, watch, why};
+use read::{health, history, state, wait, watch, why};
 use server::{backups, new_token, partitions, serve, verify};
 use settings::{Settings, list_problems};
 use supervisor::ipc;
@@ -90,8 +90,9 @@ async fn run(command: Command, settings: Settings) -> anyhow::Result<ExitCode> {
         Command::ForceUnlock(force) => by_number::force_unlock(force).await,
         Command::Wait(wait) => wait::wait_until_free(wait).await,
         Command::Revoke(revoke) => by_number::revoke(revoke).await,
-        Command::Cancel(cancel) => by_number::cancel(cancel).await,
-        Command::Promote(promote) => freeze::promote(promote).await,
+        Command::Cancel(cancel) => queue::cancel(cancel).await,
+        Command::Promote(promote) => queue::promote(promote).await,
+        Command::Forget(args) => forget::run(args).await,
         Command::Freeze(args) => freeze::freeze(args).await,
         Command::Thaw(thaw) => freeze::thaw(thaw).await,
         Command::Freezes(list) => freeze::list(list).await,
@@ -113,7 +114,7 @@ async fn run(command: Command, settings: Settings) -> anyhow::Result<ExitCode> {
         Command::Move(args) => partitions::move_prefix(args).await,
         Command::Bench(bench) => bench::run(bench).await,
         Command::Verify(verify) => verify::run(verify).await,
-        Command::Health(health) => state::health(health).await,
+        Command::Health(args) => health::run(args).await,
         Command::Version { output } => version(output),
         Command::Completions { shell } => completions::print_script(shell),
         Command::Man { dir } => completions::write_manual_pages(&dir),

@@ -1,20 +1,23 @@
 //! Formats output: aligned columns for people, and one JSON object per line for programs.
 
+pub mod commands;
+pub mod jobs;
+pub mod json;
+pub mod words;
+
 use std::collections::BTreeMap;
 use std::io::{self, Write as _};
 use std::time::{Duration, SystemTime};
 
 use clap::ValueEnum;
-use serde_json::{Value, json};
+use serde_json::Value;
 pub use ticketlock::text::{printable, printable_json, shown_key};
-use ticketlock_client::{
-    Freeze, FreezeScope, Holder, LockDetails, LockInfo, Mode, Outcome, PartitionScope, Promotion, Waiter,
-};
+use ticketlock_client::{Availability, Freeze, FreezeScope, Mode, PartitionScope, Promotion};
 
-/// The width of output for people, unless a single name is too long for it.
-const COLUMNS_MAX: usize = 100;
+/// The width of a terminal that does not tell its size.
+pub const COLUMNS_DEFAULT: usize = 100;
 /// The start of lines that continue a row.
-pub const DETAILS_INDENT: usize = 9;
+const DETAILS_INDENT: usize = 9;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Format {
@@ -146,7 +149,7 @@ impl DetailedRow {
     }
 }
 
-/// As [`table`], for rows that end with details. Those that do not fit behind the columns continue on indented lines.
+/// As [`table`], for rows that end with details. See [`with_details`] for long rows.
 pub fn table_with_details(rows: Vec<DetailedRow>) -> String {
     let (cells, details): (Vec<_>, Vec<_>) = rows.into_iter().map(|row| (row.cells, row.details)).unzip();
     let columns = table(&cells);
@@ -154,18 +157,32 @@ pub fn table_with_details(rows: Vec<DetailedRow>) -> String {
     let width = longest_line.unwrap_or(0) + 1;
     let mut text = String::new();
     for (line, words) in columns.lines().zip(details) {
-        text += &wrapped(format!("{line:<width$}"), &words, DETAILS_INDENT);
+        text += &with_details(format!("{line:<width$}"), &words);
         text.push('\n');
     }
     text
 }
 
-/// Appends words to a line, and continues on indented lines where it would become too wide.
-pub fn wrapped(mut text: String, words: &[impl AsRef<str>], indent: usize) -> String {
+/// Appends details to a row. On a terminal, they continue on indented lines. Otherwise, the row stays one line, for tools such as `grep`.
+pub fn with_details(row: String, details: &[String]) -> String {
+    wrapped(row, details, DETAILS_INDENT, terminal_width().unwrap_or(usize::MAX))
+}
+
+/// Returns the number of columns of standard output, or `None` if it is not a terminal.
+pub fn terminal_width() -> Option<usize> {
+    let size = rustix::termios::tcgetwinsize(io::stdout()).ok()?;
+    match size.ws_col {
+        0 => Some(COLUMNS_DEFAULT),
+        columns => Some(columns.into()),
+    }
+}
+
+/// Appends words to a line, and continues on indented lines where it would become wider than `width_max`.
+pub fn wrapped(mut text: String, words: &[impl AsRef<str>], indent: usize, width_max: usize) -> String {
     let mut width = text.chars().count();
     for word in words.iter().map(AsRef::as_ref) {
         width += 1 + word.chars().count();
-        if width > COLUMNS_MAX {
+        if width > width_max {
             text = format!("{}\n{:indent$}{word}", text.trim_end(), "");
             width = indent + word.chars().count();
         } else {
@@ -195,6 +212,42 @@ pub fn describe_freeze(Freeze { by, reason, until, .. }: &Freeze) -> String {
         or_operator(by),
         time_text(*until)
     ))
+}
+
+/// Says why a request would not be granted now. Returns `None` if it would, or if the server does not tell.
+pub fn describe_obstacle(availability: Availability) -> Option<&'static str> {
+    match availability {
+        Availability::Held => Some("held"),
+        Availability::Waiters => Some("earlier requests come first"),
+        Availability::LockDelay => Some("blocked for some time after its last holder"),
+        Availability::Frozen => Some("frozen"),
+        Availability::TooFewMembers => Some("its pool has too few members in service"),
+        Availability::Moving => Some("it is being moved to another partition"),
+        Availability::Paused => {
+            Some("the server grants nothing until the locks have ended that a crash may have made it forget")
+        }
+        _ => None,
+    }
+}
+
+/// Formats a number with a noun whose plural ends in `s`.
+pub fn counted(count: u64, noun: &str) -> String {
+    let ending = if count == 1 { "" } else { "s" };
+    format!("{count} {noun}{ending}")
+}
+
+/// Joins the listed names, and says how many of `total` are not listed.
+pub fn names_and_more(mut names: Vec<String>, total: u64) -> String {
+    let others = total.saturating_sub(names.len() as u64);
+    if others > 0 {
+        names.push(format!("{others} more"));
+    }
+    names.join(", ")
+}
+
+/// Returns the owner of a request, or a general term if the server has hidden it from this client.
+pub fn or_another_client(owner: &str) -> &str {
+    if owner.is_empty() { "another client" } else { owner }
 }
 
 /// `who` is the promoted client.
@@ -228,6 +281,12 @@ pub fn client_pairs(address: &str, metadata: &BTreeMap<String, String>) -> Vec<S
     pairs
 }
 
+/// Formats the members of a holder as `member=a`, or `members=a,b`.
+pub fn members_pair(members: &[String]) -> String {
+    let name = if members.len() == 1 { "member" } else { "members" };
+    pair(name, &members.join(","))
+}
+
 /// Formats `name=value`. Each part is quoted if it could be taken for further pairs.
 pub fn pair(name: &str, value: &str) -> String {
     let is_ambiguous = |text: &str| text.is_empty() || text.contains(char::is_whitespace) || text.contains('"');
@@ -245,99 +304,11 @@ pub fn pair(name: &str, value: &str) -> String {
     format!("{name}={value}")
 }
 
-pub fn ms(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
-}
-
-/// Returns the values of the JSON fields `mode` and `permits`.
-pub fn mode_json(mode: Mode) -> (&'static str, Option<u32>) {
-    match mode {
-        Mode::Exclusive => ("EXCLUSIVE", None),
-        Mode::Shared => ("SHARED", None),
-        Mode::Permits { permits, .. } => ("PERMITS", Some(permits)),
+/// Names the keys of a freeze.
+pub fn scope_text(scope: &FreezeScope) -> String {
+    match scope {
+        FreezeScope::Key(key) => format!("{} (only this key)", shown_key(key)),
+        _ if scope.text().is_empty() => "(all keys)".to_owned(),
+        _ => shown_key(scope.text()),
     }
-}
-
-pub fn holder_json(holder: &Holder) -> Value {
-    let (mode, permits) = mode_json(holder.mode);
-    json!({
-        "owner": holder.owner,
-        "ticket": holder.ticket,
-        "fencing_token": holder.fencing_token,
-        "mode": mode,
-        "permits": permits,
-        "hold_count": holder.hold_count,
-        "held_ms": ms(holder.held),
-        "lease_left_ms": ms(holder.lease_left),
-        "connected": holder.connected,
-        "metadata": holder.metadata,
-        "address": holder.address,
-        "slot": holder.slot,
-        "recovered": holder.recovered,
-    })
-}
-
-fn waiter_json(waiter: &Waiter) -> Value {
-    let (mode, permits) = mode_json(waiter.mode);
-    json!({
-        "owner": waiter.owner,
-        "ticket": waiter.ticket,
-        "position": waiter.position,
-        "mode": mode,
-        "permits": permits,
-        "waited_ms": ms(waiter.waited),
-        "connected": waiter.connected,
-        "metadata": waiter.metadata,
-        "address": waiter.address,
-    })
-}
-
-pub fn info_json(info: &LockInfo) -> Value {
-    json!({
-        "key": info.key,
-        "holders": info.holders.iter().map(holder_json).collect::<Vec<_>>(),
-        "waiters": info.waiters.iter().map(waiter_json).collect::<Vec<_>>(),
-        "holders_total": info.holders_total,
-        "waiters_total": info.waiters_total,
-        "capacity": info.capacity,
-        "lock_delay_left_ms": info.lock_delay_left.map(ms),
-        "lock_delay_token": info.lock_delay_token,
-        "pending_outcome": info.pending_outcome.as_ref().map(outcome_json),
-    })
-}
-
-/// As [`info_json`], with the freeze, the members and the promotions.
-pub fn detailed_info_json(info: &LockInfo, details: &LockDetails) -> Value {
-    let mut holders = Vec::new();
-    for holder in &info.holders {
-        let member = details.members.get(&holder.ticket).cloned();
-        holders.push(with_field(holder_json(holder), "member", member));
-    }
-    let promotions: Vec<Value> = details.promotions.iter().map(promotion_json).collect();
-    let object = with_field(info_json(info), "holders", Some(holders));
-    let object = with_field(object, "promotions", Some(promotions));
-    with_field(object, "freeze", details.freeze.as_ref().map(freeze_json))
-}
-
-fn promotion_json(promotion: &Promotion) -> Value {
-    json!({
-        "ticket": promotion.ticket,
-        "owner": promotion.owner,
-        "by": promotion.by,
-        "reason": promotion.reason,
-    })
-}
-
-pub fn freeze_json(freeze: &Freeze) -> Value {
-    json!({
-        "prefix": freeze.scope.text(),
-        "is_exact": matches!(freeze.scope, FreezeScope::Key(_)),
-        "by": freeze.by,
-        "reason": freeze.reason,
-        "until": time_text(freeze.until),
-    })
-}
-
-pub fn outcome_json(outcome: &Outcome) -> Value {
-    json!({ "status": outcome.status.as_str(), "note": outcome.note })
 }

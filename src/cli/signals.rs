@@ -2,6 +2,8 @@
 
 use std::io;
 use std::process::ExitCode;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use rustix::process::Signal;
@@ -39,11 +41,18 @@ pub struct ForwardedSignals {
     received: mpsc::UnboundedReceiver<ReceivedSignal>,
     /// True if SIGINT was received.
     was_interrupted: bool,
+    /// Set by the handler of a signal that asks to end, before that signal reaches `received`.
+    has_unread_termination: Arc<AtomicBool>,
 }
 
 impl ForwardedSignals {
     pub fn listen() -> io::Result<Self> {
         let handled = FORWARDED.into_iter().filter(|signal| !is_ignored(*signal));
+        let has_unread_termination = Arc::default();
+        // Order: handlers run in the order of their registration, so the flag is set before the signal can be read.
+        for signal in handled.clone().filter(|signal| is_termination(*signal)) {
+            signal_hook::flag::register(signal.as_raw(), Arc::clone(&has_unread_termination))?;
+        }
         let mut signals = SignalsInfo::<WithOrigin>::new(handled.map(Signal::as_raw))?;
         let (sender, received) = mpsc::unbounded_channel();
         std::thread::Builder::new().name("signals".to_owned()).spawn(move || {
@@ -67,6 +76,7 @@ impl ForwardedSignals {
         Ok(Self {
             received,
             was_interrupted: false,
+            has_unread_termination,
         })
     }
 
@@ -78,7 +88,15 @@ impl ForwardedSignals {
         if received.signal == Signal::INT {
             self.was_interrupted = true;
         }
+        if is_termination(received.signal) {
+            self.has_unread_termination.store(false, Ordering::SeqCst);
+        }
         received
+    }
+
+    /// Returns true if a signal that asks to end has arrived, and [`next`](Self::next) has not returned it yet.
+    pub fn has_unread_termination(&self) -> bool {
+        self.has_unread_termination.load(Ordering::SeqCst)
     }
 
     /// Converts the exit code of the program. If the program ends because of SIGINT, this process kills itself with SIGINT
@@ -104,7 +122,7 @@ impl ForwardedSignals {
 /// Installs a handler for SIGCHLD. Some service managers start programs with SIGCHLD ignored, and then the kernel does not report
 /// the exit status of children.
 pub fn handle_child_signals() -> io::Result<()> {
-    signal_hook::flag::register(Signal::CHILD.as_raw(), std::sync::Arc::default()).map(drop)
+    signal_hook::flag::register(Signal::CHILD.as_raw(), Arc::default()).map(drop)
 }
 
 /// Returns true if the program was started with this signal ignored.

@@ -56,10 +56,12 @@ pub struct ServerConfig {
 pub struct ServerOptions {
     /// The name that the web page shows, such as `production`. Default: none.
     pub name: String,
-    /// The size of the record of runs, for all shards together. Default: 20 runs of 10,000 keys.
+    /// The size of the record of runs, for all shards together. Default: 20 runs and 1,000 ids of 10,000 keys.
     pub runs: RunLimits,
     /// The metrics of runs, and of the oldest hold and wait, leave out keys with these prefixes, such as those of leaders. Default: none.
     pub permanent_prefixes: Vec<String>,
+    /// The keys that get metrics with the times of their last success and failure. Default: none.
+    pub monitored_jobs: Vec<String>,
 }
 
 impl ServerOptions {

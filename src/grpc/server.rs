@@ -32,7 +32,7 @@ use crate::access::{Access, AccessError};
 use crate::config::{AdminAccess, ServerConfig, ServerOptions};
 use crate::http_api;
 use crate::monitoring::HttpServer;
-use crate::service::{Clock, IdSource, Service, ServiceError};
+use crate::service::{Clock, HistoryEvent, IdSource, Service, ServiceError};
 use crate::store::{BoxFuture, Role, Store};
 use crate::sync::watch;
 use crate::telemetry::Telemetry;
@@ -448,9 +448,9 @@ impl Server {
             if self.service.check_active().is_err() {
                 has_history = false;
             }
-            if !has_history && let Ok(history) = self.service.history(None, "".into(), usize::MAX).await {
-                for past in history.iter().rev() {
-                    self.telemetry.statistics.add(past);
+            if !has_history && let Ok(history) = self.service.recent_ends(None, "".into(), usize::MAX).await {
+                for event in history.into_iter().rev().map(HistoryEvent::from) {
+                    self.telemetry.statistics.add(&event.past, event.details);
                 }
                 has_history = true;
             }

@@ -25,6 +25,7 @@ use axum::routing::{MethodFilter, get, on};
 use futures_util::StreamExt as _;
 use prost_reflect::{DescriptorError, DescriptorPool, DynamicMessage, Kind, MethodDescriptor, SerializeOptions};
 use serde_json::{Map, Value, json};
+use ticketlock_core::control::POOL_TEXT_BYTES_MAX;
 use tonic::Status;
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
@@ -46,6 +47,8 @@ const SERVICES: [&str; 4] = [
 ];
 /// Bound: the size of a request. The service has a smaller limit for the converted message.
 const BODY_BYTES_MAX: usize = 256 * 1024;
+/// Bound: the same for the members of a pool. Escapes and indentation can make JSON several times as long as their names.
+const POOL_BODY_BYTES_MAX: usize = 4 * POOL_TEXT_BYTES_MAX;
 
 /// A path of the API, and the gRPC call that it stands for.
 struct Route {
@@ -87,6 +90,7 @@ const ROUTES: &[Route] = &[
     Route::get("/v1/pool", "GetPool"),
     Route::get("/v1/pools", "ListPools"),
     Route::post("/v1/promote", "Promote"),
+    Route::post("/v1/forget", "Forget"),
 ];
 
 impl Route {
@@ -305,8 +309,13 @@ impl HttpApi {
             };
             fields.insert(name, value);
         }
-        let body = axum::body::to_bytes(body, BODY_BYTES_MAX).await;
-        let body = body.map_err(|_| Problem::too_large(BODY_BYTES_MAX))?;
+        let bytes_max = if call == "SetPool" {
+            POOL_BODY_BYTES_MAX
+        } else {
+            BODY_BYTES_MAX
+        };
+        let body = axum::body::to_bytes(body, bytes_max).await;
+        let body = body.map_err(|_| Problem::too_large(bytes_max))?;
         fields.extend(parse_body(&body).map_err(malformed)?);
         convert_uuid(&mut fields);
         if call == "Lock" && delivery == Delivery::Result && !fields.contains_key("onDisconnect") {

@@ -133,6 +133,7 @@ fn field_example(field: &FieldDescriptor) -> Option<Value> {
         ("ttl", _) => json!("30s"),
         ("wait_timeout", _) => json!("5s"),
         ("members", _) => json!(["a", "b", "c"]),
+        ("lower_to", _) => json!("43"),
         _ if !is_required(field) => return None,
         ("member", _) => json!("a"),
         ("is_out", _) => json!(false),

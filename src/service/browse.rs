@@ -1,5 +1,7 @@
 //! Sorts, searches and counts all keys with a prefix. It only keeps the rows that were asked for.
 
+mod jobs;
+
 use std::collections::VecDeque;
 
 use ticketlock_core::Shard as Rules;

@@ -1,17 +1,17 @@
-//! The holds and waits that have ended: the few latest ones of the store, together with the recorded runs of jobs.
+//! The holds and waits that have ended: the few latest ones of the store, together with the recorded runs and skips of jobs.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use ticketlock_core::Shard as Rules;
-use ticketlock_core::job::{Job, Run};
+use ticketlock_core::job::{Run, Skip};
 use ticketlock_core::record::{EndReason, TicketEnd};
-use ticketlock_core::types::{LostReason, OutcomeStatus, Token};
+use ticketlock_core::types::{LostReason, Outcome, OutcomeStatus, RefusedReason, TicketId};
 
 use super::shard::Priority;
-use super::{Service, ServiceError};
-use crate::store::{HistoryQuery, PastTicket};
+use super::{EndDetails, Service, ServiceError};
+use crate::store::{ExplainedTicket, HistoryQuery, PastTicket};
 
 pub(crate) struct HistoryFilter {
     /// Only this key, or `None` for all keys that begin with `prefix`.
@@ -25,8 +25,16 @@ pub(crate) struct HistoryFilter {
 /// A hold or a wait that has ended.
 pub(crate) struct HistoryEvent {
     pub past: PastTicket,
-    /// Only a recorded run has a job.
-    pub job: Option<Arc<Job>>,
+    pub details: EndDetails,
+    /// Only jobs have a record.
+    pub recorded: Option<Recorded>,
+}
+
+/// What the rules have recorded of a job.
+#[derive(Clone)]
+pub(crate) enum Recorded {
+    Run(Arc<Run>),
+    Skip(Arc<Skip>),
 }
 
 #[derive(Default)]
@@ -47,6 +55,17 @@ impl Service {
         prefix: Arc<str>,
         limit: usize,
     ) -> Result<Vec<PastTicket>, ServiceError> {
+        let found = self.recent_ends(key, prefix, limit).await?;
+        Ok(found.into_iter().map(|ended| ended.past).collect())
+    }
+
+    /// As [`history`](Self::history), with the details of each end.
+    pub(crate) async fn recent_ends(
+        &self,
+        key: Option<Arc<str>>,
+        prefix: Arc<str>,
+        limit: usize,
+    ) -> Result<Vec<ExplainedTicket>, ServiceError> {
         self.check_active()?;
         let context = &self.shards.context;
         let shard = key.as_deref().map(|key| self.shards.count().shard_of(key));
@@ -56,13 +75,13 @@ impl Service {
             prefix,
             limit,
         };
-        let found = context.store.history(query).await;
+        let found = context.store.explained_history(query).await;
         let found = found.map_err(|error| ServiceError::from(&error))?;
         self.pace_reads(found.len()).await;
         Ok(found)
     }
 
-    /// As [`history`](Self::history), together with the runs.
+    /// As [`history`](Self::history), together with the runs and skips.
     pub(crate) async fn full_history(&self, filter: &HistoryFilter) -> Result<History, ServiceError> {
         let mut recent = Vec::new();
         if !filter.only_runs {
@@ -73,34 +92,21 @@ impl Service {
                 filter.limit + 1
             };
             recent = self
-                .history(filter.key.clone(), Arc::clone(&filter.prefix), limit)
+                .recent_ends(filter.key.clone(), Arc::clone(&filter.prefix), limit)
                 .await?;
         }
+        let recent_tickets = BTreeSet::from_iter(recent.iter().map(|ended| ended.past.ticket));
+        let find = |rules: &Rules| self.find_records(rules, filter, &recent_tickets);
         let found = match &filter.key {
-            Some(key) => {
-                let read = self.read(key, Priority::High, |rules, _| self.find_runs(rules, filter));
-                vec![read.await?]
-            }
-            None => self.read_shards(|_, rules, _| self.find_runs(rules, filter)).await?,
+            Some(key) => vec![self.read(key, Priority::High, |rules, _| find(rules)).await?],
+            None => self.read_shards(|_, rules, _| find(rules)).await?,
         };
         let may_lack_runs = found.iter().any(|of_shard| of_shard.may_lack_runs);
         let work = found.iter().map(|of_shard| of_shard.searched / 16).sum();
         self.pace_reads(work).await;
-        let mut runs = BTreeMap::new();
-        for run in found.into_iter().flat_map(|of_shard| of_shard.runs) {
-            runs.insert((run.ticket, Arc::clone(&run.spec.key)), run);
-        }
-        // A recent hold that is also a recorded run appears only once.
-        let mut events = Vec::new();
-        for past in recent.into_iter().filter(|past| filter.matches(&past.end)) {
-            let run = runs.remove(&(past.ticket, Arc::clone(&past.spec.key)));
-            let job = run.map(|run| Arc::clone(&run.job));
-            events.push(HistoryEvent { past, job });
-        }
-        for run in runs.values().rev() {
-            events.push(event_of_run(run));
-        }
-        events.sort_by_key(|event| Reverse(event.past.unix_seconds));
+        let records = found.into_iter().flat_map(|of_shard| of_shard.records);
+        let mut events = self.merge(recent, records);
+        events.retain(|event| event.is_failure() || !filter.only_failures);
         let has_more = events.len() > filter.limit;
         events.truncate(filter.limit);
         Ok(History {
@@ -110,163 +116,240 @@ impl Service {
         })
     }
 
-    /// Returns the first `limit` keys with recorded runs, and the number of all of them. Those whose latest run has failed come first, then
-    /// those with an earlier failure, and within each group the latest. Each has up to `runs_max` runs, the latest first.
-    pub(crate) async fn jobs(
-        &self,
-        prefix: &str,
-        limit: usize,
-        runs_max: usize,
-    ) -> Result<(Vec<History>, usize), ServiceError> {
-        let found = self.read_shards(|_, rules, _| self.find_jobs(rules, prefix, limit, runs_max));
-        let mut jobs = Vec::new();
-        let mut total = 0;
-        for of_shard in found.await? {
-            jobs.extend(of_shard.first);
-            total += of_shard.total;
+    /// Combines the recent ends of the store, which come latest first, with the records of jobs. A job that is in both appears once.
+    fn merge(&self, recent: Vec<ExplainedTicket>, records: impl Iterator<Item = Recorded>) -> Vec<HistoryEvent> {
+        let mut events = Vec::new();
+        let mut by_ticket = BTreeMap::new();
+        for recorded in records {
+            // The store does not know a request that was skipped at once, because it had no ticket.
+            if recorded.ticket() == TicketId::default() {
+                events.push((recorded.position(), HistoryEvent::from(recorded)));
+            } else {
+                by_ticket.insert((recorded.ticket(), Arc::clone(recorded.key())), recorded);
+            }
         }
-        self.pace_reads(total / 8).await;
-        jobs.sort_by_key(|job| job.rank);
-        let histories = jobs.iter().take(limit).map(|job| History {
-            events: job.latest_runs.iter().map(|run| event_of_run(run)).collect(),
-            ..History::default()
-        });
-        Ok((histories.collect(), total))
+        // Order: the store has the ends of a shard in their true order, so none gets a position before that of an earlier one.
+        let mut latest_positions: HashMap<u32, Position> = HashMap::new();
+        for ended in recent.into_iter().rev() {
+            let mut event = HistoryEvent::from(ended);
+            let key = &event.past.spec.key;
+            let latest = latest_positions.entry(self.shards().shard_of(key)).or_default();
+            let mut position = Position {
+                unix_seconds: event.past.unix_seconds,
+                number: event.past.ticket.0,
+            };
+            if let Some(recorded) = by_ticket.remove(&(event.past.ticket, Arc::clone(key))) {
+                // The store has the time of the commit, which can be a second later than the one that refusals name.
+                position = recorded.position();
+                event = HistoryEvent::from(recorded);
+            }
+            *latest = position.max(*latest);
+            events.push((*latest, event));
+        }
+        for recorded in by_ticket.into_values() {
+            events.push((recorded.position(), HistoryEvent::from(recorded)));
+        }
+        events.sort_by_key(|(position, _)| *position);
+        events.into_iter().rev().map(|(_, event)| event).collect()
     }
 
-    /// Returns the part of one shard in the result of [`jobs`](Self::jobs).
-    fn find_jobs(&self, rules: &Rules, prefix: &str, limit: usize, runs_max: usize) -> FoundJobs {
-        let keys = self.own_runs(rules.runs_below(prefix));
-        let mut ranked: Vec<_> = keys.map(|runs| (JobRank::of(runs, runs_max), runs)).collect();
-        let total = ranked.len();
-        ranked.sort_unstable_by_key(|(rank, _)| *rank);
-        let first = ranked.into_iter().take(limit).map(|(rank, runs)| RankedJob {
-            rank,
-            latest_runs: runs.iter().rev().take(runs_max).cloned().collect(),
-        });
-        FoundJobs {
-            first: first.collect(),
-            total,
+    /// Returns the runs and skips of one shard that match the filter, in any order: the latest ones, and those of the `recent` tickets.
+    /// It returns one more than the limit if there are so many.
+    fn find_records(&self, rules: &Rules, filter: &HistoryFilter, recent: &BTreeSet<TicketId>) -> FoundRecords {
+        let (of_keys, mut skips) = match &filter.key {
+            Some(key) => (vec![rules.runs_of(key)], Vec::from_iter(rules.skips_of(key))),
+            None => (
+                rules.runs_below(&filter.prefix).collect(),
+                rules.skips_below(&filter.prefix).collect(),
+            ),
+        };
+        let mut runs = Vec::from_iter(self.own_runs(of_keys.into_iter()).flatten());
+        let searched = runs.len() + skips.len();
+        let is_known_key = filter.key.is_some() && !runs.is_empty();
+        let has_gap = runs.iter().any(|run| run.follows_gap);
+        let may_lack_runs = has_gap || (!is_known_key && rules.may_have_forgotten_keys());
+
+        runs.retain(|run| run.is_failure() || !filter.only_failures);
+        skips.retain(|skip| !filter.only_runs && !filter.only_failures && self.owns_key(&skip.spec.key));
+        let count = filter.limit + 1;
+        let mut records = Vec::new();
+        move_latest_to_front(&mut runs, count, |run| Position::of_run(run));
+        for (index, run) in runs.into_iter().enumerate() {
+            if index < count || recent.contains(&run.ticket) {
+                records.push(Recorded::Run(Arc::clone(run)));
+            }
         }
+        move_latest_to_front(&mut skips, count, |skip| Position::of_skip(skip));
+        for (index, skip) in skips.into_iter().enumerate() {
+            if index < count || recent.contains(&skip.ticket) {
+                records.push(Recorded::Skip(Arc::clone(skip)));
+            }
+        }
+        FoundRecords {
+            records,
+            searched,
+            may_lack_runs,
+        }
+    }
+
+    /// Returns false if the key belongs to another partition.
+    pub(super) fn owns_key(&self, key: &str) -> bool {
+        let partition = self.store().partition();
+        partition.is_none_or(|partition| partition.known().assignment.owns(partition.name(), key))
+    }
+
+    /// Returns true if the key has moved here, and its runs have not been copied yet.
+    pub(super) fn lacks_runs(&self, key: &str) -> bool {
+        let partition = self.store().partition();
+        partition.is_some_and(|partition| partition.known().assignment.lacks_runs(partition.name(), key))
     }
 
     /// Leaves out the keys that belong to another partition. Each item has the runs of one key.
     ///
     /// A partition keeps the runs of keys that it has handed over, until others push them out.
-    fn own_runs<'a>(&self, keys: impl Iterator<Item = &'a [Arc<Run>]>) -> impl Iterator<Item = &'a [Arc<Run>]> {
-        let partition = self
-            .store()
-            .partition()
-            .map(|partition| (partition.name(), partition.known()));
-        let is_own = move |run: &Arc<Run>| match &partition {
-            Some((name, known)) => known.assignment.owns(name, &run.spec.key),
-            None => true,
-        };
-        keys.filter(move |runs| runs.first().is_some_and(&is_own))
-    }
-
-    /// Returns the latest runs of one shard that match the filter, in any order. It returns one more than the limit if there are so many.
-    fn find_runs(&self, rules: &Rules, filter: &HistoryFilter) -> FoundRuns {
-        let of_keys = match &filter.key {
-            Some(key) => vec![rules.runs_of(key)],
-            None => rules.runs_below(&filter.prefix).collect(),
-        };
-        let mut runs = Vec::from_iter(self.own_runs(of_keys.into_iter()).flatten());
-        let searched = runs.len();
-        let is_known_key = filter.key.is_some() && !runs.is_empty();
-        let has_gap = runs.iter().any(|run| run.follows_gap);
-        let may_lack_runs = has_gap || (!is_known_key && rules.may_have_forgotten_keys());
-        runs.retain(|run| filter.matches(&run.end));
-        if runs.len() > filter.limit {
-            // Moves the latest runs to the front.
-            runs.select_nth_unstable_by_key(filter.limit, |run| Reverse((run.unix_seconds, run.token)));
-        }
-        FoundRuns {
-            runs: runs.into_iter().take(filter.limit + 1).cloned().collect(),
-            searched,
-            may_lack_runs,
-        }
+    pub(super) fn own_runs<'a>(
+        &'a self,
+        keys: impl Iterator<Item = &'a [Arc<Run>]>,
+    ) -> impl Iterator<Item = &'a [Arc<Run>]> {
+        keys.filter(|runs| runs.first().is_some_and(|run| self.owns_key(&run.spec.key)))
     }
 }
 
-/// The runs that were found in one shard.
-struct FoundRuns {
-    runs: Vec<Arc<Run>>,
-    /// The number of runs that were compared with the filter.
+/// Lets the latest `count` items come first, in any order.
+fn move_latest_to_front<T>(items: &mut [T], count: usize, position: impl Fn(&T) -> Position) {
+    if items.len() > count {
+        items.select_nth_unstable_by_key(count, |item| Reverse(position(item)));
+    }
+}
+
+/// The runs and skips that were found in one shard.
+struct FoundRecords {
+    records: Vec<Recorded>,
+    /// The number of records that were compared with the filter.
     searched: usize,
     may_lack_runs: bool,
 }
 
-/// The keys with recorded runs that were found in one shard.
-struct FoundJobs {
-    first: Vec<RankedJob>,
-    /// The number of keys before the limit was applied.
-    total: usize,
+/// Orders the events of the history.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Position {
+    unix_seconds: u64,
+    /// A number that the shard has assigned, at the latest when the event happened. It orders the events of one second.
+    number: u64,
 }
 
-struct RankedJob {
-    rank: JobRank,
-    latest_runs: Vec<Arc<Run>>,
-}
-
-/// The position of a key in the list of jobs. The smallest comes first.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct JobRank {
-    failure: JobFailure,
-    /// The end of the latest run in seconds since 1970, and its token.
-    latest: Reverse<Option<(u64, Token)>>,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum JobFailure {
-    InLatestRun,
-    InEarlierRun,
-    None,
-}
-
-impl JobRank {
-    /// `runs` are those of one key, the oldest first. Only the latest `runs_max` count.
-    fn of(runs: &[Arc<Run>], runs_max: usize) -> Self {
-        let mut latest_first = runs.iter().rev().take(runs_max);
-        let failure = match latest_first.position(|run| is_failure(&run.end)) {
-            Some(0) => JobFailure::InLatestRun,
-            Some(_) => JobFailure::InEarlierRun,
-            None => JobFailure::None,
+impl Position {
+    fn of_run(run: &Run) -> Self {
+        // A correction gives the run a new number.
+        let number = if run.correction.is_some() {
+            run.token.0
+        } else {
+            run.number
         };
-        let latest = runs.last().map(|run| (run.unix_seconds, run.token));
         Self {
-            failure,
-            latest: Reverse(latest),
+            unix_seconds: run.unix_seconds,
+            number,
+        }
+    }
+
+    fn of_skip(skip: &Skip) -> Self {
+        Self {
+            unix_seconds: skip.unix_seconds,
+            number: skip.number,
         }
     }
 }
 
-impl HistoryFilter {
-    fn matches(&self, end: &TicketEnd) -> bool {
-        is_failure(end) || !self.only_failures
+impl Recorded {
+    fn key(&self) -> &Arc<str> {
+        match self {
+            Self::Run(run) => &run.spec.key,
+            Self::Skip(skip) => &skip.spec.key,
+        }
+    }
+
+    fn ticket(&self) -> TicketId {
+        match self {
+            Self::Run(run) => run.ticket,
+            Self::Skip(skip) => skip.ticket,
+        }
+    }
+
+    fn position(&self) -> Position {
+        match self {
+            Self::Run(run) => Position::of_run(run),
+            Self::Skip(skip) => Position::of_skip(skip),
+        }
     }
 }
 
-/// Returns true if a holder has reported a failure or has lost its lock. A grant that was never acknowledged does not count.
-pub(crate) fn is_failure(end: &TicketEnd) -> bool {
-    match &end.reason {
-        None => end.outcome.status == OutcomeStatus::Failure,
-        Some(EndReason::Lost(reason)) => *reason != LostReason::NotAcked,
-        Some(EndReason::Refused(_)) => false,
+impl HistoryEvent {
+    /// Returns true if a holder has lost its lock, or has reported a failure without being stopped. A grant that was never acknowledged
+    /// does not count.
+    pub(crate) fn is_failure(&self) -> bool {
+        let end = &self.past.end;
+        match &end.reason {
+            None => end.outcome.status == OutcomeStatus::Failure && !self.details.is_stopped,
+            Some(EndReason::Lost(reason)) => *reason != LostReason::NotAcked,
+            Some(EndReason::Refused(_)) => false,
+        }
     }
 }
 
-/// Converts a run into an item of [`History::events`].
-fn event_of_run(run: &Run) -> HistoryEvent {
-    let past = PastTicket {
+impl From<ExplainedTicket> for HistoryEvent {
+    fn from(ended: ExplainedTicket) -> Self {
+        Self {
+            past: ended.past,
+            details: EndDetails {
+                cause: ended.cause,
+                is_stopped: ended.is_stopped,
+            },
+            recorded: None,
+        }
+    }
+}
+
+impl From<Recorded> for HistoryEvent {
+    fn from(recorded: Recorded) -> Self {
+        let mut details = EndDetails::default();
+        let past = match &recorded {
+            Recorded::Run(run) => {
+                details.is_stopped = run.is_stopped;
+                ticket_of_run(run)
+            }
+            Recorded::Skip(skip) => {
+                details.cause = Some(Arc::clone(&skip.cause));
+                ticket_of_skip(skip)
+            }
+        };
+        Self {
+            past,
+            details,
+            recorded: Some(recorded),
+        }
+    }
+}
+
+fn ticket_of_run(run: &Run) -> PastTicket {
+    PastTicket {
         unix_seconds: run.unix_seconds,
         ticket: run.ticket,
         token: Some(run.token),
         spec: Arc::clone(&run.spec),
         end: run.end.clone(),
-    };
-    HistoryEvent {
-        past,
-        job: Some(Arc::clone(&run.job)),
+    }
+}
+
+fn ticket_of_skip(skip: &Skip) -> PastTicket {
+    PastTicket {
+        unix_seconds: skip.unix_seconds,
+        ticket: skip.ticket,
+        token: None,
+        spec: Arc::clone(&skip.spec),
+        end: TicketEnd {
+            lasted: skip.waited,
+            reason: Some(EndReason::Refused(RefusedReason::Replaced)),
+            outcome: Outcome::default(),
+        },
     }
 }

@@ -6,10 +6,11 @@
 //! | how a command is applied, committed and answered | `shard/` |
 //! | what a client sees of its locks | `streams/` |
 //! | locks that are taken by hand, and deadlines of operators | `manual`, `revokes` |
-//! | freezes, pools and promotions | `control/` |
-//! | sorted lists and deadlocks for the web page | `browse.rs`, `deadlocks.rs` |
-//! | the locks and runs that have ended | `history` |
+//! | freezes, pools, promotions and corrections | `control/` |
+//! | sorted lists for the web page | `browse.rs` |
+//! | the locks and runs that have ended | `history`, `jobs` |
 //! | how a prefix is moved to another partition | `partition` |
+//! | the pause after a power loss | `pause` |
 //! | how a server stops | `shutdown` |
 //! | what happens if another server is active | `standby` |
 //!
@@ -22,10 +23,11 @@
 pub(crate) mod browse;
 mod context;
 pub(crate) mod control;
-mod deadlocks;
 mod history;
+mod jobs;
 mod manual;
 mod partition;
+mod pause;
 mod revokes;
 mod shard;
 mod shutdown;
@@ -52,12 +54,15 @@ use crate::sync::{Notify, oneshot};
 pub use crate::system::clock::{Clock, unix_seconds};
 pub use crate::system::random::IdSource;
 pub use context::error::ServiceError;
+pub(crate) use context::observer::EndDetails;
 pub use context::observer::{NoObserver, Observer};
-pub(crate) use history::{History, HistoryEvent, HistoryFilter, is_failure};
+pub(crate) use history::{History, HistoryEvent, HistoryFilter, Recorded};
 pub use shard::{CallReply, Explanation, HeartbeatResult, SessionItem, WatchEvent, WatchKind};
+pub(crate) use shard::{Cycle, DetailedWatchEvent, ExplanationDetails, StepDetails};
 pub use streams::{DetachProbe, LockItem, LockStream, Session, WatchStream};
 
 use context::Context;
+use context::error::LOCK_IN_DOUBT;
 use shard::{Priority, Shards};
 use streams::Sessions;
 
@@ -125,6 +130,7 @@ impl Service {
             drain_requested: Arc::default(),
         };
         context.spawn(service.clone().keep_freezes_equal());
+        context.spawn(service.clone().follow_pause());
         if context.store.partition().is_some() {
             context.spawn(service.clone().follow_definitions());
             context.spawn(service.clone().follow_assignment());
@@ -270,7 +276,8 @@ impl Service {
     ) -> Result<(KeyView, KeyDetails), ServiceError> {
         let read = self.read(key, Priority::Normal, |rules, now| {
             let view = rules.get(key, waiters_limit, caller, now);
-            let details = rules.details_of_view(&view);
+            let mut details = rules.details_of_view(&view);
+            details.availability = self.shards.context.availability(key, details.availability);
             (view, details)
         });
         read.await
@@ -278,8 +285,13 @@ impl Service {
 
     /// Returns the state of a fencing token of a key.
     pub async fn check_token(&self, key: &str, token: Token) -> Result<TokenView, ServiceError> {
-        self.read(key, Priority::High, |rules, now| rules.check_token(key, token, now))
-            .await
+        let read = self.read(key, Priority::High, |rules, now| {
+            if rules.is_token_in_doubt(key, token) {
+                return Err(ServiceError::limit(LOCK_IN_DOUBT, 0));
+            }
+            Ok(rules.check_token(key, token, now))
+        });
+        read.await?
     }
 
     /// Calls `read` with the state of the shard of `key`, and returns its result after that state is committed.
@@ -354,13 +366,18 @@ impl Service {
         Ok(explanation)
     }
 
-    /// As [`explain_wait`](Self::explain_wait), with the details of the key of each step.
+    /// As [`explain_wait`](Self::explain_wait), with the details of each step.
     pub(crate) async fn explain_with_details(
         &self,
         key: &str,
         is_visible: impl Fn(&str) -> bool,
-    ) -> Result<(Explanation, Vec<KeyDetails>), ServiceError> {
+    ) -> Result<(Explanation, ExplanationDetails), ServiceError> {
         shard::explain(&self.shards, key, is_visible).await
+    }
+
+    /// Returns cycles of keys. A holder of each key waits for the next one. No key is in two of them.
+    pub(crate) async fn deadlocks(&self) -> Result<Vec<Cycle>, ServiceError> {
+        shard::deadlocks(&self.shards).await
     }
 
     /// Watches keys that begin with `prefix`: first a snapshot of each shard, then its changes.

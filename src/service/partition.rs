@@ -55,6 +55,7 @@ impl Service {
                 self.end_moved_watches(partition.name(), &known.assignment);
                 let earlier = handled.as_ref().map(|version| &version.assignment);
                 log_moves(partition.name(), earlier, &known.assignment);
+                warn_if_idle(partition.name(), earlier, &known.assignment);
                 handled = Some(Arc::clone(&known));
             }
             if is_active && has_changed(searched.as_ref(), &known) {
@@ -241,6 +242,18 @@ struct PrefixUsage {
 /// Returns true if `known` is another version than `earlier`, or if there is no earlier one.
 pub(super) fn has_changed(earlier: Option<&Arc<AssignmentVersion>>, known: &Arc<AssignmentVersion>) -> bool {
     earlier.is_none_or(|earlier| !Arc::ptr_eq(earlier, known))
+}
+
+/// Warns when a server starts in a partition that owns no keys, and when its last prefix has moved away.
+fn warn_if_idle(own: &str, earlier: Option<&Assignment>, assignment: &Assignment) {
+    // An assignment that was not read yet has no prefixes.
+    let is_idle = |assignment: &Assignment| !assignment.prefixes.is_empty() && !assignment.has_keys(own, "");
+    if is_idle(assignment) && !earlier.is_some_and(is_idle) {
+        tracing::warn!(
+            partition = own,
+            "this partition owns no keys, so its servers grant no locks; give it a prefix with `ticketlock move`"
+        );
+    }
 }
 
 /// Logs the moves from and to a partition that have started, have changed their target, or were cancelled.

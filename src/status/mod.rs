@@ -12,13 +12,14 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use ticketlock_core::command::Refusal;
-use ticketlock_core::control::{POOL_TEXT_BYTES_MAX, PoolRefusal};
+use ticketlock_core::control::{MEMBERS_MAX, POOL_TEXT_BYTES_MAX, PoolRefusal};
 use tonic::Status;
 use tonic::metadata::MetadataValue;
 use tonic_types::{ErrorDetails, StatusExt};
 
 use crate::service::ServiceError;
-use crate::service::control::{ControlError, FREEZES_MAX, MEMBERS_TOTAL_MAX, POOLS_MAX};
+use crate::service::control::{ControlError, DEFINITIONS_ASSURED, FREEZES_MAX, MEMBERS_TOTAL_MAX, POOLS_MAX};
+use crate::system::clock::rfc3339;
 
 pub use reason::ErrorReason;
 pub(crate) use reason::Reason;
@@ -224,14 +225,28 @@ impl From<ControlError> for ApiError {
                      shorter ones"
                 ),
             ),
+            ControlError::AlreadyFrozen(freeze) => Self::new(
+                Reason::AlreadyFrozen,
+                format!(
+                    "{} has already frozen these keys until {}: {}. Nothing was changed; to replace that freeze, leave out no_replace \
+                     (--no-replace)",
+                    freeze.notice.by,
+                    rfc3339((freeze.unix_time + freeze.duration).as_secs()),
+                    freeze.notice.reason
+                ),
+            ),
             ControlError::TooManyFreezes => Self::new(
                 Reason::TooManyDefinitions,
-                format!("the limit of {FREEZES_MAX} freezes is reached; thaw some, or freeze their common prefix"),
+                format!(
+                    "the limit of {FREEZES_MAX} freezes is reached, and {DEFINITIONS_ASSURED} or more are yours; thaw some, or freeze \
+                     their common prefix"
+                ),
             ),
             ControlError::TooManyPools => Self::new(
                 Reason::TooManyDefinitions,
                 format!(
-                    "the limit of {POOLS_MAX} pools with {MEMBERS_TOTAL_MAX} members in all is reached; remove or shrink some"
+                    "the limit of {POOLS_MAX} pools with {MEMBERS_TOTAL_MAX} members in all is reached, and you would have more \
+                     than {DEFINITIONS_ASSURED} pools or {MEMBERS_MAX} members; remove or shrink some"
                 ),
             ),
         }
@@ -245,6 +260,11 @@ fn limit_reached(name: &str, limit: u64) -> ApiError {
             let message =
                 "the key is being moved to another partition, and takes no new locks until its holders have finished";
             ApiError::new(Reason::PrefixMoving, message)
+        }
+        Reason::LockInDoubt => {
+            let message = "after a crash, the server cannot tell if this lock was released; try again when its holder has renewed \
+                           it, or its lease has ended";
+            ApiError::new(Reason::LockInDoubt, message)
         }
         Reason::Released(reason @ ErrorReason::ShardBusy) if limit == 0 => {
             Failure::new(reason, reason.description()).into()

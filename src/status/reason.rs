@@ -120,10 +120,12 @@ reasons! {
     later {
         WrongPartition, "WRONG_PARTITION", FailedPrecondition, InvalidKey;
         PrefixMoving, "PREFIX_MOVING", ResourceExhausted, ShardBusy;
+        LockInDoubt, "LOCK_IN_DOUBT", ResourceExhausted, ShardBusy;
         InvalidJob, "INVALID_JOB", InvalidArgument, InvalidMode;
         InvalidPool, "INVALID_POOL", InvalidArgument, InvalidItems;
         PoolInUse, "POOL_IN_USE", FailedPrecondition, CapacityMismatch;
         TooManyDefinitions, "TOO_MANY_DEFINITIONS", ResourceExhausted, Overloaded;
+        AlreadyFrozen, "ALREADY_FROZEN", AlreadyExists, LockBySelf;
         RulesChanged, "RULES_CHANGED", Unavailable, StoreUnavailable;
     }
 }

@@ -13,6 +13,7 @@ use ticketlock_core::sharding::ShardCount;
 
 use super::{AcquiredShard, BoxFuture, CommitCallback, CommitLimits, HistoryQuery, PastTicket, Store, StoreError};
 use crate::store::shard_records::{ShardRecords, split_extras};
+use crate::store::types::{ExplainedTicket, without_causes};
 use crate::sync::Mutex;
 use crate::system::clock::unix_seconds;
 
@@ -142,6 +143,7 @@ impl Store for MemoryStore {
             }
         }
         all.records = stored.records.extras().cloned().collect();
+        all.causes_of_ends = stored.records.causes_of_ends();
         Some(all)
     }
 
@@ -165,6 +167,10 @@ impl Store for MemoryStore {
     }
 
     fn history(&self, query: HistoryQuery) -> BoxFuture<'_, Result<Vec<PastTicket>, StoreError>> {
+        Box::pin(without_causes(self.explained_history(query)))
+    }
+
+    fn explained_history(&self, query: HistoryQuery) -> BoxFuture<'_, Result<Vec<ExplainedTicket>, StoreError>> {
         let mut found = Vec::new();
         for (shard, stored) in (0..).zip(&self.shards) {
             if query.includes_shard(shard) {

@@ -25,8 +25,8 @@ pub(crate) use shard_records::shrink_if_sparse;
 pub(crate) use types::WakeFn;
 pub(crate) use types::extra_bytes;
 pub use types::{
-    AcquiredShard, BoxFuture, CommitCallback, CommitLimits, HistoryQuery, PastTicket, Role, StoreError, StoreUsage,
-    change_bytes,
+    AcquiredShard, BoxFuture, CommitCallback, CommitLimits, ExplainedTicket, HistoryQuery, PastTicket, Role,
+    StoreError, StoreUsage, change_bytes,
 };
 
 /// Stores the records of all shards. Each shard has one writer at a time.
@@ -128,6 +128,35 @@ pub trait Store: Send + Sync + 'static {
         self.commit(shard, epoch, changes, callback);
     }
 
+    /// Returns the longest lease that may be confirmed before its sync, or `None` if the store syncs each commit first.
+    #[doc(hidden)]
+    fn unsynced_lease_max(&self) -> Option<Duration> {
+        None
+    }
+
+    /// As [`commit_with_extras`](Self::commit_with_extras), but a power loss may undo the commit, together with all later ones.
+    #[doc(hidden)]
+    fn commit_unsynced(
+        &self,
+        shard: u32,
+        epoch: u64,
+        changes: Vec<Change>,
+        extras: Vec<(usize, Extra)>,
+        callback: CommitCallback,
+    ) {
+        self.commit_with_extras(shard, epoch, changes, extras, callback);
+    }
+
+    /// If the store may have lost confirmed commits before it was opened, returns the longest lease in them.
+    #[doc(hidden)]
+    fn lost_lease_max(&self) -> Option<Duration> {
+        None
+    }
+
+    /// Records that the lost commits have no effect any more. Until then, the store also reports them when it is opened again.
+    #[doc(hidden)]
+    fn end_doubt(&self) {}
+
     /// True if a shard may have several commits in progress. A commit must then only succeed if all earlier ones of its epoch have.
     fn keeps_commit_order(&self) -> bool {
         false
@@ -142,6 +171,12 @@ pub trait Store: Send + Sync + 'static {
     /// Returns the latest holds and waits that have ended, the latest first. A store keeps a limited number of them.
     fn history(&self, _query: HistoryQuery) -> BoxFuture<'_, Result<Vec<PastTicket>, StoreError>> {
         Box::pin(std::future::ready(Ok(Vec::new())))
+    }
+
+    /// As [`history`](Self::history), with what the extras of the commits have said about these ends.
+    fn explained_history(&self, query: HistoryQuery) -> BoxFuture<'_, Result<Vec<ExplainedTicket>, StoreError>> {
+        let history = self.history(query);
+        Box::pin(async move { Ok(history.await?.into_iter().map(ExplainedTicket::from).collect()) })
     }
 
     /// Returns a consistent copy of all records, for `ticketlock restore`.

@@ -5,16 +5,53 @@ use std::hash::Hash;
 use std::sync::Arc;
 
 use foldhash::fast::FixedState;
+use ticketlock_core::cause::Cause;
 use ticketlock_core::record::{
     Change, DelayRecord, EndRecord, Extra, OutcomeRecord, Records, TicketExtras, TicketRecord,
 };
 use ticketlock_core::types::{TicketId, Token};
 
-use super::types::{HistoryQuery, PastTicket};
+use super::types::{ExplainedTicket, HistoryQuery, PastTicket};
 
 /// Bound: ended tickets of a shard that are kept as the history of their keys. A greater number would make all locks slower, because
 /// these tickets leave the caches of the processor before they are freed.
 const PAST_TICKETS_MAX: usize = 128;
+
+/// What a server has to know to use a record. One that does not would grant what it must not, so it has to refuse the store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Features {
+    Basic,
+    /// Freezes and pools.
+    Definitions,
+    /// Holders with several members of a pool.
+    SeveralMembers,
+}
+
+impl Features {
+    pub(super) fn of(extra: &Extra) -> Self {
+        match extra {
+            Extra::PutMembers(..) => Self::SeveralMembers,
+            _ if extra.is_definition() => Self::Definitions,
+            _ => Self::Basic,
+        }
+    }
+}
+
+/// The data that a store keeps with each record.
+pub(super) trait RecordTag: Clone + Default {
+    /// Returns the extras that came with the change.
+    fn extras(&self) -> Option<&TicketExtras>;
+
+    fn cause(&self) -> Option<Arc<Cause>> {
+        self.extras()?.cause.clone()
+    }
+}
+
+impl RecordTag for Option<Box<TicketExtras>> {
+    fn extras(&self) -> Option<&TicketExtras> {
+        self.as_deref()
+    }
+}
 
 /// A record with data of the store, such as its position in the journal.
 #[derive(Clone, Debug)]
@@ -36,8 +73,10 @@ pub(super) struct ShardRecords<Tag> {
     extras: BTreeMap<u64, Tagged<Extra, Tag>>,
     /// The number of freezes and pools among them.
     definitions: usize,
+    /// The number of records of further members among them.
+    further_members: usize,
     /// The latest tickets that have ended, in their order.
-    past: VecDeque<PastTicket>,
+    past: VecDeque<ExplainedTicket>,
 }
 
 /// Identifies a record within a shard.
@@ -83,7 +122,7 @@ impl<Tag> Applied<Tag> {
     }
 }
 
-impl<Tag: Clone + Default> ShardRecords<Tag> {
+impl<Tag: RecordTag> ShardRecords<Tag> {
     /// Creates a shard whose counter starts at `base`.
     pub(super) fn new(base: u64) -> Self {
         Self {
@@ -98,6 +137,7 @@ impl<Tag: Clone + Default> ShardRecords<Tag> {
             delays: BTreeMap::new(),
             extras: BTreeMap::new(),
             definitions: 0,
+            further_members: 0,
             past: VecDeque::new(),
         }
     }
@@ -140,14 +180,44 @@ impl<Tag: Clone + Default> ShardRecords<Tag> {
         self.extras.values().map(|stored| &stored.record)
     }
 
-    pub(super) fn has_definitions(&self) -> bool {
-        self.definitions > 0
+    /// Returns the causes of the remembered ends that have one, with the numbers of these records.
+    pub(super) fn causes_of_ends(&self) -> Vec<(u64, Arc<Cause>)> {
+        let ends = self.ends.iter();
+        ends.filter_map(|(number, stored)| Some((*number, stored.tag.cause()?)))
+            .collect()
+    }
+
+    /// Returns what a server has to know to use all records.
+    pub(super) fn features(&self) -> Features {
+        if self.further_members > 0 {
+            Features::SeveralMembers
+        } else if self.definitions > 0 {
+            Features::Definitions
+        } else {
+            Features::Basic
+        }
+    }
+
+    /// Returns the counter of the records that need the same features as this one, if it needs any.
+    fn counter_of(&mut self, record: &Extra) -> Option<&mut usize> {
+        match Features::of(record) {
+            Features::Basic => None,
+            Features::Definitions => Some(&mut self.definitions),
+            Features::SeveralMembers => Some(&mut self.further_members),
+        }
     }
 
     /// Writes or deletes an extra that has a record of its own, such as a run, a freeze or a pool.
     pub(super) fn apply_extra(&mut self, record: Extra, tag: Tag) -> Applied<Tag> {
-        if record.is_definition() {
-            self.definitions += 1;
+        if let Some(counter) = self.counter_of(&record) {
+            *counter += 1;
+        }
+        // Order: a commit applies its extras after its changes, so the ticket of a run has ended. It can stay longer than the run.
+        if let Extra::PutRun(run) = &record
+            && run.is_stopped
+            && let Some(ended) = self.past.iter_mut().rfind(|ended| ended.past.ticket == run.ticket)
+        {
+            ended.is_stopped = true;
         }
         let inserted_number = record.inserted_number();
         let earlier = match (inserted_number, record) {
@@ -155,8 +225,10 @@ impl<Tag: Clone + Default> ShardRecords<Tag> {
             (None, Extra::Delete(number)) => self.extras.remove(&number),
             (None, extra) => unreachable!("{extra:?} has no record of its own"),
         };
-        if earlier.as_ref().is_some_and(|earlier| earlier.record.is_definition()) {
-            self.definitions -= 1;
+        if let Some(earlier) = &earlier
+            && let Some(counter) = self.counter_of(&earlier.record)
+        {
+            *counter -= 1;
         }
         match inserted_number {
             Some(number) => Applied::put(RecordKey::Extra(number), earlier),
@@ -197,6 +269,7 @@ impl<Tag: Clone + Default> ShardRecords<Tag> {
                 Applied::put(RecordKey::Delay(key), earlier)
             }
             Change::DeleteTicket(ticket, end) => {
+                let cause = tag.cause();
                 let Some(Tagged { record, tag }) = self.tickets.remove(&ticket) else {
                     return Applied {
                         written: None,
@@ -207,12 +280,17 @@ impl<Tag: Clone + Default> ShardRecords<Tag> {
                 if self.past.len() >= PAST_TICKETS_MAX {
                     self.past.pop_front();
                 }
-                self.past.push_back(PastTicket {
+                let past = PastTicket {
                     unix_seconds: unix_seconds(),
                     ticket,
                     token: record.hold.map(|hold| hold.token),
                     spec: record.spec,
                     end,
+                };
+                self.past.push_back(ExplainedTicket {
+                    past,
+                    cause,
+                    is_stopped: false,
                 });
                 Applied {
                     written: None,
@@ -226,8 +304,9 @@ impl<Tag: Clone + Default> ShardRecords<Tag> {
     }
 
     /// Returns the latest tickets that match the query, the latest first.
-    pub(super) fn history(&self, query: &HistoryQuery) -> Vec<PastTicket> {
-        let matching = self.past.iter().rev().filter(|past| query.matches(&past.spec.key));
+    pub(super) fn history(&self, query: &HistoryQuery) -> Vec<ExplainedTicket> {
+        let latest_first = self.past.iter().rev();
+        let matching = latest_first.filter(|ended| query.matches(&ended.past.spec.key));
         matching.take(query.limit).cloned().collect()
     }
 

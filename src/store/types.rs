@@ -4,8 +4,9 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use ticketlock_core::control::Notice;
-use ticketlock_core::job::Job;
+use ticketlock_core::cause::Cause;
+use ticketlock_core::control::{Freeze, Notice};
+use ticketlock_core::job::{Correction, Job};
 use ticketlock_core::record::{Change, EndReason, Extra, Records, TicketEnd};
 use ticketlock_core::types::{LockSpec, LostReason, TicketId, Token};
 
@@ -37,6 +38,33 @@ pub struct PastTicket {
     pub end: TicketEnd,
 }
 
+/// A hold or a wait that has ended, with the facts for which [`PastTicket`] has no room.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ExplainedTicket {
+    pub past: PastTicket,
+    pub cause: Option<Arc<Cause>>,
+    /// True for a run that was stopped on purpose.
+    pub is_stopped: bool,
+}
+
+impl From<PastTicket> for ExplainedTicket {
+    fn from(past: PastTicket) -> Self {
+        Self {
+            past,
+            cause: None,
+            is_stopped: false,
+        }
+    }
+}
+
+/// Implements [`Store::history`](super::Store::history) for a store that keeps the causes.
+pub(super) async fn without_causes(
+    history: BoxFuture<'_, Result<Vec<ExplainedTicket>, StoreError>>,
+) -> Result<Vec<PastTicket>, StoreError> {
+    Ok(history.await?.into_iter().map(|ended| ended.past).collect())
+}
+
 /// Selects the history of one key or of several.
 #[derive(Clone, Debug)]
 pub struct HistoryQuery {
@@ -61,8 +89,8 @@ impl HistoryQuery {
     }
 
     /// Combines the results of several shards.
-    pub(super) fn merge(&self, mut found: Vec<PastTicket>) -> Vec<PastTicket> {
-        found.sort_by_key(|past| std::cmp::Reverse(past.unix_seconds));
+    pub(super) fn merge(&self, mut found: Vec<ExplainedTicket>) -> Vec<ExplainedTicket> {
+        found.sort_by_key(|ended| std::cmp::Reverse(ended.past.unix_seconds));
         found.truncate(self.limit);
         found
     }
@@ -217,8 +245,8 @@ pub fn change_bytes(change: &Change) -> usize {
 
 /// The estimated size of an extra in a store, as in [`change_bytes`].
 pub(crate) fn extra_bytes(extra: &Extra) -> usize {
-    let job_bytes = |job: &Job| job.once.as_deref().map_or(0, str::len);
-    let notice_bytes = |notice: &Notice| notice.by.len() + notice.reason.len();
+    /// The size of the numbers and lengths of a member.
+    const MEMBER_OVERHEAD: usize = 24;
     let text = match extra {
         Extra::Ticket(extras) => {
             let mut bytes = extras.job.as_deref().map_or(0, job_bytes);
@@ -228,14 +256,51 @@ pub(crate) fn extra_bytes(extra: &Extra) -> usize {
             if let Some(promotion) = &extras.promotion {
                 bytes += promotion.key.len() + promotion.owner.len() + notice_bytes(&promotion.notice);
             }
-            bytes
+            bytes += extras.job_outcome.as_ref().map_or(0, |outcome| outcome.note.len());
+            bytes + extras.cause.as_deref().map_or(0, cause_bytes)
         }
-        Extra::PutRun(run) => spec_bytes(&run.spec) + job_bytes(&run.job) + end_bytes(&run.end),
-        Extra::PutFreeze(_, freeze) => freeze.scope.prefix.len() + notice_bytes(&freeze.notice),
+        Extra::PutRun(run) => {
+            let members: usize = run.members.iter().map(|name| name.len() + MEMBER_OVERHEAD).sum();
+            let correction = run.correction.as_deref().map_or(0, correction_bytes);
+            spec_bytes(&run.spec) + job_bytes(&run.job) + end_bytes(&run.end) + members + correction
+        }
+        Extra::PutSkip(skip) => spec_bytes(&skip.spec) + job_bytes(&skip.job) + cause_bytes(&skip.cause),
+        Extra::PutFreeze(_, freeze) => freeze_bytes(freeze),
         Extra::PutPool(_, pool) => {
-            pool.key.len() + notice_bytes(&pool.notice) + pool.text_bytes() + 24 * pool.members.len()
+            let members = pool.members.len() + pool.removed_while_out.len();
+            pool.key.len() + notice_bytes(&pool.notice) + pool.text_bytes() + MEMBER_OVERHEAD * members
         }
+        Extra::PutMembers(_, members) => members.key.len() + MEMBER_OVERHEAD * members.slots.len(),
         Extra::PutRelease(_, release) => release.key.len(),
+        _ => 0,
+    };
+    RECORD_OVERHEAD + text
+}
+
+fn job_bytes(job: &Job) -> usize {
+    job.once.as_deref().map_or(0, str::len)
+}
+
+fn notice_bytes(notice: &Notice) -> usize {
+    notice.by.len() + notice.reason.len()
+}
+
+fn freeze_bytes(freeze: &Freeze) -> usize {
+    freeze.scope.prefix.len() + notice_bytes(&freeze.notice) + freeze.part_of.as_deref().map_or(0, str::len)
+}
+
+fn correction_bytes(correction: &Correction) -> usize {
+    RECORD_OVERHEAD + job_bytes(&correction.requested) + notice_bytes(&correction.notice)
+}
+
+fn cause_bytes(cause: &Cause) -> usize {
+    let text = match cause {
+        Cause::Done(winner) | Cause::Replaced(winner) => {
+            let correction = winner.correction.as_deref().map_or(0, correction_bytes);
+            winner.key.len() + winner.owner.len() + job_bytes(&winner.job) + correction
+        }
+        Cause::Cancelled(notice) => notice_bytes(notice),
+        Cause::Frozen(freeze) => freeze_bytes(freeze),
         _ => 0,
     };
     RECORD_OVERHEAD + text

@@ -110,6 +110,13 @@ pub fn unix_seconds() -> u64 {
     unix_time().as_secs()
 }
 
+/// Formats a time of the wall clock in UTC. Times after the year 9999, which the format cannot represent, become its last second.
+pub(crate) fn rfc3339(unix_seconds: u64) -> String {
+    const LAST_SECOND: u64 = 253_402_300_799;
+    let time = UNIX_EPOCH + Duration::from_secs(unix_seconds.min(LAST_SECOND));
+    humantime::format_rfc3339_seconds(time).to_string()
+}
+
 /// As [`unix_seconds`], with the fraction of a second.
 pub(crate) fn unix_time() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()

@@ -1,5 +1,6 @@
 //! The values of metric labels: calls, results, modes and status codes.
 
+use ticketlock_core::cause::Cause;
 use ticketlock_core::types::{Mode, RefusedReason};
 use tonic::Code;
 
@@ -149,8 +150,9 @@ pub(super) fn mode_label(mode: Mode) -> &'static str {
     }
 }
 
-pub(super) fn refused_label(reason: RefusedReason) -> &'static str {
+pub(super) fn refused_label(reason: RefusedReason, cause: Option<&Cause>) -> &'static str {
     match reason {
+        _ if matches!(cause, Some(Cause::Done(_))) => "already_done",
         RefusedReason::WouldWait => "would_wait",
         RefusedReason::WaitTimeout => "wait_timeout",
         RefusedReason::Cancelled => "cancelled",

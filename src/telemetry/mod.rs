@@ -1,7 +1,7 @@
 //! Metrics and logs of the server.
 //!
 //! [`names`] is the table of all metrics. Each server has its own [`Telemetry`], so that several servers in one process do not
-//! mix their metrics. Metrics contain no keys and no owners; logs do.
+//! mix their metrics. Metrics contain no owners, and only the keys of monitored jobs; logs contain all.
 
 pub(crate) mod activity;
 mod histograms;
@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use metrics::{Counter, Gauge, Histogram};
+use ticketlock_core::cause::Cause;
 use ticketlock_core::command::UnlockReply;
 use ticketlock_core::types::{Mode, RefusedReason, TicketId, Time};
 use tonic::{Code, Status};
@@ -93,6 +94,8 @@ pub struct Telemetry {
     session_calls: [Histogram; SessionCall::ALL.len()],
     /// Bound: log lines about lost locks.
     losses_log: LogLimit,
+    /// Bound: log lines about forgotten successes, so that they do not hide lost locks.
+    forgetting_log: LogLimit,
     /// Bound: log lines about refused requests.
     refusals_log: LogLimit,
     /// The same for missing tokens and permissions, so that the refusals of an overload do not hide them.
@@ -140,6 +143,7 @@ impl Telemetry {
             requests: DashMap::default(),
             session_calls: SessionCall::ALL.map(|call| recorder.histogram(&names::SESSION_CALL, &[call.label()])),
             losses_log: LogLimit::default(),
+            forgetting_log: LogLimit::default(),
             refusals_log: LogLimit::default(),
             denials_log: LogLimit::default(),
             recorder,
@@ -227,8 +231,12 @@ impl Telemetry {
 
     /// Counts a lock request that ended without a grant.
     pub fn count_refusal(&self, mode: Mode, reason: RefusedReason) {
+        self.count_refusal_because(mode, reason, None);
+    }
+
+    pub(crate) fn count_refusal_because(&self, mode: Mode, reason: RefusedReason, cause: Option<&Cause>) {
         self.recorder
-            .counter(&names::ACQUISITIONS, &[mode_label(mode), refused_label(reason)])
+            .counter(&names::ACQUISITIONS, &[mode_label(mode), refused_label(reason, cause)])
             .increment(1);
     }
 
@@ -326,6 +334,16 @@ impl Telemetry {
         recorder
             .gauge(&names::STORE_INFO, &[store.name(), store.durability()])
             .set(1.0);
+        for key in &service.options().monitored_jobs {
+            if let Some(times) = service.job_times(key) {
+                recorder
+                    .gauge(&names::JOB_SUCCESS, &[key])
+                    .set(gauge_value(times.success));
+                recorder
+                    .gauge(&names::JOB_FAILURE, &[key])
+                    .set(gauge_value(times.failure));
+            }
+        }
         let moving = recorder.gauge(&names::MOVING_PREFIXES, &[]);
         let Some(partition) = store.partition() else {
             return recorder.render();
@@ -384,6 +402,19 @@ impl Telemetry {
         let (held, waited) = service.longest_hold_and_wait();
         self.recorder.gauge(&names::OLDEST_HOLD, &[]).set(held.as_secs_f64());
         self.recorder.gauge(&names::OLDEST_WAIT, &[]).set(waited.as_secs_f64());
+        let last_failure = gauge_value(service.last_job_failure());
+        self.recorder.gauge(&names::LAST_FAILED_RUN, &[]).set(last_failure);
+        let (freezes, frozen_waiters) = service.freeze_totals();
+        self.recorder
+            .gauge(&names::FREEZES, &[])
+            .set(gauge_value_of_size(freezes));
+        self.recorder
+            .gauge(&names::FROZEN_WAITERS, &[])
+            .set(gauge_value(frozen_waiters));
+        let paused_for = service.paused_for().unwrap_or_default();
+        self.recorder
+            .gauge(&names::GRANTS_PAUSED, &[])
+            .set(paused_for.as_secs_f64());
         let dropped = logging::dropped_lines();
         self.recorder.counter(&names::LOG_LINES_DROPPED, &[]).absolute(dropped);
         self.recorder.collect_process();

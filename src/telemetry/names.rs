@@ -1,7 +1,7 @@
 //! The table of all metrics of the server. A test compares it with `docs/metrics.md` and the dashboard.
 //!
-//! Values are in base units, and the names of counters end in `_total`. Keys and owners are never labels, because each label may
-//! only have few, fixed values.
+//! Values are in base units, and the names of counters end in `_total`. Each label may only have few, fixed values. So owners are
+//! never labels, and keys only if a setting names them.
 
 /// The type of a metric, as in Prometheus.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -59,7 +59,7 @@ macro_rules! metrics {
 metrics! {
     ACQUISITIONS = Counter, "ticketlock_acquisitions_total", ["mode", "outcome"],
         "Lock requests by mode and result: granted, would_wait, wait_timeout, cancelled, not_held, disconnected, \
-         revoked, replaced, deadlock.";
+         revoked, replaced, already_done, deadlock.";
     CONTENDED_ACQUISITIONS = Counter, "ticketlock_contended_acquisitions_total", ["mode"],
         "Grants after a wait in the queue.";
     WAIT = Histogram(SLOW_SECONDS), "ticketlock_wait_seconds", ["mode"],
@@ -84,10 +84,25 @@ metrics! {
     LOSSES = Counter, "ticketlock_losses_total", ["reason"],
         "Locks that ended without an unlock, by reason: expired, disconnected, revoked, max_hold, not_acked.";
     RUNS = Counter, "ticketlock_runs_total", ["outcome"],
-        "Recorded runs of jobs, such as those of `ticketlock lock`, by result: success, failure, lost, unspecified. \
+        "Recorded runs of jobs, such as those of `ticketlock lock`, by result: success, failure, lost, stopped, unspecified. \
          Keys below permanent-prefixes do not count.";
     FORGOTTEN_JOB_KEYS = Counter, "ticketlock_forgotten_job_keys_total", [],
         "Keys whose successes with once or sequence were forgotten because of job-keys-max, so that these jobs can run again.";
+    FORGOTTEN_JOB_IDS = Counter, "ticketlock_forgotten_job_ids_total", [],
+        "Successful ids of once that were forgotten because of ids-per-key-max or job-ids-max, so that they can run again.";
+    LAST_FAILED_RUN = Gauge, "ticketlock_last_failed_run_timestamp_seconds", [],
+        "Time of the latest recorded run of any key that has failed or lost its lock, also before a restart. 0 if there is none. \
+         Keys below permanent-prefixes do not count.";
+    JOB_SUCCESS = Gauge, "ticketlock_job_last_success_timestamp_seconds", ["job_key"],
+        "Time of the last success of each key in monitored-jobs, or 0. Missing on a standby, and for keys of other partitions.";
+    JOB_FAILURE = Gauge, "ticketlock_job_last_failure_timestamp_seconds", ["job_key"],
+        "Time of the last remembered run of each key in monitored-jobs that has failed or lost its lock, or 0.";
+    FREEZES = Gauge, "ticketlock_freezes", [],
+        "Freezes that apply now.";
+    FROZEN_WAITERS = Gauge, "ticketlock_frozen_waiters", [],
+        "Tickets that wait for a frozen key, and are not promoted.";
+    GRANTS_PAUSED = Gauge, "ticketlock_grants_paused_seconds", [],
+        "Time for which the server still grants nothing, because a crash may have made it forget locks; otherwise 0.";
     RENEWALS = Counter, "ticketlock_renewals_total", ["outcome"],
         "Renewals requested by clients, by result: renewed, not_held, invalid_ttl.";
     UNLOCKS = Counter, "ticketlock_unlocks_total", ["outcome"],

@@ -5,24 +5,36 @@
 
 use std::time::Duration;
 
+use ticketlock_core::cause::Cause;
 use ticketlock_core::job::Run;
-use ticketlock_core::output::{KeyEvent, KeyEventKind};
+use ticketlock_core::output::{EffectDetails, KeyEvent, KeyEventKind};
 use ticketlock_core::types::{LockSpec, LostReason, OutcomeStatus, TicketId, Time};
 use tracing::{debug, error, info, warn};
 
 use super::histograms::gauge_value_of_size;
 use super::labels::{mode_label, refused_label};
 use super::{Telemetry, names};
-use crate::service::Observer;
+use crate::service::{EndDetails, Observer};
 use crate::store::StoreError;
 use crate::sync::{AtomicU64, DashMap, Ordering};
+use crate::system::clock::rfc3339;
 
 impl Observer for Telemetry {
     fn key_changed(&self, shard: u32, key_event: &KeyEvent) {
+        self.key_changed_with_details(shard, key_event, None);
+    }
+
+    fn key_changed_with_details(&self, shard: u32, key_event: &KeyEvent, details: Option<&EffectDetails>) {
+        let cause = details.and_then(|details| details.cause.as_deref());
         if self.is_enabled {
-            self.count_key_event(shard, key_event);
+            self.count_key_event(shard, key_event, cause);
         }
-        self.statistics.key_changed(key_event);
+        self.statistics.key_changed(key_event, || EndDetails::of(details));
+        if let Some(details) = details {
+            for run in &details.forgotten_ids {
+                self.id_forgotten(run);
+            }
+        }
         let is_logged = match &key_event.kind {
             KeyEventKind::Lost { reason, .. } => {
                 matches!(reason, LostReason::Revoked { .. }) || self.losses_log.admits(self.clock.now())
@@ -30,13 +42,14 @@ impl Observer for Telemetry {
             _ => tracing::enabled!(tracing::Level::DEBUG),
         };
         if is_logged {
-            log_key_event(key_event);
+            log_key_event(key_event, cause);
         }
     }
 
     fn run_ended(&self, run: &Run) {
         let outcome = match run.end.outcome.status {
             _ if run.end.reason.is_some() => "lost",
+            _ if run.is_stopped => "stopped",
             OutcomeStatus::Success => "success",
             OutcomeStatus::Failure => "failure",
             OutcomeStatus::Unspecified | OutcomeStatus::Lost => "unspecified",
@@ -61,7 +74,7 @@ impl Observer for Telemetry {
 
     fn key_forgotten(&self, key: &str) {
         self.recorder.counter(&names::FORGOTTEN_JOB_KEYS, &[]).increment(1);
-        if self.losses_log.admits(self.clock.now()) {
+        if self.forgetting_log.admits(self.clock.now()) {
             warn!(
                 key,
                 "--job-keys-max is reached: the successes of this key are forgotten, so its jobs can run again"
@@ -131,7 +144,10 @@ impl LogLimit {
             let before = self.lines.swap(0, Ordering::Relaxed);
             if before > Self::LINES_PER_SECOND {
                 let left_out = before - Self::LINES_PER_SECOND;
-                warn!(left_out, "too many lost locks or refused requests to log each of them");
+                warn!(
+                    left_out,
+                    "too many lost locks, refused requests or forgotten jobs to log each of them"
+                );
             }
         }
         self.lines.fetch_add(1, Ordering::Relaxed) < Self::LINES_PER_SECOND
@@ -166,7 +182,20 @@ impl Handoffs {
 }
 
 impl Telemetry {
-    fn count_key_event(&self, shard: u32, key_event: &KeyEvent) {
+    /// Counts and logs a success whose id can run again. It is no warning, because each regular job reaches the limit in the end.
+    fn id_forgotten(&self, run: &Run) {
+        self.recorder.counter(&names::FORGOTTEN_JOB_IDS, &[]).increment(1);
+        if self.forgetting_log.admits(self.clock.now()) {
+            info!(
+                key = &*run.spec.key,
+                once = run.job.once.as_deref(),
+                succeeded = rfc3339(run.unix_seconds),
+                "--ids-per-key-max or --job-ids-max is reached: this success is forgotten, so its id can run again"
+            );
+        }
+    }
+
+    fn count_key_event(&self, shard: u32, key_event: &KeyEvent, cause: Option<&Cause>) {
         let series = self.mode_series(key_event.spec.mode);
         match &key_event.kind {
             KeyEventKind::Queued => {}
@@ -192,7 +221,7 @@ impl Telemetry {
                     .increment(1);
                 self.handoffs.remove(shard, key_event.ticket);
             }
-            KeyEventKind::Left { reason, .. } => self.count_refusal(key_event.spec.mode, *reason),
+            KeyEventKind::Left { reason, .. } => self.count_refusal_because(key_event.spec.mode, *reason, cause),
             KeyEventKind::Withdrawn => {
                 self.handoffs.remove(shard, key_event.ticket);
             }
@@ -200,7 +229,7 @@ impl Telemetry {
     }
 }
 
-fn log_key_event(key_event: &KeyEvent) {
+fn log_key_event(key_event: &KeyEvent, cause: Option<&Cause>) {
     let key = &*key_event.spec.key;
     let owner = &*key_event.spec.owner;
     let waiters = key_event.waiters;
@@ -232,7 +261,7 @@ fn log_key_event(key_event: &KeyEvent) {
                 owner,
                 mode,
                 ticket,
-                reason = refused_label(*reason),
+                reason = refused_label(*reason, cause),
                 waiters,
                 "waiter left"
             );

@@ -43,6 +43,7 @@ impl Recorder {
                 "disconnected",
                 "revoked",
                 "replaced",
+                "already_done",
                 "deadlock",
             ] {
                 self.counter(&names::ACQUISITIONS, &[mode, outcome]).increment(0);
@@ -66,10 +67,11 @@ impl Recorder {
         for kind in ["fenced", "unavailable", "unknown", "corrupt"] {
             self.counter(&names::STORE_FAILURES, &[kind]).increment(0);
         }
-        for outcome in ["success", "failure", "lost", "unspecified"] {
+        for outcome in ["success", "failure", "lost", "stopped", "unspecified"] {
             self.counter(&names::RUNS, &[outcome]).increment(0);
         }
         self.counter(&names::FORGOTTEN_JOB_KEYS, &[]).increment(0);
+        self.counter(&names::FORGOTTEN_JOB_IDS, &[]).increment(0);
         self.counter(&names::TAKEOVERS, &[]).increment(0);
         for reason in Reason::ALL {
             self.counter(&names::ERRORS, &[reason.name()]).increment(0);

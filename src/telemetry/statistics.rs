@@ -14,6 +14,7 @@ use ticketlock_core::output::{KeyEvent, KeyEventKind};
 use ticketlock_core::record::{EndReason, TicketEnd};
 use ticketlock_core::types::{Outcome, TicketId};
 
+use crate::service::EndDetails;
 use crate::store::PastTicket;
 use crate::sync::Mutex;
 use crate::system::clock::unix_seconds;
@@ -74,6 +75,7 @@ pub(crate) struct PastSpan {
     pub owner: Arc<str>,
     pub is_manual: bool,
     pub end: TicketEnd,
+    pub details: EndDetails,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -101,7 +103,7 @@ impl Statistics {
 
     /// Records the hold or the wait that an event ends. Short ones are skipped if their budget is used up, but lost locks never are.
     #[inline]
-    pub(super) fn key_changed(&self, event: &KeyEvent) {
+    pub(super) fn key_changed(&self, event: &KeyEvent, details: impl FnOnce() -> EndDetails) {
         let (lasted, reason, outcome) = match &event.kind {
             KeyEventKind::Released { held, outcome } if self.take_from_budget(*held) => (*held, None, outcome.clone()),
             KeyEventKind::Lost { held, reason } => (*held, Some(EndReason::Lost(reason.clone())), Outcome::default()),
@@ -115,7 +117,7 @@ impl Statistics {
             KeyEventKind::Granted { .. } => None,
             _ => event.token,
         };
-        self.add(&PastTicket {
+        let past = PastTicket {
             unix_seconds: unix_seconds(),
             ticket: event.ticket,
             token,
@@ -125,7 +127,8 @@ impl Statistics {
                 reason,
                 outcome,
             },
-        });
+        };
+        self.add(&past, details());
     }
 
     /// Counts a span against the budget for its length. Returns false if that budget is used up. Long spans have no limit.
@@ -141,7 +144,7 @@ impl Statistics {
     }
 
     /// Adds a hold, or a wait if it has no token. One that is known already is ignored.
-    pub(crate) fn add(&self, past: &PastTicket) {
+    pub(crate) fn add(&self, past: &PastTicket, details: EndDetails) {
         let Some(set) = self.set_of(&past.spec.key) else { return };
         let mut set = set.lock();
         if !set.iter().any(|entry| entry.key == past.spec.key) {
@@ -159,7 +162,7 @@ impl Statistics {
         let Some(entry) = set.iter_mut().find(|entry| entry.key == past.spec.key) else {
             return;
         };
-        let is_new = entry.add(past);
+        let is_new = entry.add(past, details);
         drop(set);
         if is_new && matches!(past.end.reason, Some(EndReason::Lost(_))) {
             self.add_loss(past);
@@ -218,7 +221,7 @@ impl Statistics {
 
 impl KeyStatistics {
     /// Inserts a hold or a wait by its time. Returns false if it is known already, or older than all that are kept in a full list.
-    fn add(&mut self, past: &PastTicket) -> bool {
+    fn add(&mut self, past: &PastTicket, details: EndDetails) -> bool {
         let (spans, spans_max) = match past.token {
             Some(_) => (&mut self.holds, HOLDS_PER_KEY),
             None => (&mut self.waits, WAITS_PER_KEY),
@@ -234,6 +237,7 @@ impl KeyStatistics {
             owner: Arc::clone(&past.spec.owner),
             is_manual: past.spec.stored_options().is_manual,
             end: past.end.clone(),
+            details,
         };
         spans.insert(position, span);
         spans.truncate(spans_max);
@@ -294,13 +298,25 @@ mod tests {
     fn busy_keys_push_out_no_others() {
         let statistics = Statistics::new();
         for ticket in 1..=3 {
-            statistics.add(&hold("deploy", ticket, 60_000, None));
+            statistics.add(&hold("deploy", ticket, 60_000, None), EndDetails::default());
         }
-        statistics.add(&hold("deploy", 4, 3_600_000, Some(LostReason::Expired)));
+        statistics.add(
+            &hold("deploy", 4, 3_600_000, Some(LostReason::Expired)),
+            EndDetails::default(),
+        );
         for ticket in 0..30_000 {
-            statistics.add(&hold(&format!("once/{ticket}"), ticket, 7_200_000, None));
-            statistics.add(&hold(&format!("busy/{}", ticket / 3), ticket, 200, None));
-            statistics.add(&hold("flaky", ticket, 5, Some(LostReason::Disconnected)));
+            statistics.add(
+                &hold(&format!("once/{ticket}"), ticket, 7_200_000, None),
+                EndDetails::default(),
+            );
+            statistics.add(
+                &hold(&format!("busy/{}", ticket / 3), ticket, 200, None),
+                EndDetails::default(),
+            );
+            statistics.add(
+                &hold("flaky", ticket, 5, Some(LostReason::Disconnected)),
+                EndDetails::default(),
+            );
         }
         let median = Duration::from_secs(60);
         let limit = Duration::from_secs(180);
@@ -319,9 +335,9 @@ mod tests {
         let statistics = Statistics::new();
         for ticket in 0..40 {
             let past = hold("backup", ticket, if ticket % 5 == 0 { 900_000 } else { 10_000 }, None);
-            statistics.add(&past);
+            statistics.add(&past, EndDetails::default());
             // The history of the store repeats them.
-            statistics.add(&past);
+            statistics.add(&past, EndDetails::default());
         }
         assert_eq!(statistics.limits("b"), [("backup".into(), Duration::from_secs(900))]);
         assert_eq!(statistics.read("backup", |it| it.holds.len()), Some(HOLDS_PER_KEY));

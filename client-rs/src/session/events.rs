@@ -12,6 +12,7 @@ use super::state::{LockEntry, LockObserver, PendingCall, Phase, SessionState, id
 use super::unlocks::PendingUnlock;
 use crate::control_types::WaitDetails;
 use crate::error::Recovery;
+use crate::job_record::JobSummary;
 use crate::lock_options::OnQueued;
 use crate::lock_status::Grant;
 use crate::types::{LostReason, Outcome, OutcomeStatus, Queued, ReleaseRequest, RenewResult, UnlockResult, Unlocked};
@@ -135,7 +136,7 @@ impl<C: LockObserver> SessionState<C> {
                 _ if wire.reason() == v1::RefusedReason::NotHeld && self.has_had_ticket(id) => {
                     self.report_loss(id, LostReason::Disconnected);
                 }
-                _ => self.report_refusal(id, convert::refused(wire)),
+                _ => self.on_refused(id, wire),
             },
             Event::Unlock(answer) => self.on_unlock_response(id, convert::unlock(answer)),
             Event::Renew(answer) => self.on_renewed(id, as_of, answer, now),
@@ -147,6 +148,17 @@ impl<C: LockObserver> SessionState<C> {
             // other events, or does not know them.
             _ => {}
         }
+    }
+
+    /// Handles the refusal of a request that has waited, or was not accepted.
+    fn on_refused(&mut self, id: u64, mut wire: v1::Refused) {
+        // Order: the caller reads the winner as soon as it has the error.
+        if let Some(winner) = wire.winner.take()
+            && let Some(entry) = self.locks.get_mut(&id)
+        {
+            entry.update_status(|status| status.winner = Some(Arc::new(JobSummary::new(*winner))));
+        }
+        self.report_refusal(id, convert::refused(wire));
     }
 
     fn has_had_ticket(&self, id: u64) -> bool {

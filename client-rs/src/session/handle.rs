@@ -31,6 +31,15 @@ impl LockHandle {
         });
     }
 
+    /// Lets the next unlock report that the work was stopped on purpose.
+    pub(crate) fn set_stopped(&self) {
+        self.session.update(|state| {
+            if let Some(entry) = state.locks.get_mut(&self.id) {
+                entry.is_stopped = true;
+            }
+        });
+    }
+
     /// Starts the unlock. Returns false if the lock has ended already, or is being unlocked.
     pub(crate) fn unlock(&self, outcome: Outcome) -> bool {
         let unfinished = UnfinishedUnlock::new(&self.inner);

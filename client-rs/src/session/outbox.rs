@@ -54,6 +54,7 @@ pub(super) struct UnlockCall {
     pub outcome: Option<v1::Outcome>,
     pub abandoned: bool,
     pub max_hold_reached: bool,
+    pub stopped: bool,
 }
 
 impl Outbox {
@@ -101,13 +102,14 @@ impl Outbox {
             request.text(1, &options.key);
             request.number(3, call.fencing_token);
             request.bytes(4, Some(&options.request_id));
-            if call.outcome.is_none() && !call.abandoned {
+            if call.outcome.is_none() && !call.abandoned && !call.stopped {
                 return request;
             }
             request.merge(&v1::UnlockRequest {
                 outcome: call.outcome.clone(),
                 abandoned: call.abandoned,
                 max_hold_reached: call.max_hold_reached,
+                stopped: call.stopped,
                 ..v1::UnlockRequest::default()
             })
         });
@@ -154,6 +156,10 @@ fn further_options(options: &LockOptions) -> v1::LockRequest {
         once: options.once.clone(),
         sequence: options.sequence,
         record_run: options.record_run,
+        enclosing: options
+            .enclosing
+            .clone()
+            .map(|keys| Box::new(v1::EnclosingLocks { keys })),
         ..v1::LockRequest::default()
     }
 }

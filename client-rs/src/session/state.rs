@@ -131,6 +131,8 @@ pub(super) struct LockEntry<C> {
     pub has_expired: bool,
     /// The caller has ended its work because of `max_hold`.
     pub is_max_hold_reached: bool,
+    /// The caller has stopped its work on purpose.
+    pub is_stopped: bool,
     /// The request was sent, so the server may know it.
     pub was_sent: bool,
     /// The server has reported a position or a grant.
@@ -509,6 +511,7 @@ impl<C: LockObserver> LockEntry<C> {
             is_unlocking: false,
             has_expired: false,
             is_max_hold_reached: false,
+            is_stopped: false,
             was_sent: false,
             has_had_ticket: false,
             unlocks_sent: 0,

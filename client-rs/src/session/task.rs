@@ -269,6 +269,7 @@ impl Drop for SessionTask {
             if entry.was_sent {
                 let call = unlock_call(entry, &Outcome::default());
                 requests.push(v1::UnlockRequest {
+                    stopped: call.stopped,
                     max_hold_reached: call.max_hold_reached,
                     key: entry.options.key.clone(),
                     owner: self.owner.clone(),
@@ -276,6 +277,7 @@ impl Drop for SessionTask {
                     request_id: entry.options.request_id.to_vec(),
                     outcome: call.outcome,
                     abandoned: call.abandoned,
+                    ..v1::UnlockRequest::default()
                 });
             }
         }

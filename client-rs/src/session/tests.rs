@@ -331,10 +331,14 @@ fn calls_contain_all_options() {
         record_run: true,
         metadata: [("n".to_owned(), long.clone()), ("empty".to_owned(), String::new())].into(),
         report_contention: true,
+        enclosing: Some(vec!["outer".to_owned()]),
         ..lock_options()
     };
     let wire = |duration| Some(convert::duration_to_wire(duration));
     let lock = v1::LockRequest {
+        enclosing: Some(Box::new(v1::EnclosingLocks {
+            keys: vec!["outer".to_owned()],
+        })),
         key: "k".to_owned(),
         owner: String::new(),
         request_id: vec![1; 16],
@@ -385,9 +389,11 @@ fn many_calls_are_split_into_messages() {
         outcome: None,
         abandoned: false,
         max_hold_reached: false,
+        stopped: false,
     };
     let mut large = lock_options();
     large.metadata = (0..900).map(|name| (name.to_string(), String::new())).collect();
+    large.set_enclosing(vec!["k".repeat(512); 200]);
     (1..=2_500).for_each(|id| outbox.unlock(id, &large, &unlock));
     (2_501..=2_600).for_each(|id| outbox.lock(id, &large, v1::AttachMode::OrCreate));
     while !outbox.is_empty() {

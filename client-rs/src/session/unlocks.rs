@@ -108,5 +108,6 @@ pub(super) fn unlock_call<C>(entry: &LockEntry<C>, outcome: &Outcome) -> UnlockC
         outcome,
         abandoned: entry.has_expired,
         max_hold_reached: entry.is_max_hold_reached,
+        stopped: entry.is_stopped,
     }
 }

@@ -1,9 +1,9 @@
-//! What the subcommands of operators have in common: the way to the server, and the line with the result.
+//! What the subcommands of operators have in common: the way to the server, the question before a change, and the line with the result.
 
 use std::io::Write as _;
 use std::process::ExitCode;
 
-use ticketlock_client::{Client, Error};
+use ticketlock_client::{Client, Error, LockInfo};
 
 use crate::cli::args::connection::ConnectionArgs;
 use crate::cli::client::{connect, operator_builder};
@@ -47,4 +47,20 @@ pub fn print_result(
         )?,
     }
     Ok(ExitCode::from(code))
+}
+
+/// Returns the state of a lock for a question. Returns `None` without the permission to read it, which operators do not need.
+pub async fn read_state(connection: &ConnectionArgs, key: &str) -> Option<LockInfo> {
+    let client = connect(connection).await.ok()?;
+    client.get(key).await.ok()
+}
+
+/// Asks for confirmation on the terminal.
+pub fn confirm(question: &str) -> anyhow::Result<bool> {
+    let mut stderr = std::io::stderr().lock();
+    write!(stderr, "{} [y/N] ", printable(question))?;
+    stderr.flush()?;
+    let mut answer = String::new();
+    std::io::stdin().read_line(&mut answer)?;
+    Ok(matches!(answer.trim(), "y" | "Y" | "yes"))
 }

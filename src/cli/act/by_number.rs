@@ -1,19 +1,18 @@
-//! The subcommands `renew`, `unlock` and `force-unlock`, which identify a lock by its fencing token, and `cancel`, which
-//! identifies a waiting client by its ticket.
+//! The subcommands `renew`, `unlock` and `force-unlock`, which identify a lock by its fencing token, and `revoke`.
 
-use std::io::{IsTerminal as _, Write as _};
+use std::io::IsTerminal as _;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use serde_json::json;
-use ticketlock_client::{ForceUnlockResult, LockInfo, Outcome, RenewResult, UnlockResult};
+use ticketlock_client::{Client, ForceUnlockResult, Holder, Outcome, RenewResult, UnlockResult};
 
-use super::action::{as_operator, print_result};
-use crate::cli::args::connection::ConnectionArgs;
-use crate::cli::args::{CancelArgs, ForceUnlockArgs, RenewArgs, RevokeArgs, UnlockArgs};
+use super::action::{as_operator, confirm, print_result, read_state};
+use crate::cli::args::mix_ups::counterpart;
+use crate::cli::args::{ForceUnlockArgs, RenewArgs, RevokeArgs, UnlockArgs};
 use crate::cli::client::connect;
 use crate::cli::exit;
-use crate::cli::output::{printable, short_duration};
+use crate::cli::output::short_duration;
 
 /// The response of the server, in the forms that the command prints.
 struct Verdict {
@@ -39,6 +38,18 @@ impl Verdict {
     fn unknown() -> Self {
         Self::failure("UNKNOWN", "unknown response: the server is newer than this program", 1)
     }
+
+    /// Names the right subcommand if this one has found no lock, and the key was taken by hand.
+    async fn with_counterpart(mut self, client: &Client, key: &str, subcommand: &str) -> Self {
+        if self.exit_code == exit::LOST
+            && let Ok(holders) = client.holders(key).await
+            && holders.iter().any(Holder::is_manual)
+            && let Some(advice) = counterpart(subcommand)
+        {
+            self.message += &format!(". {advice}");
+        }
+        self
+    }
 }
 
 pub async fn renew(args: RenewArgs) -> anyhow::Result<ExitCode> {
@@ -58,17 +69,31 @@ pub async fn renew(args: RenewArgs) -> anyhow::Result<ExitCode> {
         }
         _ => Verdict::unknown(),
     };
+    let verdict = verdict.with_counterpart(&client, &args.key, "renew").await;
     let object = json!({ "key": args.key, "fencing_token": args.token, "result": verdict.result, "ttl_ms": ttl_ms });
     print_result(args.output, &args.key, &verdict.message, &object, verdict.exit_code)
 }
 
 pub async fn unlock(args: UnlockArgs) -> anyhow::Result<ExitCode> {
     let client = connect(&args.connection).await?;
-    let outcome = match args.failed {
-        Some(note) => Outcome::failure(note),
-        None => Outcome::success(),
+    let (result, was_connected) = match args.failed {
+        Some(note) => (
+            client
+                .unlock_token(&args.key, args.token, Outcome::failure(note))
+                .await?,
+            false,
+        ),
+        None => {
+            client
+                .unlock_for_holder(&args.key, args.token, Outcome::success())
+                .await?
+        }
     };
-    let verdict = match client.unlock_token(&args.key, args.token, outcome).await? {
+    let verdict = match result {
+        UnlockResult::Released { .. } if was_connected => {
+            let message = "unlocked. The lock was not detached, so its holder may not have finished, and its work counts as failed";
+            Verdict::success("RELEASED", message)
+        }
         UnlockResult::Released { claims_left: 0 } => Verdict::success("RELEASED", "unlocked"),
         UnlockResult::Released { claims_left } => {
             let message = format!("still held by {claims_left} other requests of the same owner");
@@ -88,7 +113,8 @@ pub async fn unlock(args: UnlockArgs) -> anyhow::Result<ExitCode> {
         UnlockResult::Cancelled => Verdict::success("CANCELLED", "removed from the queue"),
         _ => Verdict::unknown(),
     };
-    let object = json!({ "key": args.key, "fencing_token": args.token, "result": verdict.result });
+    let verdict = verdict.with_counterpart(&client, &args.key, "unlock").await;
+    let object = json!({ "key": args.key, "fencing_token": args.token, "result": verdict.result, "was_connected": was_connected });
     print_result(args.output, &args.key, &verdict.message, &object, verdict.exit_code)
 }
 
@@ -159,51 +185,4 @@ pub async fn revoke(args: RevokeArgs) -> anyhow::Result<ExitCode> {
     };
     let object = json!({ "key": args.key, "asked": asked });
     print_result(args.output, &args.key, &message, &object, code)
-}
-
-pub async fn cancel(args: CancelArgs) -> anyhow::Result<ExitCode> {
-    if !args.yes && std::io::stdin().is_terminal() {
-        let state = read_state(&args.connection, &args.key).await;
-        let waiters = state.map(|info| info.waiters).unwrap_or_default();
-        let waiter = waiters.iter().find(|waiter| waiter.ticket == args.ticket);
-        let owner = waiter.map_or("an unknown client", |waiter| &waiter.owner);
-        let question = format!(
-            "Remove ticket {} of {owner} from the queue of {}?",
-            args.ticket, args.key
-        );
-        if !confirm(&question)? {
-            return Ok(ExitCode::FAILURE);
-        }
-    }
-    let owner = as_operator(&args.connection, async |client| {
-        client
-            .cancel_ticket(&args.key, args.ticket, &args.reason, client.owner())
-            .await
-    })
-    .await?;
-    let (message, code) = match &owner {
-        Some(owner) => (format!("removed ticket {} of {owner}", args.ticket), 0),
-        None => (
-            format!("no client waits with ticket {}; nothing was changed", args.ticket),
-            exit::NOT_ACQUIRED,
-        ),
-    };
-    let object = json!({ "key": args.key, "ticket": args.ticket, "cancelled": owner.is_some(), "owner": owner });
-    print_result(args.output, &args.key, &message, &object, code)
-}
-
-/// Returns the state of a lock for a question. Returns `None` without the permission to read it, which operators do not need.
-async fn read_state(connection: &ConnectionArgs, key: &str) -> Option<LockInfo> {
-    let client = connect(connection).await.ok()?;
-    client.get(key).await.ok()
-}
-
-/// Asks for confirmation on the terminal.
-fn confirm(question: &str) -> anyhow::Result<bool> {
-    let mut stderr = std::io::stderr().lock();
-    write!(stderr, "{} [y/N] ", printable(question))?;
-    stderr.flush()?;
-    let mut answer = String::new();
-    std::io::stdin().read_line(&mut answer)?;
-    Ok(matches!(answer.trim(), "y" | "Y" | "yes"))
 }

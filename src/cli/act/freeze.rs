@@ -1,23 +1,29 @@
-//! The subcommands `freeze`, `thaw` and `freezes`, and `promote`, which lets one request through.
+//! The subcommands `freeze`, `thaw` and `freezes`.
 
 use std::io::Write as _;
 use std::process::ExitCode;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use clap_complete::engine::ArgValueCompleter;
 use serde_json::json;
 use ticketlock::config::values::parse_positive;
-use ticketlock_client::{FreezeScope, PartitionScope};
+use ticketlock_client::{FreezeScope, PartitionScope, Thawed};
 
 use super::action::{as_operator, print_result};
+use super::freeze_report;
 use crate::cli::args::connection::{ConnectionArgs, ServerArgs};
 use crate::cli::args::key_completion::complete_keys;
+use crate::cli::args::local_time::{local_text, now, parse_time};
 use crate::cli::client::connect_without_owner;
 use crate::cli::exit;
+use crate::cli::output::json::freeze_json;
 use crate::cli::output::{
-    Format, describe_freeze, freeze_json, header, print_json, print_message, print_scope, printable, shown_key, table,
+    Format, counted, describe_freeze, header, print_json, print_message, print_scope, printable, scope_text, table,
     time_text, with_field,
 };
+
+/// The longest freeze that the server accepts.
+const DURATION_MAX: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 
 #[derive(Debug, clap::Args)]
 #[group(required = true, multiple = false)]
@@ -51,16 +57,57 @@ fn parse_prefix(text: &str) -> Result<String, &'static str> {
 }
 
 #[derive(Debug, clap::Args)]
+#[group(required = true, multiple = false)]
+struct EndArgs {
+    /// Time from now until the end, up to 30d.
+    #[arg(long = "for", value_name = "DURATION", value_parser = parse_positive)]
+    duration: Option<Duration>,
+    /// The end, within 30 days: 2030-12-24 (the start of that day), 18:00 (today), or "2030-12-24 18:00". It is in the local time zone,
+    /// unless it has an offset, as in 2030-12-24T18:00+01:00.
+    #[arg(long, value_name = "TIME", value_parser = parse_end)]
+    until: Option<SystemTime>,
+}
+
+impl EndArgs {
+    fn time_left(&self) -> Duration {
+        match self.until {
+            Some(end) => end.duration_since(now()).unwrap_or_default(),
+            None => self.duration.unwrap_or_default(),
+        }
+    }
+}
+
+fn parse_end(text: &str) -> Result<SystemTime, String> {
+    let end = parse_time(text)?;
+    let shown = local_text(end);
+    match end.duration_since(now()) {
+        Ok(left) if left > DURATION_MAX => Err(format!(
+            "{shown} is more than 30 days from now; choose an earlier end, and repeat the command later"
+        )),
+        Ok(left) if !left.is_zero() => Ok(end),
+        _ => Err(format!(
+            "{shown} has passed; a date alone means the start of that day, and a time alone means today"
+        )),
+    }
+}
+
+#[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Example:\n  ticketlock freeze deploy/ --for 3d --reason \"release 4.2\"\n\n\
-    Holders finish their work, and waiting clients keep their places. To change the end or the reason, repeat the command."
+    after_help = "Examples:\n  ticketlock freeze deploy/ --for 3d --reason \"release 4.2\"\n  \
+    ticketlock freeze deploy/ --until 18:00 --no-replace --reason incident\n\n\
+    Holders keep their locks, and waiting clients their places. A running job that requests another frozen key waits, too, until \
+    `ticketlock promote` lets it through. A freeze replaces an earlier one of exactly the same keys, so to change the end or the reason, \
+    repeat the command.\n\n\
+    Exit status: 0 frozen, 64 refused, also because of --no-replace, 69 server unavailable."
 )]
 pub struct FreezeArgs {
     #[command(flatten)]
     scope: ScopeArgs,
-    /// Time from now until the end, up to 30d.
-    #[arg(long = "for", value_name = "DURATION", value_parser = parse_positive)]
-    duration: Duration,
+    #[command(flatten)]
+    end: EndArgs,
+    /// Fail instead of replacing a freeze of the same keys that has another operator or reason.
+    #[arg(long)]
+    no_replace: bool,
     /// Reason, which waiting clients see and the server writes to its log.
     #[arg(long)]
     reason: String,
@@ -98,41 +145,27 @@ pub struct FreezesArgs {
     pub server: ServerArgs,
 }
 
-#[derive(Debug, clap::Args)]
-#[command(after_help = "The request still waits for the present holders.\n\n\
-    Exit status: 0 promoted, 75 no client waits with this ticket, 69 server unavailable.")]
-pub struct PromoteArgs {
-    /// Key of the lock, as in `ticketlock lock KEY`.
-    #[arg(add = ArgValueCompleter::new(complete_keys))]
-    key: String,
-    /// Ticket of the waiting client, as `show` prints it.
-    #[arg(long)]
-    ticket: u64,
-    /// Reason, which the other waiting clients see and the server writes to its log.
-    #[arg(long)]
-    reason: String,
-    /// Format of the output.
-    #[arg(short, long, default_value = "table")]
-    output: Format,
-    #[command(flatten)]
-    pub connection: ConnectionArgs,
-}
-
 pub async fn freeze(args: FreezeArgs) -> anyhow::Result<ExitCode> {
     let scope = args.scope.into_scope();
-    let (freeze, partitions) = as_operator(&args.connection, async |client| {
-        client.freeze(&scope, args.duration, &args.reason, client.owner()).await
+    let frozen = as_operator(&args.connection, async |client| {
+        let duration = args.end.time_left();
+        client
+            .freeze_and_report(&scope, duration, args.no_replace, &args.reason, client.owner())
+            .await
     })
     .await?;
-    if matches!(&scope, FreezeScope::Key(key) if key.ends_with(['/', '*'])) {
-        print_message(
-            "warning: this only freezes the key with exactly this name. For the keys below it, leave out --key and any *",
-        );
+    for note in freeze_report::notes(&frozen) {
+        print_message(&note);
     }
-    let others = warn_about_other_partitions(partitions, "are NOT frozen");
-    let object = with_field(freeze_json(&freeze), "other_partitions", Some(others));
-    let message = format!("frozen until {}", time_text(freeze.until));
-    print_result(args.output, &scope_text(&scope), &message, &object, 0)
+    let others = warn_about_other_partitions(frozen.scope.clone(), "are NOT frozen");
+    let object = with_field(freeze_report::json(&frozen), "other_partitions", Some(others));
+    print_result(
+        args.output,
+        &scope_text(&scope),
+        &freeze_report::summary(&frozen),
+        &object,
+        0,
+    )
 }
 
 pub async fn thaw(args: ThawArgs) -> anyhow::Result<ExitCode> {
@@ -148,21 +181,34 @@ pub async fn thaw(args: ThawArgs) -> anyhow::Result<ExitCode> {
             describe_freeze(other)
         )));
     }
-    let others = warn_about_other_partitions(thawed.scope, "may still be frozen");
+    let others = warn_about_other_partitions(thawed.scope.clone(), "may still be frozen");
     let object = json!({
         "prefix": scope.text(),
         "thawed": thawed.was_frozen,
         "remaining": Vec::from_iter(thawed.remaining.iter().map(freeze_json)),
         "other_partitions": others,
+        "waiters_total": thawed.waiters_total,
+        "keys_total": thawed.keys_total,
     });
     let (message, code) = match thawed.was_frozen {
-        true => ("thawed", 0),
+        true => (describe_thaw(&thawed), 0),
         false => (
-            "nothing was changed, because there is no freeze of exactly these keys: see `ticketlock freezes`",
+            "nothing was changed, because there is no freeze of exactly these keys: see `ticketlock freezes`. To end a lock from \
+             `ticketlock hold`, use `ticketlock release`"
+                .to_owned(),
             exit::NOT_ACQUIRED,
         ),
     };
-    print_result(args.output, &scope_text(&scope), message, &object, code)
+    print_result(args.output, &scope_text(&scope), &message, &object, code)
+}
+
+fn describe_thaw(thawed: &Thawed) -> String {
+    if thawed.waiters_total == 0 {
+        return "thawed".to_owned();
+    }
+    let requests = counted(thawed.waiters_total, "waiting request");
+    let keys = counted(thawed.keys_total, "key");
+    format!("thawed; {requests} for {keys} will go on now, in the order of the queue")
 }
 
 /// Warns about the keys that the command has not reached, and returns their partitions.
@@ -197,33 +243,4 @@ pub async fn list(args: FreezesArgs) -> anyhow::Result<ExitCode> {
     }
     write!(std::io::stdout().lock(), "{}", table(&rows))?;
     Ok(ExitCode::SUCCESS)
-}
-
-pub async fn promote(args: PromoteArgs) -> anyhow::Result<ExitCode> {
-    let key = &args.key;
-    let ticket = args.ticket;
-    let promoted = as_operator(&args.connection, async |client| {
-        client.promote(key, ticket, &args.reason, client.owner()).await
-    })
-    .await?;
-    let (owner, is_held) = match promoted {
-        Some((promotion, is_held)) => (Some(promotion.owner), is_held),
-        None => (None, false),
-    };
-    let message = match &owner {
-        Some(owner) if is_held => format!("ticket {ticket} of {owner} has the lock now"),
-        Some(owner) => format!("ticket {ticket} of {owner} is next"),
-        None => format!("no client waits with ticket {ticket}; nothing was changed"),
-    };
-    let code = if owner.is_some() { 0 } else { exit::NOT_ACQUIRED };
-    let object = json!({ "key": key, "ticket": ticket, "promoted": owner.is_some(), "owner": owner, "held": is_held });
-    print_result(args.output, key, &message, &object, code)
-}
-
-fn scope_text(scope: &FreezeScope) -> String {
-    match scope {
-        FreezeScope::Key(key) => format!("{} (only this key)", shown_key(key)),
-        _ if scope.text().is_empty() => "(all keys)".to_owned(),
-        _ => shown_key(scope.text()),
-    }
 }

@@ -10,10 +10,9 @@ use ticketlock::config::values::parse_positive;
 use super::action::{as_operator, print_result};
 use crate::cli::args::connection::ConnectionArgs;
 use crate::cli::args::key_completion::complete_keys;
+use crate::cli::args::mix_ups::counterpart;
 use crate::cli::exit;
 use crate::cli::output::{Format, print_message, shell_word, time_text};
-
-const NOT_FOUND: &str = "nothing was changed, because it was not taken by hand, or several times: `ticketlock show` has the numbers for --ticket";
 
 #[derive(Debug, clap::Args)]
 pub struct ManualArgs {
@@ -110,7 +109,7 @@ pub async fn extend(ExtendArgs { duration, target }: ExtendArgs) -> anyhow::Resu
     let object = json!({ "key": key, "until": until });
     match until {
         Some(until) => print_result(*output, key, &format!("ends at {until}"), &object, 0),
-        None => print_result(*output, key, NOT_FOUND, &object, exit::NOT_ACQUIRED),
+        None => print_result(*output, key, &not_found("extend"), &object, exit::NOT_ACQUIRED),
     }
 }
 
@@ -126,10 +125,17 @@ pub async fn release(ReleaseArgs { ticket, manual }: ReleaseArgs) -> anyhow::Res
     })
     .await?;
     let (message, code) = if released {
-        ("released", 0)
+        ("released".to_owned(), 0)
     } else {
-        (NOT_FOUND, exit::NOT_ACQUIRED)
+        (not_found("release"), exit::NOT_ACQUIRED)
     };
     let object = json!({ "key": key, "released": released });
-    print_result(*output, key, message, &object, code)
+    print_result(*output, key, &message, &object, code)
+}
+
+fn not_found(subcommand: &str) -> String {
+    format!(
+        "nothing was changed, because it was not taken by hand, or several times: `ticketlock show` has the numbers for --ticket. {}",
+        counterpart(subcommand).unwrap_or_default()
+    )
 }

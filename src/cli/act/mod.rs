@@ -1,8 +1,12 @@
-//! The subcommands that change a lock without running a command, those for freezes and pools, and `drain`.
+//! The subcommands that change a lock without running a command, those for queues, freezes, pools and the record of jobs,
+//! and `drain`.
 
 mod action;
 pub mod by_number;
 pub mod drain;
+pub mod forget;
 pub mod freeze;
+mod freeze_report;
 pub mod hold;
 pub mod pool;
+pub mod queue;

@@ -5,15 +5,16 @@ use std::process::ExitCode;
 
 use clap_complete::engine::ArgValueCompleter;
 use serde_json::{Value, json};
-use ticketlock_client::{Pool, PoolMember, PoolSize};
+use ticketlock_client::{Availability, Pool, PoolMember, PoolSize};
 
 use super::action::{as_operator, print_result};
 use crate::cli::args::connection::ConnectionArgs;
 use crate::cli::args::key_completion::complete_keys;
 use crate::cli::client::connect;
 use crate::cli::exit;
+use crate::cli::output::json::{freeze_json, holder_json};
 use crate::cli::output::{
-    Format, describe_freeze, freeze_json, header, holder_json, print_json, print_scope, printable, short_duration,
+    Format, counted, describe_freeze, describe_obstacle, header, print_json, print_scope, printable, short_duration,
     shown_key, table, with_field,
 };
 
@@ -197,15 +198,16 @@ async fn list(connection: &ConnectionArgs, prefix: &str, output: Format) -> anyh
         }
         return Ok(ExitCode::SUCCESS);
     }
-    let mut rows = vec![header(&["KEY", "MEMBERS", "FREE", "OUT", "HOLDERS", "WAITING"])];
+    let mut rows = vec![header(&["KEY", "MEMBERS", "FREE", "OUT", "HOLDERS", "WAITING", "NOTE"])];
     for pool in &pools {
         rows.push(vec![
             shown_key(&pool.key),
             pool.capacity.to_string(),
-            pool.free_total.to_string(),
+            available_total(pool).to_string(),
             pool.out_total.to_string(),
             pool.holders_total.to_string(),
             pool.waiters_total.to_string(),
+            obstacle(pool).unwrap_or_default(),
         ]);
     }
     write!(std::io::stdout().lock(), "{}", table(&rows))?;
@@ -233,9 +235,13 @@ async fn show(connection: &ConnectionArgs, key: &str, output: Format) -> anyhow:
             Some(holder) => (printable(&holder.owner), short_duration(holder.held)),
             None => ("-".to_owned(), "-".to_owned()),
         };
+        let state = match state_of(member) {
+            "free" if available_total(&pool) == 0 => "unused",
+            state => state,
+        };
         rows.push(vec![
             printable(&member.name),
-            state_of(member).to_owned(),
+            state.to_owned(),
             owner,
             held,
             printable(&note),
@@ -252,22 +258,47 @@ async fn show(connection: &ConnectionArgs, key: &str, output: Format) -> anyhow:
 }
 
 fn summary(pool: &Pool) -> String {
-    let Pool {
-        capacity,
-        free_total,
-        out_total,
-        holders_total,
-        waiters_total,
-        ..
-    } = pool;
-    let members = if *capacity == 1 { "member" } else { "members" };
     let mut text = format!(
-        "{capacity} {members}, {free_total} free, {out_total} out, {holders_total} in use, {waiters_total} waiting"
+        "{}, {} free, {} out, {} in use, {} waiting",
+        counted(pool.capacity.into(), "member"),
+        available_total(pool),
+        pool.out_total,
+        used_total(pool),
+        pool.waiters_total
     );
-    if let Some(freeze) = &pool.freeze {
-        text += &format!("; {}", describe_freeze(freeze));
+    if let Some(obstacle) = obstacle(pool) {
+        text += &format!("; {obstacle}");
     }
     text
+}
+
+/// Returns the number of members that a request would be granted now. An older server only counts those that are neither in use nor out.
+fn available_total(pool: &Pool) -> u32 {
+    match pool.availability {
+        Availability::Unknown if pool.freeze.is_none() => pool.free_total,
+        _ => pool.available_total,
+    }
+}
+
+/// Returns the number of members that have a holder. If not all members are listed, each holder counts as one.
+fn used_total(pool: &Pool) -> u64 {
+    if pool.members.len() < pool.capacity as usize {
+        return pool.holders_total;
+    }
+    pool.members.iter().filter(|member| member.holder.is_some()).count() as u64
+}
+
+/// Says why a request would not be granted now, unless that is only because all members are in use.
+fn obstacle(pool: &Pool) -> Option<String> {
+    if let Some(freeze) = &pool.freeze {
+        return Some(describe_freeze(freeze));
+    }
+    let text = match pool.availability {
+        Availability::Held if pool.free_total == 0 => return None,
+        Availability::Held => "its present holders leave no room",
+        availability => describe_obstacle(availability)?,
+    };
+    Some(text.to_owned())
 }
 
 fn state_of(member: &PoolMember) -> &'static str {
@@ -284,6 +315,8 @@ fn pool_json(pool: &Pool) -> Value {
         "key": pool.key,
         "capacity": pool.capacity,
         "free_total": pool.free_total,
+        "available_total": available_total(pool),
+        "availability": pool.availability.as_str(),
         "out_total": pool.out_total,
         "holders_total": pool.holders_total,
         "waiters_total": pool.waiters_total,

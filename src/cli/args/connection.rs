@@ -20,8 +20,10 @@ pub fn builder_for(endpoints: &[String]) -> ClientBuilder {
 
 #[derive(Debug, clap::Args)]
 pub struct ServerArgs {
-    /// URL of the server, http://HOST:PORT or https://HOST:PORT. Several URLs, separated by commas, are tried in order. To set it for the
-    /// whole host, write endpoint = "URL" into /etc/ticketlock/client.toml.
+    /// URL of the server, http://HOST:PORT or https://HOST:PORT.
+    ///
+    /// With https, the default port is 443. Several URLs, separated by commas, are tried in order. To set it for the whole host, write
+    /// endpoint = "URL" into /etc/ticketlock/client.toml.
     #[arg(
         long,
         env = "TICKETLOCK_ENDPOINT",

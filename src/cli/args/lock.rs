@@ -10,9 +10,16 @@ use rustix::process::Signal;
 use ticketlock::config::values::{OnDisconnect, parse_duration, parse_on_disconnect, parse_pair, parse_positive};
 
 use crate::cli::args::connection::ConnectionArgs;
+use crate::cli::args::job_id::parse_once;
 use crate::cli::args::key_completion::complete_keys;
 use crate::cli::exit;
 use crate::cli::output::Format;
+
+pub const SHORT_HELP: &str = "\
+Example:
+  ticketlock lock jobs/nightly --wait 10m -- ./backup.sh
+
+For all options, more examples and the exit codes, use --help.";
 
 pub const HELP: &str = "\
 Examples:
@@ -25,8 +32,9 @@ Examples:
   # Any free environment of the pool `staging`:
   ticketlock lock staging --permits 1 -- sh -c './test.sh \"$TICKETLOCK_MEMBER\"'
 
-  # Cron starts this job on several hosts that use one server, and it succeeds once a day:
-  ticketlock lock jobs/report --once \"$(date -u +%F)\" -- ./report.sh
+  # Cron starts this job on several hosts that use one server, and it succeeds once a day.
+  # The id is the date in the time zone of the schedule:
+  ticketlock lock jobs/report --once \"$(TZ=Europe/Berlin date +%F)\" -- ./report.sh
 
   # An older deployment never runs after a newer one:
   ticketlock lock deploy/web --newest --sequence \"$CI_PIPELINE_IID\" -- ./deploy.sh
@@ -44,8 +52,10 @@ Environment variables of the command:
   TICKETLOCK_SLOT             number from 0 to CAPACITY - 1 that no other
                               holder has, for instance to choose a port
                               (only with --permits)
-  TICKETLOCK_MEMBER           name of the member that the command has got
-                              (only if the key has a pool)
+  TICKETLOCK_MEMBERS          names of the members that the command has got, one
+                              for each permit, separated by commas
+                              (only with --permits, if the key has a pool)
+  TICKETLOCK_MEMBER           the first of these names
   TICKETLOCK_PREVIOUS_STATUS  result of the previous holder: SUCCESS, FAILURE
                               or LOST; empty if the command did not have to wait
   TICKETLOCK_PREVIOUS_NOTE    details of that result
@@ -62,8 +72,9 @@ Exit status:
   0    also if the job had already succeeded (--once)
   64   wrong usage, or the server rejected a value
   69   no server is available
-  75   the lock was not acquired (-E changes this code for conflicts)
-  76   the lock was acquired, but lost, or a success was not recorded
+  75   the lock was not acquired (see -E and --skip-exit-code)
+  76   the lock was acquired, but lost, or a success was not recorded, for
+       example because the job was told to stop (--once, --sequence)
   77   the server does not permit it
   126  the command cannot be run
   127  the command was not found";
@@ -103,6 +114,8 @@ pub struct LockArgs {
     /// While another host runs it, this one waits, and runs it if the other one fails or dies. A job that dies between its work and the
     /// release of its lock runs twice. With `--detach`, `ticketlock unlock` reports the success, and a job that has already succeeded
     /// gives the status of `-E`.
+    ///
+    /// This command removes white space around the ID, while the API and the libraries do not.
     #[arg(long, value_name = "ID", conflicts_with_all = ["shared", "permits"], value_parser = parse_once)]
     pub once: Option<String>,
     /// Block the lock for at least this time after it was acquired, even if the command ends earlier, up to 24h. With
@@ -154,6 +167,10 @@ pub struct LockArgs {
     /// `ticketlock cancel`, an overloaded server or a limit.
     #[arg(short = 'E', long = "conflict-exit-code", value_name = "CODE", default_value_t = exit::NOT_ACQUIRED)]
     pub not_acquired_code: u8,
+    /// Exit status if the command is skipped, because its job has already succeeded (`--once`), or a newer request takes its place
+    /// (`--newest`). It overrides `-E` for these two causes, so that a timeout or a freeze can still fail.
+    #[arg(long, value_name = "CODE")]
+    pub skip_exit_code: Option<u8>,
     /// Acquire the lock, print its fencing token, and exit without running a command. The lock is held until `ticketlock unlock`,
     /// or until its lease ends; `ticketlock renew` extends the lease.
     #[arg(long, conflicts_with_all = ["command", "on_lost", "signal", "grace", "revoke_signal", "tree"])]
@@ -198,17 +215,6 @@ impl LockArgs {
     /// Returns true if only its time of arrival says how new the request is.
     pub fn depends_on_arrival(&self) -> bool {
         self.newest && self.sequence.is_none()
-    }
-}
-
-fn parse_once(text: &str) -> Result<String, String> {
-    // A variable from a file with CRLF must give the same id on all hosts.
-    match text.trim() {
-        "" => Err(
-            "the id is empty; if it comes from a variable or a command, check that. In a crontab, write % as \\%"
-                .to_owned(),
-        ),
-        id => Ok(id.to_owned()),
     }
 }
 

@@ -2,35 +2,46 @@
 
 pub mod connection;
 pub mod help;
+pub mod job_id;
 pub mod key_completion;
 mod limits;
+pub mod local_time;
 mod lock;
+pub mod mix_ups;
 mod serve;
 
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use clap::{ArgAction, Parser, Subcommand, ValueEnum};
 use ticketlock::config::values::{StoreUrl, parse_duration, parse_positive, parse_store_or_directory};
 
 use clap_complete::engine::ArgValueCompleter;
 
-use super::act::freeze::{FreezeArgs, FreezesArgs, PromoteArgs, ThawArgs};
+use super::act::forget::ForgetArgs;
+use super::act::freeze::{FreezeArgs, FreezesArgs, ThawArgs};
 use super::act::hold::{ExtendArgs, HoldArgs, ReleaseArgs};
 use super::act::pool::PoolArgs;
+use super::act::queue::{CancelArgs, PromoteArgs};
 use super::output::Format;
 use connection::{ConnectionArgs, ServerArgs};
 use key_completion::complete_keys;
+use local_time::parse_since;
 pub use lock::{LockArgs, OnLost};
-pub use serve::{HttpAddress, ListenAddress, ServeArgs};
+pub use serve::{HttpAddress, ListenAddress, ServeArgs, SyncMode};
 
 /// Distributed locks with a fair queue: run a command under a lock, or run the lock server.
 #[derive(Debug, Parser)]
 #[command(name = "ticketlock", version, long_about = None)]
 pub struct Args {
-    /// File with settings for all commands, in TOML: the names of options that have an environment variable, and their values. Options and
-    /// environment variables override it.
-    #[arg(long, global = true, env = "TICKETLOCK_CONFIG", value_name = "FILE")]
+    /// TOML file with settings. Options and environment variables override it.
+    #[arg(
+        long,
+        global = true,
+        env = "TICKETLOCK_CONFIG",
+        value_name = "FILE",
+        display_order = 90
+    )]
     pub config: Option<PathBuf>,
     #[command(subcommand)]
     pub command: Command,
@@ -40,8 +51,8 @@ pub struct Args {
 pub enum Command {
     /// Run a lock server.
     Serve(Box<ServeArgs>),
-    /// Run a command while holding a lock: acquire it, run the command, release it.
-    #[command(after_long_help = lock::HELP, after_help = "For examples and exit codes, use --help.")]
+    /// Wait for a lock, run a command, and release the lock.
+    #[command(after_long_help = lock::HELP, after_help = lock::SHORT_HELP)]
     Lock(Box<LockArgs>),
     /// Extend the lease of a lock that was acquired with `lock --detach`.
     Renew(RenewArgs),
@@ -51,11 +62,11 @@ pub enum Command {
     Wait(WaitArgs),
     /// List the keys that are held or have waiting clients.
     Ls(LsArgs),
-    /// Show the holders of one key, and its waiting clients in the order of the queue.
+    /// Show the holders and the queue of one key.
     Show(ShowArgs),
-    /// Explain why a lock is not free: its holders, the locks for which they wait themselves, and so on.
+    /// Explain why a lock is not free, and for what its holders wait.
     Why(WhyArgs),
-    /// Show who has held a lock, or has waited in vain, and how it ended.
+    /// Show how earlier requests have ended.
     History(HistoryArgs),
     /// Print the current locks, then an event for each change, until interrupted.
     Watch(WatchArgs),
@@ -67,13 +78,15 @@ pub enum Command {
     Cancel(CancelArgs),
     /// Move a waiting client to the front of the queue, and past a freeze.
     Promote(PromoteArgs),
+    /// Let a job run again that an earlier success would skip.
+    Forget(ForgetArgs),
     /// Stop all grants for the keys with a prefix, with a reason and an end.
     Freeze(FreezeArgs),
     /// End a freeze.
     Thaw(ThawArgs),
     /// List the freezes.
     Freezes(FreezesArgs),
-    /// Define and show pools: keys whose members, such as test environments, are handed out to jobs.
+    /// Define and show pools, such as a set of test environments.
     Pool(PoolArgs),
     /// Take a lock by hand, with a reason and an end.
     Hold(HoldArgs),
@@ -81,7 +94,9 @@ pub enum Command {
     Extend(ExtendArgs),
     /// Release a lock that was taken with `hold`.
     Release(ReleaseArgs),
-    /// Stop a server gracefully. With the file store, its locks and queues are kept for the next start.
+    /// Stop a server gracefully.
+    ///
+    /// With the file store, its locks and queues are kept for the next start.
     Drain(DrainArgs),
     /// Create a token for a client of a server with `--access`.
     NewToken(super::server::new_token::NewTokenArgs),
@@ -89,7 +104,7 @@ pub enum Command {
     Backup(BackupArgs),
     /// Create a new store from a backup.
     Restore(RestoreArgs),
-    /// Check a store, and list its contents. A directory must not be in use by a server.
+    /// Check a store, and list its contents.
     Inspect(InspectArgs),
     /// List the partitions of a database, with their servers and their keys.
     Partitions(super::server::partitions::PartitionsArgs),
@@ -99,7 +114,10 @@ pub enum Command {
     Bench(super::bench::BenchArgs),
     /// Check the guarantees of a running server under load.
     Verify(super::server::verify::VerifyArgs),
-    /// Check if a server is ready. The exit status is 0 if it is, and 69 otherwise.
+    /// Check if a server is ready, and show the role of each address.
+    #[command(
+        after_help = "Exit status: 0 the active server is ready, 69 it is not. Further addresses do not change the status."
+    )]
     Health(HealthArgs),
     /// Print the version of this program.
     Version {
@@ -137,6 +155,7 @@ impl Command {
             | Self::ForceUnlock(ForceUnlockArgs { connection, .. })
             | Self::Revoke(RevokeArgs { connection, .. })
             | Self::Promote(PromoteArgs { connection, .. })
+            | Self::Forget(ForgetArgs { connection, .. })
             | Self::Freeze(FreezeArgs { connection, .. })
             | Self::Thaw(ThawArgs { connection, .. })
             | Self::Pool(PoolArgs { connection, .. })
@@ -225,7 +244,11 @@ pub struct RenewArgs {
 }
 
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Exit status: 0 released, 76 not held with this token, 69 server unavailable.")]
+#[command(
+    after_help = "Without --failed, the work under a detached lock counts as a success. If the holder is still connected, it loses \
+    the lock, and its work counts as failed.\n\n\
+    Exit status: 0 released, 76 not held with this token, 69 server unavailable."
+)]
 pub struct UnlockArgs {
     /// Key of the lock, as in `ticketlock lock KEY`.
     #[arg(add = ArgValueCompleter::new(complete_keys))]
@@ -314,10 +337,13 @@ pub struct HistoryArgs {
     /// Show all keys that start with this text.
     #[arg(long, conflicts_with = "key")]
     pub prefix: Option<String>,
+    /// Show only what has ended within a duration, such as 2h, or since a local time: 2030-12-24, 18:00 (today) or "2030-12-24 18:00".
+    #[arg(long, value_name = "TIME", value_parser = parse_since)]
+    pub since: Option<SystemTime>,
     /// Show only locks that were lost, or whose work has failed.
     #[arg(long)]
     pub failed: bool,
-    /// Show only the recorded runs of jobs, and no other locks or waits.
+    /// Show only the recorded runs of jobs, and no skipped jobs, other locks or waits.
     #[arg(long)]
     pub runs: bool,
     /// Maximum number of lines, up to 1000. Default: 100.
@@ -331,7 +357,10 @@ pub struct HistoryArgs {
 }
 
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Clients with the same owner count as one, so choose different names with --owner.")]
+#[command(
+    after_help = "A nested `ticketlock lock` tells the server within which locks it waits. For other clients, the server guesses \
+    that those with the same owner are one."
+)]
 pub struct WhyArgs {
     /// Key of the lock, as in `ticketlock lock KEY`.
     #[arg(add = ArgValueCompleter::new(complete_keys))]
@@ -396,31 +425,6 @@ pub struct RevokeArgs {
     /// Reason, which the holders see and the server writes to its log.
     #[arg(long)]
     pub reason: String,
-    /// Format of the output.
-    #[arg(short, long, default_value = "table")]
-    pub output: Format,
-    #[command(flatten)]
-    pub connection: ConnectionArgs,
-}
-
-#[derive(Debug, clap::Args)]
-#[command(
-    after_help = "Exit status: 0 removed, 75 no client waits with this ticket, 69 server unavailable.\n\
-    On a terminal, the command asks for confirmation."
-)]
-pub struct CancelArgs {
-    /// Key of the lock, as in `ticketlock lock KEY`.
-    #[arg(add = ArgValueCompleter::new(complete_keys))]
-    pub key: String,
-    /// Ticket of the waiting client, as `show` prints it.
-    #[arg(long)]
-    pub ticket: u64,
-    /// Reason, which the removed client sees and the server writes to its log.
-    #[arg(long)]
-    pub reason: String,
-    /// Do not ask for confirmation.
-    #[arg(short, long)]
-    pub yes: bool,
     /// Format of the output.
     #[arg(short, long, default_value = "table")]
     pub output: Format,

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::ArgAction;
 use clap::builder::BoolishValueParser;
-use ticketlock::config::values::{StoreUrl, parse_duration, parse_positive, parse_store};
+use ticketlock::config::values::{StoreUrl, parse_duration, parse_positive, parse_store, parse_ttl};
 use ticketlock::telemetry::logging::{LogFilter, LogFormat};
 
 use super::limits::LimitArgs;
@@ -86,6 +86,25 @@ pub struct ServeArgs {
     /// an etcd cluster. With ?partition=NAME, both can have several active servers: see docs/scaling.md. memory: loses them when the server stops.
     #[arg(long, env = "TICKETLOCK_STORE", hide_env_values = true, default_value = "file:ticketlock-data", value_parser = parse_store)]
     pub store: StoreUrl,
+    /// When the file store syncs a change to the disk. `always` does that before it answers. `background` answers requests for short
+    /// leases first. After a power loss, the server then grants nothing for the time of `--unsynced-lease-max`.
+    #[arg(
+        long,
+        env = "TICKETLOCK_SYNC",
+        value_name = "WHEN",
+        default_value = "always",
+        hide_short_help = true
+    )]
+    pub sync: SyncMode,
+    /// Longest lease that `--sync background` grants before its sync.
+    #[arg(
+        long,
+        env = "TICKETLOCK_UNSYNCED_LEASE_MAX",
+        value_name = "DURATION",
+        default_value = "30s"
+    )]
+    #[arg(value_parser = parse_ttl, hide_short_help = true)]
+    pub unsynced_lease_max: Duration,
     /// Wait for up to this time at the start if the database does not respond. Default: exit at once.
     #[arg(long, env = "TICKETLOCK_WAIT_FOR_STORE", value_name = "DURATION", value_parser = parse_duration)]
     pub wait_for_store: Option<Duration>,
@@ -124,8 +143,13 @@ pub struct ServeArgs {
     /// alerts about long holds, long waits and failed jobs.
     #[arg(long, env = "TICKETLOCK_PERMANENT_PREFIXES", value_name = "PREFIX", value_delimiter = ',', value_parser = parse_prefix)]
     pub permanent_prefixes: Vec<String>,
+    /// Keys of jobs that get metrics with the times of their last success and failure, separated by commas. With them, Prometheus can
+    /// report a job that has not run.
+    #[arg(long, env = "TICKETLOCK_MONITORED_JOBS", value_name = "KEY", value_delimiter = ',', value_parser = parse_job_key)]
+    pub monitored_jobs: Vec<String>,
     /// Number of keys whose runs the server remembers for `history`. Keys on which a job has succeeded with `--once` or `--sequence` have
-    /// a second budget of this size. Beyond it, the key whose last run is the oldest is forgotten, so its jobs can run again.
+    /// a second budget of this size. Beyond it, the identity with the most keys loses the one whose last run is the oldest, so these jobs
+    /// can run again.
     #[arg(
         long,
         env = "TICKETLOCK_JOB_KEYS_MAX",
@@ -143,8 +167,34 @@ pub struct ServeArgs {
     )]
     #[arg(value_parser = clap::value_parser!(u32).range(3..=1_000), help_heading = "Limits", hide_short_help = true)]
     pub runs_per_key_max: u32,
+    /// Number of successful ids of `--once` that the server remembers for each key, up to 10000. Beyond it, the oldest id can run again.
+    #[arg(
+        long,
+        env = "TICKETLOCK_IDS_PER_KEY_MAX",
+        value_name = "NUMBER",
+        default_value = "1000"
+    )]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=10_000), help_heading = "Limits", hide_short_help = true)]
+    pub ids_per_key_max: u32,
+    /// Number of such ids for all keys together, beside the latest runs of each key. Beyond it, the identity with the most ids loses its
+    /// oldest one.
+    #[arg(
+        long,
+        env = "TICKETLOCK_JOB_IDS_MAX",
+        value_name = "NUMBER",
+        default_value = "100000"
+    )]
+    #[arg(value_parser = clap::value_parser!(u32).range(0..=100_000_000), help_heading = "Limits", hide_short_help = true)]
+    pub job_ids_max: u32,
     #[command(flatten)]
     pub limits: LimitArgs,
+}
+
+/// Value of `serve --sync`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum SyncMode {
+    Always,
+    Background,
 }
 
 /// The maximum size of an address, which is part of every journal entry.
@@ -168,6 +218,16 @@ fn parse_prefix(text: &str) -> Result<String, String> {
         "" => Err("must not be empty, because that would select all keys".to_owned()),
         prefix if prefix.ends_with('*') => Err("a prefix needs no `*`: write leader/ for all keys below it".to_owned()),
         prefix => Ok(prefix.to_owned()),
+    }
+}
+
+fn parse_job_key(text: &str) -> Result<String, String> {
+    match text.trim() {
+        "" => Err("must not be empty; name the key of a job, such as jobs/nightly".to_owned()),
+        key if key.ends_with(['*', '/']) => Err(
+            "must be a whole key, such as jobs/nightly, because a job that has never run is noticed, too".to_owned(),
+        ),
+        key => Ok(key.to_owned()),
     }
 }
 

@@ -1,12 +1,14 @@
 //! The first half of `ticketlock lock`: finds a server, and waits for the lock.
 
 use std::ffi::OsString;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use ticketlock_client::platform::{BootClock, Clock as _};
-use ticketlock_client::{Client, Error, Guard, LockBuilder, LostReason, RefusedReason};
+use ticketlock_client::{Client, Error, Guard, JobSummary, LockBuilder, LostReason, RefusedReason};
 use tokio::time::{sleep, timeout};
 
+use super::nesting::enclosing_keys;
 use super::progress::WaitReporter;
 use super::shared_connection::ConnectionTracker;
 use super::shown_command::without_values;
@@ -66,17 +68,43 @@ pub async fn connect(args: &LockArgs, connections: &ConnectionTracker, started: 
     result
 }
 
-/// Requests the lock, and waits until the server has confirmed its lease. Repeats the request in three cases:
+/// The reason why the lock was not acquired.
+pub struct Refusal {
+    pub error: Error,
+    /// The request or the run because of which this one was skipped.
+    pub winner: Option<Box<JobSummary>>,
+}
+
+/// Requests the lock, and waits until the server has confirmed its lease.
+pub async fn wait_for_lock(
+    client: &Client,
+    args: &LockArgs,
+    command: Option<&mut SupervisedCommand>,
+    started: Duration,
+) -> Result<Guard, Refusal> {
+    let winner = Arc::default();
+    let result = acquire_with_retries(client, args, command, started, &winner).await;
+    if let Ok(guard) = &result {
+        warn_about_pool(guard, args);
+    }
+    result.map_err(|error| Refusal {
+        error,
+        winner: winner.get().cloned().map(Box::new),
+    })
+}
+
+/// Implements [`wait_for_lock`], and sets `winner` if the request is skipped. Repeats the request in three cases:
 /// - The key belongs to another partition.
 /// - The server stops before it has accepted the request. This is only repeated for a short time, in which the server may be restarted or
 ///   replaced. With a time limit, the client does this itself.
 /// - The lock or the ticket is lost before it can be used, for example because this process was paused. A request that depends on its
 ///   time of arrival is refused instead, because it would count as the newest one again.
-pub async fn acquire_with_retries(
+async fn acquire_with_retries(
     client: &Client,
     args: &LockArgs,
     mut command: Option<&mut SupervisedCommand>,
     started: Duration,
+    winner: &Arc<OnceLock<JobSummary>>,
 ) -> Result<Guard, Error> {
     let mut redirects = Redirects::default();
     loop {
@@ -84,6 +112,10 @@ pub async fn acquire_with_retries(
         let wait = args.wait.map(|wait| wait.saturating_sub(BootClock.now() - started));
         let request = OpenRequest::new(client, &args.connection.server.credentials, &args.key);
         let mut lock = client.lock(&args.key).ttl(args.ttl).request_id(request.id).record_run();
+        let winner = Arc::clone(winner);
+        lock = lock.on_skipped(move |job| {
+            winner.get_or_init(|| job);
+        });
         // Without `--on-disconnect`, the supervisor ends the request if this process is killed.
         if let Some(policy) = args.on_disconnect {
             lock = lock.on_disconnect(policy);
@@ -111,6 +143,18 @@ pub async fn acquire_with_retries(
                 sleep(redirect.pause).await;
             }
         }
+    }
+}
+
+/// Warns if the key has a pool, and the user has probably forgotten `--permits`.
+fn warn_about_pool(guard: &Guard, args: &LockArgs) {
+    let has_chosen_mode = args.permits.is_some() || args.exclusive || args.depends_on_runs();
+    if guard.has_pool() && !has_chosen_mode && !args.quiet {
+        print_message(&format!(
+            "warning: {} has a pool, but without --permits, this lock gets no member, and keeps all of them from other jobs. For a \
+             member, add --permits 1. To take the whole pool on purpose, use --exclusive",
+            printable(&args.key)
+        ));
     }
 }
 
@@ -197,6 +241,9 @@ async fn acquire(
     }
     if let Some(delay) = args.lock_delay {
         lock = lock.lock_delay(delay);
+    }
+    if let Some(keys) = enclosing_keys(client, args) {
+        lock = lock.enclosing(keys);
     }
     for (name, value) in metadata(args) {
         lock = lock.metadata(name, value);

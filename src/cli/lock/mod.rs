@@ -2,31 +2,33 @@
 //! the command.
 
 mod acquire;
+mod detach;
+mod nesting;
 pub mod progress;
+mod refusal;
 mod release;
 mod shared_connection;
 mod shown_command;
 mod supervised_command;
 
-use std::io::{IsTerminal as _, Write as _};
 use std::process::ExitCode;
 use std::time::Duration;
 
 use rustix::process::Signal;
 use ticketlock_client::platform::{BootClock, Clock as _};
-use ticketlock_client::{
-    Client, Error, Guard, GuardEvent, LostReason, OnDisconnect, Outcome, RefusedReason, ReleaseRequest,
-};
+use ticketlock_client::{Client, Error, Guard, GuardEvent, LostReason, OnDisconnect, Outcome, ReleaseRequest};
 use tokio::time::{sleep, timeout};
 
-use super::args::connection::{DEFAULT_ENDPOINT, HOST_FILE};
+use super::args::connection::HOST_FILE;
 use super::args::{LockArgs, OnLost};
 use super::exit;
-use super::output::{Format, print_json, print_message, printable, printable_lines, short_duration, with_field};
+use super::output::{print_message, printable, printable_lines, short_duration};
 use super::signals::{self, ForwardedSignals};
 use super::supervisor::ipc::Job;
-use acquire::{KILL_MARGIN, acquire_with_retries, command_line, connect, has_lost_its_place};
-use progress::{describe_refusal, outer_keys};
+use acquire::{KILL_MARGIN, Refusal, command_line, connect, wait_for_lock};
+use detach::detach;
+use nesting::outer_keys;
+use release::Ending;
 use shared_connection::ConnectionTracker;
 use supervised_command::{CommandEvent, SupervisedCommand};
 
@@ -58,9 +60,9 @@ pub async fn run(args: Box<LockArgs>, has_default_endpoint: bool) -> anyhow::Res
     };
     let wait_end = tokio::select! {
         biased;
-        result = acquire_with_retries(&client, &args, command.as_mut(), started) => match result {
+        result = wait_for_lock(&client, &args, command.as_mut(), started) => match result {
             Ok(guard) => WaitEnd::Acquired(guard),
-            Err(error) => WaitEnd::Failed(error),
+            Err(refusal) => WaitEnd::Failed(refusal),
         },
         signal = signals.next_termination() => WaitEnd::Interrupted(signal),
     };
@@ -71,7 +73,7 @@ pub async fn run(args: Box<LockArgs>, has_default_endpoint: bool) -> anyhow::Res
             };
             Ok(run_command(&client, guard, command, &args, &mut signals, &connections).await?)
         }
-        WaitEnd::Failed(error) => report_refusal(&client, &args, error).await,
+        WaitEnd::Failed(refusal) => refusal::report(&client, &args, refusal).await,
         WaitEnd::Interrupted(signal) => Ok(signals::exit_code(signal)),
     };
     // If no server responds, the supervisor tries again, so that this process keeps the limit of `--wait`.
@@ -92,119 +94,19 @@ pub async fn run(args: Box<LockArgs>, has_default_endpoint: bool) -> anyhow::Res
 /// The way in which the wait for the lock has ended.
 enum WaitEnd {
     Acquired(Guard),
-    Failed(Error),
+    Failed(Refusal),
     Interrupted(Signal),
 }
 
-/// Warns that the lock only excludes the users of this host's server, if that is probably a mistake or a person reads the output.
-/// Other scripts get no warning, because the server of their own host can be the right one.
+/// Warns that the lock only excludes the users of this host's server, if its options are meant for several hosts. Other commands only get
+/// the warning with `--verbose`, because the server of their own host can be the right one.
 fn warn_about_default_endpoint(args: &LockArgs) {
     let is_for_several_hosts = args.min_hold.is_some() || args.once.is_some();
-    let has_reader = args.verbose || (std::io::stderr().is_terminal() && !args.quiet);
-    if is_for_several_hosts || has_reader {
+    if is_for_several_hosts || args.verbose {
         print_message(&format!(
-            "no endpoint is set, so this lock comes from {DEFAULT_ENDPOINT}, and does not exclude hosts that use their own server. \
-             Name the server with --endpoint, or for the whole host in {HOST_FILE}"
+            "no endpoint is set, so this lock only counts on this host. For several hosts, use --endpoint or {HOST_FILE}"
         ));
     }
-}
-
-/// Prints why the lock was not acquired, and returns the exit code. Other errors are returned.
-async fn report_refusal(client: &Client, args: &LockArgs, error: Error) -> Result<u8, Error> {
-    if let Error::Lost(reason) = &error {
-        let text = format!("{}: the lock was lost before it was used: {reason}", args.key);
-        print_message(&printable(&text));
-        return Ok(exit::LOST);
-    }
-    if exit::code_of_client_error(&error) != exit::NOT_ACQUIRED {
-        return Err(error);
-    }
-    if error.reason() == RefusedReason::AlreadyDone.as_str() {
-        if args.verbose || (args.detach && !args.quiet) {
-            print_message(&printable(&format!("{}: {}", args.key, RefusedReason::AlreadyDone)));
-        }
-        // A script with `--detach` would take the status 0 for the lock, and do the job again.
-        return Ok(if args.detach { args.not_acquired_code } else { 0 });
-    }
-    // Only a conflict is expected. After any other refusal, nobody else does the work, so neither `--quiet` nor `-E` may hide it.
-    let is_conflict = matches!(
-        error,
-        Error::NotAcquired {
-            reason: RefusedReason::WouldWait | RefusedReason::WaitTimeout | RefusedReason::Replaced,
-            ..
-        }
-    );
-    if !(args.quiet && is_conflict) {
-        let text = describe_refusal(client, &args.key, &error).await;
-        print_message(&format!("{}: {text}", printable(&args.key)));
-    }
-    if args.depends_on_arrival() && has_lost_its_place(&error) {
-        print_message(
-            "the request has not joined the queue again, because --newest would let it replace a newer one. Start it again if it is \
-             still the newest, or add --sequence",
-        );
-    }
-    Ok(if is_conflict {
-        args.not_acquired_code
-    } else {
-        exit::NOT_ACQUIRED
-    })
-}
-
-/// A lock that stays held after this program has exited.
-struct DetachedLock {
-    key: String,
-    owner: String,
-    ttl: Duration,
-    /// The member that the lock has got, if the key has a pool.
-    member: Option<String>,
-    token: u64,
-}
-
-/// Implements `--detach`: leaves the lock held, and prints the token with which the caller can renew or release it.
-async fn detach(client: &Client, guard: Guard, format: Format) -> anyhow::Result<ExitCode> {
-    let lock = DetachedLock {
-        key: guard.key().to_owned(),
-        owner: guard.owner().to_owned(),
-        ttl: guard.ttl(),
-        member: guard.member().map(str::to_owned),
-        token: guard.detach().await?,
-    };
-    if let Err(error) = print_token(client, &lock, format) {
-        // Nobody has received the token, so nobody could release the lock.
-        client.unlock_token(&lock.key, lock.token, Outcome::default()).await?;
-        // Return a new error instead of the original one, because the caller treats a closed pipe as a success.
-        anyhow::bail!("cannot print the token, so the lock is released: {error}");
-    }
-    Ok(ExitCode::SUCCESS)
-}
-
-fn print_token(client: &Client, lock: &DetachedLock, format: Format) -> anyhow::Result<()> {
-    let DetachedLock {
-        key,
-        owner,
-        ttl,
-        member,
-        token,
-    } = lock;
-    let mut stdout = std::io::stdout().lock();
-    match format {
-        Format::Table => {
-            writeln!(stdout, "{token}")?;
-            // Scripts take the whole output for the token, and get the member from `-o json`.
-            if let Some(member) = member {
-                print_message(&printable(&format!("{key}: you have the member {member}")));
-            }
-        }
-        Format::Json => {
-            let ttl_ms = u64::try_from(ttl.as_millis())?;
-            let line = serde_json::json!({
-                "key": key, "owner": owner, "fencing_token": token, "ttl_ms": ttl_ms, "server": client.server_url(),
-            });
-            print_json(&with_field(line, "member", member.as_deref()))?;
-        }
-    }
-    Ok(())
 }
 
 /// Returns what the supervisor needs to start the command, and to end it before the lease ends.
@@ -247,6 +149,7 @@ fn variables(client: &Client, guard: &Guard) -> Vec<(String, String)> {
     }
     if let Some(member) = guard.member() {
         variables.push(("TICKETLOCK_MEMBER", member.to_owned()));
+        variables.push(("TICKETLOCK_MEMBERS", guard.members().join(",")));
     }
     variables
         .into_iter()
@@ -265,6 +168,10 @@ async fn run_command(
 ) -> anyhow::Result<u8> {
     command.start(job(client, &guard, args), connections.latest().as_deref())?;
     let CommandEnd { code, lost_reason } = wait_for_command(command, &guard, args, signals, connections).await;
+    // A signal for the whole process group can end the command before this process has read that signal.
+    while signals.has_unread_termination() {
+        command.forward_signal(signals.next().await);
+    }
     let was_killed = code.is_none();
     if was_killed {
         print_message(&format!(
@@ -285,8 +192,13 @@ async fn run_command(
             () = sleep(delay) => {}
         }
     }
+    let ending = Ending {
+        code,
+        stop: command.stop(),
+        was_killed,
+    };
     let is_lost = match lost_reason {
-        None => !release::after_command(client, guard, code, was_killed, args).await,
+        None => !release::after_command(client, guard, &ending, args).await,
         Some(LostReason::MaxHold) => {
             release::report_error(args, guard.unlock_at_max_hold().await);
             true
@@ -298,6 +210,12 @@ async fn run_command(
             true
         }
     };
+    if ending.is_unfinished_job(args) {
+        let problem =
+            "the command has exited with 0 after it was told to stop, so this is no success, and the job can run again";
+        print_message(&format!("{}: {problem}", printable(&args.key)));
+        return Ok(exit::LOST);
+    }
     if !is_lost {
         return Ok(code);
     }
@@ -376,7 +294,7 @@ async fn wait_for_command(
                 let text = format!("{}: {by} asks for the lock within {within}: {message}", args.key);
                 print_message(&printable(&text));
                 if let Some(signal) = args.revoke_signal {
-                    command.send_signal(signal.into());
+                    command.ask_to_stop(signal.into());
                 }
             }
             reason = &mut lost, if lost_reason.is_none() => {

@@ -5,13 +5,19 @@ use std::mem::discriminant;
 use std::time::Duration;
 
 use ticketlock_client::platform::{BootClock, Clock as _};
-use ticketlock_client::{Client, Error, Guard, Holder, LockBuilder, Obstacle, Queued, WaitDetails, WaitReason};
+use ticketlock_client::{
+    Availability, Client, Freeze, Guard, Holder, LockBuilder, LockDetails, Queued, WaitDetails, WaitReason,
+};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
+use super::nesting::outer_keys;
 use crate::cli::args;
 use crate::cli::client::host_name;
-use crate::cli::output::{describe_freeze, describe_promotion, print_message, printable, short_duration};
+use crate::cli::output::jobs::StalledJob;
+use crate::cli::output::{
+    describe_freeze, describe_obstacle, describe_promotion, or_another_client, print_message, printable, short_duration,
+};
 use crate::cli::supervisor::processes::is_ancestor;
 
 /// Interval between two lines if standard error is not a terminal.
@@ -21,7 +27,7 @@ const REFRESH_EVERY: Duration = Duration::from_secs(5);
 /// Minimum interval between two updates of the line on a terminal.
 const REDRAW_EVERY: Duration = Duration::from_secs(1);
 /// Maximum time to wait for the names of the holders before a message is printed without them.
-const HOLDERS_TIMEOUT: Duration = Duration::from_secs(1);
+const STATE_TIMEOUT: Duration = Duration::from_secs(1);
 const WAITS_FOR_ITSELF: &str = ". This command already runs under the same lock, so it may wait for itself";
 
 #[derive(Clone, Debug, PartialEq)]
@@ -58,6 +64,8 @@ pub struct WaitReporter<'a> {
     is_wait_usual: bool,
     /// Time at which the first message was printed.
     first_shown: Option<Duration>,
+    /// The latest freeze that was reported.
+    reported_freeze: Option<Freeze>,
 }
 
 impl<'a> WaitReporter<'a> {
@@ -82,6 +90,7 @@ impl<'a> WaitReporter<'a> {
             has_permits: args.permits.is_some(),
             is_wait_usual: args.once.is_some() && !args.verbose && !std::io::stderr().is_terminal(),
             first_shown: None,
+            reported_freeze: None,
         };
         (reporter, lock)
     }
@@ -114,11 +123,51 @@ impl<'a> WaitReporter<'a> {
             self.first_shown = Some(BootClock.now());
         }
         let text = format!("waiting for {}: {}", printable(self.key), self.describe(progress).await);
+        let newly_frozen = self.note_freeze(progress);
         if self.updates_line {
+            if let Some(ticket) = newly_frozen {
+                replace_line("");
+                self.report_outer_lock(ticket);
+            }
             replace_line(&text);
             sleep(REDRAW_EVERY).await;
-        } else if !self.is_wait_usual || text.contains(WAITS_FOR_ITSELF) {
+            return;
+        }
+        if !self.is_wait_usual || newly_frozen.is_some() || text.contains(WAITS_FOR_ITSELF) {
             print_message(&text);
+        }
+        if let Some(ticket) = newly_frozen {
+            self.report_outer_lock(ticket);
+        }
+    }
+
+    /// Returns the ticket of the request if it waits for a freeze that has not been reported yet.
+    fn note_freeze(&mut self, progress: &Progress) -> Option<u64> {
+        let Progress::Queued(queued, details) = progress else {
+            return None;
+        };
+        let freeze = details.freeze.as_ref()?;
+        // The end is not compared, because a restart of the server can shift it.
+        let is_same =
+            |known: &Freeze| known.scope == freeze.scope && known.by == freeze.by && known.reason == freeze.reason;
+        if self.reported_freeze.as_ref().is_some_and(is_same) {
+            return None;
+        }
+        self.reported_freeze = Some(freeze.clone());
+        Some(queued.ticket)
+    }
+
+    /// If this command runs within another lock, says that the freeze keeps that one held, and how to let the request through.
+    fn report_outer_lock(&self, ticket: u64) {
+        if let Some(held_key) = outer_keys().last() {
+            let job = StalledJob {
+                owner: "this job",
+                held_key,
+                frozen_key: self.key,
+                ticket,
+                is_guessed: false,
+            };
+            print_message(&job.describe());
         }
     }
 
@@ -131,12 +180,21 @@ impl<'a> WaitReporter<'a> {
             Progress::Suspended => return "the connection to the server is lost, reconnecting".to_owned(),
             Progress::Queued(queued, details) => (queued, details),
         };
-        let holders = current_holders(self.client, self.key).await;
+        let (holders, LockDetails { availability, .. }) = current_state(self.client, self.key).await;
         let mut text = match &details.freeze {
             Some(freeze) => describe_freeze(freeze),
-            None if holders.is_empty() => self.cause_without_holders(queued).to_owned(),
+            None if queued.reason == WaitReason::Paused => {
+                describe_obstacle(Availability::Paused).unwrap_or_default().to_owned()
+            }
+            None if holders.is_empty() => self.cause_without_holders(queued, availability).to_owned(),
             None => describe_holders(&holders),
         };
+        if !holders.is_empty()
+            && availability == Availability::TooFewMembers
+            && let Some(obstacle) = describe_obstacle(availability)
+        {
+            text += &format!("; {obstacle}");
+        }
         let waits_for_itself = outer_keys().iter().any(|held| held == self.key) || holders.iter().any(is_caller);
         if waits_for_itself {
             text += WAITS_FOR_ITSELF;
@@ -155,10 +213,8 @@ impl<'a> WaitReporter<'a> {
         if let Some(promotion) = &details.promotion {
             let who = if promotion.ticket == queued.ticket {
                 "you"
-            } else if promotion.owner.is_empty() {
-                "another client"
             } else {
-                &promotion.owner
+                or_another_client(&promotion.owner)
             };
             text += &format!("; {}", describe_promotion(promotion, who));
         }
@@ -166,13 +222,15 @@ impl<'a> WaitReporter<'a> {
     }
 
     /// Explains why the request waits although the server has named no holder.
-    fn cause_without_holders(&self, queued: &Queued) -> &'static str {
+    fn cause_without_holders(&self, queued: &Queued, availability: Availability) -> &'static str {
         match queued.reason {
             // The access token does not allow it to see the holders.
             WaitReason::Held if queued.holders > 0 => "held by another client",
             WaitReason::Held if self.has_permits => "the members of its pool that fit this request are taken out",
             WaitReason::LockDelay => "nobody holds it, but it stays blocked for some time after the last holder",
-            _ => "free in a moment",
+            _ if availability == Availability::TooFewMembers => describe_obstacle(availability).unwrap_or_default(),
+            _ if queued.position > 0 => "earlier requests come first",
+            _ => "not granted yet",
         }
     }
 
@@ -196,15 +254,6 @@ impl<'a> WaitReporter<'a> {
     }
 }
 
-/// Returns the keys of all `ticketlock lock` that this process runs under.
-pub fn outer_keys() -> Vec<String> {
-    let keys = std::env::var("TICKETLOCK_KEYS").or_else(|_| std::env::var("TICKETLOCK_KEY"));
-    keys.unwrap_or_default()
-        .split_terminator('\t')
-        .map(str::to_owned)
-        .collect()
-}
-
 /// Returns true if this process runs under the lock of a holder. Unlike the variables, this also works after `env -i` or `sudo`.
 fn is_caller(holder: &Holder) -> bool {
     let pid = holder.metadata.get("pid").and_then(|pid| pid.parse().ok());
@@ -218,37 +267,23 @@ fn replace_line(line: &str) {
     let _ = stderr.flush();
 }
 
-/// Describes why a lock was not acquired, with the name of the holder if it is known.
-pub async fn describe_refusal(client: &Client, key: &str, error: &Error) -> String {
-    let Error::NotAcquired { reason, obstacle } = error else {
-        return error.to_string();
-    };
-    let cause = match obstacle {
-        Some(Obstacle::Holder(holder)) => Some(describe_holders(std::slice::from_ref(&**holder))),
-        Some(other) => Some(printable(&other.to_string())),
-        None => describe_current_holders(client, key).await,
-    };
-    match cause {
-        Some(cause) => format!("not acquired: {reason} ({cause})"),
-        None => format!("not acquired: {reason}"),
+/// Asks the server why a key is not free. Returns `None` if it names no obstacle, or does not answer within [`STATE_TIMEOUT`].
+pub async fn describe_current_obstacle(client: &Client, key: &str) -> Option<String> {
+    let (holders, details) = current_state(client, key).await;
+    if !holders.is_empty() {
+        return Some(describe_holders(&holders));
+    }
+    match &details.freeze {
+        Some(freeze) => Some(describe_freeze(freeze)),
+        None => describe_obstacle(details.availability).map(str::to_owned),
     }
 }
 
-/// Asks the server for the holders, and describes them. Returns `None` if there are none, or if the server does not answer within
-/// [`HOLDERS_TIMEOUT`].
-pub async fn describe_current_holders(client: &Client, key: &str) -> Option<String> {
-    let holders = current_holders(client, key).await;
-    if holders.is_empty() {
-        return None;
-    }
-    Some(describe_holders(&holders))
-}
-
-/// Returns the holders of a key. The list is empty after an error or a timeout, because it is only needed for a message.
-async fn current_holders(client: &Client, key: &str) -> Vec<Holder> {
-    match timeout(HOLDERS_TIMEOUT, client.holders(key)).await {
-        Ok(Ok(holders)) => holders,
-        _ => Vec::new(),
+/// Returns the holders and the details of a key. They are empty after an error or a timeout, because they are only needed for a message.
+async fn current_state(client: &Client, key: &str) -> (Vec<Holder>, LockDetails) {
+    match timeout(STATE_TIMEOUT, client.holders_with_details(key)).await {
+        Ok(Ok(state)) => state,
+        _ => (Vec::new(), LockDetails::default()),
     }
 }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 use ticketlock_client::{Client, Error, EventEnd, Guard, HistoryQuery, Outcome, OutcomeStatus, UnlockResult, Unlocked};
 use tokio::time::{sleep, timeout};
 
+use super::supervised_command::Stop;
 use crate::cli::args::LockArgs;
 use crate::cli::output::{print_message, printable};
 
@@ -12,23 +13,49 @@ use crate::cli::output::{print_message, printable};
 const SUCCESS_PATIENCE: Duration = Duration::from_secs(45);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
-/// Releases the lock, and reports the exit code of the command as its outcome. Returns false if the lock was lost, or if the job may
-/// run again although it has succeeded.
-///
-/// `was_killed` is true if the supervisor was killed. The caller has then ended the lock itself, so that is not reported as a loss.
-pub async fn after_command(client: &Client, guard: Guard, code: u8, was_killed: bool, args: &LockArgs) -> bool {
+/// The way in which a command has ended while it had its lock.
+pub struct Ending {
+    /// The exit code of the command.
+    pub code: u8,
+    /// Set if it was told to stop.
+    pub stop: Option<Stop>,
+    /// True if the supervisor was killed. The caller has then ended the lock itself, so that is not reported as a loss.
+    pub was_killed: bool,
+}
+
+impl Ending {
+    /// Returns true if a job has exited with 0 after it was told to stop. Many programs do that although their work is unfinished.
+    pub fn is_unfinished_job(&self, args: &LockArgs) -> bool {
+        self.code == 0 && self.stop.is_some() && args.depends_on_runs()
+    }
+
+    fn outcome(&self, args: &LockArgs) -> Outcome {
+        match self.code {
+            0 if self.is_unfinished_job(args) => Outcome::failure("exit status 0 after it was told to stop"),
+            0 => Outcome::success(),
+            code => Outcome::failure(format!("exit status {code}")),
+        }
+    }
+}
+
+/// Releases the lock, and reports the end of the command as its outcome. Returns false if the lock was lost, or if the job may run again
+/// although it has succeeded.
+pub async fn after_command(client: &Client, guard: Guard, ending: &Ending, args: &LockArgs) -> bool {
     let token = guard.fencing_token();
     let key = printable(&args.key);
-    let outcome = match code {
-        0 => Outcome::success(),
-        code => Outcome::failure(format!("exit status {code}")),
+    let outcome = ending.outcome(args);
+    let is_success = outcome.status == OutcomeStatus::Success;
+    let result = if ending.stop == Some(Stop::Terminated) && !args.depends_on_runs() {
+        guard.unlock_stopped(outcome).await
+    } else {
+        guard.unlock(outcome).await
     };
-    match guard.unlock(outcome).await {
-        Ok(Unlocked::AlreadyLost(lost)) if !was_killed => {
+    match result {
+        Ok(Unlocked::AlreadyLost(lost)) if !ending.was_killed => {
             print_message(&format!("{key}: the lock was lost: {lost}"));
             false
         }
-        Err(error) if code == 0 && args.depends_on_runs() => {
+        Err(error) if is_success && args.depends_on_runs() => {
             let is_recorded = timeout(SUCCESS_PATIENCE, repeat_success(client, &args.key, token)).await == Ok(true);
             if !is_recorded {
                 print_message(&format!(

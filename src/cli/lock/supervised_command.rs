@@ -24,6 +24,19 @@ pub struct SupervisedCommand {
     messages: mpsc::UnboundedReceiver<Message>,
     /// The lock request, so that this process can end it if the supervisor is killed.
     request: Option<OpenRequest>,
+    /// The process id of the command, after the supervisor has started it.
+    pid: Option<i32>,
+    /// Set if the command was told to stop. Signals that it has sent itself do not count.
+    stop: Option<Stop>,
+}
+
+/// The way in which a command was told to stop. If there were several, the greatest one counts.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Stop {
+    /// By `--revoke-signal`, or by a signal other than SIGTERM that asks a program to end.
+    Interrupted,
+    /// By SIGTERM for `ticketlock lock`, with which service managers stop a program on purpose.
+    Terminated,
 }
 
 pub enum CommandEvent {
@@ -61,6 +74,8 @@ impl SupervisedCommand {
             socket,
             messages,
             request: None,
+            pid: None,
+            stop: None,
         })
     }
 
@@ -114,24 +129,38 @@ impl SupervisedCommand {
         self.send(&Message::Lost, &[]);
     }
 
-    /// Sends a signal to the command, but not to the processes that it has started.
-    pub fn send_signal(&self, signal: Signal) {
+    /// Tells the command to stop with a signal, which the processes that it has started do not receive.
+    pub fn ask_to_stop(&mut self, signal: Signal) {
+        self.stop = self.stop.max(Some(Stop::Interrupted));
         self.send(&Message::CommandSignal(signal.as_raw()), &[]);
     }
 
     /// Forwards a signal to the command, unless the command has received or sent that signal itself.
-    pub fn forward_signal(&self, received: ReceivedSignal) {
+    pub fn forward_signal(&mut self, received: ReceivedSignal) {
         let source = match received.sender {
             // If a terminal is closed, the kernel only tells the leader of its session.
             None if received.signal == Signal::HUP && getsid(None).is_ok_and(|leader| leader == getpid()) => {
                 SignalSource::Other
             }
             None => SignalSource::Terminal,
-            // A command can send a signal to its own process group, which is ours.
-            Some(sender) if processes::is_descendant(sender) => SignalSource::Command,
+            // A command can send a signal to its own process group, which is ours. It may have ended since.
+            Some(sender) if Some(sender) == self.pid || processes::is_descendant(sender) => SignalSource::Command,
             Some(_) => SignalSource::Other,
         };
+        if signals::is_termination(received.signal) && source != SignalSource::Command {
+            let stop = if received.signal == Signal::TERM {
+                Stop::Terminated
+            } else {
+                Stop::Interrupted
+            };
+            self.stop = self.stop.max(Some(stop));
+        }
         self.send(&Message::Signal(received.signal.as_raw(), source), &[]);
+    }
+
+    /// Returns how the command was told to stop, if it was.
+    pub fn stop(&self) -> Option<Stop> {
+        self.stop
     }
 
     /// Gives the supervisor a new connection to the server, which it keeps open instead of the old one.
@@ -141,10 +170,12 @@ impl SupervisedCommand {
 
     /// Waits for the next event. Cancel-safe.
     pub async fn next_event(&mut self) -> CommandEvent {
-        match self.messages.recv().await {
-            Some(Message::Ended(code)) => return CommandEvent::Ended(code),
-            Some(_) => return CommandEvent::Expiring,
-            None => {}
+        while let Some(message) = self.messages.recv().await {
+            match message {
+                Message::Started(pid) => self.pid = Some(pid),
+                Message::Ended(code) => return CommandEvent::Ended(code),
+                _ => return CommandEvent::Expiring,
+            }
         }
         // The supervisor was killed. Its children only become those of this process when it has exited.
         let _ = self.supervisor.wait().await;

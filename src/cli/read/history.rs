@@ -2,22 +2,29 @@
 
 use std::io::Write as _;
 use std::process::ExitCode;
+use std::time::SystemTime;
 
 use serde_json::{Value, json};
-use ticketlock_client::{Error, EventEnd, History, HistoryQuery, LostReason, Outcome, PastEvent};
+use ticketlock_client::{Client, Error, EventEnd, History, HistoryQuery, LostReason, Outcome, PastEvent, RecordedRun};
 
-use super::watch::{changed_json, end_fields, outcome_fields};
+use super::events::{changed_json, end_fields};
 use crate::cli::args::HistoryArgs;
 use crate::cli::client::connect_without_owner;
+use crate::cli::output::jobs::{describe_correction, describe_record};
+use crate::cli::output::json::{correction_json, job_json, outcome_json};
 use crate::cli::output::{
-    DetailedRow, Format, outcome_json, print_json, print_message, print_scope, printable, short_duration,
-    table_with_details, time_text, with_field,
+    DetailedRow, Format, members_pair, pair, print_json, print_line, print_message, print_scope, printable,
+    short_duration, table_with_details, terminal_width, time_text, with_field, words,
 };
 
 /// Prints the latest holds and waits that have ended, the latest first.
 pub async fn run(args: HistoryArgs) -> anyhow::Result<ExitCode> {
     let query = query(&args)?;
-    let history = connect_without_owner(&args.server).await?.search_history(query).await?;
+    let client = connect_without_owner(&args.server).await?;
+    let mut history = client.search_history(query).await?;
+    if let Some(since) = args.since {
+        remove_older(&mut history, since);
+    }
     match &history.scope {
         Some(scope) if args.key.is_some() => print_message(&format!(
             "this is the history in the partition {}; from before a move, it only has the recorded runs",
@@ -31,20 +38,52 @@ pub async fn run(args: HistoryArgs) -> anyhow::Result<ExitCode> {
             print_json(&with_field(json_line(past), "partition", partition))?;
         }
     } else {
-        let mut rows = vec![DetailedRow::header(&["TIME", "KEY", "EVENT", "OWNER", "AFTER"])];
+        let mut rows = vec![DetailedRow::header(&["RESULT", "TIME", "KEY", "OWNER", "AFTER"])];
         rows.extend(history.events.iter().map(row));
         if args.key.is_some() {
             // Leave out the column KEY, because it is the same in all rows.
             for row in &mut rows {
-                row.cells.remove(1);
+                row.cells.remove(2);
             }
         }
         std::io::stdout()
             .lock()
             .write_all(table_with_details(rows).as_bytes())?;
+        if let Some(key) = &args.key
+            && !args.runs
+            && !args.failed
+        {
+            print_record(&client, key).await?;
+        }
     }
-    print_gaps(&history, &args);
+    print_gaps(&client, &history, &args).await;
     Ok(ExitCode::SUCCESS)
+}
+
+fn remove_older(history: &mut History, since: SystemTime) {
+    if history.events.iter().any(|past| past.time < since) {
+        // The events beyond the limit are older still.
+        history.has_more = false;
+    }
+    history.events.retain(|past| past.time >= since);
+}
+
+/// Prints what a key remembers, if that makes it skip requests. These lines are no records, so they stay out of a pipe.
+async fn print_record(client: &Client, key: &str) -> std::io::Result<()> {
+    let Ok((_, details)) = client.holders_with_details(key).await else {
+        return Ok(());
+    };
+    if details.jobs.highest.is_none() && details.jobs.ids_total == 0 {
+        return Ok(());
+    }
+    let lines = describe_record(key, &details.jobs);
+    if terminal_width().is_some() {
+        return print_line(&format!("\n{}", lines.join("\n")));
+    }
+    for line in lines {
+        print_message(&line);
+    }
+    Ok(())
 }
 
 fn query(args: &HistoryArgs) -> Result<HistoryQuery, Error> {
@@ -65,7 +104,7 @@ fn query(args: &HistoryArgs) -> Result<HistoryQuery, Error> {
 }
 
 /// Says which events may be missing.
-fn print_gaps(history: &History, args: &HistoryArgs) {
+async fn print_gaps(client: &Client, history: &History, args: &HistoryArgs) {
     if history.has_more {
         return print_message(
             "there are older entries: raise --limit, or select fewer with a key, --prefix, --runs or --failed",
@@ -76,7 +115,7 @@ fn print_gaps(history: &History, args: &HistoryArgs) {
             "older runs may be gone, because the server only keeps --runs-per-key-max runs of --job-keys-max keys",
         );
     }
-    if args.output == Format::Table && !args.runs && history.events.iter().all(|past| past.run.is_none()) {
+    if args.output == Format::Table && !args.runs && !is_about_jobs(client, history, args).await {
         print_message(
             "older entries may be gone: except for recorded runs, the server only keeps the last few thousand of all keys",
         );
@@ -91,6 +130,20 @@ fn print_gaps(history: &History, args: &HistoryArgs) {
     }
 }
 
+/// Returns true if the selected keys have runs or skips, which the server keeps apart from the other entries.
+async fn is_about_jobs(client: &Client, history: &History, args: &HistoryArgs) -> bool {
+    let is_job = |past: &PastEvent| past.run.is_some() || past.skipped.is_some();
+    if history.events.iter().any(is_job) {
+        return true;
+    }
+    // The list does not show runs that have not failed.
+    let Some(key) = args.key.as_ref().filter(|_| args.failed) else {
+        return false;
+    };
+    let runs = client.search_history(HistoryQuery::key(key).only_runs().limit(1)).await;
+    runs.is_ok_and(|runs| !runs.events.is_empty())
+}
+
 /// Returns the outcome of a run that has reached its `max_hold`. The server only records the loss, but the job has also failed.
 fn outcome_at_max_hold(past: &PastEvent) -> Option<Outcome> {
     let has_reached_max = past.event.end == Some(EventEnd::Lost(LostReason::MaxHold));
@@ -101,14 +154,13 @@ fn outcome_at_max_hold(past: &PastEvent) -> Option<Outcome> {
 }
 
 fn json_line(past: &PastEvent) -> Value {
-    let mut object = changed_json(&past.event);
+    let mut object = changed_json(&past.event, &past.details);
     if let Some(fields) = object.as_object_mut() {
         fields.insert("time".to_owned(), time_text(past.time).into());
         fields.insert("event".to_owned(), past.event.kind.as_str().into());
         fields.insert("lasted_ms".to_owned(), json!(past.lasted.as_millis()));
-        let run = past.run.as_ref();
-        let run = run.map(|run| json!({ "once": run.once, "sequence": run.sequence }));
-        fields.insert("run".to_owned(), json!(run));
+        fields.insert("run".to_owned(), json!(past.run.as_ref().map(run_json)));
+        fields.insert("skipped".to_owned(), json!(past.skipped.as_ref().map(job_json)));
         if let Some(outcome) = outcome_at_max_hold(past) {
             fields.insert("outcome".to_owned(), outcome_json(&outcome));
         }
@@ -116,32 +168,49 @@ fn json_line(past: &PastEvent) -> Value {
     object
 }
 
+fn run_json(run: &RecordedRun) -> Value {
+    let object = json!({ "once": run.once, "sequence": run.sequence });
+    let members = (!run.members.is_empty()).then(|| run.members.clone());
+    let object = with_field(object, "members", members);
+    with_field(object, "correction", run.correction.as_ref().map(correction_json))
+}
+
 fn row(past: &PastEvent) -> DetailedRow {
     let event = &past.event;
     let mut details = Vec::new();
-    if let Some(end) = &event.end {
-        details.extend(end_fields(end));
+    if let Some(skipped) = &past.skipped {
+        details.extend(job_fields(skipped.once.as_deref(), skipped.sequence));
     }
-    if let Some(outcome) = outcome_at_max_hold(past) {
-        details.extend(outcome_fields(&outcome));
-    }
+    details.extend(end_fields(event, &past.details));
     if let Some(run) = &past.run {
-        if let Some(id) = &run.once {
-            details.push(format!("once={}", printable(id)));
+        details.extend(job_fields(run.once.as_deref(), run.sequence));
+        if !run.members.is_empty() {
+            details.push(members_pair(&run.members));
         }
-        if let Some(number) = run.sequence {
-            details.push(format!("sequence={number}"));
+        if let Some(correction) = &run.correction {
+            details.push(pair("corrected", &describe_correction(correction)));
         }
     }
     if let Some(token) = event.fencing_token {
         details.push(format!("token={token}"));
     }
     let cells = vec![
+        words::of_event(event, &past.details).to_owned(),
         time_text(past.time),
         printable(&event.key),
-        event.kind.as_str().to_owned(),
         printable(&event.owner),
         short_duration(past.lasted),
     ];
     DetailedRow { cells, details }
+}
+
+fn job_fields(once: Option<&str>, sequence: Option<u64>) -> Vec<String> {
+    let mut fields = Vec::new();
+    if let Some(id) = once {
+        fields.push(pair("once", id));
+    }
+    if let Some(number) = sequence {
+        fields.push(format!("sequence={number}"));
+    }
+    fields
 }

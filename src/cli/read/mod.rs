@@ -1,5 +1,7 @@
 //! The subcommands that only read.
 
+mod events;
+pub mod health;
 pub mod history;
 pub mod state;
 pub mod wait;

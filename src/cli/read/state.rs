@@ -1,4 +1,4 @@
-//! The subcommands `ls`, `show` and `health`, which only read.
+//! The subcommands `ls` and `show`, which only read.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -6,17 +6,21 @@ use std::io::Write as _;
 use std::process::ExitCode;
 
 use serde_json::{Value, json};
-use ticketlock_client::{Client, Error, FailureKind, Holder, LockDetails, LockInfo, PendingRevoke};
+use ticketlock_client::{Availability, Client, Error, FailureKind, Holder, LockDetails, LockInfo, PendingRevoke};
 use unicode_normalization::UnicodeNormalization as _;
 
-use crate::cli::args::{HealthArgs, LsArgs, ShowArgs, Sort};
+use crate::cli::args::{LsArgs, ShowArgs, Sort};
 use crate::cli::client::{connect, connect_without_owner};
-use crate::cli::exit;
+use crate::cli::output::jobs::describe_record;
+use crate::cli::output::json::{detailed_info_json, info_json, ms};
 use crate::cli::output::{
-    DetailedRow, Format, client_pairs, describe_freeze, describe_promotion, detailed_info_json, header, info_json,
-    mode_text, ms, or_operator, pair, print_json, print_message, print_scope, printable, shell_word, short_duration,
-    shown_key, table, table_with_details, with_field,
+    DetailedRow, Format, client_pairs, commands, describe_freeze, describe_obstacle, describe_promotion, header,
+    members_pair, mode_text, or_operator, print_json, print_message, print_scope, printable, scope_text,
+    short_duration, shown_key, table, table_with_details, with_field, words,
 };
+
+/// Bound: freezes that `ls` names.
+const FREEZES_NAMED_MAX: usize = 5;
 
 pub async fn ls(args: LsArgs) -> anyhow::Result<ExitCode> {
     let client = connect_without_owner(&args.server).await?;
@@ -30,7 +34,6 @@ pub async fn ls(args: LsArgs) -> anyhow::Result<ExitCode> {
         Sort::Held => locks.sort_by_key(|info| Reverse(info.holders.iter().map(|holder| holder.held).max())),
         Sort::Waiting => locks.sort_by_key(|info| Reverse(info.waiters_total)),
     }
-    let mut stdout = std::io::stdout().lock();
     if args.output == Format::Json {
         for info in &locks {
             let partition = scope.as_ref().map(|scope| scope.partition.as_str());
@@ -52,8 +55,22 @@ pub async fn ls(args: LsArgs) -> anyhow::Result<ExitCode> {
     for info in &locks {
         rows.extend(ls_rows(info));
     }
-    write!(stdout, "{}", table(&rows))?;
+    write!(std::io::stdout(), "{}", table(&rows))?;
+    print_freezes(&client, &args.prefix).await;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Mentions the freezes of the listed prefix, because they also stop keys that are not listed. An older server has none.
+async fn print_freezes(client: &Client, prefix: &str) {
+    let Ok((freezes, _)) = client.freezes(prefix).await else {
+        return;
+    };
+    for freeze in freezes.iter().take(FREEZES_NAMED_MAX) {
+        print_message(&format!("{}: {}", scope_text(&freeze.scope), describe_freeze(freeze)));
+    }
+    if freezes.len() > FREEZES_NAMED_MAX {
+        print_message(&format!("`ticketlock freezes` lists all {} freezes", freezes.len()));
+    }
 }
 
 /// Returns one row per holder, or a single row if the key has no holder.
@@ -98,23 +115,24 @@ pub async fn show(args: ShowArgs) -> anyhow::Result<ExitCode> {
         print_json(&with_field(detailed_info_json(&info, &details), "revokes", revokes))?;
         return Ok(ExitCode::SUCCESS);
     }
-    if let Some(freeze) = &details.freeze {
-        writeln!(stdout, "{}: {}", shown_key(&args.key), describe_freeze(freeze))?;
-    } else if info.holders.is_empty() && info.waiters_total == 0 && info.lock_delay_left.is_none() {
-        writeln!(stdout, "{}: free", shown_key(&args.key))?;
+    if let Some(state) = headline(&info, &details) {
+        writeln!(stdout, "{}: {state}", shown_key(&args.key))?;
     } else if shown_key(&args.key) != args.key {
         writeln!(stdout, "key: {}", shown_key(&args.key))?;
     }
+    for line in describe_record(&args.key, &details.jobs) {
+        writeln!(stdout, "{line}")?;
+    }
     if let Some(outcome) = &info.pending_outcome {
-        let status = outcome.status.as_str().to_lowercase();
-        writeln!(stdout, "last holder: {status} {}", printable(&outcome.note))?;
+        let word = words::of_outcome(outcome);
+        writeln!(stdout, "last holder: {word} {}", printable(&outcome.note))?;
     }
     if let Some(left) = info.lock_delay_left {
         writeln!(
             stdout,
             "blocked for another {} by the lock delay or minimum hold time of the last holder. To unblock it now: {}",
             short_duration(left),
-            force_unlock_command(&args.key, info.lock_delay_token.unwrap_or_default())
+            commands::force_unlock(&args.key, info.lock_delay_token.unwrap_or_default())
         )?;
     }
     write!(stdout, "{}", table_with_details(show_rows(&info, &details)))?;
@@ -145,6 +163,22 @@ pub async fn show(args: ShowArgs) -> anyhow::Result<ExitCode> {
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Returns the state of a key, unless its holders, waiters and lock delay show it.
+fn headline(info: &LockInfo, details: &LockDetails) -> Option<String> {
+    if let Some(freeze) = &details.freeze {
+        return Some(describe_freeze(freeze));
+    }
+    let is_unused = info.holders.is_empty() && info.waiters_total == 0 && info.lock_delay_left.is_none();
+    let text = match details.availability {
+        Availability::Free | Availability::Unknown if is_unused => "free",
+        Availability::TooFewMembers | Availability::Moving | Availability::Paused => {
+            describe_obstacle(details.availability)?
+        }
+        _ => return None,
+    };
+    Some(text.to_owned())
 }
 
 /// Returns keys that look like this one: with a space at the end, and in other normal forms of Unicode. They can include the key itself.
@@ -187,17 +221,6 @@ fn describe_revoke(info: &LockInfo, revoke: &PendingRevoke) -> String {
     ))
 }
 
-/// Returns a command that the operator can paste into a shell, whatever the key contains.
-fn force_unlock_command(key: &str, token: u64) -> String {
-    let word = shell_word(key);
-    let options = format!("--token {token} --reason REASON");
-    if key.starts_with('-') {
-        format!("ticketlock force-unlock {options} -- {word}")
-    } else {
-        format!("ticketlock force-unlock {word} {options}")
-    }
-}
-
 /// Describes a holder that has not reconnected since a restart of the server, and how to end its lock.
 fn recovered_hint(key: &str, holder: &Holder) -> String {
     format!(
@@ -205,7 +228,7 @@ fn recovered_hint(key: &str, holder: &Holder) -> String {
          To end it now: {}",
         printable(&holder.owner),
         short_duration(holder.lease_left),
-        force_unlock_command(key, holder.fencing_token)
+        commands::force_unlock(key, holder.fencing_token)
     )
 }
 
@@ -214,7 +237,7 @@ fn show_rows(info: &LockInfo, lock_details: &LockDetails) -> Vec<DetailedRow> {
     let mut rows = Vec::new();
     if !info.holders.is_empty() || !info.waiters.is_empty() {
         rows.push(DetailedRow::header(&[
-            "",
+            "STATE",
             "OWNER",
             "MODE",
             "SINCE",
@@ -224,7 +247,7 @@ fn show_rows(info: &LockInfo, lock_details: &LockDetails) -> Vec<DetailedRow> {
     }
     for holder in &info.holders {
         let cells = vec![
-            "holds".to_owned(),
+            words::HOLDING.to_owned(),
             printable(&holder.owner),
             mode_text(holder.mode),
             short_duration(holder.held),
@@ -232,8 +255,8 @@ fn show_rows(info: &LockInfo, lock_details: &LockDetails) -> Vec<DetailedRow> {
             yes_or_no(holder.connected),
         ];
         let mut details = Vec::new();
-        if let Some(member) = lock_details.members.get(&holder.ticket) {
-            details.push(pair("member", member));
+        if let Some(members) = lock_details.all_members.get(&holder.ticket) {
+            details.push(members_pair(members));
         } else if let Some(slot) = holder.slot {
             details.push(format!("slot={slot}"));
         }
@@ -244,7 +267,7 @@ fn show_rows(info: &LockInfo, lock_details: &LockDetails) -> Vec<DetailedRow> {
     }
     for waiter in &info.waiters {
         let cells = vec![
-            format!("waits {}", waiter.position + 1),
+            format!("{} {}", words::WAITING, waiter.position + 1),
             printable(&waiter.owner),
             mode_text(waiter.mode),
             short_duration(waiter.waited),
@@ -261,49 +284,4 @@ fn show_rows(info: &LockInfo, lock_details: &LockDetails) -> Vec<DetailedRow> {
 fn yes_or_no(is_true: bool) -> String {
     let word = if is_true { "yes" } else { "no" };
     word.to_owned()
-}
-
-pub async fn health(args: HealthArgs) -> anyhow::Result<ExitCode> {
-    let client = connect(&args.connection).await?;
-    let is_serving = client.health().await?;
-    let (info, partition) = match tokio::try_join!(biased; client.server_info(), client.partition()) {
-        Ok((info, partition)) => (Some(info), partition),
-        Err(error) if error.is_unavailable() => (None, None),
-        Err(error) => return Err(Error::into(error)),
-    };
-    let mut stdout = std::io::stdout().lock();
-    let status = if is_serving { "SERVING" } else { "NOT_SERVING" };
-    match args.output {
-        Format::Json => {
-            let object = json!({
-                "status": status,
-                "server": client.server_url(),
-                "active_ms": info.as_ref().and_then(|info| u64::try_from(info.active_for?.as_millis()).ok()),
-                "version": info.as_ref().map(|info| info.version.clone()),
-                "store": info.as_ref().map(|info| info.store.clone()),
-                "partition": partition,
-                "shards": info.as_ref().map(|info| info.shards),
-                "uptime_ms": info.as_ref().and_then(|info| u64::try_from(info.uptime.as_millis()).ok()),
-            });
-            print_json(&object)?;
-        }
-        Format::Table => match info {
-            Some(info) => writeln!(
-                stdout,
-                "{status} {} {} store={}{} up {}, active for {}",
-                client.server_url(),
-                info.version,
-                info.store,
-                partition.map(|name| format!(" partition={name}")).unwrap_or_default(),
-                short_duration(info.uptime),
-                short_duration(info.active_for.unwrap_or_default())
-            )?,
-            None => writeln!(stdout, "{status}")?,
-        },
-    }
-    Ok(if is_serving {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::from(exit::UNAVAILABLE)
-    })
 }

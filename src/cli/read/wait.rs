@@ -4,15 +4,16 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use serde_json::json;
-use ticketlock_client::{Client, Error, WatchChange};
+use ticketlock_client::{Availability, Client, Error, WatchChange};
 use tokio::time::{sleep, timeout};
 
 use crate::cli::client::{RETRY_PAUSE, connect_without_owner, is_moving};
-use crate::cli::lock::progress::describe_current_holders;
+use crate::cli::lock::progress::describe_current_obstacle;
 use crate::cli::output::{Format, print_json, print_message, printable, short_duration};
 use crate::cli::{args, exit};
 
-const FREEZE_CHECK_EVERY: Duration = Duration::from_secs(1);
+/// The interval at which the command checks if an operator has ended a freeze, or has put a member back.
+const CHECK_EVERY: Duration = Duration::from_secs(1);
 
 pub async fn wait_until_free(args: args::WaitArgs) -> anyhow::Result<ExitCode> {
     let client = connect_without_owner(&args.server).await?;
@@ -41,12 +42,12 @@ pub async fn wait_until_free(args: args::WaitArgs) -> anyhow::Result<ExitCode> {
             Ok(ExitCode::from(exit::NOT_ACQUIRED))
         }
         Err(_) => {
-            let holders = describe_current_holders(&client, &args.key)
+            let obstacle = describe_current_obstacle(&client, &args.key)
                 .await
                 .unwrap_or_else(|| "there are waiting clients, a lock delay or a freeze".to_owned());
             let waited = short_duration(args.wait.unwrap_or_default());
             print_message(&format!(
-                "{}: still not free after {waited}: {holders}",
+                "{}: still not free after {waited}: {obstacle}",
                 printable(&args.key)
             ));
             Ok(ExitCode::from(exit::NOT_ACQUIRED))
@@ -70,11 +71,15 @@ async fn watch_until_free(client: &Client, key: &str) -> Result<bool, Error> {
                 if !info.holders.is_empty() || info.waiters_total > 0 {
                     break;
                 }
-                // There is no event when a lock delay, a minimum hold or a freeze ends, so read the state again after a pause.
+                // There is no event when a lock delay, a minimum hold, a freeze or a move ends, or when a pool changes, so read the state
+                // again after a pause.
                 let pause = match info.lock_delay_left {
                     Some(left) => left,
-                    None if details.freeze.is_some() => FREEZE_CHECK_EVERY,
-                    None => return Ok(true),
+                    None if details.freeze.is_some() => CHECK_EVERY,
+                    None if matches!(details.availability, Availability::Free | Availability::Unknown) => {
+                        return Ok(true);
+                    }
+                    None => CHECK_EVERY,
                 };
                 sleep(pause).await;
             }

@@ -4,17 +4,16 @@ use std::process::ExitCode;
 use std::time::{Duration, SystemTime};
 
 use serde_json::{Value, json};
-use ticketlock_client::{
-    Client, Error, EventEnd, LockEvent, LockInfo, LostReason, Mode, Obstacle, Outcome, OutcomeStatus, WatchChange,
-    WatchEvent,
-};
+use ticketlock_client::{Client, Error, EventDetails, LockEvent, LockInfo, Mode, WatchChange, WatchEvent};
 use tokio::time::{sleep, timeout};
 
+use super::events::{changed_json, end_fields};
 use crate::cli::args::WatchArgs;
 use crate::cli::client::{RETRY_PAUSE, connect, is_moving};
+use crate::cli::output::json::info_json;
 use crate::cli::output::{
-    DETAILS_INDENT, Format, client_pairs, info_json, mode_json, mode_text, outcome_json, pair, print_json, print_line,
-    print_message, print_scope, shown_key, with_field, wrapped,
+    Format, client_pairs, mode_text, pair, print_json, print_line, print_message, print_scope, shown_key, with_details,
+    with_field, words,
 };
 
 /// The interval at which a watch without events checks if a part of its keys was moved to another partition.
@@ -45,12 +44,12 @@ async fn print_events(client: &Client, args: &WatchArgs, is_connected: &mut bool
     let mut watch = client.watch(&args.prefix).await?;
     let mut scope = None;
     loop {
-        let next = timeout(SCOPE_CHECK_INTERVAL, watch.next()).await;
+        let next = timeout(SCOPE_CHECK_INTERVAL, watch.next_with_details()).await;
         if watch.scope() != scope.as_ref() {
             scope = watch.scope().cloned();
             print_scope(scope.as_ref());
         }
-        let event = match next {
+        let (event, details) = match next {
             Ok(Some(event)) => event?,
             Ok(None) => return Ok(()),
             Err(_) => continue,
@@ -65,9 +64,9 @@ async fn print_events(client: &Client, args: &WatchArgs, is_connected: &mut bool
         }
         let partition = scope.as_ref().map(|scope| scope.partition.as_str());
         match args.output {
-            Format::Json => print_json(&with_field(json_line(&event), "partition", partition))?,
+            Format::Json => print_json(&with_field(json_line(&event, &details), "partition", partition))?,
             Format::Table => {
-                if let Some(line) = text_line(&event) {
+                if let Some(line) = text_line(&event, &details) {
                     print_line(&line)?;
                 }
             }
@@ -81,10 +80,14 @@ fn now() -> String {
 }
 
 /// Formats an event for people. Returns `None` for events that only programs need.
-fn text_line(event: &WatchEvent) -> Option<String> {
-    let (kind, key, fields) = match &event.change {
-        WatchChange::Snapshot(info) => ("present", shown_key(&info.key), snapshot_fields(info)),
-        WatchChange::Changed(event) => (event.kind.as_str(), shown_key(&event.key), change_fields(event)),
+fn text_line(event: &WatchEvent, details: &EventDetails) -> Option<String> {
+    let (word, key, fields) = match &event.change {
+        WatchChange::Snapshot(info) => (state_word(info), shown_key(&info.key), snapshot_fields(info)),
+        WatchChange::Changed(event) => (
+            words::of_event(event, details),
+            shown_key(&event.key),
+            change_fields(event, details),
+        ),
         WatchChange::Resync => (
             "resync",
             "some events were skipped, the current state follows".to_owned(),
@@ -92,22 +95,33 @@ fn text_line(event: &WatchEvent) -> Option<String> {
         ),
         _ => return None,
     };
-    Some(wrapped(format!("{} {kind:<12} {key}", now()), &fields, DETAILS_INDENT))
+    Some(with_details(format!("{word:<12} {} {key}", now()), &fields))
+}
+
+/// Returns the word for a key that is in use when the watch begins.
+fn state_word(info: &LockInfo) -> &'static str {
+    if info.holders_total > 0 {
+        words::HOLDING
+    } else if info.waiters_total > 0 {
+        words::WAITING
+    } else if info.lock_delay_left.is_some() {
+        "blocked"
+    } else {
+        "present"
+    }
 }
 
 fn snapshot_fields(info: &LockInfo) -> Vec<String> {
     let owners: Vec<&str> = info.holders.iter().map(|holder| holder.owner.as_str()).collect();
     vec![
         pair("holders", &owners.join(",")),
-        format!("waiting={}", info.waiters_total),
+        format!("queue={}", info.waiters_total),
     ]
 }
 
-fn change_fields(event: &LockEvent) -> Vec<String> {
-    let mut fields = vec![pair("owner", &event.owner), format!("waiting={}", event.waiters)];
-    if let Some(end) = &event.end {
-        fields.extend(end_fields(end));
-    }
+fn change_fields(event: &LockEvent, details: &EventDetails) -> Vec<String> {
+    let mut fields = vec![pair("owner", &event.owner), format!("queue={}", event.waiters)];
+    fields.extend(end_fields(event, details));
     if event.mode != Mode::Exclusive {
         fields.push(pair("mode", &mode_text(event.mode)));
     }
@@ -121,58 +135,12 @@ fn change_fields(event: &LockEvent) -> Vec<String> {
     fields
 }
 
-/// Formats the reason why a hold or a wait ended, and the operator who ended it.
-pub fn end_fields(end: &EventEnd) -> Vec<String> {
-    let mut fields = Vec::new();
-    if let EventEnd::Released(outcome) = end {
-        fields.extend(outcome_fields(outcome));
-    }
-    if let Some(reason) = end_reason(end) {
-        fields.push(pair("reason", reason));
-    }
-    if let Some((by, message)) = operator_and_message(end) {
-        fields.push(pair("by", by));
-        fields.push(pair("message", message));
-    }
-    fields
-}
-
-/// Formats the result of a holder's work, if it has one.
-pub fn outcome_fields(outcome: &Outcome) -> Vec<String> {
-    if outcome.status == OutcomeStatus::Unspecified {
-        return Vec::new();
-    }
-    let mut fields = vec![pair("outcome", outcome.status.as_str())];
-    if !outcome.note.is_empty() {
-        fields.push(pair("note", &outcome.note));
-    }
-    fields
-}
-
-/// Returns why a lock was lost or a request was refused. Returns `None` for a release.
-fn end_reason(end: &EventEnd) -> Option<&str> {
-    match end {
-        EventEnd::Released(_) => None,
-        EventEnd::Lost(reason) => Some(reason.as_str()),
-        EventEnd::Refused(reason, _) => Some(reason.as_str()),
-    }
-}
-
-/// If an operator has ended a hold or a wait, returns the operator's name and message.
-fn operator_and_message(end: &EventEnd) -> Option<(&str, &str)> {
-    match end {
-        EventEnd::Lost(LostReason::Revoked { by, message })
-        | EventEnd::Refused(_, Some(Obstacle::Operator { by, message })) => Some((by, message)),
-        _ => None,
-    }
-}
-
-fn json_line(event: &WatchEvent) -> Value {
+fn json_line(event: &WatchEvent, details: &EventDetails) -> Value {
     let (kind, body) = match &event.change {
         WatchChange::Snapshot(info) => ("snapshot", info_json(info)),
         WatchChange::SnapshotEnd => ("snapshot_end", Value::Null),
         WatchChange::Resync => ("resync", Value::Null),
-        WatchChange::Changed(event) => (event.kind.as_str(), changed_json(event)),
+        WatchChange::Changed(event) => (event.kind.as_str(), changed_json(event, details)),
         _ => ("unknown", Value::Null),
     };
     json!({
@@ -182,31 +150,5 @@ fn json_line(event: &WatchEvent) -> Value {
         "epoch": event.epoch,
         "revision": event.revision,
         "lock": body,
-    })
-}
-
-pub fn changed_json(event: &LockEvent) -> Value {
-    let (mode, permits) = mode_json(event.mode);
-    let end = event.end.as_ref();
-    let reason = end.and_then(end_reason);
-    let (by, message) = end.and_then(operator_and_message).unzip();
-    let outcome = match end {
-        Some(EventEnd::Released(outcome)) => Some(outcome_json(outcome)),
-        _ => None,
-    };
-    json!({
-        "key": event.key,
-        "owner": event.owner,
-        "ticket": event.ticket,
-        "fencing_token": event.fencing_token,
-        "waiters": event.waiters,
-        "mode": mode,
-        "permits": permits,
-        "reason": reason,
-        "by": by,
-        "message": message,
-        "outcome": outcome,
-        "metadata": event.metadata,
-        "address": event.address,
     })
 }

@@ -4,13 +4,16 @@ use std::io::Write as _;
 use std::process::ExitCode;
 
 use serde_json::json;
-use ticketlock_client::WaitStep;
+use ticketlock_client::{Availability, Explanation, WaitStep};
 
 use crate::cli::args::WhyArgs;
 use crate::cli::client::connect_without_owner;
 use crate::cli::lock::progress::describe_holders;
+use crate::cli::output::jobs::{StalledJob, describe_record};
+use crate::cli::output::json::detailed_info_json;
 use crate::cli::output::{
-    Format, describe_freeze, detailed_info_json, print_json, print_message, printable, short_duration, shown_key,
+    Format, describe_freeze, describe_obstacle, names_and_more, print_json, print_message, printable, short_duration,
+    shown_key,
 };
 
 /// Prints the holders of a key, and the keys for which they wait themselves.
@@ -26,9 +29,17 @@ pub async fn run(args: WhyArgs) -> anyhow::Result<ExitCode> {
         let mut steps = Vec::new();
         for step in &explanation.steps {
             let lock = detailed_info_json(&step.lock, &step.details);
-            steps.push(json!({ "lock": lock, "owner": step.owner, "depth": step.depth }));
+            steps.push(json!({
+                "lock": lock,
+                "owner": step.owner,
+                "depth": step.depth,
+                "ticket": step.ticket,
+                "is_guessed": step.is_guessed,
+            }));
         }
-        print_json(&json!({ "steps": steps, "cycle": explanation.cycle }))?;
+        print_json(
+            &json!({ "steps": steps, "cycle": explanation.cycle, "is_cycle_guessed": explanation.is_cycle_guessed }),
+        )?;
         return Ok(ExitCode::SUCCESS);
     }
     let mut stdout = std::io::stdout().lock();
@@ -36,14 +47,29 @@ pub async fn run(args: WhyArgs) -> anyhow::Result<ExitCode> {
         writeln!(stdout, "{:indent$}{}", "", describe(step), indent = 2 * step.depth)?;
     }
     if !explanation.cycle.is_empty() {
-        let keys: Vec<_> = explanation.cycle.iter().map(|key| shown_key(key)).collect();
-        writeln!(
-            stdout,
-            "deadlock: the holders of {} wait for each other, so none of them can continue. Stop one of them",
-            keys.join(", ")
-        )?;
+        writeln!(stdout, "{}", describe_cycle(&explanation))?;
+    }
+    for job in StalledJob::find_all(&explanation) {
+        writeln!(stdout, "{}", job.describe())?;
+    }
+    if let Some(first) = explanation.steps.first() {
+        for line in describe_record(&args.key, &first.details.jobs) {
+            writeln!(stdout, "{line}")?;
+        }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+fn describe_cycle(explanation: &Explanation) -> String {
+    let keys: Vec<_> = explanation.cycle.iter().map(|key| shown_key(key)).collect();
+    let keys = keys.join(", ");
+    if explanation.is_cycle_guessed {
+        return format!(
+            "the holders of {keys} may wait for each other. This is a guess: clients with the same owner can be independent, and other \
+             holders of permits can make room"
+        );
+    }
+    format!("deadlock: the holders of {keys} wait for each other, so none of them can continue. Stop one of them")
 }
 
 /// Returns the line for one key: who waits for it, its state, and its queue.
@@ -57,29 +83,40 @@ fn describe(step: &WaitStep) -> String {
     if let Some(freeze) = &step.details.freeze {
         text += &format!("{}; ", describe_freeze(freeze));
     }
-    let state = match lock.holders.first() {
-        None if lock.lock_delay_left.is_some() => "blocked for some time after its last holder".to_owned(),
-        None if step.details.freeze.is_some() => "not held".to_owned(),
-        None if step.details.has_pool && lock.waiters_total > 0 => {
-            "its pool has no member for the first request".to_owned()
-        }
-        None => "free".to_owned(),
-        Some(holder) if holder.connected => describe_holders(&lock.holders),
-        Some(holder) => format!(
-            "{}; it is not connected, and its lease ends in {}",
-            describe_holders(&lock.holders),
-            short_duration(holder.lease_left)
-        ),
-    };
-    text += &state;
-    let mut waiting: Vec<String> = lock.waiters.iter().map(|waiter| printable(&waiter.owner)).collect();
-    let others = lock.waiters_total.saturating_sub(waiting.len() as u64);
-    if others > 0 {
-        waiting.push(format!("{others} more"));
+    text += &describe_state(step);
+    if lock.waiters_total > 0 {
+        let names = lock.waiters.iter().map(|waiter| printable(&waiter.owner)).collect();
+        text += &format!("; waiting: {}", names_and_more(names, lock.waiters_total));
     }
-    let names = waiting.join(", ");
-    if !names.is_empty() {
-        text += &format!("; waiting: {names}");
+    if step.is_guessed {
+        text += " (a guess: only the name of the owner links this wait to the holder above)";
+    }
+    text
+}
+
+/// Names the holders of a key, and other obstacles except for a freeze.
+fn describe_state(step: &WaitStep) -> String {
+    let WaitStep { lock, details, .. } = step;
+    let obstacle = describe_obstacle(details.availability);
+    let Some(holder) = lock.holders.first() else {
+        let state = match obstacle {
+            _ if lock.lock_delay_left.is_some() => "blocked for some time after its last holder",
+            _ if details.freeze.is_some() => "not held",
+            Some(obstacle) => obstacle,
+            None if details.availability == Availability::Free || lock.waiters_total == 0 => "free",
+            None => "not held",
+        };
+        return state.to_owned();
+    };
+    let mut text = describe_holders(&lock.holders);
+    if !holder.connected {
+        text += &format!(
+            "; it is not connected, and its lease ends in {}",
+            short_duration(holder.lease_left)
+        );
+    }
+    if let (Availability::TooFewMembers | Availability::Paused, Some(obstacle)) = (details.availability, obstacle) {
+        text += &format!("; {obstacle}");
     }
     text
 }

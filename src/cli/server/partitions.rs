@@ -2,7 +2,7 @@
 
 use std::io::Write as _;
 use std::process::ExitCode;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use anyhow::Context as _;
 use serde_json::json;
@@ -11,12 +11,13 @@ use ticketlock::service::IdSource;
 use ticketlock::store::journal::{Database, DriverError, Journals, Partition};
 use ticketlock::store::{etcd, postgres};
 use ticketlock_client::Error;
+use ticketlock_core::control::Freeze;
 use ticketlock_core::partition::{Assignment, MoveRefusal, PREFIXES_MAX};
 use tokio::time::{sleep, timeout};
 
 use super::show_store_warnings;
 use crate::cli::exit;
-use crate::cli::output::{Format, print_json, print_line, print_message, printable};
+use crate::cli::output::{Format, commands, or_operator, print_json, print_line, print_message, printable, time_text};
 
 /// The interval at which `move` reads the assignment.
 const READ_INTERVAL: Duration = Duration::from_millis(200);
@@ -264,7 +265,8 @@ async fn assist(database: &Database<impl Journals>, partition: &Partition, prefi
     }
 }
 
-/// Returns the end of a message that names the keys in use, or `None` if there are none, or the database does not respond.
+/// Returns the end of a message that names the keys in use and their freezes, or `None` if there are none, or the database
+/// does not respond.
 async fn blockers(database: &Database<impl Journals>, partition: &Partition, prefix: &str) -> Option<String> {
     let assignment = partition.known().assignment.clone();
     let (_, owner) = assignment.find(prefix)?;
@@ -277,11 +279,35 @@ async fn blockers(database: &Database<impl Journals>, partition: &Partition, pre
     if keys.len() > KEYS_NAMED_MAX {
         names.push(format!("and {} more", keys.len() - KEYS_NAMED_MAX));
     }
-    Some(printable(&format!(
+    let mut text = printable(&format!(
         ". It waits for {}. `ticketlock show` tells how to free a key, which needs an active server of the partition {owner}. To cancel \
          the move, move the prefix to {owner}",
         names.join(", ")
-    )))
+    ));
+    if let Ok(Ok(freezes)) = timeout(KEYS_TIMEOUT, database.freezes_of(&assignment, prefix, &keys)).await {
+        let endpoints = assignment.addresses.get(owner).map(|addresses| addresses.join(","));
+        for freeze in freezes.iter().take(KEYS_NAMED_MAX) {
+            text += &format!(
+                "\n  {}",
+                describe_freeze_in_the_way(freeze, endpoints.as_deref().unwrap_or("URL"))
+            );
+        }
+    }
+    Some(text)
+}
+
+/// Describes a freeze of keys in use, and how to end it on the servers with these endpoints.
+fn describe_freeze_in_the_way(freeze: &Freeze, endpoints: &str) -> String {
+    let until = SystemTime::UNIX_EPOCH + freeze.unix_time + freeze.duration;
+    printable(&format!(
+        "{:?} is frozen by {} until {}: {}. Requests that wait for these keys hold up the move until then. Remove them with `ticketlock \
+         cancel`, or let them run: {}",
+        freeze.scope.prefix,
+        or_operator(&freeze.notice.by),
+        time_text(until),
+        freeze.notice.reason,
+        commands::thaw(&freeze.scope.prefix, freeze.scope.is_exact, endpoints)
+    ))
 }
 
 /// Explains why a move was refused, and what the operator can do.

@@ -22,9 +22,10 @@ use ticketlock::store::journal::DriverError;
 use ticketlock::store::{BoxFuture, MemoryStore, Store, etcd, file, postgres};
 use ticketlock::telemetry::logging::{self, FilterHandle};
 use ticketlock_core::sharding::ShardCount;
+use ticketlock_input::without_secrets;
 use tokio::net::TcpListener;
 
-use crate::cli::args::{Command, HttpAddress, ListenAddress, ServeArgs};
+use crate::cli::args::{Command, HttpAddress, ListenAddress, ServeArgs, SyncMode};
 use crate::cli::client::host_name;
 use crate::cli::exit::ConfigurationError;
 use crate::cli::output;
@@ -78,7 +79,7 @@ pub async fn run(args: ServeArgs, settings: Settings) -> anyhow::Result<ExitCode
         .clone()
         .unwrap_or_else(|| default_address(&grpc, config.tls.is_some()));
     let is_new = matches!(&args.store, StoreUrl::File(dir) if !file::exists(dir));
-    let open = async || open_store(&args.store, address.clone(), &ids, config.shards).await;
+    let open = async || open_store(&args, address.clone(), &ids, config.shards).await;
     let (store, store_failure) = tokio::select! {
         biased;
         opened = wait_for_store(open, args.wait_for_store.unwrap_or_default()) => opened?,
@@ -87,6 +88,8 @@ pub async fn run(args: ServeArgs, settings: Settings) -> anyhow::Result<ExitCode
     let addresses = ready_line(&grpc, http.as_ref())?;
     let server = Server::start_with(store, config, options(&args), ids).await?;
     log_store(&args.store, is_new, &server);
+    let page = format!("{}/", without_secrets(address.trim_end_matches('/')));
+    tracing::info!(url = page, "web page");
     print_ready(&addresses);
     let reloader = server.reloader();
     let log_filter = log.filter_handle();
@@ -267,6 +270,12 @@ async fn check(args: &ServeArgs, mut problems: Vec<String>) -> anyhow::Result<(S
     {
         problems.push(error.to_string());
     }
+    if args.sync == SyncMode::Background && !matches!(args.store, StoreUrl::File(_)) {
+        problems.push(
+            "--sync background: only the file store can do that; remove the setting, or use --store file:DIR"
+                .to_owned(),
+        );
+    }
     if let Some(path) = &args.audit_log
         && let Err(error) = AuditLog::open(Some(path))
     {
@@ -305,6 +314,9 @@ fn options(args: &ServeArgs) -> ServerOptions {
     let mut options = ServerOptions::default();
     options.name = args.name.clone().unwrap_or_default();
     options.permanent_prefixes.clone_from(&args.permanent_prefixes);
+    options.monitored_jobs.clone_from(&args.monitored_jobs);
+    options.runs.ids_per_key_max = args.ids_per_key_max as usize;
+    options.runs.ids_max = args.job_ids_max as usize;
     options.runs.keys_max = args.job_keys_max as usize;
     options.runs.runs_per_key_max = args.runs_per_key_max as usize;
     options
@@ -336,12 +348,12 @@ fn raise_file_limit() -> u32 {
 
 /// Opens the store. The returned future completes with an error message when the store has failed permanently.
 async fn open_store(
-    store: &StoreUrl,
+    args: &ServeArgs,
     address: String,
     ids: &IdSource,
     shards: ShardCount,
 ) -> anyhow::Result<(Arc<dyn Store>, BoxFuture<'static, String>)> {
-    match store {
+    match &args.store {
         StoreUrl::Memory => {
             tracing::warn!(
                 "locks are kept in memory: if this server stops, all locks are lost, although their holders may continue"
@@ -350,7 +362,8 @@ async fn open_store(
             Ok((Arc::new(store), Box::pin(std::future::pending())))
         }
         StoreUrl::File(dir) => {
-            let store = file::open(dir, shards, Clock::new(), ids).await?;
+            let unsynced_lease_max = (args.sync == SyncMode::Background).then_some(args.unsynced_lease_max);
+            let store = file::open_with(dir, shards, unsynced_lease_max, Clock::new(), ids).await?;
             let failed = Box::pin(store.failed());
             Ok((Arc::new(store), failed))
         }

@@ -14,9 +14,9 @@ use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command, CommandFactory as _, FromArgMatches as _};
 use ticketlock_input::{MONTHS, has_months, read_text, without_secrets};
 
-use super::args::Args;
 use super::args::connection::HOST_FILE;
-use super::args::help::with_groups;
+use super::args::mix_ups::with_tip;
+use super::args::{Args, help};
 use value::{FILE_VARIABLE, change_all, has_type, hide_secrets, is_setting, remove_invalid, without_variable};
 
 /// The settings of a subcommand, and where they come from.
@@ -63,14 +63,14 @@ impl Settings {
             return true;
         };
         let text = read_text(host_file).unwrap_or_default();
-        let words: Vec<&str> = text.split(['"', '\'', ',', ' ']).collect();
-        urls.split(',').all(|url| words.contains(&url.trim()))
+        let words: Vec<&str> = text.split(['"', '\'', ',', ' ']).map(comparable_url).collect();
+        urls.split(',').all(|url| words.contains(&comparable_url(url)))
     }
 
     /// Parses the arguments twice. The first pass only finds the subcommand and the configuration file. The values of the files and the
     /// environment then become the defaults of that subcommand for the second pass.
     fn read_with(arguments: Vec<OsString>, host_file: Option<&Path>) -> Result<(Args, Self), clap::Error> {
-        let mut command = change_all(with_groups(Args::command()), value::prepare);
+        let mut command = change_all(help::arrange(Args::command()), value::prepare);
         let all_options = command.get_subcommands().flat_map(Command::get_arguments);
         let known: Vec<Arg> = all_options.filter(|option| is_setting(option)).cloned().collect();
         let mut settings = Self {
@@ -103,7 +103,10 @@ impl Settings {
                 subcommand
             });
         }
-        let matches = settings.parse(&mut command, arguments).map_err(hide_secrets)?;
+        let matches = match settings.parse(&mut command, arguments) {
+            Ok(matches) => matches,
+            Err(error) => return Err(with_tip(hide_secrets(error), first_pass.subcommand_name())),
+        };
         if let Some((name, matches)) = matches.subcommand()
             && let Some(subcommand) = command.find_subcommand(name)
         {
@@ -207,6 +210,15 @@ impl Settings {
         let changed = self.values.iter().filter(|entry| !earlier.values.contains(entry));
         let names = changed.filter_map(|entry| entry.option.get_long());
         names.map(str::to_owned).collect()
+    }
+}
+
+/// Removes the parts of a URL that do not change its server: a final slash, and the default port of https.
+fn comparable_url(url: &str) -> &str {
+    let url = url.trim().trim_end_matches('/');
+    match url.strip_suffix(":443") {
+        Some(without_port) if url.starts_with("https://") => without_port,
+        _ => url,
     }
 }
 

@@ -39,6 +39,8 @@ pub enum Message {
     Signal(i32, SignalSource),
     /// To the supervisor: send this signal to the command, but not to the processes that it has started.
     CommandSignal(i32),
+    /// From the supervisor: the command runs with this process id.
+    Started(i32),
     /// From the supervisor: the lease is about to end, so the supervisor ends the command.
     Expiring,
     /// From the supervisor: the command has ended with this exit code, and all processes that had to end with it.

@@ -122,9 +122,14 @@ fn supervise(job: Job, files: Vec<OwnedFd>, socket: &UnixStream, group: i32, cau
             return Ok(());
         }
     };
+    let _ = ipc::send(socket, &Message::Started(command.as_raw_nonzero().get()), &[]);
     let witness = Witness::start().ok();
     // Order: after both were started, because they would inherit the session and the OOM score.
     setsid()?;
+    // Until now, this process has also received the signals for the group. They do not show that all processes have received them.
+    for flag in caught.values() {
+        flag.store(false, Ordering::SeqCst);
+    }
     processes::avoid_oom_killer();
     let (sender, events) = channel();
     start_message_thread(socket.try_clone()?, &sender)?;

@@ -1,12 +1,13 @@
-//! Validates the requests for freezes and pools.
+//! Validates the requests for freezes, pools and corrections.
 
 use std::collections::HashSet;
 use std::sync::Arc;
 
 use ticketlock_core::control::{MEMBERS_MAX, Notice, PoolChange, Scope};
+use ticketlock_core::job::Forget;
 use ticketlock_proto::v1;
 
-use super::requests::{check_text, prefix};
+use super::requests::{check_text, once_id, prefix, sequence_number};
 use crate::config::limits::Limits;
 use crate::status::{ApiError, ErrorReason, Failure, Reason};
 
@@ -72,6 +73,20 @@ pub(in crate::grpc) fn member_name(field: &'static str, name: &str) -> Result<Ar
         return Err(invalid_pool(field, &problem));
     }
     Ok(name.into())
+}
+
+/// Validates what a key is to forget, which is either an id or the numbers above one.
+pub(in crate::grpc) fn forget(request: &v1::ForgetRequest) -> Result<Forget, ApiError> {
+    let invalid = |field, problem: &str| ApiError::field(Reason::InvalidJob, field, problem);
+    match (&request.once, request.lower_to) {
+        (Some(id), None) => Ok(Forget::Once(once_id(id)?)),
+        (None, Some(number)) => Ok(Forget::Above(sequence_number("lower_to", number)?)),
+        (None, None) => Err(invalid(
+            "once",
+            "missing; name the id that may run again, or set lower_to",
+        )),
+        (Some(_), Some(_)) => Err(invalid("lower_to", "cannot be combined with once; use two calls")),
+    }
 }
 
 pub(in crate::grpc) fn invalid_pool(field: &'static str, problem: &str) -> ApiError {

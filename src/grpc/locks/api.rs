@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use futures_util::future::try_join_all;
 use prost::Message as _;
-use ticketlock_core::command::{LockRequest, Renew, TryReply};
+use ticketlock_core::command::{LockRequest, Renew, TryReply, Unlock, UnlockReply};
 use ticketlock_core::options::WithOptions;
-use ticketlock_core::types::{RefusedReason, Token};
+use ticketlock_core::types::{OnDisconnect, Outcome, OutcomeStatus, Token};
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::lock_service_server::LockService;
 use tonic::{Request, Response, Status, Streaming};
@@ -139,22 +139,20 @@ impl LockApi {
         self.identify(&connection, &caller, &mut request)?;
         let mode = request.spec.mode;
         let (reply, known) = self.service.try_lock_with_options(request).await?;
-        let mut answer = match reply {
-            TryReply::Granted(grant) => Answer::Granted(responses::granted(grant)),
+        let answer = match reply {
+            TryReply::Granted(grant) => {
+                let mut granted = responses::granted(grant);
+                if let Some(known) = &known {
+                    details::add_to_granted(&mut granted, known);
+                }
+                Answer::Granted(granted)
+            }
             TryReply::Refused { reason, obstacle } => {
-                self.telemetry.count_refusal(mode, reason);
-                Answer::Refused(match reason {
-                    // The rules report a job that has already succeeded as replaced. `TryLock` has no other cause for that.
-                    RefusedReason::Replaced => responses::already_done(),
-                    _ => responses::refused(reason, obstacle, &caller),
-                })
+                let cause = known.as_ref().and_then(|known| known.cause.as_deref());
+                self.telemetry.count_refusal_because(mode, reason, cause);
+                Answer::Refused(responses::refused_because(reason, obstacle, cause, &caller))
             }
         };
-        match (&mut answer, known) {
-            (Answer::Granted(granted), Some(known)) => details::add_to_granted(granted, &known),
-            (Answer::Refused(refused), Some(known)) => details::add_to_refused(refused, &known),
-            (_, None) => {}
-        }
         Ok(v1::TryLockResponse {
             store_id: self.service.store_id().to_vec(),
             result: Some(answer),
@@ -164,13 +162,42 @@ impl LockApi {
     /// Releases a lock, or cancels a waiting request.
     async fn release(&self, request: Request<v1::UnlockRequest>) -> Result<v1::UnlockResponse, ApiError> {
         let caller = caller_of(&request);
+        let outcome_if_detached = request.get_ref().outcome_if_detached;
         let mut unlock = requests::unlock_with_options(request.into_inner(), &self.service.limits())?;
         calls::admit_unlock(&self.service, &caller, &unlock)?;
         unlock.owner = self
             .full_owner(&caller, &unlock.key, unlock.token, Arc::clone(&unlock.owner))
             .await?;
+        let is_at_work = outcome_if_detached && self.is_at_work(&unlock).await?;
+        if is_at_work && unlock.outcome.status != OutcomeStatus::Failure {
+            unlock.outcome = Outcome {
+                status: OutcomeStatus::Failure,
+                note: "unlocked by somebody else while the holder was still at work".to_owned(),
+            };
+        }
         let reply = self.service.unlock_with_options(unlock).await?;
-        Ok(calls::unlock_result(&self.telemetry, &reply))
+        let mut response = calls::unlock_result(&self.telemetry, &reply);
+        response.was_connected = is_at_work && matches!(reply, UnlockReply::Released { .. });
+        Ok(response)
+    }
+
+    /// Returns true if the lock is held, and is not detached.
+    async fn is_at_work(&self, unlock: &Unlock) -> Result<bool, ApiError> {
+        let Some(token) = unlock.token else {
+            let problem = "missing: outcome_if_detached needs it";
+            return Err(Failure::field(ErrorReason::InvalidToken, "fencing_token", problem).into());
+        };
+        let holder = self.service.check_token(&unlock.key, token).await?.holder;
+        let Some(holder) = holder else { return Ok(false) };
+        // Only a running command states its process.
+        let runs_command = holder.spec.metadata.iter().any(|(name, _)| name == "pid");
+        if holder.spec.on_disconnect == OnDisconnect::Lease {
+            // The Rust client keeps its session when it detaches such a lock.
+            Ok(holder.connected && runs_command)
+        } else {
+            // A command without a connection is only reconnecting, while a library may have detached the lock and ended.
+            Ok(holder.connected || runs_command)
+        }
     }
 
     /// Renews several leases, with a result for each. Items with an invalid `ttl` do not reach the service.

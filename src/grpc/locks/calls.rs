@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use ticketlock_core::cause::Cause;
 use ticketlock_core::command::{LockRequest, Unlock, UnlockReply};
 use ticketlock_core::options::{RequestOptions, WithOptions};
 use ticketlock_core::output::{Event, KeyDetails, KeyView};
@@ -101,6 +102,10 @@ pub(in crate::grpc) fn admit_lock(
         owner.moving_to.as_deref() == Some(own)
     })?;
     check_options(service, &request.options)?;
+    if let Some(enclosing) = &mut request.options.enclosing {
+        let may_hold = |key: &Arc<str>| caller.check(Permission::Acquire, key).is_ok();
+        Arc::make_mut(enclosing).keys.retain(may_hold);
+    }
     let trust_owners = service.config().trust_owners || caller.has_identity();
     connection.identify(request, trust_owners)?;
     Ok(())
@@ -170,7 +175,14 @@ pub(in crate::grpc) fn admit_list(
 
 /// Counts an event of a lock that is sent now.
 #[inline]
-pub(in crate::grpc) fn count_event(telemetry: &Telemetry, shard: u32, mode: Mode, ticket: TicketId, event: &Event) {
+pub(in crate::grpc) fn count_event(
+    telemetry: &Telemetry,
+    shard: u32,
+    mode: Mode,
+    ticket: TicketId,
+    event: &Event,
+    cause: Option<&Cause>,
+) {
     match event {
         Event::Granted(_) => telemetry.record_handoff(shard, ticket),
         Event::Refused {
@@ -181,7 +193,7 @@ pub(in crate::grpc) fn count_event(telemetry: &Telemetry, shard: u32, mode: Mode
         Event::Refused {
             reason: reason @ RefusedReason::Replaced,
             ..
-        } if ticket == TicketId::default() => telemetry.count_refusal(mode, *reason),
+        } if ticket == TicketId::default() => telemetry.count_refusal_because(mode, *reason, cause),
         _ => {}
     }
 }

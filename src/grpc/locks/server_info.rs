@@ -32,6 +32,7 @@ pub fn server_info(service: &Service, admin_socket: Option<&Path>) -> v1::GetSer
         uptime: Some(responses::proto_duration(uptime)),
         limits: limits(&service.limits()),
         admin_socket: admin_socket.map(|path| path.display().to_string()).unwrap_or_default(),
+        paused_for: service.paused_for().map(responses::proto_duration),
         boot_id: service.boot_id().to_vec(),
         partition: store
             .partition()

@@ -189,6 +189,10 @@ impl Protocol {
             }
             Some(Call::Unlock(request)) => {
                 let owner = session_owner(identity, &request.owner)?;
+                if request.outcome_if_detached {
+                    let problem = "not possible on a session; use the call Unlock";
+                    return Err(Failure::field(ErrorReason::Unimplemented, "outcome_if_detached", problem).into());
+                }
                 let unlock = requests::take_unlock(owner, request, limits)?;
                 calls::admit_unlock(&self.service, &self.caller, &unlock)?;
                 self.session.unlock_with_options(id, unlock);
@@ -267,15 +271,17 @@ impl Protocol {
                     event,
                     as_of,
                 } => {
-                    calls::count_event(&self.telemetry, shard, mode, ticket, &event);
+                    let details = self.session.take_details(index);
+                    let cause = details.as_ref().and_then(|details| details.cause.as_deref());
+                    calls::count_event(&self.telemetry, shard, mode, ticket, &event, cause);
                     if matches!(event, Event::Superseded) {
                         self.send_error(id, ServiceError::Refused(Refusal::Superseded).into());
                         continue;
                     }
                     self.end_measurement(id);
-                    let event = || session_responses::lock_event(ticket, event, &self.caller);
-                    match self.session.take_details(index) {
-                        Some(details) => self.buffer.push_detailed(id, as_of, event(), &details, &self.caller),
+                    let event = || session_responses::lock_event_because(ticket, event, cause, &self.caller);
+                    match &details {
+                        Some(details) => self.buffer.push_detailed(id, as_of, event(), details, &self.caller),
                         None => self.buffer.push_with(id, as_of, event),
                     }
                 }

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use prost::Message as _;
+use ticketlock_core::cause::Cause;
 use ticketlock_core::output::{EffectDetails, Event, KeyView};
 use ticketlock_core::types::TicketId;
 use ticketlock_proto::session_codec::new_events;
@@ -136,7 +137,6 @@ impl ResponseBuffer {
         match &mut event {
             Some(CallEvent::Queued(queued)) => wait_details = Some(details::add_to_queued(queued, known, caller)),
             Some(CallEvent::Granted(granted)) => details::add_to_granted(granted, known),
-            Some(CallEvent::Refused(refused)) => details::add_to_refused(refused, known),
             _ => {}
         }
         self.message.events.push(v1::SessionEvent {
@@ -203,10 +203,11 @@ fn estimate_bytes(event: &v1::SessionEvent) -> usize {
             content.encoded_len() + 32
         }
         Some(CallEvent::Queued(_)) => event.encoded_len() + FIELD_OVERHEAD_BYTES,
+        Some(CallEvent::Granted(granted)) if !granted.members.is_empty() => event.encoded_len() + FIELD_OVERHEAD_BYTES,
         Some(CallEvent::Granted(granted)) => {
             let outcome = granted.previous_outcome.as_ref();
             let note_bytes = outcome.map_or(0, |outcome| outcome.note.len());
-            EVENT_BYTES + granted.member.len() + note_bytes
+            EVENT_BYTES + note_bytes
         }
         _ => EVENT_BYTES,
     }
@@ -231,6 +232,17 @@ pub fn welcome(service: &Service, limits: &Limits) -> v1::Welcome {
 #[must_use]
 #[inline]
 pub fn lock_event(ticket: TicketId, event: Event, caller: &Caller) -> Option<CallEvent> {
+    lock_event_because(ticket, event, None, caller)
+}
+
+/// As [`lock_event`], with the cause of a refusal.
+#[inline]
+pub(in crate::grpc) fn lock_event_because(
+    ticket: TicketId,
+    event: Event,
+    cause: Option<&Cause>,
+    caller: &Caller,
+) -> Option<CallEvent> {
     Some(match event {
         Event::Queued(place) => CallEvent::Queued(responses::queued(ticket, &place)),
         Event::Granted(grant) => CallEvent::Granted(responses::granted(grant)),
@@ -242,7 +254,9 @@ pub fn lock_event(ticket: TicketId, event: Event, caller: &Caller) -> Option<Cal
             CallEvent::RevokeRequested(responses::revoke_requested(left, &by, &message))
         }
         Event::Lost { token, reason } => CallEvent::Lost(responses::lost(token, &reason)),
-        Event::Refused { reason, obstacle } => CallEvent::Refused(responses::refused(reason, obstacle, caller)),
+        Event::Refused { reason, obstacle } => {
+            CallEvent::Refused(responses::refused_because(reason, obstacle, cause, caller))
+        }
         Event::Unlocked => CallEvent::Unlocked(v1::Unlocked {}),
         Event::Superseded => return None,
     })

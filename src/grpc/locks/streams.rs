@@ -262,8 +262,10 @@ impl LockResponses {
             Some(Err(error)) => return Poll::Ready(Some(Err(self.fail(error)))),
             Some(Ok(item)) => item,
         };
+        let known = self.events.take_details();
+        let cause = known.as_ref().and_then(|known| known.cause.as_deref());
         if let LockItem::Event { ticket, event } = &item {
-            calls::count_event(&self.stream.telemetry, self.shard, self.mode, *ticket, event);
+            calls::count_event(&self.stream.telemetry, self.shard, self.mode, *ticket, event, cause);
             match event {
                 Event::Granted(_) => self.stream.set_ticket_state(TicketState::Holding),
                 Event::Superseded => {
@@ -272,17 +274,16 @@ impl LockResponses {
                 _ => {}
             }
         }
-        let Some(mut event) = responses::lock_event(item, &self.caller) else {
+        let Some(mut event) = responses::lock_event_because(item, cause, &self.caller) else {
             self.has_ended = true;
             return Poll::Ready(None);
         };
         let mut wait_details = None;
-        match (&mut event, self.events.take_details()) {
+        match (&mut event, known) {
             (LockEvent::Queued(queued), Some(known)) => {
                 wait_details = Some(details::add_to_queued(queued, &known, &self.caller))
             }
             (LockEvent::Granted(granted), Some(known)) => details::add_to_granted(granted, &known),
-            (LockEvent::Refused(refused), Some(known)) => details::add_to_refused(refused, &known),
             _ => {}
         }
         let store_id = self.store_id.take().map(Vec::from).unwrap_or_default();
@@ -343,10 +344,10 @@ impl Stream for WatchResponses {
         if let Err(failure) = this.stream.check_access(context) {
             return Poll::Ready(Some(Err(this.stream.deny(failure.into()))));
         }
-        let next = Pin::new(&mut this.events).poll_next(context).map(|event| match event {
+        let next = this.events.poll_detailed(context).map(|event| match event {
             None => None,
             Some(Err(error)) => Some(Err(this.stream.final_status(error.into()))),
-            Some(Ok(event)) => Some(Ok(responses::watch_response(event, this.bytes_max))),
+            Some(Ok(event)) => Some(Ok(responses::detailed_watch_response(event, this.bytes_max))),
         });
         this.quiet.or_empty(next, context).map_ok(|mut message| {
             message.scope = this.scope.as_mut().and_then(WatchedScope::take_change);

@@ -1,20 +1,24 @@
 //! The `ConsoleService` of the API: the header of the web page, and its lists of locks and jobs.
 
+use std::collections::HashSet;
+use std::sync::Arc;
+
 use futures_util::future::try_join_all;
+use prost::Message;
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::browsed_row::Row as WireRow;
 use ticketlock_proto::v1::console_service_server::ConsoleService;
 use tonic::Request;
 
 use super::operator::{CallResult, OperatorApi};
-use super::overview::ROWS_MAX;
+use super::overview::{ROWS_MAX, ReportSources};
 use crate::access::Permission;
 use crate::grpc::convert::{requests, responses};
 use crate::grpc::locks::api::caller_of;
-use crate::grpc::locks::calls::check_prefix;
+use crate::grpc::locks::calls::{REPLY_OVERHEAD_BYTES, check_prefix};
 use crate::grpc::locks::scope;
-use crate::service::ServiceError;
 use crate::service::browse::{BrowseQuery, Counts, Listing, Order};
+use crate::service::{History, HistoryFilter, ServiceError};
 use crate::status::{ApiError, ErrorReason, Failure};
 use crate::store::Role;
 
@@ -22,6 +26,8 @@ use crate::store::Role;
 const OFFSET_MAX: u32 = 10_000;
 /// Bound: runs of each job in a list.
 const RUNS_MAX: usize = 10;
+/// Bound: jobs, and pools, in the result of a search.
+const MATCHES_MAX: usize = 20;
 
 impl OperatorApi {
     /// Describes the server and the permissions of the client. The address of the metrics is only for clients that may inspect all keys.
@@ -44,6 +50,7 @@ impl OperatorApi {
                 .partition()
                 .map(|partition| partition.name().to_owned())
                 .unwrap_or_default(),
+            paused_for: service.paused_for().map(responses::proto_duration),
             metrics_address,
             identity: caller.identity().unwrap_or_default().to_owned(),
             has_access_file: !caller.is_unrestricted(),
@@ -90,32 +97,134 @@ impl OperatorApi {
         let rows = self.shortened(rows);
         let end = offset + rows.len();
         let next_offset = if end < found.len() { end } else { 0 };
-        Ok(v1::BrowseLocksResponse {
+        let mut response = v1::BrowseLocksResponse {
             rows,
+            jobs: Vec::new(),
+            pools: Vec::new(),
             next_offset: u32::try_from(next_offset).unwrap_or_default(),
             total: Some(folder(&prefix, total)),
             are_counts_exact: !is_partial,
             scope: scope::of_prefix(service, &prefix),
-        })
+        };
+        if !fields.search.is_empty() && offset == 0 {
+            self.add_matches(&mut response, &prefix, &fields.search).await?;
+        }
+        Ok(response)
     }
 
-    /// Reads a page of the keys with recorded runs, each with its latest runs.
+    /// Adds the jobs and pools whose keys contain `text`, as far as they fit into the response.
+    async fn add_matches(
+        &self,
+        response: &mut v1::BrowseLocksResponse,
+        prefix: &str,
+        text: &str,
+    ) -> Result<(), ServiceError> {
+        let service = &self.admin.service;
+        let job_keys = best_matches(service.search_jobs(prefix, text).await?);
+        let reads = Vec::from_iter(job_keys.iter().map(|key| self.read_runs(key)));
+        response.jobs = try_join_all(reads).await?;
+        // The pools are unknown for a moment after a prefix was moved. The other results are still useful then.
+        let mut pool_keys = service.keys_with_pools(prefix).await.unwrap_or_default();
+        pool_keys.retain(|key| key.contains(text));
+        response.pools = best_matches(pool_keys).iter().map(ToString::to_string).collect();
+        while !self.fits(response) && response.jobs.len() + response.pools.len() > 0 {
+            response.jobs.pop();
+            response.pools.pop();
+        }
+        Ok(())
+    }
+
+    /// Reads a page of the keys with recorded runs, each with its latest runs. The first page also has the jobs that run or wait now.
     async fn read_jobs(&self, request: &Request<v1::ListJobsRequest>) -> Result<v1::ListJobsResponse, ApiError> {
         let fields = request.get_ref();
         let service = &self.admin.service;
         let prefix = requests::prefix(&fields.prefix, &service.limits())?;
         let offset = offset(fields.offset)?;
-        check_prefix(service, &caller_of(request), &prefix)?;
-        let (jobs, total) = service.jobs(&prefix, offset + ROWS_MAX, RUNS_MAX).await?;
-        let jobs = jobs.into_iter().skip(offset).map(|history| v1::JobRuns {
-            runs: responses::full_history(history, usize::MAX).events,
-        });
-        Ok(v1::ListJobsResponse {
-            jobs: self.shortened(jobs.collect()),
+        let sources = self.sources(request);
+        check_prefix(service, &sources.caller, &prefix)?;
+        let ((histories, total), in_use) = tokio::try_join!(
+            biased;
+            service.jobs(&prefix, offset + ROWS_MAX, RUNS_MAX),
+            service.jobs_in_use(&prefix),
+        )?;
+        let jobs = histories.into_iter().skip(offset).map(job_runs).collect();
+        let jobs = with_present_state(jobs, &in_use, &sources).await?;
+        let mut response = v1::ListJobsResponse {
+            jobs: self.shortened(jobs),
+            current: Vec::new(),
             total: u32::try_from(total).unwrap_or(u32::MAX),
             scope: scope::of_prefix(service, &prefix),
+        };
+        if offset == 0 {
+            let reads = Vec::from_iter(in_use.iter().take(ROWS_MAX).map(|key| self.read_runs(key)));
+            let current = try_join_all(reads).await?;
+            response.current = with_present_state(current, &in_use, &sources).await?;
+            response.current.retain(|job| job.now.is_some());
+        }
+        while !self.fits(&response) && !response.current.is_empty() {
+            response.current.pop();
+        }
+        Ok(response)
+    }
+
+    /// Reads the latest runs of one key.
+    async fn read_runs(&self, key: &Arc<str>) -> Result<v1::JobRuns, ServiceError> {
+        let filter = HistoryFilter {
+            key: Some(Arc::clone(key)),
+            prefix: "".into(),
+            limit: RUNS_MAX,
+            only_failures: false,
+            only_runs: true,
+        };
+        let history = self.admin.service.full_history(&filter).await?;
+        Ok(v1::JobRuns {
+            key: key.to_string(),
+            ..job_runs(history)
         })
     }
+
+    fn fits(&self, response: &impl Message) -> bool {
+        response.encoded_len() + REPLY_OVERHEAD_BYTES <= self.admin.service.limits().reply_bytes_max
+    }
+}
+
+/// Converts the runs of one key.
+fn job_runs(history: History) -> v1::JobRuns {
+    let key = history.events.first().map(|run| run.past.spec.key.to_string());
+    v1::JobRuns {
+        key: key.unwrap_or_default(),
+        runs: responses::full_history(history, usize::MAX).events,
+        now: None,
+    }
+}
+
+/// Adds the summary to each job whose key is among those `in_use`, unless it has become free in the meantime.
+async fn with_present_state(
+    jobs: Vec<v1::JobRuns>,
+    in_use: &[Arc<str>],
+    sources: &ReportSources<'_>,
+) -> Result<Vec<v1::JobRuns>, ServiceError> {
+    let in_use: &HashSet<&str> = &in_use.iter().map(AsRef::as_ref).collect();
+    let mut reads = Vec::new();
+    for mut job in jobs {
+        reads.push(async move {
+            if in_use.contains(job.key.as_str()) {
+                let summary = sources.read_summary(&job.key).await?;
+                if summary.holders_total + summary.waiters_total > 0 {
+                    job.now = Some(summary);
+                }
+            }
+            Ok::<_, ServiceError>(job)
+        });
+    }
+    try_join_all(reads).await
+}
+
+/// Keeps the shortest of the keys that contain a text. So a key that equals the text comes first.
+fn best_matches(mut keys: Vec<Arc<str>>) -> Vec<Arc<str>> {
+    keys.sort_unstable_by(|one, other| (one.len(), one).cmp(&(other.len(), other)));
+    keys.truncate(MATCHES_MAX);
+    keys
 }
 
 fn offset(value: u32) -> Result<usize, Failure> {

@@ -1,32 +1,27 @@
-//! The `ControlService` of the API: freezes, pools and promotions.
+//! The `ControlService` of the API: the checks that its calls share, promotions and corrections. Freezes and pools have files of their own.
 
-use std::sync::Arc;
+mod freezes;
+mod pools;
 
-use futures_util::future::try_join_all;
 use prost::Message;
 use serde_json::{Value, json};
-use ticketlock_core::control::{Notice, PoolChange, PoolRefusal, Scope};
+use ticketlock_core::control::{Notice, Scope};
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::control_service_server::ControlService;
 use tonic::Request;
 
 use super::audit::AuditedOperation;
-use super::operator::{CallResult, OperatorApi, manual_end};
-use crate::access::{Action, Permission};
+use super::operator::{CallResult, OperatorApi};
+use crate::access::Action;
 use crate::grpc::convert::admin_requests::operator_text;
-use crate::grpc::convert::responses::{details, list_bytes};
+use crate::grpc::convert::responses::{self, details, jobs, list_bytes};
 use crate::grpc::convert::{control_requests, requests};
-use crate::grpc::locks::api::caller_of;
-use crate::grpc::locks::calls::{REPLY_OVERHEAD_BYTES, check_key, check_partition, check_prefix};
-use crate::grpc::locks::scope;
-use crate::service::control::ControlError;
+use crate::grpc::locks::calls::{REPLY_OVERHEAD_BYTES, check_partition};
 use crate::status::{ApiError, ErrorReason, Failure};
 
 /// Bound: freezes or pools on a page.
 const PAGE_MAX: usize = 100;
-/// Bound: members on the page of one pool.
-const MEMBERS_PAGE_MAX: usize = 500;
-/// Bound: members of each pool in a list, and freezes in the response to a thaw.
+/// Bound: members of each pool in a list, and entries of the lists in the response to a freeze or a thaw.
 const FEW_MAX: usize = 20;
 
 /// What an operator wants to do and why, before it is validated.
@@ -52,8 +47,9 @@ impl OperatorApi {
         })?;
         if !service.store().keeps_definitions() {
             let store = service.store().name();
-            let text =
-                format!("the {store} store cannot keep freezes, pools and promotions; use a server with another store");
+            let text = format!(
+                "the {store} store cannot keep freezes, pools, promotions and runs; use a server with another store"
+            );
             return Err(Failure::new(ErrorReason::Unimplemented, text).into());
         }
         Ok(Notice::new(by, reason))
@@ -80,184 +76,6 @@ impl OperatorApi {
         self.admin.audit_log.start(request, name, fields)
     }
 
-    /// Returns the partition of this server, and the others that own keys of the scope.
-    fn partitions_of(&self, scope: &Scope) -> Option<v1::PartitionScope> {
-        if scope.is_exact {
-            scope::of_own_key(&self.admin.service)
-        } else {
-            scope::of_prefix(&self.admin.service, &scope.prefix)
-        }
-    }
-
-    async fn start_freeze(&self, request: &Request<v1::FreezeRequest>) -> Result<v1::FreezeResponse, ApiError> {
-        let fields = request.get_ref();
-        let service = &self.admin.service;
-        let scope = control_requests::scope(fields.prefix.as_deref(), fields.is_exact, &service.limits())?;
-        let stated = StatedAction {
-            action: Action::Freeze,
-            by: &fields.by,
-            reason: &fields.reason,
-            needs_reason: true,
-        };
-        let notice = self.admit(request, &scope, stated)?;
-        let end = manual_end(fields.duration.as_ref())?;
-        let described = json!({ "prefix": *scope.prefix, "is_exact": scope.is_exact, "until": end.to_string() });
-        let operation = self.record(request, "Freeze", &notice, described)?;
-        let frozen = service.freeze(&scope, notice, end.left).await;
-        let frozen = operation.finish(frozen, |_| json!({ "frozen": true }))?;
-        Ok(v1::FreezeResponse {
-            freeze: Some(details::freeze(&frozen)),
-            scope: self.partitions_of(&scope),
-        })
-    }
-
-    async fn end_freeze(&self, request: &Request<v1::ThawRequest>) -> Result<v1::ThawResponse, ApiError> {
-        let fields = request.get_ref();
-        let service = &self.admin.service;
-        let scope = control_requests::scope(fields.prefix.as_deref(), fields.is_exact, &service.limits())?;
-        let stated = StatedAction {
-            action: Action::Freeze,
-            by: &fields.by,
-            reason: &fields.reason,
-            needs_reason: false,
-        };
-        let notice = self.admit(request, &scope, stated)?;
-        let described = json!({ "prefix": *scope.prefix, "is_exact": scope.is_exact });
-        let operation = self.record(request, "Thaw", &notice, described)?;
-        let thawed = service.thaw(&scope).await;
-        let thawed = operation.finish(thawed, |thawed| json!({ "found": thawed.is_found }))?;
-        Ok(v1::ThawResponse {
-            thawed: thawed.is_found,
-            remaining: thawed.remaining.iter().take(FEW_MAX).map(details::freeze).collect(),
-            scope: self.partitions_of(&scope),
-        })
-    }
-
-    async fn read_freezes(
-        &self,
-        request: &Request<v1::ListFreezesRequest>,
-    ) -> Result<v1::ListFreezesResponse, ApiError> {
-        let fields = request.get_ref();
-        let service = &self.admin.service;
-        let prefix = requests::prefix(&fields.prefix, &service.limits())?;
-        let scope = Scope::new(prefix, false);
-        check_prefix(service, &caller_of(request), &scope.prefix)?;
-        let all = service.freezes(&scope).await?;
-        let page = all.iter().skip(fields.offset as usize).take(PAGE_MAX);
-        Ok(v1::ListFreezesResponse {
-            freezes: self.shortened(page.map(details::freeze).collect()),
-            total: u32::try_from(all.len()).unwrap_or(u32::MAX),
-            scope: self.partitions_of(&scope),
-        })
-    }
-
-    async fn define_pool(&self, request: &Request<v1::SetPoolRequest>) -> Result<v1::SetPoolResponse, ApiError> {
-        let fields = request.get_ref();
-        let scope = self.key_scope(&fields.key)?;
-        let stated = StatedAction {
-            action: Action::Pool,
-            by: &fields.by,
-            reason: &fields.reason,
-            needs_reason: false,
-        };
-        let notice = self.admit(request, &scope, stated)?;
-        let change = control_requests::pool_change(fields, notice.clone())?;
-        let described = json!({ "key": fields.key, "members": fields.members, "capacity": fields.capacity });
-        let operation = self.record(request, "SetPool", &notice, described)?;
-        let changed = self
-            .admin
-            .service
-            .change_pool(&scope.prefix, change, |index, _| index < FEW_MAX);
-        let pool = operation.finish(changed.await, |_| json!({ "set": true }))?;
-        Ok(v1::SetPoolResponse {
-            pool: pool.map(details::pool),
-        })
-    }
-
-    async fn change_member(&self, request: &Request<v1::SetMemberRequest>) -> Result<v1::SetMemberResponse, ApiError> {
-        let fields = request.get_ref();
-        let scope = self.key_scope(&fields.key)?;
-        let Some(is_out) = fields.is_out else {
-            let problem = "missing; true takes the member out, and false puts it back";
-            return Err(control_requests::invalid_pool("is_out", problem));
-        };
-        let stated = StatedAction {
-            action: Action::Pool,
-            by: &fields.by,
-            reason: &fields.reason,
-            needs_reason: is_out,
-        };
-        let notice = self.admit(request, &scope, stated)?;
-        let name = control_requests::member_name("member", &fields.member)?;
-        let described = json!({ "key": fields.key, "member": *name, "is_out": is_out });
-        let operation = self.record(request, "SetMember", &notice, described)?;
-        let change = if is_out {
-            PoolChange::TakeOut(Arc::clone(&name), notice)
-        } else {
-            PoolChange::PutBack(Arc::clone(&name))
-        };
-        let changed = self
-            .admin
-            .service
-            .change_pool(&scope.prefix, change, |_, member| member.name == name);
-        let pool = operation.finish(if_found(changed.await), |found| json!({ "found": found.is_some() }))?;
-        let member = pool.flatten().and_then(|mut pool| pool.members.pop());
-        Ok(v1::SetMemberResponse {
-            member: member.map(details::member),
-        })
-    }
-
-    async fn delete_pool(&self, request: &Request<v1::RemovePoolRequest>) -> Result<v1::RemovePoolResponse, ApiError> {
-        let fields = request.get_ref();
-        let scope = self.key_scope(&fields.key)?;
-        let stated = StatedAction {
-            action: Action::Pool,
-            by: &fields.by,
-            reason: &fields.reason,
-            needs_reason: false,
-        };
-        let notice = self.admit(request, &scope, stated)?;
-        let operation = self.record(request, "RemovePool", &notice, json!({ "key": fields.key }))?;
-        let changed = self
-            .admin
-            .service
-            .change_pool(&scope.prefix, PoolChange::Remove, |_, _| false);
-        let removed = operation.finish(if_found(changed.await), |found| json!({ "found": found.is_some() }))?;
-        Ok(v1::RemovePoolResponse {
-            removed: removed.is_some(),
-        })
-    }
-
-    async fn read_pool(&self, request: &Request<v1::GetPoolRequest>) -> Result<v1::GetPoolResponse, ApiError> {
-        let service = &self.admin.service;
-        let key = requests::key(&request.get_ref().key, &service.limits())?;
-        check_key(service, &caller_of(request), Permission::Inspect, &key)?;
-        let first = request.get_ref().offset as usize;
-        let page = first..first.saturating_add(MEMBERS_PAGE_MAX);
-        let view = service.pool(&key, |index, _| page.contains(&index)).await?;
-        let mut pool = view.map(details::pool);
-        if let Some(pool) = &mut pool {
-            pool.members = self.shortened(std::mem::take(&mut pool.members));
-        }
-        Ok(v1::GetPoolResponse { pool })
-    }
-
-    async fn read_pools(&self, request: &Request<v1::ListPoolsRequest>) -> Result<v1::ListPoolsResponse, ApiError> {
-        let fields = request.get_ref();
-        let service = &self.admin.service;
-        let prefix = requests::prefix(&fields.prefix, &service.limits())?;
-        check_prefix(service, &caller_of(request), &prefix)?;
-        let keys = service.keys_with_pools(&prefix).await?;
-        let page = keys.iter().skip(fields.offset as usize).take(PAGE_MAX);
-        let reads = Vec::from_iter(page.map(|key| service.pool(key, |index, _| index < FEW_MAX)));
-        let views = try_join_all(reads).await?;
-        Ok(v1::ListPoolsResponse {
-            pools: self.shortened(views.into_iter().flatten().map(details::pool).collect()),
-            total: u32::try_from(keys.len()).unwrap_or(u32::MAX),
-            scope: scope::of_prefix(service, &prefix),
-        })
-    }
-
     async fn promote_ticket(&self, request: &Request<v1::PromoteRequest>) -> Result<v1::PromoteResponse, ApiError> {
         let fields = request.get_ref();
         let scope = self.key_scope(&fields.key)?;
@@ -269,20 +87,60 @@ impl OperatorApi {
         };
         let notice = self.admit(request, &scope, stated)?;
         let ticket = requests::ticket("ticket", fields.ticket)?;
-        let operation = self.record(
-            request,
-            "Promote",
-            &notice,
-            json!({ "key": fields.key, "ticket": ticket.0 }),
-        )?;
-        let promoted = self.admin.service.promote(&scope.prefix, ticket, notice).await;
-        let promoted = operation.finish(promoted, |found| json!({ "found": found.is_some() }))?;
+        let mut described = json!({ "key": fields.key, "ticket": ticket.0 });
+        if fields.skip_overtaken {
+            self.authorize_prefix(request, Action::Cancel, &scope.prefix, &fields.by)?;
+            described = json!({ "key": fields.key, "ticket": ticket.0, "skip_overtaken": true });
+        }
+        let operation = self.record(request, "Promote", &notice, described)?;
+        let promoted = self
+            .admin
+            .service
+            .promote(&scope.prefix, ticket, notice, fields.skip_overtaken);
+        let promoted = operation.finish(promoted.await, |found| match found {
+            Some(promoted) if fields.skip_overtaken => json!({ "found": true, "skipped": promoted.skipped_total }),
+            found => json!({ "found": found.is_some() }),
+        })?;
         let Some(promoted) = promoted else {
             return Ok(v1::PromoteResponse::default());
         };
+        let mut overtaken = Vec::from_iter(promoted.overtaken.into_iter().map(responses::waiter));
+        if !self.may_inspect(request, &scope.prefix) {
+            for waiter in &mut overtaken {
+                waiter.owner.clear();
+                waiter.metadata.clear();
+            }
+        }
         Ok(v1::PromoteResponse {
             promotion: Some(details::promotion(&promoted.promotion)),
             is_held: promoted.is_held,
+            overtaken,
+            overtaken_total: promoted.overtaken_total as u64,
+            skipped_total: promoted.skipped_total as u64,
+        })
+    }
+
+    async fn forget_success(&self, request: &Request<v1::ForgetRequest>) -> Result<v1::ForgetResponse, ApiError> {
+        let fields = request.get_ref();
+        let scope = self.key_scope(&fields.key)?;
+        let stated = StatedAction {
+            action: Action::Forget,
+            by: &fields.by,
+            reason: &fields.reason,
+            needs_reason: true,
+        };
+        let notice = self.admit(request, &scope, stated)?;
+        let what = control_requests::forget(fields)?;
+        let described = json!({ "key": fields.key, "once": fields.once, "lower_to": fields.lower_to });
+        let operation = self.record(request, "Forget", &notice, described)?;
+        let forgotten = self.admin.service.forget(&scope.prefix, &what, notice).await;
+        let forgotten = operation.finish(forgotten, |forgotten| match &forgotten.corrected {
+            Some(run) => json!({ "found": true, "owner": *run.spec.owner, "sequence": run.requested_job().sequence }),
+            None => json!({ "found": false }),
+        })?;
+        Ok(v1::ForgetResponse {
+            corrected: forgotten.corrected.as_deref().map(jobs::success),
+            jobs: jobs::record(&forgotten.record),
         })
     }
 
@@ -294,14 +152,6 @@ impl OperatorApi {
             items.truncate(items.len() / 2);
         }
         items
-    }
-}
-
-/// Returns `None` instead of the error for a pool or a member that does not exist, because the response reports that.
-fn if_found<T>(result: Result<T, ControlError>) -> Result<Option<T>, ApiError> {
-    match result {
-        Err(ControlError::Pool(PoolRefusal::NoPool | PoolRefusal::NoMember)) => Ok(None),
-        result => Ok(Some(result?)),
     }
 }
 
@@ -341,5 +191,9 @@ impl ControlService for OperatorApi {
 
     async fn promote(&self, request: Request<v1::PromoteRequest>) -> CallResult<v1::PromoteResponse> {
         self.admin.respond(self.promote_ticket(&request).await)
+    }
+
+    async fn forget(&self, request: Request<v1::ForgetRequest>) -> CallResult<v1::ForgetResponse> {
+        self.admin.respond(self.forget_success(&request).await)
     }
 }

@@ -13,7 +13,7 @@ use tonic::{Request, Response, Status};
 
 use super::admin::AdminApi;
 use super::overview::ReportSources;
-use crate::access::Action;
+use crate::access::{Action, Permission};
 use crate::grpc::convert::admin_requests::operator_text;
 use crate::grpc::convert::{requests, responses};
 use crate::grpc::locks::api::caller_of;
@@ -54,7 +54,7 @@ impl OperatorApi {
         prefix: &str,
         stated: &str,
     ) -> Result<String, Failure> {
-        if self.is_for_admins && request.extensions().get::<FromHttpApi>().is_none() {
+        if self.is_from_admin(request) {
             return Ok(stated.to_owned());
         }
         let caller = caller_of(request);
@@ -63,6 +63,14 @@ impl OperatorApi {
             "" => identity.to_owned(),
             stated => format!("{identity}/{stated}"),
         })
+    }
+
+    fn is_from_admin<T>(&self, request: &Request<T>) -> bool {
+        self.is_for_admins && request.extensions().get::<FromHttpApi>().is_none()
+    }
+
+    pub(super) fn may_inspect<T>(&self, request: &Request<T>, key: &str) -> bool {
+        self.is_from_admin(request) || caller_of(request).check(Permission::Inspect, key).is_ok()
     }
 
     /// Checks that the client may hold the key by hand on this server, and validates the texts of its request.

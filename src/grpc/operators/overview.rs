@@ -11,14 +11,14 @@ use ticketlock_core::control::Scope;
 use ticketlock_core::output::{KeyDetails, KeyView, PendingRevoke};
 use ticketlock_core::record::EndReason;
 use ticketlock_core::shard::Survey;
-use ticketlock_core::types::Token;
+use ticketlock_core::types::{TicketId, Token};
 use ticketlock_proto::v1;
 
 use crate::access::{Action, Caller, Permission};
 use crate::grpc::convert::{requests, responses};
 use crate::grpc::locks::calls::{REPLY_OVERHEAD_BYTES, check_key, check_prefix};
 use crate::grpc::locks::scope;
-use crate::service::{HistoryFilter, Service, ServiceError, is_failure};
+use crate::service::{Cycle, HistoryFilter, Service, ServiceError};
 use crate::status::ApiError;
 use crate::system::clock::unix_seconds;
 use crate::telemetry::Telemetry;
@@ -33,8 +33,8 @@ const TICKETS_MAX: usize = 100;
 const KEYS_MAX: usize = 8_192;
 /// Lost locks are shown for this time.
 const LOSS_SECONDS: u64 = 15 * 60;
-/// Failed jobs are shown for this time.
-const FAILURE_SECONDS: u64 = 24 * 60 * 60;
+/// Failed and skipped jobs are shown for this time.
+const JOB_SECONDS: u64 = 24 * 60 * 60;
 
 /// Builds the reports for one client, from the state of the shards and from the statistics.
 pub(super) struct ReportSources<'a> {
@@ -73,7 +73,12 @@ impl ReportSources<'_> {
             self.summaries(longest(surveys().flat_map(|survey| &survey.waits))),
             self.page(&prefix, after.as_deref()),
         )?;
-        let (deadlocks, failed_jobs) = tokio::try_join!(biased; self.deadlocks(&prefix), self.failed_jobs(&prefix))?;
+        let (deadlocks, failed_jobs, skipped_jobs) = tokio::try_join!(
+            biased;
+            self.deadlocks(&prefix),
+            self.failed_jobs(&prefix),
+            self.skipped_jobs(&prefix),
+        )?;
         // The freezes are unknown for a moment after a prefix was moved. The other lists are still useful then.
         let freezes = self
             .service
@@ -102,6 +107,7 @@ impl ReportSources<'_> {
             keys: page,
             deadlocks,
             failed_jobs,
+            skipped_jobs,
             freezes: freezes.iter().take(ROWS_MAX).map(responses::details::freeze).collect(),
             activity,
             next_page_token: String::new(),
@@ -145,9 +151,13 @@ impl ReportSources<'_> {
     async fn deadlocks(&self, prefix: &str) -> Result<Vec<v1::KeyCycle>, ServiceError> {
         let is_visible = |key: &Arc<str>| self.caller.check(Permission::Inspect, key).is_ok();
         let mut cycles = self.service.deadlocks().await?;
-        cycles.retain(|keys| keys.iter().any(|key| key.starts_with(prefix)) && keys.iter().all(is_visible));
-        let cycles = cycles.iter().map(|keys| v1::KeyCycle {
-            keys: keys.iter().map(ToString::to_string).collect(),
+        cycles
+            .retain(|Cycle { keys, .. }| keys.iter().any(|key| key.starts_with(prefix)) && keys.iter().all(is_visible));
+        let now = self.service.clock().now();
+        let cycles = cycles.iter().map(|cycle| v1::KeyCycle {
+            keys: cycle.keys.iter().map(ToString::to_string).collect(),
+            is_guessed: cycle.is_guess,
+            lasted: responses::duration_field(now.since(cycle.since)),
         });
         Ok(cycles.collect())
     }
@@ -155,19 +165,26 @@ impl ReportSources<'_> {
     /// Returns the latest run of each job if it has failed recently. Leaves out permanent keys.
     async fn failed_jobs(&self, prefix: &str) -> Result<Vec<v1::PastEvent>, ServiceError> {
         let (jobs, _total) = self.service.jobs(prefix, ROWS_MAX, 1).await?;
-        let since = unix_seconds().saturating_sub(FAILURE_SECONDS);
+        let since = unix_seconds().saturating_sub(JOB_SECONDS);
         let mut failed = Vec::new();
         for job in jobs {
             let is_shown = job.events.iter().all(|event| {
                 let run = &event.past;
                 let is_permanent = self.service.options().is_permanent(&run.spec.key);
-                !is_permanent && is_failure(&run.end) && run.unix_seconds >= since
+                !is_permanent && event.is_failure() && run.unix_seconds >= since
             });
             if is_shown {
                 failed.extend(responses::full_history(job, usize::MAX).events);
             }
         }
         Ok(failed)
+    }
+
+    /// Returns the latest job of each key that has recently given way to another request.
+    async fn skipped_jobs(&self, prefix: &str) -> Result<Vec<v1::PastEvent>, ServiceError> {
+        let since = unix_seconds().saturating_sub(JOB_SECONDS);
+        let skips = self.service.replaced_jobs(prefix, since, ROWS_MAX).await?;
+        Ok(responses::full_history(skips, usize::MAX).events)
     }
 
     pub(super) async fn read_summary(&self, key: &str) -> Result<v1::KeySummary, ServiceError> {
@@ -207,6 +224,7 @@ impl ReportSources<'_> {
             usual_hold: usual.map(|usual| responses::proto_duration(usual.median)),
             is_unusual,
             freeze: details.freeze.as_ref().map(responses::details::freeze),
+            availability: responses::details::availability(details.availability).into(),
         }
     }
 
@@ -231,7 +249,10 @@ impl ReportSources<'_> {
         };
         let history = self.service.full_history(&filter).await?.events;
         for event in history.iter().rev() {
-            self.telemetry.statistics.add(&event.past);
+            // A job that was skipped at once has no ticket, and has not waited.
+            if event.past.ticket != TicketId::default() {
+                self.telemetry.statistics.add(&event.past, event.details.clone());
+            }
         }
         let past = self.telemetry.statistics.read(&key, Clone::clone).unwrap_or_default();
         let summary = self.summary(&view, &details);
@@ -297,6 +318,7 @@ fn shorten(mut response: v1::GetOverviewResponse, bytes_max: usize) -> v1::GetOv
         response.losses.truncate(rows);
         response.deadlocks.truncate(rows);
         response.failed_jobs.truncate(rows);
+        response.skipped_jobs.truncate(rows);
         response.freezes.truncate(rows);
         if rows == 1 || response.encoded_len() + REPLY_OVERHEAD_BYTES <= bytes_max {
             break;
@@ -334,11 +356,15 @@ fn span(past: PastSpan, kind: SpanKind) -> v1::PastSpan {
         lasted: responses::duration_field(past.end.lasted),
         owner: past.owner.to_string(),
         is_manual: past.is_manual,
+        stopped: past.details.is_stopped,
         ..v1::PastSpan::default()
     };
     match past.end.reason {
         Some(EndReason::Lost(reason)) => span.lost = Some(responses::lost(Token::default(), &reason)),
-        Some(EndReason::Refused(reason)) => span.refused = Some(responses::refused(reason, None, &Caller::default())),
+        Some(EndReason::Refused(reason)) => {
+            let cause = past.details.cause.as_deref();
+            span.refused = Some(responses::refused_because(reason, None, cause, &Caller::default()));
+        }
         None => match kind {
             SpanKind::Hold => span.outcome = Some(responses::outcome(past.end.outcome)),
             // The wait has ended with a grant.

@@ -8,6 +8,8 @@ use crate::store::StoreError;
 
 /// The reason of [`ServiceError::LimitReached`] while a key gets no new tickets, because it is moved to another partition.
 pub(crate) const PREFIX_MOVING: &str = "PREFIX_MOVING";
+/// The same while the server cannot tell if a lock was released before a crash.
+pub(crate) const LOCK_IN_DOUBT: &str = "LOCK_IN_DOUBT";
 
 /// The error of a call to the service.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

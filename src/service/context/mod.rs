@@ -11,6 +11,8 @@ use arc_swap::ArcSwap;
 use latest_requests::LatestRequests;
 use observer::Observer;
 
+use ticketlock_core::job::Run;
+use ticketlock_core::output::Availability;
 use ticketlock_core::types::Time;
 
 use crate::config::limits::Limits;
@@ -26,6 +28,14 @@ const READ_TIME: Duration = Duration::from_micros(6);
 /// After a pause, reads of this duration in total need not wait.
 const READ_BURST_NANOS: u64 = 20_000_000;
 
+/// The time after a crash in which nothing is granted, because the store may have forgotten locks.
+#[derive(Clone, Copy)]
+pub(in crate::service) struct Pause {
+    /// The longest lease of those locks.
+    pub(in crate::service) bound: Duration,
+    pub(in crate::service) end: Time,
+}
+
 pub(in crate::service) struct Context {
     pub(in crate::service) store: Arc<dyn Store>,
     pub(in crate::service) config: Arc<ServerConfig>,
@@ -36,6 +46,10 @@ pub(in crate::service) struct Context {
     pub(in crate::service) ids: IdSource,
     /// True if other servers can use the same store.
     pub(in crate::service) is_shared: bool,
+    /// The longest lease that is confirmed before its sync, if the store does that.
+    pub(in crate::service) unsynced_lease_max: Option<Duration>,
+    /// Set until the pause is over, and no ticket is in doubt any more.
+    pub(in crate::service) pause: Mutex<Option<Pause>>,
     /// The time at which this server became active.
     pub(in crate::service) active_since: Mutex<Option<Time>>,
     /// Receives events for metrics and logs.
@@ -53,6 +67,8 @@ pub(in crate::service) struct Context {
     /// True if all shards are closed. The tasks of the service end then.
     pub(in crate::service) closed: watch::Sender<bool>,
     pub(in crate::service) latest_requests: Arc<LatestRequests>,
+    /// The end of the latest run that has failed, in seconds since 1970. Stored runs count, so a restart does not reset it.
+    pub(in crate::service) last_failure: Mutex<u64>,
     last_id: AtomicU64,
     /// The time until which the server has read for pages and snapshots, if each key and ticket takes [`READ_TIME`].
     reading_until: Mutex<Time>,
@@ -73,8 +89,14 @@ impl Context {
         let is_shared = store.role().is_some();
         // A server with a shared store starts as a standby.
         let active_since = if is_shared { None } else { Some(clock.now()) };
+        let pause = store.lost_lease_max().map(|bound| Pause {
+            bound,
+            end: clock.now().after(bound),
+        });
         Self {
             is_shared,
+            unsynced_lease_max: store.unsynced_lease_max(),
+            pause: Mutex::new(pause),
             active_since: Mutex::new(active_since),
             store,
             limits: ArcSwap::from_pointee(config.limits.clone()),
@@ -90,10 +112,34 @@ impl Context {
             freezes_changed: Notify::new(),
             closed: watch::Sender::new(false),
             latest_requests: Arc::default(),
+            last_failure: Mutex::default(),
             last_id: AtomicU64::new(0),
             reading_until: Mutex::default(),
             tasks: Handle::current(),
         }
+    }
+
+    /// Updates `last_failure` with a new or a stored run. Keys below the permanent prefixes do not count.
+    pub(in crate::service) fn note_run(&self, run: &Run) {
+        if run.is_failure() && !self.options.is_permanent(&run.spec.key) {
+            let mut last = self.last_failure.lock();
+            *last = run.unix_seconds.max(*last);
+        }
+    }
+
+    /// Adds to what the rules say about a key that its move to another partition keeps new requests out.
+    pub(in crate::service) fn availability(&self, key: &str, by_rules: Availability) -> Availability {
+        let Some(partition) = self.store.partition() else {
+            return by_rules;
+        };
+        let known = partition.known();
+        let is_moving = known.assignment.find(key).is_some_and(|(_, owner)| {
+            owner.partition != partition.name() || owner.moving_to.is_some() || owner.definitions_at.is_some()
+        });
+        if is_moving && by_rules == Availability::Free {
+            return Availability::Moving;
+        }
+        by_rules
     }
 
     /// Returns a unique id for a stream or a session.

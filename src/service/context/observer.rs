@@ -1,11 +1,31 @@
 //! The interface through which the service reports events for metrics and logs.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use ticketlock_core::cause::Cause;
 use ticketlock_core::job::Run;
-use ticketlock_core::output::KeyEvent;
+use ticketlock_core::output::{EffectDetails, KeyEvent};
 
 use crate::store::StoreError;
+
+/// The facts about the end of a hold or a wait for which [`KeyEvent`] has no room.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct EndDetails {
+    pub cause: Option<Arc<Cause>>,
+    /// True for a run that was stopped on purpose.
+    pub is_stopped: bool,
+}
+
+impl EndDetails {
+    pub(crate) fn of(details: Option<&EffectDetails>) -> Self {
+        let Some(details) = details else { return Self::default() };
+        Self {
+            cause: details.cause.clone(),
+            is_stopped: details.run.as_ref().is_some_and(|run| run.is_stopped),
+        }
+    }
+}
 
 /// Receives the events of a shard in their order, after they were committed.
 ///
@@ -14,6 +34,13 @@ pub trait Observer: Send + Sync + 'static {
     /// The state of a key has changed, for example by a grant.
     fn key_changed(&self, shard: u32, key_event: &KeyEvent) {
         let _ = (shard, key_event);
+    }
+
+    /// The service calls this for each change of a key, with its details if it has some. By default, it calls
+    /// [`key_changed`](Self::key_changed).
+    fn key_changed_with_details(&self, shard: u32, key_event: &KeyEvent, details: Option<&EffectDetails>) {
+        let _ = details;
+        self.key_changed(shard, key_event);
     }
 
     /// The hold of a job has ended. This is not called for keys below the permanent prefixes, whose holders are meant to be stopped.

@@ -9,13 +9,15 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use ticketlock_core::control::{ActiveFreeze, Freeze, Notice, Scope};
 
-use super::ControlError;
+use super::{ControlError, DEFINITIONS_ASSURED};
 use crate::service::shard::Priority;
 use crate::service::{Service, ServiceError};
 use crate::system::clock::unix_time;
 
-/// Bound: freezes of a server.
+/// Bound: freezes of a server, beside the few that each identity can always have.
 pub(crate) const FREEZES_MAX: usize = 1_000;
+/// Bound: contended keys of a shard whose waiters a thaw counts.
+const COUNTED_KEYS_MAX: usize = 1_024;
 /// The pause before the copies are made again, if a shard was not available.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
@@ -25,16 +27,26 @@ pub(crate) struct Thawed {
     pub is_found: bool,
     /// The other freezes that overlap the scope.
     pub remaining: Vec<ActiveFreeze>,
+    /// The tickets that no other freeze stops, and the keys for which they wait.
+    pub waiters: u64,
+    pub keys: u64,
+}
+
+/// The result of [`Service::freeze`].
+pub(crate) struct Frozen {
+    pub added: ActiveFreeze,
+    pub replaced: Option<ActiveFreeze>,
 }
 
 impl Service {
-    /// Freezes a scope from now on, instead of an earlier freeze of the same one.
+    /// Freezes a scope from now on, instead of an earlier freeze of the same one. Unless `may_replace` is set, that must have the same notice.
     pub(crate) async fn freeze(
         &self,
         scope: &Scope,
         notice: Notice,
         duration: Duration,
-    ) -> Result<ActiveFreeze, ControlError> {
+        may_replace: bool,
+    ) -> Result<Frozen, ControlError> {
         let work = async {
             let mut freeze = Freeze::default();
             freeze.scope = scope.clone();
@@ -44,30 +56,78 @@ impl Service {
             freeze.unix_time = start;
             let added = ActiveFreeze::new(Arc::new(freeze), start, self.clock().now());
             let edited = self.edit_freezes(|all| {
-                let has_room = all.len() < FREEZES_MAX || all.iter().any(|active| active.freeze.scope == *scope);
-                if !has_room {
-                    return Err(ControlError::TooManyFreezes);
+                // After a move, the scope can have several parts. That of another operator is named first, and then the longest.
+                let is_foreign = |active: &ActiveFreeze| active.freeze.notice != added.freeze.notice;
+                let earlier = all.iter().filter(|active| active.freeze.belongs_to(scope));
+                let replaced = earlier.max_by_key(|active| (is_foreign(active), active.end)).cloned();
+                match &replaced {
+                    Some(earlier) if !may_replace && is_foreign(earlier) => {
+                        return Err(ControlError::AlreadyFrozen(Arc::clone(&earlier.freeze)));
+                    }
+                    None if !self.has_room_for_freeze(all, &added.freeze.notice) => {
+                        return Err(ControlError::TooManyFreezes);
+                    }
+                    _ => {}
                 }
-                // Of two freezes of the same scope, the shards keep the later one in the list.
+                all.retain(|active| !active.freeze.belongs_to(scope));
                 all.push(added.clone());
-                Ok(added)
+                Ok(Frozen { added, replaced })
             });
             edited.await?
         };
         self.change_definitions(scope, work).await
     }
 
-    /// Ends the freeze of a scope.
+    fn has_room_for_freeze(&self, all: &[ActiveFreeze], notice: &Notice) -> bool {
+        let own = all
+            .iter()
+            .filter(|active| self.has_same_identity(&active.freeze.notice, notice));
+        all.len() < FREEZES_MAX || own.count() < DEFINITIONS_ASSURED
+    }
+
+    /// Ends the freeze of a scope, with its parts that have moved here.
     pub(crate) async fn thaw(&self, scope: &Scope) -> Result<Thawed, ControlError> {
-        let thawed = self.edit_freezes(|all| {
-            let count_before = all.len();
-            all.retain(|active| active.freeze.scope != *scope);
-            Thawed {
-                is_found: all.len() < count_before,
-                remaining: self.relevant_freezes(all.clone(), scope),
+        let work = async {
+            // Order: the waiters are counted first, because they are granted as soon as the freeze has ended.
+            let queues = self.queues_stopped_by(scope).await?;
+            let thawed = self.edit_freezes(|all| {
+                let count_before = all.len();
+                all.retain(|active| !active.freeze.belongs_to(scope));
+                Thawed {
+                    is_found: all.len() < count_before,
+                    remaining: self.relevant_freezes(all.clone(), scope),
+                    waiters: queues.iter().sum(),
+                    keys: queues.len() as u64,
+                }
+            });
+            Ok(thawed.await?)
+        };
+        self.change_definitions(scope, work).await
+    }
+
+    /// Returns the number of frozen waiters of each key to which no other freeze applies than that of this scope.
+    async fn queues_stopped_by(&self, scope: &Scope) -> Result<Vec<u64>, ServiceError> {
+        let found = self.read_shards(|_, rules, _| {
+            let others = rules.freezes().map(|active| &active.freeze);
+            let others = Vec::from_iter(others.filter(|other| other.scope.overlaps(scope) && !other.belongs_to(scope)));
+            let in_scope = rules.scan_contended().filter(|key| scope.contains(key.name()));
+            let mut queues = Vec::new();
+            for key in in_scope.take(COUNTED_KEYS_MAX) {
+                let stays_frozen = others.iter().any(|other| other.scope.contains(key.name()));
+                if rules.freeze_of(key.name()).is_some() && !stays_frozen && key.unpromoted_waiters() > 0 {
+                    queues.push(key.unpromoted_waiters());
+                }
             }
+            queues
         });
-        self.change_definitions(scope, async { Ok(thawed.await?) }).await
+        Ok(found.await?.concat())
+    }
+
+    /// Returns the number of freezes, and of the tickets that wait for them. Both can include changes that are not committed yet.
+    pub(crate) fn freeze_totals(&self) -> (usize, u64) {
+        let freezes = self.shards.get(0).peek(|rules| rules.freezes().len());
+        let waiters = self.shards.iter().map(|shard| shard.frozen_waiters());
+        (freezes.unwrap_or_default(), waiters.sum())
     }
 
     /// Returns the freezes that overlap a scope, in the order of their scopes.

@@ -1,24 +1,31 @@
-//! Freezes, pools and promotions (rules F1, F2, M1 to M3 and Q7 of `ticketlock-core`). The first two are *definitions*: they exist without
-//! tickets, and follow their keys to other partitions (`moves`).
+//! Freezes, pools, promotions and corrections (rules F1, F2, M1 to M3, Q7 and R5 of `ticketlock-core`). The first two are *definitions*:
+//! they exist without tickets, and follow their keys to other partitions (`moves`).
 
 mod freezes;
+mod frozen_keys;
 mod moves;
 
 use std::sync::Arc;
 
-use ticketlock_core::control::{Member, Notice, PoolChange, PoolRefusal, Promotion, Scope};
-use ticketlock_core::output::PoolView;
+use ticketlock_core::control::{Freeze, MEMBERS_MAX, Member, Notice, PoolChange, PoolRefusal, Scope};
+use ticketlock_core::job::{Forget, JobRecord, Run};
+use ticketlock_core::output::Promoted;
+use ticketlock_core::output::{Availability, PoolView};
 use ticketlock_core::types::TicketId;
 
 use super::shard::Priority;
 use super::{Service, ServiceError};
+use crate::system::clock::unix_seconds;
 
 pub(crate) use freezes::FREEZES_MAX;
+pub(crate) use frozen_keys::FrozenKeys;
 
 /// Bound: pools of a server.
 pub(crate) const POOLS_MAX: usize = 10_000;
 /// Bound: members of all pools of a server.
 pub(crate) const MEMBERS_TOTAL_MAX: usize = 200_000;
+/// Even beyond the limits of the server, each identity can have this many freezes, and this many pools with [`MEMBERS_MAX`] members in all.
+pub(crate) const DEFINITIONS_ASSURED: usize = 10;
 /// The number of waiters in the view of a pool.
 const POOL_WAITERS: usize = 10;
 
@@ -29,6 +36,8 @@ pub(crate) enum ControlError {
     Pool(PoolRefusal),
     TooManyFreezes,
     TooManyPools,
+    /// The operator does not want to replace this freeze.
+    AlreadyFrozen(Arc<Freeze>),
 }
 
 impl From<ServiceError> for ControlError {
@@ -37,29 +46,66 @@ impl From<ServiceError> for ControlError {
     }
 }
 
-/// The result of [`Service::promote`].
-pub(crate) struct Promoted {
-    pub promotion: Arc<Promotion>,
-    /// True if the ticket was granted the lock at once.
-    pub is_held: bool,
+/// The result of [`Service::forget`].
+pub(crate) struct Forgotten {
+    /// `None` if the key has no such success.
+    pub corrected: Option<Arc<Run>>,
+    pub record: JobRecord,
+}
+
+/// The number of some pools, and of their members.
+#[derive(Clone, Copy)]
+struct PoolUsage {
+    pools: usize,
+    members: usize,
+}
+
+impl PoolUsage {
+    fn add(&mut self, members: usize) {
+        self.pools += 1;
+        self.members += members;
+    }
 }
 
 impl Service {
-    /// Promotes a waiting ticket in its queue (Q7). Returns `None` if it does not wait.
+    /// Promotes a waiting ticket in its queue, and removes those that it overtakes if `skips_overtaken` is set (Q7). Returns `None` if it
+    /// does not wait.
     pub(crate) async fn promote(
         &self,
         key: &str,
         ticket: TicketId,
         notice: Notice,
+        skips_overtaken: bool,
     ) -> Result<Option<Promoted>, ServiceError> {
-        let promoted = self.shards.for_key(key).change_and_wait(|rules, now, steps| {
-            let promotion = rules.promote(key, ticket, notice, now, steps)?;
-            Some(Promoted {
-                promotion,
-                is_held: !rules.is_waiting(key, ticket),
-            })
+        let shard = self.shards.for_key(key);
+        let promoted = shard.change_and_wait(|rules, now, steps| {
+            rules.promote_and_report(key, ticket, notice, skips_overtaken, now, steps)
         });
         promoted.await
+    }
+
+    /// Corrects the successes of a key (R5). During a move, that has to wait until this partition has all its runs.
+    pub(crate) async fn forget(&self, key: &str, what: &Forget, notice: Notice) -> Result<Forgotten, ControlError> {
+        let work = async {
+            if self.lacks_runs(key) {
+                return Err(moves::moving().into());
+            }
+            let forgotten = self.shards.for_key(key).change_and_wait(|rules, now, steps| {
+                rules.set_unix_seconds(unix_seconds());
+                Forgotten {
+                    corrected: rules.forget(key, what, notice, now, steps),
+                    record: rules.job_record(key),
+                }
+            });
+            Ok(forgotten.await?)
+        };
+        self.check_active()?;
+        self.change_before_move(&Scope::new(key, true), work).await
+    }
+
+    /// Returns true if two operators have the same identity. With an access file, that is the start of their names.
+    fn has_same_identity(&self, one: &Notice, other: &Notice) -> bool {
+        self.config().access.is_none() || one.by.split('/').next() == other.by.split('/').next()
     }
 
     /// Changes the pool of a key. Returns the pool after the change, with the members that `is_wanted` selects.
@@ -70,8 +116,10 @@ impl Service {
         is_wanted: impl Fn(usize, &Member) -> bool,
     ) -> Result<Option<PoolView>, ControlError> {
         let work = async {
-            if let Some(names) = change.names() {
-                self.check_room_for_pool(key, names.len())?;
+            match &change {
+                PoolChange::Members(names, notice) => self.check_room_for_pool(key, names.len(), notice)?,
+                PoolChange::Capacity(size, notice) => self.check_room_for_pool(key, *size as usize, notice)?,
+                _ => {}
             }
             let changed = self.shards.for_key(key).change_and_wait(|rules, now, steps| {
                 rules.change_pool(key, change, now, steps)?;
@@ -84,7 +132,7 @@ impl Service {
 
     /// Fails if the server has no room for a pool with `size` members at this key. A pool can always shrink, even if a move has
     /// exceeded the limits.
-    fn check_room_for_pool(&self, key: &str, size: usize) -> Result<(), ControlError> {
+    fn check_room_for_pool(&self, key: &str, size: usize, notice: &Notice) -> Result<(), ControlError> {
         let present_size = self.shards.for_key(key).peek(|rules| {
             let pool = rules.pool(key)?;
             Some(pool.present_members().count())
@@ -92,17 +140,24 @@ impl Service {
         if present_size.is_some_and(|present_size| present_size >= size) {
             return Ok(());
         }
-        let mut pools = 1;
-        let mut members = size;
+        let mut all = PoolUsage {
+            pools: 1,
+            members: size,
+        };
+        let mut own = all;
         for shard in self.shards.iter() {
             shard.peek(|rules| {
                 for other in rules.pools().filter(|pool| *pool.key != *key) {
-                    pools += 1;
-                    members += other.members.len();
+                    all.add(other.members.len());
+                    if self.has_same_identity(&other.notice, notice) {
+                        own.add(other.members.len());
+                    }
                 }
             })?;
         }
-        if pools > POOLS_MAX || members > MEMBERS_TOTAL_MAX {
+        let has_room = all.pools <= POOLS_MAX && all.members <= MEMBERS_TOTAL_MAX;
+        let has_few = own.pools <= DEFINITIONS_ASSURED && own.members <= MEMBERS_MAX;
+        if !has_room && !has_few {
             return Err(ControlError::TooManyPools);
         }
         if self.store().is_full() {
@@ -119,7 +174,12 @@ impl Service {
     ) -> Result<Option<PoolView>, ServiceError> {
         self.check_definitions_present(&Scope::new(key, true))?;
         let view = self.read(key, Priority::Normal, |rules, now| {
-            rules.pool_view(key, is_wanted, POOL_WAITERS, now)
+            let mut view = rules.pool_view(key, is_wanted, POOL_WAITERS, now)?;
+            view.availability = self.shards.context.availability(key, view.availability);
+            if view.availability != Availability::Free {
+                view.available = 0;
+            }
+            Some(view)
         });
         let view = view.await?;
         let work = view
@@ -137,7 +197,7 @@ impl Service {
             Vec::from_iter(keys.filter(|key| key.starts_with(prefix)).cloned())
         });
         let mut keys = found.await?.concat();
-        keys.retain(|key| self.owns_any(&Scope::new(Arc::clone(key), true)));
+        keys.retain(|key| self.owns_key(key));
         keys.sort_unstable();
         self.pace_reads(keys.len() / 16).await;
         Ok(keys)

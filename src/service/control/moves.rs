@@ -26,8 +26,6 @@ struct Incoming {
 
 impl Service {
     /// Runs a change of the definitions of a scope, while no other one runs.
-    ///
-    /// Order: the assignment is read after the commit. If the keys are still here then, their next owner will find the change.
     pub(super) async fn change_definitions<T>(
         &self,
         scope: &Scope,
@@ -35,18 +33,31 @@ impl Service {
     ) -> Result<T, ControlError> {
         let _turn = self.shards.context.definitions.lock().await;
         self.check_active()?;
+        if let Some(partition) = self.store().partition() {
+            let announced = announce_definitions(partition).await;
+            announced.map_err(|_| ServiceError::StoreUnavailable)?;
+        }
+        self.change_before_move(scope, change).await
+    }
+
+    /// Runs a change that has to follow the keys of a scope to their next partition. Fails if they have moved meanwhile.
+    ///
+    /// Order: the assignment is read after the commit. If the keys are still here then, their next owner will find the change.
+    pub(super) async fn change_before_move<T>(
+        &self,
+        scope: &Scope,
+        change: impl Future<Output = Result<T, ControlError>>,
+    ) -> Result<T, ControlError> {
         let Some(partition) = self.store().partition() else {
             return change.await;
         };
-        let unavailable = |_| ServiceError::StoreUnavailable;
-        announce_definitions(partition).await.map_err(unavailable)?;
         let before = Arc::clone(&partition.known());
         self.check_definitions_present(scope)?;
         if !self.owns_any(scope) {
             return Err(moving().into());
         }
         let result = change.await?;
-        let after = partition.read().await.map_err(unavailable)?;
+        let after = partition.read().await.map_err(|_| ServiceError::StoreUnavailable)?;
         let foreign_prefixes = |version: &AssignmentVersion| {
             let owners = version.assignment.owners(scope);
             let foreign =
@@ -169,10 +180,8 @@ impl Service {
         let edited = self.edit_freezes(|all| {
             all.retain(|active| is_kept(&active.freeze.scope));
             for freeze in incoming.freezes {
-                all.push(ActiveFreeze::new(freeze, unix_time, now));
+                add_moved_freeze(all, ActiveFreeze::new(freeze, unix_time, now));
             }
-            // Of two freezes of the same scope, the one that ends later stays.
-            all.sort_by_key(|active| active.end);
         });
         edited.await?;
         if !sources.is_empty() {
@@ -204,6 +213,7 @@ impl Incoming {
                     for prefix in moved_prefixes(&freeze.scope) {
                         let mut copy = Freeze::clone(&freeze);
                         if prefix.len() > copy.scope.prefix.len() {
+                            copy.part_of.get_or_insert_with(|| Arc::clone(&freeze.scope.prefix));
                             copy.scope.prefix = prefix.into();
                         }
                         self.freezes.push(Arc::new(copy));
@@ -212,6 +222,21 @@ impl Incoming {
                 _ => {}
             }
         }
+    }
+}
+
+/// Adds a freeze from another partition. Of two with the same scope, the one that ends later stays. If they come from different freezes,
+/// only a thaw of this scope ends it, because it then stands for both.
+fn add_moved_freeze(all: &mut Vec<ActiveFreeze>, moved: ActiveFreeze) {
+    let Some(present) = all.iter_mut().find(|active| active.freeze.scope == moved.freeze.scope) else {
+        return all.push(moved);
+    };
+    let has_two_origins = present.freeze.part_of != moved.freeze.part_of;
+    if moved.end >= present.end {
+        *present = moved;
+    }
+    if has_two_origins {
+        Arc::make_mut(&mut present.freeze).part_of = None;
     }
 }
 
@@ -227,6 +252,6 @@ async fn announce_definitions(partition: &Partition) -> Result<(), DriverError> 
     partition.change(announce).await?
 }
 
-fn moving() -> ServiceError {
+pub(super) fn moving() -> ServiceError {
     ServiceError::limit(PREFIX_MOVING, 0)
 }

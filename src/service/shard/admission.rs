@@ -8,8 +8,9 @@ use ticketlock_core::job::Job;
 use ticketlock_core::types::LockSpec;
 
 use super::state::{Rules, Shard, ShardState};
-use crate::service::context::error::{PREFIX_MOVING, ServiceError};
+use crate::service::context::error::{LOCK_IN_DOUBT, PREFIX_MOVING, ServiceError};
 use crate::store::journal::Partition;
+use crate::system::clock::unix_seconds;
 
 const SHARD_BUSY: &str = "SHARD_BUSY";
 
@@ -55,11 +56,18 @@ impl Shard {
         if self.context.is_draining() {
             return Err(ServiceError::Draining);
         }
+        if open.rules.would_confirm_doubt(request) {
+            return Err(ServiceError::limit(LOCK_IN_DOUBT, 0));
+        }
         // Each ticket of the client has a reference to this counter. This request and the counter itself have one, too.
         let tickets = match &request.client_tickets {
             Some(counter) => Arc::strong_count(counter).saturating_sub(2),
             None => 0,
         };
+        if job.is_some() {
+            // The record of a skipped job has the time, also if the shard has no other jobs.
+            open.rules.set_unix_seconds(unix_seconds());
+        }
         let spec = &*request.spec;
         let partition = store.partition();
         let refusal = if let Some(partition) = partition

@@ -32,7 +32,7 @@ impl Shard {
         let queue = &mut open.queue;
         let steps = queue.steps.len();
         let changes = queue.output.changes.len();
-        if changes == 0 && !self.context.is_shared {
+        if changes == 0 && queue.waiting_syncs == 0 && !self.context.is_shared {
             // Steps without changes only wait for earlier ones. With a shared store, they need a commit, too, because another server
             // may have taken over (J1).
             if !queue.join_latest_commit() {
@@ -57,14 +57,21 @@ impl Shard {
 
     /// Passes a commit to the store, which reports its result to [`add_result`](Self::add_result).
     fn start_commit(self: &Arc<Self>, number: u64, epoch: u64, content: CommitContent) {
-        let CommitContent { changes, extras } = content;
+        let CommitContent {
+            changes,
+            extras,
+            needs_sync,
+        } = content;
         let shard = Arc::clone(self);
         // If the store panics, the callback is dropped, which reports an unknown result.
         let callback = CommitCallback::with_wake(move |result| shard.add_result(number, result));
         let call = || {
-            self.context
-                .store
-                .commit_with_extras(self.number, epoch, changes, extras, callback)
+            let store = &self.context.store;
+            if self.context.unsynced_lease_max.is_some() && !needs_sync {
+                store.commit_unsynced(self.number, epoch, changes, extras, callback);
+            } else {
+                store.commit_with_extras(self.number, epoch, changes, extras, callback);
+            }
         };
         if let Err(panic) = catch_unwind(AssertUnwindSafe(call)) {
             self.context.observer.panicked(self.number, &panic_message(&*panic));

@@ -21,6 +21,8 @@ pub(super) struct CommitContent {
     pub(super) changes: Vec<Change>,
     /// Each extra has the index of its change.
     pub(super) extras: Vec<(usize, Extra)>,
+    /// True if a step needs a sync, although the store syncs in the background.
+    pub(super) needs_sync: bool,
 }
 
 /// The remaining work after a step was committed and its events were sent. The shard is locked at that time.
@@ -56,6 +58,8 @@ pub(super) struct QueuedStep {
     /// `None` for a read, which is not a step of the rules.
     pub(super) reply: Option<Reply>,
     pub(super) changes: usize,
+    /// The result of [`Step::needs_sync`].
+    pub(super) needs_sync: bool,
     pub(super) then: AfterCommit,
 }
 
@@ -65,6 +69,8 @@ pub(super) struct CommitQueue {
     pub(super) steps: VecDeque<QueuedStep>,
     /// The events of all steps, and the changes that the store does not have yet.
     pub(super) output: Step,
+    /// The number of steps that need a sync, and are not part of a commit yet.
+    pub(super) waiting_syncs: usize,
     /// The commits in progress, which contain the first steps.
     commits: VecDeque<Commit>,
     /// The total size of `commits`.
@@ -111,6 +117,7 @@ impl CommitQueue {
     /// Bound: all commits in progress fit into `limits`, but a step is never split.
     pub(super) fn begin_commit(&mut self, number: u64, limits: CommitLimits, clock: Clock) -> Option<CommitContent> {
         let mut size = CommitSize::default();
+        let mut syncs = 0;
         let mut changes = self.output.changes.iter();
         let mut extras = self.output.extras().iter().peekable();
         for step in self.steps.range(self.in_progress.steps..) {
@@ -124,6 +131,7 @@ impl CommitQueue {
             if all.steps > 0 && !fits {
                 break;
             }
+            syncs += usize::from(step.needs_sync);
             size.add_step(step.changes, bytes);
             self.in_progress.add_step(step.changes, bytes);
         }
@@ -137,7 +145,12 @@ impl CommitQueue {
             mark: highest_mark(&changes),
             began: clock.now(),
         });
-        Some(CommitContent { changes, extras })
+        self.waiting_syncs -= syncs;
+        Some(CommitContent {
+            changes,
+            extras,
+            needs_sync: syncs > 0,
+        })
     }
 
     /// Removes the oldest commit if it is durable. That is true for all commits up to the number `durable`.

@@ -1,12 +1,15 @@
-//! Explains why a request has to wait: the holders of its key, the keys for which these holders wait themselves, and so on.
+//! Explains why a request has to wait: the holders of its key, the keys for which these holders wait themselves, and so on. It also
+//! finds the deadlocks of the whole server.
 
-use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use ticketlock_core::output::{KeyDetails, KeyView};
+use ticketlock_core::types::TicketId;
 
 use super::Shards;
 use super::reads::Reads;
+use super::wait_graph::{Cycle, KeyTickets, WaitGraph};
 use crate::service::context::error::ServiceError;
 
 /// Bound: keys in an explanation.
@@ -15,6 +18,13 @@ const STEPS_MAX: usize = 100;
 const WAITERS_SHOWN: usize = 10;
 /// Bound: contended keys that are read while a shard is locked.
 const KEYS_AT_ONCE: usize = 64;
+/// Bound: holders, and waiters, that are read of each key for an explanation.
+const TICKETS_MAX: usize = 1_000;
+/// Bound: contended keys that are searched for deadlocks in all shards together, and the holders and waiters of each.
+const DEADLOCK_KEYS_MAX: usize = 8_192;
+const DEADLOCK_TICKETS_MAX: usize = 10;
+/// The independent tasks of two programs often wait for each other's keys for a moment.
+const DEADLOCK_WAIT_MIN: Duration = Duration::from_secs(5);
 
 /// A key in an explanation.
 pub struct WaitStep {
@@ -34,83 +44,117 @@ pub struct Explanation {
     pub cycle: Vec<Arc<str>>,
 }
 
-/// A key that the search has yet to visit. `owner` and `depth` are those of its [`WaitStep`].
-struct KeyToVisit {
-    key: Arc<str>,
-    owner: Option<Arc<str>>,
-    depth: usize,
+/// The facts about an [`Explanation`] for which it has no room.
+#[derive(Default)]
+pub(crate) struct ExplanationDetails {
+    /// One for each step.
+    pub steps: Vec<StepDetails>,
+    pub is_cycle_guess: bool,
 }
 
-/// Follows the holders of `key` to all keys for which they wait. Leaves out keys that are not visible to the client. Also returns the
-/// details of the key of each step.
+#[derive(Default)]
+pub(crate) struct StepDetails {
+    pub key: KeyDetails,
+    /// The ticket with which the owner of the step waits.
+    pub ticket: Option<TicketId>,
+    /// True if only the name of that owner links its wait to the previous key.
+    pub is_guess: bool,
+}
+
+/// Follows the holders of `key` to all keys for which they wait. Leaves out keys that are not visible to the client.
 pub(in crate::service) async fn explain(
     shards: &Shards,
     key: &str,
     is_visible: impl Fn(&str) -> bool,
-) -> Result<(Explanation, Vec<KeyDetails>), ServiceError> {
-    let mut reads = Reads::default();
-    let awaited = awaited_keys(shards, &mut reads).await?;
+) -> Result<(Explanation, ExplanationDetails), ServiceError> {
     let mut result = Explanation::default();
-    let mut details = Vec::new();
-    let mut path: Vec<Arc<str>> = Vec::new();
-    let mut to_visit = vec![KeyToVisit {
-        key: key.into(),
-        owner: None,
-        depth: 0,
-    }];
-    while let Some(KeyToVisit { key, owner, depth }) = to_visit.pop() {
-        path.truncate(depth);
-        if let Some(start) = path.iter().position(|earlier| *earlier == key) {
-            // Requests of the same owner may wait for each other.
-            if result.cycle.is_empty() && path.len() > start + 1 {
-                result.cycle = path.split_off(start);
-            }
-            continue;
-        }
-        let is_known = result.steps.iter().any(|step| step.view.key == key);
-        if is_known || result.steps.len() >= STEPS_MAX || !is_visible(&key) {
-            continue;
-        }
-        let view = reads.read(shards.for_key(&key), |rules, now| {
-            let view = rules.get(&key, WAITERS_SHOWN, None, now);
-            details.push(rules.details_of_view(&view));
-            view
+    let mut details = ExplanationDetails::default();
+    if !is_visible(key) {
+        return Ok((result, details));
+    }
+    let mut reads = Reads::default();
+    let contended = contended_keys(shards, &mut reads, is_visible).await?;
+    let first = reads.read(shards.for_key(key), |rules, _| match rules.scan_key(key) {
+        Some(found) => KeyTickets::read(rules, found, TICKETS_MAX, |_| true),
+        None => KeyTickets::unused(key),
+    });
+    let first = first.await?;
+    let graph = WaitGraph::new(&contended);
+    if let Some(cycle) = graph.cycles_from(std::slice::from_ref(&first)).into_iter().next() {
+        result.cycle = cycle.keys;
+        details.is_cycle_guess = cycle.is_guess;
+    }
+    for visit in graph.chain_from(&first).into_iter().take(STEPS_MAX) {
+        let read = reads.read(shards.for_key(&visit.key), |rules, now| {
+            let view = rules.get(&visit.key, WAITERS_SHOWN, None, now);
+            let mut key_details = rules.details_of_view(&view);
+            key_details.availability = shards.context.availability(&visit.key, key_details.availability);
+            (view, key_details)
         });
-        let view = view.await?;
-        for holder in view.holders.iter().map(|holder| &holder.spec.owner) {
-            for awaited in awaited.get(holder).into_iter().flatten() {
-                to_visit.push(KeyToVisit {
-                    key: Arc::clone(awaited),
-                    owner: Some(Arc::clone(holder)),
-                    depth: depth + 1,
-                });
-            }
-        }
-        path.push(key);
+        let (view, key_details) = read.await?;
+        let (owner, ticket) = visit.waiter.unzip();
+        let depth = visit.depth;
         result.steps.push(WaitStep { view, owner, depth });
+        details.steps.push(StepDetails {
+            key: key_details,
+            ticket,
+            is_guess: visit.is_guess,
+        });
     }
     reads.confirm().await?;
     Ok((result, details))
 }
 
-/// Returns the keys for which each owner waits.
-async fn awaited_keys(shards: &Shards, reads: &mut Reads) -> Result<HashMap<Arc<str>, Vec<Arc<str>>>, ServiceError> {
-    let mut awaited: HashMap<Arc<str>, Vec<Arc<str>>> = HashMap::new();
+/// Returns the visible keys for which somebody waits.
+async fn contended_keys(
+    shards: &Shards,
+    reads: &mut Reads,
+    is_visible: impl Fn(&str) -> bool,
+) -> Result<Vec<KeyTickets>, ServiceError> {
+    let mut all = Vec::new();
     for shard in shards.iter() {
         let mut next = Some(0);
         while let Some(cursor) = next {
-            let read = reads.read(shard, |rules, _| rules.waiting_owners(cursor, KEYS_AT_ONCE));
-            let (waiting, next_cursor) = read.await?;
+            let read = reads.read(shard, |rules, _| {
+                let (keys, next_cursor) = rules.scan_contended_from(cursor, KEYS_AT_ONCE);
+                let visible = keys.into_iter().filter(|key| is_visible(key.name()));
+                let found = Vec::from_iter(visible.map(|key| KeyTickets::read(rules, key, TICKETS_MAX, |_| true)));
+                (found, next_cursor)
+            });
+            let (found, next_cursor) = read.await?;
             next = next_cursor;
-            shards.context.pace_reads(waiting.len()).await;
-            for (owner, key) in waiting {
-                let keys = awaited.entry(owner).or_default();
-                // The waiters of a key are consecutive.
-                if keys.last() != Some(&key) {
-                    keys.push(key);
-                }
-            }
+            shards
+                .context
+                .pace_reads(found.iter().map(KeyTickets::tickets).sum())
+                .await;
+            all.extend(found);
         }
     }
-    Ok(awaited)
+    Ok(all)
+}
+
+/// Returns the cycles of keys whose holders have waited for each other for some time. It also sees requests that have not asked for a check.
+pub(in crate::service) async fn deadlocks(shards: &Shards) -> Result<Vec<Cycle>, ServiceError> {
+    let keys_max = DEADLOCK_KEYS_MAX / shards.iter().len();
+    let mut reads = Reads::default();
+    let mut keys = Vec::new();
+    for shard in shards.iter() {
+        let read = reads.read(shard, |rules, now| {
+            for key in rules.scan_contended().take(keys_max) {
+                let tickets = KeyTickets::read(rules, key, DEADLOCK_TICKETS_MAX, |waiter| {
+                    now.since(waiter.requested_at()) >= DEADLOCK_WAIT_MIN
+                });
+                // In a busy pool, such cycles are normal.
+                if !tickets.has_other_room {
+                    keys.push(tickets);
+                }
+            }
+        });
+        read.await?;
+        // Other clients need not wait until all shards are read.
+        tokio::task::yield_now().await;
+    }
+    reads.confirm().await?;
+    shards.context.pace_reads(keys.len() / 4).await;
+    Ok(WaitGraph::new(&keys).cycles())
 }

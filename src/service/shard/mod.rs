@@ -9,8 +9,8 @@
 //! Start with [`Shard::call`]. `admission` refuses calls. Steps wait in `commit_queue`, `commit` passes them to the store, and `release`
 //! sends their events and replies. `recover` acquires the shard from the store and handles failures. `timer` handles deadlines.
 //! `subscriber` and `watcher` receive events, and `event_queue` stores them until the client reads them. `watcher_index` finds the
-//! watches of a key. `deadlock` refuses requests that would never be granted. `list` and `explain` combine the `reads` of several shards.
-//! `state` contains the data of the shard.
+//! watches of a key. `deadlock` refuses requests that would never be granted. `list` and `explain` combine the `reads` of several shards,
+//! and `wait_graph` finds who waits for whom. `state` contains the data of the shard.
 
 mod admission;
 mod commit;
@@ -25,6 +25,7 @@ mod release;
 mod state;
 mod subscriber;
 mod timer;
+mod wait_graph;
 mod watcher;
 mod watcher_index;
 
@@ -52,10 +53,13 @@ pub(super) use commit_queue::AfterCommit;
 pub use event_queue::{CallReply, HeartbeatResult, SessionItem};
 pub(super) use event_queue::{EventQueue, ItemDetails, PendingHeartbeat};
 pub use explain::Explanation;
-pub(in crate::service) use explain::explain;
+pub(crate) use explain::{ExplanationDetails, StepDetails};
+pub(in crate::service) use explain::{deadlocks, explain};
 pub(super) use list::{ListQuery, ScanStep, count_of, list, most_contended, scan};
 pub(super) use state::Shard;
 pub(super) use subscriber::is_last;
+pub(crate) use wait_graph::Cycle;
+pub(crate) use watcher::DetailedWatchEvent;
 pub(super) use watcher::{SNAPSHOT_PAGE_KEYS, Watcher, WatcherPoll};
 pub use watcher::{WatchEvent, WatchKind};
 
@@ -335,6 +339,7 @@ impl Shard {
         open.queue.steps.push_back(QueuedStep {
             reply: None,
             changes: 0,
+            needs_sync: false,
             then,
         });
         self.advance(state);
@@ -378,7 +383,14 @@ impl Shard {
         match catch_unwind(AssertUnwindSafe(|| Some(run(rules, now, &mut queue.output)))) {
             Ok(reply) => {
                 let changes = queue.output.changes.len() - changes_before;
-                queue.steps.push_back(QueuedStep { reply, changes, then });
+                let needs_sync = queue.output.needs_sync();
+                queue.waiting_syncs += usize::from(needs_sync);
+                queue.steps.push_back(QueuedStep {
+                    reply,
+                    changes,
+                    needs_sync,
+                    then,
+                });
             }
             Err(panic) => {
                 self.fail(state, &ShardFailure::Panic(panic_message(&*panic)));
@@ -490,6 +502,28 @@ impl Shard {
             longest_wait = longest_wait.max(wait);
         }
         (longest_hold, longest_wait)
+    }
+
+    /// The number of tickets that wait for a freeze.
+    pub(super) fn frozen_waiters(&self) -> u64 {
+        /// Bound: keys that are checked while the shard is locked.
+        const KEYS_AT_ONCE: usize = 1_024;
+        let mut total = 0;
+        let mut next = Some(0);
+        while let Some(cursor) = next {
+            let read = self.peek(|rules| {
+                if rules.freezes().len() == 0 {
+                    return None;
+                }
+                let (keys, next_cursor) = rules.scan_contended_from(cursor, KEYS_AT_ONCE);
+                for key in keys.iter().filter(|key| rules.freeze_of(key.name()).is_some()) {
+                    total += key.unpromoted_waiters();
+                }
+                next_cursor
+            });
+            next = read.unwrap_or_default();
+        }
+        total
     }
 
     pub(super) fn live_streams(&self) -> usize {

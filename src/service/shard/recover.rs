@@ -106,11 +106,22 @@ impl Shard {
             rules.set_age(ticket, age);
         }
         let shards = self.context.config.shards.get() as usize;
-        rules.set_run_limits(self.context.options.runs.for_one_of(shards));
+        let mut run_limits = self.context.options.runs.for_one_of(shards);
+        run_limits.has_identities = self.context.config.access.is_some();
+        rules.set_run_limits(run_limits);
         let earlier = std::mem::take(&mut state.earlier_extras);
         let extras = self.context.store.take_extras(self.number).unwrap_or(earlier);
         rules.restore_extras(extras, unix_time());
         rules.restore_manual_ends(time_left_by_wall_clock);
+        if let Some(bound) = self.context.unsynced_lease_max {
+            rules.set_unsynced_lease_max(bound);
+        }
+        if let Some(pause) = *self.context.pause.lock() {
+            rules.pause_after_loss(pause.bound, pause.end);
+        }
+        for run in rules.runs_below("").flatten() {
+            self.context.note_run(run);
+        }
         if rules.pending_revokes().next().is_some() {
             self.context.revoke_added.notify_one();
         }

@@ -10,6 +10,7 @@ use super::commit_queue::{AfterCommit, CommitQueue, QueuedStep};
 use super::event_queue::CallReply;
 use super::state::{OpenShard, Shard, ShardFailure, ShardPhase, ShardState, panic_message};
 use crate::service::context::error::ServiceError;
+use crate::service::context::observer::EndDetails;
 
 impl Shard {
     /// Sends the events and replies of the first `count` steps, which must be committed, and removes them from the queue.
@@ -39,13 +40,15 @@ impl Shard {
                 }
                 Effect::Publish(ref key_event) => {
                     position.revision += 1;
-                    self.context.observer.key_changed(self.number, key_event);
+                    self.context
+                        .observer
+                        .key_changed_with_details(self.number, key_event, details);
                     if let Some(details) = details {
                         self.observe_runs(details);
                     }
                     if !watchers.is_empty() {
                         for watcher in watchers.watching(&key_event.spec.key) {
-                            watcher.key_changed(self.number, *position, key_event);
+                            watcher.key_changed(self.number, *position, key_event, EndDetails::of(details));
                         }
                     }
                 }
@@ -85,6 +88,7 @@ impl Shard {
         if let Some(run) = &details.run
             && !self.context.options.is_permanent(&run.spec.key)
         {
+            self.context.note_run(run);
             observer.run_ended(run);
         }
         for key in details.forgotten_keys.iter() {

@@ -14,6 +14,7 @@ use std::task::{Context, Waker};
 use ticketlock_core::output::{KeyEvent, KeyView};
 
 use crate::service::context::error::ServiceError;
+use crate::service::context::observer::EndDetails;
 use crate::sync::Mutex;
 
 /// The number of keys per page of a snapshot.
@@ -49,6 +50,12 @@ pub enum WatchKind {
     Resync,
 }
 
+/// An event of a watch, with the details of the hold or the wait that it ends.
+pub(crate) struct DetailedWatchEvent {
+    pub event: WatchEvent,
+    pub details: EndDetails,
+}
+
 /// The events of a watch that the client has not read yet, and the progress of its snapshots.
 pub(in crate::service) struct Watcher {
     pub(super) id: u64,
@@ -60,7 +67,7 @@ pub(in crate::service) struct Watcher {
 }
 
 struct WatcherState {
-    buffer: VecDeque<WatchEvent>,
+    buffer: VecDeque<DetailedWatchEvent>,
     waker: Option<Waker>,
     /// The progress of each shard, by number.
     shards: Vec<ShardProgress>,
@@ -97,7 +104,7 @@ enum SnapshotStage {
 /// The result of [`Watcher::poll`].
 pub(in crate::service) enum WatcherPoll {
     /// The next event, or `None` after the last one.
-    Item(Option<Result<WatchEvent, ServiceError>>),
+    Item(Option<Result<DetailedWatchEvent, ServiceError>>),
     /// Request the next page of a snapshot from this shard, and pass it to [`Watcher::add_page`].
     RequestPage {
         shard: u32,
@@ -128,7 +135,13 @@ impl Watcher {
     }
 
     /// Adds a change of a key that is part of the watch.
-    pub(in crate::service) fn key_changed(&self, shard: u32, position: HistoryPosition, key_event: &KeyEvent) {
+    pub(in crate::service) fn key_changed(
+        &self,
+        shard: u32,
+        position: HistoryPosition,
+        key_event: &KeyEvent,
+        details: EndDetails,
+    ) {
         let mut state = self.state.lock();
         let is_full = state.buffer.len() >= self.events_max;
         let Some(progress) = state.progress(shard) else { return };
@@ -136,11 +149,11 @@ impl Watcher {
             SnapshotStage::Unavailable | SnapshotStage::Requested => {}
             // Bound: events in the buffer. A new snapshot replaces the dropped ones.
             SnapshotStage::Reading(_) | SnapshotStage::Complete if is_full => {
-                state.buffer.retain(|event| event.shard != shard);
+                state.buffer.retain(|buffered| buffered.event.shard != shard);
                 state.start_snapshot(shard);
             }
             SnapshotStage::Reading(_) | SnapshotStage::Complete => {
-                state.push(shard, position, WatchKind::Changed(key_event.clone()))
+                state.push_detailed(shard, position, WatchKind::Changed(key_event.clone()), details)
             }
         }
         state.wake();
@@ -257,12 +270,17 @@ impl WatcherState {
     }
 
     fn push(&mut self, shard: u32, position: HistoryPosition, kind: WatchKind) {
-        self.buffer.push_back(WatchEvent {
+        self.push_detailed(shard, position, kind, EndDetails::default());
+    }
+
+    fn push_detailed(&mut self, shard: u32, position: HistoryPosition, kind: WatchKind, details: EndDetails) {
+        let event = WatchEvent {
             shard,
             epoch: position.epoch,
             revision: position.revision,
             kind,
-        });
+        };
+        self.buffer.push_back(DetailedWatchEvent { event, details });
     }
 
     fn wake(&mut self) {
@@ -300,7 +318,7 @@ mod tests {
             token: None,
             waiters: 1,
         };
-        watcher.key_changed(0, HistoryPosition::default(), &key_event);
+        watcher.key_changed(0, HistoryPosition::default(), &key_event, EndDetails::default());
         watcher.add_page(0, old, HistoryPosition::default(), &[]);
         assert!(next_page(&watcher).is_some_and(|number| number > old));
     }

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use crate::service::context::error::ServiceError;
-use crate::service::shard::{SNAPSHOT_PAGE_KEYS, Shards, WatchEvent, Watcher, WatcherPoll, count_of};
+use crate::service::shard::{
+    DetailedWatchEvent, SNAPSHOT_PAGE_KEYS, Shards, WatchEvent, Watcher, WatcherPoll, count_of,
+};
 
 /// Bound: waiters per key in a snapshot.
 const WAITERS_MAX: usize = 100;
@@ -40,6 +42,13 @@ impl WatchStream {
     }
 
     fn poll_event(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<WatchEvent, ServiceError>>> {
+        self.poll_detailed(context).map_ok(|detailed| detailed.event)
+    }
+
+    pub(crate) fn poll_detailed(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<DetailedWatchEvent, ServiceError>>> {
         loop {
             if let Some(pause) = &mut self.pause
                 && pause.as_mut().poll(context).is_ready()

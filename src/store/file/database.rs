@@ -8,8 +8,9 @@ use std::time::Duration;
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, ErrorCode, OptionalExtension as _, params};
 
+use super::background::{Background, MARK_NUMBER};
 use super::directory::{Directory, private_file};
-use crate::store::journal::{DriverError, EntryHeader, EntryId, JournalDriver};
+use crate::store::journal::{DriverError, EntryHeader, EntryId, JournalDriver, UnsyncedMark};
 use crate::sync::{AtomicBool, AtomicU64, Mutex, Ordering};
 
 /// The name of the database.
@@ -22,6 +23,8 @@ const NEW_DATABASE: &str = "journal.db.new";
 const READ_BYTES: usize = 4 * 1024 * 1024;
 /// The size of the write-ahead log after which it is moved into the database.
 const LOG_BYTES_MAX: u64 = 4 * 1024 * 1024;
+/// The same for a store that syncs in the background, where each move interrupts many entries. Bound: the data that is not synced.
+const UNSYNCED_LOG_BYTES_MAX: u64 = 16 * 1024 * 1024;
 /// The additional space that an entry needs in the log, which consists of whole pages.
 const PAGE_BYTES: u64 = 8 * 1024;
 /// The size of the pieces in which the log is written again. It is a multiple of the size of a page in the kernel's cache.
@@ -39,6 +42,7 @@ pub(super) struct FileDriver {
     has_reserve: AtomicBool,
     /// The size of the entries since the last checkpoint.
     log_bytes: AtomicU64,
+    background: Mutex<Background>,
 }
 
 impl FileDriver {
@@ -71,12 +75,21 @@ impl FileDriver {
             trim_below: AtomicU64::new(0),
             has_reserve: AtomicBool::new(true),
             log_bytes: AtomicU64::new(0),
+            background: Mutex::default(),
         };
         // `append` only sets the progress after a successful sync, so the disk may lack a later entry.
         if newest > progress {
             driver.make_log_durable().inspect_err(|_| driver.keep_log(true))?;
         }
         Ok(driver)
+    }
+
+    /// Finds out if the previous server may have lost entries, and lets this one confirm leases up to this length before their sync.
+    pub(super) fn for_server(self, unsynced_lease_max: Option<Duration>) -> Result<Self, DriverError> {
+        let mark = read_mark(&self.connection.lock())?;
+        let database = self.directory.path().join(DATABASE);
+        *self.background.lock() = Background::new(&database, unsynced_lease_max, mark, self.newest_entry()?.id);
+        Ok(self)
     }
 
     /// Makes sure that the disk has everything that SQLite has read from the log.
@@ -98,6 +111,7 @@ impl FileDriver {
         self.log.sync_data().map_err(|error| {
             // A checkpoint would copy pages that may be lost into the database, without checking them.
             self.keep_log(true);
+            self.background.lock().remove_witness();
             DriverError::Failed(format!("flushing data to {LOG}: {error}"))
         })
     }
@@ -106,13 +120,53 @@ impl FileDriver {
         newest_entry(&self.connection.lock())
     }
 
-    /// Moves the write-ahead log into the database after every few megabytes. SQLite can do this itself, but would ignore errors.
-    fn checkpoint(&self, added_bytes: usize) -> Result<(), DriverError> {
-        let log_bytes = self.log_bytes.load(Ordering::Relaxed) + added_bytes as u64 + PAGE_BYTES;
-        if log_bytes < LOG_BYTES_MAX {
-            self.log_bytes.store(log_bytes, Ordering::Relaxed);
-            return Ok(());
+    /// Runs a statement that writes, with the reserved space if there is no other.
+    fn write(&self, statement: impl Fn() -> rusqlite::Result<()>) -> Result<(), DriverError> {
+        let run = || statement().map_err(|error| driver_error(&error));
+        let result = run();
+        if result == Err(DriverError::Full) {
+            self.set_has_reserve(false);
+            if self.directory.give_reserve_to(LOG).map_err(failed)? {
+                return run();
+            }
         }
+        result
+    }
+
+    /// Writes or removes the mark, if that is necessary. The caller has to sync the log.
+    fn update_mark(&self) -> Result<(), DriverError> {
+        let (stored, wanted) = self.background.lock().marks();
+        if stored != wanted {
+            self.write(|| write_mark(&self.connection.lock(), wanted))?;
+            self.background.lock().set_stored_mark(wanted);
+        }
+        Ok(())
+    }
+
+    /// Adds an entry. It is also synced without `needs_sync` if the log has reached its size.
+    fn add_entry(&self, id: EntryId, entry: &[u8], needs_sync: bool) -> Result<(), DriverError> {
+        self.write(|| self.insert(id.number, entry))?;
+        let added = entry.len() as u64 + PAGE_BYTES;
+        let log_bytes = self.log_bytes.fetch_add(added, Ordering::Relaxed) + added;
+        let log_bytes_max = match self.unsynced_lease_max() {
+            Some(_) => UNSYNCED_LOG_BYTES_MAX,
+            None => LOG_BYTES_MAX,
+        };
+        let is_log_large = log_bytes >= log_bytes_max;
+        if needs_sync || is_log_large {
+            self.sync_log()?;
+            match self.directory.set_progress(id.number) {
+                // An earlier number is harmless.
+                Err(error) if !is_out_of_space(&error) => return Err(failed(error)),
+                _ => {}
+            }
+        }
+        self.background.lock().record(id).map_err(failed)?;
+        if is_log_large { self.checkpoint() } else { Ok(()) }
+    }
+
+    /// Moves the write-ahead log into the database. SQLite can do this itself, but would ignore errors.
+    fn checkpoint(&self) -> Result<(), DriverError> {
         self.log_bytes.store(0, Ordering::Relaxed);
         let connection = self.connection.lock();
         match connection.query_row("pragma wal_checkpoint(passive)", [], |_| Ok(())) {
@@ -171,30 +225,46 @@ impl JournalDriver for FileDriver {
 
     /// Only one process can use the directory, so the newest entry is always the expected one.
     async fn append(&self, id: EntryId, entry: &[u8], _after: EntryId) -> Result<(), DriverError> {
-        let insert = || self.insert(id.number, entry).map_err(|error| driver_error(&error));
-        let mut inserted = insert();
-        if inserted == Err(DriverError::Full) {
-            self.set_has_reserve(false);
-            if self.directory.give_reserve_to(LOG).map_err(failed)? {
-                inserted = insert();
+        self.update_mark()?;
+        self.add_entry(id, entry, true)
+    }
+
+    fn unsynced_lease_max(&self) -> Option<Duration> {
+        self.background.lock().unsynced_lease_max
+    }
+
+    async fn append_unsynced(&self, id: EntryId, entry: &[u8], _after: EntryId) -> Result<(), DriverError> {
+        self.add_entry(id, entry, false)
+    }
+
+    fn lost_lease_max(&self) -> Option<Duration> {
+        self.background.lock().lost_lease_max
+    }
+
+    fn end_doubt(&self) {
+        self.background.lock().lost_lease_max = None;
+    }
+
+    fn finish(&self) {
+        self.background.lock().unsynced_lease_max = None;
+        let (stored, wanted) = self.background.lock().marks();
+        if stored == wanted {
+            return;
+        }
+        match self.update_mark().and_then(|()| self.sync_log()) {
+            Ok(()) => self.background.lock().remove_witness(),
+            Err(error) => {
+                tracing::warn!(%error, "the store is not marked as stopped cleanly, so the next server may pause")
             }
         }
-        inserted?;
-        self.sync_log()?;
-        match self.directory.set_progress(id.number) {
-            // An earlier number is harmless.
-            Err(error) if !is_out_of_space(&error) => return Err(failed(error)),
-            _ => {}
-        }
-        self.checkpoint(entry.len())
     }
 
     async fn read(&self, from: u64) -> Result<Vec<Vec<u8>>, DriverError> {
         let connection = self.connection.lock();
         let read = || -> rusqlite::Result<_> {
-            let mut statement =
-                connection.prepare_cached("select data from journal where number >= ?1 order by number")?;
-            let mut rows = statement.query([from])?;
+            let mut statement = connection
+                .prepare_cached("select data from journal where number >= ?1 and number < ?2 order by number")?;
+            let mut rows = statement.query([from, MARK_NUMBER])?;
             let mut entries = Vec::new();
             let mut bytes = 0;
             while bytes < READ_BYTES
@@ -270,15 +340,31 @@ fn open_connection(path: &std::path::Path) -> rusqlite::Result<Connection> {
 }
 
 fn newest_entry(connection: &Connection) -> Result<EntryHeader, DriverError> {
+    let query = "select data from journal where number < ?1 order by number desc limit 1";
     let newest = connection
-        .query_row("select data from journal order by number desc limit 1", [], |row| {
-            row.get::<_, Vec<u8>>(0)
-        })
+        .query_row(query, [MARK_NUMBER], |row| row.get::<_, Vec<u8>>(0))
         .optional()
         .map_err(|error| driver_error(&error))?
         .ok_or_else(|| DriverError::Damaged("it contains no entries".to_owned()))?;
     let (header, _) = EntryHeader::decode(&newest)?;
     Ok(header)
+}
+
+fn read_mark(connection: &Connection) -> Result<Option<Duration>, DriverError> {
+    let query = "select data from journal where number = ?1";
+    let found = connection.query_row(query, [MARK_NUMBER], |row| row.get::<_, Vec<u8>>(0));
+    match found.optional().map_err(|error| driver_error(&error))? {
+        Some(mark) => Ok(Some(UnsyncedMark::read(&mark)?)),
+        None => Ok(None),
+    }
+}
+
+fn write_mark(connection: &Connection, lease_max: Option<Duration>) -> rusqlite::Result<()> {
+    match lease_max.map(UnsyncedMark::write) {
+        Some(mark) => connection.execute("replace into journal values (?1, ?2)", params![MARK_NUMBER, mark])?,
+        None => connection.execute("delete from journal where number = ?1", [MARK_NUMBER])?,
+    };
+    Ok(())
 }
 
 /// Overwrites a file with its own content, so that the next sync stores all of it.

@@ -1,13 +1,17 @@
-//! The file store: a journal in an SQLite database. Every confirmed change survives a crash of the process and a power loss.
+//! The file store: a journal in an SQLite database. Every confirmed change survives a crash of the process, and by default also a power
+//! loss. `background` has what a store needs if it confirms changes before their sync.
 
+mod background;
 mod conversion;
 mod database;
 mod directory;
 mod error;
 mod location;
+mod witness;
 
 use std::io;
 use std::path::Path;
+use std::time::Duration;
 
 use ticketlock_core::sharding::ShardCount;
 
@@ -35,14 +39,31 @@ pub fn check(dir: &Path) -> Result<(), OpenError> {
 
 /// Opens the store in a directory, or creates it there.
 pub async fn open(dir: &Path, shards: ShardCount, clock: Clock, ids: &IdSource) -> Result<JournalStore, OpenError> {
+    open_with(dir, shards, None, clock, ids).await
+}
+
+/// As [`open`], but leases up to `unsynced_lease_max` are confirmed before their sync.
+#[doc(hidden)]
+pub async fn open_with(
+    dir: &Path,
+    shards: ShardCount,
+    unsynced_lease_max: Option<Duration>,
+    clock: Clock,
+    ids: &IdSource,
+) -> Result<JournalStore, OpenError> {
     check(dir)?;
     let driver = FileDriver::open(Directory::lock(dir)?, || {
         first_entry(StoreIdentity::new(shards, ids), &[])
     });
+    let driver = driver.and_then(|driver| driver.for_server(unsynced_lease_max));
     let driver = driver.map_err(|error| open_error(dir, error))?;
+    let durability = match unsynced_lease_max {
+        None => "synced to the disk before it is confirmed",
+        Some(_) => "written before it is confirmed; short leases are synced in the background",
+    };
     let options = JournalOptions {
         name: "file",
-        durability: "synced to the disk before it is confirmed",
+        durability,
         address: String::new(),
         unix_seconds,
         has_thread: true,

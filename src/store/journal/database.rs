@@ -4,11 +4,12 @@
 //! Invariant: an assignment is created before the journal of any partition but `default`. So if it is missing beside such a journal, it was
 //! lost, and a new one would give keys a second owner.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use ticketlock_core::partition::{Assignment, DEFAULT_PARTITION, PrefixOwner};
+use ticketlock_core::control::{Freeze, Scope};
+use ticketlock_core::partition::{Assignment, DEFAULT_PARTITION, PrefixOwner, RunTransfer};
 use ticketlock_core::record::Extra;
 
 use super::backup::Backup;
@@ -112,8 +113,8 @@ impl<J: Journals> Database<J> {
             .await
     }
 
-    /// Creates the assignment if it agrees with the locks in the existing journals, which have these names. Their servers must not run,
-    /// because they would go on with the assignment that they know.
+    /// Creates the assignment if it agrees with the locks, freezes and pools in the existing journals, which have these names. Their
+    /// servers must not run, because they would go on with the assignment that they know.
     async fn create_assignment(
         &self,
         mut first: AssignmentVersion,
@@ -143,6 +144,8 @@ impl<J: Journals> Database<J> {
             }
             journals.push((name, journal));
         }
+        let records = Vec::from_iter(journals.iter().map(|(name, journal)| (name.as_str(), &journal.records)));
+        adopt_extras(assignment, &records)?;
         for (name, journal) in journals {
             let last_token = journal.fence(name, ids).await?;
             assignment.last_token = assignment.last_token.max(last_token);
@@ -229,6 +232,13 @@ impl<J: Journals> Database<J> {
         let mut present = AssignmentVersion::clone(&*partition.read().await?);
         let includes_saved = |version: &VersionId| version.journal == origin.journal && version.number >= origin.number;
         if present.restored_from.as_ref().is_some_and(includes_saved) || includes_saved(&present.id()) {
+            let received = present.assignment.clone().catch_up(own, &saved.assignment);
+            let catch_up = |assignment: &mut Assignment| {
+                assignment.catch_up(own, &saved.assignment);
+                Ok::<(), DriverError>(())
+            };
+            partition.change(catch_up).await??;
+            warn_about_moves(&received, &present.assignment);
             return Ok(());
         }
         // The restore of a backup without an assignment creates the initial one.
@@ -238,6 +248,11 @@ impl<J: Journals> Database<J> {
         };
         if is_older && !was_used(&present.assignment) {
             restored.last_token = restored.last_token.max(present.assignment.last_token);
+            let mut received = Vec::new();
+            for name in names {
+                received.extend(restored.catch_up(name, &present.assignment));
+            }
+            warn_about_moves(&received, &restored);
             present.restored_from = Some(origin);
             return partition.replace(&present, restored).await;
         }
@@ -253,12 +268,26 @@ impl<J: Journals> Database<J> {
 
     /// Returns the keys of a prefix that have a holder, a waiter or a lock delay in the journal of their owner.
     pub async fn keys_in_use(&self, assignment: &Assignment, prefix: &str) -> Result<Vec<Arc<str>>, DriverError> {
-        let partition = match assignment.find(prefix) {
-            Some((_, owner)) => &owner.partition,
-            None => DEFAULT_PARTITION,
-        };
-        let records = self.load(partition).await?;
+        let records = self.load(owner_of(prefix, assignment)).await?;
         Ok(keys_of(prefix, assignment, &records))
+    }
+
+    /// Returns the freezes in the journal of the owner of a prefix that apply to some of these keys.
+    pub async fn freezes_of(
+        &self,
+        assignment: &Assignment,
+        prefix: &str,
+        keys: &[Arc<str>],
+    ) -> Result<Vec<Arc<Freeze>>, DriverError> {
+        let mut freezes = Vec::new();
+        for extra in self.load(owner_of(prefix, assignment)).await?.records_of_extras() {
+            if let Extra::PutFreeze(_, freeze) = extra
+                && keys.iter().any(|key| freeze.scope.contains(key))
+            {
+                freezes.push(Arc::clone(freeze));
+            }
+        }
+        Ok(freezes)
     }
 
     /// Returns true if a server of this partition appends an entry before a standby would have taken over.
@@ -341,6 +370,70 @@ impl<D: JournalDriver> SilentJournal<D> {
         let mark = self.records.highest_mark();
         let now = number_at(unix_time());
         Ok(after_take_over(mark, fence.unix_seconds, now, ids))
+    }
+}
+
+/// Makes a new assignment keep the successes, freezes and pools in the journals of these partitions. Fails if a server would delete the
+/// only copy of one. After a move, the earlier owner still has a copy until its server runs again.
+fn adopt_extras(assignment: &mut Assignment, journals: &[(&str, &LiveRecords)]) -> Result<(), DriverError> {
+    let mut kept = BTreeSet::new();
+    let mut deleted = Vec::new();
+    for &(name, records) in journals {
+        for extra in records.records_of_extras() {
+            let (kind, scope) = match extra {
+                Extra::PutFreeze(_, freeze) if freeze.unix_time + freeze.duration > unix_time() => {
+                    ("freeze", freeze.scope.clone())
+                }
+                Extra::PutPool(_, pool) => ("pool", Scope::new(Arc::clone(&pool.key), true)),
+                Extra::PutRun(run) if run.is_binding() || run.correction.is_some() => {
+                    assignment.fetch_runs(&run.spec.key, name);
+                    continue;
+                }
+                _ => continue,
+            };
+            assignment.has_definitions = true;
+            if assignment.owners(&scope).any(|(_, owner)| owner.keeper() == name) {
+                kept.insert((kind, scope));
+            } else {
+                deleted.push((name, kind, scope));
+            }
+        }
+    }
+    for (name, kind, scope) in deleted {
+        let prefix = Arc::clone(&scope.prefix);
+        if !kept.contains(&(kind, scope)) {
+            return Err(refusal(format!(
+                "the partition {name} has the {kind} {prefix:?}, but would not own its keys, so the {kind} would be lost. Name its prefix \
+                 with `ticketlock partitions --recreate PREFIX={name}`"
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Tells the operator which prefixes have moved between the backups of two partitions, and what these backups may lack because of that.
+fn warn_about_moves(received: &[RunTransfer], assignment: &Assignment) {
+    for RunTransfer { to, from, prefix, .. } in received {
+        let definitions = if assignment.has_definitions {
+            format!(
+                ". Its freezes and pools are lost if the data of {from} is newer than the move. Check `ticketlock freezes` and \
+                 `ticketlock pool ls` before clients connect, or use a newer backup of {to}"
+            )
+        } else {
+            String::new()
+        };
+        tracing::warn!(
+            "the backup of the partition {to} is older than the move of {prefix:?} from {from}, so the recorded runs of this prefix \
+             are copied from {from}{definitions}"
+        );
+    }
+}
+
+/// Returns the partition that owns a prefix.
+fn owner_of<'a>(prefix: &str, assignment: &'a Assignment) -> &'a str {
+    match assignment.find(prefix) {
+        Some((_, owner)) => &owner.partition,
+        None => DEFAULT_PARTITION,
     }
 }
 

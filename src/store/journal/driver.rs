@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::entry::{EntryHeader, EntryId};
+use super::record_format::Unreadable;
 
 /// Stores the entries of a journal. An entry can only be appended directly after the newest one.
 pub trait JournalDriver: Send + Sync + 'static {
@@ -17,6 +18,37 @@ pub trait JournalDriver: Send + Sync + 'static {
     /// Appends an entry if `after` is the newest one. `Ok` means that the entry is as durable as the store promises.
     fn append(&self, id: EntryId, entry: &[u8], after: EntryId)
     -> impl Future<Output = Result<(), DriverError>> + Send;
+
+    /// Returns the longest lease that may be confirmed before its sync, or `None` if the driver syncs each entry.
+    #[doc(hidden)]
+    fn unsynced_lease_max(&self) -> Option<Duration> {
+        None
+    }
+
+    /// As [`append`](Self::append), but until the next call of that, a power loss may remove the entry together with all later ones.
+    #[doc(hidden)]
+    fn append_unsynced(
+        &self,
+        id: EntryId,
+        entry: &[u8],
+        after: EntryId,
+    ) -> impl Future<Output = Result<(), DriverError>> + Send {
+        self.append(id, entry, after)
+    }
+
+    /// If confirmed entries may have been lost before the journal was opened, returns the longest lease in them.
+    #[doc(hidden)]
+    fn lost_lease_max(&self) -> Option<Duration> {
+        None
+    }
+
+    /// Stops reporting the lost entries, from the next [`append`](Self::append) on. Until then, they also count after a restart.
+    #[doc(hidden)]
+    fn end_doubt(&self) {}
+
+    /// Called after the last entry was appended with [`append`](Self::append), if the server stops cleanly.
+    #[doc(hidden)]
+    fn finish(&self) {}
 
     /// Returns some of the entries from this number on, in their order; at least one if there is any.
     fn read(&self, from: u64) -> impl Future<Output = Result<Vec<Vec<u8>>, DriverError>> + Send;
@@ -72,4 +104,22 @@ pub enum DriverError {
     /// The store cannot be used any more, and the server must end.
     #[error("{0}")]
     Failed(String),
+}
+
+impl Unreadable {
+    /// Adds the number of the entry, and converts the error.
+    pub(super) fn in_entry(mut self, number: u64) -> DriverError {
+        self.problem = format!("entry {number}: {}", self.problem);
+        self.into()
+    }
+}
+
+impl From<Unreadable> for DriverError {
+    fn from(error: Unreadable) -> Self {
+        if error.is_newer {
+            Self::Newer(error.problem)
+        } else {
+            Self::Damaged(error.problem)
+        }
+    }
 }

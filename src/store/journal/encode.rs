@@ -6,8 +6,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ticketlock_core::control::{Freeze, Notice, Pool};
-use ticketlock_core::job::{Job, Run};
+use ticketlock_core::cause::{Cause, Winner};
+use ticketlock_core::control::{Freeze, FurtherMembers, Member, Notice, Pool};
+use ticketlock_core::job::{Correction, Job, Run, Skip};
 use ticketlock_core::record::{
     Change, ClaimRecord, DelayRecord, EndReason, EndRecord, Extra, HoldRecord, OutcomeRecord, TicketEnd, TicketExtras,
     TicketRecord,
@@ -16,9 +17,9 @@ use ticketlock_core::types::{LockSpec, LostReason, Mode, OnDisconnect, Outcome, 
 use ticketlock_proto::fields::Fields;
 
 use super::record_format::{
-    OUTCOME_STATUSES, REASONS, REVOKED, SAME_OWNERS, TicketNotes, decode_change, period_to_wire,
+    OUTCOME_STATUSES, REASONS, REVOKED, SAME_OWNERS, TicketNotes, WINNER_STATES, decode_change, period_to_wire,
 };
-use crate::store::shard_records::{RecordChange, split_extras};
+use crate::store::shard_records::{Features, RecordChange, split_extras};
 
 /// The changes of a commit. The caller encodes them, so that the writer has its time for writing.
 pub(super) struct EncodedChanges {
@@ -84,8 +85,8 @@ fn encode_extra(shard: u32, extra: &Extra, entry: &mut Vec<u8>) -> usize {
     let mut fields = Fields(std::mem::take(entry));
     fields.with_length(|it| {
         it.number(1, shard);
-        if !extra.is_definition() {
-            // This change has no effect. It lets earlier versions skip the extra, while they refuse a freeze or a pool.
+        if Features::of(extra) == Features::Basic {
+            // This change has no effect. It lets earlier versions skip the extra, while they refuse the other kinds.
             write_change(it, &Change::DeleteEnd(0));
         }
         match extra {
@@ -96,6 +97,10 @@ fn encode_extra(shard: u32, extra: &Extra, entry: &mut Vec<u8>) -> usize {
             }),
             Extra::PutFreeze(number, freeze) => it.message(18, |it| write_freeze(it.number(1, *number), freeze)),
             Extra::PutPool(number, pool) => it.message(19, |it| write_pool(it.number(1, *number), pool)),
+            Extra::PutSkip(skip) => it.message(20, |it| write_skip(it, skip)),
+            Extra::PutMembers(number, members) => {
+                it.message(21, |it| write_further_members(it.number(1, *number), members))
+            }
             _ => unreachable!("{extra:?} has no record of its own"),
         }
     });
@@ -242,7 +247,56 @@ fn write_extras<'a>(fields: &'a mut Fields, extras: &TicketExtras) -> &'a mut Fi
             write_notice(it.text(3, &promotion.owner), 4, &promotion.notice).text(5, &promotion.key)
         });
     }
+    if let Some(outcome) = &extras.job_outcome {
+        fields.message(5, |it| write_outcome_fields(it, outcome));
+    }
+    if let Some(cause) = &extras.cause {
+        fields.message(6, |it| write_cause(it, cause));
+    }
     fields.optional(2, extras.outcome_last_ticket)
+}
+
+fn write_cause<'a>(fields: &'a mut Fields, cause: &Cause) -> &'a mut Fields {
+    match cause {
+        Cause::Done(winner) => fields.message(1, |it| write_winner(it, winner)),
+        Cause::Replaced(winner) => fields.message(2, |it| write_winner(it, winner)),
+        Cause::Cancelled(notice) => write_notice(fields, 3, notice),
+        Cause::Frozen(freeze) => fields.message(4, |it| write_freeze(it, freeze)),
+        _ => unreachable!("{cause:?} has no stored form"),
+    }
+}
+
+fn write_winner<'a>(fields: &'a mut Fields, winner: &Winner) -> &'a mut Fields {
+    fields.text(1, &winner.key).text(2, &winner.owner);
+    fields.message(3, |it| write_job(it, &winner.job));
+    fields.number(4, code_of(&WINNER_STATES, &winner.state));
+    fields.number(5, winner.unix_seconds);
+    write_correction(fields, 6, winner.correction.as_deref())
+}
+
+fn write_correction<'a>(fields: &'a mut Fields, tag: u64, correction: Option<&Correction>) -> &'a mut Fields {
+    let Some(correction) = correction else { return fields };
+    fields.message(tag, |it| {
+        it.message(1, |it| write_job(it, &correction.requested));
+        write_notice(it, 2, &correction.notice).number(3, correction.unix_seconds)
+    })
+}
+
+fn write_skip<'a>(fields: &'a mut Fields, skip: &Skip) -> &'a mut Fields {
+    fields.number(1, skip.number).number(2, skip.ticket.0);
+    fields.message(3, |it| write_spec(it, &skip.spec));
+    fields.message(4, |it| write_job(it, &skip.job));
+    fields.message(5, |it| write_cause(it, &skip.cause));
+    fields.number(6, nanos(skip.waited) / 1_000_000);
+    fields.number(7, skip.unix_seconds)
+}
+
+fn write_further_members<'a>(fields: &'a mut Fields, members: &FurtherMembers) -> &'a mut Fields {
+    fields.text(2, &members.key).number(3, members.token.0);
+    for slot in &members.slots {
+        fields.optional(4, Some(*slot));
+    }
+    fields
 }
 
 fn write_notice<'a>(fields: &'a mut Fields, tag: u64, notice: &Notice) -> &'a mut Fields {
@@ -252,6 +306,7 @@ fn write_notice<'a>(fields: &'a mut Fields, tag: u64, notice: &Notice) -> &'a mu
 fn write_freeze<'a>(fields: &'a mut Fields, freeze: &Freeze) -> &'a mut Fields {
     fields.text(2, &freeze.scope.prefix).number(3, freeze.scope.is_exact);
     write_notice(fields, 4, &freeze.notice);
+    fields.bytes(7, freeze.part_of.as_deref().map(str::as_bytes));
     fields
         .number(5, nanos(freeze.duration))
         .number(6, nanos(freeze.unix_time))
@@ -260,17 +315,20 @@ fn write_freeze<'a>(fields: &'a mut Fields, freeze: &Freeze) -> &'a mut Fields {
 fn write_pool<'a>(fields: &'a mut Fields, pool: &Pool) -> &'a mut Fields {
     write_notice(fields.text(2, &pool.key).number(3, pool.is_numbered), 4, &pool.notice);
     for member in &pool.members {
-        fields.message(5, |it| {
-            it.text(1, &member.name)
-                .number(2, member.slot)
-                .number(4, member.is_removed);
-            match &member.out {
-                Some(notice) => write_notice(it, 3, notice),
-                None => it,
-            }
-        });
+        fields.message(5, |it| write_member(it, member));
+    }
+    for member in &pool.removed_while_out {
+        fields.message(6, |it| write_member(it, member));
     }
     fields
+}
+
+fn write_member<'a>(fields: &'a mut Fields, member: &Member) -> &'a mut Fields {
+    fields.text(1, &member.name).number(2, member.slot);
+    if let Some(notice) = &member.out {
+        write_notice(fields, 3, notice);
+    }
+    fields.number(4, member.is_removed)
 }
 
 fn write_job<'a>(fields: &'a mut Fields, job: &Job) -> &'a mut Fields {
@@ -286,7 +344,12 @@ fn write_run<'a>(fields: &'a mut Fields, run: &Run) -> &'a mut Fields {
     fields.message(4, |it| write_spec(it, &run.spec));
     fields.message(5, |it| write_job(it, &run.job));
     fields.message(6, |it| write_end(it, &run.end));
-    fields.number(7, run.unix_seconds).number(8, run.follows_gap)
+    fields.number(7, run.unix_seconds).number(8, run.follows_gap);
+    fields.number(9, run.is_stopped);
+    for name in &run.members {
+        fields.bytes(10, Some(name.as_bytes()));
+    }
+    write_correction(fields, 11, run.correction.as_deref())
 }
 
 fn write_end<'a>(fields: &'a mut Fields, end: &TicketEnd) -> &'a mut Fields {
@@ -363,9 +426,12 @@ fn write_outcome<'a>(fields: &'a mut Fields, tag: u64, outcome: &Outcome) -> &'a
     if *outcome == Outcome::default() {
         return fields;
     }
+    fields.message(tag, |it| write_outcome_fields(it, outcome))
+}
+
+fn write_outcome_fields<'a>(fields: &'a mut Fields, outcome: &Outcome) -> &'a mut Fields {
     let Outcome { status, note } = outcome;
-    let status = code_of(&OUTCOME_STATUSES, status);
-    fields.message(tag, |it| it.number(1, status).text(2, note))
+    fields.number(1, code_of(&OUTCOME_STATUSES, status)).text(2, note)
 }
 
 /// Returns the code under which a table stores a value.

@@ -6,6 +6,7 @@ use prost::Message;
 use ticketlock_core::record::ActivePeriod;
 use ticketlock_core::sharding::ShardCount;
 
+use crate::store::shard_records::Features;
 use crate::system::clock::unix_seconds;
 use crate::system::random::IdSource;
 
@@ -18,6 +19,10 @@ pub(super) const FORMAT: u32 = 1;
 const PARTITION_FORMAT: u32 = 2;
 /// The format of the entries of a journal with a freeze or a pool, so that a standby that does not know them never takes over.
 const DEFINITION_FORMAT: u32 = 3;
+/// The same for a journal in which a holder has several members of a pool.
+const MEMBERS_FORMAT: u32 = 4;
+/// The format of an [`UnsyncedMark`]. No entry has it.
+const MARK_FORMAT: u32 = 5;
 /// The size of the checksum at the end of an entry.
 const CHECKSUM_BYTES: usize = 4;
 
@@ -106,6 +111,38 @@ struct WireHeader {
     origin: Option<BackupOrigin>,
 }
 
+/// Says that a store may have confirmed entries before their sync. Earlier releases take it for the header of the newest entry, and refuse
+/// its format.
+#[derive(Clone, PartialEq, Message)]
+pub(in crate::store) struct UnsyncedMark {
+    #[prost(uint32, tag = "1")]
+    format: u32,
+    /// In milliseconds, rounded up.
+    #[prost(uint64, tag = "15")]
+    lease_max: u64,
+}
+
+impl UnsyncedMark {
+    /// Returns the mark for a store whose unsynced leases are not longer than this.
+    pub(in crate::store) fn write(lease_max: Duration) -> Vec<u8> {
+        let mark = Self {
+            format: MARK_FORMAT,
+            lease_max: u64::try_from(lease_max.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX),
+        };
+        mark.encode_length_delimited_to_vec()
+    }
+
+    pub(in crate::store) fn read(bytes: &[u8]) -> Result<Duration, Unreadable> {
+        let mark = Self::decode_length_delimited(bytes).map_err(Unreadable::new)?;
+        if mark.format != MARK_FORMAT {
+            let found = mark.format;
+            let problem = format!("a later version has not stopped cleanly, and has left a mark of format {found}");
+            return Err(Unreadable::newer(problem));
+        }
+        Ok(Duration::from_millis(mark.lease_max))
+    }
+}
+
 /// The store from which a backup was taken.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct BackupOrigin {
@@ -139,15 +176,15 @@ impl EntryHeader {
 
     /// As [`encode`](Self::encode), but only the servers of `partition` can take over after this entry, unless it is empty.
     pub(super) fn encode_for(&self, partition: &str, changes: &[u8], entry: &mut Vec<u8>) {
-        self.encode_current(partition, false, changes, entry);
+        self.encode_current(partition, Features::Basic, changes, entry);
     }
 
-    /// As [`encode_for`](Self::encode_for), but with a later format if the journal has a freeze or a pool (`has_definitions`).
-    pub(super) fn encode_current(&self, partition: &str, has_definitions: bool, changes: &[u8], entry: &mut Vec<u8>) {
-        let format = if has_definitions {
-            DEFINITION_FORMAT
-        } else {
-            format_of(partition)
+    /// As [`encode_for`](Self::encode_for), but with a later format if the records of the journal need further features.
+    pub(super) fn encode_current(&self, partition: &str, features: Features, changes: &[u8], entry: &mut Vec<u8>) {
+        let format = match features {
+            Features::Basic => format_of(partition),
+            Features::Definitions => DEFINITION_FORMAT,
+            Features::SeveralMembers => MEMBERS_FORMAT,
         };
         self.encode_with(format, partition, None, changes, entry);
     }
@@ -210,7 +247,7 @@ impl EntryHeader {
     pub(in crate::store) fn decode_with_partition(mut entry: &[u8]) -> Result<(Self, String, &[u8]), Unreadable> {
         let header = WireHeader::decode_length_delimited(&mut entry).map_err(Unreadable::new)?;
         let found = header.format;
-        if found > format_of(&header.partition) && found != DEFINITION_FORMAT {
+        if found > format_of(&header.partition) && found != DEFINITION_FORMAT && found != MEMBERS_FORMAT {
             let problem = format!(
                 "it uses format {found}, but this version only reads format {FORMAT}, and those of its partitions, freezes and pools"
             );

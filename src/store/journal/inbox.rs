@@ -9,7 +9,7 @@ use ticketlock_core::types::{TicketId, Time};
 use super::capacity::{CHANGE_BYTES, FIRST_BACKLOG_BYTES};
 use super::driver::DriverError;
 use super::encode::EncodedChanges;
-use crate::store::types::{AcquiredShard, CommitCallback, HistoryQuery, PastTicket, Role, StoreError};
+use crate::store::types::{AcquiredShard, CommitCallback, ExplainedTicket, HistoryQuery, Role, StoreError};
 use crate::sync::{AtomicBool, AtomicU64, AtomicUsize, Mutex, Notify, Ordering, oneshot, watch};
 use crate::system::clock::Clock;
 
@@ -18,6 +18,7 @@ pub(super) enum WriterRequest {
         shard: u32,
         epoch: u64,
         changes: EncodedChanges,
+        needs_sync: bool,
         callback: CommitCallback,
     },
     Acquire {
@@ -25,9 +26,10 @@ pub(super) enum WriterRequest {
         reply: oneshot::Sender<Result<AcquiredShard, StoreError>>,
     },
     Backup(oneshot::Sender<Vec<u8>>),
-    History(HistoryQuery, oneshot::Sender<Vec<PastTicket>>),
+    History(HistoryQuery, oneshot::Sender<Vec<ExplainedTicket>>),
     /// Asks for an entry, even if it contains no changes.
     Heartbeat,
+    EndDoubt,
 }
 
 impl WriterRequest {

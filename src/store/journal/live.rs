@@ -3,18 +3,18 @@
 //! An entry is needed as long as it contains the latest version of a record. If the journal becomes much larger than the current
 //! records, each new entry also repeats records of the oldest entries, which can then be deleted.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use ticketlock_core::record::{ActivePeriod, Change, Extra, Records, ShardExtras};
+use ticketlock_core::record::{ActivePeriod, Change, Extra, Records, ShardExtras, TicketExtras};
 use ticketlock_core::types::TicketId;
 
 use super::encode::{EncodedChanges, encode_change, encode_record};
 use super::entry::{EntryHeader, check_entry};
 use super::record_format::{TicketNotes, Unreadable, decode_change, period_to_wire};
-use crate::store::shard_records::{Applied, RecordChange, RecordKey, ShardRecords};
-use crate::store::types::{HistoryQuery, PastTicket};
+use crate::store::shard_records::{Applied, Features, RecordChange, RecordKey, RecordTag, ShardRecords};
+use crate::store::types::{ExplainedTicket, HistoryQuery};
 
 /// The journal may be this much larger than twice the current records.
 const GARBAGE_BYTES_MAX: u64 = 1024 * 1024;
@@ -29,6 +29,12 @@ pub(super) struct Location {
     entry: u64,
     bytes: u32,
     notes: TicketNotes,
+}
+
+impl RecordTag for Location {
+    fn extras(&self) -> Option<&TicketExtras> {
+        self.notes.extras.as_deref()
+    }
 }
 
 /// The records that an entry has written. Some of them may have newer versions.
@@ -51,8 +57,8 @@ pub(super) struct LiveRecords {
     unix_seconds: u64,
     /// The active time of the current entry in milliseconds.
     active_time: u64,
-    /// The number of the latest entry at whose time a freeze or a pool has existed.
-    last_with_definitions: Option<u64>,
+    /// For the features beyond the basic ones, the number of the latest entry that needs them.
+    last_entries: BTreeMap<Features, u64>,
 }
 
 impl LiveRecords {
@@ -71,7 +77,7 @@ impl LiveRecords {
             live_bytes: 0,
             unix_seconds: 0,
             active_time: 0,
-            last_with_definitions: None,
+            last_entries: BTreeMap::new(),
         }
     }
 
@@ -173,8 +179,9 @@ impl LiveRecords {
         let Applied { written, earlier } = match change {
             RecordChange::Plain(change) => records.apply(change, location, || self.unix_seconds),
             RecordChange::Extra(extra) => {
-                if extra.is_definition() {
-                    self.last_with_definitions = Some(entry);
+                let features = Features::of(&extra);
+                if features > Features::Basic {
+                    self.last_entries.insert(features, entry);
                 }
                 records.apply_extra(extra, location)
             }
@@ -192,14 +199,20 @@ impl LiveRecords {
     ///
     /// Bound: the work is proportional to the size of the entry so far, so that no entry takes much longer than others.
     pub(super) fn compact(&mut self, entry: &mut Vec<u8>) {
-        let work_min = if self.has_obsolete_format() {
+        // Holders of several members come and go, so their format is only replaced in entries that have nothing else to do.
+        let replaced = if entry.is_empty() {
+            Features::SeveralMembers
+        } else {
+            Features::Definitions
+        };
+        let work_min = if self.has_obsolete_format(replaced) {
             4 * REWRITE_BYTES_MIN
         } else {
             REWRITE_BYTES_MIN
         };
         let work_max = work_min.max(2 * entry.len() as u64);
         let mut work = 0;
-        while work < work_max && self.entries.len() > 1 && self.needs_compaction() {
+        while work < work_max && self.entries.len() > 1 && self.needs_compaction(replaced) {
             let Some(oldest) = self.entries.front_mut() else { return };
             let Some((shard, key)) = oldest.records.pop() else {
                 self.journal_bytes -= oldest.bytes;
@@ -220,9 +233,9 @@ impl LiveRecords {
         }
     }
 
-    fn needs_compaction(&self) -> bool {
+    fn needs_compaction(&self, replaced: Features) -> bool {
         let is_too_large = self.journal_bytes > 2 * self.live_bytes + GARBAGE_BYTES_MAX;
-        is_too_large || self.has_obsolete_format()
+        is_too_large || self.has_obsolete_format(replaced)
     }
 
     /// Removes the current entry, to which nothing was written.
@@ -230,13 +243,14 @@ impl LiveRecords {
         self.entries.pop_back();
     }
 
-    /// Ends the current entry, whose total size is now known. If the journal has a freeze or a pool, it remembers the entry, because
+    /// Ends the current entry, whose total size is now known. If the records need further features, it remembers the entry, because
     /// earlier releases cannot read the journal as long as that entry is needed.
     pub(super) fn finish_entry(&mut self, bytes: usize) {
-        if self.has_definitions() {
-            self.last_with_definitions = self.entries.back().map(|entry| entry.number);
-        }
+        let features = self.features();
         if let Some(entry) = self.entries.back_mut() {
+            if features > Features::Basic {
+                self.last_entries.insert(features, entry.number);
+            }
             entry.bytes = bytes as u64;
             self.journal_bytes += entry.bytes;
         }
@@ -271,7 +285,7 @@ impl LiveRecords {
     }
 
     /// Returns the latest holds and waits that have ended.
-    pub(super) fn history(&self, query: &HistoryQuery) -> Vec<PastTicket> {
+    pub(super) fn history(&self, query: &HistoryQuery) -> Vec<ExplainedTicket> {
         let mut found = Vec::new();
         for (shard, records) in (0..).zip(&self.shards) {
             if query.includes_shard(shard) {
@@ -307,6 +321,7 @@ impl LiveRecords {
         }
         if let Some(records) = self.shards.get(shard as usize) {
             all.records.extend(records.extras().cloned());
+            all.causes_of_ends = records.causes_of_ends();
             for (delay, location) in records.delay_tags() {
                 if let Some(spent) = spent(&location.notes) {
                     all.spent_by_delays.push((Arc::clone(&delay.key), delay.token, spent));
@@ -324,14 +339,20 @@ impl LiveRecords {
         })
     }
 
-    /// Returns true if there is a freeze or a pool.
-    pub(super) fn has_definitions(&self) -> bool {
-        self.last_with_definitions.is_some() && self.shards.iter().any(ShardRecords::has_definitions)
+    /// Returns what a server has to know to use the current records.
+    pub(super) fn features(&self) -> Features {
+        if self.last_entries.is_empty() {
+            return Features::Basic;
+        }
+        let of_shards = self.shards.iter().map(ShardRecords::features);
+        of_shards.max().unwrap_or(Features::Basic)
     }
 
-    /// Returns true if the last definition was deleted, but entries are still needed that earlier versions cannot read.
-    pub(super) fn has_obsolete_format(&self) -> bool {
-        self.last_with_definitions.is_some_and(|number| number >= self.low()) && !self.has_definitions()
+    /// Returns true if an entry is still needed that earlier versions cannot read, although they could use the current records. Only
+    /// features up to `highest` count.
+    pub(super) fn has_obsolete_format(&self, highest: Features) -> bool {
+        let mut earlier = self.last_entries.iter();
+        earlier.any(|(&features, &number)| features <= highest && number >= self.low() && features > self.features())
     }
 
     /// Returns the notes of each ticket of a shard.

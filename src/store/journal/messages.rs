@@ -190,6 +190,84 @@ pub(super) struct WireChange {
     pub(super) put_freeze: Option<Box<WireFreeze>>,
     #[prost(message, optional, boxed, tag = "19")]
     pub(super) put_pool: Option<Box<WirePool>>,
+    /// Comes with `DeleteEnd(0)`, like a run.
+    #[prost(message, optional, boxed, tag = "20")]
+    pub(super) put_skip: Option<Box<WireSkip>>,
+    /// Comes without a `kind`, because earlier versions would give these members to others.
+    #[prost(message, optional, boxed, tag = "21")]
+    pub(super) put_members: Option<Box<WireFurtherMembers>>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct WireFurtherMembers {
+    #[prost(uint64, tag = "1")]
+    pub(super) number: u64,
+    #[prost(string, tag = "2")]
+    pub(super) key: String,
+    #[prost(uint64, tag = "3")]
+    pub(super) token: u64,
+    #[prost(uint32, repeated, packed = "false", tag = "4")]
+    pub(super) slots: Vec<u32>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct WireSkip {
+    #[prost(uint64, tag = "1")]
+    pub(super) number: u64,
+    #[prost(uint64, tag = "2")]
+    pub(super) ticket: u64,
+    #[prost(message, optional, tag = "3")]
+    pub(super) spec: Option<WireSpec>,
+    #[prost(message, optional, tag = "4")]
+    pub(super) job: Option<WireJob>,
+    #[prost(message, optional, tag = "5")]
+    pub(super) cause: Option<WireCause>,
+    /// In milliseconds.
+    #[prost(uint64, tag = "6")]
+    pub(super) waited: u64,
+    #[prost(uint64, tag = "7")]
+    pub(super) unix_seconds: u64,
+}
+
+/// Exactly one field is set, unless a later version has added a cause.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct WireCause {
+    #[prost(message, optional, tag = "1")]
+    pub(super) done: Option<WireWinner>,
+    #[prost(message, optional, tag = "2")]
+    pub(super) replaced: Option<WireWinner>,
+    #[prost(message, optional, tag = "3")]
+    pub(super) cancelled: Option<WireNotice>,
+    /// Without its `number`.
+    #[prost(message, optional, tag = "4")]
+    pub(super) frozen: Option<WireFreeze>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct WireWinner {
+    #[prost(string, tag = "1")]
+    pub(super) key: String,
+    #[prost(string, tag = "2")]
+    pub(super) owner: String,
+    #[prost(message, optional, tag = "3")]
+    pub(super) job: Option<WireJob>,
+    /// 0 waiting, 1 running, 2 succeeded.
+    #[prost(uint32, tag = "4")]
+    pub(super) state: u32,
+    #[prost(uint64, tag = "5")]
+    pub(super) unix_seconds: u64,
+    #[prost(message, optional, tag = "6")]
+    pub(super) correction: Option<WireCorrection>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct WireCorrection {
+    #[prost(message, optional, tag = "1")]
+    pub(super) requested: Option<WireJob>,
+    #[prost(message, optional, tag = "2")]
+    pub(super) notice: Option<WireNotice>,
+    #[prost(uint64, tag = "3")]
+    pub(super) unix_seconds: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -225,6 +303,8 @@ pub(super) struct WireFreeze {
     /// In nanoseconds since 1970.
     #[prost(uint64, tag = "6")]
     pub(super) unix_time: u64,
+    #[prost(string, optional, tag = "7")]
+    pub(super) part_of: Option<String>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -239,6 +319,8 @@ pub(super) struct WirePool {
     pub(super) notice: Option<WireNotice>,
     #[prost(message, repeated, tag = "5")]
     pub(super) members: Vec<WireMember>,
+    #[prost(message, repeated, tag = "6")]
+    pub(super) removed_while_out: Vec<WireMember>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -293,6 +375,13 @@ pub(super) struct WireRun {
     pub(super) unix_seconds: u64,
     #[prost(bool, tag = "8")]
     pub(super) follows_gap: bool,
+    #[prost(bool, tag = "9")]
+    pub(super) is_stopped: bool,
+    #[prost(string, repeated, tag = "10")]
+    pub(super) members: Vec<String>,
+    /// `job` has the corrected conditions, so earlier versions apply a correction, too.
+    #[prost(message, optional, tag = "11")]
+    pub(super) correction: Option<WireCorrection>,
 }
 
 /// Facts about the ticket of a change that earlier versions may drop.
@@ -306,6 +395,10 @@ pub(super) struct WireExtras {
     pub(super) job: Option<WireJob>,
     #[prost(message, optional, tag = "4")]
     pub(super) promotion: Option<WirePromotion>,
+    #[prost(message, optional, tag = "5")]
+    pub(super) job_outcome: Option<WireOutcome>,
+    #[prost(message, optional, tag = "6")]
+    pub(super) cause: Option<WireCause>,
 }
 
 #[derive(Clone, PartialEq, Message)]

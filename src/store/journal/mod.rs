@@ -35,6 +35,7 @@ use super::{
     AcquiredShard, BoxFuture, CommitCallback, CommitLimits, HistoryQuery, PastTicket, Role, Store, StoreError,
     StoreUsage,
 };
+use crate::store::types::{ExplainedTicket, without_causes};
 use crate::sync::thread::{self, JoinHandle};
 use crate::sync::{Handle, Mutex, Ordering, block_on, oneshot, watch};
 use crate::system::clock::{Clock, unix_seconds};
@@ -48,6 +49,7 @@ pub use database::{Database, Journals};
 pub use driver::{DriverError, JournalDriver};
 pub use driver_checks::check_driver;
 pub use encode::fuzz_record;
+pub(in crate::store) use entry::UnsyncedMark;
 pub use entry::{EntryHeader, EntryId, StoreIdentity};
 pub use partition::{ASSIGNMENT_MARK, AssignmentVersion, Partition};
 pub use record_format::Unreadable;
@@ -61,6 +63,8 @@ pub struct JournalStore {
     identity: StoreIdentity,
     inbox: Arc<Inbox>,
     is_shared: bool,
+    unsynced_lease_max: Option<Duration>,
+    lost_lease_max: Option<Duration>,
     partition: Option<Arc<Partition>>,
     free_bytes: Box<dyn Fn() -> Option<u64> + Send + Sync>,
     writer: Option<JoinHandle<()>>,
@@ -129,6 +133,8 @@ impl JournalStore {
         let ended = || DriverError::Failed("the writer of the journal has panicked".to_owned());
         let identity = started.await.unwrap_or_else(|_| Err(ended()))?;
         let is_shared = driver.is_shared();
+        let unsynced_lease_max = driver.unsynced_lease_max();
+        let lost_lease_max = driver.lost_lease_max();
         // Only the writer keeps the driver, so that its end releases the store.
         let driver = Arc::downgrade(&driver);
         Ok(Self {
@@ -137,6 +143,8 @@ impl JournalStore {
             identity,
             inbox,
             is_shared,
+            unsynced_lease_max,
+            lost_lease_max,
             partition,
             free_bytes: Box::new(move || driver.upgrade()?.free_bytes()),
             writer,
@@ -357,8 +365,38 @@ impl Store for JournalStore {
             shard,
             epoch,
             changes: EncodedChanges::new(shard, changes, extras),
+            needs_sync: true,
             callback,
         });
+    }
+
+    fn unsynced_lease_max(&self) -> Option<Duration> {
+        self.unsynced_lease_max
+    }
+
+    fn commit_unsynced(
+        &self,
+        shard: u32,
+        epoch: u64,
+        changes: Vec<Change>,
+        extras: Vec<(usize, Extra)>,
+        callback: CommitCallback,
+    ) {
+        self.inbox.push(WriterRequest::Commit {
+            shard,
+            epoch,
+            changes: EncodedChanges::new(shard, changes, extras),
+            needs_sync: false,
+            callback,
+        });
+    }
+
+    fn lost_lease_max(&self) -> Option<Duration> {
+        self.lost_lease_max
+    }
+
+    fn end_doubt(&self) {
+        self.inbox.push(WriterRequest::EndDoubt);
     }
 
     fn keeps_commit_order(&self) -> bool {
@@ -373,6 +411,10 @@ impl Store for JournalStore {
     }
 
     fn history(&self, query: HistoryQuery) -> BoxFuture<'_, Result<Vec<PastTicket>, StoreError>> {
+        Box::pin(without_causes(self.explained_history(query)))
+    }
+
+    fn explained_history(&self, query: HistoryQuery) -> BoxFuture<'_, Result<Vec<ExplainedTicket>, StoreError>> {
         let (reply, history) = oneshot::channel();
         self.inbox.push(WriterRequest::History(query, reply));
         Box::pin(async move { history.await.map_err(|_| writer_ended()) })

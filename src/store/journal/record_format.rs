@@ -6,25 +6,28 @@
 //! Invariant: each message is taken apart by a pattern that names all its fields, without `..`. So a field that is added to `messages`
 //! does not compile until it is read here.
 
+mod extras;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use prost::Message as _;
-use ticketlock_core::control::{Freeze, Member, MemberRelease, Notice, Pool, Promotion, Scope};
-use ticketlock_core::job::{Job, Run};
+use ticketlock_core::cause::WinnerState;
 use ticketlock_core::record::{
-    ActivePeriod, Change, ClaimRecord, DelayRecord, EndReason, EndRecord, Extra, HoldRecord, OutcomeRecord, Revoke,
-    TicketEnd, TicketExtras, TicketRecord,
+    ActivePeriod, Change, ClaimRecord, DelayRecord, EndReason, EndRecord, Extra, HoldRecord, OutcomeRecord, TicketEnd,
+    TicketExtras, TicketRecord,
 };
 use ticketlock_core::types::{
     LockSpec, LostReason, Mode, OnDisconnect, Outcome, OutcomeStatus, RefusedReason, RequestId, SameOwner, TicketId,
     Token,
 };
 
-use super::driver::DriverError;
+use self::extras::{
+    extras_from_wire, freeze_from_wire, further_members_from_wire, pool_from_wire, release_from_wire, run_from_wire,
+    skip_from_wire,
+};
 use super::messages::{
-    Pair, WireChange, WireChangeKind, WireClaim, WireDelay, WireEnd, WireExtras, WireFreeze, WireHold, WireJob,
-    WireMember, WireNotice, WireOutcome, WireOutcomeRecord, WirePool, WirePromotion, WireRelease, WireRevoke, WireRun,
+    Pair, WireChange, WireChangeKind, WireClaim, WireDelay, WireEnd, WireHold, WireOutcome, WireOutcomeRecord,
     WireSpec, WireTicket, WireTicketEnd,
 };
 use crate::store::shard_records::RecordChange;
@@ -53,14 +56,19 @@ pub(super) const OUTCOME_STATUSES: [(u32, OutcomeStatus); 4] = [
     (2, OutcomeStatus::Failure),
     (3, OutcomeStatus::Lost),
 ];
+pub(super) const WINNER_STATES: [(u32, WinnerState); 3] = [
+    (0, WinnerState::Waiting),
+    (1, WinnerState::Running),
+    (2, WinnerState::Succeeded),
+];
 
 /// The error of an entry that cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{problem}")]
 pub struct Unreadable {
-    problem: String,
+    pub(super) problem: String,
     /// True if a newer version of the server can read the entry.
-    is_newer: bool,
+    pub(super) is_newer: bool,
 }
 
 impl Unreadable {
@@ -75,22 +83,6 @@ impl Unreadable {
         Self {
             problem,
             is_newer: true,
-        }
-    }
-
-    /// Adds the number of the entry, and converts the error.
-    pub(super) fn in_entry(mut self, number: u64) -> DriverError {
-        self.problem = format!("entry {number}: {}", self.problem);
-        self.into()
-    }
-}
-
-impl From<Unreadable> for DriverError {
-    fn from(error: Unreadable) -> Self {
-        if error.is_newer {
-            Self::Newer(error.problem)
-        } else {
-            Self::Damaged(error.problem)
         }
     }
 }
@@ -124,6 +116,8 @@ pub(super) fn decode_change(entry: &mut &[u8]) -> Result<(u32, RecordChange, Tic
         put_release,
         put_freeze,
         put_pool,
+        put_skip,
+        put_members,
     } = WireChange::decode_length_delimited(entry).map_err(Unreadable::new)?;
     // Order: an extra comes first, because its `kind` is only there for earlier versions.
     let extra = if let Some(run) = put_run {
@@ -131,9 +125,13 @@ pub(super) fn decode_change(entry: &mut &[u8]) -> Result<(u32, RecordChange, Tic
     } else if let Some(release) = put_release {
         Some(release_from_wire(*release))
     } else if let Some(freeze) = put_freeze {
-        Some(freeze_from_wire(*freeze))
+        Some(Extra::PutFreeze(freeze.number, freeze_from_wire(*freeze)))
     } else if let Some(pool) = put_pool {
         Some(pool_from_wire(*pool))
+    } else if let Some(skip) = put_skip {
+        skip_from_wire(*skip)?
+    } else if let Some(members) = put_members {
+        Some(further_members_from_wire(*members))
     } else {
         delete_extra.map(Extra::Delete)
     };
@@ -142,10 +140,11 @@ pub(super) fn decode_change(entry: &mut &[u8]) -> Result<(u32, RecordChange, Tic
     }
     let kind = kind.ok_or_else(|| unknown("change", "it"))?;
     let change = change_from_wire(kind, end)?;
+    let extras = extras.map(|extras| extras_from_wire(*extras)).transpose()?;
     let notes = TicketNotes {
         since,
         times_since,
-        extras: extras.map(|extras| Box::new(extras_from_wire(*extras))),
+        extras: extras.map(Box::new),
     };
     Ok((shard, RecordChange::Plain(change), notes))
 }
@@ -166,148 +165,6 @@ fn change_from_wire(kind: WireChangeKind, end: Option<WireTicketEnd>) -> Result<
         WireChangeKind::PutDelay(wire) => Change::PutDelay(delay_from_wire(wire)?),
         WireChangeKind::DeleteDelay(token) => Change::DeleteDelay(Token(token)),
     })
-}
-
-fn release_from_wire(wire: WireRelease) -> Extra {
-    let WireRelease { number, key, slot } = wire;
-    let mut release = MemberRelease::default();
-    release.key = key.into();
-    release.slot = slot;
-    Extra::PutRelease(number, release)
-}
-
-fn freeze_from_wire(wire: WireFreeze) -> Extra {
-    let WireFreeze {
-        number,
-        prefix,
-        is_exact,
-        notice,
-        duration,
-        unix_time,
-    } = wire;
-    let mut freeze = Freeze::default();
-    freeze.scope = Scope::new(prefix, is_exact);
-    freeze.notice = notice.map(notice_from_wire).unwrap_or_default();
-    freeze.duration = Duration::from_nanos(duration);
-    freeze.unix_time = Duration::from_nanos(unix_time);
-    Extra::PutFreeze(number, Arc::new(freeze))
-}
-
-fn notice_from_wire(wire: WireNotice) -> Notice {
-    let WireNotice { by, reason } = wire;
-    Notice::new(by, reason)
-}
-
-fn pool_from_wire(wire: WirePool) -> Extra {
-    let WirePool {
-        number,
-        key,
-        is_numbered,
-        notice,
-        members,
-    } = wire;
-    let mut pool = Pool::default();
-    pool.key = key.into();
-    pool.is_numbered = is_numbered;
-    pool.notice = notice.map(notice_from_wire).unwrap_or_default();
-    pool.members = members.into_iter().map(member_from_wire).collect();
-    Extra::PutPool(number, Arc::new(pool))
-}
-
-fn member_from_wire(wire: WireMember) -> Member {
-    let WireMember {
-        name,
-        slot,
-        out,
-        is_removed,
-    } = wire;
-    let mut member = Member::default();
-    member.name = name.into();
-    member.slot = slot;
-    member.out = out.map(notice_from_wire);
-    member.is_removed = is_removed;
-    member
-}
-
-fn run_from_wire(wire: WireRun) -> Result<Extra, Unreadable> {
-    let WireRun {
-        number,
-        ticket,
-        token,
-        spec,
-        job,
-        end,
-        unix_seconds,
-        follows_gap,
-    } = wire;
-    let spec = spec.ok_or_else(|| unknown("spec", "nothing"))?;
-    let spec = spec_from_wire(spec)?;
-    let end = ticket_end_from_wire(end.unwrap_or_default())?;
-    let job = job_from_wire(job.unwrap_or_default());
-    let mut run = Run::new(Arc::new(spec), job, end);
-    run.number = number;
-    run.ticket = TicketId(ticket);
-    run.token = Token(token);
-    run.unix_seconds = unix_seconds;
-    run.follows_gap = follows_gap;
-    Ok(Extra::PutRun(Arc::new(run)))
-}
-
-fn job_from_wire(wire: WireJob) -> Arc<Job> {
-    let WireJob { once, sequence } = wire;
-    let mut job = Job::default();
-    job.once = once.map(Into::into);
-    job.sequence = sequence;
-    Arc::new(job)
-}
-
-fn extras_from_wire(wire: WireExtras) -> TicketExtras {
-    let WireExtras {
-        revoke,
-        outcome_last_ticket,
-        job,
-        promotion,
-    } = wire;
-    let mut extras = TicketExtras::default();
-    extras.revoke = revoke.map(revoke_from_wire);
-    extras.outcome_last_ticket = outcome_last_ticket;
-    extras.job = job.map(job_from_wire);
-    extras.promotion = promotion.map(promotion_from_wire);
-    extras
-}
-
-fn promotion_from_wire(wire: WirePromotion) -> Arc<Promotion> {
-    let WirePromotion {
-        number,
-        ticket,
-        owner,
-        notice,
-        key,
-    } = wire;
-    let mut promotion = Promotion::default();
-    promotion.number = number;
-    promotion.key = key.into();
-    promotion.ticket = TicketId(ticket);
-    promotion.owner = owner.into();
-    promotion.notice = notice.map(notice_from_wire).unwrap_or_default();
-    Arc::new(promotion)
-}
-
-fn revoke_from_wire(wire: WireRevoke) -> Revoke {
-    let WireRevoke {
-        token,
-        by,
-        message,
-        within,
-        unix_time,
-    } = wire;
-    let mut revoke = Revoke::default();
-    revoke.token = Token(token);
-    revoke.by = by.into();
-    revoke.message = message.into();
-    revoke.within = Duration::from_nanos(within);
-    revoke.unix_time = Duration::from_nanos(unix_time);
-    revoke
 }
 
 fn ticket_from_wire(wire: WireTicket) -> Result<TicketRecord, Unreadable> {

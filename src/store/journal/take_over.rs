@@ -117,7 +117,10 @@ impl<D: JournalDriver> JournalWriter<D> {
                 match request {
                     WriterRequest::Acquire { .. } => self.requests.push(request),
                     WriterRequest::Commit { callback, .. } => callback.report(Err(StoreError::NotActive)),
-                    WriterRequest::Backup(_) | WriterRequest::History(..) | WriterRequest::Heartbeat => {}
+                    WriterRequest::Backup(_)
+                    | WriterRequest::History(..)
+                    | WriterRequest::Heartbeat
+                    | WriterRequest::EndDoubt => {}
                 }
             }
         }

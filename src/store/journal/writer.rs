@@ -1,6 +1,7 @@
 //! The writer combines the changes of all shards into entries, and appends them one after the other.
 //!
-//! Order: the writer handles the requests of a shard in their order, and replies to a request after its entry is durable.
+//! Order: the writer handles the requests of a shard in their order, and replies to a request after its entry is durable. An entry that
+//! only has commits which need no sync is not synced until a later one is, at the latest after the next heartbeat.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,6 +14,7 @@ use super::entry::{BackupOrigin, EntryHeader, EntryId};
 use super::inbox::{Inbox, WriterRequest};
 use super::live::LiveRecords;
 use super::partition::Partition;
+use crate::store::shard_records::Features;
 use crate::store::types::{AcquiredShard, CommitCallback, Role, StoreError, WakeFn};
 use crate::sync::{Ordering, oneshot, thread};
 use crate::system::clock::Clock;
@@ -107,6 +109,10 @@ pub(super) struct JournalWriter<D> {
     capacity: Capacity,
     /// The size of the entries since old ones were last deleted.
     untrimmed_bytes: usize,
+    /// True if the current entry has to be synced before it is confirmed.
+    needs_sync: bool,
+    /// False if a power loss may remove the newest entry.
+    is_synced: bool,
     /// The requests and the buffers of an entry are reused to avoid allocations.
     pub(super) requests: Vec<WriterRequest>,
     changes: Vec<u8>,
@@ -140,6 +146,8 @@ impl<D: JournalDriver> JournalWriter<D> {
             confirmed_at: Time::default(),
             capacity: Capacity::new(),
             untrimmed_bytes: 0,
+            needs_sync: true,
+            is_synced: true,
             requests: Vec::new(),
             changes: Vec::new(),
             entry: Vec::new(),
@@ -212,7 +220,10 @@ impl<D: JournalDriver> JournalWriter<D> {
                     self.inbox.finish(requests.iter().map(WriterRequest::bytes).sum());
                     return stop;
                 }
-                Ok(()) if !is_open => return Stop::Closed,
+                Ok(()) if !is_open => {
+                    self.driver.finish();
+                    return Stop::Closed;
+                }
                 Ok(()) => {}
             }
         }
@@ -239,14 +250,15 @@ impl<D: JournalDriver> JournalWriter<D> {
             .iter()
             .any(|request| matches!(request, WriterRequest::Heartbeat));
         if needs_entry && !self.driver.is_shared() {
-            // No standby waits for entries, so a heartbeat only writes one if the compaction has to replace an obsolete format.
+            // No standby waits for entries, so a heartbeat only writes one for a sync, or to replace an obsolete format.
             self.driver.set_active_time(active_time);
-            needs_entry = self.live.has_obsolete_format();
+            needs_entry = !self.is_synced || self.live.has_obsolete_format(Features::SeveralMembers);
         }
+        self.needs_sync = needs_entry || is_shutdown;
         for request in requests.drain(..) {
             self.add(request, id.number, &mut replies);
         }
-        if replies.is_empty() && !needs_entry && !is_shutdown {
+        if replies.is_empty() && !self.needs_sync {
             self.live.cancel_entry();
             return Ok(());
         }
@@ -260,8 +272,7 @@ impl<D: JournalDriver> JournalWriter<D> {
             ..self.newest.clone()
         };
         let partition = name_of(self.partition.as_ref());
-        let has_definitions = self.live.has_definitions();
-        header.encode_current(partition, has_definitions, &self.changes, &mut self.entry);
+        header.encode_current(partition, self.live.features(), &self.changes, &mut self.entry);
         self.live.finish_entry(self.entry.len());
         self.untrimmed_bytes += self.entry.len();
         let earlier_low = self.newest.low;
@@ -313,6 +324,7 @@ impl<D: JournalDriver> JournalWriter<D> {
                 shard,
                 epoch,
                 changes,
+                needs_sync,
                 callback,
             } => {
                 let current = self.epochs.get(shard as usize);
@@ -320,6 +332,7 @@ impl<D: JournalDriver> JournalWriter<D> {
                     return callback.report(Err(StoreError::Fenced));
                 }
                 self.live.add(shard, changes, &mut self.changes);
+                self.needs_sync |= needs_sync;
                 replies.push(PendingReply::Commit(callback));
             }
             WriterRequest::Acquire { shard, reply } => {
@@ -333,7 +346,12 @@ impl<D: JournalDriver> JournalWriter<D> {
                 self.inbox.ages.lock().insert(shard, self.live.ages(shard));
                 self.inbox.extras.lock().insert(shard, self.live.extras(shard));
                 let acquired = AcquiredShard { epoch: *epoch, records };
+                self.needs_sync = true;
                 replies.push(PendingReply::Acquire(reply, acquired));
+            }
+            WriterRequest::EndDoubt => {
+                self.driver.end_doubt();
+                self.needs_sync = true;
             }
             WriterRequest::Heartbeat | WriterRequest::History(..) => {}
             // The client may have disconnected.
@@ -358,7 +376,7 @@ impl<D: JournalDriver> JournalWriter<D> {
             let mut next = self.newest.clone();
             next.id.number += 1;
             let partition = name_of(self.partition.as_ref());
-            next.encode_current(partition, self.live.has_definitions(), &[], &mut self.entry);
+            next.encode_current(partition, self.live.features(), &[], &mut self.entry);
             self.live
                 .start_entry(next.id.number, next.unix_seconds, next.active_time);
             self.live.finish_entry(self.entry.len());
@@ -380,7 +398,13 @@ impl<D: JournalDriver> JournalWriter<D> {
             let mut appended = Err(DriverError::Unknown(
                 "the store has not confirmed an entry in time".to_owned(),
             ));
-            let append = async { appended = self.driver.append(id, &self.entry, self.newest.id).await };
+            let append = async {
+                appended = if self.needs_sync {
+                    self.driver.append(id, &self.entry, self.newest.id).await
+                } else {
+                    self.driver.append_unsynced(id, &self.entry, self.newest.id).await
+                };
+            };
             self.clock.run_until(deadline, append).await;
             let is_full = appended == Err(DriverError::Full) || !self.driver.has_reserve();
             if is_full {
@@ -407,6 +431,7 @@ impl<D: JournalDriver> JournalWriter<D> {
             }
         }
         self.confirmed_at = self.clock.now();
+        self.is_synced = self.needs_sync;
         Ok(is_repeated)
     }
 }

@@ -1,18 +1,23 @@
 //! Adds the facts about jobs, freezes, pools and promotions to the messages that the released types of the core were converted into.
 
 use prost::Message as _;
-use ticketlock_core::control::{ActiveFreeze, Promotion};
-use ticketlock_core::output::{EffectDetails, KeyDetails, KeyView, MemberView, PoolView};
+use ticketlock_core::control::{ActiveFreeze, Freeze, Promotion};
+use ticketlock_core::output::{Availability, EffectDetails, KeyDetails, KeyView, MemberView, PoolView};
 use ticketlock_proto::v1;
 
-use super::{already_done, holder, list_bytes, lock_info, timestamp};
+use super::fields::{list_bytes, proto_duration, timestamp};
+use super::jobs;
+use super::keys::{holder, lock_info};
 use crate::access::{Caller, Permission};
 
 /// Reserved in a reply for the name of a member.
 const MEMBER_BYTES: usize = 80;
 
 pub(in crate::grpc) fn freeze(active: &ActiveFreeze) -> v1::Freeze {
-    let freeze = &active.freeze;
+    stored_freeze(&active.freeze)
+}
+
+pub(super) fn stored_freeze(freeze: &Freeze) -> v1::Freeze {
     v1::Freeze {
         prefix: freeze.scope.prefix.to_string(),
         is_exact: freeze.scope.is_exact,
@@ -31,7 +36,7 @@ pub(in crate::grpc) fn promotion(promotion: &Promotion) -> v1::Promotion {
     }
 }
 
-/// Marks a waiter as frozen if a freeze stops it. Returns the freeze and the promotion that explain its position. The owner of the
+/// Says if a freeze or a pause stops a waiter. Returns the freeze and the promotion that explain its position. The owner of the
 /// promoted ticket is left out unless the client may inspect the key.
 pub(in crate::grpc) fn add_to_queued(
     queued: &mut v1::Queued,
@@ -41,6 +46,9 @@ pub(in crate::grpc) fn add_to_queued(
     if details.freeze.is_some() {
         queued.reason = v1::WaitReason::Frozen.into();
         queued.eta = None;
+    } else if let Some(left) = details.paused_for {
+        queued.reason = v1::WaitReason::Paused.into();
+        queued.eta = Some(proto_duration(left));
     }
     let visible = |promoted: &Promotion| match caller.check(Permission::Inspect, &promoted.key) {
         Ok(()) => promotion(promoted),
@@ -55,30 +63,24 @@ pub(in crate::grpc) fn add_to_queued(
     })
 }
 
-/// Names the member of the pool that the holder has got, if the key has a pool.
+/// Names the members of the pool that the holder has got, if the key has a pool.
 pub(in crate::grpc) fn add_to_granted(granted: &mut v1::Granted, details: &EffectDetails) {
     granted.member = details.member.as_deref().unwrap_or_default().to_owned();
+    granted.has_pool = details.has_pool;
+    granted.members = details.members.iter().map(ToString::to_string).collect();
 }
 
-/// Makes a refusal say that the job has already succeeded, or which freeze is in the way.
-pub(in crate::grpc) fn add_to_refused(refused: &mut v1::Refused, details: &EffectDetails) {
-    if details.is_done {
-        *refused = already_done();
-    } else if let Some(active) = &details.freeze {
-        let notice = &active.freeze.notice;
-        let end = std::time::UNIX_EPOCH + active.freeze.unix_time + active.freeze.duration;
-        // Clients that do not know freezes show this text.
-        let operator = v1::Operator {
-            by: notice.by.to_string(),
-            message: format!(
-                "frozen until {}: {}",
-                humantime::format_rfc3339_seconds(end),
-                notice.reason
-            ),
-        };
-        let kind = Some(v1::obstacle::Kind::Operator(operator));
-        refused.obstacle = Some(v1::Obstacle { kind });
-        refused.freeze = Some(Box::new(freeze(active)));
+pub(in crate::grpc) fn availability(availability: Availability) -> v1::Availability {
+    match availability {
+        Availability::Free => v1::Availability::Free,
+        Availability::Held => v1::Availability::Held,
+        Availability::Waiters => v1::Availability::Waiters,
+        Availability::LockDelay => v1::Availability::LockDelay,
+        Availability::Frozen => v1::Availability::Frozen,
+        Availability::TooFewMembers => v1::Availability::TooFewMembers,
+        Availability::Moving => v1::Availability::Moving,
+        Availability::Paused => v1::Availability::Paused,
+        _ => v1::Availability::Unspecified,
     }
 }
 
@@ -94,18 +96,24 @@ pub(in crate::grpc) fn detailed_lock_info(view: KeyView, details: &KeyDetails, b
     if let Some(freeze) = &freeze {
         reserved += freeze.encoded_len();
     }
-    if details.pool.is_some() {
-        reserved += (view.holders.len() * MEMBER_BYTES).min(bytes_max / 2);
+    let jobs = jobs::record(&details.jobs).map(Box::new);
+    if let Some(jobs) = &jobs {
+        reserved += jobs.encoded_len();
     }
+    let names: usize = details.members.iter().map(|(_, names)| names.len() + 1).sum();
+    let mut member_bytes_left = (names * MEMBER_BYTES).min(bytes_max / 2);
+    reserved += member_bytes_left;
 
     let mut info = lock_info(view, bytes_max.saturating_sub(reserved));
-    if let Some(pool) = &details.pool {
-        for holder in &mut info.holders {
-            if let Some(member) = holder.slot.and_then(|slot| pool.member_at(slot)) {
-                holder.member = member.name.to_string();
-            }
+    for (holder, (_, names)) in info.holders.iter_mut().zip(&details.members) {
+        holder.member = names.first().map(ToString::to_string).unwrap_or_default();
+        if let Some(left) = member_bytes_left.checked_sub((names.len() + 1) * MEMBER_BYTES) {
+            holder.members = names.iter().map(ToString::to_string).collect();
+            member_bytes_left = left;
         }
     }
+    info.jobs = jobs;
+    info.set_availability(availability(details.availability));
     info.freeze = freeze;
     info.promotions = promotions;
     info.has_pool = details.pool.is_some();
@@ -134,6 +142,8 @@ pub(in crate::grpc) fn pool(view: PoolView) -> v1::Pool {
             .map(|waiter| waiter.spec.owner.to_string())
             .collect(),
         freeze: view.freeze.as_ref().map(freeze),
+        available_total: count(view.available),
+        availability: availability(view.availability).into(),
     }
 }
 

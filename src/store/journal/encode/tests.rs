@@ -100,6 +100,50 @@ fn wire_job() -> WireJob {
     }
 }
 
+fn wire_correction() -> WireCorrection {
+    WireCorrection {
+        requested: Some(wire_job()),
+        notice: Some(wire_notice()),
+        unix_seconds: 1,
+    }
+}
+
+fn wire_freeze(number: u64) -> WireFreeze {
+    WireFreeze {
+        number,
+        prefix: "prefix".into(),
+        is_exact: true,
+        notice: Some(wire_notice()),
+        duration: 2,
+        unix_time: 3,
+        part_of: Some(String::new()),
+    }
+}
+
+/// Returns one cause of each kind.
+fn wire_causes() -> [WireCause; 4] {
+    let winner = WireWinner {
+        key: "key".into(),
+        owner: "owner".into(),
+        job: Some(wire_job()),
+        state: 2,
+        unix_seconds: 3,
+        correction: Some(wire_correction()),
+    };
+    let empty = WireCause {
+        done: None,
+        replaced: None,
+        cancelled: None,
+        frozen: None,
+    };
+    let mut causes = [empty.clone(), empty.clone(), empty.clone(), empty];
+    causes[0].done = Some(winner.clone());
+    causes[1].replaced = Some(winner);
+    causes[2].cancelled = Some(wire_notice());
+    causes[3].frozen = Some(wire_freeze(0));
+    causes
+}
+
 fn wire_ticket_end() -> WireTicketEnd {
     WireTicketEnd {
         lasted: 1,
@@ -123,6 +167,8 @@ fn wire_change(kind: Option<WireChangeKind>) -> WireChange {
         put_release: None,
         put_freeze: None,
         put_pool: None,
+        put_skip: None,
+        put_members: None,
     }
 }
 
@@ -176,6 +222,8 @@ fn every_field_is_written() {
             notice: Some(wire_notice()),
             key: "key".into(),
         }),
+        job_outcome: Some(wire_outcome()),
+        cause: wire_causes().into_iter().next(),
     };
     check_round_trip(&WireChange {
         since: 2,
@@ -236,11 +284,29 @@ fn every_field_is_written() {
         end: Some(wire_ticket_end()),
         unix_seconds: 4,
         follows_gap: true,
+        is_stopped: true,
+        members: vec!["a".into(), "b".into()],
+        correction: Some(wire_correction()),
     };
     check_round_trip(&WireChange {
         put_run: Some(Box::new(run)),
         ..skippable.clone()
     });
+    for cause in wire_causes() {
+        let skip = WireSkip {
+            number: 1,
+            ticket: 2,
+            spec: Some(wire_spec(1)),
+            job: Some(wire_job()),
+            cause: Some(cause),
+            waited: 3,
+            unix_seconds: 4,
+        };
+        check_round_trip(&WireChange {
+            put_skip: Some(Box::new(skip)),
+            ..skippable.clone()
+        });
+    }
     let release = WireRelease {
         number: 1,
         key: "key".into(),
@@ -255,16 +321,18 @@ fn every_field_is_written() {
         ..skippable
     });
 
-    let freeze = WireFreeze {
+    let members = WireFurtherMembers {
         number: 1,
-        prefix: "prefix".into(),
-        is_exact: true,
-        notice: Some(wire_notice()),
-        duration: 2,
-        unix_time: 3,
+        key: "key".into(),
+        token: 2,
+        slots: vec![0, 3],
     };
     check_round_trip(&WireChange {
-        put_freeze: Some(Box::new(freeze)),
+        put_members: Some(Box::new(members)),
+        ..wire_change(None)
+    });
+    check_round_trip(&WireChange {
+        put_freeze: Some(Box::new(wire_freeze(1))),
         ..wire_change(None)
     });
     let member = WireMember {
@@ -278,7 +346,8 @@ fn every_field_is_written() {
         key: "key".into(),
         is_numbered: true,
         notice: Some(wire_notice()),
-        members: vec![member],
+        members: vec![member.clone()],
+        removed_while_out: vec![member],
     };
     check_round_trip(&WireChange {
         put_pool: Some(Box::new(pool)),

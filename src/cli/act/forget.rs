@@ -1,0 +1,88 @@
+//! The subcommand `forget`, which corrects what a key remembers of its jobs.
+
+use std::process::ExitCode;
+
+use clap_complete::engine::ArgValueCompleter;
+use serde_json::json;
+use ticketlock_client::{Forget, JobRecord, JobSummary};
+
+use super::action::{as_operator, print_result};
+use crate::cli::args::connection::ConnectionArgs;
+use crate::cli::args::job_id::parse_once;
+use crate::cli::args::key_completion::complete_keys;
+use crate::cli::exit;
+use crate::cli::output::Format;
+use crate::cli::output::jobs::describe_job;
+use crate::cli::output::json::{job_json, job_record_json};
+
+#[derive(Debug, clap::Args)]
+#[command(
+    group = clap::ArgGroup::new("success").required(true),
+    after_help = "Examples:\n  ticketlock forget jobs/report --once 2030-12-24 --reason \"the report was empty\"\n  \
+    ticketlock forget deploy/web --lower-to 42 --reason \"a mistyped number\"\n\n\
+    `ticketlock show` prints what a key remembers. The history keeps the run, and shows the correction. Skipped jobs do not start again \
+    by themselves.\n\n\
+    Exit status: 0 corrected, 75 there is no such success, 69 server unavailable."
+)]
+pub struct ForgetArgs {
+    /// Key of the job, as in `ticketlock lock KEY`.
+    #[arg(add = ArgValueCompleter::new(complete_keys))]
+    key: String,
+    /// Remove the success of this id, so that it can run again. White space around it is removed, as in `lock --once`.
+    #[arg(long, value_name = "ID", group = "success", value_parser = parse_once)]
+    once: Option<String>,
+    /// Count the successes with a higher `--sequence` as this number, so that it and all higher ones can run.
+    #[arg(long, value_name = "NUMBER", group = "success")]
+    lower_to: Option<u64>,
+    /// Reason, which the history shows and the server writes to its log.
+    #[arg(long)]
+    reason: String,
+    /// Format of the output.
+    #[arg(short, long, default_value = "table")]
+    output: Format,
+    #[command(flatten)]
+    pub connection: ConnectionArgs,
+}
+
+pub async fn run(args: ForgetArgs) -> anyhow::Result<ExitCode> {
+    let what = match &args.once {
+        Some(id) => Forget::Once(id.clone()),
+        None => Forget::LowerTo(args.lower_to.unwrap_or_default()),
+    };
+    let forgotten = as_operator(&args.connection, async |client| {
+        client.forget(&args.key, &what, &args.reason, client.owner()).await
+    })
+    .await?;
+    let (message, code) = match &forgotten.corrected {
+        Some(run) => (describe_change(&args, run), 0),
+        None => (describe_mismatch(&args, &forgotten.jobs), exit::NOT_ACQUIRED),
+    };
+    let object = json!({
+        "key": args.key,
+        "forgotten": forgotten.corrected.is_some(),
+        "corrected": forgotten.corrected.as_ref().map(job_json),
+        "jobs": job_record_json(&forgotten.jobs),
+    });
+    print_result(args.output, &args.key, &message, &object, code)
+}
+
+fn describe_change(args: &ForgetArgs, run: &JobSummary) -> String {
+    let effect = match &args.once {
+        Some(id) => format!("the id {id} can run again"),
+        None => format!("the numbers from {} on can run", args.lower_to.unwrap_or_default()),
+    };
+    format!("{effect}. The corrected run: {}", describe_job(run))
+}
+
+/// Says why nothing was changed, and what the key remembers instead.
+fn describe_mismatch(args: &ForgetArgs, record: &JobRecord) -> String {
+    let cause = match (&args.once, &record.highest) {
+        (Some(_), _) if record.ids_total == 0 => "this key remembers no successful id; check the key".to_owned(),
+        (Some(id), _) => format!(
+            "this key remembers no success with the id {id:?}, so that id can run already; `ticketlock history` shows the latest ids"
+        ),
+        (None, Some(highest)) => format!("no success has a higher number. The highest: {}", describe_job(highest)),
+        (None, None) => "this key remembers no success with --sequence; check the key".to_owned(),
+    };
+    format!("nothing was changed, because {cause}")
+}

@@ -1,0 +1,256 @@
+//! The subcommands `promote` and `cancel`, which change the place of one waiting client.
+
+use std::io::IsTerminal as _;
+use std::process::ExitCode;
+
+use anyhow::Context as _;
+use clap_complete::engine::ArgValueCompleter;
+use serde_json::json;
+use ticketlock_client::{Error, Promoted, Waiter};
+
+use super::action::{as_operator, confirm, print_result, read_state};
+use crate::cli::args::connection::ConnectionArgs;
+use crate::cli::args::key_completion::complete_keys;
+use crate::cli::client::connect;
+use crate::cli::exit;
+use crate::cli::output::jobs::StalledJob;
+use crate::cli::output::json::waiter_json;
+use crate::cli::output::{Format, commands, counted, names_and_more, or_another_client, print_message, printable};
+
+/// Bound: waiting clients that a message names.
+const NAMED_MAX: usize = 20;
+
+#[derive(Debug, clap::Args)]
+#[group(required = true, multiple = false)]
+struct WaiterArgs {
+    /// Ticket of the waiting client, as `show` prints it.
+    #[arg(long)]
+    ticket: Option<u64>,
+    /// Owner of the waiting client, with or without the identity in front of it. Only one request of this owner may wait for the key.
+    #[arg(long, value_name = "OWNER")]
+    waiter: Option<String>,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(
+    after_help = "Example:\n  ticketlock promote deploy/web --waiter hotfix --skip-overtaken --reason \"the login is broken\"\n\n\
+    The request still waits for the present holders. The requests that it overtakes run after it, unless you skip them.\n\n\
+    Exit status: 0 promoted, 75 no such client waits, 64 --waiter is ambiguous, 69 server unavailable."
+)]
+pub struct PromoteArgs {
+    /// Key of the lock, as in `ticketlock lock KEY`.
+    #[arg(add = ArgValueCompleter::new(complete_keys))]
+    key: String,
+    #[command(flatten)]
+    waiter: WaiterArgs,
+    /// Remove the requests that have joined the queue before this one, as `cancel` does, so that no older deployment runs after it.
+    #[arg(long)]
+    skip_overtaken: bool,
+    /// Reason, which the other waiting clients see and the server writes to its log.
+    #[arg(long)]
+    reason: String,
+    /// Format of the output.
+    #[arg(short, long, default_value = "table")]
+    output: Format,
+    #[command(flatten)]
+    pub connection: ConnectionArgs,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(
+    after_help = "Exit status: 0 removed, 75 no such client waits, 64 --waiter is ambiguous, 69 server unavailable.\n\
+    On a terminal, the command asks for confirmation."
+)]
+pub struct CancelArgs {
+    /// Key of the lock, as in `ticketlock lock KEY`.
+    #[arg(add = ArgValueCompleter::new(complete_keys))]
+    key: String,
+    #[command(flatten)]
+    waiter: WaiterArgs,
+    /// Reason, which the removed client sees and the server writes to its log.
+    #[arg(long)]
+    reason: String,
+    /// Do not ask for confirmation.
+    #[arg(short, long)]
+    yes: bool,
+    /// Format of the output.
+    #[arg(short, long, default_value = "table")]
+    output: Format,
+    #[command(flatten)]
+    pub connection: ConnectionArgs,
+}
+
+/// The waiting client that the options name.
+enum Selection {
+    Ticket(u64),
+    /// No client waits with the owner of `--waiter`. The message names those that do.
+    Missing(String),
+}
+
+impl WaiterArgs {
+    /// Finds the ticket. Returns an error if the owner is ambiguous.
+    async fn select(&self, connection: &ConnectionArgs, key: &str) -> anyhow::Result<Selection> {
+        let Some(name) = &self.waiter else {
+            return Ok(Selection::Ticket(self.ticket.unwrap_or_default()));
+        };
+        let info = connect(connection).await?.get(key).await;
+        let info = info.context("--waiter: cannot read the queue")?;
+        if info.waiters_total > info.waiters.len() as u64 {
+            let problem = "--waiter: the queue is too long to search all of it; use --ticket";
+            return Err(Error::Argument(problem.to_owned()).into());
+        }
+        let mut matches = Vec::from_iter(info.waiters.iter().filter(|waiter| waiter.owner == *name));
+        if matches.is_empty() {
+            matches.extend(
+                info.waiters
+                    .iter()
+                    .filter(|waiter| without_identity(&waiter.owner) == name),
+            );
+        }
+        match matches.as_slice() {
+            [only] => Ok(Selection::Ticket(only.ticket)),
+            [] if info.waiters.is_empty() => Ok(Selection::Missing("no client waits; nothing was changed".to_owned())),
+            [] => Ok(Selection::Missing(format!(
+                "no client waits with the owner {name:?}; nothing was changed. These wait: {}",
+                name_waiters(&info.waiters, info.waiters_total)
+            ))),
+            several => {
+                let candidates = name_waiters(several.iter().copied(), several.len() as u64);
+                let problem =
+                    format!("--waiter: several requests of {name:?} wait; choose one with --ticket: {candidates}");
+                Err(Error::Argument(problem).into())
+            }
+        }
+    }
+}
+
+/// Returns the name that a client has chosen. A server with an access file puts the identity and a slash in front of it.
+fn without_identity(owner: &str) -> &str {
+    owner.split_once('/').map_or(owner, |(_, name)| name)
+}
+
+/// Names the first of `total` waiting clients, each with its ticket.
+fn name_waiters<'a>(waiters: impl IntoIterator<Item = &'a Waiter>, total: u64) -> String {
+    let mut names = Vec::new();
+    for waiter in waiters.into_iter().take(NAMED_MAX) {
+        names.push(format!(
+            "{} (ticket {})",
+            or_another_client(&waiter.owner),
+            waiter.ticket
+        ));
+    }
+    printable(&names_and_more(names, total))
+}
+
+fn no_such_ticket(ticket: u64) -> String {
+    format!("no client waits with ticket {ticket}; nothing was changed")
+}
+
+pub async fn promote(args: PromoteArgs) -> anyhow::Result<ExitCode> {
+    let key = &args.key;
+    let report_failure = |ticket: Option<u64>, message: &str| {
+        let object = json!({ "key": key, "ticket": ticket, "promoted": false, "owner": null, "held": false });
+        print_result(args.output, key, message, &object, exit::NOT_ACQUIRED)
+    };
+    let ticket = match args.waiter.select(&args.connection, key).await? {
+        Selection::Ticket(ticket) => ticket,
+        Selection::Missing(message) => return report_failure(None, &message),
+    };
+    let promoted = as_operator(&args.connection, async |client| {
+        client
+            .promote_and_report(key, ticket, args.skip_overtaken, &args.reason, client.owner())
+            .await
+    })
+    .await?;
+    let Some(promoted) = promoted else {
+        return report_failure(Some(ticket), &no_such_ticket(ticket));
+    };
+    let owner = &promoted.promotion.owner;
+    let state = if promoted.is_held {
+        "has the lock now"
+    } else {
+        "is next"
+    };
+    let message = format!("ticket {ticket} of {} {state}", or_another_client(owner));
+    let object = json!({
+        "key": key,
+        "ticket": ticket,
+        "promoted": true,
+        "owner": owner,
+        "held": promoted.is_held,
+        "overtaken": Vec::from_iter(promoted.overtaken.iter().map(waiter_json)),
+        "overtaken_total": promoted.overtaken_total,
+        "skipped_total": promoted.skipped_total,
+    });
+    let code = print_result(args.output, key, &message, &object, 0)?;
+    report_overtaken(key, &promoted);
+    if !promoted.is_held {
+        report_stalled_holders(&args.connection, key).await;
+    }
+    Ok(code)
+}
+
+/// Names the requests that a promotion has overtaken, and says what becomes of them.
+fn report_overtaken(key: &str, promoted: &Promoted) {
+    let remaining = promoted.overtaken_total.saturating_sub(promoted.skipped_total);
+    let mut names = String::new();
+    if promoted.skipped_total > 0 {
+        print_message(&format!(
+            "skipped {}: {}",
+            counted(promoted.skipped_total, "overtaken request"),
+            name_waiters(&promoted.overtaken, promoted.skipped_total)
+        ));
+    } else {
+        names = format!(": {}", name_waiters(&promoted.overtaken, remaining));
+    }
+    if remaining > 0 {
+        print_message(&format!(
+            "warning: it overtakes {}{names}. Each of them still runs after it, as soon as no freeze applies, so an older deployment \
+             would replace this one.\n  To skip them while this one waits or runs: {}\n  To remove one of them later: {}",
+            counted(remaining, "waiting request"),
+            commands::skip_overtaken(key, promoted.promotion.ticket),
+            commands::cancel(key, "TICKET")
+        ));
+    }
+}
+
+/// Names the holders that cannot finish because of a freeze. Prints nothing without the permission to read them.
+async fn report_stalled_holders(connection: &ConnectionArgs, key: &str) {
+    if let Ok(client) = connect(connection).await
+        && let Ok(explanation) = client.explain_wait(key).await
+    {
+        for job in StalledJob::find_all(&explanation) {
+            print_message(&job.describe());
+        }
+    }
+}
+
+pub async fn cancel(args: CancelArgs) -> anyhow::Result<ExitCode> {
+    let key = &args.key;
+    let ticket = match args.waiter.select(&args.connection, key).await? {
+        Selection::Ticket(ticket) => ticket,
+        Selection::Missing(message) => {
+            let object = json!({ "key": key, "ticket": null, "cancelled": false, "owner": null });
+            return print_result(args.output, key, &message, &object, exit::NOT_ACQUIRED);
+        }
+    };
+    if !args.yes && std::io::stdin().is_terminal() {
+        let state = read_state(&args.connection, key).await;
+        let waiters = state.map(|info| info.waiters).unwrap_or_default();
+        let waiter = waiters.iter().find(|waiter| waiter.ticket == ticket);
+        let owner = waiter.map_or("an unknown client", |waiter| &waiter.owner);
+        if !confirm(&format!("Remove ticket {ticket} of {owner} from the queue of {key}?"))? {
+            return Ok(ExitCode::FAILURE);
+        }
+    }
+    let owner = as_operator(&args.connection, async |client| {
+        client.cancel_ticket(key, ticket, &args.reason, client.owner()).await
+    })
+    .await?;
+    let (message, code) = match &owner {
+        Some(owner) => (format!("removed ticket {ticket} of {owner}"), 0),
+        None => (no_such_ticket(ticket), exit::NOT_ACQUIRED),
+    };
+    let object = json!({ "key": key, "ticket": ticket, "cancelled": owner.is_some(), "owner": owner });
+    print_result(args.output, key, &message, &object, code)
+}

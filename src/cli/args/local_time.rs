@@ -1,0 +1,73 @@
+//! Reads and prints times of the wall clock in the time zone of the user.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use jiff::civil::{DateTime, Time};
+use jiff::tz::TimeZone;
+use jiff::{Timestamp, Zoned};
+use ticketlock::config::values::parse_duration;
+
+const FORMS: &str =
+    "expected a date or a time that exists, such as 2030-12-24, 18:00, \"2030-12-24 18:00\" or 2030-12-24T18:00+01:00";
+
+/// Reads a date, a time of today, or both. Without an offset, it is in the local time zone. A date alone means the start of that day.
+pub fn parse_time(text: &str) -> Result<SystemTime, String> {
+    let text = text.trim();
+    // The parsers below would ignore the name of a time zone.
+    if text.contains('[') {
+        let zoned: Zoned = text.parse().map_err(|error| format!("{error}; {FORMS}"))?;
+        return Ok(zoned.into());
+    }
+    if let Ok(time) = text.parse::<Timestamp>() {
+        return Ok(time.into());
+    }
+    let zone = local_zone()?;
+    let local = match Time::strptime("%H:%M", text) {
+        Ok(time) => zone.to_datetime(timestamp(now())).date().to_datetime(time),
+        Err(_) => text.parse::<DateTime>().map_err(|_| FORMS)?,
+    };
+    let time = zone.to_timestamp(local).map_err(|_| FORMS)?;
+    Ok(time.into())
+}
+
+/// Reads a time in the past: a duration before now, or what [`parse_time`] accepts. It is rounded down to seconds, as the history is.
+pub fn parse_since(text: &str) -> Result<SystemTime, String> {
+    let since = match parse_duration(text) {
+        Ok(age) => now().checked_sub(age).unwrap_or(UNIX_EPOCH),
+        Err(_) => parse_time(text).map_err(|problem| format!("{problem}, or a duration such as 2h"))?,
+    };
+    if since > now() {
+        return Err(format!(
+            "{} is in the future; a time alone means today, so add the date",
+            local_text(since)
+        ));
+    }
+    let seconds = since.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+    Ok(UNIX_EPOCH + Duration::from_secs(seconds))
+}
+
+/// Formats a time with its weekday and the local time zone, for example "Tue 2030-12-24 18:00 CET".
+pub fn local_text(time: SystemTime) -> String {
+    let zone = local_zone().unwrap_or(TimeZone::UTC);
+    timestamp(time).to_zoned(zone).strftime("%a %F %H:%M %Z").to_string()
+}
+
+/// Returns the time of the wall clock.
+pub fn now() -> SystemTime {
+    SystemTime::now()
+}
+
+fn timestamp(time: SystemTime) -> Timestamp {
+    Timestamp::try_from(time).unwrap_or(Timestamp::MAX)
+}
+
+fn local_zone() -> Result<TimeZone, String> {
+    match (TimeZone::try_system(), std::env::var("TZ")) {
+        (Ok(zone), _) => Ok(zone),
+        (Err(_), Ok(name)) => Err(format!(
+            "the time zone {name:?} of the variable TZ is unknown; correct it, or add an offset, as in 2030-12-24T18:00+01:00"
+        )),
+        // Containers often have no time zone.
+        (Err(_), Err(_)) => Ok(TimeZone::UTC),
+    }
+}

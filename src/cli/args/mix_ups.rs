@@ -1,0 +1,64 @@
+//! Names the right subcommand for users who have chosen a similar one, or have guessed a name.
+
+use clap::error::{ContextKind, ContextValue, ErrorKind};
+
+/// Names that people guess, and the subcommands that they mean. clap would suggest a name with similar letters, even the opposite.
+const GUESSED_NAMES: [(&str, &str); 3] = [("run", "lock"), ("exec", "lock"), ("unfreeze", "thaw")];
+
+/// Returns a sentence about the subcommand with which this one is easily confused.
+pub fn counterpart(subcommand: &str) -> Option<&'static str> {
+    match subcommand {
+        "unlock" => Some("To end a lock from `ticketlock hold`, use `ticketlock release`."),
+        "release" => Some("To end a lock from `ticketlock lock --detach`, use `ticketlock unlock`."),
+        "renew" => Some("To prolong a lock from `ticketlock hold`, use `ticketlock extend`."),
+        "extend" => Some("To prolong a lock from `ticketlock lock --detach`, use `ticketlock renew`."),
+        "hold" => Some("To stop all keys with a prefix, use `ticketlock freeze`."),
+        "freeze" => Some("To take a single lock for your own work, use `ticketlock hold`."),
+        _ => None,
+    }
+}
+
+/// Adds a tip to an error of the parser. `subcommand` is `None` if the parser has not recognised one.
+pub fn with_tip(mut error: clap::Error, subcommand: Option<&str>) -> clap::Error {
+    match subcommand {
+        Some(name) => name_counterpart(&mut error, name),
+        None => name_intended(&mut error),
+    }
+    error
+}
+
+/// Users who mean the other subcommand give its options, or leave out those of this one.
+fn name_counterpart(error: &mut clap::Error, subcommand: &str) {
+    let has_other_options = matches!(
+        error.kind(),
+        ErrorKind::UnknownArgument | ErrorKind::MissingRequiredArgument
+    );
+    let Some(advice) = counterpart(subcommand).filter(|_| has_other_options) else {
+        return;
+    };
+    if context_text(error, ContextKind::InvalidArg) == Some("--token") {
+        // The parser suggests `--token-file`, which is about another kind of token.
+        error.remove(ContextKind::SuggestedArg);
+        error.remove(ContextKind::Usage);
+    }
+    let mut tips = vec![advice.into()];
+    if let Some(ContextValue::StyledStrs(others)) = error.get(ContextKind::Suggested) {
+        tips.extend_from_slice(others);
+    }
+    error.insert(ContextKind::Suggested, ContextValue::StyledStrs(tips));
+}
+
+fn name_intended(error: &mut clap::Error) {
+    let given = context_text(error, ContextKind::InvalidSubcommand);
+    if let Some((_, intended)) = GUESSED_NAMES.iter().find(|(guess, _)| Some(*guess) == given) {
+        let intended = ContextValue::String((*intended).to_owned());
+        error.insert(ContextKind::SuggestedSubcommand, intended);
+    }
+}
+
+fn context_text(error: &clap::Error, kind: ContextKind) -> Option<&str> {
+    match error.get(kind) {
+        Some(ContextValue::String(text)) => Some(text),
+        _ => None,
+    }
+}

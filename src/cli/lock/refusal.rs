@@ -1,0 +1,101 @@
+//! Tells the user why `ticketlock lock` has not acquired its lock, and chooses the exit code.
+
+use ticketlock_client::{Client, Error, JobState, JobSummary, Obstacle, RefusedReason};
+
+use super::acquire::{Refusal, has_lost_its_place};
+use super::progress::{describe_current_obstacle, describe_holders};
+use crate::cli::args::LockArgs;
+use crate::cli::exit;
+use crate::cli::output::jobs::describe_origin;
+use crate::cli::output::{commands, print_message, printable};
+
+/// Prints why the lock was not acquired, and returns the exit code. Other errors are returned.
+pub async fn report(client: &Client, args: &LockArgs, refusal: Refusal) -> Result<u8, Error> {
+    let Refusal { error, winner } = refusal;
+    let key = printable(&args.key);
+    if let Error::Lost(reason) = &error {
+        print_message(&printable(&format!(
+            "{key}: the lock was lost before it was used: {reason}"
+        )));
+        return Ok(exit::LOST);
+    }
+    if exit::code_of_client_error(&error) != exit::NOT_ACQUIRED {
+        return Err(error);
+    }
+    let Error::NotAcquired { reason, obstacle } = &error else {
+        print_message(&format!("{key}: {error}"));
+        return Ok(exit::NOT_ACQUIRED);
+    };
+    let is_shown = match reason {
+        RefusedReason::AlreadyDone => args.verbose || (args.detach && !args.quiet),
+        RefusedReason::WouldWait | RefusedReason::WaitTimeout | RefusedReason::Replaced => !args.quiet,
+        // After any other refusal, nobody else does the work, so neither `--quiet` nor `-E` may hide it.
+        _ => true,
+    };
+    if is_shown {
+        let text = match winner.as_deref() {
+            winner if *reason == RefusedReason::AlreadyDone => describe_done(args, winner),
+            Some(winner) if winner.sequence.is_some() => describe_higher_number(args, winner),
+            _ => describe(client, &args.key, *reason, obstacle.as_ref()).await,
+        };
+        print_message(&format!("{key}: {text}"));
+    }
+    if args.depends_on_arrival() && has_lost_its_place(&error) {
+        print_message(
+            "the request has not joined the queue again, because --newest would let it replace a newer one. Start it again if it is \
+             still the newest, or add --sequence",
+        );
+    }
+    Ok(exit_code(args, *reason))
+}
+
+fn exit_code(args: &LockArgs, reason: RefusedReason) -> u8 {
+    match reason {
+        // A script with `--detach` would take the status 0 for the lock, and do the job again.
+        RefusedReason::AlreadyDone if !args.detach => args.skip_exit_code.unwrap_or(0),
+        RefusedReason::AlreadyDone | RefusedReason::Replaced => args.skip_exit_code.unwrap_or(args.not_acquired_code),
+        RefusedReason::WouldWait | RefusedReason::WaitTimeout => args.not_acquired_code,
+        _ => exit::NOT_ACQUIRED,
+    }
+}
+
+/// Describes the success of the same id, if the server has named it.
+fn describe_done(args: &LockArgs, success: Option<&JobSummary>) -> String {
+    let reason = RefusedReason::AlreadyDone;
+    let (Some(success), Some(id)) = (success, &args.once) else {
+        return reason.to_string();
+    };
+    let forget = commands::forget_once(&args.key, id);
+    format!(
+        "{reason}, run {}. To let it run again: {forget}",
+        describe_origin(success)
+    )
+}
+
+/// Describes the job with the higher sequence. The skipped request may never have been in the queue.
+fn describe_higher_number(args: &LockArgs, winner: &JobSummary) -> String {
+    let number = winner.sequence.unwrap_or_default();
+    let origin = describe_origin(winner);
+    let progress = match winner.state {
+        JobState::Succeeded => format!(
+            "has succeeded, run {origin}. If that number is wrong, an operator can lower it: {}",
+            commands::forget_lower_to(&args.key, "NUMBER")
+        ),
+        JobState::Running => format!("is running, requested {origin}"),
+        _ => format!("is waiting, requested {origin}"),
+    };
+    format!("not acquired: skipped, because the higher sequence {number} {progress}")
+}
+
+/// Describes why a lock was not acquired, with the name of the holder if it is known.
+async fn describe(client: &Client, key: &str, reason: RefusedReason, obstacle: Option<&Obstacle>) -> String {
+    let cause = match obstacle {
+        Some(Obstacle::Holder(holder)) => Some(describe_holders(std::slice::from_ref(&**holder))),
+        Some(other) => Some(printable(&other.to_string())),
+        None => describe_current_obstacle(client, key).await,
+    };
+    match cause {
+        Some(cause) => format!("not acquired: {reason} ({cause})"),
+        None => format!("not acquired: {reason}"),
+    }
+}

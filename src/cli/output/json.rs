@@ -1,0 +1,144 @@
+//! The JSON objects that several subcommands print. Scripts rely on their fields, so none of them may change.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use ticketlock_client::{
+    Correction, Freeze, FreezeScope, Holder, JobRecord, JobSummary, LockDetails, LockInfo, Mode, Outcome, Promotion,
+    Waiter,
+};
+
+use super::{time_text, with_field};
+
+pub fn ms(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// Returns the values of the JSON fields `mode` and `permits`.
+pub fn mode_json(mode: Mode) -> (&'static str, Option<u32>) {
+    match mode {
+        Mode::Exclusive => ("EXCLUSIVE", None),
+        Mode::Shared => ("SHARED", None),
+        Mode::Permits { permits, .. } => ("PERMITS", Some(permits)),
+    }
+}
+
+pub fn holder_json(holder: &Holder) -> Value {
+    let (mode, permits) = mode_json(holder.mode);
+    json!({
+        "owner": holder.owner,
+        "ticket": holder.ticket,
+        "fencing_token": holder.fencing_token,
+        "mode": mode,
+        "permits": permits,
+        "hold_count": holder.hold_count,
+        "held_ms": ms(holder.held),
+        "lease_left_ms": ms(holder.lease_left),
+        "connected": holder.connected,
+        "metadata": holder.metadata,
+        "address": holder.address,
+        "slot": holder.slot,
+        "recovered": holder.recovered,
+    })
+}
+
+pub fn waiter_json(waiter: &Waiter) -> Value {
+    let (mode, permits) = mode_json(waiter.mode);
+    json!({
+        "owner": waiter.owner,
+        "ticket": waiter.ticket,
+        "position": waiter.position,
+        "mode": mode,
+        "permits": permits,
+        "waited_ms": ms(waiter.waited),
+        "connected": waiter.connected,
+        "metadata": waiter.metadata,
+        "address": waiter.address,
+    })
+}
+
+pub fn info_json(info: &LockInfo) -> Value {
+    json!({
+        "key": info.key,
+        "holders": info.holders.iter().map(holder_json).collect::<Vec<_>>(),
+        "waiters": info.waiters.iter().map(waiter_json).collect::<Vec<_>>(),
+        "holders_total": info.holders_total,
+        "waiters_total": info.waiters_total,
+        "capacity": info.capacity,
+        "lock_delay_left_ms": info.lock_delay_left.map(ms),
+        "lock_delay_token": info.lock_delay_token,
+        "pending_outcome": info.pending_outcome.as_ref().map(outcome_json),
+    })
+}
+
+/// As [`info_json`], with the freeze, the members, the promotions and the jobs.
+pub fn detailed_info_json(info: &LockInfo, details: &LockDetails) -> Value {
+    let mut holders = Vec::new();
+    for holder in &info.holders {
+        let member = details.members.get(&holder.ticket).cloned();
+        let members = details.all_members.get(&holder.ticket).cloned();
+        let object = with_field(holder_json(holder), "member", member);
+        holders.push(with_field(object, "members", members));
+    }
+    let promotions: Vec<Value> = details.promotions.iter().map(promotion_json).collect();
+    let object = with_field(info_json(info), "holders", Some(holders));
+    let object = with_field(object, "promotions", Some(promotions));
+    let object = with_field(object, "availability", Some(details.availability.as_str()));
+    let object = with_field(object, "jobs", Some(job_record_json(&details.jobs)));
+    with_field(object, "freeze", details.freeze.as_ref().map(freeze_json))
+}
+
+fn promotion_json(promotion: &Promotion) -> Value {
+    json!({
+        "ticket": promotion.ticket,
+        "owner": promotion.owner,
+        "by": promotion.by,
+        "reason": promotion.reason,
+    })
+}
+
+pub fn freeze_json(freeze: &Freeze) -> Value {
+    json!({
+        "prefix": freeze.scope.text(),
+        "is_exact": matches!(freeze.scope, FreezeScope::Key(_)),
+        "by": freeze.by,
+        "reason": freeze.reason,
+        "until": time_text(freeze.until),
+    })
+}
+
+pub fn outcome_json(outcome: &Outcome) -> Value {
+    json!({ "status": outcome.status.as_str(), "note": outcome.note })
+}
+
+pub fn job_record_json(record: &JobRecord) -> Value {
+    json!({
+        "latest_success": record.latest_success.as_ref().map(job_json),
+        "highest": record.highest.as_ref().map(job_json),
+        "ids_total": record.ids_total,
+        "latest_skip": record.latest_skip.as_ref().map(job_json),
+        "skips_total": record.skips_total,
+    })
+}
+
+pub fn job_json(job: &JobSummary) -> Value {
+    json!({
+        "state": job.state.as_str(),
+        "owner": job.owner,
+        "once": job.once,
+        "sequence": job.sequence,
+        "time": job.time.map(time_text),
+        "correction": job.correction.as_ref().map(correction_json),
+    })
+}
+
+pub fn correction_json(correction: &Correction) -> Value {
+    json!({
+        "by": correction.by,
+        "reason": correction.reason,
+        "time": time_text(correction.time),
+        "forgotten_once": correction.forgotten_once,
+        "lowered_from": correction.lowered_from,
+        "lowered_to": correction.lowered_to,
+    })
+}

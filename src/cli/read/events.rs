@@ -1,0 +1,88 @@
+//! Formats how a lock or a wait has ended, in the same way for `history` and `watch`.
+
+use serde_json::{Value, json};
+use ticketlock_client::{EventDetails, EventEnd, JobSummary, LockEvent, LostReason, Obstacle};
+
+use crate::cli::output::json::{freeze_json, job_json, mode_json, outcome_json};
+use crate::cli::output::{or_another_client, pair, time_text, words};
+
+/// Formats what the word for an event does not say: an unusual cause, the holder's note, and the operator or the job that ended it.
+pub fn end_fields(event: &LockEvent, details: &EventDetails) -> Vec<String> {
+    let mut fields = Vec::new();
+    if let Some(cause) = words::unusual_cause(event, details) {
+        fields.push(pair("cause", cause));
+    }
+    let Some(end) = &event.end else { return fields };
+    if let EventEnd::Released(outcome) = end
+        && !outcome.note.is_empty()
+    {
+        fields.push(pair("note", &outcome.note));
+    }
+    if let Some(winner) = &details.winner {
+        fields.extend(winner_fields(winner));
+    } else if let Some((by, message)) = operator_and_message(end) {
+        fields.push(pair("by", by));
+        fields.push(pair("message", message));
+    }
+    fields
+}
+
+/// Formats the request or the run because of which a job was skipped.
+fn winner_fields(winner: &JobSummary) -> Vec<String> {
+    let mut fields = vec![pair("by", or_another_client(&winner.owner))];
+    if let Some(number) = winner.sequence {
+        fields.push(format!("winner={number}"));
+    }
+    match winner.time {
+        Some(time) => fields.push(pair("done", &time_text(time))),
+        None => fields.push(pair("state", &winner.state.as_str().to_lowercase())),
+    }
+    fields
+}
+
+/// Returns why a lock was lost or a request was refused. Returns `None` for a release.
+fn end_reason(end: &EventEnd) -> Option<&str> {
+    match end {
+        EventEnd::Released(_) => None,
+        EventEnd::Lost(reason) => Some(reason.as_str()),
+        EventEnd::Refused(reason, _) => Some(reason.as_str()),
+    }
+}
+
+/// If an operator has ended a hold or a wait, returns the operator's name and message.
+fn operator_and_message(end: &EventEnd) -> Option<(&str, &str)> {
+    match end {
+        EventEnd::Lost(LostReason::Revoked { by, message })
+        | EventEnd::Refused(_, Some(Obstacle::Operator { by, message })) => Some((by, message)),
+        _ => None,
+    }
+}
+
+pub fn changed_json(event: &LockEvent, details: &EventDetails) -> Value {
+    let (mode, permits) = mode_json(event.mode);
+    let end = event.end.as_ref();
+    let reason = end.and_then(end_reason);
+    let (by, message) = end.and_then(operator_and_message).unzip();
+    let outcome = match end {
+        Some(EventEnd::Released(outcome)) => Some(outcome_json(outcome)),
+        _ => None,
+    };
+    json!({
+        "key": event.key,
+        "owner": event.owner,
+        "ticket": event.ticket,
+        "fencing_token": event.fencing_token,
+        "waiters": event.waiters,
+        "mode": mode,
+        "permits": permits,
+        "reason": reason,
+        "by": by,
+        "message": message,
+        "outcome": outcome,
+        "metadata": event.metadata,
+        "address": event.address,
+        "stopped": details.is_stopped,
+        "winner": details.winner.as_ref().map(job_json),
+        "freeze": details.freeze.as_ref().map(freeze_json),
+    })
+}

@@ -1,0 +1,135 @@
+//! Validates the texts and numbers that many requests contain.
+
+use std::sync::Arc;
+
+use ticketlock_core::types::{RequestId, TicketId, Token};
+
+use crate::config::limits::Limits;
+use crate::status::{ErrorReason, Failure};
+
+/// Tickets and tokens are less than this, so that languages that only have floating-point numbers can represent them.
+pub(super) const NUMBERS_END: u64 = 1 << 53;
+
+pub fn key(value: &str, limits: &Limits) -> Result<Arc<str>, Failure> {
+    text(ErrorReason::InvalidKey, "key", value, 1, limits.key_bytes_max)
+}
+
+pub fn owner(value: &str, limits: &Limits) -> Result<Arc<str>, Failure> {
+    text(ErrorReason::InvalidOwner, "owner", value, 1, limits.owner_bytes_max)
+}
+
+/// Validates an owner that may be empty, because the fencing token already identifies the lock.
+pub(super) fn optional_owner(value: &str, limits: &Limits) -> Result<Arc<str>, Failure> {
+    text(ErrorReason::InvalidOwner, "owner", value, 0, limits.owner_bytes_max)
+}
+
+/// Validates a prefix of keys. The empty prefix selects all keys.
+pub fn prefix(value: &str, limits: &Limits) -> Result<Arc<str>, Failure> {
+    text(ErrorReason::InvalidPrefix, "prefix", value, 0, limits.key_bytes_max)
+}
+
+/// Validates a text with [`check_text`], and copies it.
+pub(in crate::grpc) fn text(
+    reason: ErrorReason,
+    field: &'static str,
+    value: &str,
+    bytes_min: usize,
+    bytes_max: usize,
+) -> Result<Arc<str>, Failure> {
+    match check_text(value, bytes_min, bytes_max) {
+        Ok(()) => Ok(value.into()),
+        Err(problem) => Err(Failure::field(reason, field, problem).with("limit", bytes_max)),
+    }
+}
+
+/// Checks the length of a text, and that it contains no control characters, because it is shown in logs and terminals. The error
+/// describes the problem.
+#[inline]
+pub(in crate::grpc::convert) fn check_text(value: &str, bytes_min: usize, bytes_max: usize) -> Result<(), String> {
+    if value.len() < bytes_min {
+        return Err(format!("missing, must have {bytes_min} to {bytes_max} bytes"));
+    }
+    if value.len() > bytes_max {
+        return Err(format!(
+            "{} bytes, must have {bytes_min} to {bytes_max} bytes",
+            value.len()
+        ));
+    }
+    if is_printable_ascii(value.as_bytes()) {
+        return Ok(());
+    }
+    if let Some((at, control)) = value.char_indices().find(|(_, letter)| letter.is_control()) {
+        let code = u32::from(control);
+        return Err(format!(
+            "control character U+{code:04X} at byte {at}, which is not allowed"
+        ));
+    }
+    Ok(())
+}
+
+/// Checks eight bytes at a time, which is much faster than decoding characters.
+#[inline]
+fn is_printable_ascii(text: &[u8]) -> bool {
+    // Without an early exit, the compiler can compare all bytes at once.
+    let is_printable = |bytes: &[u8]| bytes.iter().fold(true, |all, byte| all & matches!(byte, b' '..=b'~'));
+    let (words, rest) = text.as_chunks::<8>();
+    if !words.iter().all(|word| is_printable(word)) {
+        return false;
+    }
+    // The last eight bytes include the rest.
+    match text.last_chunk::<8>() {
+        Some(last_word) => is_printable(last_word),
+        None => is_printable(rest),
+    }
+}
+
+/// Validates a request id, which is empty or has 16 bytes.
+pub(super) fn request_id(value: &[u8]) -> Result<Option<RequestId>, Failure> {
+    if value.is_empty() {
+        return Ok(None);
+    }
+    let Ok(bytes) = <[u8; 16]>::try_from(value) else {
+        let problem = format!(
+            "{} bytes, must have 0 or 16 bytes (in JSON: a UUID, or Base64)",
+            value.len()
+        );
+        return Err(Failure::field(ErrorReason::InvalidRequestId, "request_id", problem).with("limit", 16));
+    };
+    Ok(Some(RequestId(bytes)))
+}
+
+pub(in crate::grpc) fn token(field: &'static str, value: u64) -> Result<Token, Failure> {
+    required_number(field, value).map(Token)
+}
+
+pub(in crate::grpc) fn ticket(field: &'static str, value: u64) -> Result<TicketId, Failure> {
+    required_number(field, value).map(TicketId)
+}
+
+fn required_number(field: &'static str, value: u64) -> Result<u64, Failure> {
+    if value == 0 {
+        return Err(Failure::field(
+            ErrorReason::InvalidToken,
+            field,
+            "0 or missing, must be at least 1",
+        ));
+    }
+    number_in_range(field, value)
+}
+
+/// Validates a ticket or a token with [`check_number`].
+pub(super) fn number_in_range(field: &'static str, value: u64) -> Result<u64, Failure> {
+    match check_number(value) {
+        Ok(()) => Ok(value),
+        Err(problem) => Err(Failure::field(ErrorReason::InvalidToken, field, problem).with("limit", NUMBERS_END - 1)),
+    }
+}
+
+/// Checks the upper limit of tickets, tokens and sequence numbers. The error describes the problem.
+#[inline]
+pub(super) fn check_number(value: u64) -> Result<(), String> {
+    if value >= NUMBERS_END {
+        return Err(format!("{value}, the limit is 2^53 - 1"));
+    }
+    Ok(())
+}

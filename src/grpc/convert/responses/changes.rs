@@ -1,0 +1,160 @@
+//! Converts the changes of keys, for watches and for the history.
+
+use prost::Message as _;
+use ticketlock_core::output::{KeyEvent, KeyEventKind, Obstacle};
+use ticketlock_core::record::EndReason;
+use ticketlock_core::types::LostReason;
+use ticketlock_proto::v1;
+
+use super::fields::{FIELD_OVERHEAD_BYTES, address, duration_field, lost, metadata, mode, outcome, permits, timestamp};
+use super::jobs;
+use super::keys::lock_info;
+use super::refusals::refused_because;
+use crate::access::Caller;
+use crate::service::{DetailedWatchEvent, EndDetails, History, HistoryEvent, Recorded, WatchEvent, WatchKind};
+use crate::store::{ExplainedTicket, PastTicket};
+
+#[must_use]
+pub fn watch_response(event: WatchEvent, bytes_max: usize) -> v1::WatchLocksResponse {
+    let details = EndDetails::default();
+    detailed_watch_response(DetailedWatchEvent { event, details }, bytes_max)
+}
+
+pub(in crate::grpc) fn detailed_watch_response(
+    detailed: DetailedWatchEvent,
+    bytes_max: usize,
+) -> v1::WatchLocksResponse {
+    use v1::watch_locks_response::Event as WatchResponseEvent;
+    let DetailedWatchEvent { event, details } = detailed;
+    let content = match event.kind {
+        WatchKind::Snapshot(view) => WatchResponseEvent::Snapshot(lock_info(view, bytes_max)),
+        WatchKind::SnapshotEnd => WatchResponseEvent::SnapshotEnd(v1::SnapshotEnd {}),
+        WatchKind::Changed(key_event) => WatchResponseEvent::Changed(key_change(&key_event, &details)),
+        WatchKind::Resync => WatchResponseEvent::Resync(v1::Resync {}),
+    };
+    v1::WatchLocksResponse {
+        shard: event.shard,
+        epoch: event.epoch,
+        revision: event.revision,
+        event: Some(content),
+        scope: None,
+    }
+}
+
+/// Converts a change of a key for watches and for the history.
+fn key_change(key_event: &KeyEvent, details: &EndDetails) -> v1::LockEvent {
+    let kind = match &key_event.kind {
+        KeyEventKind::Queued => v1::LockEventKind::Queued,
+        KeyEventKind::Granted { .. } => v1::LockEventKind::Granted,
+        KeyEventKind::Released { .. } => v1::LockEventKind::Released,
+        KeyEventKind::Lost { reason, .. } => match reason {
+            LostReason::Expired | LostReason::MaxHold => v1::LockEventKind::Expired,
+            LostReason::Revoked { .. } => v1::LockEventKind::Revoked,
+            LostReason::Disconnected => v1::LockEventKind::Disconnected,
+            LostReason::NotAcked => v1::LockEventKind::Withdrawn,
+        },
+        KeyEventKind::Left { .. } => v1::LockEventKind::Left,
+        KeyEventKind::Withdrawn => v1::LockEventKind::Withdrawn,
+    };
+    let mut event = v1::LockEvent {
+        kind: kind.into(),
+        key: key_event.spec.key.to_string(),
+        owner: key_event.spec.owner.to_string(),
+        ticket: key_event.ticket.0,
+        fencing_token: key_event.token.unwrap_or_default().0,
+        waiters: key_event.waiters,
+        mode: mode(key_event.spec.mode).into(),
+        permits: permits(key_event.spec.mode),
+        metadata: metadata(&key_event.spec.metadata),
+        address: address(&key_event.spec),
+        stopped: details.is_stopped,
+        ..v1::LockEvent::default()
+    };
+    match &key_event.kind {
+        KeyEventKind::Released { outcome: reported, .. } => event.outcome = Some(outcome(reported.clone())),
+        KeyEventKind::Lost { reason, .. } => event.lost = Some(lost(key_event.token.unwrap_or_default(), reason)),
+        KeyEventKind::Left { reason, by } => {
+            // Only clients that may inspect the key receive its events, but a deadlock contains other keys.
+            let by = by.clone().filter(|by| !matches!(by, Obstacle::Deadlock(_)));
+            event.refused = Some(refused_because(
+                *reason,
+                by,
+                details.cause.as_deref(),
+                &Caller::default(),
+            ));
+        }
+        KeyEventKind::Queued | KeyEventKind::Granted { .. } | KeyEventKind::Withdrawn => {}
+    }
+    event
+}
+
+/// Converts the history of keys. If it would be longer than `bytes_max`, the oldest events are left out.
+#[must_use]
+pub fn history(past: Vec<PastTicket>, bytes_max: usize) -> v1::GetHistoryResponse {
+    let events = past.into_iter().map(ExplainedTicket::from).map(HistoryEvent::from);
+    let without_jobs = History {
+        events: events.collect(),
+        ..History::default()
+    };
+    full_history(without_jobs, bytes_max)
+}
+
+/// As [`history`], with the causes of refusals and the records of jobs.
+pub(in crate::grpc) fn full_history(history: History, bytes_max: usize) -> v1::GetHistoryResponse {
+    let mut has_more = history.has_more;
+    let mut events = Vec::new();
+    let mut bytes = 0;
+    for ended in history.events {
+        let event = past_event(ended);
+        bytes += event.encoded_len() + FIELD_OVERHEAD_BYTES;
+        if bytes > bytes_max {
+            has_more = true;
+            break;
+        }
+        events.push(event);
+    }
+    v1::GetHistoryResponse {
+        has_more,
+        may_lack_runs: history.may_lack_runs,
+        knows_runs: true,
+        events,
+        scope: None,
+    }
+}
+
+/// Converts a hold or a wait that has ended into the event that a watch has received at its end.
+fn past_event(ended: HistoryEvent) -> v1::PastEvent {
+    let HistoryEvent {
+        past,
+        details,
+        recorded,
+    } = ended;
+    let held = past.end.lasted;
+    let kind = match past.end.reason {
+        None => KeyEventKind::Released {
+            held,
+            outcome: past.end.outcome,
+        },
+        Some(EndReason::Lost(reason)) => KeyEventKind::Lost { reason, held },
+        Some(EndReason::Refused(reason)) => KeyEventKind::Left { reason, by: None },
+    };
+    let event = KeyEvent {
+        kind,
+        spec: past.spec,
+        ticket: past.ticket,
+        token: past.token,
+        waiters: 0,
+    };
+    let mut converted = v1::PastEvent {
+        time: Some(timestamp(past.unix_seconds)),
+        lasted: duration_field(held),
+        event: Some(key_change(&event, &details)),
+        ..v1::PastEvent::default()
+    };
+    match recorded {
+        Some(Recorded::Run(run)) => converted.run = Some(jobs::recorded_run(&run)),
+        Some(Recorded::Skip(skip)) => converted.skipped = Some(jobs::skip(&skip)),
+        None => {}
+    }
+    converted
+}

@@ -1,0 +1,115 @@
+//! Converts refusals. Streams, tries, watches and the history all use this, so they name the same cause.
+
+use std::collections::HashMap;
+
+use ticketlock_core::cause::Cause;
+use ticketlock_core::deadlock::DeadlockStep;
+use ticketlock_core::output::Obstacle;
+use ticketlock_core::types::{LockSpec, RefusedReason};
+use ticketlock_proto::v1;
+
+use super::fields::proto_duration;
+use super::keys::{holder, waiter};
+use super::{details, jobs};
+use crate::access::{Caller, Permission};
+use crate::system::clock::rfc3339;
+
+/// Returns a refusal. Clients that may not inspect the key do not see the owner and the metadata of others.
+#[must_use]
+pub fn refused(reason: RefusedReason, obstacle: Option<Obstacle>, caller: &Caller) -> v1::Refused {
+    refused_because(reason, obstacle, None, caller)
+}
+
+/// As [`refused`]. If the rules have named a cause, the message is derived from that. Clients that do not know its fields show the text of
+/// the obstacle.
+pub(in crate::grpc) fn refused_because(
+    reason: RefusedReason,
+    obstacle: Option<Obstacle>,
+    cause: Option<&Cause>,
+    caller: &Caller,
+) -> v1::Refused {
+    let mut refused = v1::Refused {
+        reason: refused_reason(reason).into(),
+        ..v1::Refused::default()
+    };
+    match cause {
+        Some(Cause::Done(winner)) => {
+            let mut summary = jobs::winner(winner);
+            if caller.check(Permission::Inspect, &winner.key).is_err() {
+                summary.owner.clear();
+            }
+            refused.set_reason(v1::RefusedReason::AlreadyDone);
+            refused.winner = Some(Box::new(summary));
+        }
+        Some(Cause::Replaced(winner)) => {
+            refused.obstacle = Some(operator(&winner.owner, jobs::describe_winner(winner)));
+            refused.winner = Some(Box::new(jobs::winner(winner)));
+        }
+        Some(Cause::Cancelled(notice)) => refused.obstacle = Some(operator(&notice.by, notice.reason.to_string())),
+        Some(Cause::Frozen(freeze)) => {
+            let end = rfc3339((freeze.unix_time + freeze.duration).as_secs());
+            let message = format!("frozen until {end}: {}", freeze.notice.reason);
+            refused.obstacle = Some(operator(&freeze.notice.by, message));
+            refused.freeze = Some(Box::new(details::stored_freeze(freeze)));
+        }
+        _ => refused.obstacle = obstacle.map(|obstacle| visible_obstacle(obstacle, caller)),
+    }
+    refused
+}
+
+fn operator(by: &str, message: String) -> v1::Obstacle {
+    let by = by.to_owned();
+    let kind = v1::obstacle::Kind::Operator(v1::Operator { by, message });
+    v1::Obstacle { kind: Some(kind) }
+}
+
+/// Converts what is in the way of a request, as far as the client may see it.
+fn visible_obstacle(obstacle: Obstacle, caller: &Caller) -> v1::Obstacle {
+    use v1::obstacle::Kind;
+    let is_hidden = |spec: &LockSpec| caller.check(Permission::Inspect, &spec.key).is_err();
+    let kind = match obstacle {
+        Obstacle::Holder(view) if is_hidden(&view.spec) => Kind::Holder(v1::Holder {
+            owner: String::new(),
+            metadata: HashMap::new(),
+            ..holder(view)
+        }),
+        Obstacle::Waiter(view) if is_hidden(&view.spec) => Kind::Waiter(v1::Waiter {
+            owner: String::new(),
+            metadata: HashMap::new(),
+            ..waiter(view)
+        }),
+        Obstacle::Holder(view) => Kind::Holder(holder(view)),
+        Obstacle::Waiter(view) => Kind::Waiter(waiter(view)),
+        Obstacle::LockDelay { left } => Kind::LockDelayLeft(proto_duration(left)),
+        Obstacle::Operator { by, message } => return operator(&by, message.to_string()),
+        Obstacle::Deadlock(cycle) => Kind::Deadlock(deadlock(&cycle, caller)),
+    };
+    v1::Obstacle { kind: Some(kind) }
+}
+
+/// Converts a cycle. Keys that the client must not inspect are empty, and so are the owners that wait for them.
+fn deadlock(cycle: &[DeadlockStep], caller: &Caller) -> v1::Deadlock {
+    let steps = cycle
+        .iter()
+        .map(|step| match caller.check(Permission::Inspect, &step.key) {
+            Ok(()) => v1::DeadlockStep {
+                owner: step.owner.to_string(),
+                key: step.key.to_string(),
+            },
+            Err(_) => v1::DeadlockStep::default(),
+        });
+    v1::Deadlock { steps: steps.collect() }
+}
+
+fn refused_reason(reason: RefusedReason) -> v1::RefusedReason {
+    match reason {
+        RefusedReason::WouldWait => v1::RefusedReason::WouldWait,
+        RefusedReason::WaitTimeout => v1::RefusedReason::WaitTimeout,
+        RefusedReason::Cancelled => v1::RefusedReason::Cancelled,
+        RefusedReason::NotHeld => v1::RefusedReason::NotHeld,
+        RefusedReason::Disconnected => v1::RefusedReason::Disconnected,
+        RefusedReason::Revoked => v1::RefusedReason::Revoked,
+        RefusedReason::Replaced => v1::RefusedReason::Replaced,
+        RefusedReason::Deadlock => v1::RefusedReason::Deadlock,
+    }
+}

@@ -1,0 +1,153 @@
+//! The calls that start, end and list freezes.
+
+use std::sync::Arc;
+
+use serde_json::{Value, json};
+use ticketlock_core::control::{Freeze, Scope};
+use ticketlock_proto::v1;
+use tonic::Request;
+
+use super::{FEW_MAX, PAGE_MAX, StatedAction};
+use crate::access::Action;
+use crate::grpc::convert::responses::details;
+use crate::grpc::convert::{control_requests, requests};
+use crate::grpc::locks::api::caller_of;
+use crate::grpc::locks::calls::check_prefix;
+use crate::grpc::locks::scope;
+use crate::grpc::operators::operator::{OperatorApi, manual_end};
+use crate::service::control::FrozenKeys;
+use crate::status::ApiError;
+use crate::system::clock::rfc3339;
+
+impl OperatorApi {
+    pub(super) async fn start_freeze(
+        &self,
+        request: &Request<v1::FreezeRequest>,
+    ) -> Result<v1::FreezeResponse, ApiError> {
+        let fields = request.get_ref();
+        let service = &self.admin.service;
+        let scope = control_requests::scope(fields.prefix.as_deref(), fields.is_exact, &service.limits())?;
+        let stated = StatedAction {
+            action: Action::Freeze,
+            by: &fields.by,
+            reason: &fields.reason,
+            needs_reason: true,
+        };
+        let notice = self.admit(request, &scope, stated)?;
+        let end = manual_end(fields.duration.as_ref())?;
+        let described = json!({ "prefix": *scope.prefix, "is_exact": scope.is_exact, "until": end.to_string() });
+        let operation = self.record(request, "Freeze", &notice, described)?;
+        let frozen = service.freeze(&scope, notice, end.left, !fields.no_replace).await;
+        let frozen = operation.finish(frozen, |frozen| match &frozen.replaced {
+            Some(replaced) => json!({ "frozen": true, "replaced": describe_freeze(&replaced.freeze) }),
+            None => json!({ "frozen": true }),
+        })?;
+        // If this read fails, the response is sent anyway, because the operator must learn that the freeze applies.
+        let keys = service.frozen_keys(&scope).await.ok();
+        Ok(v1::FreezeResponse {
+            freeze: Some(details::freeze(&frozen.added)),
+            scope: self.partitions_of(&scope),
+            replaced: frozen.replaced.as_ref().map(details::freeze),
+            covered: keys.map(|keys| self.covered_keys(request, &scope, &keys)),
+        })
+    }
+
+    /// Describes the keys of a new freeze. Their names are only for clients that may inspect them.
+    fn covered_keys<T>(&self, request: &Request<T>, scope: &Scope, keys: &FrozenKeys) -> v1::FrozenKeys {
+        let mut covered = v1::FrozenKeys {
+            keys_total: keys.known.len() as u64,
+            is_total_exact: !keys.is_partial,
+            ..v1::FrozenKeys::default()
+        };
+        let is_visible = |key: &str| self.may_inspect(request, key);
+        let names = |keys: &mut dyn Iterator<Item = &Arc<str>>| {
+            let visible = keys.filter(|key| is_visible(key));
+            Vec::from_iter(visible.take(FEW_MAX).map(ToString::to_string))
+        };
+        covered.longer_keys = names(&mut keys.known.iter().filter(|key| continues_word(&scope.prefix, key)));
+        covered.held_keys = names(&mut keys.held.iter());
+        for prefix in &self.admin.service.options().permanent_prefixes {
+            if scope.overlaps(&Scope::new(prefix.as_str(), false)) && covered.permanent_prefixes.len() < FEW_MAX {
+                covered.permanent_prefixes.push(prefix.clone());
+            }
+        }
+        let visible_waits = keys.nested_waits.iter().filter(|wait| is_visible(&wait.key));
+        for wait in visible_waits.take(FEW_MAX) {
+            let held_key = if is_visible(&wait.held_key) {
+                &*wait.held_key
+            } else {
+                ""
+            };
+            covered.nested_waits.push(v1::NestedWait {
+                key: wait.key.to_string(),
+                ticket: wait.ticket.0,
+                owner: wait.owner.to_string(),
+                held_key: held_key.to_owned(),
+            });
+        }
+        covered
+    }
+
+    pub(super) async fn end_freeze(&self, request: &Request<v1::ThawRequest>) -> Result<v1::ThawResponse, ApiError> {
+        let fields = request.get_ref();
+        let service = &self.admin.service;
+        let scope = control_requests::scope(fields.prefix.as_deref(), fields.is_exact, &service.limits())?;
+        let stated = StatedAction {
+            action: Action::Freeze,
+            by: &fields.by,
+            reason: &fields.reason,
+            needs_reason: false,
+        };
+        let notice = self.admit(request, &scope, stated)?;
+        let described = json!({ "prefix": *scope.prefix, "is_exact": scope.is_exact });
+        let operation = self.record(request, "Thaw", &notice, described)?;
+        let thawed = service.thaw(&scope).await;
+        let thawed = operation.finish(thawed, |thawed| json!({ "found": thawed.is_found }))?;
+        Ok(v1::ThawResponse {
+            thawed: thawed.is_found,
+            remaining: thawed.remaining.iter().take(FEW_MAX).map(details::freeze).collect(),
+            scope: self.partitions_of(&scope),
+            waiters_total: thawed.waiters,
+            keys_total: thawed.keys,
+        })
+    }
+
+    pub(super) async fn read_freezes(
+        &self,
+        request: &Request<v1::ListFreezesRequest>,
+    ) -> Result<v1::ListFreezesResponse, ApiError> {
+        let fields = request.get_ref();
+        let service = &self.admin.service;
+        let prefix = requests::prefix(&fields.prefix, &service.limits())?;
+        let scope = Scope::new(prefix, false);
+        check_prefix(service, &caller_of(request), &scope.prefix)?;
+        let all = service.freezes(&scope).await?;
+        let page = all.iter().skip(fields.offset as usize).take(PAGE_MAX);
+        Ok(v1::ListFreezesResponse {
+            freezes: self.shortened(page.map(details::freeze).collect()),
+            total: u32::try_from(all.len()).unwrap_or(u32::MAX),
+            scope: self.partitions_of(&scope),
+        })
+    }
+
+    /// Returns the partition of this server, and the others that own keys of the scope.
+    fn partitions_of(&self, scope: &Scope) -> Option<v1::PartitionScope> {
+        if scope.is_exact {
+            scope::of_own_key(&self.admin.service)
+        } else {
+            scope::of_prefix(&self.admin.service, &scope.prefix)
+        }
+    }
+}
+
+/// Returns true if the last word of a prefix goes on in this key, as in `deploy/web` and `deploy/webhooks`.
+fn continues_word(prefix: &str, key: &str) -> bool {
+    let rest = key.strip_prefix(prefix).unwrap_or_default();
+    prefix.ends_with(char::is_alphanumeric) && !rest.is_empty() && !rest.starts_with('/')
+}
+
+/// Describes a freeze for the audit log.
+fn describe_freeze(freeze: &Freeze) -> Value {
+    let until = rfc3339((freeze.unix_time + freeze.duration).as_secs());
+    json!({ "by": *freeze.notice.by, "reason": *freeze.notice.reason, "until": until })
+}

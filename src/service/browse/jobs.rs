@@ -1,0 +1,100 @@
+//! Selects jobs for the web page. The work depends on the limit of keys with recorded runs, and not on the number of locks.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use ticketlock_core::Shard as Rules;
+use ticketlock_core::cause::Cause;
+use ticketlock_core::job::Skip;
+use ticketlock_core::shard::scan::KeyRef;
+use ticketlock_core::types::Time;
+
+use crate::service::{History, Recorded, Service, ServiceError};
+
+/// Bound: keys that are searched for first runs, in all shards together.
+const SURVEYED_KEYS_MAX: usize = 2_048;
+
+impl Service {
+    /// Returns the keys of the jobs that run or wait now, the oldest first.
+    pub(crate) async fn jobs_in_use(&self, prefix: &str) -> Result<Vec<Arc<str>>, ServiceError> {
+        let surveyed_max = SURVEYED_KEYS_MAX.div_ceil(self.shards().get() as usize);
+        let found = self.read_shards(|_, rules, now| find_jobs_in_use(rules, prefix, surveyed_max, now));
+        let mut jobs = found.await?.concat();
+        self.pace_reads(jobs.len() / 16).await;
+        jobs.sort_unstable();
+        jobs.dedup();
+        Ok(jobs.into_iter().map(|(_, key)| key).collect())
+    }
+
+    /// Returns the keys with recorded runs whose names contain `text`, in any order.
+    pub(crate) async fn search_jobs(&self, prefix: &str, text: &str) -> Result<Vec<Arc<str>>, ServiceError> {
+        let found = self.read_shards(|_, rules, _| {
+            let first_runs = rules.runs_below(prefix).filter_map(<[_]>::first);
+            let keys = first_runs.map(|run| &run.spec.key);
+            Vec::from_iter(keys.filter(|key| key.contains(text)).cloned())
+        });
+        let mut keys = found.await?.concat();
+        keys.retain(|key| self.owns_key(key));
+        self.pace_reads(keys.len() / 16).await;
+        Ok(keys)
+    }
+
+    /// Returns the latest job of each key that has given way to another request, for at most `limit` keys. `since` is a time of the wall
+    /// clock, in seconds since 1970. Jobs whose id was done are left out, because all hosts but one skip such a job every time.
+    pub(crate) async fn replaced_jobs(&self, prefix: &str, since: u64, limit: usize) -> Result<History, ServiceError> {
+        let found = self.read_shards(|_, rules, _| find_replaced_jobs(rules, prefix, since));
+        let mut skips = found.await?.concat();
+        skips.retain(|skip| self.owns_key(&skip.spec.key));
+        self.pace_reads(skips.len() / 16).await;
+        skips.sort_by_key(|skip| Reverse(skip.unix_seconds));
+        skips.truncate(limit);
+        Ok(History {
+            events: skips.into_iter().map(|skip| Recorded::Skip(skip).into()).collect(),
+            ..History::default()
+        })
+    }
+}
+
+/// Returns the jobs of one shard that are in use, each with the start of its first hold or wait. A key can appear several times.
+fn find_jobs_in_use(rules: &Rules, prefix: &str, surveyed_max: usize, now: Time) -> Vec<(Time, Arc<str>)> {
+    if !rules.has_jobs() {
+        return Vec::new();
+    }
+    let first_runs = rules.runs_below(prefix).filter_map(<[_]>::first);
+    let mut keys = Vec::from_iter(first_runs.filter_map(|run| rules.scan_key(&run.spec.key)));
+    // A job has no record until its first run ends.
+    let survey = rules.survey(prefix, surveyed_max, surveyed_max, now);
+    for (_, name) in survey.holds.iter().chain(&survey.waits) {
+        if let Some(key) = rules.scan_key(name)
+            && runs_command(key)
+        {
+            keys.push(key);
+        }
+    }
+    let mut jobs = Vec::new();
+    for key in keys {
+        if let Some((_, since)) = key.holders().chain(key.waiters()).next() {
+            jobs.push((since, Arc::clone(key.name())));
+        }
+    }
+    jobs
+}
+
+/// Returns true if the first holder or the first waiter of a key names a command, as `ticketlock lock` does.
+fn runs_command(key: KeyRef<'_>) -> bool {
+    let mut first = key.holders().take(1).chain(key.waiters().take(1));
+    first.any(|(spec, _)| spec.metadata.iter().any(|(name, _)| name == "command"))
+}
+
+/// Returns the part of one shard in the result of [`Service::replaced_jobs`].
+fn find_replaced_jobs(rules: &Rules, prefix: &str, since: u64) -> Vec<Arc<Skip>> {
+    let mut latest = BTreeMap::new();
+    // The skips of a key come in their order, so the latest one stays.
+    for skip in rules.skips_below(prefix) {
+        if skip.unix_seconds >= since && matches!(*skip.cause, Cause::Replaced(_)) {
+            latest.insert(&skip.spec.key, skip);
+        }
+    }
+    latest.into_values().cloned().collect()
+}

@@ -1,0 +1,131 @@
+//! Summaries of the recorded runs: the list of jobs for the web page, and the times for the metrics.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+
+use ticketlock_core::Shard as Rules;
+use ticketlock_core::job::Run;
+use ticketlock_core::types::Token;
+
+use super::history::{History, Recorded};
+use super::{Service, ServiceError};
+
+/// The times of the wall clock at which the job of a key has last succeeded and failed, in seconds since 1970. Zero if that is unknown.
+#[derive(Default)]
+pub(crate) struct JobTimes {
+    pub success: u64,
+    pub failure: u64,
+}
+
+impl Service {
+    /// Returns when the job of a key has last succeeded and failed, or `None` if this server does not have the runs of the key now.
+    pub(crate) fn job_times(&self, key: &str) -> Option<JobTimes> {
+        if !self.owns_key(key) || self.lacks_runs(key) {
+            return None;
+        }
+        let times = self.shards.for_key(key).peek(|rules| {
+            let runs = rules.runs_of(key);
+            let success = runs.iter().rfind(|run| run.has_finished_its_work());
+            let failure = runs.iter().rfind(|run| run.is_failure());
+            JobTimes {
+                success: success.map_or(0, |run| run.unix_seconds),
+                failure: failure.map_or(0, |run| run.unix_seconds),
+            }
+        });
+        times.ok()
+    }
+
+    /// Returns the time of the latest failed run of any key in seconds since 1970, or zero. Permanent keys do not count.
+    pub(crate) fn last_job_failure(&self) -> u64 {
+        *self.shards.context.last_failure.lock()
+    }
+
+    /// Returns the first `limit` keys with recorded runs, and the number of all of them. Those whose latest run has failed come first, then
+    /// those with an earlier failure, and within each group the latest. Each has up to `runs_max` runs, the latest first.
+    pub(crate) async fn jobs(
+        &self,
+        prefix: &str,
+        limit: usize,
+        runs_max: usize,
+    ) -> Result<(Vec<History>, usize), ServiceError> {
+        let found = self.read_shards(|_, rules, _| self.find_jobs(rules, prefix, limit, runs_max));
+        let mut jobs = Vec::new();
+        let mut total = 0;
+        for of_shard in found.await? {
+            jobs.extend(of_shard.first);
+            total += of_shard.total;
+        }
+        self.pace_reads(total / 8).await;
+        jobs.sort_by_key(|job| job.rank);
+        let histories = jobs.iter().take(limit).map(|job| History {
+            events: job
+                .latest_runs
+                .iter()
+                .cloned()
+                .map(|run| Recorded::Run(run).into())
+                .collect(),
+            ..History::default()
+        });
+        Ok((histories.collect(), total))
+    }
+
+    /// Returns the part of one shard in the result of [`jobs`](Self::jobs).
+    fn find_jobs(&self, rules: &Rules, prefix: &str, limit: usize, runs_max: usize) -> FoundJobs {
+        let keys = self.own_runs(rules.runs_below(prefix));
+        let mut ranked: Vec<_> = keys.map(|runs| (JobRank::of(runs, runs_max), runs)).collect();
+        let total = ranked.len();
+        ranked.sort_unstable_by_key(|(rank, _)| *rank);
+        let first = ranked.into_iter().take(limit).map(|(rank, runs)| RankedJob {
+            rank,
+            latest_runs: runs.iter().rev().take(runs_max).cloned().collect(),
+        });
+        FoundJobs {
+            first: first.collect(),
+            total,
+        }
+    }
+}
+
+/// The keys with recorded runs that were found in one shard.
+struct FoundJobs {
+    first: Vec<RankedJob>,
+    /// The number of keys before the limit was applied.
+    total: usize,
+}
+
+struct RankedJob {
+    rank: JobRank,
+    latest_runs: Vec<Arc<Run>>,
+}
+
+/// The position of a key in the list of jobs. The smallest comes first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct JobRank {
+    failure: JobFailure,
+    /// The end of the latest run in seconds since 1970, and its token.
+    latest: Reverse<Option<(u64, Token)>>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum JobFailure {
+    InLatestRun,
+    InEarlierRun,
+    None,
+}
+
+impl JobRank {
+    /// `runs` are those of one key, the oldest first. Only the latest `runs_max` count.
+    fn of(runs: &[Arc<Run>], runs_max: usize) -> Self {
+        let mut latest_first = runs.iter().rev().take(runs_max);
+        let failure = match latest_first.position(|run| run.is_failure()) {
+            Some(0) => JobFailure::InLatestRun,
+            Some(_) => JobFailure::InEarlierRun,
+            None => JobFailure::None,
+        };
+        let latest = runs.last().map(|run| (run.unix_seconds, run.token));
+        Self {
+            failure,
+            latest: Reverse(latest),
+        }
+    }
+}
